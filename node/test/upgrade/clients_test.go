@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -96,4 +97,13 @@ func TestExecutors(t *testing.T) {
 			})
 		}
 	})
+}
+
+// TestStoredNames checks that the pickles of today's client and today's nodes name no private module.
+func TestStoredNames(t *testing.T) {
+	harness.SkipIfShort(t)
+	ps := harness.StartCluster(t, 1, withModules(t)...)
+	s := newSession(ps[0], adminPassword(ps))
+	s.await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
+	runStored(s, harness.Repository(t), "names.py")
 }

@@ -15,6 +15,7 @@
 //	TestPythonAPI                    public Python names and their signatures
 //	TestClients, TestReleasedPages   old and new clients with old and new nodes
 //	TestExecutors, TestValues        the same for Executor, Pool, joblib and exact values
+//	TestStoredNames                  new pickles name no private module, so that modules can move
 //
 // # At each release
 //
