@@ -135,13 +135,9 @@ bench: build ## measure the speed of clusters on this machine
 	@echo "== idle, wait at a follower";       ./pytasks bench --local 3 --tasks 2000 --connections 1 --wait --at follower
 	@echo "== reads, 64 connections";          ./pytasks bench --local 3 --tasks 100000 --connections 64 --get
 	@echo "== one node, single tasks";         ./pytasks bench --local 1 --tasks 50000 --connections 64
-	@echo "== packs of each kind, one node";   ./deploy/bench/bench-packs.sh
-	@echo "== workflows on three nodes";       ./deploy/bench/bench-workflows.py
-	@echo "== large values, and Dask";         $(BENCH_PYTHON) deploy/bench/bench-values.py
-	@echo "== Celery here and on Redis";       $(BENCH_PYTHON) deploy/bench/bench-celery.py
 	@echo "== Python with and without isolation"; go test ./taskpacks/python -run '^$$' -bench Isolation -benchtime 100x
 	@echo "== first view of the dashboard";    go test ./node/test/dashboard -run FirstView -count 1 -v | grep 'first paint'
-	@echo "== memory and lost leaders"; ./deploy/bench/bench.sh
+	$(BENCH_PYTHON) deploy/bench/bench.py --out $(BUILD) $(BENCH_FLAGS)
 
 # To select: make compare COMPARE_FLAGS="--rows noop call --systems pytasks pool". See deploy/bench/compare.py --help.
 compare: build ## compare with NATS, a process pool, Celery, Dask and the previous release

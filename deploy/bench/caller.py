@@ -1,7 +1,7 @@
-"""Calls Python functions through one system: one thread starts a task for each call, and collects the results.
+"""Calls Python functions through one system, from one thread, and checks the results.
 
-Usage: caller.py SYSTEM URL. Each line of input asks for a run, and a line of output has its times. This is a process of
-its own, so that each pytasks binary gets its own client, and no threads or garbage of another system are around.
+Usage: caller.py SYSTEM URL. Each line of input names a method of Calls, and a line of output has its result. This is a
+process of its own, so that each pytasks binary gets its own client, and nothing of another system is around.
 """
 
 from __future__ import annotations
@@ -22,67 +22,105 @@ from typing import Any, Callable
 import bench_work
 
 CPUS = len(os.sched_getaffinity(0))
-FUNCTIONS = {"double": bench_work.double, "burn": bench_work.burn}
-
-Submit = Callable[[int], Any]  # returns a future
+SHARED_CALLS = 200
 
 
-def celery_app(url: str) -> Any:
-    app = import_module("celery").Celery(broker=url, backend=url)
-    for name, function in FUNCTIONS.items():
-        app.task(function, name=name)
-    return app
-
-
-def connect(system: str, url: str) -> dict[str, Submit]:
-    if system == "pytasks":
-        module = import_module("pytasks").Cluster(url).work.main
-        return {name: getattr(module, name).submit for name in FUNCTIONS}
-    if system == "celery":
-        app = celery_app(url)
-        return {name: app.tasks[name].delay for name in FUNCTIONS}
-    if system == "dask":
-        client = import_module("distributed").Client(
+def connect(system: str, url: str) -> Any:
+    """Returns an executor, or something that has the tasks as attributes."""
+    if system == "pool":
+        return ProcessPoolExecutor(CPUS, multiprocessing.get_context("spawn"))
+    if system in ("dask", "scatter"):
+        client = import_module("distributed").Client
+        return client(url) if url else client(
             n_workers=CPUS, threads_per_worker=1, host="127.0.0.1", local_directory=os.getcwd(),
             dashboard_address="127.0.0.1:0", worker_dashboard_address="127.0.0.1:0",
             scheduler_kwargs={"dashboard": False})
-        # Without pure=False, Dask would remember the results of earlier calls.
-        return {name: partial(client.submit, function, pure=False) for name, function in FUNCTIONS.items()}
-    pool = ProcessPoolExecutor(CPUS, multiprocessing.get_context("spawn"))
-    return {name: partial(pool.submit, function) for name, function in FUNCTIONS.items()}
+    if system == "pack":
+        return import_module("pytasks").Cluster(url).work.main
+    os.environ["PYTASKS_ADDR"] = url
+    return import_module("pytasks").Executor() if system == "executor" else import_module("main")  # celery or task
 
 
-def run(submit: Submit, result: Callable[[Any], int], tasks: int, one_by_one: bool) -> dict[str, float]:
+def run(submit: Callable[[int], Any], result: Callable[[Any], int], tasks: int, pause: float | None) -> list[float]:
+    """Returns the seconds in all, and for a call. With a pause, even of 0, each call waits for its result."""
     results, calls = [], []
     start = time.perf_counter()
-    if one_by_one:
+    if pause is None:
+        futures = [submit(x) for x in range(tasks)]
+        results = [result(future) for future in futures]
+    else:
         for x in range(tasks):
+            if pause:
+                time.sleep(pause)
             begin = time.perf_counter()
             results.append(result(submit(x)))
             calls.append(time.perf_counter() - begin)
-    else:
-        futures = [submit(x) for x in range(tasks)]
-        results = [result(future) for future in futures]
     took = time.perf_counter() - start
     for x, got in enumerate(results):
         if got != 2 * x:
             raise ValueError(f"task {x} returned {got!r}, want {2 * x}")
-    return {"seconds": took, "median_call": statistics.median(calls or [0])}
+    return [took, statistics.median(calls or [0])]
 
 
-def main(system: str, url: str) -> None:
-    if system == "celery-worker":
-        celery_app(url).worker_main(["worker", f"--concurrency={CPUS}", "--loglevel=warning", "--without-mingle"])
-        return
-    submits, result = connect(system, url), methodcaller("get" if system == "celery" else "result")
-    for line in sys.stdin:
-        function, tasks, one_by_one = json.loads(line)
-        timing = run(submits[function], result, tasks, one_by_one)
-        # Dask and Celery send messages when futures are deleted. That work must not fall into the next run.
+class Calls:
+    def __init__(self, system: str, url: str) -> None:
+        self.system, self.client = system, connect(system, url)
+
+    def address(self) -> str:
+        return str(self.client.scheduler.address)
+
+    def run(self, function: str, tasks: int, pause: float | None = None) -> list[float]:
+        if self.system == "celery":
+            return run(getattr(self.client, function).delay, methodcaller("get"), tasks, pause)
+        if self.system in ("pack", "task"):
+            return run(getattr(self.client, function).submit, methodcaller("result"), tasks, pause)
+        options = {"pure": False} if self.system == "dask" else {}  # or Dask remembers the results of earlier calls
+        submit = partial(self.client.submit, getattr(bench_work, function), **options)
+        return run(submit, methodcaller("result"), tasks, pause)
+
+    def settle(self) -> None:
+        """Dask and Celery send messages when futures are deleted. That work must not fall into the next run."""
         gc.collect()
-        result(submits["double"](0))
-        print(json.dumps(timing), flush=True)
+        self.run("double", 1)
+
+    def prepare(self, kind: str, count: int) -> None:
+        """Makes a new value. This and check are requests of their own, so that only the calls are measured."""
+        random = import_module("numpy").random.default_rng()
+        self.value: Any = range(count) if kind == "tiny" else random.random(count)
+        if kind == "frame":
+            columns = {column: random.random(count) for column in "abc"}
+            columns.update({column: random.integers(1 << 62, size=count) for column in "de"})
+            self.value = import_module("pandas").DataFrame(columns)
+
+    def send(self, kind: str) -> float:
+        """Returns the seconds that the calls with this value take."""
+        begin, client, value, starts = time.perf_counter(), self.client, self.value, range(SHARED_CALLS)
+        if self.system == "scatter":
+            value = client.scatter(value, broadcast=kind == "shared")
+        if kind == "tiny":
+            self.result: Any = list(client.map(bench_work.double, value))
+        elif self.system == "task" and kind == "shared":
+            self.result = list(client.sample.map(starts, array=value))
+        elif self.system == "task":
+            self.result = client.negate.remote(value)
+        elif kind == "shared":
+            gather = client.gather if self.system == "scatter" else list
+            self.result = gather(client.map(bench_work.sample, starts, [value] * SHARED_CALLS))
+        else:
+            self.result = client.submit(bench_work.negate, value).result()
+        return time.perf_counter() - begin
+
+    def check(self, kind: str) -> bool:
+        value, result = vars(self).pop("value"), vars(self).pop("result")
+        if kind == "tiny":
+            return bool(result == [2 * x for x in value])
+        if kind == "shared":
+            return bool(result == [bench_work.sample(start, value) for start in range(SHARED_CALLS)])
+        return bool(result.equals(-value) if kind == "frame" else (result == -value).all())
 
 
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    calls = Calls(*sys.argv[1:])
+    for line in sys.stdin:
+        method, *args = json.loads(line)
+        print(json.dumps(getattr(calls, method)(*args)), flush=True)

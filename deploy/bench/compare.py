@@ -9,98 +9,105 @@ system that cannot be measured is.
 from __future__ import annotations
 
 import argparse
-import contextlib
-import importlib.util
-import json
 import math
 import os
 import platform
-import signal
 import sys
-import tempfile
-import time
 from pathlib import Path
-from typing import Callable
+from typing import Any, Iterator
 
-import report
 import systems
-from processes import Failure, Processes, cpu_seconds
-from rows import GOALS, NAMES, ROWS, Results, Row, Sample
+from harness import (
+    CPUS, Cluster, Table, attempt, family, import_pyplot, log, new_parser, program, rounded, save, take_turns, within)
+from rows import DEFAULT_ROWS, GOALS, NAMES, RELEASE, ROWS, Row
 
 MARGIN = 1.25  # a run aims at this multiple of --seconds, so that few runs are too short
+DISTURBED = 0.1  # cores that other programs may use during a run before the report mentions it
+COLORS = {"pytasks": "#1f6fb4", "other": "#7fbf9b", "release": "#a6c8e4"}
+FOREIGN = "other programs, cores"
+LEGEND = """The ratio is the median of pytasks divided by that of the system. CPU includes the clients.
+pytasks is faster if the ratio of rates is above 1, or that of times below 1. A goal is such a ratio."""
 
 
-def measure(run: Callable[[int], systems.Timing], row: Row, seconds: float, earlier: list[Sample]) -> Sample:
+def measure(run: systems.Run, row: Row, seconds: float, earlier: dict[str, float]) -> dict[str, float]:
     """Warms up, and returns the first run that takes long enough. The runs before it find the number of tasks."""
-    if earlier:
-        tasks = math.ceil(earlier[-1].tasks / earlier[-1].seconds * seconds * MARGIN)
-        run(max(row.warm_up, tasks // 5))
-    else:
-        tasks = row.warm_up
-        run(tasks)
+    tasks = math.ceil(earlier["tasks"] / earlier["seconds"] * seconds * MARGIN) if earlier else row.warm_up
+    run(row, max(row.warm_up, tasks // 5))
     while True:
-        before = cpu_seconds()
-        took, median_call = run(tasks)
-        own, foreign = (end - begin for begin, end in zip(before, cpu_seconds()))
+        before = [sum(family(root).values()) for root in (os.getpid(), 0)]
+        took, median_call = run(row, tasks)
+        own, everything = (sum(family(root).values()) - cpu for root, cpu in zip((os.getpid(), 0), before))
         if took >= seconds:
-            value = 1000 * median_call if row.latency else tasks / took
-            return Sample(value, tasks, took, cpu_us=1e6 * own / tasks, foreign_cores=foreign / took)
+            return {
+                row.unit: 1000 * median_call if row.latency else tasks / took, "CPU per task, µs": 1e6 * own / tasks,
+                "tasks": tasks, "seconds": took, FOREIGN: max(0, everything - own) / took}
         aim = seconds * MARGIN if took > seconds / 8 else seconds / 4  # a very short run says little about the rate
         tasks = math.ceil(tasks / took * aim)
 
 
 def turns(rows: list[str], names: list[str], number: int) -> list[tuple[str, list[str]]]:
-    """Returns each start of a system in a round, with its rows. Each round begins with another system."""
-    starts: dict[tuple[str, bool, int], list[str]] = {}
+    """Returns each start of a system in a round, with its rows."""
+    starts: dict[tuple[str, bool, int, float], list[str]] = {}
     for key in rows:
         row = ROWS[key]
-        present = [name for name in names if name in row.systems]
-        for i in range(len(present)):
-            name = present[(i + number) % len(present)]
-            starts.setdefault((name, bool(row.function), 0 if name in row.peers else row.nodes), []).append(key)
-    return [(name, keys) for (name, _, _), keys in starts.items()]
+        for _, name in take_turns([name for name in names if name in row.systems], [number]):
+            nodes = 0 if name in row.peers else row.nodes
+            starts.setdefault((name, bool(row.function), nodes, row.pause), []).append(key)
+    return [(start[0], keys) for start, keys in starts.items()]
 
 
-def run_rounds(ready: dict[str, systems.System], options: argparse.Namespace, results: Results) -> list[str]:
-    """Fills results, and returns what went wrong."""
-    failures = []
-    for number in range(options.rounds):
-        for name, keys in turns(options.rows, list(ready), number):
-            with tempfile.TemporaryDirectory(prefix="compare-", dir=options.data) as folder:
-                with contextlib.closing(Processes(Path(folder).resolve())) as processes:
-                    try:
-                        run = ready[name].start(processes, ROWS[keys[0]])
-                        for key in keys:
-                            row, samples = ROWS[key], results[key][name]
-                            samples.append(measure(lambda tasks: run(row, tasks), row, options.seconds, samples))
-                            log(f"round {number + 1}, {key}, {name}: {report.amount(row, samples[-1].value)}")
-                    except (Failure, OSError) as error:
-                        failures.append(f"{name} in round {number + 1}: {error}")
-                        log(failures[-1] + processes.logs())
-    return failures
+def judge(key: str, table: Table) -> Iterator[str]:
+    """Adds ranges and ratios to the table of a row. Yields the verdict on its goal, and the runs that are doubtful."""
+    row, ours = ROWS[key], table.medians("pytasks")
+    for name in filter(table.medians, table.values):
+        values, foreign = table.values[name][row.unit], max(table.values[name][FOREIGN])
+        table.add(name, {"lowest": min(values), "highest": max(values)})
+        if ours and name != "pytasks":
+            ratio = ours[row.unit] / table.medians(name)[row.unit]
+            table.add(name, {"ratio": ratio})
+            if key in GOALS and GOALS[key][0] == name:
+                goal = GOALS[key][1]
+                bound, met = ("at most", ratio <= goal) if row.latency else ("at least", ratio >= goal)
+                yield f"{'Met' if met else 'Missed'}: {key}, {name}: a ratio of {bound} {goal:g}"
+        if foreign > DISTURBED:
+            yield f"Disturbed: {key}, {name}: other programs used up to {foreign:.1f} cores"
 
 
-def log(text: str) -> None:
-    print(time.strftime("%X"), text, file=sys.stderr)
+def plot(pyplot: Any, tables: dict[str, Table], file: Path) -> None:
+    heights = [len(table.values) for table in tables.values()]
+    picture, panels = pyplot.subplots(
+        len(tables), squeeze=False, gridspec_kw={"height_ratios": heights}, constrained_layout=True,
+        figsize=(9, 0.4 + 0.7 * len(heights) + 0.27 * sum(heights)))
+    for panel, (key, table) in zip(panels.flat, tables.items()):
+        row = ROWS[key]
+        for name in filter(table.medians, table.values):
+            median, low, high = (table.medians(name)[column] for column in (row.unit, "lowest", "highest"))
+            label, color = NAMES[name], COLORS.get(name, "#bbbbbb")
+            panel.barh(label, median, xerr=[[median - low], [high - median]], color=color, capsize=2)
+            panel.text(1.11, label, rounded(median), transform=panel.get_yaxis_transform(), ha="right", va="center")
+            if key in GOALS and GOALS[key][0] == name:
+                panel.axvline(GOALS[key][1] * median, color="#c0392b", linestyle="--")
+        panel.set_title(row.title, loc="left", fontsize="medium", fontweight="bold")
+        panel.set_title(f"{row.unit}, {'less' if row.latency else 'more'} is better", loc="right", fontsize="small")
+        panel.xaxis.set_major_formatter("{x:,g}")
+        panel.invert_yaxis()
+        panel.spines[["top", "right"]].set_visible(False)
+    picture.supxlabel("Bars: medians. Black lines: ranges. Dashed lines: goals for pytasks.", fontsize="small")
+    picture.savefig(file)
 
 
 def parse_options() -> argparse.Namespace:
-    epilog = "rows:\n" + "".join(f"  {key:8}{row.title}\n" for key, row in ROWS.items())
-    epilog += "\nsystems:\n" + "".join(f"  {key:9}{name}\n" for key, name in NAMES.items())
-    parser = argparse.ArgumentParser(
-        description=__doc__, epilog=epilog, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = new_parser(__doc__)
+    parser.epilog = "rows:\n" + "".join(f"  {key:8}{row.title}\n" for key, row in ROWS.items())
+    parser.epilog += "\nsystems:\n" + "".join(f"  {key:9}{name}\n" for key, name in NAMES.items())
     add = parser.add_argument
-    add("--rows", nargs="+", choices=ROWS, default=list(GOALS), metavar="ROW", help="default: " + " ".join(GOALS))
-    add("--systems", nargs="+", choices=NAMES, metavar="SYSTEM", help="default: all")
-    add("--rounds", type=int, default=3, help="how often to measure each system (default: %(default)s)")
-    add("--seconds", type=float, default=1.5, help="the least time of a measured run (default: %(default)s)")
-    add("--program", type=Path, default=systems.ROOT / "pytasks", help="the binary to measure (default: ./pytasks)")
-    add("--other", type=Path, help="one more pytasks binary to compare with")
-    add("--data", type=Path, default="/var/tmp", help="a folder on the disk to measure (default: %(default)s)")
-    add("--out", type=Path, default=systems.ROOT / "build", help="folder for the results (default: build)")
+    add("--rows", nargs="+", choices=ROWS, default=DEFAULT_ROWS, metavar="ROW", help="the loads")
+    add("--systems", nargs="+", choices=NAMES, metavar="SYSTEM", help="only these systems")
+    add("--rounds", type=within(1, 1000), default=3, help="how often to measure each system")
+    add("--seconds", type=within(0.001, 30), default=1.5, help="the least time of a measured run")
+    add("--other", type=program, help="one more pytasks binary to compare with")
+    add("--data", type=Path, default="/var/tmp", help="a folder on the disk to measure")
     options = parser.parse_args()
-    if options.rounds < 1 or not 0 < options.seconds <= 30:
-        parser.error("--rounds must be at least 1, and --seconds above 0 and at most 30")
     if not options.data.is_dir():
         parser.error(f"--data {options.data} is not a folder")
     chosen = set(options.systems or NAMES.keys() - {"other"})
@@ -113,48 +120,40 @@ def parse_options() -> argparse.Namespace:
         name for name in NAMES if name in chosen and any(name in ROWS[key].systems for key in options.rows)]
     if not options.rows:
         parser.error("none of these systems takes part in these rows")
-    try:
-        options.out.mkdir(parents=True, exist_ok=True)
-    except OSError as error:
-        parser.error(f"cannot create the folder --out {options.out}: {error.strerror}")
     return options
 
 
 def main() -> int:
-    options = parse_options()
-    if not importlib.util.find_spec("matplotlib"):
-        sys.exit("The plot needs matplotlib. On Debian: apt-get install python3-matplotlib")
-    for number in (signal.SIGTERM, signal.SIGHUP):
-        signal.signal(number, signal.default_int_handler)  # so that the servers are stopped
-    ready = {}
+    options, pyplot = parse_options(), import_pyplot()
+    binaries = {name: options.program for name in NAMES}
+    binaries.update(other=options.other, release=systems.PROGRAMS / f"pytasks-{RELEASE}")
+    notes = [LEGEND, f"machine: {CPUS} CPUs, Linux {platform.release()}, Python {platform.python_version()}"]
+    failures: list[str] = []
     for name in options.systems:
         log(f"preparing {name}")
-        try:
-            ready[name] = systems.prepare(name, options.other if name == "other" else options.program)
-        except (Failure, OSError) as error:
-            sys.exit(f"Cannot measure {name}: {error}\nTo leave it out, list the others after --systems.")
+        with attempt(name, failures):
+            notes.append(f"{name}: {NAMES[name]}, {systems.prepare(name, binaries[name])}")
+        if failures:
+            sys.exit(f"To leave {name} out, list the others after --systems.")
 
-    results: Results = {key: {name: [] for name in ready if name in ROWS[key].systems} for key in options.rows}
-    failures = run_rounds(ready, options, results)
-    setup = {
-        "machine": f"{systems.CPUS} CPUs, Linux {platform.release()}, Python {platform.python_version()}",
-        **{name: system.version for name, system in ready.items() if system.version},
-    }
-    samples = {
-        key: {name: [sample._asdict() for sample in own] for name, own in row.items()} for key, row in results.items()}
-    document = {"setup": setup, "failures": failures, "rows": samples}
-    (options.out / "compare.json").write_text(json.dumps(document, indent=1) + "\n")
-    text = report.text(results, setup, failures)
-    (options.out / "compare.txt").write_text(text, encoding="utf-8")
-    print("\n" + text)
-    os.environ["MPLBACKEND"] = "agg"
-    report.plot(results, options.out / "compare.png")
-    print(f"The plot is {options.out / 'compare.png'}")
+    tables = {
+        key: Table(ROWS[key].title, [name for name in options.systems if name in ROWS[key].systems])
+        for key in options.rows}
+    for number in range(options.rounds):
+        for name, keys in turns(options.rows, options.systems, number):
+            with attempt(f"{name} in round {number + 1}", failures), Cluster(binaries[name], options.data) as cluster:
+                run = systems.start(name, cluster, ROWS[keys[0]])
+                for key in keys:
+                    cells = measure(run, ROWS[key], options.seconds, tables[key].medians(name))
+                    tables[key].add(name, cells)
+                    log(f"round {number + 1}, {key}, {name}: {rounded(cells[ROWS[key].unit])} {ROWS[key].unit}")
+
+    notes += [note for key, table in tables.items() for note in judge(key, table)]
+    text = save(options.out / "compare", tables.values(), notes + failures)
+    plot(pyplot, tables, options.out / "compare.png")
+    print(f"\n{text}\nThe plot is {options.out / 'compare.png'}")
     return 1 if failures else 0
 
 
 if __name__ == "__main__":
-    try:
-        sys.exit(main())
-    except KeyboardInterrupt:
-        sys.exit("interrupted")
+    sys.exit(main())

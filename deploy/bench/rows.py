@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from typing import Dict, List, NamedTuple
+from typing import NamedTuple
 
 RELEASE = "8f963944"
 
@@ -25,10 +25,15 @@ class Row(NamedTuple):
     latency: bool = False  # each call waits for its result, and the value is a time instead of a rate
     clients: int = 1
     batch: int = 1
+    pause: float = 0  # seconds before each call, in which the node ends its idle worker
+
+    @property
+    def unit(self) -> str:
+        return "ms" if self.latency else "tasks/s"
 
     @property
     def peers(self) -> tuple[str, ...]:
-        return ("pool", "celery", "dask") if self.function else ("nats",)
+        return () if self.pause else ("pool", "celery", "dask") if self.function else ("nats",)
 
     @property
     def systems(self) -> tuple[str, ...]:
@@ -41,6 +46,7 @@ ROWS = {
     "noop": Row("Python no-ops from one thread, three nodes", 3, 200, "double"),
     "cpu": Row("Python tasks of 5 ms, three nodes", 3, 80, "burn"),
     "call": Row("one Python call, one node", 1, 30, "double", latency=True),
+    "start": Row("a Python worker's start and first call", 1, 10, "first", latency=True, pause=0.1),
     "noop1": Row("Python no-ops from one thread, one node", 1, 200, "double"),
     "cpu1": Row("Python tasks of 5 ms, one node", 1, 80, "burn"),
     "call3": Row("one Python call, three nodes", 3, 30, "double", latency=True),
@@ -54,16 +60,4 @@ GOALS = {
     "cpu": ("pool", 0.95),
     "call": ("celery", 0.6),
 }
-
-
-class Sample(NamedTuple):
-    """One measured run."""
-
-    value: float  # finished tasks per second, or the median milliseconds of a call
-    tasks: int
-    seconds: float
-    cpu_us: float  # for one task, in clients, servers and workers together
-    foreign_cores: float  # the CPU that unrelated programs used meanwhile
-
-
-Results = Dict[str, Dict[str, List[Sample]]]  # by row and system
+DEFAULT_ROWS = [*GOALS, "start"]

@@ -2,48 +2,69 @@
 
 from __future__ import annotations
 
+import sys
 import unittest
 
 import caller
 import compare
-import report
-from rows import ROWS, Sample
-from systems import Timing
+import harness
+from rows import ROWS
 
 
-def samples(*values: float, foreign: float = 0) -> list[Sample]:
-    return [Sample(value, 1000, 2, 250, foreign) for value in values]
+def judged(key: str, foreign: float = 0, **systems: list[float]) -> tuple[harness.Table, list[str]]:
+    table = harness.Table(key, systems)
+    for name, values in systems.items():
+        for value in values:
+            table.add(name, {ROWS[key].unit: value, compare.FOREIGN: foreign})
+    return table, list(compare.judge(key, table))
 
 
 class Report(unittest.TestCase):
     def test_medians_ranges_and_ratios(self) -> None:
-        systems = {"pytasks": samples(9000, 1000, 8000), "release": samples(5000), "nats": samples(3000, 5000)}
-        self.assertEqual(report.cells("single", systems), [
-            ["pytasks", "8,000/s", "1,000 to 9,000", "250 µs", "", ""],
-            [report.NAMES["release"], "5,000/s", "5,000 to 5,000", "250 µs", "1.60", ""],
-            ["NATS JetStream", "4,000/s", "3,000 to 5,000", "250 µs", "2.00", "at least 2: met"],
-        ])
+        table, notes = judged("single", pytasks=[9000, 1000, 8000], release=[5000], nats=[3000, 5000])
+        columns = "tasks/s", "lowest", "highest", "ratio"
+        self.assertEqual([[table.medians(name).get(column) for column in columns] for name in table.values], [
+            [8000, 1000, 9000, None], [5000, 5000, 5000, 1.6], [4000, 3000, 5000, 2]])
+        self.assertEqual(notes, ["Met: single, nats: a ratio of at least 2"])
 
     def test_rates_must_be_high_and_times_low(self) -> None:
         for key, peer, ours, want in [
-            ("noop", "pool", 0.999, "at least 1: missed"),
-            ("noop", "pool", 1.1, "at least 1: met"),
-            ("call", "celery", 0.5, "at most 0.6: met"),
-            ("call", "celery", 0.7, "at most 0.6: missed"),
-            ("call3", "celery", 0.5, ""),
+            ("noop", "pool", 0.999, ["Missed: noop, pool: a ratio of at least 1"]),
+            ("noop", "pool", 1.1, ["Met: noop, pool: a ratio of at least 1"]),
+            ("call", "celery", 0.5, ["Met: call, celery: a ratio of at most 0.6"]),
+            ("call", "celery", 0.7, ["Missed: call, celery: a ratio of at most 0.6"]),
+            ("call3", "celery", 0.5, []),
         ]:
             with self.subTest(key=key, ours=ours):
-                self.assertEqual(report.cells(key, {"pytasks": samples(ours), peer: samples(1)})[1][-1], want)
+                self.assertEqual(judged(key, pytasks=[ours], **{peer: [1]})[1], want)
 
     def test_failed_and_disturbed_runs(self) -> None:
-        results = {"noop": {"pytasks": [], "pool": samples(1, foreign=0.5), "dask": samples(1)}}
-        text = report.text(results, {}, ["n0 exited"])
-        self.assertNotIn("at least", text)
-        self.assertEqual(text.splitlines()[-2:], [
-            "Disturbed: noop, pool: other programs used up to 0.5 cores", "Incomplete: n0 exited"])
+        _, notes = judged("noop", foreign=0.5, pytasks=[], pool=[1])
+        self.assertEqual(notes, ["Disturbed: noop, pool: other programs used up to 0.5 cores"])
+
+    def test_table_has_medians_and_gaps(self) -> None:
+        table = harness.Table("load", ["early", "unused"])
+        table.add("late", {"b": 0.5})
+        for value in 1000, 9000, 2000:
+            table.add("early", {"a": value})
+        self.assertEqual(str(table).splitlines(), [
+            "| load  |     a |    b |",
+            "| ---   |  ---: | ---: |",
+            "| early | 2,000 |      |",
+            "| late  |       | 0.50 |",
+        ])
 
 
 class Runs(unittest.TestCase):
+    def test_a_worker_start_has_its_own_node_and_no_peers(self) -> None:
+        self.assertEqual(compare.turns(["call", "start"], ["pytasks", "other", "pool"], 0), [
+            ("pytasks", ["call"]), ("other", ["call"]), ("pool", ["call"]),
+            ("pytasks", ["start"]), ("other", ["start"])])
+
+    def test_each_program_explains_its_options(self) -> None:
+        for name in "bench", "compare", "growth", "scale":
+            self.assertIn("--program", harness.output(sys.executable, "-B", harness.HERE / f"{name}.py", "--help"))
+
     def test_systems_take_turns(self) -> None:
         rows, names = ["single", "noop", "call"], ["pytasks", "nats", "pool"]
         single, nats, noop = ("pytasks", ["single"]), ("nats", ["single"]), ("pytasks", ["noop"])
@@ -52,14 +73,14 @@ class Runs(unittest.TestCase):
         self.assertEqual(compare.turns(rows, names, 1), [nats, single, pool, noop, call])
 
     def test_cold_and_short_runs_do_not_count(self) -> None:
-        for earlier in ([], samples(500)):
+        for earlier in ({}, {"tasks": 1000, "seconds": 2}):
             delays = [10]
             sample = compare.measure(
-                lambda tasks: Timing(delays.pop() if delays else tasks / 8000), ROWS["noop"], 1.5, earlier)
-            self.assertAlmostEqual(sample.value, 8000)
-            self.assertGreaterEqual(sample.seconds, 1.5)
+                lambda _, tasks: (delays.pop() if delays else tasks / 8000, 0), ROWS["noop"], 1.5, earlier)
+            self.assertAlmostEqual(sample["tasks/s"], 8000)
+            self.assertGreaterEqual(sample["seconds"], 1.5)
 
     def test_wrong_results_fail(self) -> None:
-        for one_by_one in (False, True):
+        for pause in (None, 0):
             with self.assertRaisesRegex(ValueError, "task 1 returned 1, want 2"):
-                caller.run(lambda x: x, int, 3, one_by_one)
+                caller.run(lambda x: x, int, 3, pause)
