@@ -23,20 +23,18 @@ func CheckDuration(t *testing.T, start time.Time, limit time.Duration, what stri
 	}
 }
 
-// Eventually calls try every 10 ms until it returns nil. After the timeout the test fails with its
-// last error.
+// Eventually calls try until it returns nil. After the timeout the test fails with its last error.
+// The pauses grow from 10 to 100 ms, so that a long wait leaves the CPU to other tests.
 func Eventually(t *testing.T, within time.Duration, what string, try func() error) {
 	t.Helper()
-	deadline := time.After(within)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
+	start, deadline := time.Now(), time.After(within)
 	for {
 		err := try()
 		if err == nil {
 			return
 		}
 		select {
-		case <-tick.C:
+		case <-time.After(min(10*time.Millisecond+time.Since(start)/20, 100*time.Millisecond)):
 		case <-deadline:
 			t.Fatalf("%s: not within %s: %v", what, within, err)
 		}

@@ -225,6 +225,10 @@ func (s *site) loseMajority(t *testing.T) {
 	refused := func(requests ...[3]string) {
 		harness.InParallel(len(requests), func(i int) {
 			a, err := s.a.Send(requests[i][0], requests[i][1], requests[i][2])
+			// Until a node has seen that a connection is gone, it sends writes into it. Their outcome is unknown.
+			for end := time.Now().Add(10 * time.Second); a.Code() == "unknown" && time.Now().Before(end); {
+				a, err = s.a.Send(requests[i][0], requests[i][1], requests[i][2])
+			}
 			if a.Status != 503 || a.Code() != "no_leader" || a.Header.Get("Retry-After") == "" {
 				t.Errorf("%v: got %v, %v; want no_leader", requests[i], a, err)
 			}
@@ -237,9 +241,7 @@ func (s *site) loseMajority(t *testing.T) {
 	harness.CheckContains(t, out, "no leader")
 
 	last.Kill()
-	// The read comes first: until the node has seen that its connection is gone, a write ends as unknown.
-	refused([3]string{"GET", "/task/" + id + "?wait=5m"})
-	refused(submit)
+	refused([3]string{"GET", "/task/" + id + "?wait=5m"}, submit)
 	a, err := s.a.Send("POST", "/task", `{"type":"test.main.add","args":{}}`)
 	must(t, err)
 	check(t, "the status of an invalid task", a.Status, 422)
