@@ -8,6 +8,7 @@
 // These tests start real processes of the program, with package harness:
 //
 //	tasks      what a task can ask for, slots, priorities, overload, large arguments
+//	costs      allocations, log bytes and syncs for each task
 //	options    each option of a task in each place where users can set it
 //	packs      installing, updating and running packs of every kind
 //	programs   which code and which variables of a Python program reach the workers

@@ -1,4 +1,6 @@
-package tasks
+// Package costs counts what a task costs. Heartbeats and small entries add to the counts when other tests take the
+// CPU, so .ci/test runs this package alone.
+package costs
 
 import (
 	"net/http"
@@ -11,12 +13,15 @@ import (
 	"pytasks/node/test/harness"
 )
 
+func TestMain(m *testing.M) { harness.Main(m) }
+
 // costs are counts of all nodes together.
 type costs struct{ allocations, allocatedBytes, logBytes, syncs float64 }
 
-// TestCostOfTask catches changes that make every task more expensive. It counts, so a slow machine passes too.
+// TestCostOfTask catches changes that make every task more expensive. It counts instead of measuring time.
 // If a feature must raise a budget, show its effect with make compare.
 func TestCostOfTask(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "1")
 	pack := filepath.Join(t.TempDir(), "work")
