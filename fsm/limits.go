@@ -32,6 +32,14 @@ func validRate(r *Rate) bool {
 	return r == nil || r.Tasks > 0 && r.PerMs > 0 && r.PerMs <= MaxRatePeriod
 }
 
+// cloneLimit is record.Detach with two allocations less, because every task of a user may have a limit.
+func cloneLimit(l *Limit) *Limit {
+	if l == nil {
+		return nil
+	}
+	return &Limit{Key: strings.Clone(l.Key), Running: l.Running, Rate: l.Rate}
+}
+
 func plainRate(r *Rate) ready.Rate { return ready.Rate{Tasks: r.GetTasks(), PerMs: r.GetPerMs()} }
 
 func rateOf(r ready.Rate) *Rate {

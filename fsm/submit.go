@@ -287,7 +287,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		Priority: min(n.Priority, MaxPriority), Retry: n.Retry, TimeoutMs: n.TimeoutMs,
 		CreatedMs: a.clock(), DueMs: n.EtaMs, Status: Status_PENDING, ArgsBlob: record.Detach(n.ArgsBlob),
 		Owner: owner, Where: strings.Clone(n.Where), Resources: record.Detach(n.Resources), Files: cloneFiles(n.Files),
-		Limit: record.Detach(n.Limit), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
+		Limit: cloneLimit(n.Limit), Schedule: a.scheduleTick, Expires: n.Expires, Deadline: n.Deadline,
 		Cache: a.newTaskCache(n.Cache), Tagged: n.Tagged,
 		Parent: strings.Clone(n.Parent), Trace: record.Detach(n.Trace), Latest: n.Latest, After: record.CloneStrings(n.After),
 		OnAbort: record.Detach(n.OnAbort), Tags: record.CloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
