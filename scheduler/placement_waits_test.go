@@ -203,7 +203,7 @@ func TestShortTasksReserveNothing(t *testing.T) {
 		}
 		f.do(submit(tasks...))
 		f.beatFor(2*reserveAfter, 1)
-		if queue := f.fits(&fsm.Task{})[0].ReservedFor; queue != nil {
+		if queue := f.fits()[0].ReservedFor; queue != nil {
 			t.Errorf("the node is reserved for %+v", queue)
 		}
 	})
@@ -242,27 +242,25 @@ func TestRandomNeeds(t *testing.T) {
 	}
 }
 
-// checkNodes checks the invariants of the scheduler.
+// checkNodes checks the invariants of the scheduler. All nodes have the pack and the labels of all tasks.
 func checkNodes(t *testing.T, f *factory) {
 	t.Helper()
-	for _, w := range f.fits(&fsm.Task{}) {
+	pending := f.state.PendingCounts()
+	for _, w := range f.fits() {
 		if !w.Used.FitsIn(w.Capacity) {
 			t.Fatalf("node %d uses %+v and has %+v", w.Number, w.Used, w.Capacity)
 		}
-	}
-	for queue := range f.state.PendingCounts() {
-		first, _ := f.state.FirstPending(queue)
-		for _, w := range f.fits(f.record(first.Key)) {
-			if w.ReservedFor == nil && w.CanRun && w.HasRoom {
+		for queue := range pending {
+			if w.ReservedFor == nil && queue.Needs.FitsIn(w.Free) {
 				t.Fatalf("node %d uses %+v of %+v, and a task waits that needs %+v", w.Number, w.Used, w.Capacity, queue.Needs)
 			}
 		}
 	}
 }
 
-// fits returns how the nodes suit a task.
-func (f *factory) fits(task *fsm.Task) []placement.Fit {
-	_, fits := f.Scheduler.term.Load().placer.Fits(f.Workers(), time.Now(), task)
+// fits returns the nodes with their load.
+func (f *factory) fits() []placement.Fit {
+	_, fits := f.Scheduler.term.Load().placer.Fits(f.Workers(), time.Now(), &fsm.Task{})
 	return fits
 }
 
