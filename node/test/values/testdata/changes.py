@@ -12,7 +12,7 @@ import numpy as np
 import pandas as pd
 
 from pytasks import task
-from pytasks._checks import missed_files
+from pytasks._checks import missed
 from support import Case
 
 
@@ -84,7 +84,7 @@ HARMLESS = [
 class Changes(Case):
     def setUp(self):
         super().setUp()
-        missed_files.of_tasks.told.clear()
+        missed.of_tasks.told.clear()
 
     def test_changes(self):
         for value, code in CHANGES:
