@@ -17,7 +17,7 @@ from celery.exceptions import SoftTimeLimitExceeded
 from celery.schedules import crontab, schedule
 from kombu import Queue
 
-from pytasks.celery import _beat, _describe, _options, _redis_users, _worker
+from pytasks.celery import _beat, _describe, _options, _settings, _worker
 
 
 def job(*args, **kwargs):
@@ -253,7 +253,7 @@ class Install(unittest.TestCase):
                     scheduler = {"beat_scheduler": "locks.Scheduler"} if is_scheduler else {}
                     if not is_scheduler:
                         importlib.import_module("locks")
-                    got = _redis_users.report(Application({**settings, **scheduler}).app)
+                    got = _settings.report_redis_users(Application({**settings, **scheduler}).app)
                     sys.modules.pop("locks", None)
                 self.assertRegex("\n".join(got), want, (code, settings, is_scheduler))
 

@@ -10,7 +10,7 @@ from celery import Celery, chord
 from kombu.exceptions import ContentDisallowed, OperationalError
 
 import orders
-from pytasks.celery import _ids, _messages, _outcomes, _payload, _url
+from pytasks.celery import _client, _messages, _outcomes
 
 NOWHERE = os.environ["PYTASKS_ADDR"].partition("://")[2]
 
@@ -18,14 +18,14 @@ NOWHERE = os.environ["PYTASKS_ADDR"].partition("://")[2]
 class URLs(unittest.TestCase):
     def test_forms(self):
         for url, want in {
-            "pytasks://": _url.Target(),
-            "pytasks:///shop": _url.Target(pack="shop"),
-            "pytasks://a//": _url.Target("http://a:8080"),
-            "pytasks://ann:p%2F@ss@a:1,[::1]:2/x": _url.Target("http://a:1,http://[::1]:2", "ann", "p/@ss", "", "x"),
-            "pytasks://:ptk_x@a;pytasks://b": _url.Target("http://a:8080,http://b:8080", token="ptk_x"),
-            "pytasks+https://ptk_x@a": _url.Target("https://a", token="ptk_x"),
+            "pytasks://": _client.Target(),
+            "pytasks:///shop": _client.Target(pack="shop"),
+            "pytasks://a//": _client.Target("http://a:8080"),
+            "pytasks://ann:p%2F@ss@a:1,[::1]:2/x": _client.Target("http://a:1,http://[::1]:2", "ann", "p/@ss", "", "x"),
+            "pytasks://:ptk_x@a;pytasks://b": _client.Target("http://a:8080,http://b:8080", token="ptk_x"),
+            "pytasks+https://ptk_x@a": _client.Target("https://a", token="ptk_x"),
         }.items():
-            self.assertEqual(tuple(_url.parse(url)), tuple(want), url)
+            self.assertEqual(tuple(_client.parse_url(url)), tuple(want), url)
 
     def test_errors_show_no_secret(self):
         for url in (
@@ -34,7 +34,7 @@ class URLs(unittest.TestCase):
             "pytasks://ann:secret;x@a", "pytasks+https://:ptk_secret@",
         ):
             with self.assertRaises(ValueError, msg=url) as caught:
-                _url.parse(url)
+                _client.parse_url(url)
             self.assertNotIn("secret", str(caught.exception))
 
     def test_celery_shows_no_secret(self):
@@ -48,10 +48,10 @@ class URLs(unittest.TestCase):
 class Messages(unittest.TestCase):
     def test_json_that_the_cluster_would_change_is_text(self):
         for text in ('{"$file": "x"}', '{"\\u0024pytasks": 1}', "[NaN]", "[1.10]", '"\\ud800"', "[" * 90 + "]" * 90):
-            payload = _payload.pack(_payload.JSON, "utf-8", text)
+            payload = _messages.pack_payload(_messages.JSON, "utf-8", text)
             self.assertEqual(payload.get("text"), text)
         for text in ('{"a":1.5}', '"\\ud83d\\ude00"', json.dumps([["[" * 90]] * 90)):
-            self.assertEqual(_payload.pack(_payload.JSON, "utf-8", text), {"value": json.loads(text)})
+            self.assertEqual(_messages.pack_payload(_messages.JSON, "utf-8", text), {"value": json.loads(text)})
 
     def test_arguments_come_back(self):
         for task, args, kwargs, want in (
@@ -68,8 +68,8 @@ class Messages(unittest.TestCase):
             self.assertEqual(_messages.call_of(orders.app, {"id": "i", "args": arguments}), ("i", args, kwargs))
 
     def test_ids(self):
-        self.assertEqual(_ids.cluster_id("order-1"), "order-1")
-        ids = {_ids.cluster_id(id) for id in ("a/b", "a b", "..", "é", "x" * 129, "x" * 130, "a\n")}
+        self.assertEqual(_messages.cluster_id("order-1"), "order-1")
+        ids = {_messages.cluster_id(id) for id in ("a/b", "a b", "..", "é", "x" * 129, "x" * 130, "a\n")}
         self.assertEqual(len(ids), 7)
         for id in ids:
             self.assertRegex(id, r"\A[0-9a-f-]{36}\Z")
@@ -78,7 +78,7 @@ class Messages(unittest.TestCase):
         app = Celery(broker="pytasks://", backend="pytasks://", set_as_current=False)
         app.conf.accept_content = ["json", "pickle"]
         with self.assertRaises(ContentDisallowed):
-            _outcomes.load_value(app.backend, _payload.dump({"result": 1}, "pickle"))
+            _outcomes.load_value(app.backend, _messages.dump_payload({"result": 1}, "pickle"))
 
 
 class Callers(unittest.TestCase):

@@ -430,7 +430,7 @@ class ClientTest(unittest.TestCase):
     def test_progress_bar(self):
         """The bar leaves its line before the program prints a result."""
         screen = io.StringIO()
-        with unittest.mock.patch("sys.stderr", screen), unittest.mock.patch("pytasks._api.progress.INTERVAL", 0):
+        with unittest.mock.patch("sys.stderr", screen), unittest.mock.patch("pytasks._api.map.INTERVAL", 0):
             for result in add.map([1, 2, 3], ordered=False, progress=True):
                 screen.write("got\n")
         lines = [line.rstrip().rpartition("\r")[2] for line in screen.getvalue().split("\n")]

@@ -7,14 +7,14 @@ import unittest
 import unittest.mock
 import weakref
 
-from pytasks._values import buffers, files, mappings
+from pytasks._values import buffers, files
 
 
 class MappedTest(unittest.TestCase):
     def setUp(self):
         folder = tempfile.TemporaryDirectory()
         self.addCleanup(folder.cleanup)
-        self.addCleanup(mappings.kept.clear)
+        self.addCleanup(buffers.kept.clear)
         self.content, self.path = os.urandom(buffers.SMALLEST_MAPPING + 1), folder.name + "/value"
         self.write()
 
@@ -27,10 +27,10 @@ class MappedTest(unittest.TestCase):
 
     def test_stays_for_one_call(self):
         first = weakref.ref(self.argument().obj)
-        mappings.end_call()
+        buffers.end_call()
         self.assertEqual(self.argument().obj is first(), os.path.exists("/proc/self/pagemap"))
-        mappings.end_call()
-        mappings.end_call()
+        buffers.end_call()
+        buffers.end_call()
         self.assertIsNone(first())
 
     def test_changes_are_not_seen(self):
@@ -38,12 +38,12 @@ class MappedTest(unittest.TestCase):
             self.argument()[index] ^= 1
             self.assertEqual(self.argument(), self.content)
         self.argument()[-1] ^= 1
-        mappings.end_call()
-        self.assertEqual(mappings.kept, [])
+        buffers.end_call()
+        self.assertEqual(buffers.kept, [])
 
     def test_not_while_it_is_used(self):
         held = [self.argument(), self.argument().obj]
-        mappings.end_call()
+        buffers.end_call()
         self.argument()[0] ^= 1
         self.assertEqual([bytes(old) for old in held], [self.content] * 2)
 
@@ -60,8 +60,8 @@ class MappedTest(unittest.TestCase):
             self.assertEqual(self.argument(), self.content)
 
     def test_limit(self):
-        held = [self.argument() for _ in range(2 * mappings.MAX_KEPT)]
-        self.assertEqual([old.mapping for old in mappings.kept], [view.obj for view in held[mappings.MAX_KEPT:]])
+        held = [self.argument() for _ in range(2 * buffers.MAX_KEPT)]
+        self.assertEqual([old.mapping for old in buffers.kept], [view.obj for view in held[buffers.MAX_KEPT:]])
 
 
 if __name__ == "__main__":

@@ -23,8 +23,7 @@ from pytasks._calls.future import TaskFuture
 from pytasks._program.options import Options
 from pytasks._calls.locate import send_script
 from pytasks._program.script import Script
-from pytasks._transport import login
-from pytasks._transport.nodes import Nodes
+from pytasks._transport.nodes import Login, Nodes
 
 END = {"end": True}
 
@@ -289,7 +288,7 @@ class CtrlC(TestWithNode):
         self.interrupts(lambda: cluster._queue.submitter.wait_until(lambda: False), "wait_until")
 
     def test_login_in_another_thread(self):
-        user = login.Login("ann", "secret")
+        user = Login("ann", "secret")
         user.lock = threading.Lock()
         user.lock.acquire()
         self.interrupts(lambda: user.valid_token(None), "valid_token")

@@ -317,7 +317,7 @@ class WorkflowTest(unittest.TestCase):
         with workflow("w") as w:
             add.submit(add.map(range(5))[0])
         with unittest.mock.patch("pytasks._api.workflow.Bar", lambda name, total: Bar(name, total, True)), contextlib.redirect_stderr(screen):
-            from pytasks._api.progress import Bar
+            from pytasks._api.map import Bar
 
             w.wait()
         self.assertRegex(screen.getvalue(), r"w \[#{30}\] 6/6 in ")

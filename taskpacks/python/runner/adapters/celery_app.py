@@ -68,13 +68,13 @@ def find_app(path: str) -> Any:
 
 
 def check_settings(app: Any) -> None:
-    from pytasks.celery import _client, _url
+    from pytasks.celery import _client
 
     if not _client.uses_pytasks(app):
         raise PackError(
             "the broker of the application is %s, so its tasks would send their retries and links there. Set it to"
             " pytasks://; if it comes from an environment variable, set that with `pytasks env set`"
-            % _url.hide(str(app.conf.broker_write_url or "not set"))
+            % _client.hide_secrets(str(app.conf.broker_write_url or "not set"))
         )
     if str(app.backend_cls or app.conf.result_backend).startswith("rpc"):
         raise PackError("the result backend rpc:// needs the queues of a broker: use pytasks:// instead")
@@ -136,14 +136,14 @@ class CeleryTask:
         return self.known_spec
 
     def read_spec(self) -> Dict[str, Any]:
-        from pytasks.celery import _describe, _messages, _payload, _publish
+        from pytasks.celery import _describe, _messages, _publish
 
         app, call = self.worker.app, _messages.describe_call(self.task)
         try:
             spec = _describe.spec_options(app, self.task, self.pack)
         except ValueError as err:
             raise PackError(str(err)) from None
-        params = list(params_of(call, _payload.KEY))
+        params = list(params_of(call, _messages.KEY))
         spec.update(name=self.name, params=params, on_abort=self.pack.type_name(_publish.ABORT))
         spec["meta"].update(app=app.main, call=call)
         doc = summary_of(self.task.run)

@@ -157,7 +157,7 @@ class DjangoTask:
     def spec(self) -> Dict[str, Any]:
         from pytasks import _adapter
         from pytasks.django._task_results import call_of, priority_of
-        from pytasks.django._task_values import KEY
+        from pytasks.django._task_results import KEY
 
         task, call = self.task, call_of(self.task)
         optional: Dict[str, Any] = {

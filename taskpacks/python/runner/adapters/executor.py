@@ -3,29 +3,193 @@ tasks whose callers may send code anyway. A process that has run one such task r
 
 from __future__ import annotations
 
+import functools
+import hashlib
 import json
+import logging
 import os
 import pickle
 import sys
 import time
+import types
 from binascii import crc32
-from typing import Any, Dict, List, Optional, Sequence, Tuple
+from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
 from pytasks import Permanent, TaskStopped, stored
 from pytasks._base import runtime
 from pytasks._base.module_names import module_for
 from pytasks._executor import display, pickling
-from pytasks._executor.envelope import MAX_INLINE, Answer, Applied, Failure, Part, Request, Setup, seal, unseal
-from pytasks._executor.pickling import Incompatible, Parcel, differences, is_atom, load, new_exception
+from pytasks._executor.envelope import (
+    MAX_INLINE, RECORD, Answer, Applied, Failure, Logger, Part, Request, Setup, seal, unseal,
+)
+from pytasks._executor.pickling import PROTOCOL, Incompatible, Parcel, differences, is_atom, load, new_exception
 from pytasks._values.files import File
 from pytasks._values.plain import encode
 
 from ..base.errors import describe_error
 from ..base.on_import import after_import
 from ..checks.sockets import Sockets
-from ..values.files import ResultFiles
-from .log_records import Loggers
-from .observer import Generators, Observer
+from ..values.results import ResultFiles
+
+LINE = logging.Formatter(logging.BASIC_FORMAT)  # for the task's log
+
+
+class Loggers:
+    """Gives this worker the loggers of its caller, as a forked process has them. The handlers stay with the caller,
+    because they write to its files and streams, so the records travel."""
+
+    def __init__(self, script: str, send: Callable[[bytes], None], process_name: str) -> None:
+        """script is the name of the module that is __main__ in the caller."""
+        self.script, self.send, self.process_name = script, send, process_name
+        self.known: Dict[str, Logger] = {}
+        self.last: Any = None  # the latest record in the task's log
+
+    def apply(self, loggers: Dict[str, Logger]) -> None:
+        """Takes over what the caller has changed since the last task. Other changes are those of its calls."""
+        if loggers == self.known:
+            return
+        is_first = not self.known
+        if is_first and self.script not in loggers:
+            self.rename_script()
+        for name in loggers.keys() | self.known.keys():
+            wanted = loggers.get(name, Logger())
+            if name == "*" and wanted != self.known.get(name):
+                logging.disable(wanted.level)
+            elif wanted != self.known.get(name):
+                self.configure(name, wanted, is_first)
+        self.known = loggers
+        if logging.lastResort is not None:
+            logging.lastResort.setLevel(logging.WARNING)
+
+    def rename_script(self) -> None:
+        known = logging.root.manager.loggerDict
+        logging.getLogger(self.script)
+        for name, logger in list(known.items()):
+            if isinstance(logger, logging.Logger) and (name + ".").startswith(self.script + "."):
+                logger.name = "__main__" + name[len(self.script):]
+                known[logger.name] = logger
+
+    def configure(self, name: str, wanted: Logger, is_first: bool) -> None:
+        logger = logging.getLogger(name)
+        logger.setLevel(wanted.level)
+        logger.propagate, logger.disabled = wanted.propagate, wanted.disabled
+        replaces_all = is_first and (wanted.has_handlers or not name)  # those of the import, which the caller has too
+        logger.handlers = [kept for kept in logger.handlers if not replaces_all and not isinstance(kept, Forwarder)]
+        if wanted.has_handlers:
+            logger.handlers.append(Forwarder(self, name))
+
+
+class Forwarder(logging.Handler):
+    """Stands for the handlers of one of the caller's loggers."""
+
+    def __init__(self, loggers: Loggers, logger: str) -> None:
+        super().__init__()
+        self.loggers, self.logger = loggers, logger
+
+    def emit(self, record: logging.LogRecord) -> None:
+        try:
+            line = LINE.format(record)  # also sets message and exc_text
+            if self.loggers.last is not record:
+                self.loggers.last = record
+                os.write(2, (line + "\n").encode(errors="backslashreplace"))
+            attributes = {name: as_data(value) for name, value in vars(record).items() if name != "args"}
+            attributes.update(msg=record.message, args=None, exc_info=None)
+            if record.processName == "MainProcess":  # nobody has imported multiprocessing
+                attributes["processName"] = self.loggers.process_name
+            # A library that is imported only now adds the handler that it has also added in the caller.
+            others = logging.getLogger(self.logger).handlers if self.logger else []
+            is_printed = any(type(handler) is logging.StreamHandler for handler in others)
+            self.loggers.send(pickle.dumps((self.logger, is_printed, attributes), PROTOCOL))
+        except Exception:
+            self.handleError(record)
+
+
+def as_data(value: Any, depth: int = 4) -> Any:
+    """Returns a value that the caller can load without any code of the program."""
+    if is_atom(value) or type(value) in (str, bytes):
+        return value
+    if depth and type(value) in (list, tuple):
+        return type(value)(as_data(item, depth - 1) for item in value)
+    if depth and type(value) is dict:
+        return {as_data(key, 0): as_data(item, depth - 1) for key, item in value.items()}
+    return str(value)
+
+
+MAX_OUTPUT = 8 << 20  # of one task, in bytes
+
+
+class Observer:
+    """Notes what the calls print and which random numbers they draw, so that their caller learns of it."""
+
+    def __init__(self) -> None:
+        self.is_on = False
+        self.output: List[Tuple[int, bytearray]] = []
+        self.size = 0
+        for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
+            raw: Any = stream.buffer  # handlers of logging keep the stream, so replacing sys.stderr would miss them
+            raw.write = functools.partial(self.write, fd, raw.write)
+
+    def start(self) -> None:
+        self.is_on, self.output, self.size = True, [], 0
+
+    def stop(self) -> List[Tuple[int, bytes]]:
+        """Returns the output with its file descriptors."""
+        for stream in sys.stdout, sys.stderr:
+            try:
+                stream.flush()
+            except Exception:
+                pass  # the call has closed or replaced it
+        self.is_on = False
+        output = [(fd, bytes(data)) for fd, data in self.output]
+        if self.size >= MAX_OUTPUT:
+            output.append((2, b"\npytasks: the output of a task is cut off after %d MiB\n" % (MAX_OUTPUT >> 20)))
+        return output
+
+    def write(self, fd: int, write: Callable[[Any], int], data: Any) -> int:
+        count = write(data)
+        if self.is_on and count:
+            if self.size < MAX_OUTPUT:
+                if not self.output or self.output[-1][0] != fd:
+                    self.output.append((fd, bytearray()))
+                self.output[-1][1].extend(bytes(data)[:min(count, MAX_OUTPUT - self.size)])
+            self.size += count
+        return count
+
+    def add_record(self, data: bytes) -> None:
+        if self.is_on:
+            if self.size < MAX_OUTPUT:
+                self.output.append((RECORD, bytearray(data)))
+            self.size += len(data)
+
+
+class Generators:
+    """The global generators of random numbers, before the first calls of a worker. If the program has seeded one, every
+    worker has the same stream."""
+
+    def __init__(self) -> None:
+        found = {
+            "random": getattr(sys.modules.get("random"), "_inst", None),
+            "numpy.random": getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None),
+        }
+        self.generators = {name: value for name, value in found.items() if value is not None}
+        self.before = {name: state_of(value) for name, value in self.generators.items()}
+
+    def used(self, pack: Any) -> List[str]:
+        """Returns the name and the first state of each generator that the calls have drawn from. It returns none if a
+        function of the program sets a seed, because then each call may have its own stream."""
+        used = [name for name, value in self.generators.items() if state_of(value) != self.before[name]]
+        modules = [module for module in list(sys.modules.values()) if used and hasattr(module, "__dict__")]
+        for module in [module for module in modules if pack.modules.contains(vars(module).get("__file__"))]:
+            for value in list(vars(module).values()):
+                for function in list(vars(value).values()) if isinstance(value, type) else [value]:
+                    if isinstance(function, types.FunctionType) and "seed" in function.__code__.co_names:
+                        return []
+        return ["%s %s" % (name, self.before[name]) for name in used]
+
+
+def state_of(generator: object) -> str:
+    return hashlib.sha256(pickle.dumps(generator)).hexdigest()
+
 
 NAME = "PytasksWorker-%d"
 # After results of this size, a task starts no more calls: the results of all running tasks must fit on each disk.

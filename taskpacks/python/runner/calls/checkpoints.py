@@ -23,8 +23,7 @@ from pytasks._values.exact.tags import Refused, refuse
 from pytasks._values.failures import ClusterError
 from pytasks._values.plain import decode_request
 
-from ..values.files import ResultFiles
-from ..values.results import MAX_RESULT
+from ..values.results import MAX_RESULT, ResultFiles
 from . import protocol
 
 ASK_EVERY = 0.1  # how often a task that reads stopping asks the node at most, in seconds

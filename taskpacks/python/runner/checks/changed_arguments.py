@@ -154,7 +154,7 @@ class Snapshot:
             array = array.base
         mapping = array.obj if type(array) is memoryview else array
         if type(mapping).__module__ == "mmap" and id(mapping) not in self.mappings:
-            from pytasks._values.mappings import Kept
+            from pytasks._values.buffers import Kept
 
             is_unchanged = Kept(mapping, NO_FILE).is_unchanged
             self.mappings[id(mapping)] = is_unchanged()

@@ -1,8 +1,9 @@
-"""Writes results and items as JSON for the node. See pytasks._values for the tags."""
+"""Writes results and items as JSON for the node, and hands it their files. See pytasks._values for the tags."""
 
 from __future__ import annotations
 
 import json
+import os
 
 from pytasks._base import runtime
 from pytasks._base.json_text import JSONError
@@ -11,13 +12,50 @@ from pytasks._values.converted import SCALARS, TAG, convert, is_huge, not_json, 
 from pytasks._values.plain import SIMPLIFIERS, encode, to_json, writing
 
 from ..base.errors import ResultError
-from .files import ResultFiles
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Iterator
+    from typing import Any, Callable, Dict, Iterator, List, Tuple
 
     from ..checks.changed_arguments import Arguments
+
+
+class ResultFiles:
+    """The new files in one result or item. The node runs on the same machine, so it only needs their paths."""
+
+    def __init__(self, folder: str, continues: bool) -> None:
+        """folder is the working directory of the call. If the task continues, it may change its files, so the node
+        gets copies."""
+        self.folder, self.continues = folder, continues
+        self.paths: List[str] = []
+        self.known: Dict[int, Tuple[Any, str]] = {}  # each File and its path, by its id
+
+    def send(self, file: Any) -> Dict[str, str]:
+        """Returns the JSON object for a File of this machine."""
+        if id(file) not in self.known:
+            self.paths.append(self.place(file))
+            self.known[id(file)] = file, self.paths[-1]
+        return {"$file": "", "path": self.known[id(file)][1], "name": file.name, "type": file.type or ""}
+
+    def place(self, file: Any) -> str:
+        """Returns a path in the folders of the task that has the content of a File."""
+        folder = os.path.realpath(self.folder)
+        if file._parts is not None:
+            path = new_path(folder)
+            with open(path, "xb") as out:
+                out.writelines(file._parts)
+            return path
+        path = os.path.realpath(file._path)
+        if self.continues or not path.startswith(os.path.dirname(folder) + os.sep):  # that has all folders of the task
+            import shutil
+
+            return shutil.copyfile(path, new_path(folder))
+        return path
+
+
+def new_path(folder: str) -> str:
+    return os.path.join(folder, ".pytasks-" + os.urandom(8).hex())
+
 
 MAX_RESULT = 64 << 20  # if the node does not say, in bytes
 PATH_TAG = '{"%s":"path","value":' % TAG

@@ -12,8 +12,7 @@ from .._base.text import clean_variable
 from .._calls.future import TaskFuture
 from .._calls.submitter import Queue
 from .._transport.credentials import DEFAULT_ADDRESS, read_addresses, read_token
-from .._transport.login import Login, from_environment
-from .._transport.nodes import Nodes
+from .._transport.nodes import Login, Nodes, from_environment
 from .._values.failures import ClusterError
 
 LOGIN = ("PYTASKS_PASSWORD", "PYTASKS_PASSWORD_FILE", "PYTASKS_USER")

@@ -28,7 +28,7 @@ from .._transport.connection import is_temporary
 from .._values.failures import ClusterError, explain_type
 from .._values.plain import Tagged, dump
 from .function import block
-from .progress import Bar
+from .map import Bar
 from .steps import Placeholder, Step, condition, item, line_of_caller, refuse_texts
 
 POLL = 10  # how long one request waits for the end of a workflow, in seconds

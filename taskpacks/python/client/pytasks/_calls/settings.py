@@ -23,9 +23,7 @@ from typing import AbstractSet, Any, Callable
 from .._base.json_text import JSONError
 from .._base.notices import tell
 from .._base.runtime import original
-from .._checks.assigned_variables import check_assigned
-from .._checks.library_settings import Setters
-from .._checks.seeds import check_seeds
+from .._checks.process_state import Setters, check_assigned, check_seeds
 from .._program import hooks
 from .._program.classifier import Kind, check_files, classify, has_metaclass, is_stale
 from .._program.extraction import Definitions

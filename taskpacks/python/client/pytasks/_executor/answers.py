@@ -15,8 +15,8 @@ from typing import Any, Callable, Dict, List, Optional, Set, Tuple
 
 from .._base import runtime
 from .._base.unread_calls import log
-from .._checks.assigned_variables import check_assigned
 from .._checks.missed import Differences
+from .._checks.process_state import check_assigned
 from .._values.failures import TaskFailed, failure_of
 from .envelope import RECORD, Answer, Failure, handle_record, unseal
 from .pickling import Incompatible, Parcel, differences, load

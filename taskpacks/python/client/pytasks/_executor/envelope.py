@@ -126,7 +126,7 @@ def weigh(parcel: Parcel) -> Tuple[int, int]:
     return size, files
 
 
-# ---- Loggers and their records; runner/adapters/log_records.py is the worker's side ----
+# ---- Loggers and their records; runner/adapters/executor.py is the worker's side ----
 
 RECORD = 0  # in the output of a task, stands in the place of a file descriptor
 

@@ -17,7 +17,7 @@ from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Dict, List, Optional, Set
 
 from .._calls.submitter import is_too_large
-from .._checks.seeds import is_generator
+from .._checks.process_state import is_generator
 from .display import name_of
 from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
 from .jobs import Future

@@ -22,8 +22,7 @@ from .._base import runtime
 from .._base.module_names import NOTEBOOK
 from .._base.notices import tell
 from .._checks.hashes import check_calls
-from .._checks.library_settings import Setters
-from .._checks.seeds import is_generator
+from .._checks.process_state import Setters, is_generator
 from .._program import script, state, views
 from .._program.classifier import Kind, check_files, classify, is_stale
 from .._program.extraction import Definitions

@@ -1,17 +1,104 @@
-"""The content of Files as memory: large values are sent from their own buffers, and arrive in buffers of their own."""
+"""The content of Files as memory: large values are sent from their own buffers, and arrive in buffers of their own. The
+mappings of a call's values are kept for the next call, which often has the same.
+
+With a new mapping, each call would pay for a page fault wherever it reads. A mapping is used again only if nothing
+refers to it, and Linux says that nothing has written to it."""
 
 from __future__ import annotations
 
 import mmap
 import os
 import pickle
+import sys
+import threading
 import weakref
 
-from .mappings import keep, reuse
+from .._base import runtime
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Iterable, List
+
+MAX_KEPT = 8
+MAX_KEPT_BYTES = 128 << 20  # of all together; they count for the size at which a node replaces a worker
+
+# /proc/self/pagemap has 8 bytes for each page. These flags are in the highest one.
+PRESENT, SWAPPED, OF_FILE = 0x80, 0x40, 0x20
+UNCHANGED = bytes(flags for flags in range(256) if flags & OF_FILE or not flags & (PRESENT | SWAPPED))
+
+
+class Kept:
+    """A mapping of a whole file."""
+
+    def __init__(self, mapping: mmap.mmap, info: os.stat_result) -> None:
+        self.mapping, self.info = mapping, info
+        self.unshared = object()  # shows what getrefcount returns for a single reference
+        self.is_wanted = True  # by the running call
+
+    def is_unused(self) -> bool:
+        """Arrays may refer to a mapping without a view, so only the number of references tells."""
+        return sys.getrefcount(self.mapping) == sys.getrefcount(self.unshared)
+
+    def is_unchanged(self) -> bool:
+        """Reports whether no page has been copied for a write. Returns False if that is unknown."""
+        try:
+            import ctypes
+
+            self.mapping[0]  # a kernel that does not report this page says nothing about the others
+            first = ctypes.addressof(ctypes.c_char.from_buffer(self.mapping)) // mmap.PAGESIZE
+            count = -(-len(self.mapping) // mmap.PAGESIZE)
+            with open("/proc/self/pagemap", "rb", buffering=0) as pages:
+                flags = os.pread(pages.fileno(), 8 * count, 8 * first)[7 if sys.byteorder == "little" else 0::8]
+        except (AttributeError, ImportError, OSError, ValueError):  # a project may have a ctypes.py
+            return False
+        return len(flags) == count and bool(flags[0] & OF_FILE) and not flags.translate(None, UNCHANGED)
+
+
+kept: list[Kept] = []  # guarded by lock
+lock = threading.Lock()  # nobody waits for it: after a fork, it may stay locked
+
+
+def reuse(info: os.stat_result) -> memoryview | None:
+    """Returns a mapping of a file that is as good as new, if there is one."""
+    if not lock.acquire(blocking=False):
+        return None
+    try:
+        for old in [old for old in kept if os.path.samestat(old.info, info) and old.is_unused()]:
+            if old.info.st_size == info.st_size and old.is_unchanged():
+                old.is_wanted = True
+                return memoryview(old.mapping)
+            kept.remove(old)
+        return None
+    finally:
+        lock.release()
+
+
+def keep(mapping: mmap.mmap, info: os.stat_result) -> None:
+    """Adds a new mapping, in place of the oldest ones if there is no room."""
+    if info.st_size > MAX_KEPT_BYTES or not lock.acquire(blocking=False):
+        return
+    try:
+        kept.append(Kept(mapping, info))
+        while len(kept) > MAX_KEPT or sum(old.info.st_size for old in kept) > MAX_KEPT_BYTES:
+            del kept[0]
+    finally:
+        lock.release()
+
+
+def end_call() -> None:
+    """Forgets the mappings that the call did not ask for, and those whose changes take memory."""
+    if not kept or not lock.acquire(blocking=False):
+        return
+    try:
+        kept[:] = [old for old in kept if old.is_wanted and old.is_unchanged()]
+        for old in kept:
+            old.is_wanted = False
+    finally:
+        lock.release()
+
+
+runtime.call_ended.append(end_call)
+
 
 SMALLEST_MAPPING = 1 << 16  # reading smaller files is cheaper than mapping them, in bytes
 MAX_MAPPINGS = 256  # each keeps a file open, and a process can often have only 1,024

@@ -229,16 +229,16 @@ def is_own(cls: Optional[type]) -> bool:
 
 def own_names(cls: type) -> list[str]:
     """Returns the names of those among a class and its bases that is_own accepts."""
-    from .exact import names
+    from .exact import classes
 
-    found = [names.name_of(base) for base in cls.__mro__ if is_own(base) and names.is_findable(base)]
+    found = [classes.name_of(base) for base in cls.__mro__ if is_own(base) and classes.is_findable(base)]
     return [name for name in found if len(name) <= 200][:10]
 
 
 def find_own(name: str) -> Optional[type]:
-    from .exact import names
+    from .exact import classes
 
-    cls = names.find(name)
+    cls = classes.find(name)
     return cls if is_own(cls) else None
 
 

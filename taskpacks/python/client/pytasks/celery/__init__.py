@@ -12,7 +12,7 @@ except ModuleNotFoundError as err:
         raise
     raise ModuleNotFoundError("pytasks.celery needs Celery: add celery to the dependencies of the project") from None
 
-from . import _control, _internals, _url
+from . import _client, _control, _internals
 
-_internals.register(_url.SCHEMES, __name__ + "._transport:Transport", __name__ + "._backend:Backend")
+_internals.register(_client.SCHEMES, __name__ + "._transport:Transport", __name__ + "._backend:Backend")
 _control.install()

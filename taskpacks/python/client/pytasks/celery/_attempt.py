@@ -13,7 +13,7 @@ import os
 from typing import Any, Counter, Dict, List, Mapping, Optional, Set
 
 from .._base import runtime
-from ._ids import cluster_id
+from ._messages import cluster_id
 
 running: Dict[str, "Attempt"] = {}  # by the id in the cluster
 

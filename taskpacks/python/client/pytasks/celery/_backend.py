@@ -16,9 +16,9 @@ from kombu.utils.functional import LRUCache
 
 from .._adapter import Record
 from .._base import runtime
-from . import _attempt, _chords, _client, _ids, _internals, _messages, _outcomes, _publish, _url, _waiting
+from . import _attempt, _chords, _client, _internals, _messages, _outcomes, _publish, _waiting
+from ._messages import KEY
 from ._outcomes import Outcome
-from ._payload import KEY
 
 MAX_PROGRESS = 48 << 10  # bytes of a state that fit into the progress of a task, beside its history
 MAX_HISTORY, MAX_IN_HISTORY = 10, 1 << 10  # states, and bytes of each
@@ -36,7 +36,7 @@ class Backend(BaseBackend):
 
     def __init__(self, *args: Any, **kwargs: Any) -> None:
         super().__init__(*args, **kwargs)
-        self.target = _url.parse(self.url or "")
+        self.target = _client.parse_url(self.url or "")
         self.unread = _waiting.Unread()
 
     @property
@@ -47,7 +47,7 @@ class Backend(BaseBackend):
                 "the result backend pytasks:// reads the tasks of a cluster, so the broker must be pytasks://, too"
             )
         broker = _client.broker_of(self.app)
-        if self.target == _url.Target():
+        if self.target == _client.Target():
             return broker
         return _client.client_of(self.url, bool(self.app.conf.broker_use_ssl))
 
@@ -58,7 +58,7 @@ class Backend(BaseBackend):
     def as_uri(self, include_password: bool = False) -> str:
         url = self.url or "pytasks://"
         url = "pytasks+" + url if url.startswith("http") else url
-        return url if include_password else _url.hide(url)
+        return url if include_password else _client.hide_secrets(url)
 
     def __reduce__(self, args: Any = (), kwargs: Any = None) -> Any:
         return super().__reduce__(args, kwargs)  # without the URL, because a pickled AsyncResult must hold no login
@@ -138,15 +138,16 @@ class Backend(BaseBackend):
         if self.is_local(task_id):
             eager_outcomes.pop(task_id, None)
             return
-        id = _ids.cluster_id(task_id)
-        for one in (id, _ids.beside(id, "state")):
+        id = _messages.cluster_id(task_id)
+        for one in (id, _messages.id_beside(id, "state")):
             record = self.cluster.record(one, is_latest=True)
             if record is not None and (record["status"] in _outcomes.FINISHED or _publish.is_stored(record)):
                 if not _publish.remove(self.cluster, record):
                     _client.log.warning("keeping the result of %s, because a chord or a workflow needs it", task_id)
 
     def _save_group(self, group_id: str, result: Any) -> Any:
-        id, outcome = _ids.beside(group_id, "group"), self.to_outcome(result.as_tuple(), states.SUCCESS, None, None)
+        id = _messages.id_beside(group_id, "group")
+        outcome = self.to_outcome(result.as_tuple(), states.SUCCESS, None, None)
         if self.is_local(id):
             eager_outcomes[id] = outcome
         elif _publish.put(self.cluster, self.app, id, outcome, {}, replace=True) is not None:
@@ -154,12 +155,12 @@ class Backend(BaseBackend):
         return result
 
     def _delete_group(self, group_id: str) -> None:
-        self._forget(_ids.beside(group_id, "group"))
+        self._forget(_messages.id_beside(group_id, "group"))
 
     # ---- Reading ----
 
     def _restore_group(self, group_id: str) -> Optional[Meta]:
-        outcome, _ = self.read(_ids.beside(group_id, "group"))
+        outcome, _ = self.read(_messages.id_beside(group_id, "group"))
         if "result" not in outcome:
             return None
         return {"result": result_from_tuple(_outcomes.load_value(self, outcome["result"]), self.app)}

@@ -10,7 +10,7 @@ from typing import Any, Collection, Dict, Iterator, List, Mapping, Optional
 from celery import Task, schedules, signals
 
 from .._adapter import digest, shorten
-from . import _internals, _routing, _url
+from . import _client, _internals, _options
 from ._options import for_message
 
 SENDER = "celery.send_periodic"  # the task that sends the entries which a schedule cannot submit by itself
@@ -33,7 +33,7 @@ class Unsupported(Exception):
 def table_of(app: Any) -> Dict[Any, Any]:
     """Returns beat_schedule, which includes the entries of add_periodic_task, with the entry that beat adds itself."""
     table, url = dict(app.conf.beat_schedule or {}), app.backend_cls or app.conf.result_backend
-    if url and not _url.is_ours(url) and app.conf.result_expires and not app.backend.supports_autoexpire:
+    if url and not _client.is_our_url(url) and app.conf.result_expires and not app.backend.supports_autoexpire:
         table.setdefault(CLEANUP, {"task": CLEANUP, "schedule": schedules.crontab(0, 4), "options": {"expires": 43200}})
     return table
 
@@ -118,7 +118,7 @@ def schedules_of(app: Any, task: Any, meta: Mapping[str, Any]) -> Dict[str, Dict
             continue
         args, kwargs, options = (entry.args or (), entry.kwargs, options_of(entry)) if is_direct else ((name,), {}, {})
         try:
-            routed = _routing.route(app, task, options)
+            routed = _options.route(app, task, options)
             schedule["args"] = arguments_for(app, task.name, args, kwargs, options)
             schedule["options"] = for_message(meta, {"timelimit": [routed["time_limit"]]}, routed, routed["queue"])
         except Exception as err:  # serializers raise what they like
@@ -143,7 +143,7 @@ def is_fixed(app: Any, entry: Any) -> bool:
         and (expires is None or isinstance(expires, (int, float)) and expires >= 0.001)
         and not any(isinstance(value, BeatLazyFunc) for value in values)
         and len(repr(values)) <= MAX_INLINE
-        and _routing.has_fixed_routes(app)
+        and _options.has_fixed_routes(app)
         and not signals.before_task_publish.has_listeners(task.name)
         and not signals.after_task_publish.has_listeners(task.name)
         and not _internals.has_beat_hooks()

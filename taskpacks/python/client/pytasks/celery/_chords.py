@@ -9,9 +9,9 @@ from celery.exceptions import ChordError
 from celery.result import ResultSet
 
 from .._adapter import Record
-from . import _attempt, _ids, _internals, _options, _outcomes, _payload, _publish, _waiting
+from . import _attempt, _internals, _messages, _options, _outcomes, _publish, _waiting
 from ._client import log
-from ._payload import KEY
+from ._messages import KEY
 
 MAX_AFTER = 100_000  # tasks that one task can wait for
 
@@ -61,11 +61,11 @@ def submit_join(backend: Any, group_id: str, shapes: List[Shape], body: Any) -> 
     serializer = body.options.get("serializer") or getattr(app.tasks.get(body.task), "serializer", None)
     envelope = {
         "group": group_id, "members": shapes, "awaited": min(len(ids), MAX_AFTER),
-        "body": _payload.dump(body, serializer or app.conf.task_serializer),
+        "body": _messages.dump_payload(body, serializer or app.conf.task_serializer),
         "root_id": parent and (parent.request.root_id or parent.request.id),
         "priority": body.options.get("priority"),
     }
-    id = _ids.beside(group_id, "chord")
+    id = _messages.id_beside(group_id, "chord")
     _publish.add_context(envelope, id, _attempt.new_key(id))
     known = _publish.internal_task(client, app, _publish.JOIN)
     task = {"type": known.name, "id": id, "args": {KEY: envelope}, "after": ids[:MAX_AFTER]}
@@ -76,7 +76,7 @@ def join(app: Any, accept: Any, arguments: Mapping[str, Any]) -> str:
     """Runs the task JOIN. Returns its result, which is the id of the body."""
     envelope, backend = arguments[KEY], app.backend
     with _attempt.Attempt(envelope) as attempt:
-        body = app.signature(_payload.load(envelope["body"], accept))
+        body = app.signature(_messages.load_payload(envelope["body"], accept))
         members = Members(backend, envelope)
         members.read(envelope["members"])
         last = max(members.records, key=lambda id: members.records[id].get("finished_at", ""), default=None)
@@ -108,7 +108,7 @@ def leave_out_errbacks(body: Any, called: Set[str]) -> List[str]:
     these and of the others."""
     errbacks = body.options.get("link_error") or []
     errbacks = [errbacks] if isinstance(errbacks, dict) else errbacks
-    digests = [_ids.derived(errback["task"], list(errback["args"]), errback["kwargs"]) for errback in errbacks]
+    digests = [_messages.derived_id(errback["task"], list(errback["args"]), errback["kwargs"]) for errback in errbacks]
     if called:
         body.options["link_error"] = [errback for errback, digest in zip(errbacks, digests) if digest not in called]
     return sorted(called.union(digests))
@@ -205,4 +205,4 @@ def give_ids(signatures: Iterable[Any], *seed: object) -> None:
         if signature.get("subtask_type") in ("chain", "group", "chord"):
             give_ids(parts_of(signature), *seed, index)
         elif signature.get("subtask_type") != "chunks":
-            signature.setdefault("options", {}).setdefault("task_id", _ids.derived(*seed, index))
+            signature.setdefault("options", {}).setdefault("task_id", _messages.derived_id(*seed, index))

@@ -9,7 +9,7 @@ import celery
 from celery.utils.time import rate
 
 from .._adapter import queue_labels, shorten
-from . import _beat, _routing
+from . import _beat, _options
 from ._options import priority_of, timeout_of
 
 MAX_ATTEMPTS = 100
@@ -27,13 +27,13 @@ def prepare(app: Any) -> None:
 def spec_options(app: Any, task: Any, pack: Any) -> Dict[str, Any]:
     """Returns the fields of the task's Spec that follow from its settings. Celery has already applied the defaults of
     the application and task_annotations to the task, except for the time limits."""
-    meta: Dict[str, Any] = {"name": task.name, "priorities": _routing.priority_order(app, pack.options)}
+    meta: Dict[str, Any] = {"name": task.name, "priorities": _options.priority_order(app, pack.options)}
     labels = queue_labels(pack.options)
     if labels:
         meta["queues"] = labels
     concurrency = concurrency_of(app, pack)
     try:
-        routed = _routing.route(app, task, {})
+        routed = _options.route(app, task, {})
         spec: Dict[str, Any] = {
             "release": "latest",
             "timeout": round(timeout_of(task.time_limit or app.conf.task_time_limit) * 1e9),
@@ -108,6 +108,7 @@ def has_shared_pool(app: Any) -> bool:
 
 def warnings(app: Any, pack: Any) -> List[str]:
     """Returns what the install tells the user about the application."""
-    from . import _redis_users, _settings
+    from . import _settings
 
-    return _settings.report(app, pack.options, has_shared_pool(app)) + _beat.report(app) + _redis_users.report(app)
+    lines = _settings.report(app, pack.options, has_shared_pool(app))
+    return lines + _beat.report(app) + _settings.report_redis_users(app)

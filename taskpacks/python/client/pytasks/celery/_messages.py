@@ -1,5 +1,6 @@
 # mypy: disable-error-code="import"
-"""Turns a message of Celery into the arguments of a task, and back.
+"""Turns a message of Celery into the id and the arguments of a task, and back. What a serializer has written goes into
+the task's JSON as it is if that changes nothing, otherwise as text.
 
 The arguments have the names of the function's parameters. The one named $celery, the envelope, has the rest:
 
@@ -14,8 +15,12 @@ The arguments have the names of the function's parameters. The one named $celery
 
 _attempt.py adds what a task keeps between its attempts. A call without an envelope is not from Celery."""
 
+import base64
+import itertools
 import json
-from typing import Any, Dict, Mapping, NamedTuple, Optional, Sequence, Tuple
+import re
+import uuid
+from typing import Any, Collection, Dict, Mapping, NamedTuple, Optional, Sequence, Tuple, Union
 
 import kombu
 from celery.exceptions import InvalidTaskError
@@ -26,8 +31,93 @@ from kombu.utils import json as kombu_json
 from .. import _adapter
 from .._adapter import Call, bind
 from .._base.signature import signature
-from . import _payload
-from ._payload import JSON, KEY, Payload
+
+VALID_ID = re.compile(r"(?!\.+$)[A-Za-z0-9._:-]{1,128}")
+NAMESPACE = uuid.UUID("0f6c1d1e-52b4-4f0b-9d43-6a8e3c7b21d5")
+
+
+def cluster_id(celery_id: object) -> str:
+    """Returns the id of the task in the cluster. It is the same, unless the cluster does not accept that."""
+    text = str(celery_id)
+    return text if VALID_ID.fullmatch(text) else derived_id(text)
+
+
+def derived_id(*parts: object) -> str:
+    """Returns a UUID that is always the same for the same parts."""
+    return str(uuid.uuid5(NAMESPACE, ascii(parts)))
+
+
+def id_beside(celery_id: object, purpose: str) -> str:
+    """Returns the id of another task that belongs to an id, such as its replacement."""
+    return cluster_id("%s:%s" % (celery_id, purpose))
+
+
+KEY = "$celery"  # holds what Celery needs, in the arguments and in the result of a task
+JSON = "application/json"
+MAX_DEPTH = 80  # the cluster accepts arguments with 100 levels, and the adapter adds some
+RESERVED = re.compile(r'"\$(?:celery|file|pytasks|settings)"|\\ud[89a-f]')  # and halves of characters
+NO_BRACKET = re.compile(r'"(?:[^"\\]|\\.)*"|[^][{}"]+')
+
+Payload = Dict[str, Any]  # has "value", or "type" and "encoding" with "text" or "base64"
+Data = Union[str, bytes]
+
+
+def pack_payload(content_type: str, encoding: str, data: Data) -> Payload:
+    if content_type == JSON:
+        try:
+            return {"value": plain(data if isinstance(data, str) else data.decode())}
+        except ValueError:
+            pass
+    return opaque(content_type, encoding, data)
+
+
+def opaque(content_type: str, encoding: str, data: Data) -> Payload:
+    if isinstance(data, str) and data.isascii():
+        return {"type": content_type, "encoding": encoding, "text": data}
+    raw = data.encode("utf-8", "surrogatepass") if isinstance(data, str) else data
+    return {"type": content_type, "encoding": encoding, "base64": base64.b64encode(raw).decode()}
+
+
+def plain(text: str) -> Any:
+    """Parses JSON. It raises a ValueError if the cluster would refuse the value, or read it in its own way."""
+    if text.count("[") + text.count("{") > MAX_DEPTH and depth_of(text) > MAX_DEPTH:
+        raise ValueError("too many levels")
+    value = json.loads(text)
+    written = json.dumps(value, allow_nan=False)
+    if written != text:  # another library may write numbers that a float cannot hold, such as 1.10
+        json.loads(text, parse_float=check_float)
+    found = set(RESERVED.findall(written))
+    if any(part.startswith('"') for part in found):
+        raise ValueError("a reserved key")
+    if found:
+        json.dumps(value, ensure_ascii=False).encode()  # fails for a surrogate without its partner
+    return value
+
+
+def check_float(text: str) -> None:
+    if repr(float(text)) != text:
+        raise ValueError("not a float")
+
+
+def depth_of(text: str) -> int:
+    return max(itertools.accumulate(1 if char in "[{" else -1 for char in NO_BRACKET.sub("", text)), default=0)
+
+
+def data_of(payload: Payload) -> Data:
+    """Returns what the serializer has written."""
+    if "value" in payload:
+        return json.dumps(payload["value"])
+    return str(payload["text"]) if "text" in payload else base64.b64decode(payload["base64"])
+
+
+def dump_payload(value: Any, serializer: str) -> Payload:
+    return pack_payload(*serialization.dumps(value, serializer=serializer))
+
+
+def load_payload(payload: Payload, accept: Optional[Collection[str]]) -> Any:
+    """Decodes a payload. It raises ContentDisallowed unless its content type is in accept."""
+    return serialization.loads(data_of(payload), payload.get("type", JSON), payload.get("encoding"), accept=accept)
+
 
 ELSEWHERE = "(in $celery)"  # stands for a required argument that only the envelope has
 MAX_DECOMPRESSED = 16 << 10  # a compressed message up to this size, in bytes, is stored readable
@@ -44,7 +134,7 @@ USUAL_DELIVERY = {"exchange": "", "routing_key": "celery"}
 class Message(NamedTuple):
     """What Celery publishes."""
 
-    body: _payload.Data
+    body: Data
     content_type: str
     encoding: str
     headers: Dict[str, Any]
@@ -67,9 +157,9 @@ def to_arguments(message: Message, call: Call) -> Dict[str, Any]:
     # Applications set argsrepr to keep secrets off the screen.
     is_secret = any(message.properties.get(name) is not None for name in ("argsrepr", "kwargsrepr"))
     if is_secret or "compression" in headers:
-        payload = _payload.opaque(message.content_type, message.encoding, as_bytes(body))
+        payload = opaque(message.content_type, message.encoding, as_bytes(body))
     else:
-        payload = _payload.pack(message.content_type, message.encoding, body)
+        payload = pack_payload(message.content_type, message.encoding, body)
     arguments: Optional[Dict[str, Any]] = None
     if "value" in payload:
         args, kwargs, embed = payload["value"]
@@ -92,7 +182,7 @@ def to_arguments(message: Message, call: Call) -> Dict[str, Any]:
     return arguments
 
 
-def as_bytes(data: _payload.Data) -> bytes:
+def as_bytes(data: Data) -> bytes:
     return data.encode() if isinstance(data, str) else data
 
 
@@ -116,7 +206,7 @@ def unusual_options(message: Message, headers: Dict[str, Any]) -> Any:
     }
     text = kombu_json.dumps({name: part for name, part in parts.items() if part})  # as Redis gets them
     try:
-        return _payload.plain(text)
+        return plain(text)
     except ValueError:
         return text
 
@@ -145,7 +235,7 @@ def arguments_for(
 
 
 def route(app: Any, task: Any, options: Mapping[str, Any]) -> Tuple[str, Any]:
-    from ._routing import route
+    from ._options import route
 
     routed = route(app, task, options)
     return routed["queue"], routed.get("priority") or 0
@@ -201,7 +291,7 @@ def to_message(
     properties: Dict[str, Any] = {"correlation_id": id, "reply_to": ""}
     properties.update(USUAL_PROPERTIES, **options.get("properties", {}))
     message = kombu.Message(
-        _payload.data_of(body), content_type=body.get("type", JSON), content_encoding=body.get("encoding", "utf-8"),
+        data_of(body), content_type=body.get("type", JSON), content_encoding=body.get("encoding", "utf-8"),
         headers=headers, properties=properties, delivery_info=delivery, accept=accept,
     )
     if message.errors:

@@ -19,8 +19,8 @@ from typing import Any, Dict, List, Mapping, Optional
 
 from celery import exceptions, states
 
-from . import _payload
-from ._payload import JSON, KEY
+from . import _messages
+from ._messages import JSON, KEY
 
 FINISHED = ("SUCCESS", "FAILURE", "REVOKED")  # in the cluster
 MAX_EXCEPTION = 19 << 10  # the cluster keeps 20 KiB about an exception
@@ -32,20 +32,20 @@ Outcome = Dict[str, Any]
 NOTHING: Outcome = {"state": states.PENDING}
 
 
-def dump_value(backend: Any, value: Any) -> _payload.Payload:
+def dump_value(backend: Any, value: Any) -> _messages.Payload:
     """Serializers other than JSON get a dict, as they do from Celery's own backends."""
-    return _payload.dump(value if backend.content_type == JSON else {"result": value}, backend.serializer)
+    return _messages.dump_payload(value if backend.content_type == JSON else {"result": value}, backend.serializer)
 
 
-def load_value(backend: Any, payload: Optional[_payload.Payload]) -> Any:
+def load_value(backend: Any, payload: Optional[_messages.Payload]) -> Any:
     """Like Celery, it decodes only with the result_serializer, whatever else accept_content allows. But results that
     no serializer has written, such as those of the command line's calls, are JSON."""
     if payload is None:
         return None
     if payload.get("type", JSON) == JSON:
-        return _payload.load(payload, {JSON})
+        return _messages.load_payload(payload, {JSON})
     is_accepted = backend.accept is None or backend.content_type in backend.accept
-    return _payload.load(payload, {backend.content_type} if is_accepted else ())["result"]
+    return _messages.load_payload(payload, {backend.content_type} if is_accepted else ())["result"]
 
 
 def of_exception(state: str, cls: type, *args: Any) -> Outcome:

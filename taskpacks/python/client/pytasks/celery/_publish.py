@@ -10,10 +10,10 @@ from .._adapter import Record, TaskType
 from .._base import runtime
 from .._base.forms import parse_time
 from .._transport.tracing import TRACEPARENT, current_traceparent
-from . import _attempt, _ids, _messages, _options, _outcomes
+from . import _attempt, _messages, _options, _outcomes
 from ._client import Client, Refused, log
+from ._messages import KEY
 from ._outcomes import FINISHED, Outcome
-from ._payload import KEY
 
 # The types that every pack has beside the tasks of its application, without the name of the pack.
 STORE, JOIN, ABORT = "celery.store_result", "celery.join_chord", "celery.handle_abort"
@@ -94,7 +94,7 @@ def submit(client: Client, task: Dict[str, Any], known: TaskType, celery_id: str
         envelope = task["args"][KEY]
         envelope["id"] = celery_id
         tags = [*task.get("tags", ()), "reused-id"]  # for _control.revoke
-        try_submit(client, {**task, "id": _ids.beside(task["id"], envelope["key"]), "tags": tags}, known)
+        try_submit(client, {**task, "id": _messages.id_beside(task["id"], envelope["key"]), "tags": tags}, known)
 
 
 def is_revoked(record: Record) -> bool:
@@ -169,7 +169,7 @@ def beside_task(client: Client, id: str, outcome: Outcome) -> Tuple[str, Outcome
     own = _outcomes.of_record(record) if record else _outcomes.NOTHING
     if "follows" in own:
         return beside_task(client, own["follows"], outcome)
-    return _ids.beside(id, "state"), {**outcome, "over": _outcomes.position(own, record)} if record else outcome
+    return _messages.id_beside(id, "state"), {**outcome, "over": _outcomes.position(own, record)} if record else outcome
 
 
 def put(

@@ -1,13 +1,16 @@
 # mypy: disable-error-code="import"
 """Tells the user at the install which settings of the application have no effect, or another one."""
 
+import importlib.util
 import re
+import sys
+from pathlib import Path
 from typing import Any, Dict, List, Mapping
 
 from celery import Task, signals
 from celery.app.defaults import DEFAULTS
 
-from . import _routing, _url
+from . import _client, _options
 
 # The settings that have no effect, and what to use instead. The first pattern that matches a name counts, and None
 # means that the setting works. So settings of workers and brokers that a later Celery adds are also reported.
@@ -51,7 +54,7 @@ def backend(app: Any) -> List[str]:
     url = app.backend_cls or app.conf.result_backend
     if not url:
         return ["there is no result_backend, so get() and chords do not work; to use them, set it to pytasks://"]
-    if not _url.is_ours(url):
+    if not _client.is_our_url(url):
         return ["result_backend is not pytasks://, so results go to that backend, which must keep running"]
     return []
 
@@ -106,12 +109,12 @@ def has_receivers(name: str) -> bool:
 
 def routing(app: Any, options: Mapping[str, Any]) -> List[str]:
     lines = []
-    anywhere = sorted(_routing.known_queues(app) - {app.conf.task_default_queue})
+    anywhere = sorted(_options.known_queues(app) - {app.conf.task_default_queue})
     if anywhere and "queues" not in options:
         lines.append("the tasks of all queues (%s) share all nodes; to keep them apart, give the labels of their nodes "
                      "under queues in [tool.pytasks]" % some(anywhere))
     if "priorities" not in options:
-        is_rabbit = "max" in _routing.priority_order(app, options)
+        is_rabbit = "max" in _options.priority_order(app, options)
         order, other = ("last, as with RabbitMQ", "redis") if is_rabbit else ("first, as with Redis", "rabbitmq")
         lines.append('priority 0 goes %s; for the opposite, set priorities = "%s" in [tool.pytasks]' % (order, other))
     limited = sorted(name for name, task in app.tasks.items() if task.rate_limit and not name.startswith("celery."))
@@ -122,3 +125,50 @@ def routing(app: Any, options: Mapping[str, Any]) -> List[str]:
 
 def some(names: List[str]) -> str:
     return ", ".join(names[:5]) + (" and %d more" % (len(names) - 5) if len(names) > 5 else "")
+
+
+READ = r"""(?:\.get\(|\[|\.)\s*["']?(?:celery_)?(broker_url|result_backend)\b(?!["']?\]?\s*=)"""
+DIRECT = re.compile(r"redis[\w.]*\.from_url\(\s*(?:url=)?[\w.]*?" + READ, re.IGNORECASE)
+FALLBACK = re.compile(r"\bconf" + READ, re.IGNORECASE)
+OWN_SETTING = re.compile(r"""\(\s*["']((?!broker_)[a-z_]+_url)["']""")  # as in conf.get("singleton_backend_url")
+NOT_READ = ("celery", "kombu", "pytasks", "__main__", "__mp_main__")
+MAX_SOURCE = 1 << 20  # how much of a file is read, in bytes
+
+
+def report_redis_users(app: Any) -> List[str]:
+    """Finds code that takes the URL of the broker or of the result backend for that of Redis, as many add-ons do unless
+    they have a URL of their own. They connect only when they are used, so the install reads their source."""
+    lines = []
+    for path, module in sources(app).items():
+        try:
+            with open(path, "rb") as file:
+                text = file.read(MAX_SOURCE).decode(errors="replace")
+        except OSError:
+            continue
+        if "redis" not in text.lower():
+            continue
+        own = sorted(set(OWN_SETTING.findall(text)))
+        read = sorted({name.lower() for name in DIRECT.findall(text) + (FALLBACK.findall(text) if own else [])})
+        urls = [app.conf.get(name) or app.conf.get(name.upper()) for name in own + read] if read else []
+        has_redis = any(str(url).startswith(("redis", "sentinel", "unix")) for url in urls)
+        if any(map(_client.is_our_url, urls)) and not has_redis:
+            lines.append("%s takes %s for the URL of Redis, which pytasks:// is not: keep a Redis running, and %s" % (
+                module, " or ".join(read), "set %s to its URL" % " or ".join(own) if own else "give this code its URL"
+            ))
+    return lines
+
+
+def sources(app: Any) -> Dict[str, str]:
+    """Returns the names of the imported modules by their files, and those of the scheduler, which only beat imports."""
+    found = {}
+    scheduler = re.split("[.:]", str(app.conf.beat_scheduler))[0]
+    spec = importlib.util.find_spec(scheduler) if scheduler.isidentifier() and scheduler not in sys.modules else None
+    for folder in spec and spec.submodule_search_locations or ():
+        found.update({str(path): scheduler for path in sorted(Path(folder).glob("*.py"))})
+    for name, module in list(sys.modules.items()):
+        # Reading an attribute in the usual way would run the code of a lazy module.
+        is_module = issubclass(type(module), type(sys))
+        path = object.__getattribute__(module, "__dict__").get("__file__") if is_module else None
+        if isinstance(path, str) and path.endswith(".py") and name.split(".")[0] not in NOT_READ:
+            found[path] = name
+    return found

@@ -12,7 +12,7 @@ from .. import _version
 from .._adapter import queue_tag
 from .._base import runtime
 from .._transport.connection import is_temporary
-from . import _client, _control, _publish, _url
+from . import _client, _control, _publish
 from ._messages import Message
 
 
@@ -108,4 +108,4 @@ class Transport(virtual.Transport):
 
     def as_uri(self, uri: str, include_password: bool = False, mask: str = "**") -> str:
         url = "pytasks+" + uri if uri.startswith("http") else uri
-        return url if include_password else _url.hide(url, mask)
+        return url if include_password else _client.hide_secrets(url, mask)

@@ -17,7 +17,7 @@ from .._transport import shortcut
 from .._transport.backoff import STREAM_PATIENCE, Backoff
 from .._transport.finished import MAX_IDS, FinishedTasks
 from .._values.failures import ClusterError
-from . import _ids, _outcomes, _publish
+from . import _messages, _outcomes, _publish
 from ._client import Client, Refused, refused
 from ._outcomes import FINISHED, Outcome
 
@@ -35,7 +35,7 @@ PAUSE = 20  # results to read one by one after a request that has brought no oth
 
 def read(client: Client, celery_id: str, id: str = "") -> Tuple[Outcome, Optional[Record]]:
     """Returns the current outcome for an id, and the task that has it. id is that of the task, if it is an alias."""
-    id = id or _ids.cluster_id(celery_id)
+    id = id or _messages.cluster_id(celery_id)
     outcome, record = read_one(client, id)
     if "follows" in outcome:
         return read(client, celery_id, outcome["follows"])
@@ -47,7 +47,7 @@ def read(client: Client, celery_id: str, id: str = "") -> Tuple[Outcome, Optiona
 
 def state_from_outside(client: Client, id: str, position: List[int]) -> Optional[Tuple[Outcome, Record]]:
     """Returns what somebody else has stored for a task, unless the task's own state at a position is newer."""
-    outcome, record = read_one(client, _ids.beside(id, "state"))
+    outcome, record = read_one(client, _messages.id_beside(id, "state"))
     return (outcome, record) if record and outcome.get("over", []) >= position else None
 
 
@@ -116,7 +116,7 @@ def results(
     client: Client, celery_ids: Iterable[str], timeout: Optional[float], tick: float, on_tick: Callable[[], None]
 ) -> Generator[Tuple[str, Outcome, Optional[Record]], None, None]:
     """Yields the ids, outcomes and tasks as they get their results. The tasks need not exist yet."""
-    ids = {_ids.cluster_id(id): id for id in celery_ids}
+    ids = {_messages.cluster_id(id): id for id in celery_ids}
     end = time.monotonic() + (timeout or math.inf)
     without_result: Dict[str, Any] = {}
     beside: Dict[str, str] = {}  # for results that are stored from outside of unfinished tasks
@@ -129,7 +129,7 @@ def results(
                     if record is None:
                         on_tick()
                         if not is_slow and len(ids) <= MAX_BESIDE:  # with these ids, no answer ends by itself
-                            is_slow, beside = True, {_ids.beside(id, "state"): id for id in ids}
+                            is_slow, beside = True, {_messages.id_beside(id, "state"): id for id in ids}
                             break
                     elif "status" not in record:
                         raise Refused(record["message"])
@@ -190,7 +190,7 @@ class Unread:
                 self.read_ahead(client, id)
             record = self.records.pop(id, None)
             if record is None:
-                path = "/task/%s?omit_args=1&wait=%.3f" % (_ids.cluster_id(id), seconds)
+                path = "/task/%s?omit_args=1&wait=%.3f" % (_messages.cluster_id(id), seconds)
                 record = json.loads(shortcut.exchange(client.nodes, "GET", path) or "null")
             return record if record and record["status"] in FINISHED else None
         return None
@@ -201,7 +201,7 @@ class Unread:
             others = list(itertools.islice(self.ids, self.window))
         except RuntimeError:  # another thread has changed them
             return
-        ids = {_ids.cluster_id(one): one for one in (id, *others)}
+        ids = {_messages.cluster_id(one): one for one in (id, *others)}
         count = size = 0
         for record in finished(client, list(ids), GATHER, patience=0):
             one = ids[record["id"]]

@@ -16,11 +16,11 @@ from kombu import serialization
 
 from .._adapter import Record
 from .._base import runtime
-from . import _attempt, _chords, _client, _ids, _internals, _messages, _options, _outcomes, _payload, _waiting
+from . import _attempt, _chords, _client, _internals, _messages, _options, _outcomes, _waiting
 from ._attempt import Attempt, Ended
 from ._backend import Backend
+from ._messages import JSON, KEY
 from ._outcomes import Outcome
-from ._payload import JSON, KEY
 
 # An application that accepts none of these has its own rules for messages, such as signatures.
 STANDARD_CONTENT = {JSON, "application/x-python-serialize", "application/x-msgpack", "application/x-yaml"}
@@ -165,7 +165,7 @@ def replacing() -> Iterator[None]:
     if attempt is None:
         yield
         return
-    attempt.aliases[attempt.id] = _ids.beside(attempt.task_id, "replacement")
+    attempt.aliases[attempt.id] = _messages.id_beside(attempt.task_id, "replacement")
     try:
         yield
     except exceptions.Ignore:
@@ -257,7 +257,7 @@ class Delivery:
         if self.state is not None:
             self.release_chords(self.value)
         if self.state in (None, states.IGNORED):  # the task has stored a failure itself
-            error = {"type": outcome["state"], "message": str(_payload.data_of(outcome["result"]))[:1000]}
+            error = {"type": outcome["state"], "message": str(_messages.data_of(outcome["result"]))[:1000]}
         else:
             error = self.worker.describe(self.value)
         raise Ended({**_outcomes.to_frame(outcome, error), "permanent": True})
@@ -271,7 +271,7 @@ class Delivery:
             with contextlib.suppress(Exception):  # the application's own serializer may know more types
                 content_type, encoding, text = serialization.dumps(self.value, "json")
                 if is_plain or len(text) <= MAX_COPY:
-                    outcome = {"state": states.SUCCESS, "result": _payload.pack(content_type, encoding, text)}
+                    outcome = {"state": states.SUCCESS, "result": _messages.pack_payload(content_type, encoding, text)}
         if attempt.added:
             outcome = {**outcome, "added": attempt.added}
         if any(one.get("state") != states.STARTED for one in attempt.history):

@@ -17,8 +17,7 @@ from django.utils.timezone import now
 from .._base import runtime
 from .._base.errors import TaskStopped
 from ._task_client import client_of
-from ._task_results import CLASS_PATH, class_path, result_of, update
-from ._task_values import encode
+from ._task_results import CLASS_PATH, class_path, encode, result_of, update
 
 
 class Failed(Exception):

@@ -30,8 +30,7 @@ from .._adapter import TaskType, queue_tag
 from .._transport.tracing import current_traceparent
 from .._values.failures import ClusterError
 from ._task_client import Client, NotInstalled, client_of
-from ._task_results import TaskAborted, details_of, new_result, priority_of, result_of
-from ._task_values import to_arguments
+from ._task_results import TaskAborted, details_of, new_result, priority_of, result_of, to_arguments
 
 __all__ = ["Backend", "NotInstalled", "TaskAborted"]
 

@@ -1,22 +1,205 @@
-"""Finds the code of a task type among what the test has imported."""
+"""Finds the code of a task type among what the test has imported. As a node does, it checks arguments against the types
+of the parameters, and describes these types to callers.
+
+This follows check.go, type.go and schema.go in taskpacks. A test in node/test/services compares the answers."""
 
 from __future__ import annotations
 
+import datetime
 import importlib
 import inspect
 import os
-from typing import Any, Callable
+import re
+from typing import Any, Callable, Dict, Optional, Tuple
 
 from .._api.imported import installed_type, pack_of
 from .._api.installed import Description, Name, Pack
 from .._api.task import Task, task_of
 from .._base import runtime
 from .._calls.locate import check_wrapper
+from .._calls.received import kind_of
 from .._program.script import CELLS, pack_name
 from .._source import exact_default
+from .._values.converted import TAG
 from .._values.failures import ClusterError
-from ._types import annotations_of, schema_of_fields
 from ._worker import Code
+
+Type = Dict[str, Any]  # as the worker describes it, such as {"kind": "list", "of": {"kind": "int"}}
+Mismatch = Optional[Tuple[str, str]]  # what a value has in place of the type, and the path of that part
+
+CLASSES = {
+    "int": (int,), "float": (int, float), "str": (str,), "bool": (bool,), "null": (type(None),), "list": (list,),
+    "dict": (dict,), "object": (dict,),
+}
+ALSO_FITS = {"float": "int", "object": "dict", "datetime": "str"}
+NAMES = {"any": "typing.Any", "null": "None", "datetime": "datetime.datetime", "file": "pytasks.File"}
+JSON_TYPES = {"int": "integer", "float": "number", "str": "string", "bool": "boolean", "null": "null"}
+TIME = re.compile(
+    r"\d{4}-\d\d-\d\d([T ]([01]\d|2[0-3]):[0-5]\d:[0-5]\d(\.\d+)?(Z|[+-]([01]\d|2[0-3]):[0-5]\d)?)?", re.ASCII
+)
+
+
+def faults_of(params: list[Any], args: dict[str, Any]) -> list[dict[str, str]]:
+    """Returns what is wrong with the arguments of a call, as the API lists it."""
+    faults, others = [], dict(args)
+    named = {param["name"]: param for param in params if param.get("variadic") != "kwargs"}
+    for name, param in named.items():
+        if name in others:
+            faults += type_fault(name, param["type"], others.pop(name))
+        elif param.get("required"):
+            message = "the required param %s was not passed. " % name
+            faults.append({"param": name, "code": "missing", "message": message})
+    keywords = keywords_of(params)
+    for name, value in others.items():
+        if keywords is None:
+            faults.append({"param": name, "code": "unknown", "message": "the passed param %s is not required." % name})
+        else:
+            faults += type_fault(name, keywords, value)
+    return faults
+
+
+def keywords_of(params: list[Any]) -> Type | None:
+    """Returns the type of the values of **kwargs, if there is such a parameter."""
+    return next((param["type"]["of"] for param in params if param.get("variadic") == "kwargs"), None)
+
+
+def type_fault(name: str, of: Type, value: Any) -> list[dict[str, str]]:
+    found = mismatch(of, value)
+    if found is None:
+        return []
+    return [{
+        "param": name, "code": "type", "want": text_of(of), "got": " at ".join(filter(None, found)),
+        "message": "the passed param %s doesnt match the required type: %s." % (name, text_of(of)),
+    }]
+
+
+def untag(value: Any) -> tuple[Any, str]:
+    """Returns a value without the tags around it. If it only stands for the real one, that one's kind comes too."""
+    while kind_of(value) is not None and "value" in value:
+        tag, value = value, value["value"]
+        if tag.get("as"):
+            return value, tag["as"]
+        if tag.get("lossy"):
+            while kind_of(value) not in (None, "escaped"):
+                value = value["value"]
+            return tag["value"], type(value).__name__
+        if tag[TAG] == "escaped":
+            break
+    return value, ""
+
+
+def mismatch(of: Type, value: Any) -> Mismatch:
+    kind = of["kind"]
+    if kind == "any":
+        return None
+    if kind == "optional":
+        return None if untag(value)[0] is None else mismatch(of["of"], value)
+    if kind == "union":
+        found = [mismatch(member, value) for member in of["any_of"]]
+        return None if None in found else next((one for one in found if one and one[1]), found[-1])
+    inner, stands_for = untag(value)
+    if stands_for:
+        fits = stands_for in (kind, "any", ALSO_FITS.get(kind)) or kind == "null" and inner is None
+        return None if fits else ("<class '%.20s'>" % stands_for, "")
+    if not is_kind(of, inner):
+        return "<class '%s'>" % type(inner).__name__, ""
+    if kind == "object":
+        return field_mismatch(of["fields"], inner, is_tagged=inner is not value and TAG not in inner)
+    if kind in ("list", "dict") and "of" in of:
+        for key, item in enumerate(inner) if kind == "list" else inner.items():
+            part = mismatch(of["of"], item)
+            if part:
+                return part[0], ("[%d]" if kind == "list" else ".%s") % key + part[1]
+    return None
+
+
+def is_kind(of: Type, value: Any) -> bool:
+    """Reports whether the outermost part of a value fits a type."""
+    if of["kind"] == "literal":
+        return any(type(known) is type(value) and known == value for known in of["values"])
+    if of["kind"] == "file":
+        return type(value) is dict and bool(re.fullmatch("[0-9a-f]{64}", str(value.get("$file"))))
+    if of["kind"] != "datetime":
+        return type(value) in CLASSES[of["kind"]]
+    try:
+        return isinstance(value, str) and bool(TIME.fullmatch(value) and datetime.date.fromisoformat(value[:10]))
+    except ValueError:
+        return False
+
+
+def field_mismatch(fields: list[Any], value: dict[str, Any], is_tagged: bool) -> Mismatch:
+    """A tagged object may have more fields, because it may be of a subclass."""
+    for field in fields:
+        name = field["name"]
+        found = mismatch(field["type"], value[name]) if name in value else field.get("required") and ("nothing", "")
+        if found:
+            return found[0], "." + name + found[1]
+    unknown = [name for name in value if all(name != field["name"] for field in fields)]
+    return ("a field that is not declared", "." + unknown[0]) if unknown and not is_tagged else None
+
+
+# ---- Descriptions ----
+
+
+def text_of(of: Type) -> str:
+    """Returns a type as a Python annotation."""
+    if of.get("text"):
+        return str(of["text"])
+    is_class = "of" not in of and of["kind"] not in ("any", "null", "union", "literal", "file")
+    return "<class '%s'>" % inner_text(of) if is_class else inner_text(of)
+
+
+def inner_text(of: Type) -> str:
+    kind: str = of["kind"]
+    if kind == "union":
+        return " | ".join(map(inner_text, of["any_of"]))
+    if kind == "literal":
+        return "typing.Literal[%s]" % ", ".join(map(repr, of["values"]))
+    if kind == "object":
+        return re.sub("^<class '|'>$", "", of.get("text") or "dict")
+    if "of" not in of:
+        return NAMES.get(kind, kind)
+    return {"optional": "typing.Optional[%s]", "dict": "dict[str, %s]", "list": "list[%s]"}[kind] % inner_text(of["of"])
+
+
+def annotations_of(params: list[Any]) -> dict[str, str] | None:
+    texts = {param["name"]: text_of(param["type"]) for param in params if param.get("variadic") != "kwargs"}
+    keywords = keywords_of(params)
+    return {**texts, **({"**": text_of(keywords)} if keywords else {})} or None
+
+
+def schema_of_fields(params: list[Any]) -> dict[str, Any]:
+    """Returns the JSON Schema of a task's arguments, or of an object."""
+    properties = {}
+    for param in params:
+        if param.get("variadic") != "kwargs":
+            properties[param["name"]] = schema = schema_of(param["type"])
+            schema.update({"default": param["default"]} if "default" in param else {})
+            schema.update({"x-variadic": True} if param.get("variadic") else {})
+    keywords = keywords_of(params)
+    return {
+        "type": "object", "properties": properties, "required": [p["name"] for p in params if p.get("required")],
+        "additionalProperties": schema_of(keywords) if keywords else False,
+    }
+
+
+def schema_of(of: Type) -> dict[str, Any]:
+    kind = of["kind"]
+    if kind in JSON_TYPES:
+        return {"type": JSON_TYPES[kind]}
+    if kind in ("list", "dict"):
+        name, rule = ("array", "items") if kind == "list" else ("object", "additionalProperties")
+        return {"type": name, **({rule: schema_of(of["of"])} if "of" in of and of["of"]["kind"] != "any" else {})}
+    if kind in ("optional", "union"):
+        return {"anyOf": list(map(schema_of, of.get("any_of") or [of["of"], {"kind": "null"}]))}
+    if kind == "object":
+        return schema_of_fields(of["fields"])
+    if kind == "literal":
+        return {"enum": of["values"]}
+    if kind == "file":
+        return {"type": "object", "properties": {"$file": {"type": "string"}}, "required": ["$file"]}
+    return {"type": "string", "format": "date-time"} if kind == "datetime" else {}
+
 
 RELEASE = "eager+"  # the releases of scripts begin with it
 

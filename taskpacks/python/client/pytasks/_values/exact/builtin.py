@@ -8,8 +8,7 @@ import io
 import math
 import sys
 
-from . import npy
-from .tags import expect, refuse, stand_in, tag
+from .tags import expect, npy_data, npy_header, refuse, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -111,14 +110,14 @@ def write_numbers(writer: Writer, items: list[Any]) -> Tag | None:
         return None
     if sys.byteorder == "big":
         numbers.byteswap()
-    parts = [npy.header(dtype, (len(items),)), memoryview(numbers).cast("B")]
+    parts = [npy_header(dtype, (len(items),)), memoryview(numbers).cast("B")]
     made = stand_in("numbers", "list", None, dtype=dtype, length=len(items), truth=True)
     return writer.store(made, parts, "value.npy", "list of %d numbers" % len(items))
 
 
 def read_numbers(reader: Reader, made: Tag) -> list[Any]:
     code, length = NUMBERS[made["dtype"]], expect(made["length"], int)
-    data = npy.data_of(reader.content(made), npy.header(made["dtype"], (length,)), 8 * length)
+    data = npy_data(reader.content(made), npy_header(made["dtype"], (length,)), 8 * length)
     if sys.byteorder == "big":
         return memoryview(bytes(data)[::-1]).cast(code).tolist()[::-1]
     return data.cast(code).tolist()

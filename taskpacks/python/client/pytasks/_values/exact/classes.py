@@ -1,5 +1,5 @@
 """Instances of the program's own classes: enums, named tuples, dataclasses, attrs and pydantic models. The results of
-SciPy travel in the same way.
+SciPy travel in the same way. A tag names the class, and the reader finds it among the modules that are loaded.
 
 An instance is made without its constructor or validators, and gets the state that the original had. They have run
 once already, and a second run could change a value."""
@@ -11,9 +11,9 @@ import enum
 import functools
 import sys
 import types
+from operator import itemgetter
 
-from . import names
-from .tags import DecodeError, Refused, expect, refuse, short, tag
+from .tags import DecodeError, Refused, expect, refuse, short, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,6 +22,47 @@ if TYPE_CHECKING:
     from .reader import Reader
     from .tags import Tag
     from .writer import Writer
+
+
+def name_of(cls: type) -> str:
+    return "%s:%s" % (cls.__module__, cls.__qualname__)
+
+
+def find(name: str) -> type | None:
+    """Returns the class for a name from the other side, or None if this program has not loaded it."""
+    from ..._base.module_names import module_for
+
+    module, _, path = name.partition(":")
+    return find_in(module_for(module), path) or find_moved(module, path)
+
+
+def find_moved(module: str, path: str) -> type | None:
+    """Finds a class of a private module of numpy or SciPy, which other versions have in a module beside it."""
+    package, private, _ = module.partition("._")
+    if not private or not package.startswith(("numpy.", "scipy.")):
+        return None
+    found = {find_in(scope, path) for name, scope in list(sys.modules.items()) if name.startswith(package + ".")}
+    found.discard(None)
+    return found.pop() if len(found) == 1 else None
+
+
+def is_findable(cls: type) -> bool:
+    """Reports whether the name of a class leads to it."""
+    return find_in(sys.modules.get(cls.__module__), cls.__qualname__) is cls
+
+
+def find_in(scope: object, path: str) -> type | None:
+    """Follows a dotted path through classes. It reads namespaces directly, so that no __getattr__ imports anything."""
+    for name in path.split("."):
+        try:
+            namespace = vars(scope) if isinstance(scope, type) else object.__getattribute__(scope, "__dict__")
+        except AttributeError:
+            return None
+        scope = namespace.get(name)
+        if not issubclass(type(scope), type):
+            return None
+    return scope if isinstance(scope, type) else None
+
 
 HEAP_TYPE = 1 << 9  # in __flags__
 CACHED_HASH = "_attrs_cached_hash"  # the hash of a text differs between processes
@@ -118,8 +159,8 @@ def dict_of(value: object) -> dict[str, Any] | None:
 
 def class_name(value: object) -> str:
     cls = type(value)
-    if names.is_findable(cls):
-        return names.name_of(cls)
+    if is_findable(cls):
+        return name_of(cls)
     if "<locals>" in cls.__qualname__:
         raise refuse(value, ", whose class is defined in a function: define it at the top of a module")
     raise refuse(value, (
@@ -130,7 +171,7 @@ def class_name(value: object) -> str:
 def class_for(reader: Reader, made: Tag, sort: str) -> Any:
     """Returns the class of a tag, or None if it is missing and the reader accepts that."""
     name = expect(made["class"], str)
-    cls = names.find(name)
+    cls = find(name)
     if cls is None:
         cls = next((other for other in reader.classes if other.__qualname__ == name.partition(":")[2]), None)
     shown = name.replace(":", ".")[:200]
@@ -198,8 +239,8 @@ def write_namedtuple(writer: Writer, value: Any) -> Tag:
     cls, fields = type(value), list(value._fields)
     # pandas and SciPy make a class for each call of functions such as itertuples.
     if cls.__module__.startswith(("pandas.", "scipy.")) and cls.__bases__ == (tuple,) and not state:
-        if not names.is_findable(cls) and len(fields) <= MAX_FIELDS:
-            return tag("namedtuple", items, **{"class": names.name_of(cls), "fields": fields, "temporary": True})
+        if not is_findable(cls) and len(fields) <= MAX_FIELDS:
+            return tag("namedtuple", items, **{"class": name_of(cls), "fields": fields, "temporary": True})
     made = tag("namedtuple", items, **{"class": class_name(value), "fields": fields})
     return with_state(writer, made, state or {})
 
@@ -387,12 +428,75 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
     return write_placeholder if "pytasks.Placeholder" in lineage(cls) else refuse_other
 
 
+def is_simple(cls: type) -> bool:
+    """Reports whether a class is a dataclass whose instances have all their state in their __dict__."""
+    has_hooks = any("__getattribute__" in vars(base) for base in cls.__mro__[:-1] if base.__name__ != "Generic")
+    return sort_of(cls) == "dataclass" and not slots_of(cls) and not has_hooks
+
+
+def write_records(writer: Writer, items: list[Any]) -> Tag | None:
+    """Writes a long list of instances of one dataclass field by field. A tag for each would take five times as long.
+    Returns None unless all items are different instances that have their fields, and nothing else."""
+    cls = type(items[0])
+    if not is_simple(cls) or dict_of(items[0]) is None or len(set(map(type, items))) > 1:
+        return None
+    fields, by_id = fields_of(cls, "dataclass"), dict(zip(map(id, items), items))
+    states: list[Any] = list(map(vars, items))
+    if not fields or set(map(tuple, states)) != {tuple(fields)} or len(by_id) < len(items):
+        return None
+    if not (writer.seen.keys().isdisjoint(by_id) and writer.shared.keys().isdisjoint(by_id)):
+        return None
+    writer.seen.update(by_id)
+    writer.descend(3)
+    columns = []
+    for field in fields:
+        try:
+            columns.append(writer.write_list(list(map(itemgetter(field), states))))
+        except Refused as err:
+            index, bracket, rest = err.path.partition("]")
+            err.path = "%s%s.%s%s" % (index, bracket, field, rest)
+            raise
+    writer.depth -= 3
+    writer.size = max(writer.size, writer.inline + 1)  # whoever gets a document knows that it hides the items
+    preview = {"preview": "list of %d %s" % (len(items), cls.__name__)}
+    made = stand_in("records", "list", preview, fields=fields, columns=columns, truth=True)
+    try:
+        made["class"] = class_name(items[0])
+    except Refused as err:
+        raise err.inside("[0]")
+    return made
+
+
+def read_records(reader: Reader, made: Tag) -> list[Any]:
+    cls, fields = class_for(reader, made, "dataclass"), expect(made["fields"], list)
+    columns = [reader.items(column) for column in expect(made["columns"], list)]
+    if len(columns) != len(fields) or len(set(map(len, columns))) != 1:
+        raise ValueError("its columns do not match")
+    states = [dict(zip(fields, row)) for row in zip(*columns)]
+    if cls is None:
+        return states
+    check_fields(cls, "dataclass", fields)
+    slots, is_plain = slots_of(cls), is_simple(cls)
+    items = [object.__new__(cls) for _ in states]
+    for item, state in zip(items, states):
+        if is_plain:
+            item.__dict__.update(state)
+            continue
+        for name, value in state.items():  # the class differs from the sender's
+            if name in slots:
+                slots[name].__set__(item, value)
+            else:
+                expect(dict_of(item), dict)[name] = value
+    return items
+
+
 READERS: dict[str, Callable[[Reader, Tag], Any]] = {
     "attrs": lambda reader, made: read_instance(reader, made, "attrs"),
     "dataclass": lambda reader, made: read_instance(reader, made, "dataclass"),
     "enum": read_enum,
     "namedtuple": read_namedtuple,
     "pydantic": lambda reader, made: read_instance(reader, made, "pydantic"),
+    "records": read_records,
     "result": read_result,
     "url": read_url,
 }

@@ -26,9 +26,8 @@ PACKAGES = {
 KINDS = {
     "stdlib": "array Counter decimal defaultdict deque fraction ip namespace OrderedDict path uuid",
     "times": "date datetime time timedelta zone",
-    "classes": "attrs dataclass enum namedtuple pydantic result url",
+    "classes": "attrs dataclass enum namedtuple pydantic records result url",
     "named": "named",
-    "records": "records",
     "arrays": "dtype masked ndarray objects scalar",
     "frames": "column frame index pandas series",
 }
@@ -42,7 +41,7 @@ def load(name: str) -> Any:
 
 
 def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
-    found = load("records").write_records if cls is Records else writers.get(cls)
+    found = load("classes").write_records if cls is Records else writers.get(cls)
     if found is None:
         module = PACKAGES.get(str(cls.__module__).partition(".")[0])
         found = load(module).writer_for(cls) if module else None

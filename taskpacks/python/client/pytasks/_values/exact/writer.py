@@ -15,8 +15,7 @@ from operator import is_
 
 from ..._base.json_text import JSONError
 from ..files import File
-from .npy import ALIGNMENT
-from .tags import RESERVED_KEYS, SCALARS, TAG, Refused, is_tag, is_unicode, plain, short, stand_in, tag
+from .tags import ALIGNMENT, RESERVED_KEYS, SCALARS, TAG, Refused, is_tag, is_unicode, plain, short, stand_in, tag
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
