@@ -38,7 +38,7 @@
 //
 // Start with config.go and cluster.go (Open and Close). Then read by subject:
 //
-//   - the log: propose.go, read.go, raft.go
+//   - the log: log.go (proposals and reads), raft.go
 //   - calls: call.go (one connection to each node), package rpc (calls on a connection)
 //   - connections: mux.go (accepts them, and checks who is there), trust.go (TLS)
 //   - members: gossip.go, delegate.go, members.go
@@ -48,7 +48,8 @@
 //   - members without the log: light.go, delegate.go (how they rest)
 //   - large values next to the log: blobs.go (who has to have them), package blob
 //   - upgrades: level.go
-//   - disk: identity.go, snapshot.go (when to take one), package raftstore (log and snapshots)
+//   - disk: disk.go (the node's identity, and when to take a snapshot), package raftstore (log and
+//     snapshots)
 //   - files of a stopped node: offline.go
 //   - metrics: metrics.go, package telemetry (logs and metrics of raft and memberlist)
 //

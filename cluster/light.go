@@ -333,7 +333,7 @@ type roster struct {
 	Servers   []raft.Server `json:"servers"`
 	LastIndex uint64        `json:"last_index"` // of the leader's log
 	Applied   uint64        `json:"applied"`    // by the leader's state machine
-	History   []byte        `json:"history"`    // of the leader's log, if the caller has one; see diverged.go
+	History   []byte        `json:"history"`    // of the leader's log, if the caller has one; see lostentries.go
 }
 
 // version returns a text that changes with the leader and with the nodes that hold the log.

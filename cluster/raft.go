@@ -205,7 +205,7 @@ func (a addr) String() string { return string(a) }
 
 // raftTransport is raft's transport with three differences:
 //
-//   - A follower checks that the leader has its committed entries; see diverged.go.
+//   - A follower checks that the leader has its committed entries; see lostentries.go.
 //   - A node that has lost log entries takes part in an election only if mayVoteFor allows it.
 //   - A pipeline ends with the first refusal. Raft stops reading answers after a refusal but may still be
 //     sending. With nothing reading the answers, that send blocks forever: the follower receives heartbeats
@@ -214,7 +214,7 @@ type raftTransport struct {
 	*raft.NetworkTransport
 	c        *Cluster
 	requests chan raft.RPC
-	history  func() raftstore.History // see diverged.go; nil means that pipelines send none
+	history  func() raftstore.History // see lostentries.go; nil means that pipelines send none
 }
 
 // Consumer returns the channel with the requests of other nodes.

@@ -7,12 +7,12 @@
 // To read the code, start with New in node.go, which opens the parts in order, and with Run in
 // run.go, which starts and stops them. The other files are:
 //
-//	main.go                       the program: signals, memory settings, command line
-//	host.go                       what a node needs from its machine; tests replace it
-//	open.go, http.go, metrics.go  the steps of New
-//	link.go, leader.go            calls to other nodes, and the answers to theirs
-//	membership.go, drain.go       registration, heartbeats, draining
-//	light.go                      what differs on a node without the log
+//	main.go             the program: signals, memory settings, command line
+//	host.go             what a node needs from its machine; tests replace it
+//	open.go, http.go    the steps of New
+//	link.go, leader.go  calls to other nodes, and the answers to theirs
+//	membership.go       registration, heartbeats, draining
+//	light.go            what differs on a node without the log
 //
 // Most parts are packages of their own: executor runs tasks, packs manages their code,
 // internal/backend has what the API shows and changes, and storage, backup, events and security do

@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"pytasks/fsm/refs"
+	"pytasks/httpapi/internal/problem"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
@@ -138,17 +139,8 @@ func (p *parser) add(step string, f taskpacks.Fault) {
 // refuse adds a fault for a field with an invalid value. want says what the value must be.
 func (p *parser) refuse(step, field string, value []byte, want string) {
 	p.add(step, taskpacks.Fault{
-		Param: field, Code: CodeField, Got: clipped(value), Want: want, Message: field + " must be " + want,
+		Param: field, Code: CodeField, Got: problem.Clipped(value), Want: want, Message: field + " must be " + want,
 	})
-}
-
-// clipped shortens a long value for a message.
-func clipped(value []byte) string {
-	const most = 80
-	if len(value) <= most {
-		return string(value)
-	}
-	return strings.ToValidUTF8(string(value[:most]), "") + "..."
 }
 
 // step reads one step.

@@ -7,8 +7,8 @@
 // Start with executor.go, which decides what this node runs and when. attempt.go runs the code of
 // one attempt and stops it at its timeout. outcome.go builds the outcome and sends it. stop.go
 // stops and requeues attempts for other reasons, for example when the node shuts down or loses its
-// leader. It also fails attempts whose code does not stop after its timeout. tasklog.go keeps what
-// tasks print. room.go counts the free resources, and lets attempts share them.
-// lease.go decides how long attempts run without a leader, and checkpoint.go saves their state.
-// executor.go also has the tokens with which tasks call the cluster.
+// leader for longer than their lease. It also fails attempts whose code does not stop after its
+// timeout. tasklog.go keeps what tasks print. room.go counts the free resources, and lets attempts
+// share them. checkpoint.go saves their state. executor.go also has the tokens with which tasks call
+// the cluster.
 package executor

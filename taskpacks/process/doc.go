@@ -72,8 +72,8 @@
 //	mux.go, mux_call.go   a worker that runs many calls at once, and one of those calls
 //	frame.go              what a worker and the node send each other
 //	once.go               programs
-//	start.go, group.go    how processes start and end; see also system_linux.go and package cgroup
-//	pipes.go              their output
+//	start.go, group.go    how processes start and end, and their pipes; see also system_linux.go
+//	                      and package cgroup
 //	files.go, folders.go  the files in arguments and results, and the folders of calls
 //	cpu.go, memory.go     keep tasks from taking what the node needs
 package process

@@ -14,6 +14,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"pytasks/taskpacks/internal/procfs"
 )
 
 // User runs a single process and its children, and owns their files. 0 is the node's own user.
@@ -191,14 +193,8 @@ func (u User) Processes() (pids []int) {
 			return nil // there are none; this takes a microsecond, and listing all processes much longer
 		}
 	}
-	proc, err := os.Open("/proc")
-	if err != nil {
-		return nil
-	}
-	defer proc.Close()
-	names, _ := proc.Readdirnames(-1)
-	for _, name := range names {
-		if pid, err := strconv.Atoi(name); err == nil && u.runs(pid) {
+	for _, pid := range procfs.IDs("/proc") {
+		if u.runs(pid) {
 			pids = append(pids, pid)
 		}
 	}

@@ -1,5 +1,5 @@
 // Package bench measures the throughput and latency of a cluster.
 //
-// bench.go has the options and the report. load.go spreads the tasks over connections and adds up
-// the results. local.go starts a cluster on this machine.
+// bench.go has the options, spreads the tasks over connections and adds the results up to a report.
+// local.go starts a cluster on this machine.
 package bench

@@ -1,4 +1,4 @@
-"""Starts the runner for a script, whose workers need a fixed hash seed, and so cannot use python -I: see launch.go.
+"""Starts the runner for a script. Its workers need a fixed hash seed, which python -I ignores: see interpreter.go.
 
     python -s -u -B seeded.py runner.VERSION.pyc ARGUMENT...
 

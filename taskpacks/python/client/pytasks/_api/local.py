@@ -1,4 +1,4 @@
-"""Starts a temporary node for this program. node/cli/dev_node.go is the other side."""
+"""Starts a temporary node for this program. node/cli/dev.go is the other side."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""How this interpreter was started, as far as that changes answers. Workers start in the same way: see launch.go."""
+"""How this interpreter was started, as far as that changes answers. Workers start alike: see interpreter.go."""
 
 from __future__ import annotations
 

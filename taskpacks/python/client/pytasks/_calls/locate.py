@@ -11,7 +11,7 @@ from .._transport.features import advice_for
 from .._values.plain import encode
 from .submission import explain_loss
 
-HASHES = "hashes: "  # see hashWarning in launch.go
+HASHES = "hashes: "  # see hashWarning in interpreter.go
 INSTALL_TIMEOUT = 15 * 60  # seconds; the nodes may have to install packages
 
 _located = {}  # the latest Script of each task

@@ -33,7 +33,7 @@ from .._base.option_table import RUN_OPTIONS
 from .._base.runtime import original
 from .statements import FUNCTIONS, chain_of, has_docstring, is_constant, split_attributes, statements, tree_hash
 
-DIGITS = 16  # nodes do not trust digests of another length: see node/packs/code.go
+DIGITS = 16  # nodes do not trust digests of another length: see node/packs/catalog.go
 MAX_SOURCE = 2 << 20  # bytes of Python code. Larger packs get no digests, because every node reads them when it starts.
 DOCUMENT = re.compile(r"(?i)(readme|changelog|licen[cs]e|notice)(\.md|\.rst)?")
 TEST = re.compile(r"(.*/)?test_[^/]*\.py")

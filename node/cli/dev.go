@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
+	"net/url"
 	"os"
 	"os/exec"
 	"os/signal"
@@ -17,9 +19,302 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"pytasks/node/client"
 	"pytasks/node/config"
 	pythonclient "pytasks/taskpacks/python/client"
 )
+
+// A private node belongs to one program, its owner: `pytasks dev FILE` or pytasks.local(). The owner
+// starts `pytasks dev --private` in a session of its own, so that signals for the owner's process group
+// do not reach it. The node prints a privateNode as a line of JSON when it is ready. It stops on SIGTERM,
+// at the end of its standard input, or when its parent has died.
+
+const (
+	privateFlag = "private"
+	// parentPoll is how often a private node checks that its parent is alive. The end of its input does
+	// not always tell, because the owner's children may have inherited the pipe.
+	parentPoll = 200 * time.Millisecond
+	// privateFreeDisk replaces the default of --min-free-disk, because /tmp is often a small file system.
+	privateFreeDisk = 32 << 20
+)
+
+// privateNode tells the owner how to use its node. pytasks.local() of every release reads it.
+type privateNode struct {
+	URL    string `json:"url"`
+	Token  string `json:"token"`
+	Python string `json:"python"` // the interpreter of tasks
+	Client string `json:"client"` // a folder with the package pytasks, if Python does not have it
+}
+
+// secretsUser is a Node that can take the secrets of tasks from elsewhere.
+type secretsUser interface {
+	LookUpSecrets(lookup func(name string) (value string, ok bool))
+}
+
+// makePrivate changes the defaults of `pytasks dev` to those of a private node.
+func (c *cli) makePrivate(cfg *config.Config, flags *pflag.FlagSet) {
+	// The variables for these two are meant for nodes that others use.
+	if !flags.Changed("http") {
+		cfg.HTTP = "127.0.0.1:0"
+	}
+	if !flags.Changed("anonymous") {
+		cfg.Anonymous = "none"
+	}
+	isSet := func(flag, variable string) bool { return flags.Changed(flag) || c.getenv(variable) != "" }
+	// The owner has imported the same code without a sandbox, and expects tasks to see its files.
+	// Only the sandbox can run tasks as another user.
+	if !isSet("isolation", "PYTASKS_ISOLATION") && cfg.TaskUser == "" {
+		cfg.Isolation = config.IsolationOff
+	}
+	if !isSet("log-level", "PYTASKS_LOG_LEVEL") {
+		cfg.LogLevel = "error"
+	}
+	if !isSet("python", "PYTASKS_PYTHON") {
+		cfg.Python = userPython(os.Args[0], c.getenv)
+	}
+	cfg.DrainTimeout, cfg.MinFreeDisk = 0, privateFreeDisk
+}
+
+// runPrivate runs a private node in this process.
+func (c *cli) runPrivate(ctx context.Context, cfg config.Config) error {
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGPIPE) // the owner's pipes close when it dies
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	go func() { // runs until the process exits
+		_, _ = io.Copy(io.Discard, c.in)
+		cancel()
+	}()
+	go func(parent int) {
+		for os.Getppid() == parent && client.Pause(ctx, parentPoll) == nil {
+		}
+		cancel()
+	}(os.Getppid())
+
+	dir, remove, err := temporaryFolder()
+	if err != nil {
+		return err
+	}
+	defer remove()
+	// Keep the token and the secret apart from those of the user's other nodes.
+	if err := os.Setenv("XDG_RUNTIME_DIR", dir); err != nil {
+		return err
+	}
+	cfg.DataDir = filepath.Join(dir, "node")
+	ready := privateNode{}
+	if ready.Python, ready.Client, err = preparePython(ctx, &cfg, dir); err != nil {
+		return err
+	}
+	n, err := c.Open(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	// Nobody can run `pytasks env set` before the owner starts. As in `pytasks pack test`, its environment counts.
+	if n, ok := n.(secretsUser); ok {
+		n.LookUpSecrets(os.LookupEnv)
+	}
+	running, stop := context.WithCancel(context.WithoutCancel(ctx))
+	defer stop()
+	stopped := make(chan error, 1)
+	go func() { stopped <- n.Run(running) }()
+	if err = client.AwaitReady(ctx, n.URL(), stopped); err == nil {
+		ready.URL, ready.Token = n.URL(), client.ReadLocalToken(client.LocalTokenDir(os.Getenv), n.URL())
+		err = json.NewEncoder(c.out).Encode(ready)
+	}
+	if err == nil {
+		select {
+		case err := <-stopped:
+			return err
+		case <-ctx.Done():
+			c.reportUnfinished(running, ready)
+		}
+	}
+	stop()
+	return errors.Join(err, <-stopped)
+}
+
+// reportUnfinished warns about tasks that are lost with a private node. On a cluster they would go on.
+func (c *cli) reportUnfinished(ctx context.Context, node privateNode) {
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+	defer cancel()
+	api, err := client.New(client.Options{Addrs: []string{node.URL}, Token: node.Token})
+	if err != nil {
+		return
+	}
+	counts, err := api.Count(ctx, url.Values{"status": {"SCHEDULED", "PENDING", "STARTED", "RETRY"}})
+	if err == nil && counts.Total > 0 {
+		c.warn(fmt.Sprintf("the temporary node stops with %s unfinished; to let tasks finish, wait for their results",
+			plural(counts.Total, "task")))
+	}
+}
+
+// removeScript deletes the folder $1 at the end of its input. It tries again, because processes of tasks
+// may still be writing there, or may have left folders without permissions.
+const removeScript = `read -r _
+for try in 1 2 3 4 5; do
+	rm -rf -- "$1" && exit
+	chmod -R u+rwx "$1"
+	[ $try = 1 ] || sleep 1
+done`
+
+// temporaryFolder creates a folder, and a shell that deletes it even if this process is killed. remove
+// deletes it and waits for that.
+func temporaryFolder() (dir string, remove func(), err error) {
+	if dir, err = os.MkdirTemp("", "pytasks-dev-"); err != nil {
+		return "", nil, fmt.Errorf("create a temporary data directory: %w", err)
+	}
+	if dir, err = filepath.Abs(dir); err != nil {
+		return "", nil, err
+	}
+	shell := exec.Command("/bin/sh", "-c", removeScript, "sh", dir)
+	shell.Dir, shell.SysProcAttr = "/", &syscall.SysProcAttr{Setsid: true}
+	shell.Env = []string{"PATH=/usr/bin:/bin:" + os.Getenv("PATH")}
+	pipe, err := shell.StdinPipe()
+	if err != nil || shell.Start() != nil { // a container may have no shell
+		return dir, func() { os.RemoveAll(dir) }, nil
+	}
+	return dir, func() {
+		pipe.Close()
+		_ = shell.Wait()
+	}, nil
+}
+
+func (c *cli) devCommand() *cobra.Command {
+	cfg := config.Default()
+	cfg.Name, cfg.LogLevel = "dev", "warn"
+	cfg.Anonymous = "read" // so that the first steps work without a login
+	cmd := &cobra.Command{
+		Use:   "dev [FILE [ARG...]]",
+		Short: "Start a temporary node, or run a Python program on one",
+		Long: `Start a node to try things out. Its data is deleted when you stop it with Ctrl-C.
+
+All programs on this machine can submit tasks and read everything without a token. To change
+that, use --anonymous none.
+
+With a file, run that Python program on a node of its own, and stop the node when the program ends.
+The exit status is the program's. Put options before the file: what follows it goes to the program.
+The program and its tasks use the Python of your virtual environment. This node has a free port,
+needs a token, and has no sandbox unless you pass --isolation default.`,
+		Example: `  pytasks dev
+  pytasks dev sim.py
+  pytasks dev --cpus 2 sim.py --seeds 100`,
+		Args: cobra.ArbitraryArgs,
+	}
+	config.Bind(cmd.Flags(), &cfg, "http", "cpus", "memory", "gpus", "log-level", "log-format",
+		"task-timeout", "task-max-memory", "isolation", "task-read", "task-write", "task-env", "task-user",
+		"python", "packs", "index", "allow-private", "anonymous")
+	private := cmd.Flags().Bool(privateFlag, false, "run a node for the parent process")
+	cmd.Flags().Lookup(privateFlag).Hidden = true
+	cmd.Flags().SetInterspersed(false)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := config.Load(cmd.Flags(), c.getenv, ""); err != nil {
+			return err
+		}
+		if len(args) > 0 {
+			return c.devProgram(cmd.Context(), args)
+		}
+		cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
+		cfg.Gossip, cfg.Cluster = "127.0.0.1:0", "127.0.0.1:0" // random ports, so that no other node joins by accident
+		if *private {
+			c.makePrivate(&cfg, cmd.Flags())
+			return c.runPrivate(cmd.Context(), cfg)
+		}
+		dir, err := os.MkdirTemp("", "pytasks-dev-")
+		if err != nil {
+			return fmt.Errorf("create a temporary data directory: %w", err)
+		}
+		defer os.RemoveAll(dir)
+		cfg.DataDir = dir
+		wantHTTP := cfg.HTTP
+		if !cmd.Flags().Changed("http") {
+			cfg.HTTP = freeAddr(cfg.HTTP)
+		}
+		if err := cfg.Validate(); err != nil {
+			return err
+		}
+		return c.dev(cmd.Context(), cfg, wantHTTP)
+	}
+	return cmd
+}
+
+// dev runs a node and prints how to use it once it is ready. If it could not listen at wantHTTP,
+// dev says why.
+func (c *cli) dev(ctx context.Context, cfg config.Config, wantHTTP string) error {
+	n, err := c.Open(ctx, cfg)
+	if err != nil {
+		return err
+	}
+	ctx, stop := context.WithCancelCause(ctx)
+	stopped := make(chan error, 1)
+	go func() { stopped <- n.Run(ctx) }()
+	if err := client.AwaitReady(ctx, n.URL(), stopped); err != nil {
+		stop(err)
+		return errors.Join(err, <-stopped)
+	}
+	// The link comes first and alone, so that people see it and can click on it.
+	fmt.Fprintf(c.out, `%s
+
+Open this link in a browser to run tasks and watch them. It signs you in once, within
+an hour. For a new link, run: pytasks dashboard
+
+To run a Python function on this node, save it as hello.py:
+
+  from pytasks import task
+
+  @task
+  def add(x: int, y: int) -> int:
+      return x + y
+
+Then call it in another terminal:
+
+%s  pytasks run hello.py x=1 y=2 --wait
+
+Press Ctrl-C to stop the node and delete its data.
+`, c.devLink(ctx, n.URL()), exportAddr(n.URL()))
+	if cfg.HTTP != wantHTTP {
+		fmt.Fprintf(c.out, "\nThe usual address %s is in use by another program.\n", wantHTTP)
+	}
+	defer stop(nil)
+	return <-stopped
+}
+
+// devLink returns a link that signs a browser in at the node in this process. If that is
+// impossible, it returns the address alone: the page also works without a login.
+func (c *cli) devLink(ctx context.Context, url string) string {
+	api, err := client.New(client.Options{Addrs: []string{url}, TokenDir: client.LocalTokenDir(c.getenv)})
+	if err != nil {
+		return url
+	}
+	_, code, err := api.LoginCode(ctx, time.Hour)
+	if err != nil {
+		return url
+	}
+	return url + "/#login=" + code
+}
+
+// exportAddr returns the command that makes other programs use a node, or "" if they use it by
+// default.
+func exportAddr(url string) string {
+	if url == client.DefaultAddr {
+		return ""
+	}
+	return "  export PYTASKS_ADDR=" + url + "\n"
+}
+
+// freeAddr returns addr if it is free, or else the same host with port 0.
+func freeAddr(addr string) string {
+	if l, err := net.Listen("tcp", addr); err == nil {
+		l.Close()
+		return addr
+	}
+	host, _, err := net.SplitHostPort(addr)
+	if err != nil {
+		return addr // Config.Validate returns the error
+	}
+	return net.JoinHostPort(host, "0")
+}
 
 // devProgram runs a Python program on a private node, and then ends this process as the program has
 // ended. It returns only if the program could not be started. args are the file and its arguments.
