@@ -17,7 +17,7 @@ export GOFLAGS += -trimpath
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist test test-all test-variants test-long test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist test test-all test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
@@ -38,14 +38,17 @@ dist: ## build the wheels, archives, .deb and .rpm packages of a release
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-# With SHORT= every test runs in full, except for the searches of test-long.
-SHORT ?= -short
-test: test-deps check lint-scripts ## check the code and run the tests, in about five minutes
-	@.ci/test $(SHORT) -timeout 20m
+# With SLOW_TESTS=1, as in CI, it leaves out only the tests of harness.Nightly, and the long searches.
+test: test-deps check lint-scripts ## check the code and run the quick tests
+	@.ci/test -short -timeout 25m
 
-test-all: test ## run everything: make test, what CI runs, and make test-long
-	@.ci/run
-	@$(MAKE) test-long
+test-all: test-deps check lint-scripts ## run every test at its full size, each Python, the newest libraries, and fuzzing
+	@.ci/install all
+	@.ci/test -timeout 60m
+	@$(MAKE) test-variants lint vuln
+	@python3 -B .ci/pythons.py quick
+	@python3 -B .ci/pythons.py libraries
+	@.ci/fuzz 2s
 
 # These run again on nodes without the log. Three subtests expect that the nodes they see are the voters, and
 # cut_off expects a last line where a light node closes the connection, so that its clients resume.
@@ -58,13 +61,6 @@ test-variants: ## repeat some tests on light nodes, and on the oldest and the ne
 		.ci/test -short -run '^Test($(LIGHT_TESTS))$$' \
 		-skip 'TestFeatures/changes_are_visible|TestSecurity/(another_secret|nothing_readable)'
 	@python3 -B .ci/pythons.py ends
-
-test-long: ## what runs each night: long searches, each Python, the newest libraries, fuzzing
-	@.ci/install all
-	@SEARCH=long RESULTS=build/test-long.json PACKAGES='./fsm/... ./node/test/sim' .ci/test -timeout 60m
-	@python3 -B .ci/pythons.py quick
-	@python3 -B .ci/pythons.py libraries
-	@.ci/fuzz 2s
 
 test-deps: ## install the Debian packages that make test needs; without root, list them
 	@.ci/install

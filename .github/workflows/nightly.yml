@@ -1,4 +1,4 @@
-# Runs each night what takes too long for each change: long searches, each Python, the newest libraries and fuzzing.
+# Runs each night what takes too long for each change: slow tests, long searches, each Python, the newest libraries and fuzzing.
 name: nightly
 on:
   schedule:
@@ -9,7 +9,7 @@ permissions:
 jobs:
   test-all:
     runs-on: ubuntu-latest
-    timeout-minutes: 120
+    timeout-minutes: 180
     steps:
       - uses: actions/checkout@v4
         with:

@@ -2,7 +2,10 @@
 
 package process
 
-import "testing"
+import (
+	"os"
+	"testing"
+)
 
 func TestLeakRule(t *testing.T) {
 	const mib = 1 << 20
@@ -55,7 +58,7 @@ func TestOnlyLeakingWorkerIsReplaced(t *testing.T) {
 	h := newHost(t, Config{})
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			if testing.Short() && tt.task != "pid" && tt.task != "open" {
+			if testing.Short() && os.Getenv("SLOW_TESTS") == "" && tt.task != "pid" && tt.task != "open" {
 				t.Skip("runs in make test-all")
 			}
 			p := h.NewPool(testProgram(t, "worker"))

@@ -5,6 +5,7 @@ package process
 import (
 	"context"
 	"errors"
+	"os"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -14,7 +15,8 @@ import (
 )
 
 func TestMemory(t *testing.T) {
-	if testing.Short() { // it fills gigabytes; TestAskedMemory also reaches the limit
+	// It fills gigabytes, and TestAskedMemory also reaches the limit.
+	if testing.Short() && os.Getenv("SLOW_TESTS") == "" {
 		t.Skip("runs in make test-all")
 	}
 	if raceDetector() {

@@ -14,6 +14,8 @@ import (
 	"github.com/chromedp/cdproto/emulation"
 	"github.com/chromedp/cdproto/network"
 	"github.com/chromedp/chromedp"
+
+	"pytasks/node/test/harness"
 )
 
 // patience is how long to wait for the page. Tests wait that long only when they fail.
@@ -40,9 +42,7 @@ const debianPackage = "chromium-headless-shell"
 // skips the test otherwise.
 func find(t testing.TB) string {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	for _, name := range []string{debianPackage, "chromium", "chromium-browser", "google-chrome"} {
 		if path, err := exec.LookPath(name); err == nil {
 			return path

@@ -8,12 +8,15 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"pytasks/node/test/harness"
 )
 
 // TestSmoke is a short version of the matrix: the most important faults, one after another, on one
 // cluster under load. Its time limits are five times as long and it needs no minimum rate, because
 // other tests may run at the same time.
 func TestSmoke(t *testing.T) {
+	harness.SkipIfShort(t)
 	needsRoot(t)
 	newRun(t, row{name: "smoke", timeFactor: 5, anyRate: true, lease: true, fault: func(r *run) {
 		r.killLeaders(1)

@@ -68,7 +68,7 @@ func TestInterruptions(t *testing.T) {
 	drain := func(p *harness.Process) { node("drain", p.Name); node("resume", p.Name) }
 	restart := func(p *harness.Process) { p.Stop(); p.Start() }
 	interruptions := []func(*harness.Process){kill, kill, kill, drain, restart, restart, restart}
-	if testing.Short() {
+	if harness.Quick() {
 		interruptions = interruptions[2:4]
 	}
 	steps := len(interruptions) + 1

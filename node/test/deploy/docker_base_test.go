@@ -83,7 +83,7 @@ func debootstrap(t *testing.T) (program, library string) {
 // skips the test if the package cannot be downloaded.
 func debianPackage(t *testing.T, name string) string {
 	t.Helper()
-	if testing.Short() {
+	if harness.Quick() {
 		t.Skipf("no %s on the PATH; make test-all downloads it", name)
 	}
 	dir := t.TempDir()

@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/google/uuid"
+
+	"pytasks/node/test/harness"
 )
 
 // engine is a Docker engine. Everything that a test creates in it has the name of the project, and
@@ -31,9 +33,7 @@ type engine struct {
 // needEngine returns the Docker engine of this machine, or skips the test.
 func needEngine(t *testing.T) *engine {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.Nightly(t)
 	docker, buildKit := findDocker(t)
 	name := "pytasks-test-" + uuid.NewString()[:8]
 	e := &engine{t: t, docker: docker, project: name, image: name, base: name + "-base", dir: t.TempDir()}

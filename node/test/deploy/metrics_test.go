@@ -90,9 +90,7 @@ func TestMetrics(t *testing.T) {
 		ps[1].Request(http.StatusUnauthorized, http.MethodGet, "/metrics", "")
 	})
 	t.Run("prometheus", func(t *testing.T) {
-		if testing.Short() {
-			t.Skip("runs in make test-all")
-		}
+		harness.SkipIfShort(t)
 		testPrometheus(t, ps, password)
 	})
 }

@@ -58,6 +58,9 @@ func workBatch(tasks int, ms int, options string) string {
 func TestLimitHolds(t *testing.T) {
 	harness.SkipIfShort(t)
 	tasks := 10_000
+	if testing.Short() {
+		tasks = 3000
+	}
 	const option = `,"limit":{"key":"customer-42","running":3}`
 	ps, journal := journalCluster(t, 4, "--cpus", "4")
 	ps.WaitAllRunTasks()

@@ -20,9 +20,22 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// SkipIfShort leaves a test to make test-all. It is for tests that cannot be made cheap, if
-// make test has another one for the same subject.
-func SkipIfShort(t *testing.T) {
+// Quick reports whether this is a run of make test. CI passes -short as well, which makes searches and loads
+// smaller, but it sets SLOW_TESTS=1.
+func Quick() bool { return testing.Short() && os.Getenv("SLOW_TESTS") == "" }
+
+// SkipIfShort leaves a test to CI. It is for tests that cannot be made cheap, if make test has another
+// one for the same subject.
+func SkipIfShort(t testing.TB) {
+	t.Helper()
+	if Quick() {
+		t.Skip("runs in make test-all")
+	}
+}
+
+// Nightly leaves a test to make test-all. It is for tests that take about a minute, if CI has another one
+// for the same subject.
+func Nightly(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("runs in make test-all")

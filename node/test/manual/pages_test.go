@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/node/test/harness"
 )
 
 // quickPages are the pages that also run with -short.
@@ -39,7 +41,7 @@ func TestPages(t *testing.T) {
 			if commands == "" {
 				return
 			}
-			if testing.Short() && !slices.Contains(quickPages, path) {
+			if harness.Quick() && !slices.Contains(quickPages, path) {
 				t.Skip("runs in make test-all")
 			}
 			for use, command := range tools {
@@ -102,7 +104,7 @@ func TestWrongPages(t *testing.T) {
 		t.Run(c.name, func(t *testing.T) {
 			t.Parallel()
 			blocks, err := Parse(strings.ReplaceAll(c.page, "~", "`"))
-			if err == nil && testing.Short() {
+			if err == nil && harness.Quick() {
 				t.Skip("runs in make test-all")
 			} else if err == nil {
 				err = follow(t, blocks)

@@ -16,9 +16,7 @@ import (
 // TestMembersComeAndGo lets five nodes join one at a time. Two of them die and are removed, the
 // rest restart with different addresses. In the end there is one leader, and no data is lost.
 func TestMembersComeAndGo(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	ps := harness.Cluster{harness.NewProcess(t, "n1")}
 	ps[0].Start()
 	ps[0].WaitReady()

@@ -21,7 +21,11 @@ func TestRandomValues(t *testing.T) {
 	client := filepath.Join(harness.Repository(t), "taskpacks/python/client")
 	cmd := exec.CommandContext(t.Context(), python, "-B", "remote_exact.py")
 	cmd.Dir = filepath.Join(client, "tests")
-	cmd.Env = append([]string{"EXACT_ROUNDS=300"}, os.Environ()...)
+	rounds := "300"
+	if testing.Short() {
+		rounds = "30"
+	}
+	cmd.Env = append([]string{"EXACT_ROUNDS=" + rounds}, os.Environ()...)
 	cmd.Env = append(cmd.Env, "PYTHONPATH="+client, "PYTASKS_ADDR="+ps[2].URL)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)

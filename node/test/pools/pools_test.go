@@ -59,7 +59,7 @@ func run(t *testing.T, p *harness.Process, args ...string) {
 
 func TestPool(t *testing.T) {
 	p := start(t, 1, "4", "multiprocessing")[0]
-	if testing.Short() {
+	if harness.Quick() {
 		run(t, p, "pool_cases.py", "Basics")
 		return
 	}
@@ -80,13 +80,13 @@ func TestJoblib(t *testing.T) {
 
 // TestEstimators compares each estimator of scikit-learn that has n_jobs with joblib's own workers, and logs the counts.
 func TestEstimators(t *testing.T) {
-	harness.SkipIfShort(t)
+	harness.Nightly(t)
 	t.Parallel()
 	run(t, start(t, 1, "3", "sklearn")[0], "estimators.py")
 }
 
 func TestJoblibWithItsOwnTests(t *testing.T) {
-	harness.SkipIfShort(t)
+	harness.Nightly(t)
 	t.Parallel()
 	run(t, start(t, 1, "2", "joblib", "numpy", "pytest")[0], "joblib_suite.py")
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pytasks/cluster"
+	"pytasks/node/test/harness"
 	"pytasks/node/test/history"
 )
 
@@ -41,6 +42,7 @@ const (
 // faults, and checks what clients were told against what the cluster promises. The seed determines
 // the faults but not the order of goroutines, so it may take several runs to see a failure again.
 func TestSim(t *testing.T) {
+	harness.SkipIfShort(t)
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // saves a third of the time
 	first, seeds := max(*firstSeed, 1), *seedCount
 	switch {

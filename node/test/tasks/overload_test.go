@@ -127,9 +127,7 @@ load:
 
 // TestLargeBatches checks that many large batches at once do not use too much memory.
 func TestLargeBatches(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3)
 	var batch bytes.Buffer
 	batch.WriteString(`{"tasks":[`)
@@ -168,9 +166,7 @@ func TestLargeBatches(t *testing.T) {
 // TestLargestTasks checks that tasks with the largest allowed arguments and results do not use too
 // much memory when several are sent, run and read at once.
 func TestLargestTasks(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "4")
 	const around = len(`{"value":""}`)
 	var done, later atomic.Int64

@@ -1,6 +1,8 @@
 package upgrade
 
 import (
+	"archive/zip"
+	"bytes"
 	"fmt"
 	"net/http"
 	"os"
@@ -52,19 +54,23 @@ func (p pairing) run(t *testing.T, script string, env ...string) {
 	harness.RunScript(t, p.tools.Program, script, append(env, "PYTASKS_ADDR="+p.node.URL, "TESTDATA="+testdata)...)
 }
 
-// wheel returns the path of the Python package.
-func (p pairing) wheel(t *testing.T) string {
+// client returns a folder with the Python package. From the wheel itself, each program would compile it again.
+func (p pairing) client(t *testing.T) string {
 	t.Helper()
-	wheel := filepath.Join(t.TempDir(), "pytasks.whl")
-	body := p.tools.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
-	must(t, os.WriteFile(wheel, body, 0o600))
-	return wheel
+	dir := filepath.Join(p.tools.Dir, "clients", p.tools.Program)
+	if _, err := os.Stat(dir); err != nil {
+		body := p.tools.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
+		wheel, err := zip.NewReader(bytes.NewReader(body), int64(len(body)))
+		must(t, err)
+		must(t, os.CopyFS(dir, wheel))
+	}
+	return dir
 }
 
 // runCalls runs testdata/calls.py.
 func (p pairing) runCalls(t *testing.T) {
 	t.Helper()
-	p.run(t, `cp "$TESTDATA/calls.py" .; python3 calls.py`, "PYTHONPATH="+p.wheel(t))
+	p.run(t, `cp "$TESTDATA/calls.py" .; python3 calls.py`, "PYTHONPATH="+p.client(t))
 }
 
 // TestClients runs a Python program and a shell script that check their answers.

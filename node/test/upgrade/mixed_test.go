@@ -49,9 +49,7 @@ var requests = []struct {
 // both can do, and refuses new features. The nodes always have the same state, whichever of the two
 // the leader runs. When the last node is upgraded, the cluster level rises.
 func TestMixedReleases(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	forEach(t, olderLevels(), testMixedReleases)
 }

@@ -21,9 +21,7 @@ var readsSnapshot = regexp.MustCompile(`(?m)^pytasks (snapshot (inspect|restore)
 
 // TestReleasedPages does what the documents of each release tell a reader to do.
 func TestReleasedPages(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		pages := r.pageScripts(t)
@@ -34,7 +32,7 @@ func TestReleasedPages(t *testing.T) {
 					script := strings.ReplaceAll(pages[page], "http://127.0.0.1:8080/simple", p.tools.URL+"/simple")
 					script = readsSnapshot.ReplaceAllString(script, "'"+p.node.Program+"' $1")
 					if r.level >= fsm.Level3 { // earlier pages install the client themselves
-						script = "export PYTHONPATH='" + p.wheel(t) + "'\n" + script
+						script = "export PYTHONPATH='" + p.client(t) + "'\n" + script
 					}
 					p.run(t, addresses.Replace(script))
 				})

@@ -70,9 +70,7 @@ func adminPassword(ps harness.Cluster) string {
 // under load and on the same data directories. No request of a client that retries fails, no
 // attempt is lost, and cluster status reports that the versions differ.
 func TestRollingReplacement(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	before, after := buildVersioned(t, "v1.0.0"), buildVersioned(t, "v1.1.0")
 	ps := startProgram(t, before)
 	waitVersions(ps, "v1.0.0", "v1.0.0", "v1.0.0")
@@ -134,9 +132,7 @@ func waitVersions(ps harness.Cluster, want ...string) {
 // and no node stops by itself. New commands enter the log only when the last node can apply them.
 // After that, the old release refuses to run here and says why.
 func TestUpgrade(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	forEach(t, olderLevels(), testUpgrade)
 }

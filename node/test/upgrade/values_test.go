@@ -19,7 +19,7 @@ func TestValues(t *testing.T) {
 				return strconv.FormatBool(r.level >= fsm.Level3 || node.Program == harness.Program(t))
 			}
 			p.run(t, `cp "$TESTDATA"/values*.py .; python3 values.py`,
-				"PYTHONPATH="+p.wheel(t), "NEW_CLIENT="+isNew(p.tools), "NEW_NODE="+isNew(p.node))
+				"PYTHONPATH="+p.client(t), "NEW_CLIENT="+isNew(p.tools), "NEW_NODE="+isNew(p.node))
 		})
 	})
 }
