@@ -17,7 +17,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"pytasks/taskpacks/internal/quick"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -92,9 +91,8 @@ const (
 
 // scratch is a folder for calls. The next call can use it again if this one leaves it empty.
 type scratch struct {
-	path   string        // "" if it has not been created
-	empty  unix.Timespec // if the folder still has this change time, it is empty; zero if unknown
-	lookup quick.Path
+	path  string        // "" if it has not been created
+	empty unix.Timespec // if the folder still has this change time, it is empty; zero if unknown
 
 	changed unix.Timespec // the last change time that isSettled got
 	seen    time.Time     // when it first got that time
@@ -116,7 +114,7 @@ func (s *scratch) isSettled(changed unix.Timespec) bool {
 // five times as fast as reading it.
 func (s *scratch) untouched() bool {
 	var info unix.Stat_t
-	if err := s.lookup.Stat(s.path, &info, 0); err == nil && info.Ctim == s.empty {
+	if err := unix.Stat(s.path, &info); err == nil && info.Ctim == s.empty {
 		return true
 	}
 	fd, err := unix.Open(s.path, unix.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
@@ -178,10 +176,8 @@ const (
 // The files stay where they are.
 type tmpLink struct {
 	mu     sync.Mutex
-	path   string // "" until it has been created; guarded by mu
-	warned bool   // guarded by mu
-
-	lookup quick.Path  // guarded by mu
+	path   string      // "" until it has been created; guarded by mu
+	warned bool        // guarded by mu
 	kept   unix.Stat_t // the link after keepLink; guarded by mu
 }
 
@@ -189,7 +185,7 @@ type tmpLink struct {
 func (l *tmpLink) isFresh() bool {
 	var now unix.Stat_t
 	return time.Since(time.Unix(l.kept.Ctim.Unix())).Abs() < time.Minute &&
-		l.lookup.Stat(l.path, &now, unix.AT_SYMLINK_NOFOLLOW) == nil &&
+		unix.Lstat(l.path, &now) == nil &&
 		now.Ino == l.kept.Ino && now.Ctim == l.kept.Ctim && now.Uid == l.kept.Uid && now.Size == l.kept.Size
 }
 

@@ -19,7 +19,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/internal/quick"
 	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/program"
 	"pytasks/taskpacks/sandbox"
@@ -296,7 +295,7 @@ type outputReader struct {
 // Read waits for output. It returns io.EOF at the end.
 func (in *outputReader) Read(p []byte) (int, error) {
 	if in.unread < 0 {
-		n, err := in.await(p)
+		n, err := in.f.Read(p)
 		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}
@@ -314,34 +313,6 @@ func (in *outputReader) Read(p []byte) (int, error) {
 	return n, nil
 }
 
-// await is in.f.Read with quick calls.
-func (in *outputReader) await(p []byte) (n int, err error) {
-	err = in.raw.Read(func(fd uintptr) bool {
-		n = tryReadFD(fd, p)
-		return n >= 0
-	})
-	if n == 0 && len(p) > 0 && err == nil {
-		err = io.EOF
-	}
-	return max(n, 0), err
-}
-
-// send writes to a pipe, with a quick call if everything fits into it.
-func send(pipe *os.File, p []byte) error {
-	raw, err := pipe.SyscallConn()
-	if err == nil {
-		err = raw.Write(func(fd uintptr) bool {
-			n, _ := quick.Write(int(fd), p)
-			p = p[max(n, 0):]
-			return true
-		})
-	}
-	if err == nil && len(p) > 0 {
-		_, err = pipe.Write(p)
-	}
-	return err
-}
-
 // tryRead reads what is in the pipe, without waiting. It returns 0 at the end of the pipe, and -1
 // if the pipe is empty. It may be called while another goroutine waits in Read.
 func (in *outputReader) tryRead(p []byte) (n int) {
@@ -354,7 +325,7 @@ func (in *outputReader) tryRead(p []byte) (n int) {
 
 func tryReadFD(fd uintptr, p []byte) int {
 	for {
-		n, err := quick.Read(int(fd), p)
+		n, err := unix.Read(int(fd), p)
 		switch {
 		case err == nil:
 			return n

@@ -18,7 +18,6 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/procfs"
-	"pytasks/taskpacks/internal/quick"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -245,7 +244,7 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 	defer taskpacks.StackFrom(ctx).Show(w.stack.read)()
 
 	if frame != nil {
-		if err := send(w.requests, frame); err != nil {
+		if _, err := w.requests.Write(frame); err != nil {
 			return a, errUnread
 		}
 	}
@@ -614,11 +613,8 @@ func usageOf(pid int) (usage, bool) {
 // lastPID returns the id of the newest process or thread on this system, or 0 if it is unknown.
 func (h *Host) lastPID() int {
 	var b [128]byte
-	n := 0
-	if raw, err := h.loadavg.SyscallConn(); err == nil { // there may be no such file
-		raw.Control(func(fd uintptr) { n, _ = quick.ReadStart(int(fd), b[:]) })
-	}
-	text := bytes.TrimSpace(b[:max(n, 0)])
+	n, _ := h.loadavg.ReadAt(b[:], 0) // n is 0 if there is no file; a short file returns io.EOF
+	text := bytes.TrimSpace(b[:n])
 	pid, _ := strconv.Atoi(string(text[bytes.LastIndexByte(text, ' ')+1:]))
 	return pid
 }

@@ -14,8 +14,6 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
-
-	"pytasks/taskpacks/internal/quick"
 )
 
 // Versions of Landlock that added what we use; see
@@ -354,16 +352,10 @@ type tree struct {
 	watch func() []string // the list is also made again when these folders change; may be nil
 
 	mu      sync.Mutex
-	private []string               // guarded by mu
-	changes map[string]*lastChange // when watched folders, and those with private entries, last changed; guarded by mu
-	version uint64                 // changes with the list; guarded by mu
-	list    []rule                 // never changed, only replaced; the garbage collector closes the files; guarded by mu
-}
-
-// lastChange is when a folder last changed.
-type lastChange struct {
-	at     time.Time
-	lookup quick.Path
+	private []string             // guarded by mu
+	changes map[string]time.Time // when watched folders, and those with private entries, last changed; guarded by mu
+	version uint64               // changes with the list; guarded by mu
+	list    []rule               // never changed, only replaced; the garbage collector closes the files; guarded by mu
 }
 
 // current returns the list and its version.
@@ -376,7 +368,7 @@ func (t *tree) current() ([]rule, uint64) {
 	t.version++
 	var places []place
 	places, t.private = t.from()
-	t.list, t.changes = nil, map[string]*lastChange{}
+	t.list, t.changes = nil, map[string]time.Time{}
 	if t.watch != nil {
 		for _, path := range t.watch() {
 			if info, err := os.Stat(path); err == nil {
@@ -399,14 +391,13 @@ func (t *tree) remember(path string, modified time.Time) {
 	if time.Since(modified).Abs() < clockTick {
 		modified = time.Time{}
 	}
-	t.changes[path] = &lastChange{at: modified}
+	t.changes[path] = modified
 }
 
 // changed reports whether the list must be made again. mu is held.
 func (t *tree) changed() bool {
 	for path, was := range t.changes {
-		var info unix.Stat_t
-		if was.lookup.Stat(path, &info, 0) != nil || !time.Unix(info.Mtim.Unix()).Equal(was.at) {
+		if info, err := os.Stat(path); err != nil || !info.ModTime().Equal(was) {
 			return true
 		}
 	}
