@@ -134,7 +134,7 @@ def build_wheel(to, config_settings=None, metadata_directory=None):
 // The node that installs a pack chooses the versions. A node that opens the pack later gets the
 // same versions, even if there are newer ones.
 func TestEnvironmentHasTheSameVersionsEverywhere(t *testing.T) {
-	if testing.Short() && os.Getenv("SLOW_TESTS") == "" {
+	if testing.Short() {
 		t.Skip("runs in make test-all")
 	}
 	index := t.TempDir()

@@ -143,6 +143,9 @@ func TestPackageChanges(t *testing.T) {
 // TestPinsStayInstallable: pip installs what it has recorded after packs have changed, from a node that
 // has just started, and from a cluster that was upgraded.
 func TestPinsStayInstallable(t *testing.T) {
+	if testing.Short() && os.Getenv("SLOW_TESTS") == "" {
+		t.Skip("runs in make test-all")
+	}
 	catalog := apitest.NewCatalog()
 	// install returns the output of pip, the pin that it records, and the stubs.
 	install := func(version, requirement string) (output, pin, stubs string) {

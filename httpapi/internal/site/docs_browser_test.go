@@ -15,6 +15,9 @@ import (
 // TestDocsInBrowser: a real browser shows every operation without errors, and sends requests only
 // to the node. After the user enters a token, the page shows the task types, and can run a task.
 func TestDocsInBrowser(t *testing.T) {
+	if testing.Short() {
+		t.Skip("runs in make test-all")
+	}
 	s := apitest.New(func(o *httpapi.Options) { o.Anonymous, o.LoopbackOnly = access.AnonymousNone, true })
 	token := s.Accounts.Add(t, "ann", nil, []string{"test.main.secret"})
 	server := httptest.NewServer(s)

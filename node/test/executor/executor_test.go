@@ -91,8 +91,8 @@ func TestWorkerNumbers(t *testing.T) {
 
 // TestBehindProxy has a proxy that refuses bodies above 1 MiB with a page of its own, as nginx does by default.
 func TestBehindProxy(t *testing.T) {
+	harness.Nightly(t)
 	t.Parallel()
-	harness.SkipIfShort(t)
 	needModules(t, "joblib")
 	p := harness.StartCluster(t, 1, "--slots", "2", "--python", python())[0]
 	node, err := url.Parse(p.URL)
@@ -115,8 +115,8 @@ func TestBehindProxy(t *testing.T) {
 
 // TestExecutorWithTestsOfCPython has enough slots that no call waits for that of another test.
 func TestExecutorWithTestsOfCPython(t *testing.T) {
+	harness.Nightly(t)
 	t.Parallel()
-	harness.SkipIfShort(t)
 	needModules(t, "cloudpickle, test.test_concurrent_futures")
 	ps := harness.StartCluster(t, 1, "--slots", "32", "--python", python())
 	run(t, program(t, python(), ps, "cpython.py"))

@@ -33,8 +33,8 @@ func SkipIfShort(t testing.TB) {
 	}
 }
 
-// Nightly leaves a test to make test-all. It is for tests that take about a minute, if CI has another one
-// for the same subject.
+// Nightly leaves a test to make test-all. It is for the slowest tests, if CI has another one for the
+// same subject.
 func Nightly(t *testing.T) {
 	t.Helper()
 	if testing.Short() {

@@ -109,7 +109,7 @@ func TestGitURL(t *testing.T) {
 
 // TestWithoutGo: the client alone explains itself, and uses a program that is later on the PATH.
 func TestWithoutGo(t *testing.T) {
-	harness.SkipIfShort(t)
+	harness.Nightly(t)
 	t.Parallel()
 	u := newUser(t)
 	source, install := u.unpackSdist(), u.newEnv()

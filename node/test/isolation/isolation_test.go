@@ -28,8 +28,12 @@ func TestIsolation(t *testing.T) {
 	}
 	for _, platform := range platforms {
 		t.Run(platform.name, func(t *testing.T) {
-			if platform.name != usual.name {
+			switch platform.name {
+			case usual.name:
+			case userNode.name, rootNode.name:
 				harness.SkipIfShort(t)
+			default:
+				harness.Nightly(t)
 			}
 			p := pair{platform, platform.newNode(t, "off"), platform.newNode(t, "default")}
 			nodes := []*node{p.open, p.isolated}

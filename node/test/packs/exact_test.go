@@ -20,7 +20,7 @@ func TestRandomValues(t *testing.T) {
 	ps := harness.StartCluster(t, 3, "--python", python)
 	client := filepath.Join(harness.Repository(t), "taskpacks/python/client")
 	cmd := exec.CommandContext(t.Context(), python, "-B", "remote_exact.py")
-	cmd.Dir = filepath.Join(client, "tests")
+	cmd.Dir = filepath.Join(client, "tests", "values")
 	rounds := "300"
 	if testing.Short() {
 		rounds = "30"

@@ -67,7 +67,7 @@ func TestPool(t *testing.T) {
 }
 
 func TestPoolWithTestsOfCPython(t *testing.T) {
-	harness.SkipIfShort(t)
+	harness.Nightly(t)
 	t.Parallel()
 	run(t, start(t, 1, "4", "test._test_multiprocessing")[0], "cpython_suite.py")
 }

@@ -26,6 +26,9 @@ func TestReleasedPages(t *testing.T) {
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		pages := r.pageScripts(t)
 		forEachPairing(t, r, true, func(t *testing.T, p pairing) {
+			if !r.isLatest() && p.node.Program != harness.Program(t) {
+				harness.Nightly(t) // TestClients and TestValues also run today's client with these nodes
+			}
 			addresses := p.node.PageAddresses()
 			for _, page := range slices.Sorted(maps.Keys(pages)) {
 				t.Run(page, func(t *testing.T) {

@@ -18,7 +18,7 @@ func TestExactResultsOfSciPy(t *testing.T) {
 		t.Fatal(err)
 	}
 	cmd := exec.CommandContext(t.Context(), python, "-B", "bunches_exact.py")
-	cmd.Dir = "tests"
+	cmd.Dir = "tests/values"
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+dir)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)

@@ -19,8 +19,9 @@ func TestClient(t *testing.T) {
 	}
 	python := strings.TrimSpace(string(out))
 	files, err := filepath.Glob("tests/test_*.py")
-	if err != nil || len(files) == 0 {
-		t.Fatalf("found the tests %q, %v", files, err)
+	inner, _ := filepath.Glob("tests/*/test_*.py")
+	if err != nil || len(files) == 0 || len(inner) == 0 {
+		t.Fatalf("found the tests %q and %q, %v", files, inner, err)
 	}
 	dir := t.TempDir()
 	for path, content := range Files() {
@@ -33,13 +34,13 @@ func TestClient(t *testing.T) {
 	if out, err := exec.Command(python, "-m", "compileall", "-q", dir).CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
-	for _, path := range files {
+	for _, path := range append(files, inner...) {
 		file := filepath.Base(path)
 		t.Run(file, func(t *testing.T) {
 			ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 			defer cancel()
 			cmd := exec.CommandContext(ctx, python, "-B", file)
-			cmd.Dir = "tests"
+			cmd.Dir = filepath.Dir(path)
 			cmd.Env = append(os.Environ(), "PYTHONPATH="+dir)
 			if testing.Short() {
 				cmd.Env = append(cmd.Env, "EDIT_PROGRAMS=20")

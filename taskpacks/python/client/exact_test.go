@@ -28,7 +28,7 @@ func TestExactLibraries(t *testing.T) {
 		rounds = "60"
 	}
 	cmd := exec.CommandContext(t.Context(), python, "-B", "libraries_exact.py")
-	cmd.Dir = "tests"
+	cmd.Dir = "tests/values"
 	// The last value of a variable counts, so the caller can choose more rounds.
 	cmd.Env = append(append([]string{"EXACT_ROUNDS=" + rounds}, os.Environ()...), "PYTHONPATH="+dir)
 	if out, err := cmd.CombinedOutput(); err != nil {

@@ -79,7 +79,7 @@ class ImportsTest(unittest.TestCase):
         self.assertEqual(upward(imports), [("pytasks._base.text", "pytasks._api.map")])
 
     def test_folders_are_small(self):
-        folders = [path.parent for top in PACKAGES.values() for path in top.rglob("*.py")]
+        folders = [path.parent for top in (*PACKAGES.values(), CLIENT / "tests") for path in top.rglob("*.py")]
         self.assertEqual({folder for folder in folders if folders.count(folder) > MAX_FILES}, set())
 
     def test_no_cycles(self):
