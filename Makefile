@@ -57,7 +57,7 @@ test-variants: ## repeat some tests on light nodes, and on the oldest and the ne
 	@LIGHT_NODES=1 RESULTS=build/test-light-api.json \
 		PACKAGES='./httpapi $(addprefix ./httpapi/internal/,rest tasks feed flows schedules)' \
 		.ci/test -short -skip TestWaitTasksEnds/cut_off
-	@LIGHT_NODES=1 RESULTS=build/test-light.json PACKAGES='./node/test/tasks ./node/test/packs ./node/test/security' \
+	@LIGHT_NODES=1 SLOW_TESTS=1 RESULTS=build/test-light.json PACKAGES='./node/test/tasks ./node/test/packs ./node/test/security' \
 		.ci/test -short -run '^Test($(LIGHT_TESTS))$$' \
 		-skip 'TestFeatures/changes_are_visible|TestSecurity/(another_secret|nothing_readable)'
 	@python3 -B .ci/pythons.py ends

@@ -13,6 +13,7 @@ func TestSettingsBecomeOptions(t *testing.T) {
 
 // TestOptionsControlAndBeat runs the tests in testdata/office/with_cluster.py.
 func TestOptionsControlAndBeat(t *testing.T) {
+	harness.SkipIfShort(t)
 	flags := append(pythonFlags(t, "celery"), "--cpus", "2", "--label", "scanner=yes")
 	node := harness.StartCluster(t, 1, flags...)[0]
 	dir := copyProject(t, "office")

@@ -237,6 +237,7 @@ def quiet() -> int:
 
 // TestImpatientProxy runs commands through an nginx that ends each of their slow requests.
 func TestImpatientProxy(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	node, dir, listen := harness.StartCluster(t, 1)[0], t.TempDir(), ports.Free(t, 1)[0]
 	timeouts, script := filepath.Join(dir, "errors"), filepath.Join(dir, "slow.py")

@@ -211,6 +211,7 @@ func TestPortInUse(t *testing.T) {
 }
 
 func TestJoin(t *testing.T) {
+	harness.SkipIfShort(t)
 	nodes := harness.StartCluster(t, 1)
 	node, free := nodes[0], ports.Free(t, 2)
 	right, wrong := harness.WriteSecretFile(t, harness.DefaultSecret()), harness.WriteSecretFile(t, secret.New())

@@ -25,6 +25,7 @@ import (
 // -short. After its restart the node catches up from a snapshot while tasks keep running, and ends
 // with the same records as the others.
 func TestCatchUpBySnapshot(t *testing.T) {
+	harness.SkipIfShort(t)
 	entries, tune := 200_000, func(*cluster.Config) {}
 	if testing.Short() {
 		entries, tune = 4000, func(c *cluster.Config) { c.SnapshotEntries, c.TrailingLogs = 1000, 200 }

@@ -98,6 +98,7 @@ func startOnDisks(t *testing.T, size, mib int, minimum string) harness.Cluster {
 // tasks still finish. A repeated request still gets its first response, even if its arguments are
 // too large for the log. When there is space again, the nodes accept new tasks without a restart.
 func TestLowDiskSpace(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := startOnSmallDisks(t, 3)
 	places := []string{"follower", "leader", "all"}
 	if testing.Short() {

@@ -68,6 +68,7 @@ func (r *receiver) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 // the nodes. Both must see each change of each task once, in the same order. A webhook must get the end
 // of each task at least once.
 func TestEventsDuringFailures(t *testing.T) {
+	harness.SkipIfShort(t)
 	tasks := 1000
 	if testing.Short() {
 		tasks = 300

@@ -10,6 +10,7 @@ import (
 // TestExpiryAfterLeaderLost kills the leader while tasks wait for their expiry or deadline. The next leader
 // must end them on time.
 func TestExpiryAfterLeaderLost(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()
 	const limit = 6 * time.Second // longer than an election

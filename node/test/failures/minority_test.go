@@ -45,6 +45,7 @@ func TestReadsKeepNodesReady(t *testing.T) {
 // the last node must reject writes in time and still serve reads, whether it was the leader or a
 // follower. When the others are back everything works again, and nothing is lost.
 func TestMajority(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3)
 	leader := ps.Leader()
 	followers := ps.Without(leader)

@@ -88,6 +88,7 @@ func fillCluster(t *testing.T, ps harness.Cluster) *contents {
 // new cluster of three nodes, which has every task that was acknowledged before and continues to
 // run them. Nodes of the old cluster cannot join it.
 func TestSnapshot(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "4")
 	o := fillCluster(t, ps)
 	file := filepath.Join(t.TempDir(), "cluster.snapshot")

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"os"
 	"strings"
 	"testing"
 	"time"
@@ -22,17 +21,10 @@ type pair struct {
 }
 
 func TestIsolation(t *testing.T) {
-	usual := userNode
-	if os.Geteuid() == 0 {
-		usual = rootNode
-	}
+	harness.SkipIfShort(t)
 	for _, platform := range platforms {
 		t.Run(platform.name, func(t *testing.T) {
-			switch platform.name {
-			case usual.name:
-			case userNode.name, rootNode.name:
-				harness.SkipIfShort(t)
-			default:
+			if platform.name != userNode.name && platform.name != rootNode.name {
 				harness.Nightly(t)
 			}
 			p := pair{platform, platform.newNode(t, "off"), platform.newNode(t, "default")}

@@ -148,6 +148,7 @@ func TestDrainUntilResumed(t *testing.T) {
 // TestDrainedLeaderStepsDown kills the leader, so that a drained node may be elected. A drained
 // node must transfer leadership to a node that accepts tasks.
 func TestDrainedLeaderStepsDown(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3)
 	for range 2 {
 		leader := ps.Leader()

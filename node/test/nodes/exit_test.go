@@ -32,6 +32,7 @@ func checkLeft(t *testing.T, p *harness.Process, logged ...string) {
 }
 
 func TestIdleExitAndTimeLimit(t *testing.T) {
+	harness.SkipIfShort(t)
 	t.Parallel()
 	head := harness.StartCluster(t, 1)[0]
 	short := head.Submit(harness.SleepTask(4*time.Second, `"where":{"job":"idle"}`))

@@ -38,6 +38,7 @@ func shopProject() fstest.MapFS {
 }
 
 func TestApplication(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 1)
 	p, dir := ps[0], filepath.Join(t.TempDir(), "checkout")

@@ -303,6 +303,7 @@ func TestLogsAndProgress(t *testing.T) {
 // TestPackBroken checks that installing a pack which cannot be imported prints the traceback and
 // leaves nothing behind.
 func TestPackBroken(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	p := harness.StartCluster(t, 1, "--pack-timeout", "10s")[0]
 	dir := harness.CopyPack(t, "modern", "import os\n", "import os\nimport surely_absent\n")

@@ -111,6 +111,7 @@ func (s shop) call(name, args string) string {
 }
 
 func TestReuse(t *testing.T) {
+	harness.SkipIfShort(t)
 	s := startShop(t, 3)
 	rerun := func(id, body string) harness.Response {
 		return s.Cluster[1].Request(200, http.MethodPost, "/workflows/"+id+"/rerun", body)

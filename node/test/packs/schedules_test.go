@@ -16,6 +16,7 @@ import (
 // second may be missed or repeated. Meanwhile, a schedule that a pack declares in its code must change
 // with each release of the pack.
 func TestSchedules(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	ps.WaitAllRunTasks()

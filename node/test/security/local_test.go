@@ -38,6 +38,7 @@ func TestOwnMachine(t *testing.T) {
 // TestNoClusterSecret checks that nodes of one user on one machine need no cluster secret, and that
 // other programs, such as the code of tasks, cannot connect to the cluster port as if they were nodes.
 func TestNoClusterSecret(t *testing.T) {
+	harness.SkipIfShort(t)
 	var ps harness.Cluster
 	start := func(name string, env ...string) *harness.Process {
 		p := harness.NewProcess(t, name)

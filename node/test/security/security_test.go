@@ -17,6 +17,7 @@ import (
 // TestSecurity attacks a cluster of three nodes from outside, over every port, and checks the
 // promises of docs/operate/access.md.
 func TestSecurity(t *testing.T) {
+	harness.SkipIfShort(t)
 	theSecret := secret.New()
 	ps := harness.StartCluster(t, 3, "--secret-file", harness.WriteSecretFile(t, theSecret), "--anonymous", "submit",
 		"--pprof")

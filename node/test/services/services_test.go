@@ -15,6 +15,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 const debianPython = "/usr/bin/python3"
 
 func TestServices(t *testing.T) {
+	harness.SkipIfShort(t)
 	if exec.Command(debianPython, "-c", "import django, pytest, sentry_sdk").Run() != nil {
 		t.Skipf("%s lacks django, pytest or sentry_sdk", debianPython)
 	}

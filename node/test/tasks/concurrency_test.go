@@ -39,6 +39,7 @@ def fib(n: int) -> int:
 
 // TestConcurrency runs calls of two users in shared processes, on three nodes with one CPU each.
 func TestConcurrency(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	gates := t.TempDir()
 	if err := os.Chmod(gates, 0o755); err != nil { // tasks may run as other users

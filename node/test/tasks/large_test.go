@@ -22,6 +22,7 @@ const maxInline = 64 << 10
 // TestLargeValues checks that arguments and results of any size arrive unchanged at other nodes,
 // even if one disk damages them, and that values above the limit are rejected.
 func TestLargeValues(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartCluster(t, 3, "--max-args", "6MiB", "--max-result", "5MiB")
 	t.Run("five megabytes", func(t *testing.T) {
 		ps.ReportTo(t)

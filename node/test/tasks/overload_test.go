@@ -42,6 +42,7 @@ func memoryOf(p *harness.Process) (now, peak int64) {
 // new task runs at once. On a busy machine the cluster may lose its leader for a moment, and answers
 // 503 then.
 func TestOverload(t *testing.T) {
+	harness.SkipIfShort(t)
 	duration := overloadFor
 	if testing.Short() {
 		duration = overloadShort

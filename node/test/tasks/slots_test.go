@@ -81,6 +81,7 @@ func TestSlots(t *testing.T) {
 // TestStuckSlots checks that short tasks which the leader assigned ahead, to a node whose slots
 // then stay busy for long, are requeued once and not again and again until a slot is free.
 func TestStuckSlots(t *testing.T) {
+	harness.SkipIfShort(t)
 	ps := harness.StartClusterWith(t, []string{"--cpus", "2"})
 	ps.RunAll(harness.Repeat(harness.SleepTask(0), 500), 16) // the leader learns that the type is short
 	long := ps.SubmitAll(harness.Repeat(harness.SleepTask(4*time.Second), 2), 2)

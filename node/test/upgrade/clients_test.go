@@ -87,6 +87,7 @@ func TestClients(t *testing.T) {
 // TestExecutors runs Executor, Pool and joblib between a release and this program. Each side
 // must write names that the other one has: see stored.py in the client.
 func TestExecutors(t *testing.T) {
+	harness.SkipIfShort(t)
 	flags := append(withModules(t), "--bootstrap-expect", "1")
 	forEach(t, releasesFrom(fsm.Level3), func(t *testing.T, r release) {
 		for _, c := range []struct{ name, client, node string }{

@@ -64,6 +64,7 @@ func largeArgs() string { return `{"value":"` + strings.Repeat("0123456789", 700
 // left, with different addresses. All records must be unchanged, unfinished tasks finish, packs
 // run, users can log in, and new tasks run.
 func TestDataDirs(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	if *writeDataDirs != "" {
 		saveDataDirs(t, releaseOf(t, *writeDataDirs))
@@ -109,6 +110,7 @@ func testDataDirs(t *testing.T, archive string) {
 // TestSnapshots restores the snapshot that each release has saved, and checks the new cluster like
 // one that has started on the data directories.
 func TestSnapshots(t *testing.T) {
+	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		held := readArchive(t, nil, savedFile(r.commit+".tar.gz"))
