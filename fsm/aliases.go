@@ -6,6 +6,7 @@ import (
 	"pytasks/fsm/internal/ready"
 	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/subject/audit"
+	"pytasks/fsm/internal/subject/invitations"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
 	"pytasks/fsm/internal/subject/webhooks"
@@ -255,6 +256,16 @@ type Command_Checkpoint = record.Command_Checkpoint
 
 type Command_FilesDelete = record.Command_FilesDelete
 
+type Command_AuthorityPut = record.Command_AuthorityPut
+
+type Command_InvitationPut = record.Command_InvitationPut
+
+type Command_InvitationRemove = record.Command_InvitationRemove
+
+type Command_InvitationRedeem = record.Command_InvitationRedeem
+
+type Command_CredentialRemove = record.Command_CredentialRemove
+
 // Actor is the caller of the API request that led to a command.
 type Actor = record.Actor
 
@@ -421,6 +432,23 @@ type SigningKeysPut = record.SigningKeysPut
 // SecretRotate starts a rotation of the cluster secret, moves it to its next phase, or ends it.
 type SecretRotate = record.SecretRotate
 
+// AuthorityPut creates or replaces the cluster's certificate authority. The fields are those of Authority.
+type AuthorityPut = record.AuthorityPut
+
+// InvitationPut creates an invitation. Apply sets created_ms, created_by and uses. If the invitation exists, only
+// its job, failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
+type InvitationPut = record.InvitationPut
+
+// InvitationRemove revokes an invitation. Nodes that have used it stay.
+type InvitationRemove = record.InvitationRemove
+
+// InvitationRedeem uses an invitation once. For a temporary invitation, it creates a NodeCredential. A command
+// with the same credential_hash succeeds again without another use.
+type InvitationRedeem = record.InvitationRedeem
+
+// CredentialRemove ends the access of an invited node.
+type CredentialRemove = record.CredentialRemove
+
 // ClockStep records that the members' clocks were set forward or back by a lot. The cluster's time,
 // which timers use, continues evenly. From now on it differs from the clocks by offset_ms.
 type ClockStep = record.ClockStep
@@ -552,6 +580,9 @@ type PastAttempt = record.PastAttempt
 // Numbers are never reused.
 type Node = record.Node
 
+// Invited says which tasks an invited node may run. The fields are those of its Invitation.
+type Invited = record.Invited
+
 // Drain describes a node that is drained until it is resumed.
 type Drain = record.Drain
 
@@ -581,6 +612,15 @@ type SigningKey = record.SigningKey
 
 // SecretRotation is a rotation of the cluster secret that is in progress.
 type SecretRotation = record.SecretRotation
+
+// Authority is the cluster's certificate authority.
+type Authority = record.Authority
+
+// Invitation lets machines join the cluster. Its times are by the members' clocks.
+type Invitation = record.Invitation
+
+// NodeCredential lets an invited node connect to the cluster.
+type NodeCredential = record.NodeCredential
 
 // EnvVariable is an environment variable for the tasks of a pack. The first fields are those of EnvPut.
 type EnvVariable = record.EnvVariable
@@ -725,6 +765,53 @@ type Group = record.Group
 // AuditRecord is the record of one command that a user sent.
 type AuditRecord = audit.AuditRecord
 
+// Limits that Apply checks must be the same on all nodes: otherwise their states differ.
+const (
+	// MaxInvitations limits the invitations that can still be used, together with the orders of pools.
+	MaxInvitations = invitations.MaxInvitations
+	// MaxNodeCredentials limits the invited nodes.
+	MaxNodeCredentials = invitations.MaxNodeCredentials
+	// MaxInvitedNames limits the users of an invitation, and its packs.
+	MaxInvitedNames = invitations.MaxInvitedNames
+)
+
+// CheckRedeem returns the code that a command would get at the time clockMs, as far as that depends on the invitation
+// alone: NOT_FOUND if it was revoked, STALE if it has expired, and FINISHED if it is used up. isRepeated means that
+// the command has succeeded before.
+func (s *State) CheckRedeem(c *InvitationRedeem, clockMs int64) (code Code, isRepeated bool) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().invitations.CheckRedeem(c, clockMs)
+}
+
+// Invitation returns an invitation, nil if there is none with that id. It may have expired.
+func (s *State) Invitation(id string) *Invitation {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().invitations.Invitation(id)
+}
+
+// Invitations returns the invitations, sorted by id. Some may have expired.
+func (s *State) Invitations() []*Invitation {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().invitations.Invitations()
+}
+
+// NodeCredential returns the credential of the node with that id, nil if it has none.
+func (s *State) NodeCredential(id string) *NodeCredential {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().invitations.NodeCredential(id)
+}
+
+// NodeCredentials returns the credentials of invited nodes, running or not, sorted by the ids of the nodes.
+func (s *State) NodeCredentials() []*NodeCredential {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().invitations.NodeCredentials()
+}
+
 // SigningKeys returns the keys that sign tokens, nil if there are none yet.
 func (s *State) SigningKeys() *SigningKeys {
 	s.mu.RLock()
@@ -738,6 +825,13 @@ func (s *State) SecretRotation() *SecretRotation {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.visible().keys.SecretRotation()
+}
+
+// Authority returns the cluster's certificate authority, nil if there is none yet.
+func (s *State) Authority() *Authority {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().keys.Authority()
 }
 
 // Packs returns the records of the installed packs, sorted by name.

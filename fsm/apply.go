@@ -287,6 +287,16 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 		return a.checkpoint(k.Checkpoint)
 	case *Command_FilesDelete: // removes the files of tasks that have succeeded
 		return a.filesDelete(k.FilesDelete)
+	case *Command_AuthorityPut: // creates or replaces the certificate authority
+		return outcome(a.keys.PutAuthority(a.input(), k.AuthorityPut))
+	case *Command_InvitationPut: // creates an invitation, or notes what became of a pool's order
+		return outcome(a.invitations.Put(a.input(), k.InvitationPut))
+	case *Command_InvitationRemove: // revokes an invitation
+		return outcome(a.invitations.Remove(k.InvitationRemove))
+	case *Command_InvitationRedeem: // lets a machine join with an invitation
+		return outcome(a.invitations.Redeem(a.input(), k.InvitationRedeem, a.nodeByID))
+	case *Command_CredentialRemove: // ends the access of an invited node
+		return a.audited(a.invitations.RemoveCredential(k.CredentialRemove))
 	}
 	return nil, fmt.Errorf("this build does not know the command %T", c.Kind)
 }

@@ -12,7 +12,8 @@
 // A package imports only those below it in this list. TestImportOrder checks that.
 //
 //	fsm                 a task's life: queue, attempts, nodes, limits, workflows, schedules, files, events, purges
-//	internal/subject/*  one subject each: users, keys, audit, variables, webhooks, packs; none imports another
+//	internal/subject/*  one subject each: users, keys, audit, variables, webhooks, packs, invitations;
+//	                    none imports another
 //	internal/subject    what a subject knows about the current command
 //	internal/tables     the buckets, their encodings, and the changes that are not written yet
 //	store               the file, and the checks for damage to it
@@ -35,7 +36,7 @@
 //
 // subjects.go connects them. Where a command of a subject also changes tasks, that part is in fsm: removing a user
 // or an API key pauses schedules (subjects.go), removing or installing a pack fails or moves tasks (packs.go), and
-// webhooks keep events from being purged (events.go).
+// webhooks keep events from being purged (events.go). A node that registers gets the limits of its credential (nodes.go).
 //
 // # Rules for Apply
 //

@@ -16,7 +16,7 @@ import (
 func forgotten(n *Node) *Node {
 	return &Node{
 		Number: n.Number, Id: n.Id, Name: n.Name, Boot: n.Boot, UpMs: n.UpMs, Temporary: true, Down: true, Gone: true,
-		Draining: n.Draining, Drain: n.Drain, RuntimeLabels: n.RuntimeLabels,
+		Draining: n.Draining, Drain: n.Drain, RuntimeLabels: n.RuntimeLabels, Invited: n.Invited,
 	}
 }
 
@@ -24,25 +24,34 @@ func (a *applier) putNode(n *Node) {
 	if n.Temporary && n.Down {
 		n = forgotten(n)
 	}
-	a.nodeIndex.set(a.nodes[n.Number], n)
+	old := a.nodes[n.Number]
+	if n.Invited != nil && (old == nil || old.Gone != n.Gone || old.Name != n.Name) {
+		a.invitations.Seen(a.input(), n)
+	}
+	a.nodeIndex.set(old, n)
 	a.nodes[n.Number] = n
 	a.mem.Nodes.Put(n.Number, n)
 	a.changes.Nodes = true
 }
 
 // nodeUp registers a boot of a node. If another node has the same name, nodeUp refuses the command
-// while that node is up, and removes that node if it is down.
+// while that node is up, and removes that node if it is down. An invited node removes no other node.
 func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 	n := &Node{Number: uint32(len(a.nodes)) + 1, Id: strings.Clone(c.Id)} // see newTask
-	if known := a.nodes[a.nodeIndex.byID[c.Id]]; known != nil {
+	if known := a.nodeByID(c.Id); known != nil {
 		n = record.CopyNode(known)
+	}
+	if credential := a.invitations.NodeCredential(c.Id); credential != nil {
+		n.Invited = &Invited{Users: credential.Users, Packs: credential.Packs, Pool: credential.Pool}
+	} else if c.Invited || n.Invited != nil { // otherwise it would come back without its limits
+		return &Outcome{Code: Code_NOT_FOUND}, nil
 	}
 	var namesakes []*Node
 	for _, other := range a.nodeIndex.present {
 		if other.Name != c.Name || other.Id == c.Id {
 			continue
 		}
-		if !other.Down {
+		if !other.Down || n.Invited != nil {
 			return &Outcome{Code: Code_NAME_TAKEN}, nil
 		}
 		namesakes = append(namesakes, other)
@@ -56,9 +65,12 @@ func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 		}
 		n.UpMs, n.Draining = a.clock(), false
 	}
-	n.Name, n.Down, n.Temporary = strings.Clone(c.Name), false, c.Temporary
+	n.Name, n.Down, n.Temporary = strings.Clone(c.Name), false, c.Temporary || n.Invited != nil
 	n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Boot, c.Slots, c.Packs, c.Http, c.Version
 	n.Gone, n.StartLabels, n.Isolation, n.Resources = false, nil, record.Detach(c.Isolation), record.Detach(c.Resources)
+	if n.Invited != nil {
+		n.Http = "" // clients send their tokens to the URL of every node
+	}
 	for _, l := range c.Labels {
 		n.StartLabels = append(n.StartLabels, cloneLabel(l))
 	}

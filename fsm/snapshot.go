@@ -574,6 +574,8 @@ type NewClusterChanges struct {
 //   - It deletes the signing keys and the rotation of the secret, because they are encrypted with
 //     secrets of the old cluster. Tokens of the old cluster are not valid in the new one, which
 //     creates its own keys.
+//   - It deletes users' invitations, which may have been used or revoked since the snapshot. Invited
+//     nodes keep their credentials.
 //
 // Everything else stays, including the clock. Environment variables for tasks stay, too: the new
 // cluster can decrypt them if it has the old secret. The changes count as one log entry. Call
@@ -625,6 +627,7 @@ func (a *applier) startNewCluster(out *NewClusterChanges) error {
 		a.webhooks.StartNewCluster(a.changes.Index)
 	}
 	a.keys.StartNewCluster()
+	a.invitations.StartNewCluster()
 	a.noteSubjectChanges()
 	return nil
 }

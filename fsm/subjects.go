@@ -6,6 +6,7 @@ import (
 
 	"pytasks/fsm/internal/subject"
 	"pytasks/fsm/internal/subject/audit"
+	"pytasks/fsm/internal/subject/invitations"
 	"pytasks/fsm/internal/subject/keys"
 	"pytasks/fsm/internal/subject/packs"
 	"pytasks/fsm/internal/subject/users"
@@ -20,22 +21,24 @@ import (
 // subjects has the parts of the state that do not belong to a task's life. Each field has the name of its package,
 // by which the reads in aliases.go find it.
 type subjects struct {
-	variables *variables.Subject
-	keys      *keys.Subject
-	users     *users.Subject
-	webhooks  *webhooks.Subject
-	audit     *audit.Subject
-	packs     *packs.Subject
+	variables   *variables.Subject
+	keys        *keys.Subject
+	users       *users.Subject
+	webhooks    *webhooks.Subject
+	audit       *audit.Subject
+	packs       *packs.Subject
+	invitations *invitations.Subject
 }
 
 // newSubjects gives each subject its tables. tasks is nil for an excerpt, which gets no commands.
 func newSubjects(m *tables.Memtable, tasks packs.Tasks) (s subjects) {
 	s.variables = variables.New(m.Variables)
-	s.keys = keys.New(m.SigningKeys, m.Rotation)
+	s.keys = keys.New(m.SigningKeys, m.Rotation, m.Authority)
 	s.users = users.New(m.Users)
 	s.webhooks = webhooks.New(m.Webhooks, s.users.Record)
 	s.audit = audit.New(m.Audits)
 	s.packs = packs.New(m.Packs, tasks)
+	s.invitations = invitations.New(m.Invitations, m.Credentials)
 	return s
 }
 
@@ -58,6 +61,8 @@ func (a *applier) noteSubjectChanges() {
 	c, m := &a.changes, a.mem
 	c.Packs, c.Users, c.Webhooks = m.Packs.TakeDirty(), m.Users.TakeDirty(), m.Webhooks.TakeDirty()
 	c.SigningKeys, c.SecretRotation = m.SigningKeys.TakeDirty(), m.Rotation.TakeDirty()
+	c.Authority, c.Invitations = m.Authority.TakeDirty(), m.Invitations.TakeDirty()
+	c.Credentials = m.Credentials.TakeDirty()
 	if m.Variables.TakeDirty() {
 		a.envIndex = c.Index
 	}
@@ -72,11 +77,12 @@ func (s *State) EnvIndex() uint64 {
 }
 
 // userRemove removes a user and pauses their schedules. Otherwise, these would start again without notice if the user
-// is restored. The schedules of packs do not depend on who installed them.
+// is restored. The schedules of packs do not depend on who installed them. The user's invitations end, too.
 func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
 	code := a.users.Remove(a.input(), c)
 	if code == Code_OK {
 		a.pauseSchedules(func(s *Schedule) bool { return s.Owner == c.Name && s.Plan.Pack == "" })
+		a.invitations.RemoveOf(c.Name)
 	}
 	return outcome(code)
 }
@@ -88,6 +94,9 @@ func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
 	}
 	return outcome(a.users.RevokeKey(c))
 }
+
+// nodeByID returns the record of a node, even if it is gone; nil if the node has never registered.
+func (a *applier) nodeByID(id string) *Node { return a.nodes[a.nodeIndex.byID[id]] }
 
 // nodeName returns the name of a node for the audit log, or its number if the node is unknown.
 func (a *applier) nodeName(b *NodeBoot) string {

@@ -189,3 +189,6 @@ func (p *WebhookProgress) Clone() *WebhookProgress {
 		Dropped: p.Dropped, AcceptedMs: p.AcceptedMs, FailingMs: p.FailingMs, Error: p.Error, Disabled: p.Disabled,
 	}
 }
+
+// IsUsedUp reports whether as many nodes have joined with the invitation as it allows.
+func (i *Invitation) IsUsedUp() bool { return i.MaxUses > 0 && i.Uses >= i.MaxUses }

@@ -119,6 +119,7 @@ func CopyNode(r *Node) *Node {
 		Isolation:     r.Isolation,
 		Resources:     r.Resources,
 		Temporary:     r.Temporary,
+		Invited:       r.Invited,
 	}
 }
 
@@ -170,6 +171,46 @@ func CopySchedule(r *Schedule) *Schedule {
 		ChangedMs:     r.ChangedMs,
 		Runs:          r.Runs,
 		Origin:        r.Origin,
+	}
+}
+
+// CopyInvitation returns a copy of r to change. Both share their slices and messages, so a change must
+// replace these, never write into them.
+func CopyInvitation(r *Invitation) *Invitation {
+	return &Invitation{
+		Id:        r.Id,
+		Hash:      r.Hash,
+		Temporary: r.Temporary,
+		CreatedMs: r.CreatedMs,
+		ExpiresMs: r.ExpiresMs,
+		MaxUses:   r.MaxUses,
+		Uses:      r.Uses,
+		Users:     r.Users,
+		Packs:     r.Packs,
+		CreatedBy: r.CreatedBy,
+		Pool:      r.Pool,
+		Job:       r.Job,
+		Failure:   r.Failure,
+		FailedMs:  r.FailedMs,
+		Receipts:  r.Receipts,
+		Closed:    r.Closed,
+	}
+}
+
+// CopyNodeCredential returns a copy of r to change. Both share their slices and messages, so a change must
+// replace these, never write into them.
+func CopyNodeCredential(r *NodeCredential) *NodeCredential {
+	return &NodeCredential{
+		NodeId:     r.NodeId,
+		Hash:       r.Hash,
+		Invitation: r.Invitation,
+		Users:      r.Users,
+		Packs:      r.Packs,
+		Pool:       r.Pool,
+		CreatedMs:  r.CreatedMs,
+		Name:       r.Name,
+		SeenMs:     r.SeenMs,
+		Left:       r.Left,
 	}
 }
 

@@ -297,6 +297,11 @@ type Command struct {
 	//	*Command_Begin
 	//	*Command_Checkpoint
 	//	*Command_FilesDelete
+	//	*Command_AuthorityPut
+	//	*Command_InvitationPut
+	//	*Command_InvitationRemove
+	//	*Command_InvitationRedeem
+	//	*Command_CredentialRemove
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
 	unknownFields protoimpl.UnknownFields
@@ -745,6 +750,51 @@ func (x *Command) GetFilesDelete() *FilesDelete {
 	return nil
 }
 
+func (x *Command) GetAuthorityPut() *AuthorityPut {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_AuthorityPut); ok {
+			return x.AuthorityPut
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetInvitationPut() *InvitationPut {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_InvitationPut); ok {
+			return x.InvitationPut
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetInvitationRemove() *InvitationRemove {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_InvitationRemove); ok {
+			return x.InvitationRemove
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetInvitationRedeem() *InvitationRedeem {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_InvitationRedeem); ok {
+			return x.InvitationRedeem
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetCredentialRemove() *CredentialRemove {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_CredentialRemove); ok {
+			return x.CredentialRemove
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetActor() *Actor {
 	if x != nil {
 		return x.Actor
@@ -936,6 +986,26 @@ type Command_FilesDelete struct {
 	FilesDelete *FilesDelete `protobuf:"bytes,45,opt,name=files_delete,json=filesDelete,proto3,oneof"`
 }
 
+type Command_AuthorityPut struct {
+	AuthorityPut *AuthorityPut `protobuf:"bytes,46,opt,name=authority_put,json=authorityPut,proto3,oneof"`
+}
+
+type Command_InvitationPut struct {
+	InvitationPut *InvitationPut `protobuf:"bytes,47,opt,name=invitation_put,json=invitationPut,proto3,oneof"`
+}
+
+type Command_InvitationRemove struct {
+	InvitationRemove *InvitationRemove `protobuf:"bytes,48,opt,name=invitation_remove,json=invitationRemove,proto3,oneof"`
+}
+
+type Command_InvitationRedeem struct {
+	InvitationRedeem *InvitationRedeem `protobuf:"bytes,49,opt,name=invitation_redeem,json=invitationRedeem,proto3,oneof"`
+}
+
+type Command_CredentialRemove struct {
+	CredentialRemove *CredentialRemove `protobuf:"bytes,50,opt,name=credential_remove,json=credentialRemove,proto3,oneof"`
+}
+
 func (*Command_Submit) isCommand_Kind() {}
 
 func (*Command_Assign) isCommand_Kind() {}
@@ -1025,6 +1095,16 @@ func (*Command_Begin) isCommand_Kind() {}
 func (*Command_Checkpoint) isCommand_Kind() {}
 
 func (*Command_FilesDelete) isCommand_Kind() {}
+
+func (*Command_AuthorityPut) isCommand_Kind() {}
+
+func (*Command_InvitationPut) isCommand_Kind() {}
+
+func (*Command_InvitationRemove) isCommand_Kind() {}
+
+func (*Command_InvitationRedeem) isCommand_Kind() {}
+
+func (*Command_CredentialRemove) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
@@ -3467,6 +3547,7 @@ type NodeUp struct {
 	Isolation     *Isolation             `protobuf:"bytes,9,opt,name=isolation,proto3" json:"isolation,omitempty"`
 	Resources     *Resources             `protobuf:"bytes,10,opt,name=resources,proto3" json:"resources,omitempty"`
 	Temporary     bool                   `protobuf:"varint,11,opt,name=temporary,proto3" json:"temporary,omitempty"` // the cluster forgets the node as soon as it is down
+	Invited       bool                   `protobuf:"varint,12,opt,name=invited,proto3" json:"invited,omitempty"`     // refuse the command unless the node has a NodeCredential
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3574,6 +3655,13 @@ func (x *NodeUp) GetResources() *Resources {
 func (x *NodeUp) GetTemporary() bool {
 	if x != nil {
 		return x.Temporary
+	}
+	return false
+}
+
+func (x *NodeUp) GetInvited() bool {
+	if x != nil {
+		return x.Invited
 	}
 	return false
 }
@@ -4711,6 +4799,297 @@ func (x *SecretRotate) GetRotation() *SecretRotation {
 	return nil
 }
 
+// AuthorityPut creates or replaces the cluster's certificate authority. The fields are those of Authority.
+type AuthorityPut struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Certificate   []byte                 `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`
+	Sealed        []byte                 `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`
+	SealedBy      string                 `protobuf:"bytes,3,opt,name=sealed_by,json=sealedBy,proto3" json:"sealed_by,omitempty"`
+	Version       uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"` // version of the authority to replace, 0 for the first; refused if it is not the current one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *AuthorityPut) Reset() {
+	*x = AuthorityPut{}
+	mi := &file_fsm_fsm_proto_msgTypes[51]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *AuthorityPut) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*AuthorityPut) ProtoMessage() {}
+
+func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[51]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use AuthorityPut.ProtoReflect.Descriptor instead.
+func (*AuthorityPut) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+}
+
+func (x *AuthorityPut) GetCertificate() []byte {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *AuthorityPut) GetSealed() []byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
+func (x *AuthorityPut) GetSealedBy() string {
+	if x != nil {
+		return x.SealedBy
+	}
+	return ""
+}
+
+func (x *AuthorityPut) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// InvitationPut creates an invitation. Apply sets created_ms, created_by and uses. If the invitation exists, only
+// its job, failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
+type InvitationPut struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Invitation    *Invitation            `protobuf:"bytes,1,opt,name=invitation,proto3" json:"invitation,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InvitationPut) Reset() {
+	*x = InvitationPut{}
+	mi := &file_fsm_fsm_proto_msgTypes[52]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InvitationPut) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InvitationPut) ProtoMessage() {}
+
+func (x *InvitationPut) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[52]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InvitationPut.ProtoReflect.Descriptor instead.
+func (*InvitationPut) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+}
+
+func (x *InvitationPut) GetInvitation() *Invitation {
+	if x != nil {
+		return x.Invitation
+	}
+	return nil
+}
+
+// InvitationRemove revokes an invitation. Nodes that have used it stay.
+type InvitationRemove struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *InvitationRemove) Reset() {
+	*x = InvitationRemove{}
+	mi := &file_fsm_fsm_proto_msgTypes[53]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InvitationRemove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InvitationRemove) ProtoMessage() {}
+
+func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[53]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InvitationRemove.ProtoReflect.Descriptor instead.
+func (*InvitationRemove) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+}
+
+func (x *InvitationRemove) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+// InvitationRedeem uses an invitation once. For a temporary invitation, it creates a NodeCredential. A command
+// with the same credential_hash succeeds again without another use.
+type InvitationRedeem struct {
+	state          protoimpl.MessageState `protogen:"open.v1"`
+	Id             string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Hash           []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // as in Invitation
+	NodeId         string                 `protobuf:"bytes,3,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	NodeName       string                 `protobuf:"bytes,4,opt,name=node_name,json=nodeName,proto3" json:"node_name,omitempty"`
+	CredentialHash []byte                 `protobuf:"bytes,5,opt,name=credential_hash,json=credentialHash,proto3" json:"credential_hash,omitempty"` // SHA-256 of random bytes that the node has chosen
+	unknownFields  protoimpl.UnknownFields
+	sizeCache      protoimpl.SizeCache
+}
+
+func (x *InvitationRedeem) Reset() {
+	*x = InvitationRedeem{}
+	mi := &file_fsm_fsm_proto_msgTypes[54]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *InvitationRedeem) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*InvitationRedeem) ProtoMessage() {}
+
+func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[54]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use InvitationRedeem.ProtoReflect.Descriptor instead.
+func (*InvitationRedeem) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+}
+
+func (x *InvitationRedeem) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *InvitationRedeem) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *InvitationRedeem) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *InvitationRedeem) GetNodeName() string {
+	if x != nil {
+		return x.NodeName
+	}
+	return ""
+}
+
+func (x *InvitationRedeem) GetCredentialHash() []byte {
+	if x != nil {
+		return x.CredentialHash
+	}
+	return nil
+}
+
+// CredentialRemove ends the access of an invited node.
+type CredentialRemove struct {
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	NodeId           string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	RevokeInvitation bool                   `protobuf:"varint,2,opt,name=revoke_invitation,json=revokeInvitation,proto3" json:"revoke_invitation,omitempty"` // also remove the invitation that the node came with
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
+}
+
+func (x *CredentialRemove) Reset() {
+	*x = CredentialRemove{}
+	mi := &file_fsm_fsm_proto_msgTypes[55]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *CredentialRemove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*CredentialRemove) ProtoMessage() {}
+
+func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[55]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use CredentialRemove.ProtoReflect.Descriptor instead.
+func (*CredentialRemove) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+}
+
+func (x *CredentialRemove) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *CredentialRemove) GetRevokeInvitation() bool {
+	if x != nil {
+		return x.RevokeInvitation
+	}
+	return false
+}
+
 // ClockStep records that the members' clocks were set forward or back by a lot. The cluster's time,
 // which timers use, continues evenly. From now on it differs from the clocks by offset_ms.
 type ClockStep struct {
@@ -4722,7 +5101,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4734,7 +5113,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4747,7 +5126,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -4774,7 +5153,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4786,7 +5165,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4799,7 +5178,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *EnvPut) GetName() string {
@@ -4848,7 +5227,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4860,7 +5239,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4873,7 +5252,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -4907,7 +5286,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4919,7 +5298,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4932,7 +5311,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -4994,7 +5373,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5006,7 +5385,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5019,7 +5398,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -5041,7 +5420,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5053,7 +5432,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5066,7 +5445,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -5111,7 +5490,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5123,7 +5502,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5136,7 +5515,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -5228,7 +5607,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5240,7 +5619,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5253,7 +5632,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -5326,7 +5705,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5338,7 +5717,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5351,7 +5730,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -5400,7 +5779,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5412,7 +5791,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5425,7 +5804,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -5507,7 +5886,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5519,7 +5898,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5532,7 +5911,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -5588,7 +5967,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5600,7 +5979,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5613,7 +5992,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -5649,7 +6028,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5661,7 +6040,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5674,7 +6053,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -5757,7 +6136,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5769,7 +6148,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5782,7 +6161,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *LimitPut) GetType() string {
@@ -5844,7 +6223,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5856,7 +6235,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5869,7 +6248,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -5890,7 +6269,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5902,7 +6281,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5915,7 +6294,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -5941,7 +6320,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5953,7 +6332,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5966,7 +6345,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -6022,7 +6401,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6034,7 +6413,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6047,7 +6426,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -6086,7 +6465,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6098,7 +6477,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6111,7 +6490,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -6193,7 +6572,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6205,7 +6584,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6218,7 +6597,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -6282,7 +6661,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6294,7 +6673,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6307,7 +6686,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -6341,7 +6720,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6353,7 +6732,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6366,7 +6745,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -6388,7 +6767,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6400,7 +6779,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6413,7 +6792,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -6452,7 +6831,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6464,7 +6843,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6477,7 +6856,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -6535,7 +6914,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6547,7 +6926,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6560,7 +6939,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -6604,7 +6983,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6616,7 +6995,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6629,7 +7008,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -6691,7 +7070,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6703,7 +7082,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6716,7 +7095,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -6736,7 +7115,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6748,7 +7127,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6761,7 +7140,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -6839,7 +7218,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6851,7 +7230,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6864,7 +7243,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *Task) GetKey() []byte {
@@ -7293,7 +7672,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7305,7 +7684,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7318,7 +7697,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -7360,7 +7739,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7372,7 +7751,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7385,7 +7764,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -7421,7 +7800,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7433,7 +7812,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7446,7 +7825,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -7538,7 +7917,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7550,7 +7929,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7563,7 +7942,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Step) GetName() string {
@@ -7635,7 +8014,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7647,7 +8026,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7660,7 +8039,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -7705,7 +8084,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7717,7 +8096,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7730,7 +8109,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -7780,7 +8159,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7792,7 +8171,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7805,7 +8184,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -7841,7 +8220,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7853,7 +8232,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7866,7 +8245,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Explanation) GetReason() string {
@@ -7901,7 +8280,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7913,7 +8292,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7926,7 +8305,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -7960,7 +8339,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7972,7 +8351,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7985,7 +8364,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -8066,13 +8445,14 @@ type Node struct {
 	Isolation     *Isolation             `protobuf:"bytes,16,opt,name=isolation,proto3" json:"isolation,omitempty"`                              // absent if the node registered before the cluster level allowed it
 	Resources     *Resources             `protobuf:"bytes,17,opt,name=resources,proto3" json:"resources,omitempty"`                              // absent in the same case
 	Temporary     bool                   `protobuf:"varint,18,opt,name=temporary,proto3" json:"temporary,omitempty"`                             // see NodeUp
+	Invited       *Invited               `protobuf:"bytes,19,opt,name=invited,proto3" json:"invited,omitempty"`                                  // absent for a node with the cluster's secret
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8084,7 +8464,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8097,7 +8477,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -8226,6 +8606,74 @@ func (x *Node) GetTemporary() bool {
 	return false
 }
 
+func (x *Node) GetInvited() *Invited {
+	if x != nil {
+		return x.Invited
+	}
+	return nil
+}
+
+// Invited says which tasks an invited node may run. The fields are those of its Invitation.
+type Invited struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Users         []string               `protobuf:"bytes,1,rep,name=users,proto3" json:"users,omitempty"`
+	Packs         []string               `protobuf:"bytes,2,rep,name=packs,proto3" json:"packs,omitempty"`
+	Pool          string                 `protobuf:"bytes,3,opt,name=pool,proto3" json:"pool,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Invited) Reset() {
+	*x = Invited{}
+	mi := &file_fsm_fsm_proto_msgTypes[96]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Invited) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Invited) ProtoMessage() {}
+
+func (x *Invited) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[96]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Invited.ProtoReflect.Descriptor instead.
+func (*Invited) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+}
+
+func (x *Invited) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *Invited) GetPacks() []string {
+	if x != nil {
+		return x.Packs
+	}
+	return nil
+}
+
+func (x *Invited) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
 // Drain describes a node that is drained until it is resumed.
 type Drain struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8237,7 +8685,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8249,7 +8697,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8262,7 +8710,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -8295,7 +8743,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8307,7 +8755,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8320,7 +8768,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Pack) GetName() string {
@@ -8376,7 +8824,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8388,7 +8836,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8401,7 +8849,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -8442,7 +8890,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8454,7 +8902,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8467,7 +8915,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -8581,7 +9029,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8593,7 +9041,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8606,7 +9054,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Schedule) GetName() string {
@@ -8701,7 +9149,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8713,7 +9161,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8726,7 +9174,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -8793,7 +9241,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8805,7 +9253,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8818,7 +9266,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *User) GetName() string {
@@ -8909,7 +9357,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8921,7 +9369,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8934,7 +9382,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -8967,7 +9415,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8979,7 +9427,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8992,7 +9440,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *SigningKey) GetId() string {
@@ -9059,7 +9507,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9071,7 +9519,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9084,7 +9532,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -9129,6 +9577,357 @@ func (x *SecretRotation) GetStartedMs() int64 {
 	return 0
 }
 
+// Authority is the cluster's certificate authority.
+type Authority struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Certificate   []byte                 `protobuf:"bytes,1,opt,name=certificate,proto3" json:"certificate,omitempty"`           // DER
+	Sealed        []byte                 `protobuf:"bytes,2,opt,name=sealed,proto3" json:"sealed,omitempty"`                     // private key, as in SigningKey
+	SealedBy      string                 `protobuf:"bytes,3,opt,name=sealed_by,json=sealedBy,proto3" json:"sealed_by,omitempty"` // as in SigningKey
+	Version       uint64                 `protobuf:"varint,4,opt,name=version,proto3" json:"version,omitempty"`                  // log index of the AuthorityPut
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Authority) Reset() {
+	*x = Authority{}
+	mi := &file_fsm_fsm_proto_msgTypes[107]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Authority) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Authority) ProtoMessage() {}
+
+func (x *Authority) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[107]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Authority.ProtoReflect.Descriptor instead.
+func (*Authority) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+}
+
+func (x *Authority) GetCertificate() []byte {
+	if x != nil {
+		return x.Certificate
+	}
+	return nil
+}
+
+func (x *Authority) GetSealed() []byte {
+	if x != nil {
+		return x.Sealed
+	}
+	return nil
+}
+
+func (x *Authority) GetSealedBy() string {
+	if x != nil {
+		return x.SealedBy
+	}
+	return ""
+}
+
+func (x *Authority) GetVersion() uint64 {
+	if x != nil {
+		return x.Version
+	}
+	return 0
+}
+
+// Invitation lets machines join the cluster. Its times are by the members' clocks.
+type Invitation struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Id            string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`            // SHA-256 of its secret
+	Temporary     bool                   `protobuf:"varint,3,opt,name=temporary,proto3" json:"temporary,omitempty"` // nodes get a NodeCredential instead of the cluster's secret
+	CreatedMs     int64                  `protobuf:"varint,4,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	ExpiresMs     int64                  `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"`
+	MaxUses       uint32                 `protobuf:"varint,6,opt,name=max_uses,json=maxUses,proto3" json:"max_uses,omitempty"` // 0 means any number
+	Uses          uint32                 `protobuf:"varint,7,opt,name=uses,proto3" json:"uses,omitempty"`
+	Users         []string               `protobuf:"bytes,8,rep,name=users,proto3" json:"users,omitempty"`                           // its nodes run only the tasks of these users; empty means all
+	Packs         []string               `protobuf:"bytes,9,rep,name=packs,proto3" json:"packs,omitempty"`                           // the same for packs
+	CreatedBy     string                 `protobuf:"bytes,10,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"` // "" for a caller without a user account
+	Pool          string                 `protobuf:"bytes,11,opt,name=pool,proto3" json:"pool,omitempty"`                            // the pool that has ordered a machine with it; "" if a user made it
+	Job           string                 `protobuf:"bytes,12,opt,name=job,proto3" json:"job,omitempty"`                              // what the pool's command calls that machine
+	Failure       string                 `protobuf:"bytes,13,opt,name=failure,proto3" json:"failure,omitempty"`                      // why the pool's order has failed
+	FailedMs      int64                  `protobuf:"varint,14,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"`
+	Receipts      [][]byte               `protobuf:"bytes,15,rep,name=receipts,proto3" json:"receipts,omitempty"` // credential_hash of the latest uses, unless it is temporary
+	Closed        bool                   `protobuf:"varint,16,opt,name=closed,proto3" json:"closed,omitempty"`    // the pool's machine no longer exists, so the invitation cannot be used
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Invitation) Reset() {
+	*x = Invitation{}
+	mi := &file_fsm_fsm_proto_msgTypes[108]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Invitation) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Invitation) ProtoMessage() {}
+
+func (x *Invitation) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[108]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Invitation.ProtoReflect.Descriptor instead.
+func (*Invitation) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+}
+
+func (x *Invitation) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Invitation) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *Invitation) GetTemporary() bool {
+	if x != nil {
+		return x.Temporary
+	}
+	return false
+}
+
+func (x *Invitation) GetCreatedMs() int64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+func (x *Invitation) GetExpiresMs() int64 {
+	if x != nil {
+		return x.ExpiresMs
+	}
+	return 0
+}
+
+func (x *Invitation) GetMaxUses() uint32 {
+	if x != nil {
+		return x.MaxUses
+	}
+	return 0
+}
+
+func (x *Invitation) GetUses() uint32 {
+	if x != nil {
+		return x.Uses
+	}
+	return 0
+}
+
+func (x *Invitation) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *Invitation) GetPacks() []string {
+	if x != nil {
+		return x.Packs
+	}
+	return nil
+}
+
+func (x *Invitation) GetCreatedBy() string {
+	if x != nil {
+		return x.CreatedBy
+	}
+	return ""
+}
+
+func (x *Invitation) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+func (x *Invitation) GetJob() string {
+	if x != nil {
+		return x.Job
+	}
+	return ""
+}
+
+func (x *Invitation) GetFailure() string {
+	if x != nil {
+		return x.Failure
+	}
+	return ""
+}
+
+func (x *Invitation) GetFailedMs() int64 {
+	if x != nil {
+		return x.FailedMs
+	}
+	return 0
+}
+
+func (x *Invitation) GetReceipts() [][]byte {
+	if x != nil {
+		return x.Receipts
+	}
+	return nil
+}
+
+func (x *Invitation) GetClosed() bool {
+	if x != nil {
+		return x.Closed
+	}
+	return false
+}
+
+// NodeCredential lets an invited node connect to the cluster.
+type NodeCredential struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	NodeId        string                 `protobuf:"bytes,1,opt,name=node_id,json=nodeId,proto3" json:"node_id,omitempty"`
+	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"`             // SHA-256 of the credential
+	Invitation    string                 `protobuf:"bytes,3,opt,name=invitation,proto3" json:"invitation,omitempty"` // id; the invitation may be gone
+	Users         []string               `protobuf:"bytes,4,rep,name=users,proto3" json:"users,omitempty"`           // this and the next two are as in Invitation
+	Packs         []string               `protobuf:"bytes,5,rep,name=packs,proto3" json:"packs,omitempty"`
+	Pool          string                 `protobuf:"bytes,6,opt,name=pool,proto3" json:"pool,omitempty"`
+	CreatedMs     int64                  `protobuf:"varint,7,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	Name          string                 `protobuf:"bytes,8,opt,name=name,proto3" json:"name,omitempty"`                    // of the node
+	SeenMs        int64                  `protobuf:"varint,9,opt,name=seen_ms,json=seenMs,proto3" json:"seen_ms,omitempty"` // when the node last came or went, in the cluster's time
+	Left          bool                   `protobuf:"varint,10,opt,name=left,proto3" json:"left,omitempty"`                  // the node has shut down in an orderly way, and has not come back
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *NodeCredential) Reset() {
+	*x = NodeCredential{}
+	mi := &file_fsm_fsm_proto_msgTypes[109]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *NodeCredential) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*NodeCredential) ProtoMessage() {}
+
+func (x *NodeCredential) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[109]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use NodeCredential.ProtoReflect.Descriptor instead.
+func (*NodeCredential) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
+}
+
+func (x *NodeCredential) GetNodeId() string {
+	if x != nil {
+		return x.NodeId
+	}
+	return ""
+}
+
+func (x *NodeCredential) GetHash() []byte {
+	if x != nil {
+		return x.Hash
+	}
+	return nil
+}
+
+func (x *NodeCredential) GetInvitation() string {
+	if x != nil {
+		return x.Invitation
+	}
+	return ""
+}
+
+func (x *NodeCredential) GetUsers() []string {
+	if x != nil {
+		return x.Users
+	}
+	return nil
+}
+
+func (x *NodeCredential) GetPacks() []string {
+	if x != nil {
+		return x.Packs
+	}
+	return nil
+}
+
+func (x *NodeCredential) GetPool() string {
+	if x != nil {
+		return x.Pool
+	}
+	return ""
+}
+
+func (x *NodeCredential) GetCreatedMs() int64 {
+	if x != nil {
+		return x.CreatedMs
+	}
+	return 0
+}
+
+func (x *NodeCredential) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *NodeCredential) GetSeenMs() int64 {
+	if x != nil {
+		return x.SeenMs
+	}
+	return 0
+}
+
+func (x *NodeCredential) GetLeft() bool {
+	if x != nil {
+		return x.Left
+	}
+	return false
+}
+
 // EnvVariable is an environment variable for the tasks of a pack. The first fields are those of EnvPut.
 type EnvVariable struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -9145,7 +9944,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9157,7 +9956,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9170,7 +9969,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -9241,7 +10040,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9253,7 +10052,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9266,7 +10065,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Webhook) GetName() string {
@@ -9354,7 +10153,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9366,7 +10165,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9379,7 +10178,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -9435,7 +10234,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9447,7 +10246,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9460,7 +10259,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -9494,7 +10293,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9506,7 +10305,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9519,7 +10318,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Audit) GetUser() string {
@@ -9590,7 +10389,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9602,7 +10401,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9615,7 +10414,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -9652,7 +10451,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9664,7 +10463,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9677,7 +10476,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -9728,7 +10527,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9740,7 +10539,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9753,7 +10552,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -9866,7 +10665,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9878,7 +10677,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9891,7 +10690,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -9928,7 +10727,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9940,7 +10739,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9953,7 +10752,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -10011,7 +10810,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xd0\x14\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xc1\x17\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -10071,7 +10870,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"checkpoint\x18, \x01(\v2\x17.pytasks.fsm.CheckpointH\x00R\n" +
 	"checkpoint\x12=\n" +
-	"\ffiles_delete\x18- \x01(\v2\x18.pytasks.fsm.FilesDeleteH\x00R\vfilesDelete\x12(\n" +
+	"\ffiles_delete\x18- \x01(\v2\x18.pytasks.fsm.FilesDeleteH\x00R\vfilesDelete\x12@\n" +
+	"\rauthority_put\x18. \x01(\v2\x19.pytasks.fsm.AuthorityPutH\x00R\fauthorityPut\x12C\n" +
+	"\x0einvitation_put\x18/ \x01(\v2\x1a.pytasks.fsm.InvitationPutH\x00R\rinvitationPut\x12L\n" +
+	"\x11invitation_remove\x180 \x01(\v2\x1d.pytasks.fsm.InvitationRemoveH\x00R\x10invitationRemove\x12L\n" +
+	"\x11invitation_redeem\x181 \x01(\v2\x1d.pytasks.fsm.InvitationRedeemH\x00R\x10invitationRedeem\x12L\n" +
+	"\x11credential_remove\x182 \x01(\v2\x1d.pytasks.fsm.CredentialRemoveH\x00R\x10credentialRemove\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"\xda\x01\n" +
 	"\x05Actor\x12\x12\n" +
@@ -10278,7 +11082,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0fmax_event_bytes\x18\n" +
 	" \x01(\x04B\x04\xc0\x8b$\x02R\rmaxEventBytes\x12,\n" +
 	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\x127\n" +
-	"\x15max_used_upload_bytes\x18\f \x01(\x04B\x04\xc0\x8b$\x04R\x12maxUsedUploadBytes\"\xe2\x02\n" +
+	"\x15max_used_upload_bytes\x18\f \x01(\x04B\x04\xc0\x8b$\x04R\x12maxUsedUploadBytes\"\x82\x03\n" +
 	"\x06NodeUp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -10291,7 +11095,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tisolation\x18\t \x01(\v2\x16.pytasks.fsm.IsolationB\x04\xc0\x8b$\x02R\tisolation\x12:\n" +
 	"\tresources\x18\n" +
 	" \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x02R\tresources\x12\"\n" +
-	"\ttemporary\x18\v \x01(\bB\x04\xc0\x8b$\x03R\ttemporary\"C\n" +
+	"\ttemporary\x18\v \x01(\bB\x04\xc0\x8b$\x03R\ttemporary\x12\x1e\n" +
+	"\ainvited\x18\f \x01(\bB\x04\xc0\x8b$\x04R\ainvited\"C\n" +
 	"\tIsolation\x12\x1c\n" +
 	"\x06layers\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\x06layers\x12\x18\n" +
 	"\x04gaps\x18\x02 \x03(\tB\x04\xc0\x8b$\x02R\x04gaps\"I\n" +
@@ -10376,7 +11181,27 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"a\n" +
 	"\fSecretRotate\x12\x18\n" +
 	"\aversion\x18\x01 \x01(\x04R\aversion\x127\n" +
-	"\brotation\x18\x02 \x01(\v2\x1b.pytasks.fsm.SecretRotationR\brotation\"(\n" +
+	"\brotation\x18\x02 \x01(\v2\x1b.pytasks.fsm.SecretRotationR\brotation\"\x7f\n" +
+	"\fAuthorityPut\x12 \n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x16\n" +
+	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12\x1b\n" +
+	"\tsealed_by\x18\x03 \x01(\tR\bsealedBy\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"H\n" +
+	"\rInvitationPut\x127\n" +
+	"\n" +
+	"invitation\x18\x01 \x01(\v2\x17.pytasks.fsm.InvitationR\n" +
+	"invitation\"\"\n" +
+	"\x10InvitationRemove\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\"\x95\x01\n" +
+	"\x10InvitationRedeem\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x17\n" +
+	"\anode_id\x18\x03 \x01(\tR\x06nodeId\x12\x1b\n" +
+	"\tnode_name\x18\x04 \x01(\tR\bnodeName\x12'\n" +
+	"\x0fcredential_hash\x18\x05 \x01(\fR\x0ecredentialHash\"X\n" +
+	"\x10CredentialRemove\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12+\n" +
+	"\x11revoke_invitation\x18\x02 \x01(\bR\x10revokeInvitation\"(\n" +
 	"\tClockStep\x12\x1b\n" +
 	"\toffset_ms\x18\x01 \x01(\x03R\boffsetMs\"\x7f\n" +
 	"\x06EnvPut\x12\x12\n" +
@@ -10673,7 +11498,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x10\n" +
 	"\x03log\x18\a \x01(\fR\x03log\x12\x1d\n" +
 	"\n" +
-	"given_back\x18\b \x01(\rR\tgivenBack\"\xaf\x04\n" +
+	"given_back\x18\b \x01(\rR\tgivenBack\"\xdf\x04\n" +
 	"\x04Node\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
@@ -10693,7 +11518,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0eruntime_labels\x18\x0f \x03(\v2\x12.pytasks.fsm.LabelR\rruntimeLabels\x124\n" +
 	"\tisolation\x18\x10 \x01(\v2\x16.pytasks.fsm.IsolationR\tisolation\x124\n" +
 	"\tresources\x18\x11 \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\x12\x1c\n" +
-	"\ttemporary\x18\x12 \x01(\bR\ttemporary\"A\n" +
+	"\ttemporary\x18\x12 \x01(\bR\ttemporary\x12.\n" +
+	"\ainvited\x18\x13 \x01(\v2\x14.pytasks.fsm.InvitedR\ainvited\"I\n" +
+	"\aInvited\x12\x14\n" +
+	"\x05users\x18\x01 \x03(\tR\x05users\x12\x14\n" +
+	"\x05packs\x18\x02 \x03(\tR\x05packs\x12\x12\n" +
+	"\x04pool\x18\x03 \x01(\tR\x04pool\"A\n" +
 	"\x05Drain\x12\x19\n" +
 	"\bsince_ms\x18\x01 \x01(\x03R\asinceMs\x12\x1d\n" +
 	"\n" +
@@ -10782,7 +11612,49 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05phase\x18\x04 \x01(\rR\x05phase\x12\x18\n" +
 	"\aversion\x18\x05 \x01(\x04R\aversion\x12\x1d\n" +
 	"\n" +
-	"started_ms\x18\x06 \x01(\x03R\tstartedMs\"\xc2\x01\n" +
+	"started_ms\x18\x06 \x01(\x03R\tstartedMs\"|\n" +
+	"\tAuthority\x12 \n" +
+	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x16\n" +
+	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12\x1b\n" +
+	"\tsealed_by\x18\x03 \x01(\tR\bsealedBy\x12\x18\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"\x97\x03\n" +
+	"\n" +
+	"Invitation\x12\x0e\n" +
+	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x1c\n" +
+	"\ttemporary\x18\x03 \x01(\bR\ttemporary\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\x04 \x01(\x03R\tcreatedMs\x12\x1d\n" +
+	"\n" +
+	"expires_ms\x18\x05 \x01(\x03R\texpiresMs\x12\x19\n" +
+	"\bmax_uses\x18\x06 \x01(\rR\amaxUses\x12\x12\n" +
+	"\x04uses\x18\a \x01(\rR\x04uses\x12\x14\n" +
+	"\x05users\x18\b \x03(\tR\x05users\x12\x14\n" +
+	"\x05packs\x18\t \x03(\tR\x05packs\x12\x1d\n" +
+	"\n" +
+	"created_by\x18\n" +
+	" \x01(\tR\tcreatedBy\x12\x12\n" +
+	"\x04pool\x18\v \x01(\tR\x04pool\x12\x10\n" +
+	"\x03job\x18\f \x01(\tR\x03job\x12\x18\n" +
+	"\afailure\x18\r \x01(\tR\afailure\x12\x1b\n" +
+	"\tfailed_ms\x18\x0e \x01(\x03R\bfailedMs\x12\x1a\n" +
+	"\breceipts\x18\x0f \x03(\fR\breceipts\x12\x16\n" +
+	"\x06closed\x18\x10 \x01(\bR\x06closed\"\xfd\x01\n" +
+	"\x0eNodeCredential\x12\x17\n" +
+	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
+	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x1e\n" +
+	"\n" +
+	"invitation\x18\x03 \x01(\tR\n" +
+	"invitation\x12\x14\n" +
+	"\x05users\x18\x04 \x03(\tR\x05users\x12\x14\n" +
+	"\x05packs\x18\x05 \x03(\tR\x05packs\x12\x12\n" +
+	"\x04pool\x18\x06 \x01(\tR\x04pool\x12\x1d\n" +
+	"\n" +
+	"created_ms\x18\a \x01(\x03R\tcreatedMs\x12\x12\n" +
+	"\x04name\x18\b \x01(\tR\x04name\x12\x17\n" +
+	"\aseen_ms\x18\t \x01(\x03R\x06seenMs\x12\x12\n" +
+	"\x04left\x18\n" +
+	" \x01(\bR\x04left\"\xc2\x01\n" +
 	"\vEnvVariable\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04pack\x18\x02 \x01(\tR\x04pack\x12\x16\n" +
@@ -10917,7 +11789,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 111)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 120)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -10972,67 +11844,76 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*ApiKey)(nil),                    // 50: pytasks.fsm.ApiKey
 	(*SigningKeysPut)(nil),            // 51: pytasks.fsm.SigningKeysPut
 	(*SecretRotate)(nil),              // 52: pytasks.fsm.SecretRotate
-	(*ClockStep)(nil),                 // 53: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 54: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 55: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 56: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 57: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 58: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 59: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 60: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 61: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 62: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 63: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 64: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 65: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 66: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 67: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 68: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 69: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 70: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 71: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 72: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 73: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 74: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 75: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 76: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 77: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 78: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 79: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 80: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 81: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 82: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 83: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 84: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 85: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 86: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 87: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 88: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 89: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 90: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 91: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 92: pytasks.fsm.Node
-	(*Drain)(nil),                     // 93: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 94: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 95: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 96: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 97: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 98: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 99: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 100: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 101: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 102: pytasks.fsm.SecretRotation
-	(*EnvVariable)(nil),               // 103: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 104: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 105: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 106: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 107: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 108: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 109: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 110: pytasks.fsm.Heartbeat
-	(*HeldGroup)(nil),                 // 111: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 112: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 113: google.protobuf.FieldOptions
+	(*AuthorityPut)(nil),              // 53: pytasks.fsm.AuthorityPut
+	(*InvitationPut)(nil),             // 54: pytasks.fsm.InvitationPut
+	(*InvitationRemove)(nil),          // 55: pytasks.fsm.InvitationRemove
+	(*InvitationRedeem)(nil),          // 56: pytasks.fsm.InvitationRedeem
+	(*CredentialRemove)(nil),          // 57: pytasks.fsm.CredentialRemove
+	(*ClockStep)(nil),                 // 58: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 59: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 60: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 61: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 62: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 63: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 64: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 65: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 66: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 67: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 68: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 69: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 70: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 71: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 72: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 73: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 74: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 75: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 76: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 77: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 78: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 79: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 80: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 81: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 82: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 83: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 84: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 85: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 86: pytasks.fsm.Task
+	(*TaskCache)(nil),                 // 87: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 88: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 89: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 90: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 91: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 92: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 93: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 94: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 95: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 96: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 97: pytasks.fsm.Node
+	(*Invited)(nil),                   // 98: pytasks.fsm.Invited
+	(*Drain)(nil),                     // 99: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 100: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 101: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 102: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 103: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 104: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 105: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 106: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 107: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 108: pytasks.fsm.SecretRotation
+	(*Authority)(nil),                 // 109: pytasks.fsm.Authority
+	(*Invitation)(nil),                // 110: pytasks.fsm.Invitation
+	(*NodeCredential)(nil),            // 111: pytasks.fsm.NodeCredential
+	(*EnvVariable)(nil),               // 112: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 113: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 114: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 115: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 116: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 117: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 118: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 119: pytasks.fsm.Heartbeat
+	(*HeldGroup)(nil),                 // 120: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 121: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 122: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -11055,152 +11936,159 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	51,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
 	52,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
 	40,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	68,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	53,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	54,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	55,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	61,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	69,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	71,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	73,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	74,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	75,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	63,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	64,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	65,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	66,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	67,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	73,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	58,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	59,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	60,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	66,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	74,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	76,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	78,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	79,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	80,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	68,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	69,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	70,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	71,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	72,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
 	30,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	56,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	57,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	58,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	77,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	61,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	62,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	63,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	82,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
 	47,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
 	48,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
 	49,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
 	22,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
 	23,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
 	31,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
-	4,   // 46: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	7,   // 47: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	18,  // 48: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	20,  // 49: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 50: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	15,  // 51: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	17,  // 52: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	13,  // 53: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	12,  // 54: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	12,  // 55: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	10,  // 56: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	8,   // 57: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	9,   // 58: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	18,  // 59: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	15,  // 60: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	10,  // 61: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	14,  // 62: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	16,  // 63: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	19,  // 64: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	20,  // 65: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 66: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
-	16,  // 67: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
-	17,  // 68: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
-	27,  // 69: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	16,  // 70: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	17,  // 71: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	26,  // 72: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	16,  // 73: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	32,  // 74: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
-	37,  // 75: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	36,  // 76: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	15,  // 77: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	20,  // 78: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 79: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 80: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	37,  // 81: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	20,  // 82: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	50,  // 83: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	101, // 84: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	102, // 85: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	59,  // 86: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	60,  // 87: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	16,  // 88: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	62,  // 89: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	7,   // 90: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	69,  // 91: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	14,  // 92: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	70,  // 93: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	85,  // 94: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	7,   // 95: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	72,  // 96: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	20,  // 97: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	10,  // 98: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	20,  // 99: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 100: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	17,  // 101: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	10,  // 102: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	27,  // 103: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	76,  // 104: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	11,  // 105: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 106: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 107: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 108: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	78,  // 109: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 110: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	18,  // 111: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	20,  // 112: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	27,  // 113: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	91,  // 114: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	88,  // 115: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	16,  // 116: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	16,  // 117: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	15,  // 118: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	17,  // 119: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	17,  // 120: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	13,  // 121: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	12,  // 122: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	12,  // 123: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	82,  // 124: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	89,  // 125: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	83,  // 126: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	86,  // 127: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	87,  // 128: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	8,   // 129: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	9,   // 130: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	24,  // 131: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	10,  // 132: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	85,  // 133: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 134: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	11,  // 135: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	90,  // 136: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	93,  // 137: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	37,  // 138: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	37,  // 139: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	36,  // 140: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	15,  // 141: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	96,  // 142: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	95,  // 143: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	62,  // 144: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	98,  // 145: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	5,   // 146: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	50,  // 147: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	101, // 148: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	59,  // 149: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 150: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	14,  // 151: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	107, // 152: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 153: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	81,  // 154: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	20,  // 155: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	112, // 156: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	15,  // 157: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	111, // 158: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	15,  // 159: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	113, // 160: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	161, // [161:161] is the sub-list for method output_type
-	161, // [161:161] is the sub-list for method input_type
-	161, // [161:161] is the sub-list for extension type_name
-	160, // [160:161] is the sub-list for extension extendee
-	0,   // [0:160] is the sub-list for field type_name
+	53,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
+	54,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
+	55,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
+	56,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
+	57,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
+	4,   // 51: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	7,   // 52: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	18,  // 53: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	20,  // 54: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	16,  // 55: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	15,  // 56: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	17,  // 57: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	13,  // 58: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	12,  // 59: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	12,  // 60: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	10,  // 61: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	8,   // 62: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	9,   // 63: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	18,  // 64: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	15,  // 65: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	10,  // 66: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	14,  // 67: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	16,  // 68: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	19,  // 69: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	20,  // 70: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 71: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
+	16,  // 72: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
+	17,  // 73: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
+	27,  // 74: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	16,  // 75: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	17,  // 76: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	26,  // 77: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	16,  // 78: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	32,  // 79: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
+	37,  // 80: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	36,  // 81: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	15,  // 82: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	20,  // 83: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 84: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 85: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	37,  // 86: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	20,  // 87: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	50,  // 88: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	107, // 89: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	108, // 90: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	110, // 91: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
+	64,  // 92: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	65,  // 93: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	16,  // 94: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	67,  // 95: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	7,   // 96: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	74,  // 97: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	14,  // 98: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	75,  // 99: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	90,  // 100: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	7,   // 101: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	77,  // 102: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	20,  // 103: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	10,  // 104: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	20,  // 105: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	16,  // 106: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	17,  // 107: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	10,  // 108: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	27,  // 109: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	81,  // 110: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	11,  // 111: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 112: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 113: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 114: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	83,  // 115: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 116: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	18,  // 117: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	20,  // 118: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	27,  // 119: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	96,  // 120: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	93,  // 121: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	16,  // 122: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	16,  // 123: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	15,  // 124: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	17,  // 125: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	17,  // 126: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	13,  // 127: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	12,  // 128: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	12,  // 129: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	87,  // 130: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	94,  // 131: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	88,  // 132: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	91,  // 133: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	92,  // 134: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	8,   // 135: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	9,   // 136: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	24,  // 137: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	10,  // 138: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	90,  // 139: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 140: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	11,  // 141: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	95,  // 142: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	99,  // 143: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	37,  // 144: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	37,  // 145: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	36,  // 146: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	15,  // 147: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	98,  // 148: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
+	102, // 149: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	101, // 150: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	67,  // 151: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	104, // 152: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 153: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	50,  // 154: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	107, // 155: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	64,  // 156: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 157: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	14,  // 158: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	116, // 159: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 160: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	86,  // 161: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	20,  // 162: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	121, // 163: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	15,  // 164: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	120, // 165: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	15,  // 166: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	122, // 167: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	168, // [168:168] is the sub-list for method output_type
+	168, // [168:168] is the sub-list for method input_type
+	168, // [168:168] is the sub-list for extension type_name
+	167, // [167:168] is the sub-list for extension extendee
+	0,   // [0:167] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -11254,15 +12142,20 @@ func file_fsm_fsm_proto_init() {
 		(*Command_Begin)(nil),
 		(*Command_Checkpoint)(nil),
 		(*Command_FilesDelete)(nil),
+		(*Command_AuthorityPut)(nil),
+		(*Command_InvitationPut)(nil),
+		(*Command_InvitationRemove)(nil),
+		(*Command_InvitationRedeem)(nil),
+		(*Command_CredentialRemove)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[108].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[117].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   111,
+			NumMessages:   120,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

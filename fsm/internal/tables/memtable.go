@@ -29,7 +29,7 @@ var (
 	BucketPacks     = []byte("packs")     // name -> Pack
 	BucketBlobs     = []byte("blobs")     // digest, task key, BlobKind -> size; for uploads, see UploadKey
 	BucketUsers     = []byte("users")     // name -> User
-	BucketAuth      = []byte("auth")      // what the cluster secret encrypts, see loadAuth
+	BucketAuth      = []byte("auth")      // encrypted records and invitations, see loadAuth
 	BucketAudit     = []byte("audit")     // class, log index -> AuditBatch
 	BucketWorkflows = []byte("workflows") // key -> Workflow
 	BucketSchedules = []byte("schedule")  // name -> Schedule
@@ -70,6 +70,9 @@ type Memtable struct {
 	Users       *Resident[*record.User]
 	SigningKeys *Resident[*record.SigningKeys]    // has at most one record, with the name ""
 	Rotation    *Resident[*record.SecretRotation] // the same
+	Authority   *Resident[*record.Authority]      // the same
+	Invitations *Resident[*record.Invitation]
+	Credentials *Resident[*record.NodeCredential] // by the id of the node
 	Variables   *Resident[*record.EnvVariable]
 	Webhooks    *Resident[*record.Webhook]
 	Audits      *Journal
@@ -107,6 +110,9 @@ func NewMemtable() *Memtable {
 	m.Rotation = addResident[record.SecretRotation](m, BucketAuth, rotationKey)
 	m.Variables = addResident[record.EnvVariable](m, BucketAuth, "")
 	m.Webhooks = addResident[record.Webhook](m, BucketAuth, webhookPrefix)
+	m.Authority = addResident[record.Authority](m, BucketAuth, authorityKey)
+	m.Invitations = addResident[record.Invitation](m, BucketAuth, invitationPrefix)
+	m.Credentials = addResident[record.NodeCredential](m, BucketAuth, credentialPrefix)
 	m.Audits = addJournal(m, BucketAudit)
 	m.Schedules = addResident[record.Schedule](m, BucketSchedules, "")
 	m.Workflows = addTable(m, BucketWorkflows, record.Key.Bytes, messageCodec[record.Workflow]())

@@ -12,9 +12,12 @@ import (
 
 // The records of BucketAuth have these keys, or keys that begin with these prefixes.
 const (
-	signingKeysKey = "keys"
-	rotationKey    = "rotation"
-	webhookPrefix  = "webhook/"
+	signingKeysKey   = "keys"
+	rotationKey      = "rotation"
+	authorityKey     = "authority"
+	webhookPrefix    = "webhook/"
+	invitationPrefix = "invitation/"
+	credentialPrefix = "credential/"
 	// VariablePrefix is also part of the names in Memtable.Variables, because excerpts have these names.
 	VariablePrefix = "env/"
 )
@@ -106,6 +109,12 @@ func (m *Memtable) loadAuth(key, val []byte) error {
 		return m.SigningKeys.load(nil, val)
 	case text == rotationKey:
 		return m.Rotation.load(nil, val)
+	case text == authorityKey:
+		return m.Authority.load(nil, val)
+	case strings.HasPrefix(text, invitationPrefix):
+		return m.Invitations.load(key[len(invitationPrefix):], val)
+	case strings.HasPrefix(text, credentialPrefix):
+		return m.Credentials.load(key[len(credentialPrefix):], val)
 	case strings.HasPrefix(text, VariablePrefix):
 		return m.Variables.load(key, val)
 	case strings.HasPrefix(text, webhookPrefix):

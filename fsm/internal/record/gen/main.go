@@ -17,7 +17,9 @@ import (
 )
 
 // copied lists the records that get a function in copy.go.
-var copied = []string{"Task", "Node", "Schedule", "PackRelease", "Webhook", "Pack", "Workflow", "StepParts"}
+var copied = []string{
+	"Task", "Node", "Schedule", "PackRelease", "Webhook", "Pack", "Workflow", "StepParts", "Invitation", "NodeCredential",
+}
 
 func main() {
 	var aliases, copies strings.Builder

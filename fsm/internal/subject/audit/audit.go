@@ -328,6 +328,15 @@ func describe(c *record.Command, out *record.Outcome, changed string, nodeName f
 		return summary{target: k.ApiKeyRevoke.User, detail: k.ApiKeyRevoke.Name}
 	case *record.Command_FilesDelete:
 		return summary{target: cmp.Or(k.FilesDelete.Tasks...).GetId(), count: int(out.Count)}
+	case *record.Command_InvitationPut:
+		i := k.InvitationPut.Invitation
+		return summary{target: i.GetId(), detail: either(i.GetTemporary(), "temporary", "permanent")}
+	case *record.Command_InvitationRemove:
+		return summary{target: k.InvitationRemove.Id}
+	case *record.Command_InvitationRedeem:
+		return summary{target: k.InvitationRedeem.Id, detail: k.InvitationRedeem.NodeName}
+	case *record.Command_CredentialRemove:
+		return summary{target: k.CredentialRemove.NodeId, detail: changed}
 	}
 	return summary{}
 }

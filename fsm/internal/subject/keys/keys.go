@@ -1,5 +1,6 @@
-// Package keys keeps the keys that sign tokens, and the current rotation of the cluster secret. To replace either,
-// a command names the version that it replaces. So if two nodes do it at once, one of them is refused.
+// Package keys keeps the keys that sign tokens, the certificate authority, and the current rotation of the cluster
+// secret. To replace any of them, a command names the version that it replaces. So if two nodes do it at once, one
+// of them is refused.
 //
 // API keys are part of their user's record: see package users.
 package keys
@@ -16,15 +17,19 @@ import (
 	"pytasks/fsm/internal/tables"
 )
 
-// Subject has the signing keys and the rotation. Each table has at most one record, with the name "".
+// Subject has the signing keys, the rotation and the authority. Each table has at most one record, with the name "".
 type Subject struct {
-	keys     *tables.Resident[*record.SigningKeys]
-	rotation *tables.Resident[*record.SecretRotation]
+	keys      *tables.Resident[*record.SigningKeys]
+	rotation  *tables.Resident[*record.SecretRotation]
+	authority *tables.Resident[*record.Authority]
 }
 
 // New returns the subject for its tables.
-func New(keys *tables.Resident[*record.SigningKeys], rotation *tables.Resident[*record.SecretRotation]) *Subject {
-	return &Subject{keys, rotation}
+func New(
+	keys *tables.Resident[*record.SigningKeys], rotation *tables.Resident[*record.SecretRotation],
+	authority *tables.Resident[*record.Authority],
+) *Subject {
+	return &Subject{keys, rotation, authority}
 }
 
 // Limits that Apply checks must be the same on all nodes: otherwise their states differ.
@@ -62,6 +67,24 @@ func (s *Subject) Put(in subject.Input, c *record.SigningKeysPut) record.Code {
 	return record.Code_OK
 }
 
+// PutAuthority replaces the certificate authority. If it is the same, the command was applied before.
+func (s *Subject) PutAuthority(in subject.Input, c *record.AuthorityPut) record.Code {
+	old := s.Authority()
+	switch {
+	case min(len(c.Certificate), len(c.Sealed)) == 0, max(len(c.Certificate), len(c.Sealed)) > MaxKeyBytes,
+		len(c.SealedBy) > subject.MaxKeyText:
+		return record.Code_INVALID
+	case bytes.Equal(c.Certificate, old.GetCertificate()) && bytes.Equal(c.Sealed, old.GetSealed()):
+		return record.Code_OK
+	case c.Version != old.GetVersion():
+		return record.Code_CONFLICT
+	}
+	s.authority.Put("", record.Detach(&record.Authority{
+		Certificate: c.Certificate, Sealed: c.Sealed, SealedBy: c.SealedBy, Version: in.Index,
+	}))
+	return record.Code_OK
+}
+
 // Rotate starts, continues or ends a rotation. It succeeds if the rotation is already in that phase, because the
 // command may be applied twice. StartedMs is when the first phase began. For the audit log, Rotate returns the new
 // secret's id if it has ended a rotation.
@@ -95,6 +118,7 @@ func sameSecrets(r *record.SecretRotation, other *record.SecretRotation) bool {
 }
 
 // StartNewCluster deletes the keys and the rotation, which are encrypted with secrets of the old cluster.
+// The authority stays, because clients and invited nodes have pinned it.
 func (s *Subject) StartNewCluster() {
 	s.keys.Put("", nil)
 	s.rotation.Put("", nil)
@@ -116,3 +140,8 @@ func (s *Subject) SigningKeys() *record.SigningKeys { return s.keys.ByName[""] }
 //
 //fsm:export
 func (s *Subject) SecretRotation() *record.SecretRotation { return s.rotation.ByName[""] }
+
+// Authority returns the cluster's certificate authority, nil if there is none yet.
+//
+//fsm:export
+func (s *Subject) Authority() *record.Authority { return s.authority.ByName[""] }
