@@ -18,6 +18,15 @@ type sharedLimit struct {
 // Counts, it counts no more tasks than their limits have left. Beyond maxCountedKeys, a limit key that lets tasks
 // start counts as one task.
 func (x *Queue) Startable() map[QueueKey]int {
+	counts := map[QueueKey]int{}
+	for line, n := range x.StartableLines() {
+		counts[line.Queue] += n
+	}
+	return counts
+}
+
+// StartableLines is Startable for each line.
+func (x *Queue) StartableLines() map[*Line]int {
 	var lines []*Line
 	for _, q := range x.queues {
 		lines = append(lines, q.lines...)
@@ -28,7 +37,7 @@ func (x *Queue) Startable() map[QueueKey]int {
 		firstB, _ := b.tasks.Min()
 		return cmp.Or(cmp.Compare(b.Priority, a.Priority), cmp.Compare(firstA.Order, firstB.Order))
 	})
-	counts, takenOfType, takenOfKey := map[QueueKey]int{}, map[*typeLimit]int{}, map[sharedLimit]int{}
+	counts, takenOfType, takenOfKey := map[*Line]int{}, map[*typeLimit]int{}, map[sharedLimit]int{}
 	keysLeft := maxCountedKeys
 	for _, line := range lines {
 		n := line.ready
@@ -45,7 +54,7 @@ func (x *Queue) Startable() map[QueueKey]int {
 			takenOfType[l] += n
 		}
 		if n > 0 {
-			counts[line.Queue] += n
+			counts[line] = n
 		}
 	}
 	return counts
