@@ -30,6 +30,8 @@ const (
 	methodPing      = "cluster.ping"     // asks whether a node answers gossip; body: see ping
 	methodRoster    = "cluster.roster"   // returns who leads and who holds the log; body: a rosterRequest
 	methodRelieved  = "cluster.relieved" // tells a node that it no longer gets the log
+	methodReach     = "cluster.reach"    // asks the node to connect to the caller; body: the address
+	methodAttached  = "cluster.attached" // tells a node who is attached to the caller; body: an announcement
 	methodStop      = "cluster.bye"      // tells a node to stop; body: its boot if it was removed, an error code if not admitted
 )
 

@@ -103,11 +103,27 @@ type method struct {
 	run  Handler
 }
 
-// serve answers the calls of the node with the id from until its connection ends.
-func (c *Cluster) serve(ctx context.Context, conn net.Conn, r *bufio.Reader, from string) {
+// relayedKey marks the contexts of calls that come from an attached node, or go to one.
+type relayedKey struct{}
+
+func isRelayed(ctx context.Context) bool { return ctx.Value(relayedKey{}) != nil }
+
+// serve answers the calls of a node until its connection ends.
+func (c *Cluster) serve(ctx context.Context, conn net.Conn, r *bufio.Reader, who caller) {
+	from := who.id
+	if who.relayed {
+		ctx = context.WithValue(ctx, relayedKey{}, true)
+	}
 	defer c.links.addIncoming(from)()
 	used, err := rpc.Serve(ctx, conn, r, c.cfg.Timing.Keepalive,
 		func(ctx context.Context, name, body []byte) ([]byte, error) {
+			if who.invited {
+				m, err := c.invitedMethod(from, string(name))
+				if err != nil {
+					return nil, err
+				}
+				return c.handle(ctx, m, from, body)
+			}
 			m, ok := c.methods[string(name)]
 			if !ok {
 				return nil, fmt.Errorf("%w: %q", ErrNoMethod, name)
@@ -198,6 +214,30 @@ func (t *linkTable) forget(id string) {
 	defer t.mu.Unlock()
 	if slot := t.slots[id]; slot != nil && slot.client == nil && slot.dialing == nil {
 		delete(t.slots, id)
+	}
+}
+
+// retryNow ends the pauses after failed dials, because there is a new way to reach the nodes.
+func (t *linkTable) retryNow() {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, slot := range t.slots {
+		slot.retry, slot.pause = time.Time{}, 0
+	}
+}
+
+// closeAll closes the links that this node has opened.
+func (t *linkTable) closeAll(reason error) {
+	var clients []*rpc.Client
+	t.mu.Lock()
+	for _, slot := range t.slots {
+		if slot.client != nil {
+			clients = append(clients, slot.client)
+		}
+	}
+	t.mu.Unlock()
+	for _, client := range clients {
+		client.Close(reason)
 	}
 }
 
@@ -351,7 +391,7 @@ func (c *Cluster) noteAnswer(id string) {
 func (c *Cluster) hasStopped(id string) bool {
 	n, witnesses := c.peers.witnesses(id)
 	stopped, _, _ := c.stopChecks.Do(gossipName(id, n.boot), func() (any, error) {
-		if n.gossip == "" {
+		if n.gossip == "" || c.IsAttached() {
 			return false, nil // there is no way to ask it
 		}
 		target := "@" + n.gossip
@@ -389,6 +429,9 @@ func (c *Cluster) hasStopped(id string) bool {
 // ping returns an error if a node does not answer gossip. target is its gossip name, which is "" for
 // any node, then @ and its gossip address.
 func (c *Cluster) ping(target string) error {
+	if c.IsAttached() {
+		return errNoGateway
+	}
 	name, gossip, _ := strings.Cut(target, "@")
 	_, err := c.gossip.list.Ping(name, addr(gossip))
 	return err
@@ -398,33 +441,51 @@ func (c *Cluster) handlePing(_ context.Context, _ string, body []byte) ([]byte, 
 	return nil, c.ping(string(body))
 }
 
-// dialOnce connects to addr and exchanges hellos. ctx must have a deadline, which covers both.
+// dialOnce connects to a node and exchanges hellos. ctx must have a deadline, which covers both.
 func (c *Cluster) dialOnce(ctx context.Context, proto byte, expect, addr string) (
-	net.Conn, *bufio.Reader, hello, error,
+	conn net.Conn, r *bufio.Reader, h hello, err error,
 ) {
+	relayed := c.IsAttached() || c.peers.get(expect).gateway != ""
+	if relayed {
+		conn, err = c.openRoute(ctx, route{From: c.cfg.ID, To: expect})
+	} else {
+		conn, err = c.dialDirect(ctx, expect, addr)
+	}
+	if err != nil {
+		return nil, nil, h, err
+	}
+	deadline, _ := ctx.Deadline()
+	if r, h, err = c.exchangeHellos(conn, proto, expect, deadline, relayed); err != nil {
+		conn.Close()
+		return nil, nil, h, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
+	}
+	return conn, r, h, nil
+}
+
+// dialError means that there was no TCP connection.
+type dialError struct{ error }
+
+func (e *dialError) Unwrap() error { return e.error }
+
+// dialDirect connects to addr and starts TLS. ctx must have a deadline, which stays on the connection.
+func (c *Cluster) dialDirect(ctx context.Context, expect, addr string) (net.Conn, error) {
 	conn, err := c.cfg.Network.Dial(ctx, addr)
 	if err != nil {
 		reason := ErrUnreachable
 		if errors.Is(err, syscall.ECONNREFUSED) {
 			reason = ErrRefused
 		}
-		return nil, nil, hello{}, fmt.Errorf("dial %s: %w: %w", addr, reason, err)
+		return nil, &dialError{fmt.Errorf("dial %s: %w: %w", addr, reason, err)}
 	}
 	conn, ok := c.mux.track(conn)
 	if !ok {
-		return nil, nil, hello{}, ErrClosed
+		return nil, ErrClosed
 	}
 	deadline, _ := ctx.Deadline()
 	conn.SetDeadline(deadline)
-	conn, err = c.secureDialled(conn, expect)
-	if err != nil {
+	if conn, err = c.secureDialled(conn, expect); err != nil {
 		conn.Close()
-		return nil, nil, hello{}, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
+		return nil, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
 	}
-	r, h, err := c.exchangeHellos(conn, proto, expect, deadline)
-	if err != nil {
-		conn.Close()
-		return nil, nil, h, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
-	}
-	return conn, r, h, nil
+	return conn, nil
 }

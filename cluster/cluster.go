@@ -36,6 +36,9 @@ type Cluster struct {
 	links      linkTable
 	peers      *peerList
 	gossip     gossip
+	attachment attachment
+	gateway    gateway
+	reach      reach
 	stopChecks singleflight.Group // by node id and boot; see hasStopped
 
 	warnings   *warnings
@@ -94,6 +97,9 @@ func Open(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	c.gossip.metaChanged = make(chan struct{}, 1)
 	c.gossip.loadChanged = make(chan struct{}, 1)
 	c.role.doubt = make(chan struct{}, 1)
+	c.gateway.downlinks, c.gateway.heard = make(map[string]*downlink), make(map[string]version)
+	c.gateway.changed = make(chan struct{}, 1)
+	c.reach.checked, c.reach.doubt = make(chan struct{}), make(chan struct{}, 1)
 	c.changes.busy = make(chan struct{}, 1)
 	c.life, c.end = context.WithCancel(context.Background())
 	defer func() {
@@ -111,15 +117,8 @@ func Open(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 		return nil, err
 	}
 	c.metrics = newMetrics(c, cfg.Registry)
-	if c.mux.listener, err = cfg.Network.Listen(cfg.Addr); err != nil {
-		return nil, ListenError("--cluster", cfg.Addr, err)
-	}
-	if err := c.openGossip(); err != nil {
+	if err := c.openPorts(); err != nil {
 		return nil, err
-	}
-	c.addr = c.advertised()
-	if len(c.addr) > maxAddr {
-		return nil, fmt.Errorf("advertised address %q has more than %d bytes", c.addr, maxAddr)
 	}
 	if err := c.openRaft(); err != nil {
 		return nil, err
@@ -138,6 +137,25 @@ func Open(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	return c, nil
 }
 
+// openPorts binds the cluster port and starts gossip. An invited node has neither.
+func (c *Cluster) openPorts() (err error) {
+	if c.cfg.Invitation != nil {
+		c.attachment.on.Store(true)
+		c.mux.listener = newTunnelListener() // nothing ever arrives
+		return nil
+	}
+	if c.mux.listener, err = c.cfg.Network.Listen(c.cfg.Addr); err != nil {
+		return ListenError("--cluster", c.cfg.Addr, err)
+	}
+	if err := c.openGossip(); err != nil {
+		return err
+	}
+	if c.addr = c.advertised(); len(c.addr) > maxAddr {
+		return fmt.Errorf("advertised address %q has more than %d bytes", c.addr, maxAddr)
+	}
+	return nil
+}
+
 // start runs the background loops.
 func (c *Cluster) start() {
 	c.wg.Go(func() { c.accept(c.life) })
@@ -152,6 +170,14 @@ func (c *Cluster) start() {
 	c.wg.Go(func() { c.Lead(c.life, c.reconcile) })
 	if c.cfg.Levels.Light > 0 {
 		c.wg.Go(func() { c.followRole(c.life) })
+	}
+	if c.cfg.Levels.Attach > 0 {
+		c.wg.Go(func() { c.runGateway(c.life) })
+		c.wg.Go(func() {
+			if c.IsAttached() || c.watchReach(c.life) {
+				c.stayAttached(c.life)
+			}
+		})
 	}
 }
 
@@ -179,6 +205,8 @@ func (c *Cluster) register() error {
 		methodPing:      c.handlePing,
 		methodRoster:    c.handleRoster,
 		methodRelieved:  c.handleRelieved,
+		methodReach:     c.handleReach,
+		methodAttached:  c.handleAttached,
 	}
 	for name, run := range own {
 		c.methods[name] = &method{name, run}
@@ -272,6 +300,10 @@ func (c *Cluster) Leave(ctx context.Context) error {
 		defer func() { <-c.leaveLock }()
 		if c.life.Err() != nil {
 			done <- ErrClosed
+			return
+		}
+		if c.IsAttached() {
+			done <- c.leaveGateway()
 			return
 		}
 		// Publish the leaving flag before memberlist's own leave message: its delegate cannot tell

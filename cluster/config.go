@@ -61,6 +61,9 @@ type Config struct {
 	Holders int
 	// Temporary means that this node is always a light node, and that the others forget it when it is gone.
 	Temporary bool
+	// Invitation makes this an invited node: it is temporary, has no secret, opens no port, and is always
+	// attached. GossipAddr, Addr and Join are not used. nil means an ordinary node.
+	Invitation *Invitation
 	// NeedsLog means that this node holds the log even if enough others do.
 	NeedsLog bool
 	// Remembers reports whether the state machine has a record of a node. A light node that is down is a
@@ -95,6 +98,10 @@ type Config struct {
 	// Handlers holds the methods that other nodes may call, by name. The prefix "cluster." is
 	// reserved.
 	Handlers map[string]Handler
+	// InvitedHandlers holds the only methods that invited nodes may call, besides OwnInvitedMethods.
+	InvitedHandlers map[string]Handler
+	// Visitors lets in callers without the secret. It needs Secrets. nil means that there are none.
+	Visitors Visitors
 	// OnLinkDown is called when an established connection with a node breaks, no matter which side
 	// opened it. It runs on its own goroutine. nil means no calls.
 	OnLinkDown func(id string)
@@ -205,17 +212,24 @@ func (cfg *Config) setDefaults() {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Logger = cfg.Logger.With("component", "cluster")
-	if cfg.Network.Listen == nil {
-		cfg.Network.Listen = func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
-	}
+	cfg.Network.setDefaults()
 	if cfg.OnMismatch == nil {
 		cfg.OnMismatch = func(secret.Secret) {}
 	}
 	if cfg.Secrets != nil && cfg.Identity == nil {
 		cfg.Identity = secret.NewIdentity(cfg.Secrets, cfg.ID, time.Now)
 	}
-	if cfg.Network.Dial == nil {
-		cfg.Network.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
+	if cfg.Invitation != nil {
+		cfg.Temporary, cfg.Join = true, nil
+	}
+}
+
+func (n *Network) setDefaults() {
+	if n.Listen == nil {
+		n.Listen = func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
+	}
+	if n.Dial == nil {
+		n.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
 			var d net.Dialer
 			return d.DialContext(ctx, "tcp", addr)
 		}
@@ -242,7 +256,7 @@ func (cfg *Config) validate() error {
 			"each other's gossip addresses", cfg.BootstrapExpect)
 	case cfg.Holders < cfg.MaxVoters:
 		return fmt.Errorf("%d nodes cannot hold the log for %d voters", cfg.Holders, cfg.MaxVoters)
-	case cfg.Temporary && (len(cfg.Join) == 0 || cfg.BootstrapExpect > 0 || cfg.Levels.Light == 0):
+	case cfg.Temporary && (len(cfg.Join) == 0 && cfg.Invitation == nil || cfg.BootstrapExpect > 0 || cfg.Levels.Light == 0):
 		return fmt.Errorf("a temporary node can only join an existing cluster that allows light nodes")
 	case cfg.FSM == nil || cfg.Applied == nil:
 		return fmt.Errorf("the cluster needs FSM and Applied")
@@ -250,7 +264,11 @@ func (cfg *Config) validate() error {
 	if cfg.Identity != nil && cfg.Secrets == nil {
 		return fmt.Errorf("identity without secrets: gossip needs a secret, so set both or neither")
 	}
-	for _, addr := range append([]string{cfg.GossipAddr, cfg.Addr}, cfg.Join...) {
+	addrs := append([]string{cfg.GossipAddr, cfg.Addr}, cfg.Join...)
+	if cfg.Invitation != nil {
+		addrs = cfg.Invitation.Addrs
+	}
+	for _, addr := range addrs {
 		if _, _, err := net.SplitHostPort(addr); err != nil {
 			return fmt.Errorf("address %q: use the form host:port", addr)
 		}

@@ -30,7 +30,7 @@ func (d delegate) NotifyUpdate(n *memberlist.Node) { d.update(n) }
 func (d delegate) update(n *memberlist.Node) {
 	m, err := decodeMeta(n.Meta)
 	id, _, ok := splitGossipName(n.Name)
-	if err != nil || !ok || id == d.c.cfg.ID {
+	if err != nil || !ok || id == d.c.cfg.ID || d.c.IsAttached() {
 		return // NotifyAlive has logged the reason; updateSelf maintains this node's own entry
 	}
 	d.c.peers.update(id, n.Address(), m, true)
@@ -40,7 +40,7 @@ func (d delegate) update(n *memberlist.Node) {
 // NotifyLeave records a node that failed or left.
 func (d delegate) NotifyLeave(n *memberlist.Node) {
 	id, boot, ok := splitGossipName(n.Name)
-	if !ok || id == d.c.cfg.ID {
+	if !ok || id == d.c.cfg.ID || d.c.IsAttached() {
 		return
 	}
 	d.c.peers.markGone(id, boot)
@@ -155,6 +155,9 @@ const (
 	flagLight     byte = 2 // it does not hold the log
 	flagTemporary byte = 4 // see Config.Temporary
 	flagNeedsLog  byte = 8 // see Config.NeedsLog
+
+	flagUnreachable byte = 16 // other nodes cannot connect to it
+	flagInvited     byte = 32 // see Config.Invitation
 )
 
 // meta is what gossip carries about a node besides its id and gossip address. Later builds may add

@@ -53,6 +53,10 @@ var (
 	// ErrRemoved means that the node was removed from the cluster. Open returns it, or Fatal
 	// receives it.
 	ErrRemoved = rpc.NewError("removed", "this node was removed from the cluster")
+	// ErrForbidden means that an invited node has made a call that it may not make.
+	ErrForbidden = rpc.NewError("forbidden", "an invited node may not do this")
+	// ErrWrongAuthority means that the node at an address has no certificate of the authority in an invitation.
+	ErrWrongAuthority = rpc.NewError("wrong_authority", "the node there is not in the cluster that made the invitation")
 	// ErrClosed is returned after Close.
 	ErrClosed = rpc.NewError("closed", "the cluster is closed")
 	// ErrInternal stands for errors of handlers that have no code.

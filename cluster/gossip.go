@@ -143,6 +143,12 @@ func (c *Cluster) ownMeta() meta {
 	if c.cfg.Temporary {
 		m.flags |= flagTemporary
 	}
+	if c.cfg.Invitation != nil {
+		m.flags |= flagInvited
+	}
+	if c.Unreachable() != "" {
+		m.flags |= flagUnreachable
+	}
 	return m
 }
 
@@ -187,6 +193,10 @@ func (c *Cluster) announce(ctx context.Context) {
 // until the next full exchange. So for urgent changes, the node also exchanges its state with some
 // members directly.
 func (c *Cluster) publishMeta(urgent bool) {
+	if c.IsAttached() {
+		c.attachment.meta.broadcast()
+		return
+	}
 	// Queues the update; the error only means that it was not sent within this time.
 	c.gossip.list.UpdateNode(time.Millisecond)
 	if !urgent {

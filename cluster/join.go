@@ -70,7 +70,7 @@ func (c *Cluster) usedSecret() (s secret.Secret) {
 // checkName returns an error if another live node had this node's name first.
 func (c *Cluster) checkName() error {
 	for _, n := range c.peers.all() {
-		if n.name != c.cfg.Name || n.id == c.cfg.ID || n.status() != Alive || !n.seen {
+		if n.name != c.cfg.Name || n.id == c.cfg.ID || n.status() != Alive || !n.seen || n.isInvited() {
 			continue
 		}
 		own := c.clusterID()
@@ -103,7 +103,7 @@ func (c *Cluster) rejoinLoop(ctx context.Context) {
 			return
 		case <-time.After(wait + rand.N(wait/5+1)):
 		}
-		if c.gossip.leaving.Load() {
+		if c.gossip.leaving.Load() || c.IsAttached() {
 			continue
 		}
 		pause = min(2*pause, c.cfg.Timing.Rejoin)
@@ -150,6 +150,9 @@ func (c *Cluster) rejoinLoop(ctx context.Context) {
 func (c *Cluster) WaitingReason() string {
 	if c.clusterID() != uuid.Nil {
 		return ""
+	}
+	if c.IsAttached() {
+		return "connecting to the cluster" + c.attachment.lastProblem()
 	}
 	others := slices.DeleteFunc(slices.Clone(c.cfg.Join), func(addr string) bool {
 		return addr == c.cfg.GossipAddr || addr == c.gossip.addr

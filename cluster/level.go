@@ -22,6 +22,8 @@ type Levels struct {
 	Max uint32
 	// Light is the level from which members may be light nodes. 0 means never.
 	Light uint32
+	// Attach is the level from which temporary nodes may attach. 0 means never.
+	Attach uint32
 	// Since is when a build that can apply Max first ran on this data directory. Zero means that no
 	// older build ever ran on it, so there is none to go back to.
 	Since time.Time

@@ -59,6 +59,12 @@ func (c *Cluster) whileLight(ctx context.Context) {
 
 // followRole asks the leader for this node's role whenever raft does not show that it holds the log.
 func (c *Cluster) followRole(ctx context.Context) {
+	if c.cfg.Levels.Attach > 0 && c.cfg.Invitation == nil { // a node must not get work before it can deliver it
+		select {
+		case <-c.reach.checked:
+		case <-ctx.Done():
+		}
+	}
 	var last *roster // the answer to the last request; nil if it failed
 	for pause := minSearchPause; ctx.Err() == nil; {
 		if c.awaitDoubt(ctx); ctx.Err() != nil {
@@ -74,6 +80,7 @@ func (c *Cluster) followRole(ctx context.Context) {
 			return
 		case err != nil:
 			last = nil
+			notify(c.reach.doubt)
 			sleep(ctx, pause)
 			pause = min(2*pause, maxSearchPause)
 		case r.lists(c.cfg.ID):
@@ -213,6 +220,7 @@ func (c *Cluster) informants() []string {
 func (c *Cluster) callRoster(ctx context.Context, id, known string) (*roster, error) {
 	request, err := json.Marshal(rosterRequest{
 		Boot: c.cfg.Boot, Gossip: c.gossip.addr, Known: known, HasLog: c.raft.LastIndex() > 0,
+		Unreachable: c.Unreachable() != "",
 	})
 	if err != nil {
 		return nil, err
@@ -350,6 +358,8 @@ type rosterRequest struct {
 	Gossip string `json:"gossip"`  // address of the caller
 	Known  string `json:"known"`   // version of the roster that the caller has; "" means none
 	HasLog bool   `json:"has_log"` // the caller holds the log, or once did
+	// Unreachable is set if others cannot connect to the caller. Gossip may take longer to say so.
+	Unreachable bool `json:"unreachable,omitempty"`
 }
 
 // handleRoster answers with the roster as soon as it differs from the caller's. A caller that is not on it
@@ -374,7 +384,7 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 		}
 		if r.version() != request.Known {
 			if !r.lists(from) {
-				if err := c.admitLight(from, request); err != nil {
+				if err := c.admitLight(from, request, isRelayed(ctx)); err != nil {
 					return nil, err
 				}
 			}
@@ -399,9 +409,9 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 }
 
 // admitLight accepts a node as a light node, or returns why it cannot be one now.
-func (c *Cluster) admitLight(id string, request rosterRequest) error {
+func (c *Cluster) admitLight(id string, request rosterRequest, attached bool) error {
 	n := c.peers.get(id)
-	if n.boot < request.Boot || n.cluster != c.clusterID() {
+	if !attached && (n.boot < request.Boot || n.cluster != c.clusterID()) {
 		// In a large cluster, gossip takes seconds to bring the news. After an error, the node asks again.
 		_, _ = c.gossip.list.Join([]string{request.Gossip})
 		n = c.peers.get(id)
@@ -411,6 +421,8 @@ func (c *Cluster) admitLight(id string, request rosterRequest) error {
 		return errNoRole
 	case n.isAdmitted():
 		return nil
+	case attached && n.gateway == "", request.Unreachable:
+		return errNoRole
 	}
 	s := c.clusterView()
 	if s.holders == 0 {

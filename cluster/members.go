@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -46,6 +47,11 @@ type Member struct {
 	Role       Role
 	Leader     bool
 	Temporary  bool // see Config.Temporary
+	// Attached means that the node has no addresses, and is reached through its own connection to another node.
+	// Only the nodes with the log know attached nodes.
+	Attached    bool
+	Invited     bool // see Config.Invitation
+	Unreachable bool // other nodes cannot connect to it; see Cluster.Unreachable
 }
 
 // Members returns every node that gossip or raft knows, sorted by name.
@@ -70,7 +76,8 @@ func (c *Cluster) Members() []Member {
 		}
 		members = append(members, Member{ID: n.id, Name: n.name, GossipAddr: n.gossip, Addr: n.addr,
 			Info: slices.Clone(n.info), Boot: n.boot, Load: n.load, Status: n.status(), Since: n.since, Role: role,
-			Leader: n.id == leader, Temporary: n.isTemporary()})
+			Leader: n.id == leader, Temporary: n.isTemporary(), Invited: n.isInvited(), Unreachable: n.isUnreachable(),
+			Attached: n.gateway != "" || n.id == c.cfg.ID && c.IsAttached()})
 	}
 	for id, role := range roles { // in raft's configuration, but never heard from, so the name is unknown
 		members = append(members, Member{ID: id, Name: id, Status: Failed, Role: role, Leader: id == leader})
@@ -249,7 +256,15 @@ type peer struct {
 	seen         bool      // gossip has reported it since this node started; false means known from peers.json only
 	removedBoot  uint64    // the boot that was removed from the cluster; 0 means none
 	admittedBoot uint64    // the boot that this node, as the leader, has accepted as a light node; 0 means none
+
+	gateway   string    // id of the node to which this boot is attached, or last was; "" means that it gossips
+	turn      uint64    // see nodeEntry.Turn
+	announced time.Time // when its gateway last listed it
 }
+
+func (p peer) isInvited() bool { return p.flags&flagInvited != 0 }
+
+func (p peer) isUnreachable() bool { return p.flags&flagUnreachable != 0 }
 
 func (p peer) isLight() bool { return p.flags&flagLight != 0 }
 
@@ -284,9 +299,10 @@ func (l *peerList) update(id, gossip string, m meta, alive bool) {
 		p = &peer{id: id}
 		l.peers[id] = p
 	}
-	if m.boot < p.boot {
+	if m.boot < p.boot || m.boot == p.boot && p.gateway != "" {
 		return
 	}
+	p.gateway, p.turn = "", 0
 	if !p.seen || p.alive != alive || p.boot != m.boot {
 		p.since = time.Now()
 	}
@@ -318,7 +334,7 @@ func (l *peerList) recordCommitted(id string, index uint64) (changed bool) {
 func (l *peerList) markGone(id string, boot uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p := l.peers[id]; p != nil && p.boot == boot {
+	if p := l.peers[id]; p != nil && p.boot == boot && p.gateway == "" {
 		if p.alive {
 			p.alive, p.since = false, time.Now()
 		}
@@ -333,7 +349,7 @@ func (l *peerList) markRefused(id string, boot uint64) (changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.peers[id]
-	if p == nil || !p.alive || p.boot != boot || id == l.self {
+	if p == nil || !p.alive || p.boot != boot || id == l.self || p.gateway != "" {
 		return false
 	}
 	p.alive, p.since, p.refused = false, time.Now(), true
@@ -403,11 +419,15 @@ func (l *peerList) remove(id string) {
 	delete(l.peers, id)
 }
 
-// addr returns the address of a node's cluster port.
+// addr returns the address of a node's cluster port. For an attached node, it returns a text that changes with
+// its connection.
 func (l *peerList) addr(id string) (string, bool) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	p := l.peers[id]
+	if p != nil && p.gateway != "" {
+		return fmt.Sprintf("%s/%d.%d", p.gateway, p.boot, p.turn), true
+	}
 	if p == nil || p.addr == "" {
 		return "", false
 	}

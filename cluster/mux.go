@@ -141,48 +141,75 @@ func (c *Cluster) accept(ctx context.Context) {
 	}
 }
 
-// handleConn finishes the handshake. Then it serves calls until the connection ends, or passes the
-// connection to raft.
-func (c *Cluster) handleConn(ctx context.Context, conn net.Conn) {
-	raw := conn
-	conn, r, proto, from, ok := c.handshake(raw)
-	c.handshakes.remove(raw)
+// handleConn secures a new connection, and serves it.
+func (c *Cluster) handleConn(ctx context.Context, raw net.Conn) {
+	accepted := func() { c.handshakes.remove(raw) }
+	defer accepted()
+	raw.SetDeadline(time.Now().Add(helloTimeout))
+	conn, from, err := c.secureAccepted(raw)
 	switch {
-	case !ok:
-		conn.Close()
-	case proto == protoCall:
-		c.serve(ctx, conn, r, from)
-	case proto == protoTunnel:
-		c.mux.tunnels.deliver(&bufferedConn{Conn: conn, r: r})
+	case err == nil:
+		c.serveConn(ctx, conn, from, accepted)
+		return
+	case otherCluster(err):
+		c.warnings.authFailed("calls", raw.RemoteAddr().String()+": "+err.Error())
 	default:
-		select {
-		case c.mux.raft <- &bufferedConn{Conn: conn, r: r}:
-		case <-ctx.Done():
-			conn.Close()
-		}
+		c.log.Debug("connection refused", "addr", raw.RemoteAddr(), "err", err)
 	}
+	raw.Close()
 }
 
-// handshake secures a new connection and reads its first byte and its hello.
-func (c *Cluster) handshake(raw net.Conn) (conn net.Conn, r *bufio.Reader, proto byte, from string, ok bool) {
-	raw.SetDeadline(time.Now().Add(helloTimeout))
-	conn, certified, err := c.secureAccepted(raw)
-	if err != nil {
-		if otherCluster(err) {
-			c.warnings.authFailed("calls", raw.RemoteAddr().String()+": "+err.Error())
-		} else {
-			c.log.Debug("connection refused", "addr", raw.RemoteAddr(), "err", err)
-		}
-		return raw, nil, 0, "", false
-	}
-	r = bufio.NewReaderSize(conn, 64<<10)
-	proto, err = r.ReadByte()
-	if err != nil || (proto != protoRaft && proto != protoCall && proto != protoTunnel) {
+// serveConn reads the first byte of a connection. Then it serves the connection until it ends, or passes it on. It
+// calls accepted when the handshake is over.
+func (c *Cluster) serveConn(ctx context.Context, conn net.Conn, from caller, accepted func()) {
+	r := bufio.NewReaderSize(conn, 64<<10)
+	var buffered net.Conn = &bufferedConn{Conn: conn, r: r}
+	proto, err := r.ReadByte()
+	switch {
+	case err != nil || !from.mayUse(proto):
 		c.log.Debug("connection refused: unknown protocol", "addr", conn.RemoteAddr())
-		return conn, nil, 0, "", false
+	case proto == protoRedeem:
+		c.serveRedeem(ctx, buffered)
+	case proto == protoAttach:
+		c.serveAttached(ctx, buffered, from, accepted)
+	case proto == protoRoute:
+		accepted()
+		c.serveRoute(ctx, buffered, nil)
+		return
+	default:
+		h, ok := c.answerHello(conn, proto, r, from)
+		if accepted(); !ok || conn.SetDeadline(time.Time{}) != nil {
+			break
+		}
+		switch from.id = h.id; proto {
+		case protoCall:
+			c.serve(ctx, conn, r, from)
+		case protoTunnel:
+			if from.invited {
+				buffered = &invitedConn{Conn: buffered, id: from.id}
+			}
+			c.mux.tunnels.deliver(buffered)
+			return
+		case protoRaft:
+			select {
+			case c.mux.raft <- buffered:
+				return
+			case <-ctx.Done():
+			}
+		}
 	}
-	h, ok := c.answerHello(conn, proto, r, certified)
-	return conn, r, proto, h.id, ok && conn.SetDeadline(time.Time{}) == nil
+	conn.Close()
+}
+
+// mayUse reports whether the caller may begin a connection with this byte.
+func (from caller) mayUse(proto byte) bool {
+	switch {
+	case from.visitor:
+		return proto == protoRedeem || proto == protoAttach
+	case proto == protoCall || proto == protoTunnel:
+		return true
+	}
+	return !from.relayed && (proto == protoRaft || proto == protoAttach || proto == protoRoute)
 }
 
 // The first byte of a connection tells what it carries.
@@ -190,6 +217,9 @@ const (
 	protoRaft   byte = 'R'
 	protoCall   byte = 'C'
 	protoTunnel byte = 'T'
+	protoAttach byte = 'A' // see attach.go
+	protoRoute  byte = 'V' // see route
+	protoRedeem byte = 'I' // see Redeem
 
 	maxHello     = 1024
 	helloTimeout = 5 * time.Second
@@ -293,12 +323,14 @@ func (c *Cluster) checkHello(proto byte, h hello) *rpc.Error {
 	return nil
 }
 
-// answerHello answers the hello of a new connection and reports whether it was accepted. certified
-// is the caller's id from its certificate, or "" if there is none.
-func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, certified string) (hello, bool) {
+// answerHello answers the hello of a new connection and reports whether it was accepted.
+func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, from caller) (hello, bool) {
 	h, err := readHello(r)
-	if err == nil && certified != "" && certified != h.id {
-		err = fmt.Errorf("node %q uses the certificate of node %q", h.id, certified)
+	if err == nil && from.id != "" && from.id != h.id {
+		err = fmt.Errorf("node %q uses the certificate of node %q", h.id, from.id)
+	}
+	if err == nil && from.invited && !c.admits(from.id) {
+		err = ErrForbidden
 	}
 	if err != nil {
 		c.log.Debug("connection refused", "addr", conn.RemoteAddr(), "err", err)
@@ -311,7 +343,7 @@ func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, certif
 	if refusal != nil {
 		answer.refused, answer.reason = refusal.Code(), refusal.Error()
 		c.log.Debug("connection refused", "addr", conn.RemoteAddr(), "node", h.id, "err", refusal)
-	} else {
+	} else if !from.relayed { // an attached node knows nothing about logs
 		c.checkForLostEntries(h) // only after checkHello, because h may be meant for another node
 	}
 	return h, writeHello(conn, 0, answer) == nil && refusal == nil
@@ -319,7 +351,7 @@ func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, certif
 
 // exchangeHellos introduces this node on a new connection and returns the answer. It leaves no
 // deadline on the connection.
-func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadline time.Time) (
+func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadline time.Time, relayed bool) (
 	*bufio.Reader, hello, error,
 ) {
 	conn.SetDeadline(deadline)
@@ -338,8 +370,10 @@ func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadl
 	if h.refused != "" {
 		return nil, h, rpc.NewError(h.refused, h.reason)
 	}
-	c.peers.recordLevel(h)
-	c.checkForLostEntries(h)
+	if !relayed {
+		c.peers.recordLevel(h)
+		c.checkForLostEntries(h)
+	}
 	if h.max < c.levels().current {
 		// A build that does not know levels does not refuse this itself.
 		return nil, h, fmt.Errorf("node %s: %w", h.id, ErrOutdated)

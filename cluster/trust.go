@@ -29,18 +29,26 @@ const (
 	warnEvery = time.Minute
 )
 
-// secureAccepted starts TLS on an accepted connection. It returns the caller's id, or "" if its
-// certificate contains none. Without an identity, it returns the connection unchanged.
-func (c *Cluster) secureAccepted(conn net.Conn) (net.Conn, string, error) {
+// caller is what is certain about the other end of an accepted connection.
+type caller struct {
+	id      string // from its certificate or its route; "" means that there is none
+	visitor bool   // it has not shown that it has the secret; see visitors.go
+	relayed bool   // the connection is to or from an attached node
+	invited bool   // it is relayed, and comes from an invited node
+}
+
+// secureAccepted starts TLS on an accepted connection. Without an identity, it returns the connection unchanged.
+func (c *Cluster) secureAccepted(conn net.Conn) (net.Conn, caller, error) {
 	if c.cfg.Identity == nil {
-		return conn, "", nil
+		return conn, caller{}, nil
 	}
-	secure := tls.Server(rpc.BelowTLS(conn), c.cfg.Identity.Server())
+	secure := tls.Server(rpc.BelowTLS(conn), c.serverTLS())
 	if err := secure.Handshake(); err != nil { // the connection has a deadline
-		return nil, "", err
+		return nil, caller{}, err
 	}
-	id, _ := secret.PeerID(secure.ConnectionState())
-	return secure, id, nil
+	state := secure.ConnectionState()
+	id, _ := secret.PeerID(state)
+	return secure, caller{id: id, visitor: state.NegotiatedProtocol == visitorProtocol}, nil
 }
 
 // secureDialled starts TLS on a connection to the expected node; "" accepts any node. After an

@@ -38,6 +38,7 @@ type link struct {
 	watching time.Time            // when watchMembers began; guarded by mu
 	loads    map[string]uint8     // load of each node's machine, by node id; guarded by mu
 	failed   map[string]time.Time // when gossip found a node failed, by node id; guarded by mu
+	cutOff   map[string]bool      // ids of the nodes that others cannot connect to; guarded by mu
 }
 
 func newLink(state *fsm.State, self string) *link {
@@ -139,6 +140,13 @@ func (l *link) Pressure(id string) uint8 {
 	return l.loads[id]
 }
 
+// IsUnreachable reports whether other nodes cannot connect to a node. The scheduler gives it no work then.
+func (l *link) IsUnreachable(id string) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.cutOff[id]
+}
+
 // noteHeartbeat records the load of a node. It returns the log index that the node must have applied to know
 // which tasks it has.
 func (l *link) noteHeartbeat(id string, h *fsm.Heartbeat) (index uint64) {
@@ -162,7 +170,7 @@ func (l *link) Peers() []string {
 	var voters, standbys, others []string
 	for _, m := range l.Members() {
 		switch {
-		case m.ID == l.self || m.Status != cluster.Alive:
+		case m.ID == l.self || m.Status != cluster.Alive || m.Invited: // it must not learn which blobs exist
 		case m.Role == cluster.Voter:
 			voters = append(voters, m.ID)
 		case m.Role == cluster.Nonvoter:
@@ -173,6 +181,9 @@ func (l *link) Peers() []string {
 	}
 	if l.IsLight() { // or a hundred nodes would fetch a new pack from the same voter
 		rand.Shuffle(len(voters), func(i, j int) { voters[i], voters[j] = voters[j], voters[i] })
+	}
+	if i := slices.Index(voters, l.Gateway()); i > 0 { // all others are a hop farther
+		voters[0], voters[i] = voters[i], voters[0]
 	}
 	return slices.Concat(voters, standbys, others)
 }
@@ -213,9 +224,9 @@ func (l *link) watchMembers(ctx context.Context, suspect func(id string)) error 
 	l.mu.Unlock()
 	for {
 		changed := l.MembersChanged()
-		loads, failed := map[string]uint8{}, map[string]time.Time{}
+		loads, failed, cutOff := map[string]uint8{}, map[string]time.Time{}, map[string]bool{}
 		for _, m := range l.Members() {
-			loads[m.ID] = m.Load
+			loads[m.ID], cutOff[m.ID] = m.Load, m.Unreachable
 			if m.Status == cluster.Failed && !m.Since.IsZero() {
 				failed[m.ID] = m.Since
 			}
@@ -229,7 +240,7 @@ func (l *link) watchMembers(ctx context.Context, suspect func(id string)) error 
 				loads[id] = l.loads[id]
 			}
 		}
-		l.loads, l.failed = loads, failed
+		l.loads, l.failed, l.cutOff = loads, failed, cutOff
 		l.mu.Unlock()
 		select {
 		case <-changed:

@@ -398,7 +398,8 @@ func (n *Node) openCluster(ctx context.Context) error {
 		Secrets:   n.secrets.Ring(), OnMismatch: n.secrets.Mismatch,
 		FSM: n.state.FSM(), Applied: n.state.LogApplied, StateSize: n.state.Size, FetchBlobs: n.fetchBlobs,
 		Levels: cluster.Levels{
-			Max: fsm.MaxLevel, Light: fsm.Level3, Since: n.dir.UpgradedAt(), Delay: cfg.UpgradeDelay,
+			Max: fsm.MaxLevel, Light: fsm.Level3, Attach: fsm.Level4,
+			Since: n.dir.UpgradedAt(), Delay: cfg.UpgradeDelay,
 			Current: n.state.Level, RaiseEntry: fsm.LevelRaiseEntry,
 		},
 		Handlers: n.link.whenReady(handlers), OnLinkDown: n.sched.Suspect, Fatal: n.Fail,

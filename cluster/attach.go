@@ -1,0 +1,276 @@
+package cluster
+
+import (
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"pytasks/cluster/internal/streams"
+)
+
+// An attached node is a temporary node that does not gossip, and accepts no connections. It keeps one connection
+// to a node with the log, its gateway. Each connection that it would open or accept is a stream in that one, so
+// calls, probes and tunnels work as on any light node. This file has the attached node's side, and gateway.go
+// the other one.
+
+// leaderlessGateway is how long an attached node stays with a gateway through which it finds no leader. The
+// gateway may be cut off from the others.
+const leaderlessGateway = 2 * time.Second
+
+var (
+	errNoGateway  = errors.New("this node has no connection to the cluster at the moment")
+	errLeaderless = errors.New("no leader answers through this gateway")
+)
+
+// attachment is the state of this node's connection to its gateway.
+type attachment struct {
+	on      atomic.Bool            // this node has stopped gossiping, or never began; it stays set
+	uplink  atomic.Pointer[uplink] // nil while there is no connection
+	problem atomic.Pointer[string] // why the last attempt failed
+	meta    signal                 // this node's metadata has changed
+}
+
+// lastProblem returns a colon and why the last attempt to attach failed, or "".
+func (a *attachment) lastProblem() string {
+	if problem := a.problem.Load(); problem != nil {
+		return ": " + strings.ReplaceAll(*problem, "\n", "; ")
+	}
+	return ""
+}
+
+type uplink struct {
+	*streams.Session
+	gateway string // node id
+}
+
+// attachRequest is the first message of an attached node.
+type attachRequest struct {
+	nodeEntry
+	Credential []byte `json:"credential,omitempty"` // of an invited node
+}
+
+// nodeEntry describes a node to those that cannot learn about it from gossip.
+type nodeEntry struct {
+	ID     string `json:"id"`
+	Meta   []byte `json:"meta"`
+	Gossip string `json:"gossip,omitempty"` // address
+	Down   bool   `json:"down,omitempty"`
+	// Turn counts an attached node's connections within a boot. Of two gateways, the later one has it.
+	Turn uint64 `json:"turn,omitempty"`
+}
+
+// holderList is what a gateway tells its nodes: who holds the log, the gateway itself first.
+type holderList []nodeEntry
+
+// IsAttached reports whether this node reaches the cluster, and is reached, only through one outgoing connection.
+func (c *Cluster) IsAttached() bool { return c.attachment.on.Load() }
+
+// Gateway returns the id of the node to which this one is attached now, or "".
+func (c *Cluster) Gateway() string {
+	if u := c.attachment.uplink.Load(); u != nil {
+		return u.gateway
+	}
+	return ""
+}
+
+// Gateways returns the addresses at which a node can attach or redeem an invitation, those of live nodes first.
+func (c *Cluster) Gateways() []string {
+	var alive, down []string
+	for _, server := range c.servers() {
+		switch n := c.peers.get(string(server.ID)); {
+		case n.addr == "":
+		case n.status() == Alive:
+			alive = append(alive, n.addr)
+		default:
+			down = append(down, n.addr)
+		}
+	}
+	return append(alive, down...)
+}
+
+// leaveGossip turns a temporary node that gossips into an attached one.
+func (c *Cluster) leaveGossip() {
+	c.leaveLock <- struct{}{}
+	c.attachment.on.Store(true)
+	_ = c.gossip.list.Shutdown() // it fails only to close its ports
+	<-c.leaveLock
+	c.links.closeAll(errMoved) // the leader must see the new way
+}
+
+// stayAttached keeps a connection to a gateway until ctx ends.
+func (c *Cluster) stayAttached(ctx context.Context) {
+	last, pause := "", redialMin
+	for turn := uint64(1); ctx.Err() == nil; turn++ {
+		began := time.Now()
+		gateway, err := c.attach(ctx, turn, last)
+		switch {
+		case ctx.Err() != nil || c.gossip.leaving.Load():
+			return
+		case errors.Is(err, ErrRemoved), errors.Is(err, ErrOutdated), errors.Is(err, ErrNameTaken),
+			errors.Is(err, ErrForeignCluster):
+			c.fatal(err)
+			return
+		case gateway != "":
+			last = gateway
+			c.log.Info("connection to the cluster ended, reconnecting", "gateway", c.peers.get(gateway).name, "err", err)
+		case c.warnings.due("attach"):
+			c.log.Warn("cannot connect to the cluster, will retry", "err", err)
+		}
+		c.attachment.problem.Store(new(err.Error()))
+		if time.Since(began) > redialMax && gateway != "" {
+			pause = redialMin
+		}
+		sleep(ctx, pause)
+		pause = min(2*pause, redialMax)
+	}
+}
+
+// gatewayAddrs returns the addresses to try. The leader comes first, which saves a hop, and the gateway whose
+// connection has just ended comes last.
+func (c *Cluster) gatewayAddrs(last string) []string {
+	var addrs, down []string
+	for _, n := range c.peers.all() {
+		switch {
+		case n.id == c.cfg.ID || n.addr == "" || n.isLight():
+		case n.status() == Alive:
+			addrs = append(addrs, n.addr)
+		default:
+			down = append(down, n.addr)
+		}
+	}
+	if c.cfg.Invitation != nil { // these may lead through a proxy
+		down = append(down, c.cfg.Invitation.Addrs...)
+	}
+	leader, _ := c.Leader()
+	var ordered []string
+	avoid := c.peers.get(last).addr
+	for _, addr := range slices.Concat([]string{c.peers.get(leader).addr}, shuffled(addrs), shuffled(down)) {
+		if addr != "" && addr != avoid && !slices.Contains(ordered, addr) {
+			ordered = append(ordered, addr)
+		}
+	}
+	if avoid != "" {
+		ordered = append(ordered, avoid)
+	}
+	return ordered
+}
+
+// attach connects to a gateway, and serves the connection until it ends. It returns the gateway's id, or "" if
+// none has accepted this node, and always an error.
+func (c *Cluster) attach(ctx context.Context, turn uint64, last string) (gateway string, err error) {
+	m := c.ownMeta()
+	request := attachRequest{nodeEntry: nodeEntry{ID: c.cfg.ID, Meta: m.encode(), Turn: turn}}
+	var config *tls.Config
+	if invitation := c.cfg.Invitation; invitation != nil {
+		config, request.Credential = visitorTLS(invitation.Authority), invitation.Credential
+	} else if c.cfg.Identity != nil {
+		config = c.cfg.Identity.Client()
+	}
+	conn, err := dialAny(ctx, c.cfg.Network, c.gatewayAddrs(last), config)
+	if err != nil {
+		return "", err
+	}
+	defer conn.Close()
+	body, err := ask(ctx, conn, protoAttach, request)
+	if err != nil {
+		return "", err
+	}
+	var holders holderList
+	if err := json.Unmarshal(body, &holders); err != nil || len(holders) == 0 {
+		return "", fmt.Errorf("%s has sent no valid list of nodes", conn.RemoteAddr())
+	}
+	u := &uplink{Session: streams.New(conn, true, c.cfg.Timing.Keepalive), gateway: holders[0].ID}
+	defer context.AfterFunc(ctx, func() { u.Close(ErrClosed) })()
+	c.takeHolders(holders)
+	c.wg.Go(func() { c.talkToGateway(u) })
+	c.attachment.uplink.Store(u)
+	c.links.retryNow()
+	c.log.Info("attached to the cluster", "gateway", c.peers.get(u.gateway).name, "addr", conn.RemoteAddr())
+	err = u.Run(func(stream net.Conn) { c.serveRoute(ctx, stream, nil) })
+	c.attachment.uplink.Store(nil)
+	return u.gateway, err
+}
+
+// talkToGateway exchanges what gossip would carry, until the connection ends. It ends a connection that leads
+// to no leader.
+func (c *Cluster) talkToGateway(u *uplink) {
+	control, err := u.Open()
+	if err != nil {
+		return
+	}
+	defer control.Close()
+	changed := c.attachment.meta.wait()
+	if writeMessage(control, 0, route{}) != nil {
+		return
+	}
+	c.wg.Go(func() {
+		for {
+			var holders holderList
+			if err := readMessage(control, maxMessage, &holders); err != nil {
+				u.Close(err)
+				return
+			}
+			c.takeHolders(holders)
+		}
+	})
+	var leaderless <-chan time.Time // nil blocks forever
+	for {
+		elected := c.LeaderChanged()
+		if _, known := c.Leader(); known {
+			leaderless = nil
+		} else if leaderless == nil {
+			leaderless = time.After(leaderlessGateway)
+		}
+		select {
+		case <-elected:
+		case <-changed:
+			changed = c.attachment.meta.wait()
+			m := c.ownMeta()
+			_ = writeMessage(control, 0, m.encode()) // the reader notices a broken stream
+		case <-leaderless:
+			if leaderless = nil; len(c.gatewayAddrs("")) > 1 {
+				u.Close(errLeaderless)
+			}
+		case <-u.Done():
+			return
+		}
+	}
+}
+
+// takeHolders replaces what this node knows about the others.
+func (c *Cluster) takeHolders(holders holderList) {
+	for _, h := range holders {
+		if m, err := decodeMeta(h.Meta); err == nil {
+			c.peers.update(h.ID, h.Gossip, m, !h.Down)
+		}
+	}
+	for _, n := range c.peers.all() {
+		if n.id != c.cfg.ID && !slices.ContainsFunc(holders, func(h nodeEntry) bool { return h.ID == n.id }) {
+			c.peers.remove(n.id)
+		}
+	}
+	c.adoptFromGossip(c.peers.all())
+	notify(c.gossip.peersChanged)
+}
+
+// leaveGateway announces that this node leaves. The gateway confirms that by ending the connection.
+func (c *Cluster) leaveGateway() error {
+	u := c.attachment.uplink.Load()
+	if u == nil {
+		return errNoGateway
+	}
+	c.publishMeta(true)
+	select {
+	case <-u.Done():
+		return nil
+	case <-time.After(leaveTimeout):
+		return errors.New("the gateway does not answer")
+	}
+}

@@ -1,0 +1,444 @@
+package cluster
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/google/uuid"
+
+	"pytasks/cluster/internal/streams"
+	"pytasks/cluster/rpc"
+)
+
+// Each node with the log is a gateway for attached nodes; see attach.go. It relays their connections, vouches for
+// who they are, and tells the other nodes with the log that they are alive.
+
+const (
+	// maxAttached is how many nodes can attach to one gateway. Others try the next one.
+	maxAttached = 1000
+	// announcePeriods is after how many keepalive periods a gateway repeats its announcement, and silentAnnouncements
+	// how many may be missing before its nodes count as failed.
+	announcePeriods, silentAnnouncements = 2, 3
+)
+
+var (
+	errNoGatewayHere = rpc.NewError("no_gateway", "this node cannot be a gateway at the moment")
+	errSuperseded    = errors.New("the node has connected again")
+)
+
+// gateway holds the connections of the nodes that are attached to this one.
+type gateway struct {
+	mu        sync.Mutex
+	downlinks map[string]*downlink // guarded by mu; by node id
+	heard     map[string]version   // guarded by mu; the last announcement of each gateway, by id
+	changed   chan struct{}        // capacity 1: there is something to announce, or to expire
+}
+
+type downlink struct {
+	*streams.Session
+	id      string
+	invited bool
+	version      // of the connection
+	meta    meta // guarded by gateway.mu
+}
+
+// version orders what one node has done, across its boots.
+type version struct {
+	Boot uint64 `json:"boot"`
+	Turn uint64 `json:"turn"`
+}
+
+func (v version) before(w version) bool {
+	return v.Boot < w.Boot || v.Boot == w.Boot && v.Turn < w.Turn
+}
+
+// announcement lists all nodes that are attached to its sender.
+type announcement struct {
+	version
+	Nodes []nodeEntry `json:"nodes"`
+}
+
+// route is the first message of a relayed connection. The first byte and the hello of an ordinary one follow.
+type route struct {
+	From    string `json:"from,omitempty"`
+	To      string `json:"to,omitempty"`      // "" opens the stream for metadata between a node and its gateway
+	Invited bool   `json:"invited,omitempty"` // From is an invited node
+}
+
+func (g *gateway) downlink(id string) *downlink {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	return g.downlinks[id]
+}
+
+func (c *Cluster) canBeGateway() bool {
+	return c.cfg.Levels.Attach > 0 && c.logLevel() >= c.cfg.Levels.Attach && !c.IsLight() && c.inOwnLog()
+}
+
+// serveAttached serves the connection of an attached node until it ends. accepted is called once the node is known.
+func (c *Cluster) serveAttached(ctx context.Context, conn net.Conn, from caller, accepted func()) {
+	var request attachRequest
+	if readMessage(conn, maxGreeting, &request) != nil {
+		return
+	}
+	d := &downlink{id: request.ID, invited: from.visitor}
+	err := c.admitAttached(ctx, d, request, from)
+	var holders []byte
+	if err == nil {
+		holders, err = json.Marshal(c.holders())
+	}
+	if writeReply(conn, holders, err) != nil || err != nil {
+		c.log.Debug("node not attached", "addr", conn.RemoteAddr(), "err", err)
+		return
+	}
+	accepted()
+	d.Session = streams.New(conn, false, c.cfg.Timing.Keepalive)
+	c.changeDownlinks(func(all map[string]*downlink) {
+		if old := all[d.id]; old != nil && d.before(old.version) {
+			d.Close(errSuperseded)
+			return
+		} else if old != nil {
+			old.Close(errSuperseded)
+		}
+		all[d.id] = d
+	})
+	err = d.Run(func(stream net.Conn) { c.serveRoute(ctx, stream, d) })
+	c.changeDownlinks(func(all map[string]*downlink) {
+		if all[d.id] == d {
+			delete(all, d.id)
+		}
+	})
+	c.log.Debug("attached node disconnected", "node", d.id, "err", err)
+}
+
+// admitAttached fills in d, or returns why the node cannot attach here.
+func (c *Cluster) admitAttached(ctx context.Context, d *downlink, request attachRequest, from caller) error {
+	m, err := decodeMeta(request.Meta)
+	if err != nil || d.id == "" || len(d.id) > maxName || m.name == "" || len(m.name) > maxName || len(m.info) > maxInfo ||
+		from.id != "" && from.id != d.id {
+		return errors.New("the request to attach is invalid")
+	}
+	c.gateway.mu.Lock()
+	full := len(c.gateway.downlinks) >= maxAttached
+	c.gateway.mu.Unlock()
+	if full || !c.canBeGateway() || c.gossip.leaving.Load() {
+		return errNoGatewayHere
+	}
+	if d.invited {
+		ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+		defer cancel()
+		if err := c.cfg.Visitors.Authenticate(ctx, d.id, request.Credential); err != nil {
+			return err
+		}
+	}
+	if m.cluster != uuid.Nil && m.cluster != c.clusterID() {
+		return fmt.Errorf("%w: start it with an empty data directory", ErrForeignCluster)
+	}
+	if err := m.checkSupports(c.levels()); err != nil {
+		return err
+	}
+	for _, n := range c.peers.all() {
+		if n.id == d.id && (!n.isTemporary() || d.invited && !n.isInvited()) {
+			return fmt.Errorf("%w: another kind of node has the id %s", ErrForbidden, d.id)
+		}
+		if d.invited && n.name == m.name && !n.isTemporary() && (n.alive || c.IsMember(n.id)) {
+			return fmt.Errorf("name %q is %w; choose another --name", m.name, ErrNameTaken)
+		}
+	}
+	// The rest of the metadata would let the node influence elections, upgrades or the choice of voters.
+	d.meta = meta{
+		levels: levels{current: c.levels().current, max: m.max}, cluster: c.clusterID(), boot: m.boot, name: m.name,
+		info: m.info, flags: flagLight | flagTemporary | m.flags&flagLeaving,
+	}
+	if d.invited {
+		d.meta.flags |= flagInvited
+	}
+	d.version = version{m.boot, request.Turn}
+	return nil
+}
+
+// changeDownlinks changes the attached nodes, and shows the result in the peer list at once.
+func (c *Cluster) changeDownlinks(change func(map[string]*downlink)) {
+	g := &c.gateway
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	change(g.downlinks)
+	if c.peers.setAttached(c.cfg.ID, g.entries()) {
+		notify(c.gossip.peersChanged)
+	}
+	notify(g.changed)
+}
+
+// entries describes the attached nodes. mu is held.
+func (g *gateway) entries() []nodeEntry {
+	var nodes []nodeEntry
+	for _, d := range g.downlinks {
+		nodes = append(nodes, nodeEntry{ID: d.id, Meta: d.meta.encode(), Turn: d.Turn})
+	}
+	slices.SortFunc(nodes, func(a, b nodeEntry) int { return strings.Compare(a.ID, b.ID) })
+	return nodes
+}
+
+// holders returns the nodes with the log, without the metadata that changes all the time.
+func (c *Cluster) holders() holderList {
+	ids := []string{c.cfg.ID}
+	for _, server := range c.servers() {
+		if id := string(server.ID); id != c.cfg.ID {
+			ids = append(ids, id)
+		}
+	}
+	var list holderList
+	for _, id := range ids {
+		n := c.peers.get(id)
+		n.committed, n.load = 0, 0
+		list = append(list, nodeEntry{ID: id, Meta: n.encode(), Gossip: n.gossip, Down: !n.alive})
+	}
+	return list
+}
+
+// talkToAttached is the other end of talkToGateway.
+func (c *Cluster) talkToAttached(control net.Conn, d *downlink) {
+	c.wg.Go(func() {
+		var encoded []byte
+		for readMessage(control, maxGreeting, &encoded) == nil {
+			if m, err := decodeMeta(encoded); err == nil && m.flags&flagLeaving != 0 {
+				c.changeDownlinks(func(map[string]*downlink) { d.meta.flags |= flagLeaving })
+				sleep(c.life, 2*peersDebounce) // so that runGateway announces it
+				d.Close(ErrClosed)             // leaveGateway waits for this
+				return
+			}
+		}
+	})
+	for sent := []byte(nil); ; {
+		changed := c.MembersChanged()
+		holders, err := json.Marshal(c.holders())
+		if err == nil && !bytes.Equal(holders, sent) {
+			sent, err = holders, writeMessage(control, 0, json.RawMessage(holders))
+		}
+		if err != nil {
+			return
+		}
+		select {
+		case <-changed:
+		case <-d.Done():
+			return
+		}
+	}
+}
+
+// serveRoute serves a relayed connection, or passes it on. d is the attached node that has sent it, or nil if a
+// node with the secret vouches for the route.
+func (c *Cluster) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
+	conn.SetDeadline(time.Now().Add(helloTimeout))
+	var way route
+	if readMessage(conn, maxGreeting, &way) != nil {
+		conn.Close()
+		return
+	}
+	if d != nil {
+		way.From, way.Invited = d.id, d.invited
+	}
+	if way.To == c.cfg.ID {
+		c.serveConn(ctx, conn, caller{id: way.From, relayed: true, invited: way.Invited}, func() {})
+		return
+	}
+	defer conn.Close()
+	conn.SetDeadline(time.Time{})
+	switch {
+	case d != nil && way.To == "":
+		c.talkToAttached(conn, d)
+	case d != nil && hasServer(c.servers(), way.To), !way.Invited && c.gateway.downlink(way.To) != nil:
+		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		next, err := c.openRoute(ctx, way)
+		if cancel(); err == nil {
+			next.SetDeadline(time.Time{})
+			splice(conn, next)
+		}
+	}
+}
+
+// splice copies in both directions until one side ends.
+func splice(a, b net.Conn) {
+	pass := func(to, from net.Conn) {
+		_, _ = io.Copy(to, from)
+		to.Close()
+		from.Close()
+	}
+	var back sync.WaitGroup
+	back.Go(func() { pass(a, b) })
+	pass(b, a)
+	back.Wait()
+}
+
+// openRoute opens a relayed connection. Its errors are ErrUnreachable, because a gateway cannot tell whether a
+// process has stopped. ctx must have a deadline.
+func (c *Cluster) openRoute(ctx context.Context, way route) (conn net.Conn, err error) {
+	proto := byte(0)
+	switch u, d := c.attachment.uplink.Load(), c.gateway.downlink(way.To); {
+	case u != nil:
+		conn, err = u.Open()
+	case c.IsAttached():
+		err = errNoGateway
+	case d != nil:
+		conn, err = d.Open()
+	default:
+		next := c.peers.get(way.To)
+		if next.gateway != "" && (!next.alive || next.gateway == c.cfg.ID) {
+			return nil, fmt.Errorf("node %s is not connected: %w", way.To, ErrUnreachable)
+		} else if next.gateway != "" {
+			next = c.peers.get(next.gateway)
+		}
+		conn, err = c.dialDirect(ctx, next.id, next.addr)
+		proto = protoRoute
+	}
+	if err == nil {
+		deadline, _ := ctx.Deadline()
+		conn.SetDeadline(deadline)
+		if err = writeMessage(conn, proto, way); err != nil {
+			conn.Close()
+		}
+	}
+	if err != nil {
+		return nil, fmt.Errorf("relay to node %s: %w: %s", way.To, ErrUnreachable, err.Error())
+	}
+	return conn, nil
+}
+
+// runGateway announces the attached nodes, and ends the connections that must not go on. It rests while the
+// cluster has no attached nodes.
+func (c *Cluster) runGateway(ctx context.Context) {
+	g, period := &c.gateway, announcePeriods*c.cfg.Timing.Keepalive
+	var announced time.Time // when this node last had nodes to announce
+	var last []nodeEntry
+	var due <-chan time.Time // nil blocks forever
+	for turn := uint64(1); ; turn++ {
+		repeat := false
+		select {
+		case <-ctx.Done():
+			return
+		case <-g.changed:
+			sleep(ctx, peersDebounce)
+		case <-due:
+			due, repeat = nil, true
+		}
+		g.mu.Lock()
+		downlinks, nodes := slices.Collect(maps.Values(g.downlinks)), g.entries()
+		g.mu.Unlock()
+		for _, d := range downlinks {
+			switch n := c.peers.get(d.id); {
+			case d.before(version{n.boot, n.turn}):
+				d.Close(errSuperseded)
+			case d.invited && !c.admits(d.id), !c.canBeGateway():
+				d.Close(errNoGatewayHere)
+			}
+		}
+		if len(nodes) > 0 {
+			announced = time.Now()
+		}
+		recent := time.Since(announced) < silentAnnouncements*period
+		if recent && (repeat || !sameEntries(nodes, last)) {
+			c.sendAnnouncement(ctx, announcement{version{c.cfg.Boot, turn}, nodes})
+			last = nodes
+		}
+		changed, others := c.peers.expireAttached(silentAnnouncements * period)
+		if changed {
+			notify(c.gossip.peersChanged)
+		}
+		if due == nil && (recent || others) {
+			due = time.After(period)
+		}
+	}
+}
+
+func sameEntries(a, b []nodeEntry) bool {
+	return slices.EqualFunc(a, b, func(x, y nodeEntry) bool {
+		return x.ID == y.ID && x.Turn == y.Turn && bytes.Equal(x.Meta, y.Meta)
+	})
+}
+
+// sendAnnouncement does not wait for the answers, so that a silent node does not delay the news for the others.
+func (c *Cluster) sendAnnouncement(ctx context.Context, a announcement) {
+	body, err := json.Marshal(a)
+	for _, server := range c.servers() {
+		if id := string(server.ID); id != c.cfg.ID && err == nil {
+			c.wg.Go(func() { _, _ = c.callShort(ctx, id, methodAttached, body) }) // it is repeated
+		}
+	}
+}
+
+func (c *Cluster) handleAttached(_ context.Context, from string, body []byte) ([]byte, error) {
+	var a announcement
+	if err := json.Unmarshal(body, &a); err != nil {
+		return nil, fmt.Errorf("decode the list of attached nodes: %w", err)
+	}
+	g := &c.gateway
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if a.before(g.heard[from]) {
+		return nil, nil
+	}
+	g.heard[from] = a.version
+	if c.peers.setAttached(from, a.Nodes) {
+		c.links.retryNow()
+		notify(c.gossip.peersChanged)
+		notify(g.changed)
+	}
+	return nil, nil
+}
+
+// setAttached records which nodes are attached to a gateway. It reports whether that is news.
+func (l *peerList) setAttached(gateway string, nodes []nodeEntry) (changed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	listed := map[string]bool{}
+	for _, n := range nodes {
+		m, err := decodeMeta(n.Meta)
+		p := l.peers[n.ID]
+		if err != nil || p != nil && (version{m.boot, n.Turn}).before(version{p.boot, p.turn}) {
+			continue
+		}
+		if p == nil {
+			p = &peer{id: n.ID}
+			l.peers[n.ID] = p
+		}
+		if !p.alive || p.boot != m.boot {
+			p.since = time.Now()
+		}
+		changed = changed || !p.alive || p.gateway != gateway || p.boot != m.boot || p.turn != n.Turn || p.flags != m.flags
+		p.meta, p.gossip, p.alive, p.seen, p.refused = m, "", true, true, false
+		p.gateway, p.turn, p.announced, listed[n.ID] = gateway, n.Turn, time.Now(), true
+	}
+	for _, p := range l.peers {
+		if p.gateway == gateway && p.alive && !listed[p.id] {
+			p.alive, p.since, changed = false, time.Now(), true
+		}
+	}
+	return changed
+}
+
+// expireAttached marks the nodes as failed whose gateway has been silent for longer than limit. It reports whether
+// there were any, and whether nodes of other gateways are left.
+func (l *peerList) expireAttached(limit time.Duration) (changed, left bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, p := range l.peers {
+		switch {
+		case p.gateway == "" || p.gateway == l.self || !p.alive:
+		case time.Since(p.announced) > limit:
+			p.alive, p.since, changed = false, time.Now(), true
+		default:
+			left = true
+		}
+	}
+	return changed, left
+}

@@ -1,0 +1,288 @@
+package cluster
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync"
+	"time"
+
+	"pytasks/cluster/rpc"
+)
+
+// A visitor is a caller without the cluster's secret: a machine that redeems an invitation, or an invited node.
+// It knows the cluster by the fingerprint of an authority, and asks for a TLS protocol of its own. Such a
+// connection can only redeem or attach.
+
+const (
+	visitorProtocol = "pytasks-visitor/1"
+
+	maxGreeting = 8 << 10  // bytes of a message from a caller that may be anybody
+	maxMessage  = 96 << 10 // bytes of a message from a node with the secret
+	maxRedeem   = 4 << 10  // bytes of a request for Visitors.Redeem
+	// visitTimeout is how long Visitors may take. A write may have to wait for an election.
+	visitTimeout = 10 * time.Second
+	// dialStagger is how long a node waits for one address before it also tries the next.
+	dialStagger = 300 * time.Millisecond
+)
+
+// Visitors decides about callers without the cluster's secret. The codes of its errors reach the caller.
+type Visitors interface {
+	// Certificate returns this node's certificate, followed by that of the cluster's authority.
+	Certificate() (*tls.Certificate, error)
+	// Redeem answers a call of the function Redeem, which anybody may make. The request has at most 4 KiB, and
+	// the answer may have 64 KiB.
+	Redeem(ctx context.Context, request []byte) ([]byte, error)
+	// Authenticate checks the credential of an invited node. After ErrRemoved the node stops, and after any
+	// other error it tries again.
+	Authenticate(ctx context.Context, id string, credential []byte) error
+	// IsAdmitted reports whether an invited node still has a credential. It is called for each of its calls.
+	IsAdmitted(id string) bool
+}
+
+// Invitation is what an invited node has instead of the cluster's secret.
+type Invitation struct {
+	Addrs      []string // of cluster ports
+	Authority  [32]byte // SHA-256 of the authority's SubjectPublicKeyInfo
+	Credential []byte   // for Visitors.Authenticate
+}
+
+// Methods returns the names of all methods that this node serves, sorted.
+func (c *Cluster) Methods() []string { return slices.Sorted(maps.Keys(c.methods)) }
+
+// OwnInvitedMethods returns the methods of this package that invited nodes may call.
+func (c *Cluster) OwnInvitedMethods() []string { return []string{methodRead, methodRoster} }
+
+// invitedMethod returns the method that an invited node has called, or ErrForbidden.
+func (c *Cluster) invitedMethod(from, name string) (*method, error) {
+	run := c.cfg.InvitedHandlers[name]
+	switch {
+	case !c.admits(from):
+		return nil, fmt.Errorf("node %s has no credential: %w", from, ErrUnreachable)
+	case slices.Contains(c.OwnInvitedMethods(), name):
+		return c.methods[name], nil
+	case run == nil:
+		return nil, fmt.Errorf("%w: %q", ErrForbidden, name)
+	}
+	return &method{name, run}, nil
+}
+
+func (c *Cluster) admits(id string) bool {
+	return c.cfg.Visitors != nil && c.cfg.Visitors.IsAdmitted(id)
+}
+
+// invitedConn is a tunnel that an invited node has opened.
+type invitedConn struct {
+	net.Conn
+	id string
+}
+
+// InvitedCaller returns the id of the node that has opened a connection of Tunnels, if that is an invited node.
+func InvitedCaller(conn net.Conn) (id string, ok bool) {
+	if invited, ok := conn.(*invitedConn); ok {
+		return invited.id, true
+	}
+	return "", false
+}
+
+// serverTLS returns the configuration for accepting connections of members and of visitors.
+func (c *Cluster) serverTLS() *tls.Config {
+	config := c.cfg.Identity.Server()
+	if c.cfg.Visitors == nil {
+		return config
+	}
+	config = config.Clone()
+	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		if !slices.Equal(hello.SupportedProtos, []string{visitorProtocol}) {
+			return nil, nil
+		}
+		return &tls.Config{
+			MinVersion: tls.VersionTLS13, NextProtos: []string{visitorProtocol}, SessionTicketsDisabled: true,
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.cfg.Visitors.Certificate() },
+		}, nil
+	}
+	return config
+}
+
+// visitorTLS returns the configuration with which a visitor opens connections.
+func visitorTLS(authority [32]byte) *tls.Config {
+	return &tls.Config{
+		MinVersion: tls.VersionTLS13, NextProtos: []string{visitorProtocol},
+		InsecureSkipVerify: true, // VerifyConnection checks the certificate
+		VerifyConnection: func(s tls.ConnectionState) error {
+			chain := s.PeerCertificates
+			if s.NegotiatedProtocol != visitorProtocol || len(chain) != 2 ||
+				sha256.Sum256(chain[1].RawSubjectPublicKeyInfo) != authority {
+				return ErrWrongAuthority
+			}
+			roots := x509.NewCertPool()
+			roots.AddCert(chain[1])
+			if _, err := chain[0].Verify(x509.VerifyOptions{Roots: roots}); err != nil {
+				return fmt.Errorf("%w; check the clocks of both machines", err)
+			}
+			return nil
+		},
+	}
+}
+
+// reply is the answer to a request to redeem or to attach.
+type reply struct {
+	Code   string `json:"code,omitempty"` // of the error; "" means none
+	Reason string `json:"reason,omitempty"`
+	Body   []byte `json:"body,omitempty"`
+}
+
+func writeReply(conn net.Conn, body []byte, err error) error {
+	conn.SetDeadline(time.Now().Add(helloTimeout))
+	if err != nil {
+		return writeMessage(conn, 0, reply{Code: rpc.CodeOf(err), Reason: err.Error()})
+	}
+	return writeMessage(conn, 0, reply{Body: body})
+}
+
+// ask sends the first message of a connection, and returns the body of the reply.
+func ask(ctx context.Context, conn net.Conn, proto byte, request any) ([]byte, error) {
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	conn.SetDeadline(time.Now().Add(visitTimeout + helloTimeout))
+	var r reply
+	err := writeMessage(conn, proto, request)
+	if err == nil {
+		err = readMessage(conn, maxMessage, &r)
+	}
+	switch {
+	case err != nil:
+		return nil, unknown("ask "+conn.RemoteAddr().String(), err)
+	case r.Code != "":
+		return nil, rpc.NewError(r.Code, r.Reason)
+	}
+	return r.Body, conn.SetDeadline(time.Time{})
+}
+
+// writeMessage sends JSON after its length, a big-endian uint32. proto 0 sends no protocol byte before that.
+func writeMessage(w io.Writer, proto byte, message any) error {
+	text, err := json.Marshal(message)
+	if err != nil {
+		return err
+	}
+	var b []byte
+	if proto != 0 {
+		b = append(b, proto)
+	}
+	_, err = w.Write(append(binary.BigEndian.AppendUint32(b, uint32(len(text))), text...))
+	return err
+}
+
+func readMessage(r io.Reader, limit uint32, message any) error {
+	var size uint32
+	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
+		return err
+	}
+	if size > limit {
+		return fmt.Errorf("message of %d bytes; the maximum is %d", size, limit)
+	}
+	text := make([]byte, size)
+	if _, err := io.ReadFull(r, text); err != nil {
+		return err
+	}
+	return json.Unmarshal(text, message)
+}
+
+// Redeem passes a request to Visitors.Redeem on the first of addrs that answers, and returns its answer. It
+// sends the request only to a node with a certificate of the authority. The error is ErrUnreachable if there was
+// none, together with ErrWrongAuthority if another cluster answered. After ErrUnknown, the request may have run.
+func Redeem(ctx context.Context, network Network, addrs []string, authority [32]byte, request []byte) ([]byte, error) {
+	network.setDefaults()
+	conn, err := dialAny(ctx, network, shuffled(addrs), visitorTLS(authority))
+	if err != nil {
+		return nil, err
+	}
+	defer conn.Close()
+	return ask(ctx, conn, protoRedeem, request)
+}
+
+// serveRedeem answers Redeem.
+func (c *Cluster) serveRedeem(ctx context.Context, conn net.Conn) {
+	var request []byte
+	if readMessage(conn, maxGreeting, &request) != nil || len(request) > maxRedeem {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+	defer cancel()
+	answer, err := c.cfg.Visitors.Redeem(ctx, request)
+	_ = writeReply(conn, answer, err) // the caller asks again
+}
+
+func shuffled(addrs []string) []string {
+	addrs = slices.Clone(addrs)
+	rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
+	return addrs
+}
+
+// dialAny returns a connection to one of addrs, with TLS unless config is nil. It prefers earlier addresses, but
+// does not wait long for them: a firewall may drop the packets.
+func dialAny(ctx context.Context, network Network, addrs []string, config *tls.Config) (net.Conn, error) {
+	var dials sync.WaitGroup
+	defer dials.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	type result struct {
+		conn net.Conn
+		err  error
+	}
+	results := make(chan result)
+	dial := func(addr string) {
+		conn, err := dialTLS(ctx, network, addr, config)
+		select {
+		case results <- result{conn, err}:
+		case <-ctx.Done():
+			if err == nil {
+				conn.Close()
+			}
+		}
+	}
+	errs := []error{ErrUnreachable}
+	for started := 0; len(errs) <= len(addrs); {
+		var next <-chan time.Time // nil blocks forever
+		if started < len(addrs) {
+			addr := addrs[started]
+			dials.Go(func() { dial(addr) })
+			started, next = started+1, time.After(dialStagger)
+		}
+		select {
+		case r := <-results:
+			if r.err == nil {
+				return r.conn, nil
+			}
+			errs = append(errs, r.err)
+		case <-next:
+		case <-ctx.Done():
+			return nil, errors.Join(append(errs, context.Cause(ctx))...)
+		}
+	}
+	return nil, errors.Join(errs...)
+}
+
+func dialTLS(ctx context.Context, network Network, addr string, config *tls.Config) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	conn, err := network.Dial(ctx, addr)
+	if err != nil || config == nil {
+		return conn, err
+	}
+	secure := tls.Client(conn, config)
+	if err := secure.HandshakeContext(ctx); err != nil {
+		conn.Close()
+		return nil, fmt.Errorf("handshake with %s: %w", addr, err)
+	}
+	return secure, nil
+}
