@@ -179,6 +179,9 @@ type Config struct {
 	// HTTPTLSCert and HTTPTLSKey are PEM files for HTTPS. The node reads them again on SIGHUP.
 	// Default: plain HTTP.
 	HTTPTLSCert, HTTPTLSKey string
+	// RequireTLS refuses requests in clear text from other machines, except for health checks. The
+	// URL of the node then begins with https. Default: false.
+	RequireTLS bool
 	// Anonymous is what callers may do without a token: none; submit, to submit unprotected tasks
 	// and read tasks by id; or read, to read everything as well. Default: none.
 	Anonymous string

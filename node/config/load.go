@@ -110,6 +110,7 @@ func Options(c *Config) []Option {
 		{"tls-key", "", "PEM file with the key of --tls-cert", &c.TLSKey},
 		{"http-tls-cert", "", "PEM file with the certificate for HTTPS, reloaded on SIGHUP", &c.HTTPTLSCert},
 		{"http-tls-key", "", "PEM file with the key of --http-tls-cert", &c.HTTPTLSKey},
+		{"require-tls", "", "refuse requests without TLS from other machines", &c.RequireTLS},
 		{"anonymous", "", "what callers may do without a token: none, submit or read", &c.Anonymous},
 		{"max-connections", "", "how many HTTP connections can be open at once", &c.MaxConnections},
 		{"http-idle-timeout", "", "how long an idle HTTP connection stays open; 0 means 90s, or 11m with --trusted-proxies",
