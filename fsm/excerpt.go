@@ -74,7 +74,9 @@ func (s *State) ApplyUpdate(u *Update, deliver func()) error {
 	}
 	if u.Complete {
 		next.records = nil
-		changes = Changes{Index: u.Index, Nodes: true, Packs: true, Users: true, SigningKeys: true, SecretRotation: true}
+		changes = Changes{
+			Index: u.Index, Nodes: true, Packs: true, Users: true, SigningKeys: true, SecretRotation: true, Authority: true,
+		}
 	}
 	if u.Complete || len(u.records) > 0 {
 		next.change(u.records, &changes)
@@ -103,6 +105,7 @@ func (e *excerpt) change(changed map[recordKey]record.Message, c *Changes) {
 		c.Users = c.Users || key.kind == kindUser
 		c.SigningKeys = c.SigningKeys || key.kind == kindKeys
 		c.SecretRotation = c.SecretRotation || key.kind == kindRotation
+		c.Authority = c.Authority || key.kind == kindAuthority
 	}
 	e.records, e.nodes, e.mem = records, map[uint32]*Node{}, tables.NewMemtable()
 	tableOf := e.excerptTables()
@@ -120,7 +123,7 @@ func (e *excerpt) change(changed map[recordKey]record.Message, c *Changes) {
 func (c *contents) excerptTables() map[recordKind]tables.AnyResident {
 	return map[recordKind]tables.AnyResident{
 		kindPack: c.mem.Packs, kindUser: c.mem.Users, kindKeys: c.mem.SigningKeys, kindRotation: c.mem.Rotation,
-		kindVariable: c.mem.Variables, kindWebhook: c.mem.Webhooks,
+		kindVariable: c.mem.Variables, kindWebhook: c.mem.Webhooks, kindAuthority: c.mem.Authority,
 	}
 }
 
@@ -195,13 +198,14 @@ const (
 	kindRotation
 	kindVariable
 	kindWebhook
+	kindAuthority
 )
 
 // newRecord has the function that makes an empty record, by kind.
 var newRecord = [...]func() record.Message{
 	kindEnded: empty[Task], kindStarted: empty[Task], kindNode: empty[Node], kindPack: empty[Pack],
 	kindUser: empty[User], kindKeys: empty[SigningKeys], kindRotation: empty[SecretRotation],
-	kindVariable: empty[EnvVariable], kindWebhook: empty[Webhook],
+	kindVariable: empty[EnvVariable], kindWebhook: empty[Webhook], kindAuthority: empty[Authority],
 }
 
 func empty[M any, P record.Pointer[M]]() record.Message { return P(new(M)) }
@@ -391,7 +395,7 @@ func (s *State) noteForSubscribers(c *Changes) {
 			to.Hurry()
 		}
 	}
-	urgent := c.Packs || c.Users || c.SigningKeys || c.SecretRotation ||
+	urgent := c.Packs || c.Users || c.SigningKeys || c.SecretRotation || c.Authority ||
 		all.envIndex != s.envIndex || all.level != s.level.Load()
 	if urgent || c.Nodes || c.Webhooks {
 		all.current, all.envIndex, all.level = nil, s.envIndex, s.level.Load()
