@@ -126,13 +126,13 @@ type otherNode struct {
 }
 
 // askOthers asks all other nodes which secrets they accept, even nodes that are down, unless those
-// are temporary.
+// are temporary. Invited nodes have no secret.
 func (s *Secrets) askOthers(ctx context.Context) otherNodes {
 	ctx, cancel := context.WithTimeout(ctx, askTimeout)
 	defer cancel()
 	var others otherNodes
 	for _, n := range s.cfg.State.Nodes() {
-		if !n.Gone && !(n.Temporary && n.Down) && n.Id != s.cfg.NodeID {
+		if !n.Gone && !(n.Temporary && n.Down) && n.Invited == nil && n.Id != s.cfg.NodeID {
 			others = append(others, otherNode{id: n.Id, name: n.Name})
 		}
 	}
