@@ -13,7 +13,7 @@ func TestGossipAddresses(t *testing.T) {
 		"debian":    {net.ParseIP("127.0.1.1")},
 		"both":      {net.ParseIP("127.0.1.1"), net.ParseIP("fe80::1"), net.ParseIP("192.0.2.5")},
 	}
-	const detected, byMemberlist = "192.0.2.99", ""
+	const detected = "192.0.2.99"
 	for _, tt := range []struct {
 		listen, advertise, cluster string
 		bind, told                 string
@@ -22,7 +22,7 @@ func TestGossipAddresses(t *testing.T) {
 		{"127.0.0.1", "", "127.0.0.1", "127.0.0.1", "127.0.0.1", false},
 		{"localhost", "localhost", "127.0.0.1", "127.0.0.1", "127.0.0.1", false},
 		{"192.0.2.1", "", "198.51.100.1", "192.0.2.1", "192.0.2.1", false},
-		{"", "", "::", "0.0.0.0", byMemberlist, false},
+		{"", "", "::", "0.0.0.0", detected, false},
 		{"0.0.0.0", "", "198.51.100.1", "0.0.0.0", "198.51.100.1", false},
 		{"::", "", "2001:db8::1", "::", "2001:db8::1", false},
 		{"::", "", "::", "::", detected, false},
@@ -33,13 +33,13 @@ func TestGossipAddresses(t *testing.T) {
 		{"", "debian", "::", "0.0.0.0", detected, true},
 		{"192.0.2.1", "debian", "::", "192.0.2.1", "192.0.2.1", true},
 		{"", "", "both", "0.0.0.0", "192.0.2.5", false},
-		{"", "", "debian", "0.0.0.0", byMemberlist, true},
+		{"", "", "debian", "0.0.0.0", detected, true},
 		{"debian", "", "debian", "127.0.1.1", "127.0.1.1", true},
 	} {
 		var log strings.Builder
 		machine := addresses{
 			lookup: func(host string) ([]net.IP, error) { return names[host], nil },
-			detect: func() string { return detected }, log: slog.New(slog.NewTextHandler(&log, nil)),
+			detect: func() (string, error) { return detected, nil }, log: slog.New(slog.NewTextHandler(&log, nil)),
 		}
 		bind, told, err := machine.forGossip(tt.listen, tt.advertise, tt.cluster)
 		if err != nil || bind != tt.bind || told != tt.told || tt.warns != (log.Len() > 0) {

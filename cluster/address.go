@@ -1,0 +1,207 @@
+package cluster
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/hashicorp/go-sockaddr"
+)
+
+// A node that listens on all addresses and has no Config.Advertise finds its own address: the one from which
+// it reaches the other nodes. memberlist cannot change an address within one boot, so the node's owner must
+// open it again when NewAddress reports one.
+
+// lookupTimeout limits the time that FindRoute spends on host names.
+const lookupTimeout = 2 * time.Second
+
+// addresses chooses the IP addresses for memberlist, which accepts no host names.
+type addresses struct {
+	lookup func(host string) ([]net.IP, error)
+	detect func() (string, error) // returns an address of this machine
+	log    *slog.Logger
+}
+
+// forGossip returns the address to bind, and the one to tell other nodes. Its arguments are the hosts of
+// the options.
+func (a addresses) forGossip(listen, advertise, cluster string) (bind, told string, err error) {
+	bound, err := a.resolve(cmp.Or(listen, "0.0.0.0"))
+	if err != nil {
+		return "", "", fmt.Errorf("gossip address: %w", err)
+	}
+	for i, host := range []string{advertise, listen, cluster} {
+		ip, err := a.resolve(cmp.Or(host, "0.0.0.0"))
+		if err != nil {
+			return "", "", fmt.Errorf("advertise address: %w", err)
+		}
+		// Debian and Ubuntu map the name of the machine to 127.0.1.1.
+		isAlias := ip.IsLoopback() && host != "localhost" && net.ParseIP(host) == nil
+		if isAlias {
+			a.log.Warn("host name has only a loopback address here; if other machines cannot reach this node, "+
+				"use IP addresses in --advertise, --gossip and --cluster", "host", host)
+		}
+		if i == 1 && !bound.IsUnspecified() { // gossip gets nothing at another address
+			return bound.String(), bound.String(), nil
+		} else if !ip.IsUnspecified() && !isAlias {
+			return bound.String(), ip.String(), nil
+		}
+	}
+	told, err = a.detect()
+	return bound.String(), told, err
+}
+
+// resolve returns the first address of a host that other machines can use, or else the first of all.
+func (a addresses) resolve(host string) (net.IP, error) {
+	if ip := net.ParseIP(host); ip != nil {
+		return ip, nil
+	}
+	ips, err := a.lookup(host)
+	if err != nil {
+		return nil, fmt.Errorf("look up %q: %w", host, err)
+	}
+	return ips[max(0, slices.IndexFunc(ips, net.IP.IsGlobalUnicast))], nil
+}
+
+// Route says how this machine reaches some nodes.
+type Route struct {
+	Remote  string // the first of them that is on another machine; "" means none is known to be
+	Unknown bool   // the name of one of them does not resolve
+	Source  string // the IP address from which this machine reaches another machine; "" means there is no route
+	Local   string // the same for those on this machine, a loopback address only if there is no other
+}
+
+// FindRoute asks the kernel for the route to addrs, which are host:port. It sends nothing to them.
+func FindRoute(addrs []string) (r Route) {
+	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
+	defer cancel()
+	for _, addr := range addrs {
+		host, _, _ := net.SplitHostPort(addr)
+		ips, err := net.DefaultResolver.LookupNetIP(ctx, "ip", host)
+		r.Unknown = r.Unknown || err != nil
+		for _, is4 := range []bool{true, false} {
+			for _, ip := range ips {
+				switch ip = ip.Unmap(); {
+				case ip.Is4() != is4:
+				case ip.IsLoopback() || ip.IsUnspecified() || isOwn(ip):
+					if r.Local == "" || net.ParseIP(r.Local).IsLoopback() && ip.IsGlobalUnicast() {
+						r.Local = sourceFor(netip.Addr{}, ip)
+					}
+				default:
+					r.Remote = cmp.Or(r.Remote, addr)
+					if r.Source = sourceFor(netip.Addr{}, ip); r.Source != "" {
+						return r
+					}
+				}
+			}
+		}
+	}
+	return r
+}
+
+// sourceFor returns the address that a packet to an IP address would come from, or "" if it could not be sent.
+// With the zero value as from, the kernel chooses.
+func sourceFor(from, to netip.Addr) string {
+	const anyPort = 9
+	conn, err := net.DialUDP("udp", &net.UDPAddr{IP: from.AsSlice()}, &net.UDPAddr{IP: to.AsSlice(), Port: anyPort})
+	if err != nil {
+		return ""
+	}
+	defer conn.Close()
+	return conn.LocalAddr().(*net.UDPAddr).IP.String()
+}
+
+// isOwn reports whether this machine has an address. Binding alone would not tell, because of ip_nonlocal_bind.
+func isOwn(ip netip.Addr) bool { return sourceFor(ip, ip) != "" }
+
+// SavedAddrs returns the gossip addresses of the nodes that the node with this Config.Dir has met.
+func SavedAddrs(dir string) (addrs []string) {
+	var peers []savedPeer
+	_ = loadJSON(dir, peersFile, &peers) // Open reports it
+	for _, p := range peers {
+		if p.Gossip != "" {
+			addrs = append(addrs, p.Gossip)
+		}
+	}
+	return addrs
+}
+
+// foundAddress is an address that the node has found itself.
+type foundAddress struct {
+	ip      netip.Addr
+	guessed bool // there were nodes to reach, but no route to them yet, as when a machine boots
+}
+
+var errNoAddress = errors.New("this machine has no network address that other nodes could use; " +
+	"start the node when the network is up, or set --advertise")
+
+// findAddress chooses and records the address of this boot.
+func (c *Cluster) findAddress() (string, error) {
+	route := FindRoute(slices.Concat(c.cfg.Join, c.peerAddrs()))
+	others := route.Remote != "" || route.Unknown
+	text := cmp.Or(route.Source, likelyIP())
+	if text == "" && others {
+		return "", errNoAddress
+	}
+	text = cmp.Or(text, "127.0.0.1")
+	ip, err := netip.ParseAddr(text)
+	c.gossip.found = foundAddress{ip: ip, guessed: ip.IsLoopback() || others && route.Source == ""}
+	return text, err
+}
+
+// peerAddrs returns the gossip addresses of the other nodes, those that hold the log first.
+func (c *Cluster) peerAddrs() []string {
+	var holders, light []string
+	for _, n := range c.peers.all() {
+		switch {
+		case n.id == c.cfg.ID || n.gossip == "":
+		case n.isLight():
+			light = append(light, n.gossip)
+		default:
+			holders = append(holders, n.gossip)
+		}
+	}
+	return append(holders, light...)
+}
+
+// likelyIP returns the address at which other machines most likely reach this one, or "" if it has none.
+func likelyIP() string {
+	private, _ := sockaddr.GetPrivateIP() // "" after an error
+	public, _ := sockaddr.GetPublicIP()
+	other := "" // sockaddr omits some reserved networks
+	all, _ := net.InterfaceAddrs()
+	for _, addr := range all {
+		if network, ok := addr.(*net.IPNet); ok && network.IP.IsGlobalUnicast() {
+			other = cmp.Or(other, network.IP.String())
+		}
+	}
+	return cmp.Or(private, public, other)
+}
+
+// FoundAddress reports whether this node has found its address itself, so that NewAddress may return one.
+func (c *Cluster) FoundAddress() bool { return c.gossip.found.ip.IsValid() }
+
+// NewAddress returns the IP address that this node should have instead of the one that it has found, or "" if
+// it should keep that. A node keeps an address for as long as its machine has it, unless it was a guess. It
+// also keeps it while the network is down.
+func (c *Cluster) NewAddress() string {
+	found := c.gossip.found
+	gone := found.ip.IsValid() && !isOwn(found.ip)
+	if !gone && !found.guessed {
+		return ""
+	}
+	route := FindRoute(slices.Concat(c.cfg.Join, c.peerAddrs()))
+	next := route.Source
+	if route.Remote == "" && (gone || found.ip.IsLoopback()) {
+		next = likelyIP()
+	}
+	if next == found.ip.String() {
+		return ""
+	}
+	return next
+}
