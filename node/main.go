@@ -5,12 +5,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"os/signal"
 	"runtime"
 	"runtime/debug"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"syscall"
+	"time"
 
 	"pytasks/node/cli"
 	"pytasks/node/config"
@@ -68,39 +72,127 @@ func runMain(host func() Host, packs []taskpacks.Pack) {
 		if cfg.Isolation != config.IsolationOff {
 			notHidden = sandbox.Hide()
 		}
-		n, err := New(ctx, host(), cfg, packs...)
-		if err != nil {
+		p := &programNode{host: host(), packs: packs}
+		if err := p.open(ctx, cfg); err != nil {
 			return nil, err
 		}
 		if notHidden != nil {
-			n.log.Warn("other programs of this user may read the node's secrets from its memory", "err", notHidden)
+			p.Log().Warn("other programs of this user may read the node's secrets from its memory", "err", notHidden)
 		}
-		if err := n.ExportLibraryMetrics(); err != nil { // this process has no other node
-			return nil, errors.Join(err, n.Close())
-		}
-		return programNode{n}, nil
+		return p, nil
 	}
 	os.Exit(cli.Program{Version: buildVersion(), Open: open}.Execute(ctx, os.Args[1:]))
 }
 
-// programNode is a node that the command line has opened.
-type programNode struct{ *Node }
+// programNode is the node that the command line has opened. When its address changes, another boot of the node
+// takes its place.
+type programNode struct {
+	host    Host
+	packs   []taskpacks.Pack
+	current atomic.Pointer[Node]
+}
 
-// Run runs the node, and adapts the garbage collector of the process to its load.
-func (n programNode) Run(ctx context.Context) error {
-	if os.Getenv("GOGC") == "" {
-		var tuning sync.WaitGroup
-		defer tuning.Wait()
-		ctx, stop := context.WithCancel(ctx)
-		defer stop()
-		tuning.Go(func() { n.tuneGC(ctx) })
+func (p *programNode) open(ctx context.Context, cfg config.Config) error {
+	n, err := New(ctx, p.host, cfg, p.packs...)
+	if err != nil {
+		return err
 	}
-	return n.Node.Run(ctx)
+	if err := n.ExportLibraryMetrics(); err != nil { // this process has no other node
+		return errors.Join(err, n.Close())
+	}
+	p.current.Store(n)
+	return nil
+}
+
+// The methods of cli.Node go to the current boot.
+
+func (p *programNode) URL() string              { return p.current.Load().URL() }
+func (p *programNode) Reload()                  { p.current.Load().Reload() }
+func (p *programNode) SetLogLevel(level string) { p.current.Load().SetLogLevel(level) }
+func (p *programNode) Log() *slog.Logger        { return p.current.Load().log }
+
+// Run runs the node, and opens it again whenever its address has changed.
+func (p *programNode) Run(ctx context.Context) error {
+	for {
+		n := p.current.Load()
+		moved, err := runBoot(ctx, n)
+		if !moved || ctx.Err() != nil {
+			return err
+		}
+		// The next boot tells the leader that no code of this one runs any more.
+		if !n.exec.Close(moveTimeout) {
+			return fmt.Errorf("%w, and some tasks do not stop; start the node again", errMoved)
+		}
+		if err := n.Close(); err != nil {
+			return err
+		}
+		cfg := n.cfg // has the directory and the name that the pool gave it
+		cfg.DataPool, cfg.LogLevel = "", n.logLevel.Level().String()
+		if err := p.open(ctx, cfg); err != nil {
+			return fmt.Errorf("%w, and the node could not start again: %w", errMoved, err)
+		}
+	}
+}
+
+const (
+	// checkAddressEvery is how often a node checks an address that it has found itself.
+	checkAddressEvery = 2 * time.Second
+	// moveTimeout is how long the code of tasks may take to stop after the address has changed.
+	moveTimeout = time.Minute
+)
+
+var errMoved = errors.New("the address of this machine has changed")
+
+// runBoot runs a node until it stops, and reports whether it has stopped because of a new address. Meanwhile, it
+// adapts the garbage collector of the process to the node's load.
+func runBoot(ctx context.Context, n *Node) (moved bool, err error) {
+	watching, stopWatching := context.WithCancel(context.WithoutCancel(ctx))
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	var watchers sync.WaitGroup
+	if os.Getenv("GOGC") == "" {
+		watchers.Go(func() { n.tuneGC(watching) })
+	}
+	if !n.cfg.Temporary && n.cluster.FoundAddress() { // a temporary node attaches instead
+		watchers.Go(func() { moved = n.stopOnNewAddress(watching, stop) })
+	}
+	err = n.Run(ctx)
+	stopWatching()
+	watchers.Wait()
+	return moved, err
+}
+
+// stopOnNewAddress stops the node when it needs a new address, and then returns true. It returns false when ctx
+// ends. drain stops the node gracefully.
+func (n *Node) stopOnNewAddress(ctx context.Context, drain func()) bool {
+	for {
+		select {
+		case <-time.After(n.cluster.UntilBeat(checkAddressEvery)):
+		case <-ctx.Done():
+			return false
+		}
+		next := n.cluster.NewAddress()
+		if next == "" || n.accepting.Err() != nil {
+			continue
+		}
+		// A node that is alone does not need its address yet, so its tasks may finish first.
+		if running, _, waiting := n.exec.Usage(); running+waiting > 0 && len(n.cluster.Members()) == 1 {
+			continue
+		}
+		_, old := n.cluster.Addrs()
+		n.log.Warn("the address of this machine has changed; starting the node again", "old", old, "new", next)
+		if slices.Equal(n.cluster.Voters(), []string{n.dir.ID}) {
+			drain()
+		} else {
+			n.Fail(errMoved) // the others cannot reach it, so it could hand nothing over
+		}
+		return true
+	}
 }
 
 // tuneGC chooses between gcPercent and frugalGCPercent after each collection, until ctx ends. A timer would
 // also wake an idle node.
-func (n programNode) tuneGC(ctx context.Context) {
+func (n *Node) tuneGC(ctx context.Context) {
 	for current := gcPercent; ; {
 		collected := make(chan struct{})
 		runtime.AddCleanup(new(*byte), func(c chan struct{}) { close(c) }, collected)
@@ -121,7 +213,9 @@ func (n programNode) tuneGC(ctx context.Context) {
 }
 
 // LookUpSecrets makes tasks get the secrets that the cluster lacks from a function.
-func (n programNode) LookUpSecrets(lookup func(name string) (string, bool)) { n.env.Fallback = lookup }
+func (p *programNode) LookUpSecrets(lookup func(name string) (string, bool)) {
+	p.current.Load().env.Fallback = lookup
+}
 
 // buildVersion returns the version of the program.
 func buildVersion() string { return cmp.Or(version, pythonclient.PackageVersion()) }
