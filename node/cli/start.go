@@ -24,6 +24,9 @@ func (c *cli) loadNodeConfig(flags *pflag.FlagSet, cfg *config.Config, file stri
 		return err
 	}
 	cfg.SetTemporaryDefaults(flags)
+	if err := cfg.SetAddresses(flags); err != nil {
+		return err
+	}
 	cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
 	return cfg.Validate()
 }
@@ -142,6 +145,9 @@ func rereadConfig(
 	}
 	next.Credentials = running.Credentials
 	next.SetTemporaryDefaults(nextFlags)
+	if err := next.SetAddresses(nextFlags); err != nil {
+		return nil, err
+	}
 	next.Packs = referencePacks(next.Packs, getenv(referencePacksEnv))
 	if err := next.Validate(); err != nil {
 		return nil, err

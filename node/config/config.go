@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"net"
 	"os"
 	"path/filepath"
 	"time"
@@ -30,12 +29,13 @@ type Config struct {
 	// HTTP is the host:port of the REST API. Port 0 means any free port. Default: 127.0.0.1:8080.
 	HTTP string
 	// Gossip is the host:port, TCP and UDP, where nodes find each other. Port 0 means any free
-	// port. Default: 127.0.0.1:7946.
+	// port. Default: 127.0.0.1:7946, or all addresses in a cluster of several machines; see SetAddresses.
 	Gossip string
 	// Cluster is the host:port for raft and for calls between nodes. Port 0 means any free port.
-	// Default: 127.0.0.1:7947.
+	// Default: port 7947, on the host that Gossip has.
 	Cluster string
-	// Advertise is the host at which other nodes reach this one. Default: the host of Cluster.
+	// Advertise is the host at which other nodes reach this one. Default: the host of Cluster,
+	// or if that is all addresses, the one on the route to the other nodes.
 	Advertise string
 	// Join lists the gossip addresses, host:port, of nodes to join. The node's own address may be
 	// among them. If it is empty, the node starts a cluster of its own, or returns to its old one.
@@ -360,52 +360,15 @@ func (c *Config) SetTemporaryDefaults(flags *pflag.FlagSet) {
 	if !c.Temporary {
 		return
 	}
-	given := func(name string) bool {
-		f := flags.Lookup(name)
-		v, ok := f.Value.(*setting)
-		return f.Changed || ok && v.changed
-	}
 	if c.DataPool == "" { // a pool already gives each node its own name and directory
-		if !given("name") {
+		if !isGiven(flags, "name") {
 			c.Name = ""
 		}
-		if !given("data-dir") {
+		if !isGiven(flags, "data-dir") {
 			c.DataDir = ""
 		}
 	}
-	if !given("http") {
+	if !isGiven(flags, "http") {
 		c.HTTP = "127.0.0.1:0"
 	}
-	var host string
-	switch {
-	case given("cluster"):
-		host, _, _ = net.SplitHostPort(c.Cluster) // Validate reports errors
-	case given("gossip"):
-		host, _, _ = net.SplitHostPort(c.Gossip)
-	case len(c.Secrets) == 0:
-		host = "127.0.0.1"
-	case c.Advertise == "":
-		host = localAddrFor(c.Join)
-	}
-	if !given("gossip") {
-		c.Gossip = net.JoinHostPort(host, "0")
-	}
-	if !given("cluster") {
-		c.Cluster = net.JoinHostPort(host, "0")
-	}
-}
-
-// localAddrFor returns the IP address from which this machine reaches one of addrs. Machines for
-// computing often have several networks. It returns "", which means all addresses, if there is no route yet.
-func localAddrFor(addrs []string) string {
-	dialer := net.Dialer{Deadline: time.Now().Add(2 * time.Second)} // for looking up names
-	for _, network := range []string{"udp4", "udp6"} {
-		for _, addr := range addrs {
-			if conn, err := dialer.Dial(network, addr); err == nil { // sends nothing
-				defer conn.Close()
-				return conn.LocalAddr().(*net.UDPAddr).IP.String()
-			}
-		}
-	}
-	return ""
 }

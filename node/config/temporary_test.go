@@ -59,6 +59,9 @@ func TestTemporaryDefaults(t *testing.T) {
 		}
 		cfg.Secrets = []secret.Secret{secret.New()}
 		cfg.SetTemporaryDefaults(flags)
+		if err := cfg.SetAddresses(flags); err != nil {
+			t.Fatal(err)
+		}
 		got := [5]string{cfg.Name, cfg.DataDir, cfg.HTTP, cfg.Gossip, cfg.Cluster}
 		if err := cfg.Validate(); err != nil || got != tt.want {
 			t.Errorf("%s %v: got %q and %v, want %q", tt.args, tt.env, got, err, tt.want)
