@@ -12,6 +12,7 @@ const (
 	CodeToken          = "token_*" // stands for all codes that begin with token_
 	CodeCredentials    = "invalid_credentials"
 	CodeForbidden      = "forbidden"
+	CodeTLSRequired    = "tls_required"
 	CodeNotFound       = "not_found"
 	CodeUnknownType    = "unknown_type"
 	CodeUnknownRelease = "unknown_release"
@@ -71,6 +72,8 @@ var ErrorCodes = []ErrorCode{
 			"`token_expired` or `token_revoked`."},
 	{CodeCredentials, http.StatusUnauthorized, false, "The user or the password is wrong."},
 	{CodeForbidden, http.StatusForbidden, false, "The caller may not do this. The message says what is missing."},
+	{CodeTLSRequired, http.StatusForbidden, false,
+		"The node runs with `--require-tls`, and the request came from another machine in clear text."},
 	{CodeNotFound, http.StatusNotFound, false,
 		"The task, workflow, pack or other object does not exist, or the caller may not see it."},
 	{CodeUnknownType, http.StatusNotFound, false, "No installed pack has this task type."},

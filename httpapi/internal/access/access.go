@@ -35,6 +35,12 @@ func (a Anonymous) Principal() *auth.Principal {
 	}
 }
 
+// AtMost returns the stricter of two settings. An unknown one is AnonymousNone.
+func (a Anonymous) AtMost(other Anonymous) Anonymous {
+	order := []Anonymous{AnonymousNone, AnonymousSubmit, AnonymousRead}
+	return order[max(0, min(slices.Index(order, a), slices.Index(order, other)))]
+}
+
 // Nobody is a caller with no permissions.
 var Nobody = &auth.Principal{}
 

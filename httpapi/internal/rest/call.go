@@ -76,6 +76,9 @@ func (c *Call) handle(rt *Route) {
 
 // prepare does what all routes have in common before their handler.
 func (c *Call) prepare(rt *Route) error {
+	if c.Server.Invited {
+		return c.prepareAsInvited(rt)
+	}
 	if p := c.awaitStart(rt); p != nil {
 		return p
 	}
@@ -103,9 +106,12 @@ func (c *Call) prepare(rt *Route) error {
 func (c *Call) respond(rt *Route) {
 	var v any
 	var err error
-	if c.passes {
+	switch {
+	case c.Server.Invited && rt.Pattern == metricsPath:
+		v, err = c.scrapeAsInvited()
+	case c.passes:
 		v, err = c.PassOn(nil)
-	} else {
+	default:
 		v, err = c.handleHere(rt)
 	}
 	a, ready := v.(*reply)

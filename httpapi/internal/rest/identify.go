@@ -343,13 +343,13 @@ func (c *Call) Login(name, password, challenge string) (*fsm.User, *problem.Prob
 			Challenge: challenge}
 	}
 	c.Server.Metrics.logins.WithLabelValues(LoginOK).Inc()
-	c.Server.throttle.Succeeded(name, clientIP(c.Request))
+	c.Server.throttle.Succeeded(name, c.loginAddr())
 	return u, nil
 }
 
 // countLogin counts a login attempt. It returns a problem if there were too many.
 func (c *Call) countLogin(name string) *problem.Problem {
-	wait := c.Server.throttle.Attempt(name, clientIP(c.Request))
+	wait := c.Server.throttle.Attempt(name, c.loginAddr())
 	if wait == 0 {
 		return nil
 	}
@@ -379,7 +379,7 @@ func (c *Call) identifyByPassword() *problem.Problem {
 		if p := c.countLogin(name); p != nil {
 			return p
 		}
-		c.Server.throttle.Repeated(name, clientIP(c.Request))
+		c.Server.throttle.Repeated(name, c.loginAddr())
 	} else {
 		var p *problem.Problem
 		if u, p = c.Login(name, password, "Bearer"); p != nil {

@@ -92,8 +92,8 @@ func parseIP(text string) (netip.Addr, bool) {
 func (c *Call) refuseCrossSite() *problem.Problem {
 	origin := c.Request.Header.Get("Origin")
 	switch {
-	case c.Entrance != nil: // that node has checked it
-	case !c.Server.anonymous.Submits: // the caller needs a token anyway, and the answer says so
+	case c.Entrance != nil && !c.Entrance.isInvited(): // that node has checked it
+	case !c.anonymous().Submits: // the caller needs a token anyway, and the answer says so
 	case origin != "" && c.Server.cors.allows(origin): // under any Host
 	case origin != "" && !sameHost(origin, c.Request.Host):
 		return problem.Forbidden("Pages from " + origin + " may not use this node. Start the nodes with --cors-origin " +

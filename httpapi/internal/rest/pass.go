@@ -411,7 +411,7 @@ func (p *passing) relayStream(answer *http.Response) error {
 const entranceHeader = "Pytasks-Entrance"
 
 // Entrance describes the light node that has received a request and passed it on, and what only that node
-// knows about the caller. All other tokens are checked by both nodes.
+// knows about the caller. All other tokens are checked by both nodes. For invited nodes, see checkEntrance.
 type Entrance struct {
 	Node       string           `json:"node"` // its name
 	Addr       string           `json:"addr"` // of the client
@@ -426,7 +426,8 @@ type Entrance struct {
 	// behind it refuses.
 	Shown *uint64 `json:"shown,omitempty"`
 
-	task *fsm.Task
+	task    *fsm.Task
+	invited *invitedNode // nil if the node has the cluster's secret
 }
 
 type entranceKey struct{}
@@ -441,7 +442,7 @@ func (c *Call) entrance() (string, error) {
 	if c.Consistency != Default {
 		e.Shown = new(max(a.shown.Load(), a.Upstream.Applied()))
 	}
-	if c.TokenProblem != nil {
+	if c.TokenProblem != nil || a.Invited && c.Task == nil {
 		t, ofTask := a.TaskOf(Bearer(c.Request))
 		e.TaskEnded = ofTask && t == nil
 	}
@@ -460,7 +461,8 @@ func (c *Call) entrance() (string, error) {
 }
 
 // ServePassed answers a request that a light node has passed on. That node has applied its own rules for
-// proxies, origins and rates. Only members of the cluster may be able to reach this handler.
+// proxies, origins and rates. Only members of the cluster may be able to reach this handler, and the requests
+// of invited ones must have a context from FromInvitedNode.
 func (a *Server) ServePassed(w http.ResponseWriter, r *http.Request) {
 	e := new(Entrance)
 	text, err := base64.StdEncoding.DecodeString(r.Header.Get(entranceHeader))
@@ -470,6 +472,13 @@ func (a *Server) ServePassed(w http.ResponseWriter, r *http.Request) {
 	if err == nil && e.Task != nil {
 		e.task = new(fsm.Task)
 		err = e.task.UnmarshalVT(e.Task)
+	}
+	if from, ok := r.Context().Value(invitedKey{}).(*invitedNode); ok && err == nil {
+		// Like on any node, the requests of running tasks have no rate limit.
+		if !from.runs(e.task) && !a.takeRate(w, r, "node "+from.id) {
+			return
+		}
+		e, err = a.checkEntrance(r.Context(), from, e)
 	}
 	if err != nil || a.IsLight() || e.Shown != nil && a.Upstream.Applied() < *e.Shown {
 		w.WriteHeader(http.StatusMisdirectedRequest)
@@ -530,10 +539,16 @@ func (c *Call) anonymous() *auth.Principal {
 	return c.Server.anonymous
 }
 
-// taskOf returns the Options.TaskOf for this request. The node that runs a task ends the task's requests.
+// taskOf returns the Options.TaskOf for this request. The node that runs a task ends the task's requests, but an
+// invited one might not.
 func (c *Call) taskOf() func(token string) (*fsm.Task, bool) {
 	if e := c.Entrance; e != nil {
-		return func(string) (*fsm.Task, bool) { return e.task, e.task != nil || e.TaskEnded }
+		return func(string) (*fsm.Task, bool) {
+			if e.isInvited() && !e.invited.runs(e.task) {
+				return nil, e.TaskEnded
+			}
+			return e.task, e.task != nil || e.TaskEnded
+		}
 	}
 	return c.Server.TaskOf
 }

@@ -104,6 +104,9 @@ func (rt *Route) AllErrors() []string {
 	if rt.Needs != Public {
 		all = append(all, wire.CodeToken, "no_keys", wire.CodeForbidden, wire.CodeTimeout, wire.CodeBadRequest)
 	}
+	if !allowsClearText(rt.Method, rt.Pattern) {
+		all = append(all, wire.CodeTLSRequired)
+	}
 	if !rt.NoLog && rt.reads() {
 		all = append(all, ReadErrors...)
 	} else if !rt.NoLog {

@@ -42,9 +42,11 @@ type Options struct {
 	Upstream Upstream
 	OnStop   func(f func()) (cancel func() bool)
 	Node     string
+	Invited  bool
 
 	Anonymous      access.Anonymous
 	LoopbackOnly   bool
+	RequireTLS     bool
 	LocalToken     string
 	TokenTTL       time.Duration
 	RateLimit      int
@@ -76,6 +78,7 @@ type Server struct {
 	anonymous *auth.Principal
 	calls     sync.Pool // of *Call
 	throttle  *auth.Throttle
+	rates     *auth.Limiter       // of requests; nil without a RateLimit
 	passwords *auth.PasswordCache // of requests for /metrics
 	keyUses   keyUses
 	localKeys *auth.KeySet // for tokens made from the LocalToken
@@ -105,8 +108,11 @@ func New(o Options, registry prometheus.Registerer) *Server {
 	a.router.NotFound = a.serveUnrouted(ErrNoPath, a.Metrics.route("none", "any"))
 	a.router.MethodNotAllowed = a.serveUnrouted(errWrongMethod, a.Metrics.route("none", "any"))
 	a.router.PanicHandler = a.handlePanic
-	// The CORS headers come before the rate limit, so that pages can read why their requests fail.
-	a.Handler = a.resolveProxies(a.cors.wrap(a.limitRate(a.router)))
+	if o.RateLimit > 0 {
+		a.rates = auth.NewLimiter(float64(o.RateLimit), 2*o.RateLimit, o.Now)
+	}
+	// The CORS headers come first, so that pages can read why their requests fail.
+	a.Handler = a.cors.wrap(a.requireTLS(a.resolveProxies(a.limitRate(a.router))))
 	return a
 }
 
@@ -143,23 +149,30 @@ func (a *Server) debug(w http.ResponseWriter, r *http.Request) {
 
 // limitRate refuses requests from other machines above the rate limit.
 func (a *Server) limitRate(next http.Handler) http.Handler {
-	if a.RateLimit <= 0 {
+	if a.rates == nil {
 		return next
 	}
-	limiter := auth.NewLimiter(float64(a.RateLimit), 2*a.RateLimit, a.Now)
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		addr := clientIP(r)
-		if ip := net.ParseIP(addr); ip != nil && !ip.IsLoopback() {
-			if wait := limiter.Take(auth.ClientKey(addr)); wait > 0 {
-				c := &Call{Server: a, Writer: w, Request: r}
-				c.retryAfter(int(wait/time.Second) + 1)
-				c.Refuse(problem.Newf(wire.CodeTooMany, "Your address sends more than %d requests per second, "+
-					"the limit of this node (--rate-limit).", a.RateLimit))
-				return
-			}
+		if ip := net.ParseIP(addr); ip == nil || ip.IsLoopback() || a.takeRate(w, r, auth.ClientKey(addr)) {
+			next.ServeHTTP(w, r)
 		}
-		next.ServeHTTP(w, r)
 	})
+}
+
+// takeRate counts a request of a client. Above the rate limit, it answers the request and returns false.
+func (a *Server) takeRate(w http.ResponseWriter, r *http.Request, client string) bool {
+	if a.rates == nil {
+		return true
+	}
+	wait := a.rates.Take(client)
+	if wait > 0 {
+		c := &Call{Server: a, Writer: w, Request: r}
+		c.retryAfter(int(wait/time.Second) + 1)
+		c.Refuse(problem.Newf(wire.CodeTooMany, "Your address sends more than %d requests per second, "+
+			"the limit of this node (--rate-limit).", a.RateLimit))
+	}
+	return wait <= 0
 }
 
 // serve returns the router's handler for a route.
