@@ -1,0 +1,14 @@
+// Package remembered keeps the clusters that a user has made with `pytasks up` or joined with `pytasks login`, and
+// connects to them. store.go has the files and the choice of one, and dial.go the connections. The Python client does the
+// same in _transport/remembered.py and _transport/dial.py; change both together.
+//
+// Each cluster is a file clusters/NAME.json in $XDG_CONFIG_HOME/pytasks, and the file "current" has the name of one.
+//
+// A client trusts only the cluster's own authority, and checks a fixed name instead of the node's address. So the same
+// certificate works at every address of a node, and through SSH.
+//
+// An SSH tunnel is one ssh process that forwards a Unix socket in a private folder. With `ssh -W`, each connection
+// would cost a process, and a shared master would outlive the program. A shell between us and ssh ends the tunnel when
+// its input closes, so that works even after SIGKILL. ssh never asks questions, because it races with direct
+// connections; a user who needs a second factor opens a ControlMaster, which the tunnel then uses.
+package remembered
