@@ -1,6 +1,7 @@
 package client
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -17,6 +18,7 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/internal/local"
+	"pytasks/node/internal/remembered"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -35,6 +37,9 @@ type Client struct {
 	// OnStale, if set, is called with the address of a node that cannot reach a majority. Its
 	// response may be out of date.
 	OnStale func(addr string)
+	// OnClearText, if set, is called once, when the client first sends a token or a password to another machine
+	// without TLS. The text says what to do.
+	OnClearText func(warning string)
 	// Exact makes the arguments and results that the client reads keep their tags; see package rawjson. What it
 	// sends is always plain JSON. Set it only while no request runs.
 	Exact bool
@@ -46,29 +51,54 @@ type Client struct {
 	credentials credentials
 	renewals    renewals
 	logins      map[string]*url.Userinfo // for proxies: the users and passwords in Options.Addrs, by base URL
+	cluster     *remembered.Cluster      // nil if the nodes are not those of a remembered cluster
+	dialer      *remembered.Dialer       // for cluster
+	isDev       bool                     // `pytasks dev` takes the place of a remembered cluster
+	isSettled   atomic.Bool              // the preferred node of cluster has answered since the last failure
+	hasWarned   atomic.Bool              // OnClearText was called
 }
 
 // Options configure a Client.
 type Options struct {
-	// Addrs are base URLs such as http://127.0.0.1:8080; http:// can be left out. Default:
-	// DefaultAddr.
+	// Addrs are base URLs such as http://127.0.0.1:8080; http:// can be left out. Default: those in
+	// PYTASKS_ADDR, with PYTASKS_TOKEN; or the current cluster of `pytasks up` or `pytasks login`; or DefaultAddr. While
+	// `pytasks dev` runs, its node takes the place of the current cluster.
 	Addrs []string
+	// Cluster is the name of a remembered cluster to use instead of Addrs and PYTASKS_ADDR.
+	Cluster string
 	// CA is a file with the CA certificates for HTTPS. Default: those of the system.
 	CA string
-	// Token is sent to all nodes. If empty, the client looks for a token on this machine, and sends
-	// it only to nodes on this machine.
+	// Token is sent to all nodes. If empty, a remembered cluster gets its own key. For other nodes, the client
+	// looks for a token on this machine, and sends it only to nodes on this machine.
 	Token string
 	// TokenDir is the folder where nodes write tokens; see LocalTokenDir. Empty: do not look there.
 	TokenDir string
 	// DataDir is the data directory of a node on this machine. If there is no token, the client
 	// logs in with the password of the first user, which is stored there. Empty: do not look there.
 	DataDir string
-	// Getenv reads PYTASKS_PROXY, the HTTP proxy for nodes on other machines. Default: os.Getenv.
+	// Getenv reads PYTASKS_PROXY, the HTTP proxy for nodes on other machines, and the variables that choose a
+	// cluster. Default: os.Getenv.
 	Getenv func(string) string
 }
 
-// New returns a client. It does not connect yet.
+// New returns a client. It does not connect yet. Close ends its connections.
 func New(o Options) (*Client, error) {
+	if o.Getenv == nil {
+		o.Getenv = os.Getenv
+	}
+	cluster, isDev, err := o.choose()
+	if err != nil {
+		return nil, err
+	}
+	c, err := newClient(o, cluster)
+	if err == nil {
+		c.isDev = isDev
+	}
+	return c, err
+}
+
+// newClient returns a client for o.Addrs. cluster is the remembered cluster that has them, or nil.
+func newClient(o Options, cluster *remembered.Cluster) (*Client, error) {
 	tlsConfig, err := loadCA(o.CA)
 	if err != nil {
 		return nil, err
@@ -76,9 +106,6 @@ func New(o Options) (*Client, error) {
 	if strings.ContainsFunc(o.Token, unicode.IsControl) {
 		return nil, errors.New("the token contains a line break or another control character; " +
 			"pass only the token that `pytasks token` prints")
-	}
-	if o.Getenv == nil {
-		o.Getenv = os.Getenv
 	}
 	proxy, err := proxyFromEnv(o.Getenv)
 	if err != nil {
@@ -93,6 +120,10 @@ func New(o Options) (*Client, error) {
 		http:        &http.Client{Transport: transport},
 		RetryFor:    10 * time.Second,
 		credentials: credentials{token: o.Token, tokenDir: o.TokenDir, dataDir: o.DataDir},
+	}
+	if cluster != nil {
+		c.cluster, c.dialer, c.credentials.token = cluster, remembered.NewDialer(cluster), cmp.Or(o.Token, cluster.Key)
+		c.TLS, transport.TLSClientConfig, transport.DialTLSContext = c.dialer.TLS, c.dialer.TLS, c.dialer.DialTLS
 	}
 	for _, addr := range o.Addrs {
 		base, err := BaseURL(addr)

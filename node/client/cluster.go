@@ -57,6 +57,11 @@ func (v *Cluster) WhyNoLeader() *wire.HealthProblem {
 func (c *Client) Cluster(ctx context.Context) (*Cluster, error) {
 	view, raw, err := get[Cluster](ctx, c, "/cluster", nil)
 	view.Raw = raw
+	for i, n := range view.Nodes {
+		if rest, ok := strings.CutPrefix(n.HTTP, "http://"); ok && c.cluster != nil { // the same port has TLS
+			view.Nodes[i].HTTP = "https://" + rest
+		}
+	}
 	return view, err
 }
 

@@ -28,6 +28,9 @@ type UnreachableError struct {
 func (e *UnreachableError) Error() string {
 	hint := "is a node running there? Start one with `pytasks dev`, " +
 		"or pass the address of another one with --addr or PYTASKS_ADDR"
+	if named, ok := errors.AsType[*clusterError](e.Err); ok {
+		return named.describe()
+	}
 	if advice := connectionAdvice(e.Err); advice != "" {
 		hint = advice
 	} else if proxy, ok := errors.AsType[*proxyHint](e.Err); ok {
@@ -175,7 +178,9 @@ func connectionAdvice(err error) string {
 	case isInvalid && invalid.Reason == x509.Expired:
 		return "renew its certificate, or correct the clock of this machine"
 	case errors.As(err, new(*tls.CertificateVerificationError)), errors.As(err, new(x509.UnknownAuthorityError)):
-		return "pass the CA certificate of the cluster with --ca"
+		return "pass the CA certificate of the cluster with --ca, or " + howToLogIn
+	case strings.Contains(err.Error(), "remote error: tls:"):
+		return "it has no certificate yet, or is an invited node; try again, or use another node"
 	case !errors.As(err, new(*proxyError)):
 		return ""
 	case strings.Contains(err.Error(), http.StatusText(http.StatusProxyAuthRequired)): // the answer to CONNECT

@@ -145,7 +145,7 @@ func (c *Client) open(ctx context.Context, base string, r request) (*http.Respon
 			return nil, sendError(ctx, err)
 		}
 	}
-	return nil, readAPIError(base, resp, body.Bytes())
+	return nil, c.advise(readAPIError(base, resp, body.Bytes()), r)
 }
 
 // send sends a request to one node and returns its response, whatever the status. The caller must
@@ -207,7 +207,7 @@ func (c *Client) send(ctx context.Context, base string, r request) (*http.Respon
 		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", r.from))
 	}
 	c.authorize(req, base, r)
-	resp, err := c.http.Do(req)
+	resp, err := c.http.Do(c.watchClearText(req, base))
 	if err != nil {
 		return nil, sendError(ctx, err)
 	}
@@ -342,6 +342,9 @@ func (c *Client) tryNodes(ctx context.Context, r request, send func(base string)
 		var busy *APIError
 		var last error
 		cutOff := false
+		if err := c.settle(ctx); err != nil {
+			return err
+		}
 		first := int(c.preferred.Load())
 		for i := range c.Addrs {
 			at, sent := (first+i)%len(c.Addrs), time.Now()
@@ -350,8 +353,12 @@ func (c *Client) tryNodes(ctx context.Context, r request, send func(base string)
 				err = send(c.Addrs[at])
 			}
 			refused, _ := errors.AsType[*APIError](err)
+			if err != nil && refused == nil {
+				c.isSettled.Store(false)
+			}
 			switch {
 			case err == nil:
+				c.isSettled.Store(true)
 				c.preferred.Store(int32(at))
 				return nil
 			case ctx.Err() != nil:
@@ -378,7 +385,7 @@ func (c *Client) tryNodes(ctx context.Context, r request, send func(base string)
 		switch {
 		case cutOff:
 		case busy == nil:
-			return &UnreachableError{c.Addrs, c.proxy.explain(last, c.Addrs)}
+			return c.unreachable(last)
 		case !time.Now().Add(busy.retryAfter).Before(giveUp) || !r.repeatable() && busy.Code == "unknown":
 			return busy
 		default:
