@@ -16,6 +16,9 @@ type Credentials struct {
 	Secrets       []secret.Secret // cluster secrets that the node accepts; it uses the first one itself
 	JWTPrivatePEM []byte          // signs tokens; nil means that the cluster creates a key
 	JWTPublicPEM  []byte          // verifies tokens; nil means the public part of JWTPrivatePEM
+
+	Invitation *Invitation // with which the node joins, or has joined; nil if there is none
+	Invited    *Invited    // nil unless that invitation is temporary
 }
 
 // SecretFiles returns the reader for secrets and certificates, which takes them as any editor saves them.

@@ -25,7 +25,7 @@ const minBackupEvery = 2 * time.Second
 
 // Validate returns the first problem of the configuration. The error says what to use instead.
 func (c *Config) Validate() error {
-	if err := checkNodeName(c.Name); err != nil && (c.Name != "" || !c.Temporary) {
+	if err := CheckName(c.Name); err != nil && (c.Name != "" || !c.Temporary) {
 		return err
 	}
 	if c.DataDir == "" && !c.Temporary {
@@ -33,14 +33,14 @@ func (c *Config) Validate() error {
 			"use a folder, such as --data-dir /var/lib/pytasks")
 	}
 	for _, a := range []struct{ flag, addr string }{{"--http", c.HTTP}, {"--gossip", c.Gossip}, {"--cluster", c.Cluster}} {
-		if err := checkListen(a.flag, a.addr, len(c.Secrets) > 0); err != nil {
+		if err := checkListen(a.flag, a.addr, c.IsProtected()); err != nil {
 			return err
 		}
 	}
 	if err := c.checkPorts(); err != nil {
 		return err
 	}
-	if err := checkAdvertise(c.Advertise, len(c.Secrets) > 0); err != nil {
+	if err := checkAdvertise(c.Advertise, c.IsProtected()); err != nil {
 		return err
 	}
 	for _, addr := range c.Join {
@@ -71,7 +71,7 @@ func (c *Config) checkKeys() error {
 	case ownPKI && (c.TLSCA == "" || c.TLSCert == "" || c.TLSKey == ""):
 		return errors.New("--tls-ca, --tls-cert and --tls-key belong together; " +
 			"set all three, or none to let the node create its certificates from the secret")
-	case ownPKI && len(c.Secrets) == 0:
+	case ownPKI && !c.IsProtected():
 		return errors.New("--tls-cert needs a secret, too, because the secret encrypts gossip; " +
 			"create one with `pytasks secret new FILE` and start all nodes with --secret-file FILE")
 	case (c.HTTPTLSCert == "") != (c.HTTPTLSKey == ""):
@@ -252,7 +252,8 @@ func (c *Config) checkPorts() error {
 	return nil
 }
 
-func checkNodeName(name string) error {
+// CheckName returns an error if name cannot be the name of a node.
+func CheckName(name string) error {
 	if name == "" {
 		return errors.New("--name is empty; give each node a different name, such as --name a")
 	}
