@@ -35,6 +35,7 @@ type machine struct {
 	ip        string
 	dir       string       // for files that are not simulated
 	temporary bool         // its node has --temporary
+	hidden    bool         // others cannot connect to its cluster port, as behind NAT
 	clockSkew atomic.Int64 // of its clock, in ns, in addition to world.clockSkew
 	boot      atomic.Int64 // how often the machine itself has started
 
@@ -71,6 +72,9 @@ func (m *machine) config() config.Config {
 	cfg.Join, cfg.BootstrapExpect = m.w.join, m.w.expect
 	if m.temporary {
 		cfg.Temporary, cfg.BootstrapExpect = true, 0
+	}
+	if m.hidden {
+		cfg.Advertise = "10.8.8.8" // no host answers there
 	}
 	cfg.Secrets = m.w.secrets
 	cfg.CPUs, cfg.Memory, cfg.GPUs = 4, 8e9, 0

@@ -84,16 +84,24 @@ func (w *world) varySettings() {
 	}
 }
 
-// addLightNodes gives the cluster three voters, a standby, a light node and a temporary one. Many faults last
-// long enough for the roles to change.
+// addLightNodes gives the cluster three voters, a standby, a light node, a temporary one, and one behind NAT.
+// Many faults last long enough for the roles to change.
 func (w *world) addLightNodes() {
-	m := w.newMachine(len(w.machines))
-	m.temporary = true
-	w.machines, w.maxVoters = append(w.machines, m), 3
+	w.addTemporary()
+	w.addTemporary().hidden = true
+	w.maxVoters = 3
 	w.tune = func(c *cluster.Config) {
 		frequentSnapshots(c)
 		c.Holders = 4
 	}
+}
+
+// addTemporary adds a machine for a temporary node, which is off.
+func (w *world) addTemporary() *machine {
+	m := w.newMachine(len(w.machines))
+	m.temporary = true
+	w.machines = append(w.machines, m)
+	return m
 }
 
 // frequentSnapshots makes a node that was away for some minutes need a snapshot.

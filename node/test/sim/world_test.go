@@ -186,14 +186,29 @@ func (w *world) problem() string {
 		if len(s.Voters) < want || len(s.Voters) > most {
 			return fmt.Sprintf("%s knows %d voters, want %d to %d", m.name, len(s.Voters), want, most)
 		}
-		alive := 0
-		for _, member := range node.Parts().Cluster.Members() {
-			if member.Status == cluster.Alive && member.Role != cluster.None {
-				alive++
-			}
+		if name := w.unknownTo(node.Parts().Cluster); name != "" {
+			return fmt.Sprintf("%s does not know %s as a living member", m.name, name)
 		}
-		if alive != len(w.machines) {
-			return fmt.Sprintf("%s knows %d living members, want %d", m.name, alive, len(w.machines))
+	}
+	return ""
+}
+
+// unknownTo returns the name of a node that c should know as a living member, and does not. Attached nodes and
+// other light nodes do not know each other.
+func (w *world) unknownTo(c *cluster.Cluster) string {
+	alive := map[string]bool{}
+	for _, member := range c.Members() {
+		alive[member.ID] = member.Status == cluster.Alive && member.Role != cluster.None
+	}
+	for _, m := range w.machines {
+		n := m.node()
+		if n == nil {
+			return m.name
+		}
+		other := n.Parts().Cluster
+		apart := other != c && c.IsLight() && other.IsLight() && (c.IsAttached() || other.IsAttached())
+		if !apart && !alive[n.Parts().ID] {
+			return m.name
 		}
 	}
 	return ""
