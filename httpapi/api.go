@@ -40,6 +40,7 @@ type Options struct {
 	Users     Users
 	Keys      Keys
 	Secrets   Secrets
+	Authority Authority
 	Audit     Audit
 	Snapshots Snapshots
 	Stats     Stats
@@ -54,6 +55,8 @@ type Options struct {
 	Upstream Upstream
 	// Node is the name of this node.
 	Node string
+	// Invited means that this node has no users and keys, so that Upstream also checks the callers.
+	Invited bool
 	// OnStop calls f when the node begins to shut down, like context.AfterFunc.
 	OnStop func(f func()) (cancel func() bool)
 
@@ -63,6 +66,8 @@ type Options struct {
 	// sent to an IP address or to localhost: any other name could be the domain of a website that
 	// attacks the node through a browser.
 	LoopbackOnly bool
+	// RequireTLS refuses requests in clear text from other machines, except for health checks.
+	RequireTLS bool
 	// LocalToken is a token that gives programs on this machine all permissions. Empty means no
 	// such token.
 	LocalToken string
@@ -162,6 +167,7 @@ func New(o Options) http.Handler {
 		MaxBody: o.MaxBody, MaxLargeBodies: o.MaxLargeBodies, WorkDir: o.WorkDir, CheckSpace: o.CheckSpace,
 		WriteTimeout: o.WriteTimeout, Debug: o.Debug, Logger: o.Logger, Version: o.Version, Now: o.Now, Level: level,
 		Do: o.Do, Upstream: o.Upstream, Node: o.Node, OnStop: o.OnStop, MaxArgs: o.MaxArgs, Started: o.Started,
+		Invited: o.Invited, RequireTLS: o.RequireTLS,
 	}, o.Registry)
 	t := &tasks.API{
 		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,
@@ -181,6 +187,7 @@ func New(o Options) http.Handler {
 			Users: o.Users, Keys: o.Keys, Secrets: o.Secrets, Audit: o.Audit, Cluster: o.Cluster,
 			Schedules: o.Schedules, Webhooks: o.Webhooks,
 		},
+		accounts.AuthorityAPI{Authority: o.Authority},
 		&nodes.API{
 			Cluster: o.Cluster, Snapshots: o.Snapshots, Stats: o.Stats, Tasks: o.Tasks, Schedules: o.Schedules,
 			Webhooks: o.Webhooks, Registry: o.Registry,
@@ -193,8 +200,18 @@ func New(o Options) http.Handler {
 // Upstream leads from a light node to the nodes that hold the log.
 type Upstream = rest.Upstream
 
+// Authority signs the certificates of the nodes.
+type Authority = accounts.Authority
+
+// FromInvitedNode returns the context for the requests that the invited node with this id passes on. They get
+// only what their token allows, or what an attempt may do that the state shows on that node.
+func FromInvitedNode(ctx context.Context, id string, state rest.Attempts) context.Context {
+	return rest.FromInvitedNode(ctx, id, state)
+}
+
 // ForLightNodes returns the handler for the requests that light nodes pass on. api is a result of New. The
-// handler believes what those nodes say about their callers, so only members of the cluster may reach it.
+// handler believes what those nodes say about their callers, so only members of the cluster may reach it. The
+// requests of invited nodes must have a context from FromInvitedNode.
 func ForLightNodes(api http.Handler) http.Handler {
 	return http.HandlerFunc(api.(*rest.Server).ServePassed)
 }

@@ -12,6 +12,7 @@ import (
 	"net"
 	"net/http"
 	"net/http/pprof"
+	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -22,6 +23,7 @@ import (
 	"pytasks/httpapi"
 	"pytasks/node/client"
 	"pytasks/node/config"
+	"pytasks/node/internal/authority"
 	"pytasks/node/internal/light"
 	"pytasks/node/packs"
 	"pytasks/node/security"
@@ -32,12 +34,17 @@ import (
 // answer, unless its handler extends it. It disconnects clients that do not read their answers.
 const writeTimeout = 2 * time.Minute
 
-// openListeners binds the port of the API. With HTTPS, it also binds a port with plain HTTP for the
-// tasks on this machine. They could not use HTTPS: the name in the certificate may lead to other nodes,
-// but only this node accepts the tokens of its tasks.
+// openListeners binds the port of the API, which speaks both TLS and plain HTTP. With --http-tls-cert it speaks
+// only TLS, and a second port has plain HTTP for the tasks on this machine. They could not use HTTPS: the name in
+// the certificate may lead to other nodes, but only this node accepts the tokens of its tasks.
 func (n *Node) openListeners() (err error) {
-	if n.listener, err = n.listen(n.cfg.HTTP); err != nil || n.cfg.HTTPTLSCert == "" {
+	if n.listener, err = n.listen(n.cfg.HTTP); err != nil {
 		return err
+	}
+	if n.cfg.HTTPTLSCert == "" {
+		// n.authority does not exist yet.
+		n.listener = authority.NewListener(n.listener, func() (*tls.Certificate, error) { return n.authority.Certificate() })
+		return nil
 	}
 	if n.certificate, err = security.OpenCertificate(n.cfg.HTTPTLSCert, n.cfg.HTTPTLSKey); err != nil {
 		return err
@@ -92,7 +99,7 @@ func (n *Node) Reload() {
 // URL returns the URL at which other machines reach the node's API.
 func (n *Node) URL() string {
 	scheme := "http://"
-	if n.certificate != nil {
+	if n.certificate != nil || n.cfg.RequireTLS && !n.isInvited() {
 		scheme = "https://"
 	}
 	host, port, err := net.SplitHostPort(n.listener.Addr().String())
@@ -105,6 +112,63 @@ func (n *Node) URL() string {
 	}
 	return scheme + net.JoinHostPort(host, port)
 }
+
+// isInvited reports whether this node has a credential instead of the cluster's secret.
+func (n *Node) isInvited() bool { return false }
+
+// openAuthority creates the source of this node's certificates.
+func (n *Node) openAuthority() error {
+	cfg := authority.Config{State: n.state, Hosts: n.hosts, Now: n.host.Now}
+	if !n.isInvited() {
+		cfg.OpenKey = n.secrets.OpenAuthorityKey
+	}
+	n.authority = authority.New(cfg)
+	return nil
+}
+
+// hosts returns the names and addresses under which clients may know this node.
+func (n *Node) hosts() []string {
+	machine, _ := os.Hostname() // an empty name is ignored
+	hosts := []string{"localhost", n.cfg.Name, machine}
+	addrs := []string{n.cfg.HTTP, n.cfg.Advertise}
+	select {
+	case <-n.link.ready: // the cluster port may need a certificate before that
+		_, advertised := n.cluster.Addrs()
+		addrs = append(addrs, advertised)
+	default:
+	}
+	for _, addr := range addrs {
+		host, _, _ := net.SplitHostPort(addr)
+		hosts = append(hosts, cmp.Or(host, addr))
+	}
+	own, _ := net.InterfaceAddrs() // without them, clients can still verify authority.Name
+	for _, addr := range own {
+		if network, ok := addr.(*net.IPNet); ok && !network.IP.IsLinkLocalUnicast() {
+			hosts = append(hosts, network.IP.String())
+		}
+	}
+	return hosts
+}
+
+// secretProblem returns what is wrong with the cluster secret, or "". A cluster that was restored with another
+// secret cannot open the key of its authority.
+func (n *Node) secretProblem() string {
+	problem := n.secrets.Problem()
+	if a := n.state.Authority(); problem == "" && a != nil && !n.isInvited() {
+		if _, err := n.secrets.OpenAuthorityKey(a); err != nil {
+			return err.Error()
+		}
+	}
+	return problem
+}
+
+// ownAuthority implements httpapi.Authority.
+type ownAuthority struct {
+	*authority.Authority
+	upkeep *security.Upkeep
+}
+
+func (a ownAuthority) Replace(ctx context.Context) error { return a.upkeep.ReplaceAuthority(ctx) }
 
 // openAPI creates the HTTP server, and the parts that answer its requests.
 func (n *Node) openAPI() error {
@@ -149,7 +213,14 @@ func (n *Node) openAPI() error {
 		WriteTimeout:      writeTimeout,
 		IdleTimeout:       cfg.IdleTimeout(),
 	}
+	authority.ShowTLS(n.server)
 	n.tunnelServer = light.NewServer(n.server, httpapi.ForLightNodes(api))
+	n.tunnelServer.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
+		if id, ok := cluster.InvitedCaller(conn); ok {
+			return httpapi.FromInvitedNode(ctx, id, n.state)
+		}
+		return ctx
+	}
 	return nil
 }
 
@@ -157,12 +228,13 @@ func (n *Node) openAPI() error {
 func (n *Node) setAccess(o *httpapi.Options) error {
 	o.Users = security.NewUsers(n.state, n.queue, n.link)
 	o.Keys, o.Secrets, o.Audit = n.keys, n.upkeep, n.state
+	o.Authority, o.RequireTLS, o.Invited = ownAuthority{n.authority, n.upkeep}, n.cfg.RequireTLS, n.isInvited()
 	host, _, _ := net.SplitHostPort(n.cfg.HTTP)
 	o.LoopbackOnly = config.IsLoopback(host)
 	o.Anonymous = httpapi.Anonymous(n.cfg.Anonymous)
-	if !o.LoopbackOnly && n.certificate == nil {
-		n.log.Warn("the API uses plain HTTP, so passwords and tokens can be read on the network; "+
-			"set --http-tls-cert, or use a proxy with HTTPS", "http", n.cfg.HTTP)
+	if !o.LoopbackOnly && n.certificate == nil && !o.RequireTLS {
+		n.log.Warn("the API uses plain HTTP if clients do, so passwords and tokens can be read on the network; "+
+			"set --require-tls or --http-tls-cert, or use a proxy with HTTPS", "http", n.cfg.HTTP)
 	}
 	var err error
 	if o.TrustedProxies, err = config.ParseNetworks(n.cfg.TrustedProxies); err != nil {
@@ -170,7 +242,7 @@ func (n *Node) setAccess(o *httpapi.Options) error {
 	}
 	o.RateLimit, o.TokenTTL = n.cfg.RateLimit, n.cfg.TokenTTL
 	o.TaskOf, o.LendCPUs = n.exec.TaskOf, n.exec.LendCPUs
-	if n.host.TokenDir == "" {
+	if n.host.TokenDir == "" || o.Invited { // the owner of a borrowed machine is no administrator
 		return nil
 	}
 	token, remove, err := client.WriteLocalToken(n.host.TokenDir, n.listener.Addr().String())

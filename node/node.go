@@ -40,6 +40,7 @@ import (
 	"pytasks/node/datadir"
 	"pytasks/node/events"
 	"pytasks/node/executor"
+	"pytasks/node/internal/authority"
 	"pytasks/node/internal/backend"
 	"pytasks/node/packs"
 	"pytasks/node/security"
@@ -90,6 +91,7 @@ type Node struct {
 	env          *security.Env
 	keys         *security.Keys
 	upkeep       *security.Upkeep
+	authority    *authority.Authority
 	membership   *membership
 	drainer      *drainer
 	taskAPI      *backend.Tasks
@@ -154,6 +156,7 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 		n.openScheduler,
 		n.openPacks,
 		n.openSecurity,
+		n.openAuthority,
 		n.openExecutor,
 		n.openMembership,
 		n.openBackend,

@@ -161,7 +161,8 @@ func (c *cli) root() *cobra.Command {
 			c.debugCommand(), c.benchCommand(), c.managerCommand(),
 		}},
 		{"Access control", []*cobra.Command{
-			c.userCommand(), c.tokenCommand(), c.apiKeyCommand(), c.keysCommand(), c.secretCommand(), c.auditCommand(),
+			c.userCommand(), c.tokenCommand(), c.apiKeyCommand(), c.keysCommand(), c.secretCommand(),
+			c.authorityCommand(), c.auditCommand(),
 		}},
 		{"Other commands", []*cobra.Command{c.versionCommand()}},
 	} {

@@ -57,7 +57,7 @@ func New(change ...func(*httpapi.Options)) *Setup {
 			return func() { s.Lent = append(s.Lent, "resume") }
 		},
 	}
-	o.Schedules, o.Webhooks = NewFakeSchedules(), &FakeWebhooks{}
+	o.Schedules, o.Webhooks, o.Authority = NewFakeSchedules(), &FakeWebhooks{}, fakeAuthority{}
 	for _, f := range change {
 		f(&o)
 	}
@@ -72,6 +72,11 @@ func New(change ...func(*httpapi.Options)) *Setup {
 	})
 	return s
 }
+
+type fakeAuthority struct{}
+
+func (fakeAuthority) PEM() ([]byte, error)          { return []byte("-----BEGIN CERTIFICATE-----\n"), nil }
+func (fakeAuthority) Replace(context.Context) error { return nil }
 
 // taskOf accepts the token "task-ID" of each task in s.tasks that is running.
 func (s *Setup) taskOf(token string) (*fsm.Task, bool) {
