@@ -77,7 +77,10 @@ type NodeStatus struct {
 
 	Isolation *Isolation `json:"isolation" doc:"The sandbox in which the node runs tasks. Null while it is unknown."`
 
-	Temporary bool `json:"temporary,omitempty" doc:"The node was started with --temporary: it never holds the log, and is forgotten when it is gone."`
+	Temporary   bool `json:"temporary,omitempty" doc:"The node was started with --temporary: it never holds the log, and is forgotten when it is gone."`
+	Attached    bool `json:"attached,omitempty" doc:"The node is temporary, and uses only one outgoing connection, to a node with the log."`
+	Invited     bool `json:"invited,omitempty" doc:"The node is temporary, and has a credential from an invitation instead of the cluster's secret."`
+	Unreachable bool `json:"unreachable,omitempty" doc:"Other nodes cannot connect to the node, so it gets no tasks."`
 
 	UntilResumed bool `json:"until_resumed" doc:"The node drains until it is resumed, even after a restart."`
 	Drained      bool `json:"drained" doc:"The node drains until it is resumed, and no task runs there any more."`
@@ -109,6 +112,9 @@ type Check struct {
 	OK     bool   `json:"ok"`
 	Detail string `json:"detail"` // what is wrong; if OK, a warning about what may soon go wrong, or ""
 }
+
+// CheckReachable is the name of the Check that other nodes can connect to a node.
+const CheckReachable = "reachable"
 
 // NodeList is the answer to GET /nodes.
 type NodeList struct {

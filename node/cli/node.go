@@ -189,15 +189,19 @@ func afterResume(m *client.Member) string {
 		return "is resumed"
 	case m.Status == "failed" || m.Status == "left":
 		return "is resumed, but takes no tasks until it is back"
+	case m.Unreachable:
+		return "is resumed, but takes no tasks until the other nodes can connect to it"
 	case m.Draining && !m.UntilResumed:
 		return "is shutting down, so it takes no tasks until it is started again"
 	}
 	return "takes tasks again"
 }
 
-// drainSuffix returns what `node ls` adds to the status of a node that takes no tasks.
-func drainSuffix(m *client.Member) string {
+// statusSuffix returns what `node ls` adds to the status of a node that takes no tasks.
+func statusSuffix(m *client.Member) string {
 	switch {
+	case m.Unreachable && m.Status == "alive":
+		return ", unreachable"
 	case m.Drained:
 		return ", drained"
 	case m.Draining && m.Status == "alive":
@@ -324,10 +328,10 @@ func (c *cli) printNodes(view *client.Cluster, nodes []client.Member) error {
 		gpus("GPUS"),
 		[]string{"HTTP", "VERSION", "LABELS"})...)
 	for _, n := range nodes {
-		status := n.Status + drainSuffix(&n)
+		status := n.Status + statusSuffix(&n)
 		cpus := fmt.Sprintf("%v of %v", n.Used.CPU, n.Resources.CPU)
 		table.Row(slices.Concat(
-			[]string{n.Name, roleOf(view, &n), status, strconv.Itoa(n.Running), cpus, memoryUse(&n)},
+			[]string{n.Name, roleOf(view, &n) + roleSuffix(&n), status, strconv.Itoa(n.Running), cpus, memoryUse(&n)},
 			gpus(fmt.Sprintf("%d of %d", n.Used.GPU, n.Resources.GPU)),
 			[]string{n.HTTP, n.Version, fsm.FormatWhere(n.Labels)})...)
 		table.Mark(2, statusStyle(status))
@@ -358,8 +362,8 @@ func (c *cli) printFilteredCluster(view *client.Cluster, filter *nodeFilter) err
 
 // The values of --status and --role.
 const (
-	nodeStatuses = "alive, failed, left, draining, drained"
-	nodeRoles    = "leader, voter, nonvoter, light, temporary, none"
+	nodeStatuses = "alive, failed, left, draining, drained, unreachable"
+	nodeRoles    = "leader, voter, nonvoter, light, temporary, attached, invited, none"
 )
 
 // nodeFilter selects nodes. An empty list matches all.
@@ -396,8 +400,10 @@ func (f *nodeFilter) matches(view *client.Cluster, n *client.Member) bool {
 		key, value, _ := strings.Cut(label, "=")
 		return n.Labels[key] != value
 	}
-	return either(f.statuses, n.Status, strings.TrimPrefix(drainSuffix(n), ", ")) &&
-		either(f.roles, n.Role, roleOf(view, n)) && !slices.ContainsFunc(f.labels, lacks)
+	hasRole := either(f.roles, n.Role, roleOf(view, n)) || n.Attached && slices.Contains(f.roles, "attached") ||
+		n.Invited && slices.Contains(f.roles, "invited")
+	return either(f.statuses, n.Status, strings.TrimPrefix(statusSuffix(n), ", ")) &&
+		hasRole && !slices.ContainsFunc(f.labels, lacks)
 }
 
 // This section keeps the output of several commands short if a cluster has many nodes.
@@ -414,6 +420,17 @@ func roleOf(view *client.Cluster, n *client.Member) string {
 		return "temporary"
 	}
 	return n.Role
+}
+
+// roleSuffix returns what `node ls` adds to the role of a temporary node. Invited nodes are always attached.
+func roleSuffix(n *client.Member) string {
+	switch {
+	case n.Invited:
+		return ", invited"
+	case n.Attached:
+		return ", attached"
+	}
+	return ""
 }
 
 // importantFirst returns the nodes with problems, then those that hold the log, then the others.

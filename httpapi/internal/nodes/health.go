@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strings"
 	"time"
@@ -28,8 +29,10 @@ func checkHealth(s *wire.ClusterStatus) healthReport {
 	default:
 		h.checkVoters(s.Nodes)
 	}
+	h.checkReachable(s.Nodes)
 	settled := *s
 	settled.Nodes = slices.DeleteFunc(slices.Clone(s.Nodes), comesOrGoes)
+	settled.Nodes = slices.DeleteFunc(settled.Nodes, isCutOff) // their other problems follow from that
 	h.checkStopped(&settled)
 	h.checkVersions(&settled)
 	h.checkDraining(s.Nodes)
@@ -142,6 +145,26 @@ func (h *healthReport) checkVoters(nodes []wire.NodeStatus) {
 
 // isDown reports whether a member of the cluster has failed. Nodes that were stopped are not down.
 func isDown(n wire.NodeStatus) bool { return n.Status == "failed" && n.Role != "none" }
+
+// isCutOff reports whether a node runs, but the others cannot connect to it.
+func isCutOff(n wire.NodeStatus) bool { return n.Unreachable && n.Status == "alive" }
+
+// checkReachable names the nodes that get no tasks because the others cannot connect to them.
+func (h *healthReport) checkReachable(nodes []wire.NodeStatus) {
+	const fix = "Open the ports of --gossip (TCP and UDP) and --cluster (TCP) there, or correct --advertise. " +
+		"A machine that can only connect out needs --temporary."
+	if names := namesOf(nodes, isCutOff); areMany(names, nodes) {
+		h.problemOf(names, nodes, fix, subjectOf(names)+" get no tasks, because other nodes cannot connect to them.")
+		return
+	}
+	for _, n := range nodes {
+		if isCutOff(n) {
+			host, _, _ := net.SplitHostPort(n.Address)
+			h.problemOf([]string{n.Name}, nodes, fix,
+				fmt.Sprintf("Node %s gets no tasks, because other nodes cannot connect to it at %s.", n.Name, host))
+		}
+	}
+}
 
 // checkStopped names the members that do not run.
 func (h *healthReport) checkStopped(s *wire.ClusterStatus) {

@@ -81,10 +81,13 @@ export function meter(name, used, all, format) {
 
 // nodeState says in one word what a node does.
 export const nodeState = (n) => (n.temporary && n.status !== "alive" && "Gone") ||
-  ({ failed: "Down", left: "Stopped" })[n.status] || (n.drained ? "Drained" : n.draining ? "Draining" : "Up");
+  ({ failed: "Down", left: "Stopped" })[n.status] || (n.unreachable && "Unreachable") ||
+  (n.drained ? "Drained" : n.draining ? "Draining" : "Up");
+
+const badges = { Up: "success", Down: "failure", Unreachable: "failure" };
 
 export const nodeBadge = (n) =>
-  h("span", { class: "badge " + ({ Up: "success", Down: "failure" }[nodeState(n)] || "") }, nodeState(n));
+  h("span", { class: "badge " + (badges[nodeState(n)] || "") }, nodeState(n));
 
 // code shows text that people copy, with a button that copies it.
 export const code = (text) => h("div", { class: "code" }, h("pre", { tabindex: 0 }, text), copyButton(text));

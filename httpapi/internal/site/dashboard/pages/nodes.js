@@ -55,6 +55,7 @@ function nodeCard(page, n, cluster) {
   facts(
     ["Running", n.running ? h("a", { href: "#tasks?status=STARTED&node=" + n.name }, plural(n.running, "task")) : "no task"],
     ["Role", n.temporary ? "Temporary: is forgotten when it is gone" : roles[n.role]],
+    ["Connection", n.attached && "Outgoing only" + (n.invited ? ", with an invitation" : "")],
     ["Labels", labels.join(", ") || "none"],
     ["Free disk", n.free_disk && bytes(n.free_disk)],
     ["Up since", n.status === "alive" && n.started_at && time(n.started_at)],

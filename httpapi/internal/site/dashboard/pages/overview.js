@@ -75,7 +75,7 @@ function nodes(cluster) {
     isLarge(nodes) && [totals(nodes), kindLinks(cluster)],
     h("ul", { class: "node-grid" }, shown.map((n) => h("li", { key: n.id, class: n.temporary ? "node" : "node " + n.status },
       h("a", { href: "#tasks?status=STARTED&node=" + n.name }, n.name),
-      h("span", { class: "muted" }, n.status === "alive" && !n.draining ? plural(n.running, "task") : nodeState(n)),
+      h("span", { class: "muted" }, nodeState(n) === "Up" ? plural(n.running, "task") : nodeState(n)),
       meters(n)))));
 }
 
