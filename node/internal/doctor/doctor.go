@@ -74,6 +74,9 @@ func Run(ctx context.Context, cfg Config) (err error) {
 	}
 	d.checkPorts()
 	d.checkJoin(ctx)
+	if datadir.InUse(d.Node.DataDir) {
+		d.askRunningNode(ctx)
+	}
 	return errors.Join(err, context.Cause(ctx))
 }
 

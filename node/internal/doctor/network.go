@@ -72,6 +72,8 @@ type peer struct {
 	name   string // as the operator wrote it, with the IP address if that differs
 	err    error  // nil if a node of the cluster answered
 	remedy string
+	addr   netip.AddrPort
+	keys   [][]byte // of gossip, the one that the node has answered first
 }
 
 // checkJoin checks that the node would find its cluster. One node that answers is enough.
@@ -100,13 +102,23 @@ func (d *doctor) checkJoin(ctx context.Context) {
 		switch {
 		case p.err == nil:
 			d.say("join", OK, "", "a node of this cluster answers at %s", p.name)
+		case d.Node.Temporary && errors.Is(p.err, errSilent) && isRemote(p):
+			d.say("join", Warning, p.remedy+" With the right secret, a temporary node also works without UDP.",
+				"%s: %v", p.name, p.err)
 		case found, mayBeFirst && errors.Is(p.err, syscall.ECONNREFUSED):
 			d.say("join", Warning, p.remedy, "%s: %v", p.name, p.err)
 		default:
 			d.say("join", Problem, p.remedy, "%s: %v", p.name, p.err)
 		}
 	}
+	witness := slices.IndexFunc(peers, func(p peer) bool { return p.err == nil && isRemote(p) })
+	if witness >= 0 && !datadir.InUse(d.Node.DataDir) {
+		d.checkInbound(ctx, peers[witness])
+	}
 }
+
+// isRemote reports whether a peer is on another machine.
+func isRemote(p peer) bool { return cluster.FindRoute([]string{p.addr.String()}).Remote != "" }
 
 // secrets returns the cluster secrets that the node would accept. After a rotation, the newest one is
 // only in its data directory.
@@ -136,7 +148,7 @@ func (d *doctor) tryJoinAddr(ctx context.Context, addr string, secrets []secret.
 	port, _ := strconv.Atoi(portText)
 	ips, err := lookup(ctx, host)
 	if err != nil {
-		return []peer{{addr, err, "Correct the name in --join, or use an IP address."}}
+		return []peer{{name: addr, err: err, remedy: "Correct the name in --join, or use an IP address."}}
 	}
 	ips = slices.DeleteFunc(ips, func(ip netip.Addr) bool { return d.isOwn(ctx, ip, portText) })
 	peers := make([]peer, len(ips))
@@ -145,6 +157,7 @@ func (d *doctor) tryJoinAddr(ctx context.Context, addr string, secrets []secret.
 		target := netip.AddrPortFrom(ip, uint16(port))
 		wg.Go(func() {
 			peers[i] = tryPeer(ctx, target, secrets)
+			peers[i].addr = target
 			if peers[i].name = addr; target.String() != addr {
 				peers[i].name += " (" + ip.String() + ")"
 			}
@@ -193,11 +206,12 @@ func tryPeer(ctx context.Context, addr netip.AddrPort, secrets []secret.Secret) 
 		return peer{err: cause(err), remedy: unreachable}
 	}
 	conn.Close()
-	if err := ping(ctx, addr, secrets); err != nil {
+	keys, err := ping(ctx, addr, secrets)
+	if err != nil {
 		return peer{err: err, remedy: "Check that both nodes have the same secret, that this is the --gossip port " +
 			"of the other node, and that firewalls allow UDP on it."}
 	}
-	return peer{}
+	return peer{keys: keys}
 }
 
 const unreachable = "Check the address, that the machine is on, and that firewalls allow TCP and UDP on this port."
@@ -207,49 +221,57 @@ const (
 	pingTries   = 3 // UDP may lose a packet
 )
 
+var errSilent = errors.New("the port is open, but no node of this cluster answers")
+
 // ping sends gossip's ping to a node, which answers only if it has one of the secrets. The node does
-// not take the sender for a member.
-func ping(ctx context.Context, addr netip.AddrPort, secrets []secret.Secret) error {
-	var keys [][]byte
+// not take the sender for a member. ping returns the keys of the secrets, with the right one first.
+func ping(ctx context.Context, addr netip.AddrPort, secrets []secret.Secret) (keys [][]byte, err error) {
 	for _, s := range secrets {
 		keys = append(keys, s.GossipKey())
 	}
 	for try := 0; try < pingTries*max(1, len(keys)) && ctx.Err() == nil; try++ {
-		conf := memberlist.DefaultLANConfig()
-		conf.Name, conf.LogOutput = "doctor", io.Discard
-		conf.ProbeTimeout, conf.ProbeInterval = pingTimeout, 2*pingTimeout
-		if len(keys) > 0 {
-			conf.Keyring, _ = memberlist.NewKeyring(keys, keys[try%len(keys)]) // the lengths are valid
-		}
-		if err := pingOnce(conf, addr); !errors.As(err, new(memberlist.NoPingResponseError)) {
+		err := withGossip(addr, keys, netip.AddrPort{}, func(list *memberlist.Memberlist) error {
+			_, err := list.Ping("", net.UDPAddrFromAddrPort(addr))
 			return err
+		})
+		if !errors.As(err, new(memberlist.NoPingResponseError)) {
+			return keys, err
+		}
+		if len(keys) > 1 {
+			keys = append(keys[1:], keys[0])
 		}
 	}
-	return errors.New("the port is open, but no node of this cluster answers")
+	return nil, errSilent
 }
 
-func pingOnce(conf *memberlist.Config, addr netip.AddrPort) error {
+// withGossip calls use with a memberlist that talks to the node at addr. See pingTransport for replyTo.
+func withGossip(addr netip.AddrPort, keys [][]byte, replyTo netip.AddrPort, use func(*memberlist.Memberlist) error) error {
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if err != nil {
 		return err
 	}
-	transport := &pingTransport{conn: conn, packets: make(chan *memberlist.Packet, 1)}
+	transport := &pingTransport{conn: conn, replyTo: replyTo, packets: make(chan *memberlist.Packet, 1)}
 	transport.reader.Go(transport.read)
 	defer transport.Shutdown()
-	conf.Transport = transport
+	conf := memberlist.DefaultLANConfig()
+	conf.Name, conf.LogOutput, conf.Transport = "doctor", io.Discard, transport
+	conf.ProbeTimeout, conf.ProbeInterval = pingTimeout, 2*pingTimeout
+	if len(keys) > 0 {
+		conf.Keyring, _ = memberlist.NewKeyring(keys, keys[0]) // the lengths are valid
+	}
 	list, err := memberlist.Create(conf)
 	if err != nil {
 		return err
 	}
 	defer list.Shutdown()
-	_, err = list.Ping("", conn.RemoteAddr())
-	return err
+	return use(list)
 }
 
-// pingTransport is a memberlist.Transport that talks to one address and listens on no port. It
+// pingTransport is a memberlist.Transport that talks to one address and listens on no port. Without replyTo, it
 // advertises port 0, so the answer comes back the way the ping went, also through NAT.
 type pingTransport struct {
 	conn    *net.UDPConn
+	replyTo netip.AddrPort
 	packets chan *memberlist.Packet // capacity 1
 	reader  sync.WaitGroup
 }
@@ -263,6 +285,9 @@ func (t *pingTransport) read() {
 }
 
 func (t *pingTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
+	if t.replyTo.IsValid() {
+		return t.replyTo.Addr().Unmap().AsSlice(), int(t.replyTo.Port()), nil
+	}
 	return t.conn.LocalAddr().(*net.UDPAddr).IP, 0, nil
 }
 
@@ -271,8 +296,8 @@ func (t *pingTransport) WriteTo(packet []byte, _ string) (time.Time, error) {
 	return time.Now(), err
 }
 
-func (t *pingTransport) DialTimeout(string, time.Duration) (net.Conn, error) {
-	return nil, errors.ErrUnsupported
+func (t *pingTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
+	return net.DialTimeout("tcp", addr, timeout)
 }
 
 func (t *pingTransport) PacketCh() <-chan *memberlist.Packet { return t.packets }
