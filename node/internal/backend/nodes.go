@@ -17,6 +17,7 @@ import (
 	"pytasks/cluster"
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 	"pytasks/node/storage"
 	"pytasks/scheduler"
 )
@@ -43,6 +44,7 @@ type Membership interface {
 	AwaitsVote() bool
 	LostEntries() bool
 	ForeignNode() string
+	Unreachable() string
 }
 
 // NodesConfig configures NewNodes. All fields but FreeMemory are required.
@@ -138,7 +140,7 @@ func (a *Nodes) Status() httpapi.ClusterStatus {
 		n := httpapi.NodeStatus{
 			Name: m.Name, ID: m.ID, Status: string(m.Status), Role: string(m.Role), Leader: m.Leader,
 			Load: float64(m.Load) / 255, Address: m.GossipAddr, Packs: []string{}, Labels: map[string]string{},
-			Temporary: m.Temporary,
+			Temporary: m.Temporary, Attached: m.Attached, Invited: m.Invited, Unreachable: m.Unreachable,
 		}
 		if r != nil {
 			n.Name, n.Slots, n.HTTP, n.Version = r.Name, int(r.Slots), r.Http, r.Version
@@ -454,6 +456,10 @@ func (a *Nodes) Ready() []httpapi.Check {
 	running := check(httpapi.CheckNode, a.Accepting.Err() == nil, "it is shutting down")
 	if waiting := a.Cluster.WaitingReason(); waiting != "" { // the other checks fail for the same reason
 		return []httpapi.Check{running, check(httpapi.CheckLeader, false, waiting)}
+	}
+	if why := a.Cluster.Unreachable(); why != "" {
+		return []httpapi.Check{running, check(wire.CheckReachable, false, "this node gets no tasks, because "+why+
+			"; open its ports, correct --advertise, or start it with --temporary")}
 	}
 	enoughSpace, diskProblem := a.Disk.Ready()
 	return []httpapi.Check{
