@@ -13,6 +13,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/httpapi"
+	"pytasks/httpapi/internal/rest"
 )
 
 // newAPI returns the API. If LIGHT_NODES is set, it is that of a light node, in front of a second API with the
@@ -27,6 +28,17 @@ func newAPI(o httpapi.Options) http.Handler {
 	}
 	return httpapi.New(o)
 }
+
+// Tunnel returns the handler for the requests that the invited node with this id passes on to s.
+func (s *Setup) Tunnel(id string, state rest.Attempts) http.Handler {
+	passed := httpapi.ForLightNodes(s.Raw)
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		passed.ServeHTTP(w, r.WithContext(httpapi.FromInvitedNode(r.Context(), id, state)))
+	})
+}
+
+// Through returns an Upstream that calls a handler. For nil, it is that of a node with the log.
+func Through(voter http.Handler) httpapi.Upstream { return upstream{voter} }
 
 // upstream calls a handler without a network, so that it also works in virtual time.
 type upstream struct{ voter http.Handler }
