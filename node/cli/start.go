@@ -2,6 +2,7 @@ package cli
 
 import (
 	"cmp"
+	"fmt"
 	"os"
 	"os/signal"
 	"reflect"
@@ -13,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/node/config"
+	"pytasks/node/internal/invite"
 )
 
 // loadNodeConfig completes and validates cfg, whose fields are bound to flags. file can be empty.
@@ -23,8 +25,7 @@ func (c *cli) loadNodeConfig(flags *pflag.FlagSet, cfg *config.Config, file stri
 	if err := cfg.LoadCredentials(c.getenv); err != nil {
 		return err
 	}
-	cfg.SetTemporaryDefaults(flags)
-	if err := cfg.SetAddresses(flags); err != nil {
+	if err := invite.Configure(cfg, flags); err != nil {
 		return err
 	}
 	cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
@@ -39,7 +40,7 @@ func (c *cli) startCommand() *cobra.Command {
 		Use:   "start",
 		Short: "Start a node",
 		Long: `Start a node. Without --join, a new node starts its own cluster, which other nodes
-can join.
+can join. The easiest way to join is the command that "pytasks invite" prints.
 
 To stop the node gracefully, press Ctrl-C or send SIGTERM. Do it twice to stop immediately.
 
@@ -49,6 +50,7 @@ with lines like "cpus: 4"). Flags override the environment, and the environment 
 On SIGHUP, the node reloads its certificates, and the log level from the file. Other changes to the
 file take effect after a restart.`,
 		Example: `  pytasks start
+  pytasks start --join INVITATION
   pytasks start --name b --join 127.0.0.1:7946 --http 127.0.0.1:8081 \
       --gossip 127.0.0.1:7956 --cluster 127.0.0.1:7957 \
       --data-dir /var/lib/pytasks-b
@@ -65,6 +67,9 @@ file take effect after a restart.`,
 			return err
 		}
 		if show {
+			if cfg.Invitation != nil {
+				fmt.Fprintf(c.out, "# invitation %s: ***\n", cfg.Invitation.ID)
+			}
 			return config.Write(c.out, &cfg)
 		}
 		n, err := c.Open(cmd.Context(), cfg)
@@ -144,8 +149,11 @@ func rereadConfig(
 		return nil, err
 	}
 	next.Credentials = running.Credentials
-	next.SetTemporaryDefaults(nextFlags)
-	if err := next.SetAddresses(nextFlags); err != nil {
+	if running.Invitation != nil {
+		next.Join, next.Temporary = running.Join, running.Temporary
+		next.Invitation = new(*running.Invitation) // Configure writes to it
+	}
+	if err := invite.Configure(&next, nextFlags); err != nil {
 		return nil, err
 	}
 	next.Packs = referencePacks(next.Packs, getenv(referencePacksEnv))

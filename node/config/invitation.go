@@ -11,8 +11,9 @@ type Invitation struct {
 	Addrs     []string // of the cluster ports of nodes with the log
 	Authority [32]byte // SHA-256 of the public key of the cluster's authority
 
-	// SecureHTTP replaces Config.HTTP if the cluster turns out to require TLS. "" keeps it.
+	// These replace Config.HTTP and Config.RequireTLS if the cluster turns out to require TLS, unless they are zero.
 	SecureHTTP string
+	RequireTLS bool
 }
 
 // Invited is what an invited node has instead of the cluster's secret. It converts to cluster.Invitation.

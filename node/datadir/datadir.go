@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -256,7 +257,7 @@ func Claim(cfg *config.Config, fault fsm.Fault) (*Dir, error) {
 		cfg.Name = temporaryName()
 	}
 	if cfg.Temporary && cfg.DataDir == "" && cfg.DataPool == "" {
-		dir, err := openTemporary(fault)
+		dir, err := openTemporary(cfg.Invitation, fault)
 		if err == nil {
 			cfg.DataDir = dir.Path
 		}
@@ -298,20 +299,25 @@ func TemporaryRoot() string {
 	return filepath.Join(os.TempDir(), fmt.Sprintf("pytasks-%d-%s", os.Geteuid(), shortHostname()))
 }
 
-// openTemporary opens a new data directory, which Close removes.
-func openTemporary(fault fsm.Fault) (*Dir, error) {
+// openTemporary opens a data directory that Close removes. It is a new one if invitation is nil.
+func openTemporary(invitation *config.Invitation, fault fsm.Fault) (d *Dir, err error) {
 	root, path := TemporaryRoot(), ""
-	err := config.MakeOwnDir(root)
-	if err == nil {
+	if err = config.MakeOwnDir(root); err == nil {
 		removeAbandoned(root)
+	}
+	if err == nil && invitation == nil {
 		path, err = os.MkdirTemp(root, "")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("create a temporary data directory: %w; set TMPDIR or --data-dir", err)
 	}
-	d, err := Open(path, fault)
+	if invitation != nil {
+		d, err = openInvited(root, invitation.ID, fault)
+	} else if d, err = Open(path, fault); err != nil {
+		err = errors.Join(err, os.RemoveAll(path))
+	}
 	if err != nil {
-		return nil, errors.Join(err, os.RemoveAll(path))
+		return nil, err
 	}
 	d.temporary = true
 	return d, nil
@@ -322,7 +328,11 @@ func openTemporary(fault fsm.Fault) (*Dir, error) {
 func removeAbandoned(root string) {
 	entries, _ := os.ReadDir(root)
 	for _, e := range entries {
-		if d, err := OpenOffline(filepath.Join(root, e.Name())); err == nil {
+		path := filepath.Join(root, e.Name())
+		if inside, _ := os.ReadDir(path); isKept(path) && !slices.ContainsFunc(inside, os.DirEntry.IsDir) {
+			continue // with the lock, its own node would take it for one that is in use
+		}
+		if d, err := OpenOffline(path); err == nil {
 			d.temporary = true
 			_ = d.Close() // the next node tries again
 		}
@@ -335,11 +345,15 @@ func (d *Dir) remove() error {
 	entries, err := os.ReadDir(d.Path)
 	for _, e := range entries {
 		if e.IsDir() {
-			err = errors.Join(err, process.Clear(filepath.Join(d.Path, e.Name())))
+			folder := filepath.Join(d.Path, e.Name())
+			err = errors.Join(err, process.Clear(folder), os.Remove(folder))
 		}
 	}
 	if err != nil {
 		return fmt.Errorf("remove the temporary data directory: %w", err)
+	}
+	if isKept(d.Path) {
+		return nil
 	}
 	return os.RemoveAll(d.Path)
 }

@@ -43,6 +43,7 @@ type Config struct {
 	State      *fsm.State
 	Queue      *fsm.Queue
 	Cluster    Cluster
+	Ready      <-chan struct{} // closed when Cluster may be called
 	Authority  Authority
 	Secrets    *secret.Ring // nil if the cluster has no secret; it then makes no invitations
 	RequireTLS bool         // of this node; permanent nodes take it over
@@ -202,6 +203,11 @@ func (s *Issuer) Redeem(ctx context.Context, body []byte) ([]byte, error) {
 
 // catchUp waits until the state has every committed invitation and credential. An excerpt has none.
 func (s *Issuer) catchUp(ctx context.Context) error {
+	select {
+	case <-s.cfg.Ready:
+	case <-ctx.Done():
+		return fsm.ErrNoLeader
+	}
 	if err := s.cfg.Cluster.CatchUp(ctx); err != nil || !s.cfg.State.IsExcerpt() {
 		return err
 	}

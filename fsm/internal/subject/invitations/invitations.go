@@ -218,7 +218,7 @@ func (s *Subject) RemoveCredential(c *record.CredentialRemove) (code record.Code
 		return record.Code_NOT_FOUND, ""
 	}
 	s.credentials.Put(c.NodeId, nil)
-	if c.RevokeInvitation {
+	if c.RevokeInvitation && old.Pool == "" { // a pool needs its order to cancel the machine
 		s.Remove(&record.InvitationRemove{Id: old.Invitation})
 	}
 	return record.Code_OK, old.Name
