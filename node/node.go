@@ -42,6 +42,7 @@ import (
 	"pytasks/node/executor"
 	"pytasks/node/internal/authority"
 	"pytasks/node/internal/backend"
+	"pytasks/node/internal/invite"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/stats"
@@ -92,6 +93,7 @@ type Node struct {
 	keys         *security.Keys
 	upkeep       *security.Upkeep
 	authority    *authority.Authority
+	invitations  *invite.Issuer
 	membership   *membership
 	drainer      *drainer
 	taskAPI      *backend.Tasks
@@ -150,6 +152,7 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 		func() error { return n.registerPacks(compiled) },
 		n.openDataDir,
 		func() error { n.cfg.DataDir = n.dir.Path; return nil }, // from here on, no path has a link in it
+		func() error { return n.redeemInvitation(ctx) },
 		n.openListeners,
 		n.openState,
 		n.openBlobs,
@@ -157,6 +160,7 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 		n.openPacks,
 		n.openSecurity,
 		n.openAuthority,
+		n.openInvitations,
 		n.openExecutor,
 		n.openMembership,
 		n.openBackend,

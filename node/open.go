@@ -406,6 +406,7 @@ func (n *Node) openCluster(ctx context.Context) error {
 		Network: host.Network, OpenLog: host.OpenLog, Fault: cluster.Fault(host.Fault),
 		Logger: n.log, Registry: n.registry,
 	}
+	n.setVisitors(&clusterCfg)
 	if n.localSecret != nil {
 		clusterCfg.Secrets = n.localSecret.Ring()
 	}

@@ -342,7 +342,7 @@ func (c *Config) checkTemporary() error {
 	}
 	switch {
 	case !c.Temporary:
-	case len(c.Join) == 0:
+	case len(c.Join) == 0 && c.Invited == nil:
 		return errors.New("--temporary needs --join with the gossip addresses of permanent nodes, " +
 			"because a temporary node cannot start a cluster")
 	case c.BootstrapExpect != 0:

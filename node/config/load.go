@@ -41,7 +41,7 @@ func Options(c *Config) []Option {
 		{"gossip", "", "host:port where nodes find each other; by default on all addresses if it joins another machine", &c.Gossip},
 		{"cluster", "", "host:port for calls between nodes", &c.Cluster},
 		{"advertise", "", "host at which other nodes reach this one (default: the host of --cluster, or its own address)", &c.Advertise},
-		{"join", "", "gossip addresses of nodes to join: host[:port][,...]", &c.Join},
+		{"join", "", "an invitation, or the gossip addresses of nodes to join: host[:port][,...]", &c.Join},
 		{"bootstrap-expect", "",
 			"start a new cluster when this many nodes with the same --join are up; must be more than half of those you start",
 			&c.BootstrapExpect},
