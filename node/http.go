@@ -114,7 +114,7 @@ func (n *Node) URL() string {
 }
 
 // isInvited reports whether this node has a credential instead of the cluster's secret.
-func (n *Node) isInvited() bool { return false }
+func (n *Node) isInvited() bool { return n.cfg.Invited != nil }
 
 // openAuthority creates the source of this node's certificates.
 func (n *Node) openAuthority() error {
