@@ -14,6 +14,8 @@ GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
 # Everything is compiled as a release is, so that the program, the tests and the linters share the build cache.
 export CGO_ENABLED := 0
 export GOFLAGS += -trimpath
+# Tests and benchmarks must not use the cluster that this machine remembers.
+export PYTASKS_CONTEXT := none
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:

@@ -226,7 +226,7 @@ func (c *Cluster) loadFiles() error {
 	if own.Removed {
 		return fmt.Errorf("%w: to add this machine again, start it with an empty data directory", ErrRemoved)
 	}
-	if own.Cluster != uuid.Nil {
+	if own.Cluster != uuid.Nil && c.cfg.Invitation == nil { // a credential also holds in a restored cluster
 		c.cluster.Store(&own.Cluster)
 	}
 	c.formerClusters = own.Former

@@ -142,7 +142,7 @@ func (c *Cluster) admitAttached(ctx context.Context, d *downlink, request attach
 		}
 	}
 	if m.cluster != uuid.Nil && m.cluster != c.clusterID() {
-		return fmt.Errorf("%w: start it with an empty data directory", ErrForeignCluster)
+		return fmt.Errorf("%w, which a restored or recovered one has replaced: start this node again", ErrForeignCluster)
 	}
 	if err := m.checkSupports(c.levels()); err != nil {
 		return err
