@@ -91,13 +91,6 @@ func (s *State) StartableLines() map[*Line]int {
 	return s.index.ready.StartableLines()
 }
 
-// LastRecordOf is NodeByID, but it also returns the record of a node that is Gone.
-func (s *State) LastRecordOf(id string) *Node {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	return s.visible().nodes[s.visible().nodeIndex.byID[id]]
-}
-
 // HasQueue reports whether any unfinished task needs exactly what key says. special is the number
 // of queues whose tasks need more than their pack and one CPU.
 func (s *State) HasQueue(key QueueKey) (ok bool, special int) {
