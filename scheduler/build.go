@@ -166,11 +166,11 @@ func (t *term) addRequested(e *entry, round *placement.Round, c *fsm.Command, o 
 	switch k := c.Kind.(type) {
 	case *fsm.Command_Submit:
 		for _, n := range k.Submit.Tasks {
-			round.AssignNew(n)
+			round.AssignNew(n, c.Actor.GetUser())
 		}
 	case *fsm.Command_WorkflowStart:
 		e.add(c, o)
-		t.addFirstSteps(e, round, k.WorkflowStart)
+		t.addFirstSteps(e, round, k.WorkflowStart, c.Actor.GetUser())
 		return
 	case *fsm.Command_StepRun:
 		if parts := len(k.StepRun.NewParts); parts > 0 && len(k.StepRun.Key) == len(fsm.Key{}) {
@@ -197,7 +197,7 @@ func (t *term) addRequested(e *entry, round *placement.Round, c *fsm.Command, o 
 
 // addFirstSteps starts the steps of a new workflow that wait for nothing, in the entry that creates
 // them.
-func (t *term) addFirstSteps(e *entry, round *placement.Round, w *fsm.WorkflowStart) {
+func (t *term) addFirstSteps(e *entry, round *placement.Round, w *fsm.WorkflowStart, owner string) {
 	if len(w.Key) != len(fsm.Key{}) {
 		return
 	}
@@ -207,7 +207,7 @@ func (t *term) addFirstSteps(e *entry, round *placement.Round, w *fsm.WorkflowSt
 			continue
 		}
 		key := fsm.Key(w.Key).At(uint32(i) + 1)
-		run := &fsm.StepRun{Key: key[:], NodeBoot: round.AssignReady(key[:], s.Task)}
+		run := &fsm.StepRun{Key: key[:], NodeBoot: round.AssignReady(key[:], s.Task, owner)}
 		e.add(&fsm.Command{Kind: &fsm.Command_StepRun{StepRun: run}}, origin{})
 	}
 }

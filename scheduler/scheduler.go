@@ -38,6 +38,11 @@ type Cluster interface {
 	IsVoter(id string) bool
 }
 
+// Reachability is a Cluster that knows which nodes the others cannot connect to. These get no tasks.
+type Reachability interface {
+	IsUnreachable(id string) bool
+}
+
 // ErrNotRunning means that certainly no process of a node is running.
 var ErrNotRunning = errors.New("no process of the node is running")
 
@@ -82,6 +87,8 @@ type Config struct {
 	// queue at once if they were free. nil means none.
 	Self          string
 	WarmProcesses func(fsm.QueueKey) int
+	// Pools says what pools do for a task that waits for a node, "" if there are none. nil means none.
+	Pools func(Waiting) string
 	// Registered reports whether the cluster has registered this boot of the node. nil means no.
 	Registered func() bool
 	// Now returns the time of this node's clock. The leader uses it until other nodes have reported
@@ -252,7 +259,7 @@ func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 	}
 	leader := explanations.Leader{
 		State: s.state, NowMs: max(s.Time(), s.state.Now()), Paused: t.isPaused(),
-		Silence: t.silenceOf, Pinned: t.whyPinned, WhyWaits: t.workflows.WhyWaits,
+		Silence: t.silenceOf, Pinned: t.whyPinned, WhyWaits: t.workflows.WhyWaits, Pools: s.cfg.Pools,
 		Fits: func(task *fsm.Task) (fsm.QueueKey, []placement.Fit) {
 			return t.placer.Fits(t.workers.list(), time.Now(), task)
 		},
@@ -261,6 +268,18 @@ func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 		leader.NowMs = t.clock.now()
 	}
 	return leader.Explain(task)
+}
+
+// Waiting is a number of equal tasks that wait for a node.
+type Waiting = placement.Waiting
+
+// Unplaced returns the tasks that would start at once on more nodes, nil if this node is not the leader.
+func (s *Scheduler) Unplaced() []Waiting {
+	t := s.term.Load()
+	if t == nil || t.isPaused() {
+		return nil
+	}
+	return t.placer.Unplaced(t.workers.list(), time.Now())
 }
 
 // WhyNoNode says why no live node could run a task, even if it had nothing else to do. It returns ""
@@ -388,6 +407,6 @@ func (s basicState) Schedule(name string) *fsm.Schedule {
 }
 
 func (basicState) LoadByPriority() map[uint32]fsm.Load     { return nil }
-func (basicState) StartableCounts() map[fsm.QueueKey]int   { return nil }
+func (basicState) StartableLines() map[*fsm.Line]int       { return nil }
 func (basicState) ExplainAfter(*fsm.Task) *fsm.Explanation { return nil }
 func (basicState) EqualTask(*fsm.Task) (*fsm.Task, error)  { return nil, nil }

@@ -78,8 +78,11 @@ func (w *workers) refresh() {
 		m.Node, m.worker.Record, m.worker.Number, m.worker.Boot, m.worker.ID = n, n, n.Number, n.Boot, n.Id
 		m.worker.Capacity, m.worker.Labels, m.worker.Packs = n.Capacity(), n.AllLabels(), map[string]bool{}
 		for _, name := range w.cfg.Packs(n) {
-			m.worker.Packs[name] = true
+			if placement.MayHavePack(n, name) {
+				m.worker.Packs[name] = true
+			}
 		}
+		m.worker.Users = n.Invited.GetUsers()
 	}
 	maps.DeleteFunc(w.lowDisk, func(number uint32, _ bool) bool { return w.byNumber[number] == nil })
 }
@@ -91,6 +94,8 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 		return false, fsm.ErrStale
 	}
 	now, progress := time.Now(), progressIn(h)
+	network, ok := w.cfg.Cluster.(Reachability)
+	unreachable := ok && network.IsUnreachable(n.Id)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	m := w.byNumber[n.Number]
@@ -102,6 +107,7 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 		return false, fsm.ErrNoLeader // the node tries again in a moment
 	}
 	more = m.worker.Report(h) || m.heardBoot != n.Boot || now.Sub(m.lastHeartbeat) >= maxHeartbeatAge
+	more, m.worker.Unreachable = more || m.worker.Unreachable && !unreachable, unreachable
 	m.worker.HasTimeLimit, m.endsAt = h.TimeLeftMs > 0, now.Add(time.Duration(h.TimeLeftMs)*time.Millisecond)
 	m.lastHeartbeat, m.heardBoot, m.budget, m.progress = now, n.Boot, diskBudget{h.DiskBudget, h.DiskTight}, progress
 	if h.DiskLow {
@@ -179,7 +185,8 @@ func (w *workers) list() []Worker {
 	out := make([]Worker, len(w.nodes))
 	for i, n := range w.nodes {
 		out[i] = n.worker
-		out[i].Alive = n.heardBoot == n.Boot && now.Sub(n.lastHeartbeat) < maxHeartbeatAge && n.AcceptsTasks()
+		out[i].Alive = n.heardBoot == n.Boot && now.Sub(n.lastHeartbeat) < maxHeartbeatAge && n.AcceptsTasks() &&
+			!n.worker.Unreachable
 		out[i].Pressure, out[i].TimeLeft = w.cfg.Cluster.Pressure(n.Id), n.endsAt.Sub(now)
 	}
 	return out

@@ -25,7 +25,7 @@ type State interface {
 	EqualTask(t *fsm.Task) (*fsm.Task, error)
 }
 
-// Leader is what the leader knows at one moment. All fields are required.
+// Leader is what the leader knows at one moment. All fields but Pools are required.
 type Leader struct {
 	State  State
 	NowMs  int64 // the cluster's time
@@ -38,6 +38,8 @@ type Leader struct {
 	Pinned func(step *fsm.Task) (reason string, newest fsm.Key)
 	// WhyWaits says what a step waits for.
 	WhyWaits func(step *fsm.Task) string
+	// Pools says what pools do for a task that waits for a node, "" if there are none.
+	Pools func(placement.Waiting) string
 }
 
 // Explain says why a task has not started yet, or stays on a node that does not answer. It returns nil for
@@ -189,10 +191,16 @@ func quoteType(taskType string) string {
 func (l *Leader) explainPending(task *fsm.Task) *fsm.Explanation {
 	queue, nodes := l.Fits(task)
 	e := explain(nodes, queue, task)
-	if limited := l.explainLimits(l.State.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
+	limited := l.explainLimits(l.State.LimitsOf(fsm.Key(task.Key)))
+	if limited != nil && e.Advice == "" {
 		e = limited
 	} else if before := l.waitingBefore(task, queue); before != "" && e.Advice == "" {
 		e.Reason += "; " + before + " before it"
+	}
+	if l.Pools != nil && limited == nil && e.Reason != startsSoon {
+		if text := l.Pools(placement.Waiting{Queue: queue, Owner: task.Owner, TimeoutMs: task.TimeoutMs}); text != "" {
+			e.Reason += "; " + text
+		}
 	}
 	for _, n := range nodes {
 		e.Nodes = append(e.Nodes, &fsm.NodeReason{Node: n.Record.Name, Reason: obstacle(n, queue, task)})
@@ -262,6 +270,15 @@ func explain(nodes []placement.Fit, queue fsm.QueueKey, task *fsm.Task) *fsm.Exp
 	if able != nil {
 		return explainBusy(able, queue)
 	}
+	if withPack == nil && !slices.ContainsFunc(nodes, func(n placement.Fit) bool {
+		return !n.Record.Down && placement.HasLabels(n.Labels, queue.Where) && queue.Needs.FitsIn(n.Capacity) &&
+			invitedFor(n.Record, queue, task) == ""
+	}) {
+		return &fsm.Explanation{
+			Reason: "the nodes that could run it were invited only for other users or packs",
+			Advice: "Add a node that may run it: `pytasks invite --temporary`.",
+		}
+	}
 	if withPack == nil {
 		pack, _, _ := strings.Cut(queue.Pack, "@")
 		return &fsm.Explanation{
@@ -273,18 +290,22 @@ func explain(nodes []placement.Fit, queue fsm.QueueKey, task *fsm.Task) *fsm.Exp
 	e := &fsm.Explanation{Reason: "node " + n.Record.Name + " could run it, but " + obstacle(n, queue, task)}
 	if n.Alive {
 		e.Advice = "Give the task a shorter timeout, or start a node with a longer --time-limit."
+	} else if n.Unreachable {
+		e.Advice = "`pytasks cluster status` says why. A node that joins with `pytasks invite --temporary` needs no open port."
 	} else if n.Record.Drain != nil {
 		e.Advice = "To give it tasks again, use `pytasks node resume " + n.Record.Name + "`."
 	}
 	return e
 }
 
+const startsSoon = "starts in a moment"
+
 // explainBusy says what must end before a task can start on one of the nodes that can run it.
 func explainBusy(able []placement.Fit, queue fsm.QueueKey) *fsm.Explanation {
 	enough, running := 0, 0 // tasks that leave enough room when they end, and all tasks
 	for _, n := range able {
 		if n.HasRoom {
-			return &fsm.Explanation{Reason: "starts in a moment"}
+			return &fsm.Explanation{Reason: startsSoon}
 		}
 		enough, running = enough+n.Enough, running+n.Running
 	}
@@ -326,12 +347,16 @@ func obstacle(n placement.Fit, queue fsm.QueueKey, task *fsm.Task) string {
 		return "does not have " + andList(missingLabels(n.Labels, queue.Where))
 	case !queue.Needs.FitsIn(n.Capacity):
 		return "has " + formatLack(queue.Needs, n.Capacity)
+	case invitedFor(n.Record, queue, task) != "":
+		return "was invited only for " + invitedFor(n.Record, queue, task)
 	case !n.Packs[queue.Pack]:
 		return "does not have the pack yet"
 	case n.Record.Drain != nil:
 		return "is draining"
 	case n.Record.Draining:
 		return "is shutting down"
+	case n.Unreachable:
+		return "gets no tasks, because other nodes cannot connect to it"
 	case !n.Alive:
 		return "does not answer"
 	case !n.HasTime:
@@ -343,6 +368,17 @@ func obstacle(n placement.Fit, queue fsm.QueueKey, task *fsm.Task) string {
 		return "is reserved for a task that has waited longer"
 	}
 	return "has " + formatLack(queue.Needs, n.Free) + " free"
+}
+
+// invitedFor names the limit of a node's invitation that excludes a task, "" if there is none.
+func invitedFor(n *fsm.Node, queue fsm.QueueKey, task *fsm.Task) string {
+	if users := n.Invited.GetUsers(); len(users) > 0 && !slices.Contains(users, task.Owner) {
+		return "the tasks of " + andList(users)
+	}
+	if !placement.MayHavePack(n, queue.Pack) {
+		return "the tasks in " + andList(n.Invited.Packs)
+	}
+	return ""
 }
 
 // WhyNoNode says why no live node could run a task, even if it had nothing else to do. It returns ""

@@ -27,6 +27,9 @@ type Worker struct {
 	Labels   map[string]string
 	Stuck    bool // it could not start all of its tasks in time, so no more tasks may wait there
 
+	Users       []string // whose tasks it may run; empty means everybody's. See users.go
+	Unreachable bool     // other nodes cannot connect to it, so it is not Alive
+
 	// ReservedFor is the queue of a task that has waited long for this node, nil if there is none.
 	// See reserve.go.
 	ReservedFor *fsm.QueueKey
@@ -187,6 +190,7 @@ type assigner struct {
 	taken   map[limitID]int            // number of tasks that this entry and those in flight start under each limit
 
 	hasTimeLimits bool // some worker has one
+	hasUserLimits bool // some worker has Users
 	hasGroups     bool // some worker had one at the start
 }
 
@@ -237,6 +241,7 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 			w.Lasting = w.usedBy(func(_ fsm.Work, p pace) bool { return !p.brief })
 		}
 		a.hasTimeLimits, a.hasGroups = a.hasTimeLimits || w.HasTimeLimit, a.hasGroups || len(w.groups) > 0
+		a.hasUserLimits = a.hasUserLimits || len(w.Users) > 0
 	}
 	a.findRivals()
 	return a
@@ -291,8 +296,8 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 	if w.hasLessUrgent(p.priority) && queue.Group.Size == 0 {
 		w.load[fsm.Work{Type: taskType, Needs: queue.Needs, Priority: p.priority}]++ // for mayOvertake
 	}
-	// A node with a time limit may have got a later task than the one that has reserved another node.
-	mayOvertake := w.HasTimeLimit && w.ReservedFor == nil && w.yieldsTo == nil
+	// A node with a time limit or Users may have got a later task than the one that has reserved another node.
+	mayOvertake := (w.HasTimeLimit || len(w.Users) > 0) && w.ReservedFor == nil && w.yieldsTo == nil
 	if !mayOvertake {
 		a.release(queue)
 	}
@@ -328,7 +333,7 @@ func (a *assigner) hasRoom(queue fsm.QueueKey, p pace) bool {
 func (a *assigner) wouldWait(task fsm.PendingTask) bool {
 	p, would := a.paceOf(task.Type), false
 	for _, w := range a.ableTo(task.Queue) {
-		if !w.hasRoom(task.Queue, p) {
+		if !w.serves(task.Owner) || !w.hasRoom(task.Queue, p) {
 			continue
 		}
 		if w.Lending.cpu < w.Capacity.CPU || !slices.Contains(w.Lending.types, task.Type) {
@@ -444,7 +449,7 @@ const startReserve = 2 * time.Second
 
 // suitable returns the workers among which to choose for a task.
 func (a *assigner) suitable(queue fsm.QueueKey, p pace, want wishes) []*Worker {
-	able := a.ableFor(queue, want.timeoutMs)
+	able := a.ableFor(queue, want.owner, want.timeoutMs)
 	if want.upSinceMs == 0 {
 		return able
 	}
@@ -458,13 +463,14 @@ func (a *assigner) suitable(queue fsm.QueueKey, p pace, want wishes) []*Worker {
 	return restarted
 }
 
-// ableFor is ableTo without the workers that have too little time left for a timeout.
-func (a *assigner) ableFor(queue fsm.QueueKey, timeoutMs int64) []*Worker {
+// ableFor is ableTo without the workers that do not serve a user, or have too little time left for a timeout.
+func (a *assigner) ableFor(queue fsm.QueueKey, owner string, timeoutMs int64) []*Worker {
 	able := a.ableTo(queue)
-	if timeoutMs == 0 || !a.hasTimeLimits {
+	unfit := func(w *Worker) bool { return !w.serves(owner) || timeoutMs > w.maxTimeoutMs() }
+	if (timeoutMs == 0 || !a.hasTimeLimits) && !a.hasUserLimits || !slices.ContainsFunc(able, unfit) {
 		return able
 	}
-	return slices.DeleteFunc(slices.Clone(able), func(w *Worker) bool { return timeoutMs > w.maxTimeoutMs() })
+	return slices.DeleteFunc(slices.Clone(able), unfit)
 }
 
 // maxTimeoutMs returns the longest timeout that the worker can honour.
@@ -482,17 +488,17 @@ func (a *assigner) maxTimeoutMs(task fsm.PendingTask) (longest int64) {
 	}
 	p := a.paceOf(task.Type)
 	for _, w := range a.ableTo(task.Queue) {
-		if w.maxTimeoutMs() > longest && w.hasRoom(task.Queue, p) {
+		if w.maxTimeoutMs() > longest && w.serves(task.Owner) && w.hasRoom(task.Queue, p) {
 			longest = w.maxTimeoutMs()
 		}
 	}
 	return longest
 }
 
-// narrowTo makes ableTo leave out the workers that lack the time for a task, for all of its queue.
+// narrowTo makes ableTo leave out the workers that cannot take a task, for all of its queue.
 func (a *assigner) narrowTo(task fsm.PendingTask) {
-	if a.hasTimeLimits {
-		a.able[task.Queue] = a.ableFor(task.Queue, a.timeoutOf(task))
+	if a.hasTimeLimits || a.hasUserLimits {
+		a.able[task.Queue] = a.ableFor(task.Queue, task.Owner, a.timeoutOf(task))
 	}
 }
 

@@ -204,9 +204,20 @@ func (a *assigner) findRivals() {
 	if len(a.pending) == 0 || !a.hasGroups {
 		return
 	}
-	var rivals []rival
+	all := a.rivalsFor(nil)
+	for _, w := range a.workers {
+		if w.rivals = all; len(w.Users) > 0 && len(w.groups) == 0 {
+			w.rivals = nil // this saves the search; they count from the next entry on
+		} else if len(w.Users) > 0 {
+			w.rivals = a.rivalsFor([]*Worker{w})
+		}
+	}
+}
+
+// rivalsFor returns the queues with tasks of users whom one of the workers serves. nil means all queues.
+func (a *assigner) rivalsFor(workers []*Worker) (rivals []rival) {
 	for queue := range a.pending {
-		if first, ok := a.state.FirstPending(queue); ok {
+		if first, ok := a.firstServed(queue, workers); ok {
 			r := rival{QueueKey: queue, priority: first.Priority}
 			if a.hasTimeLimits {
 				r.timeoutMs = a.timeoutOf(first)
@@ -214,9 +225,7 @@ func (a *assigner) findRivals() {
 			rivals = append(rivals, r)
 		}
 	}
-	for _, w := range a.workers {
-		w.rivals = rivals
-	}
+	return rivals
 }
 
 // owesTurn reports whether a group must leave the worker's free resources to tasks that wait for them, have

@@ -21,7 +21,7 @@ type State interface {
 	LoadByPriority() map[uint32]fsm.Load // nil if the priorities are not known
 	Assigned(number uint32) []fsm.Assignment
 	PendingCounts() map[fsm.QueueKey]int
-	StartableCounts() map[fsm.QueueKey]int // nil if they are not known
+	StartableLines() map[*fsm.Line]int // nil if they are not known
 	AppendLineHeads(heads []fsm.LineHead, queue fsm.QueueKey) []fsm.LineHead
 	FirstPending(queue fsm.QueueKey) (fsm.PendingTask, bool)
 	VisitPending(line *fsm.Line, after uint64, visit func(fsm.PendingTask) bool)
@@ -145,7 +145,7 @@ func (p *Placer) isAssigning(k fsm.Key) bool {
 type Fit struct {
 	*Worker
 	Free       fsm.Amounts
-	CanRun     bool // it has the pack and the labels, and is large enough
+	CanRun     bool // it has the pack and the labels, is large enough, and serves the task's owner
 	HasTime    bool // its time limit allows the task's timeout
 	HasRoom    bool
 	HasSeat    bool // a process of the task's group can take another call
@@ -162,7 +162,8 @@ func (p *Placer) Fits(workers []Worker, now time.Time, task *fsm.Task) (queue fs
 	a, load := p.newAssigner(workers, now), p.state.Load()
 	for _, w := range a.workers {
 		f := Fit{
-			Worker: w, Free: w.free(), CanRun: w.canRun(queue), HasTime: task.TimeoutMs <= w.maxTimeoutMs(),
+			Worker: w, Free: w.free(), CanRun: w.canRun(queue) && w.serves(task.Owner),
+			HasTime: task.TimeoutMs <= w.maxTimeoutMs(),
 			HasRoom: w.hasRoom(queue, a.paceOf(task.Type)), HasSeat: w.hasSeat(groupOf(queue)),
 			CanFree: w.canFree(queue), IsReserved: w.isReservedFor(queue), Yields: w.yields(queue),
 		}
@@ -193,7 +194,7 @@ type Demand struct {
 
 // Summarize returns the load of the cluster.
 func (p *Placer) Summarize(workers []Worker, now time.Time) Summary {
-	a, startable := p.newAssigner(workers, now), p.state.StartableCounts()
+	a, startable := p.newAssigner(workers, now), p.state.StartableLines()
 	s := Summary{HasNeeds: startable != nil}
 	for _, w := range a.workers {
 		if w.Alive {
@@ -207,15 +208,28 @@ func (p *Placer) Summarize(workers []Worker, now time.Time) Summary {
 			s.Node.Tasks += n
 		}
 	}
-	for queue, n := range startable {
+	type kind struct {
+		queue fsm.QueueKey
+		*Demand
+	}
+	counts := map[kind]int{}
+	for line, n := range startable {
+		d, able := &s.Room, a.ableFor(line.Queue, line.Owner, 0)
+		// If a node has room and the tasks still wait, they are too long for it, and for more of its kind.
+		tooLong := func(w *Worker) bool { return w.HasTimeLimit && w.hasRoom(line.Queue, pace{}) }
+		if len(able) == 0 || slices.ContainsFunc(able, tooLong) {
+			d = &s.Node
+		}
+		if len(able) == 0 && len(a.ableTo(line.Queue)) > 0 { // all of these serve other users
+			moved := min(n, s.Room.Tasks)
+			s.Room.Tasks, s.Node.Tasks = s.Room.Tasks-moved, s.Node.Tasks+moved
+		}
+		counts[kind{line.Queue, d}] += n
+	}
+	for k, n := range counts {
+		queue, d := k.queue, k.Demand
 		if queue.Group.Size > 0 {
 			n = groupOf(queue).processesFor(n)
-		}
-		d := &s.Room
-		// If a node has room and the tasks still wait, they are too long for it, and for more of its kind.
-		tooLong := func(w *Worker) bool { return w.HasTimeLimit && w.hasRoom(queue, pace{}) }
-		if able := a.ableTo(queue); len(able) == 0 || slices.ContainsFunc(able, tooLong) {
-			d = &s.Node
 		}
 		d.MilliCPUs += float64(n) * float64(queue.Needs.CPU)
 		d.Memory += float64(n) * float64(queue.Needs.Memory)

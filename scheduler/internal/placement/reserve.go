@@ -75,7 +75,7 @@ func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	nodes := p.newAssigner(workers, now)
 	var waiting []fsm.PendingTask // the first task of each queue
 	for queue := range nodes.pending {
-		if first, ok := p.state.FirstPending(queue); ok {
+		if first, ok := nodes.firstServed(queue, nodes.ableTo(queue)); ok {
 			waiting = append(waiting, first)
 			nodes.narrowTo(first)
 		}
@@ -220,6 +220,7 @@ func (a *assigner) findDeadlock() (blocked []*Worker, ok bool) {
 		}
 	}
 	for queue := range a.pending {
+		a.narrowToOwners(queue)
 		blocked = a.ableTo(queue)
 		if len(blocked) == 0 || a.hasRoom(queue, pace{}) {
 			return nil, false // these tasks wait for another node, or start in a moment

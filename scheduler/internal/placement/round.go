@@ -115,21 +115,22 @@ func (a *assigner) replace(ended []endedWork) {
 
 // AssignNew assigns a new task in the entry that queues it, if the task is ready, a node has room, and no
 // other task waits in the queue.
-func (r *Round) AssignNew(n *fsm.NewTask) {
+func (r *Round) AssignNew(n *fsm.NewTask, owner string) {
 	n.NodeBoot = nil // a repeated command may still have the node of the first try
 	if n.DelayMs <= 0 && n.EtaMs <= r.entry.ClockMs && len(n.After) == 0 {
-		n.NodeBoot = r.AssignReady(n.Key, n)
+		n.NodeBoot = r.AssignReady(n.Key, n, owner)
 	}
 	n.Unconfirmed = n.NodeBoot != nil && r.mustConfirm(r.QueueOf(n), n.NodeBoot, n.Retry)
 }
 
 // AssignReady returns the node for a new task that waits for nothing, such as a first step. It returns nil if
 // the task must wait for its turn, or may get a cached result.
-func (r *Round) AssignReady(key []byte, n *fsm.NewTask) *fsm.NodeBoot {
+func (r *Round) AssignReady(key []byte, n *fsm.NewTask, owner string) *fsm.NodeBoot {
 	if n.Cache != nil || r.isLimited(n.Type, n.Limit) {
 		return nil
 	}
-	return r.assignFirst(r.QueueOf(n), key, n.Type, wishes{timeoutMs: n.TimeoutMs, files: n.Files, priority: n.Priority})
+	want := wishes{owner: owner, timeoutMs: n.TimeoutMs, files: n.Files, priority: n.Priority}
+	return r.assignFirst(r.QueueOf(n), key, n.Type, want)
 }
 
 // AssignStep assigns the task of a step, or its new parts, in the entry that makes them ready.
@@ -158,7 +159,7 @@ func (r *Round) AssignStep(c *fsm.StepRun) {
 			continue
 		}
 		key := fsm.Key(c.FirstKey).At(n.Part)
-		want := wishes{timeoutMs: step.TimeoutMs, files: step.Files, priority: step.Priority}
+		want := wishes{owner: step.Owner, timeoutMs: step.TimeoutMs, files: step.Files, priority: step.Priority}
 		n.NodeBoot = r.assignFirst(queue, key[:], step.Type, want)
 	}
 }
@@ -243,7 +244,7 @@ func (r *Round) AssignRest(cmds []*fsm.Command) bool {
 			switch {
 			case n.NodeBoot != nil:
 			case r.paceOf(n.Type).ahead > 0:
-				r.AssignNew(n)
+				r.AssignNew(n, c.Actor.GetUser())
 			default:
 				r.pending[r.QueueOf(n)]++
 			}
@@ -268,6 +269,7 @@ func (r *Round) mustConfirm(queue fsm.QueueKey, node *fsm.NodeBoot, retry *fsm.R
 
 // wishes is what one task asks of its node, beyond what all tasks in its queue need.
 type wishes struct {
+	owner     string      // the node must serve this user
 	timeoutMs int64       // the node must have that much time left; 0 if the task declares no timeout
 	avoid     uint32      // the node of its last attempt
 	files     []*fsm.File // nodes that have them are preferred
@@ -277,7 +279,7 @@ type wishes struct {
 
 // wishesOf returns the wishes of a task's next attempt.
 func (r *Round) wishesOf(task *fsm.Task) wishes {
-	w := wishes{timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
+	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
 	w.avoid = task.NodeBoot.GetNode()
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {

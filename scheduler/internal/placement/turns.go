@@ -272,6 +272,10 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, ok bool) {
 			r.turns.leave(queue)
 			continue
 		}
+		if !r.hasRoomForOwner(task) {
+			user.removeLines(func(s *pendingLine) bool { return s.Line == task.Line })
+			continue
+		}
 		if r.passOver(best) {
 			continue
 		}
