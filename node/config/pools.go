@@ -1,0 +1,191 @@
+package config
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"pytasks/fsm"
+	"pytasks/node/internal/yamlfile"
+	"pytasks/taskpacks/typo"
+)
+
+// Pools is a list of pools in YAML or JSON.
+type Pools string
+
+// Pool says how the leader gets one more machine of some size.
+type Pool struct {
+	Name string
+	// Command starts one machine, and Cancel, which may be empty, ends it. Both are a program and its arguments.
+	Command, Cancel []string
+	// Max limits the machines that are ordered or running.
+	Max int
+	// CPUs, Memory, GPUs, Labels, IdleExit and TimeLimit are the options of its nodes. Default IdleExit: 5m.
+	CPUs, GPUs          int
+	Memory              int64
+	Labels              []string
+	IdleExit, TimeLimit time.Duration
+	// StartTimeout is how long a node may take to join. Default: 15m.
+	StartTimeout time.Duration
+	// Users and Packs limit its nodes to their tasks. Empty means all.
+	Users, Packs []string
+}
+
+// MaxStartTimeout limits Pool.StartTimeout, which is how long an invitation lasts.
+const MaxStartTimeout = 7 * 24 * time.Hour
+
+const maxPools, maxPoolSize, maxPoolsBytes = 32, 1000, 64 << 10
+
+var poolName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,31}$`)
+
+// Parse returns the pools.
+func (p Pools) Parse() ([]Pool, error) {
+	if len(p) > maxPoolsBytes {
+		return nil, fmt.Errorf("the pools have more than %d KiB; put long commands into scripts", maxPoolsBytes>>10)
+	}
+	list, err := yamlfile.Parse([]byte(p))
+	if err != nil || list == nil {
+		return nil, err
+	}
+	pools, _, err := parsePools(list)
+	return pools, err
+}
+
+// public returns the pools for Write.
+func (p Pools) public() any {
+	if list, err := yamlfile.Parse([]byte(p)); err == nil && list != nil {
+		return list
+	}
+	return []string{}
+}
+
+// poolsInFile returns the value of the key pools as text, or an error and its line.
+func poolsInFile(list *yaml.Node) (values []string, line int, err error) {
+	if _, line, err = parsePools(list); err != nil {
+		return nil, line, err
+	}
+	text, err := yaml.Marshal(list)
+	return []string{string(text)}, list.Line, err
+}
+
+// parsePools also returns the line of an error.
+func parsePools(list *yaml.Node) (pools []Pool, line int, err error) {
+	if list.Tag == "!!null" {
+		return nil, 0, nil
+	}
+	isOther := func(n *yaml.Node) bool { return n.Kind != yaml.MappingNode }
+	if list.Kind != yaml.SequenceNode || len(list.Content) > maxPools || slices.ContainsFunc(list.Content, isOther) {
+		return nil, list.Line, fmt.Errorf("write a list of at most %d pools, each beginning with `- name: NAME`", maxPools)
+	}
+	for _, item := range list.Content {
+		p := Pool{IdleExit: 5 * time.Minute, StartTimeout: 15 * time.Minute}
+		seen := map[string]bool{}
+		for pair := range slices.Chunk(item.Content, 2) {
+			key := strings.ReplaceAll(pair[0].Value, "_", "-")
+			if seen[key] {
+				return nil, pair[0].Line, fmt.Errorf("%q is set twice; keep one of the two", key)
+			}
+			if seen[key], err = true, p.set(key, pair[1]); err != nil {
+				return nil, pair[0].Line, err
+			}
+		}
+		if slices.ContainsFunc(pools, func(other Pool) bool { return other.Name == p.Name }) {
+			return nil, item.Line, fmt.Errorf("two pools have the name %s; rename one", p.Name)
+		}
+		if err := p.check(); err != nil {
+			return nil, item.Line, fmt.Errorf("pool %q: %w", p.Name, err)
+		}
+		pools = append(pools, p)
+	}
+	return pools, 0, nil
+}
+
+func (p *Pool) set(key string, value *yaml.Node) error {
+	fields := map[string]any{
+		"name": &p.Name, "command": &p.Command, "cancel": &p.Cancel, "max": &p.Max,
+		"cpus": &p.CPUs, "memory": &p.Memory, "gpus": &p.GPUs, "labels": &p.Labels, "users": &p.Users, "packs": &p.Packs,
+		"idle-exit": &p.IdleExit, "time-limit": &p.TimeLimit, "start-timeout": &p.StartTimeout,
+	}
+	field := &setting{ptr: fields[key]}
+	if field.ptr == nil {
+		return fmt.Errorf("a pool has no key %q%s", key, typo.Hint(key, slices.Sorted(maps.Keys(fields))))
+	}
+	texts, err := yamlValues(value)
+	list, isList := field.ptr.(*[]string)
+	switch {
+	case err != nil:
+		return fmt.Errorf("%s: %w", key, err)
+	case value.Kind == yaml.AliasNode:
+		return fmt.Errorf("%s: write the value itself instead of an alias", key)
+	case !isList && value.Kind != yaml.ScalarNode:
+		return fmt.Errorf("%s: write a single value", key)
+	case key == "command" || key == "cancel":
+		if len(texts) == 0 || strings.TrimSpace(texts[0]) == "" {
+			return fmt.Errorf("%s is empty; write a line for the shell, or a list of a program and its arguments", key)
+		}
+		if *list = texts; value.Kind == yaml.ScalarNode {
+			*list = []string{"/bin/sh", "-c", texts[0]}
+		}
+		return nil
+	}
+	for _, text := range texts {
+		if err := field.Set(text); err != nil {
+			return fmt.Errorf("%s: %q %w", key, text, err)
+		}
+	}
+	if isList && len(*list) == 0 && key != "labels" {
+		return fmt.Errorf("%s is empty; list some, or omit it to allow all", key)
+	}
+	return nil
+}
+
+func (p *Pool) check() error {
+	isBadUser := func(name string) bool { return !fsm.ValidUserName(name) }
+	isBadPack := func(name string) bool { return strings.ContainsAny(name, ".@* ") }
+	switch {
+	case !poolName.MatchString(p.Name):
+		return errors.New("name needs 1 to 32 lower-case letters, digits and dashes, such as `name: slurm`")
+	case p.Command == nil:
+		return errors.New("command is missing; it starts one machine, such as `sbatch --wrap \"pytasks start\"`")
+	case p.Max < 1 || p.Max > maxPoolSize:
+		return fmt.Errorf("set max to the largest number of machines, from 1 to %d", maxPoolSize)
+	case p.CPUs < 1 || p.CPUs > 1<<16:
+		return errors.New("set cpus to the number of CPUs of one machine, from 1 to 65536")
+	case p.Memory < 0 || p.GPUs < 0:
+		return errors.New("memory and gpus must not be negative")
+	case p.IdleExit < minIdleExit:
+		return fmt.Errorf("idle-exit is too short; use %s or more, such as 5m", minIdleExit)
+	case p.TimeLimit != 0 && p.TimeLimit < minTimeLimit:
+		return fmt.Errorf("time-limit is too short; use %s or more, such as 4h, or omit it", minTimeLimit)
+	case p.StartTimeout < time.Second || p.StartTimeout > MaxStartTimeout:
+		return fmt.Errorf("start-timeout must be from 1s to %s", ShortDuration(MaxStartTimeout))
+	case len(p.Users) > fsm.MaxInvitedNames || slices.ContainsFunc(p.Users, isBadUser):
+		return fmt.Errorf("users must be at most %d names of users", fsm.MaxInvitedNames)
+	case len(p.Packs) > fsm.MaxInvitedNames || slices.ContainsFunc(p.Packs, isBadPack):
+		return fmt.Errorf("packs must be at most %d names of packs, such as shop", fsm.MaxInvitedNames)
+	}
+	if err := (&Config{Labels: p.Labels}).checkLabels(); err != nil {
+		return errors.New(strings.Replace(err.Error(), "--label", "labels:", 1))
+	}
+	return nil
+}
+
+// PoolEnviron returns an environment without the options and secrets of this node, and without the variables that
+// it passes on to tasks. Batch systems copy the environment of a pool's command to other machines.
+func (c *Config) PoolEnviron(environ []string) []string {
+	own := []string{"JWT_PRIVATE_PEM", "JWT_PUBLIC_PEM", "CREDENTIALS_DIRECTORY", "NOTIFY_SOCKET", "XDG_RUNTIME_DIR"}
+	for _, o := range Options(c) {
+		own = append(own, o.alias)
+	}
+	return slices.DeleteFunc(slices.Clone(environ), func(entry string) bool {
+		name, _, _ := strings.Cut(entry, "=")
+		return strings.HasPrefix(strings.ToUpper(name), "PYTASKS_") || slices.Contains(own, name) ||
+			slices.Contains(c.TaskEnv, name)
+	})
+}

@@ -1,0 +1,160 @@
+package pool
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"pytasks/node/config"
+)
+
+const (
+	// maxOutput is how much of the end of each stream a failure shows, in bytes.
+	maxOutput = 800
+	// maxOutputFile is the size at which the file of a stream is emptied.
+	maxOutputFile = 1 << 20
+	// killAfter is how long a command has between SIGTERM and SIGKILL.
+	killAfter = 10 * time.Second
+)
+
+// invitationText matches invitations, which a script may print with set -x.
+var invitationText = regexp.MustCompile(`pti\d+_[\w-]*`)
+
+// nodeOptions returns the variables with which "pytasks start" becomes a node of a pool.
+func nodeOptions(p *config.Pool, name, invitation string) []string {
+	env := []string{
+		"PYTASKS_JOIN=" + invitation, "PYTASKS_NAME=" + name, "PYTASKS_IDLE_EXIT=" + config.ShortDuration(p.IdleExit),
+		"PYTASKS_CPUS=" + strconv.Itoa(p.CPUs), "PYTASKS_GPUS=" + strconv.Itoa(p.GPUs),
+	}
+	if p.Memory > 0 {
+		env = append(env, "PYTASKS_MEMORY="+strconv.FormatInt(p.Memory, 10))
+	}
+	if len(p.Labels) > 0 {
+		env = append(env, "PYTASKS_LABEL="+strings.Join(p.Labels, ","))
+	}
+	if p.TimeLimit > 0 {
+		env = append(env, "PYTASKS_TIME_LIMIT="+config.ShortDuration(p.TimeLimit))
+	}
+	return env
+}
+
+// process is a command of a pool that was started.
+type process struct {
+	cmd            *exec.Cmd
+	stdout, stderr *os.File      // have no names
+	done           chan struct{} // closed when the command has returned
+	err            error         // set before that
+}
+
+// start starts a command with some variables besides environ. Its standard input sets the same variables in a shell,
+// because ssh passes no environment. dir is a folder for temporary files.
+func start(args, environ, variables []string, dir string) (*process, error) {
+	p := &process{cmd: exec.Command(args[0], args[1:]...), done: make(chan struct{})}
+	stdin, script, err := os.Pipe()
+	if err != nil {
+		return nil, err
+	}
+	defer stdin.Close()
+	for _, v := range variables { // these are a few KiB at most, which a pipe holds
+		name, value, _ := strings.Cut(v, "=")
+		fmt.Fprintf(script, "export %s='%s'\n", name, strings.ReplaceAll(value, "'", `'\''`))
+	}
+	var errOut, errErr error
+	p.stdout, errOut = namelessFile(dir)
+	p.stderr, errErr = namelessFile(dir)
+	if err = errors.Join(script.Close(), errOut, errErr); err == nil {
+		p.cmd.Stdin, p.cmd.Stdout, p.cmd.Stderr = stdin, p.stdout, p.stderr
+		p.cmd.Env, p.cmd.SysProcAttr = slices.Concat(environ, variables), &syscall.SysProcAttr{Setsid: true}
+		err = p.cmd.Start()
+	}
+	if err != nil {
+		p.close()
+		return nil, err
+	}
+	go func() { // the command may outlive this process, so nobody waits for this goroutine
+		p.err = p.cmd.Wait()
+		close(p.done)
+	}()
+	return p, nil
+}
+
+// namelessFile returns a file to which processes append, and that is gone once all of them have closed it.
+func namelessFile(dir string) (*os.File, error) {
+	f, err := os.CreateTemp(dir, "pool-")
+	if err != nil {
+		return nil, err
+	}
+	defer os.Remove(f.Name())
+	defer f.Close()
+	return os.OpenFile(f.Name(), os.O_RDWR|os.O_APPEND, 0)
+}
+
+func (p *process) close() {
+	_ = p.stdout.Close()
+	_ = p.stderr.Close()
+}
+
+func (p *process) isRunning() bool {
+	select {
+	case <-p.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// stop ends the command and its children, unless it has returned.
+func (p *process) stop() {
+	for _, signal := range []syscall.Signal{syscall.SIGTERM, syscall.SIGKILL} {
+		if p.isRunning() {
+			_ = syscall.Kill(-p.cmd.Process.Pid, signal)
+		}
+		select {
+		case <-p.done:
+		case <-time.After(killAfter):
+		}
+	}
+}
+
+// trim empties the files if a node in the foreground has filled them with its log.
+func (p *process) trim() {
+	for _, f := range []*os.File{p.stdout, p.stderr} {
+		if info, err := f.Stat(); err == nil && info.Size() > maxOutputFile {
+			_ = f.Truncate(0)
+		}
+	}
+}
+
+// output returns the end of what the command has printed. p may be nil.
+func (p *process) output() string {
+	if p == nil {
+		return ""
+	}
+	return strings.TrimSpace(tail(p.stdout) + "\n" + tail(p.stderr))
+}
+
+// job returns the last line of the standard output.
+func (p *process) job() string {
+	text := tail(p.stdout)
+	return strings.TrimSpace(text[strings.LastIndexByte(text, '\n')+1:])
+}
+
+// tail returns the end of a file as text, without invitations.
+func tail(f *os.File) string {
+	info, err := f.Stat()
+	if err != nil {
+		return ""
+	}
+	const more = 16 << 10 // so that the cut below is not inside an invitation whose start was not read
+	data, _ := io.ReadAll(io.NewSectionReader(f, max(0, info.Size()-more), more))
+	text := strings.TrimSpace(invitationText.ReplaceAllString(string(data), "***"))
+	return strings.ToValidUTF8(strings.ReplaceAll(text[max(0, len(text)-maxOutput):], "\x00", ""), "")
+}

@@ -1,0 +1,46 @@
+package pool
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+func run(t *testing.T, line string, variables ...string) *process {
+	t.Helper()
+	dir := t.TempDir()
+	p, err := start([]string{"/bin/sh", "-c", line}, []string{"PATH=" + os.Getenv("PATH")}, variables, dir)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(p.close)
+	if files, _ := os.ReadDir(dir); len(files) > 0 {
+		t.Errorf("got the files %v, want none", files)
+	}
+	return p
+}
+
+// TestVariablesOnStandardInput does what ssh does: it passes on the input, but not the environment.
+func TestVariablesOnStandardInput(t *testing.T) {
+	const text = `it's $(echo x) "y" \n`
+	p := run(t, `env -i /bin/sh -c 'eval "$(/bin/cat)"; printf %s "$A"'`, "A="+text)
+	if <-p.done; p.err != nil || p.job() != text {
+		t.Errorf("got %q and %v, want %q", p.output(), p.err, text)
+	}
+}
+
+func TestOutput(t *testing.T) {
+	p := run(t, `seq 100000; echo "job 7"; echo "+ ssh $PYTASKS_JOIN failed" >&2; exit 3`, "PYTASKS_JOIN=pti1_a-B_9")
+	<-p.done
+	got := p.output()
+	if !strings.HasSuffix(got, "100000\njob 7\n+ ssh *** failed") || len(got) > 2*maxOutput || p.job() != "job 7" || p.err == nil {
+		t.Errorf("got %q, the job %q and %v, want the end of both streams without the invitation", got, p.job(), p.err)
+	}
+}
+
+func TestStop(t *testing.T) {
+	p := run(t, "sleep 1000; true")
+	if p.stop(); p.isRunning() {
+		t.Error("the command still runs")
+	}
+}

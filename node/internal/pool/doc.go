@@ -1,0 +1,16 @@
+// Package pool orders machines while tasks wait. A pool is an operator's command with a size and a maximum.
+//
+// decide.go has all rules, and does no I/O. pool.go applies them once a second on the leader, command.go runs the
+// commands, and status.go shows the result.
+//
+// An order is a single-use invitation, which is in the log before the command runs. So a new leader knows all orders,
+// and their failures, without asking the old one or the batch system. If the leader dies between the two steps, the
+// order runs into its start timeout.
+//
+// An order counts towards the maximum until its machine is known to be gone. HyperQueue asks Slurm about its jobs, but
+// we have no drivers. So a machine that never joins counts until the pool's cancel command has succeeded, and without
+// one until an operator revokes the invitation. That can block a pool, but never runs up a bill.
+//
+// Commands get a session of their own, and write to files. With a pipe or the node's terminal, a command that stays in
+// the foreground, such as ssh, would end with the leader, and take a working node with it.
+package pool
