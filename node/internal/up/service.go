@@ -1,0 +1,333 @@
+package up
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"os/signal"
+	"os/user"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"pytasks/node/client"
+)
+
+// The files in the folder of a node; see the package's comment.
+const (
+	programFile = "pytasks"
+	configFile  = "node.yaml"
+	optionsFile = "options.yaml"
+	secretFile  = "secret"
+	dataFolder  = "data"
+	recordFile  = "up.json"
+	lockFile    = "up.lock" // of the agent
+	logFile     = "node.log"
+	runFolder   = "run"
+	serviceFile = "run/service.json" // has a service
+	runningFile = "run/lock"         // of the supervisor
+	exitFile    = "run/exit"         // why the node last ended by itself
+
+	maxLog = 10 << 20 // bytes in each of two files
+	poll   = 100 * time.Millisecond
+)
+
+func binaryFile(digest string) string { return "bin/pytasks-" + digest[:16] }
+
+// folder is the absolute path of a node's folder.
+type folder string
+
+func (f folder) path(name string) string { return filepath.Join(string(f), name) }
+
+// service says how the supervisor runs the node.
+type service struct {
+	Env         []string
+	StopTimeout time.Duration // from SIGTERM to SIGKILL
+}
+
+// lock locks a file until it is closed. Unlike flock, this kind of lock can name its process.
+func lock(path string) (*os.File, error) {
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_RDWR, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	if err := syscall.FcntlFlock(file.Fd(), syscall.F_SETLK, &syscall.Flock_t{Type: syscall.F_WRLCK}); err != nil {
+		return nil, errors.Join(fmt.Errorf("lock %s: %w", path, err), file.Close())
+	}
+	return file, nil
+}
+
+// supervisor returns the process id of the running supervisor, or 0.
+func (f folder) supervisor() int {
+	file, err := os.Open(f.path(runningFile))
+	if err != nil {
+		return 0
+	}
+	defer file.Close()
+	held := syscall.Flock_t{Type: syscall.F_WRLCK}
+	if syscall.FcntlFlock(file.Fd(), syscall.F_GETLK, &held) != nil || held.Type == syscall.F_UNLCK {
+		return 0
+	}
+	return max(0, int(held.Pid))
+}
+
+// Supervise runs the node in a folder, and starts it again whenever it ends. It stops the node and returns when ctx
+// ends or the folder is deleted.
+func Supervise(ctx context.Context, dir string) error {
+	f, s := folder(dir), service{}
+	if err := readJSON(f.path(serviceFile), &s); err != nil {
+		return err
+	}
+	held, err := lock(f.path(runningFile))
+	if err != nil {
+		return fmt.Errorf("the node may be running already: %w", err)
+	}
+	defer held.Close()
+	signal.Notify(make(chan os.Signal, 1), syscall.SIGHUP) // the node would inherit signal.Ignore
+	runtime.LockOSThread()                                 // see endWithParent
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	go func() {
+		for client.Pause(ctx, time.Second) == nil {
+			if _, err := os.Stat(held.Name()); errors.Is(err, os.ErrNotExist) {
+				stop()
+			}
+		}
+	}()
+	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
+		started, output := time.Now(), &tail{echo: boundedLog(f.path(logFile))}
+		err := f.runNode(ctx, s, output)
+		if ctx.Err() != nil {
+			return nil
+		}
+		if time.Since(started) > time.Minute {
+			pause = time.Second
+		}
+		_ = os.WriteFile(f.path(exitFile), fmt.Appendf(nil, "%s (%v)", output.last(1), err), 0o600)
+		fmt.Fprintf(output, "%s the node has ended (%v); starting it again in %s\n",
+			time.Now().Format(time.RFC3339), err, pause)
+		if client.Pause(ctx, pause) != nil {
+			return nil
+		}
+	}
+}
+
+func (f folder) runNode(ctx context.Context, s service, output io.Writer) error {
+	r, w, err := os.Pipe()
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	node := exec.CommandContext(ctx, f.path(programFile), "start", "--config", f.path(configFile))
+	node.Dir, node.Env, node.Stdout, node.Stderr, node.SysProcAttr = string(f), s.Env, w, w, endWithParent()
+	node.Cancel, node.WaitDelay = func() error { return node.Process.Signal(syscall.SIGTERM) }, s.StopTimeout
+	ended := make(chan error)
+	if err = errors.Join(node.Start(), w.Close()); err != nil {
+		return err
+	}
+	go func() {
+		err := node.Wait()
+		_ = r.SetReadDeadline(time.Now().Add(time.Second)) // its children may still have the pipe
+		ended <- err
+	}()
+	_, _ = io.Copy(output, r)
+	return cmp.Or(<-ended, errors.New("exit status 0"))
+}
+
+// boundedLog is the path of a file that is renamed when it is full.
+type boundedLog string
+
+func (l boundedLog) Write(p []byte) (int, error) {
+	if info, err := os.Stat(string(l)); err == nil && info.Size()+int64(len(p)) > maxLog {
+		if err := os.Rename(string(l), string(l)+".1"); err != nil {
+			return 0, err
+		}
+	}
+	file, err := os.OpenFile(string(l), os.O_CREATE|os.O_WRONLY|os.O_APPEND, 0o600)
+	if err != nil {
+		return 0, err
+	}
+	defer file.Close()
+	return file.Write(p)
+}
+
+// start starts the supervisor so that it outlives the login.
+func (f folder) start() error {
+	_ = os.Remove(f.path(exitFile))
+	if _, err := command("", "systemctl", "--user", "start", filepath.Base(f.unit())); err != nil {
+		cmd := exec.Command(f.path(programFile), "host", "run", string(f))
+		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+		if err := cmd.Start(); err != nil {
+			return err
+		}
+		go cmd.Wait() // only matters if it ends before this process
+	}
+	for deadline := time.Now().Add(time.Minute); f.supervisor() == 0; time.Sleep(poll / 5) {
+		if time.Now().After(deadline) {
+			return fmt.Errorf("the supervisor did not start; to see why, run: %s", f.commandLine())
+		}
+	}
+	return nil
+}
+
+// stop stops the node gracefully, if it runs. The supervisor limits how long that takes.
+func (f folder) stop() error {
+	pid, s := f.supervisor(), service{}
+	if pid == 0 {
+		return nil
+	}
+	_ = readJSON(f.path(serviceFile), &s)
+	err := syscall.Kill(pid, syscall.SIGTERM)
+	for deadline := time.Now().Add(s.StopTimeout + time.Minute); f.supervisor() == pid; time.Sleep(poll / 5) {
+		if err != nil || time.Now().After(deadline) {
+			return errors.Join(fmt.Errorf("cannot stop the node; end process %d yourself", pid), err)
+		}
+	}
+	return nil
+}
+
+func (f folder) commandLine() string {
+	return fmt.Sprintf("'%s' host run '%s'", f.path(programFile), f)
+}
+
+// unit returns the file of the node's systemd service.
+func (f folder) unit() string {
+	return filepath.Join(os.Getenv("HOME"), ".config/systemd/user", "pytasks-"+nodeName(filepath.Base(string(f)))+".service")
+}
+
+const unitText = `# Written by pytasks up, and removed by pytasks down.
+[Unit]
+Description=pytasks node
+%s
+[Service]
+ExecStart=%s
+Restart=on-failure
+RestartSec=2s
+# A task that runs out of memory must not stop the node.
+OOMPolicy=continue
+KillMode=mixed
+# The supervisor has its own limit.
+TimeoutStopSec=infinity
+TasksMax=infinity
+
+[Install]
+WantedBy=default.target
+`
+
+// enable makes the node start when the machine boots. Otherwise, the error says what that would need.
+func (f folder) enable() error {
+	if strings.ContainsAny(string(f), "'%$\\\n") {
+		return fmt.Errorf("systemd and cron cannot use the path %q; choose a plain one with --dir", f)
+	}
+	if f.enableUnit() == nil {
+		_ = f.setCron(false) // most machines with systemd have no such entry
+		return nil
+	}
+	err := f.setCron(true)
+	if err != nil {
+		name := "USER"
+		if u, err := user.Current(); err == nil {
+			name = u.Username
+		}
+		return fmt.Errorf("ask an administrator for `loginctl enable-linger %s`, or for a crontab (%w), "+
+			"and run `pytasks up` again", name, err)
+	}
+	return nil
+}
+
+func (f folder) enableUnit() error {
+	if _, err := command("", "systemctl", "--user", "show-environment"); err != nil {
+		return err
+	}
+	// Without lingering, systemd runs a user's services only during a login.
+	if out, _ := command("", "loginctl", "show-user", fmt.Sprint(os.Getuid()), "-p", "Linger"); out != "Linger=yes\n" {
+		if _, err := command("", "loginctl", "--no-ask-password", "enable-linger"); err != nil {
+			return err
+		}
+	}
+	condition := ""
+	if host, _ := os.Hostname(); isOnNetwork(os.Getenv("HOME")) { // other machines see this unit too
+		condition = "ConditionHost=" + host + "\n"
+	}
+	err := os.MkdirAll(filepath.Dir(f.unit()), 0o700)
+	if err == nil {
+		err = replace(f.unit(), fmt.Appendf(nil, unitText, condition, f.commandLine()))
+	}
+	if err == nil {
+		_, err = command("", "systemctl", "--user", "enable", f.unit())
+	}
+	if err != nil {
+		_ = os.Remove(f.unit())
+	}
+	return err
+}
+
+// disable reverts enable, except for lingering, which other services may need.
+func (f folder) disable() error {
+	_, _ = command("", "systemctl", "--user", "disable", filepath.Base(f.unit())) // removing the file is enough
+	return errors.Join(os.RemoveAll(f.unit()), f.setCron(false))
+}
+
+// setCron adds or removes the node's line in the user's crontab.
+func (f folder) setCron(wanted bool) error {
+	old, err := command("", "crontab", "-l")
+	if err != nil && !wanted {
+		return nil
+	}
+	if err != nil && !strings.Contains(err.Error(), "no crontab") && !strings.Contains(err.Error(), "No such file") {
+		return err // writing now could delete the user's entries
+	}
+	line := "@reboot " + f.commandLine() + "\n"
+	if strings.Contains(old, line) == wanted {
+		return nil
+	}
+	text := strings.ReplaceAll(old, line, "")
+	if wanted {
+		text = line + old
+	}
+	_, err = command(text, "crontab", "-")
+	return err
+}
+
+// endsAtLogout reports whether the machine kills the processes of a login when it ends.
+func (f folder) endsAtLogout() bool {
+	out, _ := command("", "busctl", "get-property", "org.freedesktop.login1", "/org/freedesktop/login1",
+		"org.freedesktop.login1.Manager", "KillUserProcesses")
+	return out == "b true\n" && !exists(f.unit())
+}
+
+// command runs a tool of the system, and returns its output. An error has its last message.
+func command(input, name string, args ...string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	defer cancel()
+	cmd, stderr := exec.CommandContext(ctx, name, args...), &tail{}
+	cmd.Stdin, cmd.Stderr, cmd.Env, cmd.WaitDelay = strings.NewReader(input), stderr, append(os.Environ(), "LC_ALL=C"), time.Second
+	out, err := cmd.Output()
+	if text := stderr.last(2); err != nil && text != "" {
+		err = errors.New(text)
+	}
+	return string(out), err
+}
+
+// isOnNetwork reports whether Linux has a path on NFS, SMB, AFS, Ceph, Lustre, GPFS or BeeGFS.
+func isOnNetwork(path string) bool {
+	var fs syscall.Statfs_t
+	kinds := []uint32{0x6969, 0xff534d42, 0xfe534d42, 0x5346414f, 0xc36400, 0xbd00bd0, 0x47504653, 0x19830326}
+	return syscall.Statfs(path, &fs) == nil && slices.Contains(kinds, uint32(fs.Type))
+}
+
+func readJSON(path string, v any) error {
+	text, err := os.ReadFile(path)
+	if err == nil && json.Unmarshal(text, v) != nil {
+		return fmt.Errorf("%s is damaged; delete it, and run `pytasks up` again", path)
+	}
+	return err
+}

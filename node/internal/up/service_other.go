@@ -1,0 +1,8 @@
+//go:build !linux
+
+package up
+
+import "syscall"
+
+// endWithParent can do nothing here. A node whose supervisor was killed ends when it next writes to its log.
+func endWithParent() *syscall.SysProcAttr { return nil }
