@@ -73,6 +73,7 @@ type SecretsState interface {
 	SigningKeys() *fsm.SigningKeys
 	EnvVariables() []*fsm.EnvVariable
 	Webhooks() []*fsm.Webhook
+	Authority() *fsm.Authority
 }
 
 // OpenSecrets loads the secrets that this node has saved. If the operator's file has changed since
@@ -477,13 +478,13 @@ func openRotation(all []secret.Secret, r *fsm.SecretRotation) (from, to secret.S
 	return all[iFrom], to, nil
 }
 
-// sealsAnything reports whether the secret with this id still encrypts a signing key, a variable or
-// the key of a webhook.
+// sealsAnything reports whether the secret with this id still encrypts a signing key, a variable, or
+// the key of a webhook or of the authority.
 func sealsAnything(state SecretsState, id string) bool {
 	key := func(k *fsm.SigningKey) bool { return k.SealedBy == id }
 	variable := func(v *fsm.EnvVariable) bool { return v.SealedBy == id }
 	webhook := func(w *fsm.Webhook) bool { return w.SealedBy == id }
-	return slices.ContainsFunc(state.SigningKeys().GetKeys(), key) ||
+	return slices.ContainsFunc(state.SigningKeys().GetKeys(), key) || state.Authority().GetSealedBy() == id ||
 		slices.ContainsFunc(state.EnvVariables(), variable) || slices.ContainsFunc(state.Webhooks(), webhook)
 }
 

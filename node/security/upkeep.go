@@ -50,6 +50,7 @@ type Upkeep struct {
 
 	firstUserUnknown bool        // the first user may exist, although creating it failed; used by Lead only
 	passwordSaved    atomic.Bool // the cluster has users, and this node has no draft of the password
+	hadAuthority     atomic.Bool // see authorityIsReady
 }
 
 // NewUpkeep returns the upkeep of a node.
@@ -72,6 +73,9 @@ func (u *Upkeep) Observe(c fsm.Changes) {
 		notify(u.cfg.Secrets.wake)
 		notify(u.wake)
 	}
+	if u.lacksAuthority() { // the cluster level may have risen
+		notify(u.wake)
+	}
 	if c.Users || c.Reset {
 		notify(u.usersChanged)
 	}
@@ -81,7 +85,9 @@ func (u *Upkeep) Observe(c fsm.Changes) {
 func (u *Upkeep) Lead(ctx context.Context, _ uint64) error {
 	tick := time.NewTicker(upkeepEvery)
 	defer tick.Stop()
-	steps := []func(context.Context) error{u.createFirstUser, u.updateKeys, u.updateEnv, u.updateWebhooks, u.advanceRotation}
+	steps := []func(context.Context) error{
+		u.updateAuthority, u.createFirstUser, u.updateKeys, u.updateEnv, u.updateWebhooks, u.advanceRotation,
+	}
 	logged := make([]string, len(steps)) // the last error of each step, "" after it succeeded
 	for {
 		for i, step := range steps {

@@ -81,7 +81,17 @@ func (u *Upkeep) createFirstUser(ctx context.Context) error {
 // LoginWorks reports whether the first user can log in at this node. The node is not ready before
 // that.
 func (u *Upkeep) LoginWorks() bool {
-	return u.passwordSaved.Load() && (u.cfg.Keys.given != nil || len(u.cfg.State.SigningKeys().GetKeys()) > 0)
+	return u.passwordSaved.Load() && (u.cfg.Keys.given != nil || len(u.cfg.State.SigningKeys().GetKeys()) > 0) &&
+		u.authorityIsReady()
+}
+
+// authorityIsReady reports whether a new cluster has its authority. It stays true, so that the nodes of an upgraded
+// cluster remain ready while the leader creates one.
+func (u *Upkeep) authorityIsReady() bool {
+	if !u.lacksAuthority() {
+		u.hadAuthority.Store(true)
+	}
+	return u.hadAuthority.Load()
 }
 
 func (u *Upkeep) draft() string { return u.passwordFile + ".draft" }
