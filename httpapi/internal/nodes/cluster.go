@@ -123,9 +123,18 @@ func (a *API) removeNode(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return changeNode(c, "removed", func(ctx context.Context, name string) error {
+	removed := wire.RemovedNode{Name: c.Param("name"), Status: "removed"}
+	_, err = changeNode(c, removed.Status, func(ctx context.Context, name string) (err error) {
+		if inviter, ok := a.Cluster.(Inviter); ok {
+			removed.Message, err = inviter.RemoveWithReport(ctx, name, force)
+			return err
+		}
 		return a.Cluster.Remove(ctx, name, force)
 	})
+	if err != nil {
+		return nil, err
+	}
+	return removed, nil
 }
 
 // drainNode is POST /nodes/:name/drain.

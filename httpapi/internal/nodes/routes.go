@@ -27,7 +27,7 @@ type API struct {
 // Routes returns the operations of this package.
 func (a *API) Routes() []rest.Route {
 	metrics := promhttp.HandlerFor(a.Registry, promhttp.HandlerOpts{MaxRequestsInFlight: maxScrapes})
-	return []rest.Route{
+	return append([]rest.Route{
 		{
 			Method: "GET", Pattern: "/ping", Needs: rest.Public, NoLog: true, Handle: ping,
 			ID: "ping", Summary: "Check that this process answers", Answer: wire.Ping{},
@@ -78,7 +78,8 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "DELETE", Pattern: "/nodes/:name", Needs: auth.NodesWrite, Handle: a.removeNode,
 			ID: "removeNode", Summary: "Remove a node that will not come back; ?force=true also removes a running node",
-			Params: []openapi.Param{evictParam}, Answer: wire.Done{},
+			Doc:    "An invited node needs no force. It loses its credential, and the invitation that it came with is revoked.",
+			Params: []openapi.Param{evictParam}, Answer: wire.RemovedNode{},
 			Errors: rest.Codes(rest.WriteErrors, wire.CodeNotFound, "unsafe", "copying", "node_alive"),
 		},
 		{
@@ -99,7 +100,7 @@ func (a *API) Routes() []rest.Route {
 			ID: "metrics", Summary: "Get metrics for Prometheus, which may use HTTP Basic instead of a token",
 			Params: metricsParams, Answer: rest.PlainText, Errors: rest.Codes(rest.ReadErrors, wire.CodeCredentials),
 		},
-	}
+	}, a.invitationRoutes()...)
 }
 
 // maxScrapes is how many requests for /metrics are served at once.

@@ -18,6 +18,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/wire"
+	"pytasks/node/internal/invite"
 	"pytasks/node/storage"
 	"pytasks/scheduler"
 )
@@ -54,6 +55,7 @@ type NodesConfig struct {
 	Queue         *fsm.Queue
 	Cluster       Membership
 	Disk          *storage.Disk
+	Issuer        *invite.Issuer
 	PackNames     func(*fsm.Node) []string // returns the packs of a node as users see them
 	Registered    func() bool              // reports whether this boot's registration has reached State
 	LoginWorks    func() bool              // reports whether the first user and the token keys exist
@@ -186,7 +188,20 @@ func (a *Nodes) WhyNoNode(where string, needs fsm.Amounts) string {
 // Remove removes a node that will not come back. With force it also removes a running node, and moves the
 // long tasks of a silent one without waiting for their leases.
 func (a *Nodes) Remove(ctx context.Context, nameOrID string, force bool) error {
-	var id string
+	id := a.idOf(nameOrID)
+	if id == "" {
+		return fsm.ErrNotFound
+	}
+	if !force {
+		if err := a.refuseRunning(ctx, id); err != nil {
+			return err
+		}
+	}
+	return a.remove(ctx, id, force)
+}
+
+// idOf returns the id of a node, or "" if there is no such node.
+func (a *Nodes) idOf(nameOrID string) (id string) {
 	for _, m := range a.Cluster.Members() {
 		if m.ID == nameOrID || m.Name == nameOrID {
 			id = m.ID
@@ -198,14 +213,10 @@ func (a *Nodes) Remove(ctx context.Context, nameOrID string, force bool) error {
 			id = n.Id
 		}
 	}
-	if id == "" {
-		return fsm.ErrNotFound
-	}
-	if !force {
-		if err := a.refuseRunning(ctx, id); err != nil {
-			return err
-		}
-	}
+	return id
+}
+
+func (a *Nodes) remove(ctx context.Context, id string, force bool) error {
 	records := slices.DeleteFunc(a.State.Nodes(), func(n *fsm.Node) bool { return n.Id != id })
 	err := a.Cluster.Remove(ctx, id)
 	// After "cluster recover", raft no longer knows the lost nodes, but their records are still
