@@ -151,7 +151,9 @@ func (c *cli) root() *cobra.Command {
 		title    string
 		commands []*cobra.Command
 	}{
-		{"Start a node", []*cobra.Command{c.devCommand(), c.startCommand(), c.doctorCommand()}},
+		{"Start nodes", []*cobra.Command{
+			c.devCommand(), c.upCommand(), c.downCommand(), c.startCommand(), c.doctorCommand(), c.hostCommand(),
+		}},
 		{"Use a cluster", []*cobra.Command{
 			c.dashboardCommand(), c.runCommand(), c.execCommand(), c.taskCommand(), c.workflowCommand(),
 			c.scheduleCommand(), c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
