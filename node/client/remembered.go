@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strings"
 
+	"pytasks/httpapi/wire"
 	"pytasks/node/internal/remembered"
 	"pytasks/taskpacks/textfile"
 )
@@ -60,16 +61,15 @@ func (c *Client) Remembered() *remembered.Cluster { return c.cluster }
 // UsesDev reports whether the client uses the node of `pytasks dev` in place of the current cluster.
 func (c *Client) UsesDev() bool { return c.isDev }
 
-// Node returns a client for one node of a remembered cluster, which shares this client's key and connections. It
-// returns nil for other clusters, and for a URL without TLS.
-func (c *Client) Node(url string) *Client {
+// Node returns a client for one node of a remembered cluster, which shares this client's key and connections.
+func (c *Client) Node(url string) (*Client, error) {
 	if c.cluster == nil || !strings.HasPrefix(url, "https://") {
-		return nil
+		return nil, fmt.Errorf("%s is not the HTTPS address of a node of a remembered cluster", Redact(url))
 	}
 	return &Client{
 		Addrs: []string{url}, TLS: c.TLS, RetryFor: c.RetryFor, http: c.http, proxy: c.proxy, cluster: c.cluster,
 		dialer: c.dialer, credentials: credentials{token: c.credentials.token},
-	}
+	}, nil
 }
 
 // Transport returns a new transport that reaches the nodes as this client does. It adds no token.
@@ -132,7 +132,7 @@ func (e *clusterError) describe() string {
 // advise replaces the advice of a node with what fits this client.
 func (c *Client) advise(refused *APIError, r request) *APIError {
 	switch {
-	case refused.Code == "tls_required":
+	case refused.Code == wire.CodeTLSRequired:
 		refused.Message = refused.Addr + " refuses tokens and passwords in clear text: " + howToUseTLS(refused.Addr)
 	case refused.Status == http.StatusUnauthorized && c.cluster != nil && r.user == "" && r.token == "" &&
 		c.cluster.Key != "" && c.credentials.token == c.cluster.Key:
@@ -143,14 +143,14 @@ func (c *Client) advise(refused *APIError, r request) *APIError {
 }
 
 func howToUseTLS(base string) string {
-	return fmt.Sprintf("use https://%s with the cluster's CA certificate (--ca), or %s",
+	return fmt.Sprintf("use https://%s with --ca (`pytasks authority show` prints it), or %s",
 		strings.TrimPrefix(base, "http://"), howToLogIn)
 }
 
-// watchClearText makes a request call OnClearText. Only the connection shows whether the node is on this machine: a task
-// gets the address that its node has in the network.
+// watchClearText makes a request call OnClearText. Only the connection shows whether the node is on this machine.
 func (c *Client) watchClearText(req *http.Request, base string) *http.Request {
-	if c.OnClearText == nil || req.URL.Scheme != "http" || req.Header.Get("Authorization") == "" || c.hasWarned.Load() {
+	login := req.Header.Get("Authorization")
+	if c.OnClearText == nil || req.URL.Scheme != "http" || login == "" || strings.HasPrefix(login, "Bearer task-") {
 		return req
 	}
 	proxy, _ := c.proxy.forRequest(req)

@@ -17,7 +17,7 @@ import (
 )
 
 func (a *API) apiKeyRoutes() []rest.Route {
-	return []rest.Route{
+	return append([]rest.Route{
 		{
 			Method: "GET", Pattern: "/apikeys", Needs: rest.AnyToken, Handle: a.apiKeys, CatchUp: true,
 			ID: "listAPIKeys", Summary: "List API keys",
@@ -37,7 +37,7 @@ func (a *API) apiKeyRoutes() []rest.Route {
 				"For another user's key, you need the `users:write` scope.",
 			Answer: wire.RevokedAPIKey{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
 		},
-	}
+	}, a.invitationRoutes()...)
 }
 
 func viewAPIKey(user string, k *fsm.ApiKey) wire.APIKey {
@@ -99,8 +99,7 @@ func (a *API) addAPIKey(c *rest.Call) (any, error) {
 	}
 	var text string
 	text, key.Hash = auth.NewAPIKey(u.Name)
-	add := &fsm.Command_ApiKeyAdd{ApiKeyAdd: &fsm.ApiKeyAdd{User: u.Name, Key: key}}
-	if _, err := c.Server.Do(c.WithActor(ctx), &fsm.Command{Kind: add}); err != nil {
+	if _, err := c.Server.Do(c.WithActor(ctx), addKey(u.Name, key)); err != nil {
 		return nil, problem.OfChange(err, "If GET /apikeys lists the key, revoke it. Then try again.")
 	}
 	view := viewAPIKey(u.Name, cmp.Or(a.Users.User(u.Name).KeyWithHash(key.Hash), key))
@@ -176,8 +175,7 @@ func (a *API) revokeAPIKey(c *rest.Call) (any, error) {
 		return nil, problem.New(wire.CodeNotFound,
 			fmt.Sprintf("The user %.64q has no API key %.64q. `pytasks apikey ls` lists the keys.", user, name))
 	}
-	revoke := &fsm.Command_ApiKeyRevoke{ApiKeyRevoke: &fsm.ApiKeyRevoke{User: user, Name: name, Hash: key.Hash}}
-	if _, err := c.Server.Do(c.WithActor(ctx), &fsm.Command{Kind: revoke}); err != nil {
+	if _, err := c.Server.Do(c.WithActor(ctx), revokeKey(user, key)); err != nil {
 		return nil, problem.OfChange(err, "Ask GET /apikeys, or try again.")
 	}
 	return a.viewRevoked(user, key), nil

@@ -197,12 +197,13 @@ func (d *Dialer) Close() {
 
 // tunnelScript runs ssh with the arguments after $1 until its own input ends, and then deletes the folder $1. Its
 // stderr ends with ssh. If the user has a ControlMaster, the forwarding belongs to that process until it is cancelled.
+// The last signal is for a ProxyCommand that is still connecting.
 const tunnelScript = `dir=$1; shift; exec 3<&0
 ssh "$@" <&3 & ssh=$!
 exec 2>/dev/null
 { read -r _ <&3; kill $ssh; } & watcher=$!
 wait $ssh; kill $watcher; wait; read -r _
-ssh -O cancel "$@"; rm -rf -- "$dir"`
+ssh -O cancel "$@"; rm -rf -- "$dir"; kill -TERM -$$`
 
 // tunnel is an ssh process that forwards a Unix socket to a node.
 type tunnel struct {
@@ -228,6 +229,9 @@ func (d *Dialer) tunnelTo(n Node) (*tunnel, error) {
 	if old := d.tunnels[n.URL]; old != nil {
 		if !old.hasEnded() {
 			return old, nil
+		}
+		if conn, err := net.Dial("unix", old.socket); err == nil { // the user's ControlMaster has taken over
+			return old, conn.Close()
 		}
 		delete(d.tunnels, n.URL)
 		go old.close() // only cleans up
