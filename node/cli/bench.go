@@ -63,11 +63,13 @@ With --local, the command first starts a cluster on this machine. Its data is de
 		case local.CPUs < 0:
 			return usagef("--cpus %d: must be at least 1", local.CPUs)
 		}
-		api, err := c.client()
-		if err != nil {
-			return err
-		}
-		if local.Nodes > 0 {
+		var api *client.Client
+		var err error
+		if local.Nodes == 0 {
+			if api, err = c.client(); err != nil {
+				return err
+			}
+		} else {
 			nodes, err := bench.StartLocal(cmd.Context(), local)
 			if err != nil {
 				return err
@@ -90,6 +92,7 @@ With --local, the command first starts a cluster on this machine. Its data is de
 			return err
 		}
 		o.TLS, o.Proxy, o.Tokens = api.TLS, api.Proxy, map[string]string{}
+		o.DialTLS = api.Transport().DialTLSContext
 		for _, addr := range o.Addrs {
 			o.Tokens[addr] = api.TokenFor(cmd.Context(), addr)
 		}

@@ -15,7 +15,8 @@ import (
 )
 
 func (c *cli) clusterCommand() *cobra.Command {
-	return group("cluster", "Check the cluster, move leadership, recover from lost nodes",
+	return group("cluster", "Choose a cluster, check it, move leadership, recover from lost nodes",
+		c.clusterListCommand(), c.clusterUseCommand(), c.clusterForgetCommand(),
 		c.clusterStatusCommand(), c.clusterStepDownCommand(), c.clusterRecoverCommand())
 }
 

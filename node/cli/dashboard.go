@@ -3,9 +3,12 @@ package cli
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"html"
+	"net"
+	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
@@ -32,7 +35,9 @@ func (c *cli) dashboardCommand() *cobra.Command {
 To open the page of a task, add its id. To open another page, add the part of its address after #.
 
 With --print, or without a display, print the link instead. It works once, within a minute. If the node
-is on another machine, forward its port first: ssh -L 8080:127.0.0.1:8080 HOST`,
+is on another machine, forward its port first: ssh -L 8080:127.0.0.1:8080 HOST
+
+For a remembered cluster, the command serves the dashboard on this machine until you press Ctrl-C.`,
 		Example: `  pytasks dashboard
   pytasks dashboard 01a282cb
   pytasks dashboard 'tasks?status=FAILURE'
@@ -44,6 +49,9 @@ is on another machine, forward its port first: ssh -L 8080:127.0.0.1:8080 HOST`,
 		page, err := findPage(ctx, api, args)
 		if err != nil {
 			return err
+		}
+		if api.Remembered() != nil {
+			return c.serveDashboard(ctx, api, page, show || c.json || !c.hasDisplay())
 		}
 		base, code, err := api.LoginCode(ctx, time.Minute)
 		link := base + "/"
@@ -69,6 +77,40 @@ is on another machine, forward its port first: ssh -L 8080:127.0.0.1:8080 HOST`,
 		return c.signIn(ctx, api, base, code, link)
 	})
 	return c.completeFirst(cmd, completeIDs)
+}
+
+// serveDashboard shows the dashboard of a remembered cluster through a relay, until ctx ends.
+func (c *cli) serveDashboard(ctx context.Context, api *client.Client, page string, show bool) error {
+	if _, _, err := api.APIKeys(ctx); err != nil { // fail here, and not in the browser: any valid key may ask this
+		return err
+	}
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		return err
+	}
+	base, code := "http://"+listener.Addr().String(), rand.Text()
+	server := &http.Server{Handler: api.Relay(listener.Addr().String(), code), ReadHeaderTimeout: time.Minute}
+	defer server.Close()
+	defer context.AfterFunc(ctx, func() { server.Close() })()
+	served := make(chan error, 1)
+	go func() { served <- server.Serve(listener) }()
+	link := base + "/#login=" + code
+	if page != "" {
+		link += "&to=" + page
+	}
+	if show {
+		err = c.printEither(map[string]string{"url": link}, "%s\n", link)
+	} else if api, err = client.New(client.Options{Addrs: []string{base}}); err == nil {
+		err = c.signIn(ctx, api, base, code, link)
+	}
+	if err == nil {
+		fmt.Fprintln(c.err, "The dashboard works until you press Ctrl-C.")
+		err = <-served
+	}
+	if ctx.Err() != nil {
+		return nil
+	}
+	return err
 }
 
 // dashboardPage matches the pages that `pytasks dashboard` can open. Everything else is a task id.

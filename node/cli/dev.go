@@ -24,6 +24,7 @@ import (
 
 	"pytasks/node/client"
 	"pytasks/node/config"
+	"pytasks/node/internal/remembered"
 	pythonclient "pytasks/taskpacks/python/client"
 )
 
@@ -252,6 +253,15 @@ func (c *cli) dev(ctx context.Context, cfg config.Config, wantHTTP string) error
 	if err := client.AwaitReady(ctx, n.URL(), stopped); err != nil {
 		stop(err)
 		return errors.Join(err, <-stopped)
+	}
+	withdraw, err := remembered.AnnounceDev(client.LocalTokenDir(c.getenv), n.URL())
+	if err == nil {
+		defer withdraw()
+	}
+	if name := c.store().CurrentName(); name != remembered.None && err == nil {
+		fmt.Fprintf(c.err, "While this node runs, new commands and programs use it instead of the cluster %s.\n", name)
+	} else if name != remembered.None {
+		c.warn(fmt.Sprintf("programs keep using the cluster %s unless you set PYTASKS_ADDR=%s: %v", name, n.URL(), err))
 	}
 	// The link comes first and alone, so that people see it and can click on it.
 	fmt.Fprintf(c.out, `%s

@@ -31,7 +31,8 @@ func (c *cli) tokenCommand() *cobra.Command {
 		Use:   "token",
 		Short: "Print an API token",
 		Long: `Print an API token. With --user or --password-file, log in as that user. Otherwise,
-print the token of the node that you run on this machine. The other commands use it by default.
+print what the other commands use by default: this machine's key for a remembered cluster, or the token of the node
+that you run on this machine.
 
 The first user of a cluster is ` + config.FirstUser + `. The password is in the file ` + config.PasswordFile + `
 in the data directory of the first leader.`,
@@ -44,7 +45,13 @@ in the data directory of the first leader.`,
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
 		if file == "" && !cmd.Flags().Changed("user") {
 			// Do not use PYTASKS_TOKEN. People run this command when that token no longer works.
-			if token := api.FindToken(ctx, api.Addrs[0]); token != "" {
+			token := ""
+			if cluster := api.Remembered(); cluster != nil {
+				token = cluster.Key
+			} else {
+				token = api.FindToken(ctx, api.Addrs[0])
+			}
+			if token != "" {
 				_, err := fmt.Fprintln(c.out, token)
 				return err
 			}

@@ -14,7 +14,8 @@ import (
 
 func (c *cli) userCommand() *cobra.Command {
 	return group("user", "Manage users and their permissions",
-		c.userAddCommand(), c.userListCommand(), c.userPasswdCommand(), c.userAllowCommand(), c.userRemoveCommand())
+		c.userInviteCommand(), c.userAddCommand(), c.userListCommand(), c.userPasswdCommand(),
+		c.userAllowCommand(), c.userRemoveCommand())
 }
 
 func (c *cli) userAddCommand() *cobra.Command {
