@@ -11,7 +11,7 @@ from .._base.forms import parse_duration
 from .._base.text import clean_variable
 from .._calls.future import TaskFuture
 from .._calls.submitter import Queue
-from .._transport.credentials import DEFAULT_ADDRESS, read_addresses, read_token
+from .._transport.credentials import CONTEXT, DEFAULT_ADDRESS, read_addresses, read_token
 from .._transport.nodes import Login, Nodes, from_environment
 from .._values.failures import ClusterError
 
@@ -32,8 +32,8 @@ class Cluster(Tasks):
     """A cluster. Its packs are attributes: cluster.shapes.main.area is the task "area" in main.py of the
     pack "shapes", which other people may have installed. cluster["shapes.main.area"] is the same.
 
-    Without an address, it uses the environment variables PYTASKS_ADDR and PYTASKS_TOKEN, or a node on
-    this machine. With a password, it gets new tokens by itself.
+    Without an address, it uses the environment variables PYTASKS_ADDR and PYTASKS_TOKEN, or the cluster of
+    `pytasks up` or `pytasks login`, or a node on this machine. With a password, it gets new tokens by itself.
     """
 
     _locals: list = []  # only of pytasks.cluster: what pytasks.local has started, oldest first; never changed in place
@@ -79,17 +79,18 @@ class Cluster(Tasks):
         chosen = self._chosen()
         if chosen is not self:
             return chosen._queue
-        address = self._address or clean_variable(os.environ.get("PYTASKS_ADDR", "")) or DEFAULT_ADDRESS
-        settings = (address, *map(os.environ.get, LOGIN))
+        address = self._address or clean_variable(os.environ.get("PYTASKS_ADDR", ""))
+        settings = (address, *map(os.environ.get, LOGIN), os.environ.get(CONTEXT))
         if self._connected is None or self._connected[0] != settings:
-            nodes = Nodes(read_addresses(address), self._wait)
+            nodes = find_nodes(address, self._wait)
             if not self._token and (self._login[1] or settings[1] or settings[2]):
                 nodes.login = Login(*self._login) if self._login[1] else from_environment()
             self._connected = settings, Queue(nodes)
         queue = self._connected[1]
         if queue.nodes.login is not None:
             return queue.for_call(None)
-        return queue.for_call(self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN"))
+        token = self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN")
+        return queue.for_call(token or (queue.nodes.dialer.key if queue.nodes.dialer else ""))
 
     def _submit(self, request, look_again=None, queue=None):
         """Queues a Submission. Returns a TaskFuture. If the cluster refuses the
@@ -205,6 +206,17 @@ class Cluster(Tasks):
     def __dir__(self):
         packs = self._queue.nodes.request("GET", "/packs")["packs"]
         return sorted(set(super().__dir__()) | {pack["name"] for pack in packs})
+
+
+def find_nodes(address: str, wait: Optional[float]) -> Nodes:
+    """Returns the Nodes at some addresses, or else those of the current cluster. A worker never uses the clusters that
+    the user of its node has remembered."""
+    addresses, dialer = read_addresses(address or DEFAULT_ADDRESS), None
+    if not hasattr(runtime.runtime, "pack") and (not address or addresses[0].startswith("https:")):
+        from .._transport import remembered
+
+        addresses, dialer = (addresses, remembered.owner(addresses)) if address else remembered.choose()
+    return Nodes(addresses, wait, dialer)
 
 
 cluster = Cluster()

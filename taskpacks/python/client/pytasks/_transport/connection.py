@@ -13,6 +13,7 @@ from urllib.parse import urlsplit
 
 from .._base import interruptible
 from .._values.failures import ClusterError, InvalidCall
+from .credentials import HOW_TO_LOG_IN, how_to_use_tls
 
 CONNECT_TIMEOUT = 3  # seconds
 ANSWER_TIMEOUT = 15  # seconds until a node must send something
@@ -197,7 +198,7 @@ def error_of(response, address):
         message, code = answer["message"] + "", answer["code"] + ""
     except (OSError, ValueError, KeyError, TypeError, http.client.HTTPException):
         return ClusterError(explain_answer(response, body, address), "", response.status)
-    detail = answer.get("detail") or ""
+    detail, dialer = answer.get("detail") or "", getattr(response.nodes, "dialer", None)
     if "\n" in detail:  # a traceback, whose last line the message has
         lines = detail.replace("Traceback (most recent call last):\n", "", 1).splitlines()
         message += "".join("\n" + line for line in lines if line[:1] == " " or line not in message)
@@ -206,6 +207,11 @@ def error_of(response, address):
         detail = "Set the environment variable PYTASKS_TOKEN, or pass token= to pytasks.connect. " + detail
     elif code == "token_expired":
         detail = "To let the client get new tokens by itself, pass user= and password= to pytasks.connect. " + detail
+    elif code == "tls_required":
+        message, detail = "%s refuses tokens and passwords in clear text." % address, how_to_use_tls(address)
+    elif response.status == 401 and dialer and response.nodes.token == dialer.key:
+        message = "The cluster %s no longer accepts the key of this machine." % dialer.name
+        detail = "Run `pytasks up` again, or %s." % HOW_TO_LOG_IN
     elif code == "no_such_path" and urlsplit(address).path:
         detail = "Check the path in the address %s." % address
     if detail:
@@ -240,7 +246,9 @@ def explain_tls(address, err):
             return "Set PYTASKS_ADDR to a name that its certificate has, or add this name to the certificate"
         if err.verify_code in (9, 10):  # not valid yet, and expired
             return "Renew its certificate, or correct the clock of this machine"
-        return "Set SSL_CERT_FILE to the file with the CA certificate of the cluster"
+        return "Set SSL_CERT_FILE to the file with the CA certificate of the cluster, or " + HOW_TO_LOG_IN
+    if isinstance(err, ssl.SSLError) and getattr(err, "reason", "") == "TLSV1_ALERT_INTERNAL_ERROR":
+        return "It has no certificate yet, or is an invited node. Try again, or use another node"
     if isinstance(err, ssl.SSLError) and getattr(err, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):
         return "It does not use HTTPS: set PYTASKS_ADDR=http://" + address.partition("://")[2]
     return ""

@@ -5,12 +5,15 @@ from __future__ import annotations
 import base64
 import os
 import re
+import stat
 from typing import Dict, NamedTuple, Optional
 from urllib.parse import unquote_to_bytes, urlsplit
 
 from .._base.text import clean_variable
 
 DEFAULT_ADDRESS = "http://127.0.0.1:8080"
+CONTEXT = "PYTASKS_CONTEXT"  # the name of a remembered cluster
+HOW_TO_LOG_IN = "log in with a line from `pytasks user invite`"
 OTHER_PROXIES = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy")
 
 
@@ -45,6 +48,27 @@ def read_token(text: str, source: str) -> str:
             % source
         )
     return token
+
+
+def token_folder() -> Optional[str]:
+    """Returns the folder where the nodes of this user write their tokens, or None."""
+    if not hasattr(os, "geteuid"):  # nodes do not run on Windows
+        return None
+    folder = os.path.join(os.environ.get("TMPDIR") or "/tmp", "pytasks-%d" % os.geteuid())
+    if os.environ.get("XDG_RUNTIME_DIR"):
+        folder = os.path.join(os.environ["XDG_RUNTIME_DIR"], "pytasks")
+    try:
+        info = os.lstat(folder)
+    except OSError:
+        return None
+    is_own = stat.S_ISDIR(info.st_mode) and not info.st_mode & 0o077 and info.st_uid == os.geteuid()
+    return folder if is_own else None  # another user may have created it
+
+
+def how_to_use_tls(address: str) -> str:
+    return "Use https://%s with SSL_CERT_FILE (`pytasks authority show` prints it), or %s." % (
+        address.partition("://")[2], HOW_TO_LOG_IN,
+    )
 
 
 class Proxy(NamedTuple):

@@ -30,7 +30,7 @@ def ask(nodes: Any) -> None:
         try:
             answer: tuple[bool, Any] = nodes.open("GET", path, read=read)
         except ClusterError as err:
-            if is_temporary(err):
+            if is_temporary(err) or err.code == "tls_required":
                 raise
             outcomes.append(err if err.code in ("", "no_such_path") else None)
             return False, {}

@@ -8,13 +8,13 @@ import json
 import os
 import socket
 import ssl
-import stat
 import threading
 import time
 from typing import Any
 from urllib.parse import urlsplit
 
 from .._base.interruptible import holding
+from .._base.notices import tell
 from .._base.text import clean_variable, read_passwords, read_text
 from .._base.unread_calls import log
 from .._values.failures import ClusterError
@@ -23,7 +23,7 @@ from .backoff import Backoff, Stopwatch
 from .connection import (
     ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, exchange, explain_tls, is_temporary, not_a_node,
 )
-from .credentials import proxy_hint, read_proxy, read_token
+from .credentials import how_to_use_tls, proxy_hint, read_proxy, read_token, token_folder
 
 FIRST_USER = "admin"
 RENEW_AGAIN = 10  # how long to wait after a renewal that has failed, in seconds
@@ -144,12 +144,15 @@ class Nodes:
 
     eager: Any = None  # while pytasks.testing runs tasks in this process: what takes the place of every cluster
 
-    def __init__(self, addresses, wait=None):
+    def __init__(self, addresses, wait=None, dialer=None):
         """addresses are from read_addresses. wait is how long to try again if no node can accept a request, in
-        seconds."""
+        seconds. dialer is a pytasks._transport.dial.Dialer if they belong to a remembered cluster."""
         self.idle = {}  # connections by address, each with the time when it was last used
         self.addresses = addresses
         self.proxy = read_proxy()
+        self.dialer = dialer
+        self.is_settled = dialer is None or self.proxy is not None  # see settle
+        self.checked = set()  # the addresses that check_clear_text has seen
         self.patience = PATIENCE if wait is None else wait
         self.waits_for_room = wait is None  # whether to try again without a limit while the queue is full
         self.token = None  # if it is not set, the client looks for the one of a node on this machine
@@ -272,7 +275,9 @@ class Nodes:
             if self.login is not None and path != "/token":
                 self.token = self.login.valid_token(self)
             token, problem = self.token, None
-            for address in self.in_turn():
+            if not self.is_settled:
+                problem = self.settle()
+            for address in () if problem else self.in_turn():
                 attempt, response = Stopwatch(), None
                 try:
                     response = self.send(address, method, path, body, headers, wait)
@@ -283,11 +288,13 @@ class Nodes:
                     was_connected = response is not None or isinstance(err, (ConnectionResetError, ssl.SSLEOFError))
                     if was_connected and patience and attempt.elapsed > WORKED_AFTER and total.elapsed < wait:
                         backoff.reset()
+                    if self.dialer and not self.proxy:
+                        problem, self.is_settled = problem or self.dialer.unreachable(err), False
                     problem = problem or unreachable(address, err, self.proxy_for(address))
                     may_be_done = may_be_done or not isinstance(err, ConnectionRefusedError)
                     continue
                 if response.status < 300:
-                    self.preferred = address
+                    self.preferred, self.is_settled = address, True
                     if path != "/token":  # otherwise there is no token yet
                         self.learn()
                     return answer
@@ -324,6 +331,31 @@ class Nodes:
                 announced = True
             backoff.pause()
 
+    def settle(self):
+        """Prefers the node of a remembered cluster that answers first, so that a machine that is off costs no timeout.
+        Returns a ClusterError if none answers."""
+        try:
+            address, sock = self.dialer.first(self.in_turn())
+        except OSError as err:
+            return self.dialer.unreachable(err)
+        if self.process != os.getpid():
+            self.reset()
+        connection = self.dialer.connection(address, None)
+        connection.sock, self.preferred, self.is_settled, self.reached = sock, address, True, True
+        self.give_back(address, connection)
+        return None
+
+    def check_clear_text(self, address, sock):
+        """Warns if a token is about to leave this machine without TLS. It is no warning of Python, which a program may
+        turn into an error."""
+        self.checked.add(address)
+        if not address.startswith("http:") or loopback_ip(address) or (self.token or "").startswith("task-"):
+            return
+        peer = sock.getpeername()[0]
+        if self.proxy or peer != sock.getsockname()[0] and not ipaddress.ip_address(peer.partition("%")[0]).is_loopback:
+            first = self.addresses[0]  # one warning for all nodes
+            tell("your token or password goes to %s in clear text. %s" % (first, how_to_use_tls(first)))
+
     def keep_token_valid(self):
         """Renews the token if it is about to expire. Code that waits for a task calls this from time to time, because
         the node ends its answer when the token ends."""
@@ -346,12 +378,14 @@ class Nodes:
         connection = self.take(address)
         while True:
             used = connection is not None
-            connection = connection or connect(address, proxy)
+            connection = connection or (self.dialer.connection if self.dialer else connect)(address, proxy)
             try:
                 if connection.sock is None:
                     connection.connect()
                     self.reached = True
                 sock = connection.sock
+                if address not in self.checked and "Authorization" in all_headers:
+                    self.check_clear_text(address, sock)
                 upload_time = size // SLOWEST_UPLOAD if isinstance(body, bytes) else 0  # it is sent in one piece
                 sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
                 answer = exchange(connection, method, target, body, all_headers, size)
@@ -405,6 +439,8 @@ class Nodes:
             # reports 127.0.0.1, because it is behind a proxy, that address is a different program here.
             scheme, here = urlsplit(address).scheme, loopback_ip(address)
             found = [node["http"].rstrip("/") for node in nodes if node["status"] == "alive" and node["http"]]
+            if self.dialer:  # the same port has TLS
+                found = ["https://" + other.partition("://")[2] for other in found]
             self.learned = [
                 other for other in found if urlsplit(other).scheme == scheme and (here or not loopback_ip(other))
             ]
@@ -479,19 +515,14 @@ def local_token(address):
     """Returns the token that a node on this machine has written for the user who runs it, or None. The
     program pytasks finds it the same way."""
     ip = loopback_ip(address)
-    if ip is None or not hasattr(os, "geteuid"):  # nodes do not run on Windows
+    folder = None if ip is None else token_folder()
+    if folder is None:
         return None
     url = urlsplit(address)
     port = url.port or {"http": 80, "https": 443}[url.scheme]
     name = "local" if str(ip) in ("127.0.0.1", "::1") else str(ip).replace(":", "_")
-    folder = os.path.join(os.environ.get("TMPDIR") or "/tmp", "pytasks-%d" % os.geteuid())
-    if os.environ.get("XDG_RUNTIME_DIR"):
-        folder = os.path.join(os.environ["XDG_RUNTIME_DIR"], "pytasks")
+    path = os.path.join(folder, "%s_%d" % (name, port))
     try:
-        info = os.lstat(folder)
-        if not stat.S_ISDIR(info.st_mode) or info.st_mode & 0o077 or info.st_uid != os.geteuid():
-            return None  # another user may have created the folder
-        path = os.path.join(folder, "%s_%d" % (name, port))
         return read_token(read_text(path), path)
     except OSError:
         return None

@@ -43,7 +43,8 @@ defined: Dict[str, Any] = {}  # the tasks that a Backend has seen in this proces
 class Backend(BaseTaskBackend):
     """Runs tasks on a cluster. All OPTIONS are optional:
 
-    ADDRESS             of the nodes, with commas between them; the default is PYTASKS_ADDR, or this machine
+    ADDRESS             of the nodes, with commas between them; the default is PYTASKS_ADDR, the current cluster,
+                        or this machine
     API_KEY             or USER and PASSWORD; the default is the login of the environment
     PACK                the pack to use if several have the same tasks
     WAIT                how long to keep trying while no node answers, in seconds
