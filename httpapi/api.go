@@ -21,6 +21,7 @@ import (
 	"pytasks/httpapi/internal/schedules"
 	"pytasks/httpapi/internal/site"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/wire"
 )
 
 // Options configure the API. All interfaces are required, except for State.
@@ -49,6 +50,9 @@ type Options struct {
 	// commit. Without them, cache keys leave out variables, workflows cannot be deleted, and there are no API keys.
 	State State
 	Do    func(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
+
+	// Pools returns the pools of machines. nil means that there are none.
+	Pools func(context.Context) wire.PoolList
 
 	// Upstream answers the requests that need tasks while this node does not hold the log. nil means that it
 	// always does. Otherwise, the next two fields are required.
@@ -190,8 +194,9 @@ func New(o Options) http.Handler {
 		accounts.AuthorityAPI{Authority: o.Authority},
 		&nodes.API{
 			Cluster: o.Cluster, Snapshots: o.Snapshots, Stats: o.Stats, Tasks: o.Tasks, Schedules: o.Schedules,
-			Webhooks: o.Webhooks, Registry: o.Registry,
+			Webhooks: o.Webhooks, Registry: o.Registry, Pools: o.Pools,
 		},
+		nodes.Pools(o.Pools),
 		site.New(o.Catalog, o.Version),
 	)
 	return s

@@ -43,6 +43,7 @@ import (
 	"pytasks/node/internal/authority"
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/invite"
+	"pytasks/node/internal/pool"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/stats"
@@ -94,6 +95,7 @@ type Node struct {
 	upkeep       *security.Upkeep
 	authority    *authority.Authority
 	invitations  *invite.Issuer
+	pools        *pool.Manager
 	membership   *membership
 	drainer      *drainer
 	taskAPI      *backend.Tasks
@@ -161,6 +163,7 @@ func New(ctx context.Context, host Host, cfg config.Config, compiled ...taskpack
 		n.openSecurity,
 		n.openAuthority,
 		n.openInvitations,
+		n.openPools,
 		n.openExecutor,
 		n.openMembership,
 		n.openBackend,

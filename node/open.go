@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"runtime"
 	"slices"
@@ -28,6 +29,7 @@ import (
 	"pytasks/node/executor"
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/pool"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/stats"
@@ -132,6 +134,7 @@ func (n *Node) openScheduler() error {
 		State: n.state, Cluster: n.link, Blobs: n.blobs, Registered: n.registration.registered,
 		Packs:        n.catalog.Keys,
 		Schedules:    n.planner,
+		Pools:        func(w scheduler.Waiting) string { return n.pools.Explain(w) },
 		KeepFinished: cfg.KeepFinished, MaxFinished: cfg.MaxFinished, MaxFinishedBytes: cfg.MaxFinishedBytes,
 		MaxFileBytes: cfg.MaxFileBytes,
 		MaxKeys:      cfg.MaxIdempotencyKeys, MaxKeyBytes: cfg.MaxIdempotencyBytes,
@@ -298,6 +301,19 @@ func (n *Node) openSecurity() (err error) {
 	return nil
 }
 
+// openPools creates the manager of the pools, which orders machines while this node leads.
+func (n *Node) openPools() (err error) {
+	if n.cfg.Temporary && n.cfg.Pools != "" {
+		return errors.New("pools have no effect on a temporary node, because it never leads; set them on the voting nodes")
+	}
+	n.pools, err = pool.New(pool.Config{
+		Pools: n.cfg.Pools, NodeID: n.dir.ID, Environ: n.cfg.PoolEnviron(os.Environ()), Dir: filepath.Join(n.cfg.DataDir, "work"),
+		State: n.state, Cluster: n.link, Do: n.queue.Do, Issue: n.invitations.Issue, Unplaced: n.sched.Unplaced,
+		ClusterTime: n.leader.now, Logger: n.log,
+	})
+	return err
+}
+
 // openExecutor creates the executor, which runs the tasks that the log assigns to this node.
 func (n *Node) openExecutor() error {
 	n.tasks = storage.NewQueue(n.queue, n.blobs, n.state)
@@ -388,6 +404,7 @@ func (n *Node) openCluster(ctx context.Context) error {
 	maps.Copy(handlers, n.taskAPI.Handlers())
 	maps.Copy(handlers, n.nodeAPI.Handlers())
 	maps.Copy(handlers, n.upkeep.Handlers())
+	maps.Copy(handlers, n.pools.Handlers())
 	maps.Copy(handlers, n.link.source.Handlers())
 	clusterCfg := cluster.Config{
 		Dir: dir, ID: n.dir.ID, Boot: n.dir.Boot, Name: cfg.Name, MachineLoad: host.Load,
@@ -526,6 +543,7 @@ func (n *Node) openMetrics() error {
 	r.MustRegister(n.blobs.Metrics()...)
 	r.MustRegister(n.packs.Metrics()...)
 	r.MustRegister(n.webhooks.Metrics()...)
+	r.MustRegister(n.pools.Metrics()...)
 	if n.backups != nil {
 		r.MustRegister(n.backups.Metrics()...)
 	}

@@ -105,6 +105,8 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 	n.startLightLoops(start)
 	start("events", n.events.Run)
 	start("webhooks", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.webhooks.Lead) })
+	start("pools", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.pools.Lead) })
+	start("pool commands", n.pools.Run)
 	start("executor", n.exec.Run)
 	start("disk", n.disk.Run)
 	start("drain", n.drainer.Run)

@@ -210,6 +210,9 @@ type Config struct {
 	// else. Default: 32 MiB.
 	MaxAuditBytes int64
 
+	// Pools say how the leader gets more machines while tasks wait. Default: none.
+	Pools Pools
+
 	// Credentials have no flags, because other users of the machine can see command lines.
 	Credentials
 }

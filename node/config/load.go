@@ -54,6 +54,7 @@ func Options(c *Config) []Option {
 		{"memory", "", "memory for all tasks together", &c.Memory},
 		{"gpus", "", "GPUs for tasks", &c.GPUs},
 		{"label", "", "labels that tasks can require: key=value[,...]", &c.Labels},
+		{"pools", "", "commands that start machines while tasks wait, as a list in YAML; the same on all voting nodes", &c.Pools},
 		{"max-voters", "", "largest number of voting nodes, must be odd", &c.MaxVoters},
 		{"log-level", "", "debug, info, warn or error", &c.LogLevel},
 		{"log-format", "", "text or json", &c.LogFormat},
@@ -248,12 +249,17 @@ func readConfigFile(path string) (values map[string][]string, lines map[string]i
 		if lines[name] != 0 {
 			return nil, nil, fmt.Errorf("%s:%d: %q is set twice; keep one of the two", path, key.Line, key.Value)
 		}
-		values[name], err = yamlValues(value)
+		line := value.Line
+		if name == "pools" {
+			values[name], line, err = poolsInFile(value)
+		} else {
+			values[name], err = yamlValues(value)
+		}
 		if !known[name].isList() && len(values[name]) > 1 {
 			err = errors.New("write a single value")
 		}
 		if err != nil {
-			return nil, nil, fmt.Errorf("%s:%d: %s: %w", path, value.Line, key.Value, err)
+			return nil, nil, fmt.Errorf("%s:%d: %s: %w", path, line, key.Value, err)
 		}
 		lines[name] = key.Line
 	}
@@ -322,6 +328,8 @@ func Write(w io.Writer, cfg *Config) error {
 			for _, entry := range masked {
 				comments += fmt.Sprintf("# %s %s\n", o.Name, entry)
 			}
+		case *Pools:
+			plain = p.public()
 		case *bool:
 			plain = *p
 		case *int:
@@ -373,6 +381,13 @@ func (v *setting) Set(text string) error {
 	switch p := v.ptr.(type) {
 	case *string:
 		*p = text
+	case *Pools:
+		*p = Pools(text)
+		if pools, err := p.Parse(); err != nil {
+			return fmt.Errorf("is not a list of pools: %w", err)
+		} else if pools == nil {
+			*p = ""
+		}
 	case *bool:
 		if *p, err = forms.Bool(text); err != nil {
 			return err
@@ -409,6 +424,8 @@ func (v *setting) String() string {
 	switch p := v.ptr.(type) {
 	case *string:
 		return *p
+	case *Pools:
+		return string(*p)
 	case *bool:
 		return strconv.FormatBool(*p)
 	case *int:

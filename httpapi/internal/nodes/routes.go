@@ -21,6 +21,7 @@ type API struct {
 	Tasks     interface{ Counts() fsm.Counts }
 	Schedules interface{ Schedules() []*fsm.Schedule }
 	Webhooks  feed.Webhooks
+	Pools     Pools
 	Registry  *prometheus.Registry
 }
 
