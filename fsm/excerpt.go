@@ -1,24 +1,28 @@
 package fsm
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/klauspost/compress/s2"
+	"google.golang.org/protobuf/proto"
 
 	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/tables"
+	"pytasks/fsm/store"
 )
 
 // A node without the log reads an excerpt of the leader's state: nodes, packs, users, keys, variables and
 // the level, but no tasks. The excerpt is only in memory, and hides the node's own contents without changing
-// them. So if the node gets the log again, Apply continues where it stopped.
+// them. So if the node gets the log again, Apply continues where it stopped. An invited node gets only a Selection.
 
 // excerpt has the records that the leader has sent.
 type excerpt struct {
@@ -303,13 +307,15 @@ type Subscription struct {
 	urgent, lazy chan struct{} // capacity 1: there is news
 	needed       atomic.Uint64 // see Needed
 
+	choose func() Selection // nil means the whole excerpt
+	sent   *recordSet       // nil before the first update; used by Next only
+
 	// The other fields are guarded by the state's mu.
 
 	node     *Node // its record when the subscription last looked; nil if there is none
 	started  []*Task
 	ended    []*Task
-	sent     *recordSet // nil before the first update
-	restores uint64     // State.restores at the last update
+	restores uint64 // State.restores at the last update
 }
 
 // recordSet is the records of an excerpt at one time. It never changes, so subscriptions share it.
@@ -325,8 +331,12 @@ type subscriptions struct {
 
 // Subscribe begins to collect the changes for a node. An earlier subscription of the node gets no more. The
 // caller must call Close.
-func (s *State) Subscribe(id string) *Subscription {
-	sub := &Subscription{state: s, id: id, urgent: make(chan struct{}, 1), lazy: make(chan struct{}, 1)}
+func (s *State) Subscribe(id string) *Subscription { return s.SubscribeTo(id, nil) }
+
+// SubscribeTo is Subscribe for a node that gets only its own record, its tasks, and what choose returns. Next calls
+// choose for each update, when the state is at least as new as the update. nil means the whole excerpt.
+func (s *State) SubscribeTo(id string, choose func() Selection) *Subscription {
+	sub := &Subscription{state: s, id: id, choose: choose, urgent: make(chan struct{}, 1), lazy: make(chan struct{}, 1)}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.subscribed.byID == nil {
@@ -431,6 +441,15 @@ func (sub *Subscription) Next(ctx context.Context) (*Update, error) {
 
 // take returns what has changed since its last call.
 func (sub *Subscription) take() (*Update, error) {
+	u, err := sub.takeFromState()
+	if err == nil && sub.choose != nil {
+		sub.addSelection(u)
+	}
+	return u, err
+}
+
+// takeFromState is take without a Selection.
+func (sub *Subscription) takeFromState() (*Update, error) {
 	s := sub.state
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -448,6 +467,9 @@ func (sub *Subscription) take() (*Update, error) {
 		level: s.level.Load(), clockOffset: s.clockOffset, envIndex: s.envIndex,
 	}
 	sub.node, sub.restores = s.nodes[s.nodeIndex.byID[sub.id]], s.restores.Load()
+	if sub.choose != nil {
+		return u, sub.takeTasks(u)
+	}
 	if s.subscribed.current == nil {
 		s.subscribed.current = &recordSet{s.excerptRecords()}
 	}
@@ -502,4 +524,74 @@ func (set *recordSet) since(old *recordSet) map[recordKey]record.Message {
 		}
 	}
 	return changed
+}
+
+// The rest of this file is for invited nodes, whose excerpts have only what their tasks need.
+
+// Selection has the packs and variables of an excerpt. They may differ from the records in the state.
+type Selection struct {
+	Packs     []*Pack
+	Variables []*EnvVariable
+}
+
+// addSelection fills in the records of an update.
+func (sub *Subscription) addSelection(u *Update) {
+	chosen, set := sub.choose(), &recordSet{map[recordKey]record.Message{}}
+	add := func(key recordKey, r record.Message) {
+		if sub.sent != nil {
+			if old := sub.sent.records[key]; old != nil && proto.Equal(old.(proto.Message), r.(proto.Message)) {
+				r = old // since compares addresses
+			}
+		}
+		set.records[key] = r
+	}
+	if n := sub.node; n != nil && !n.Gone { // only Next writes sub.node
+		add(recordKey{kindNode, strconv.Itoa(int(n.Number))}, n)
+	}
+	for _, p := range chosen.Packs {
+		add(recordKey{kindPack, p.Name}, p)
+	}
+	for _, v := range chosen.Variables {
+		add(recordKey{kindVariable, tables.VariablePrefix + v.Name + "/" + v.Pack}, v)
+	}
+	u.records, sub.sent = set.since(sub.sent), set
+}
+
+// AssignedLines returns the lines of the tasks that are assigned to a node, in any order.
+func (s *State) AssignedLines(node uint32) (lines []*Line) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	if g := s.index.byNode[node]; g != nil {
+		for l := g.first; l != nil; l = l.next {
+			if !slices.Contains(lines, l.Line) {
+				lines = append(lines, l.Line)
+			}
+		}
+	}
+	return lines
+}
+
+// TasksWithBlob returns the keys of the tasks that refer to a blob, and perhaps of some that no longer do.
+func (s *State) TasksWithBlob(digest [32]byte) (keys []Key, err error) {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	for r := range s.mem.Blobs.Changes {
+		if r.Digest == digest {
+			keys = append(keys, r.Task)
+		}
+	}
+	err = s.view(func(tx store.Tx) error {
+		cur := tx.Bucket(tables.BucketBlobs).Cursor()
+		for key, val := cur.Seek(digest[:]); bytes.HasPrefix(key, digest[:]); key, val = cur.Next() {
+			r, _, err := tables.ParseBlobRef(key, val)
+			if err != nil {
+				return err
+			}
+			if r.Kind != tables.BlobUpload {
+				keys = append(keys, r.Task)
+			}
+		}
+		return nil
+	})
+	return keys, err
 }

@@ -10,6 +10,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/fsm/results"
 	"pytasks/node/internal/backend"
+	"pytasks/node/internal/confine"
 	"pytasks/node/internal/light"
 	"pytasks/node/storage"
 )
@@ -29,6 +30,18 @@ func (n *Node) startLightLoops(start func(name string, run func(context.Context)
 		return err
 	})
 }
+
+// newGuard returns the part that answers the calls of invited nodes.
+func (n *Node) newGuard() *confine.Guard {
+	perUser, _ := n.cfg.UploadQuota()
+	return confine.New(confine.Config{
+		State: n.state, Cluster: n.link, Catalog: n.catalog, Blobs: n.blobs, Source: n.link.source,
+		OpenVariable: n.env.Open, MaxFile: n.cfg.MaxFile, MaxUnclaimed: perUser,
+	})
+}
+
+// loginWorks reports whether users can log in at this node. An invited node passes that on, and has no users or keys.
+func (n *Node) loginWorks() bool { return n.isInvited() || n.upkeep.LoginWorks() }
 
 // packState is the state as package packs reads it.
 type packState struct {

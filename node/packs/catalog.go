@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"os"
 	"regexp"
 	"slices"
@@ -189,6 +190,16 @@ func (c *Catalog) SpecIn(name, release string) (spec *taskpacks.Spec, installed 
 	return spec.For(name), installed
 }
 
+// IsApplication reports whether the release with an fsm.PackKey needs all variables of its pack to be imported.
+func (c *Catalog) IsApplication(key string) bool {
+	for _, s := range (*c.releases.Load())[key].all() {
+		if s.AllSecrets {
+			return true
+		}
+	}
+	return false
+}
+
 // NewerScript returns the version of a script that has the task type and that the user has run or sent
 // last. It returns "" if that version is release. Callers without an account cannot send scripts. For
 // them, it looks for versions of the user who sent release.
@@ -322,7 +333,9 @@ func installedView(
 				status.Status, status.Error = e.Status, e.Error
 			}
 		}
-		v.Nodes = append(v.Nodes, status)
+		if n.Invited == nil || status.Status != httpapi.PackPreparing { // it gets only the packs that it has work in
+			v.Nodes = append(v.Nodes, status)
+		}
 	}
 	sortNodes(v.Nodes)
 	return v
@@ -334,26 +347,31 @@ func sortNodes(nodes []httpapi.PackNode) {
 
 func compiledViews(nodes map[*fsm.Node][]nodePack, installed map[string]bool) []httpapi.PackView {
 	views := map[string]*httpapi.PackView{}
-	for _, down := range []bool{false, true} { // first the nodes that are up, so that their description is used
-		for n, packs := range nodes {
-			if n.Down != down {
+	// The first node with a pack describes it, so those that are up come first. An invited node describes none.
+	rank := func(n *fsm.Node) int {
+		switch {
+		case n.Invited != nil:
+			return 2
+		case n.Down:
+			return 1
+		}
+		return 0
+	}
+	for _, n := range slices.SortedFunc(maps.Keys(nodes), func(a, b *fsm.Node) int { return rank(a) - rank(b) }) {
+		for _, e := range nodes[n] {
+			v := views[e.Name]
+			if e.Release != "" || installed[e.Name] || v == nil && n.Invited != nil {
 				continue
 			}
-			for _, e := range packs {
-				if e.Release != "" || installed[e.Name] {
-					continue
+			if v == nil {
+				v = &httpapi.PackView{
+					Name: e.Name, Version: e.Version, Kind: kindGo, Description: e.Description,
+					Tasks: taskViews(e.Specs), Nodes: []httpapi.PackNode{},
 				}
-				v := views[e.Name]
-				if v == nil {
-					v = &httpapi.PackView{
-						Name: e.Name, Version: e.Version, Kind: kindGo, Description: e.Description,
-						Tasks: taskViews(e.Specs), Nodes: []httpapi.PackNode{},
-					}
-					views[e.Name] = v
-				}
-				if !down {
-					v.Nodes = append(v.Nodes, httpapi.PackNode{Name: n.Name, Status: httpapi.PackReady})
-				}
+				views[e.Name] = v
+			}
+			if !n.Down {
+				v.Nodes = append(v.Nodes, httpapi.PackNode{Name: n.Name, Status: httpapi.PackReady})
 			}
 		}
 	}

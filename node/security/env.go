@@ -127,6 +127,16 @@ func (e *Env) value(pack, name string) (string, error) {
 	}
 }
 
+// Open returns a variable for an invited node, which has no secret: with its value in clear text, and without who
+// has set it. If this node cannot decrypt the value, the result has none, and SealedBy says so.
+func (e *Env) Open(v *fsm.EnvVariable) *fsm.EnvVariable {
+	value, err := e.value(v.Pack, v.Name)
+	if err != nil {
+		return &fsm.EnvVariable{Name: v.Name, Pack: v.Pack, SealedBy: v.SealedBy}
+	}
+	return &fsm.EnvVariable{Name: v.Name, Pack: v.Pack, Sealed: []byte(value)}
+}
+
 // updateEnv encrypts the variables again after the cluster secret changed.
 func (u *Upkeep) updateEnv(ctx context.Context) error {
 	var errs []error

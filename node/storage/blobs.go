@@ -24,6 +24,9 @@ import (
 // copyTimeout bounds fetching or replicating one blob, in addition to its TransferTime.
 const copyTimeout = 10 * time.Second
 
+var errNotAccepted = fsm.ErrTooLarge.WithMessage("the cluster does not accept this much data from an invited node; " +
+	"return less, or raise --max-file and --max-user-upload-bytes on the permanent nodes")
+
 // BlobsConfig is what NewBlobs needs.
 type BlobsConfig struct {
 	Store   *blob.Store
@@ -137,15 +140,21 @@ func (b *Blobs) Fetch(ctx context.Context, d blob.Digest, size int64) error {
 }
 
 // Replicate copies a blob of this node to a majority of the voters. If that fails, the log must not
-// refer to the blob. The error is fsm.ErrDiskFull or fsm.ErrNoLeader.
+// refer to the blob. The error is fsm.ErrDiskFull or fsm.ErrNoLeader. An invited node can also get fsm.ErrTooLarge,
+// and fsm.ErrStale if it has no attempts.
 func (b *Blobs) Replicate(ctx context.Context, d blob.Digest, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout+TransferTime(size))
 	defer cancel()
 	isSelf := func(id string) bool { return id == b.cfg.NodeID }
 	others := slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Voters()), isSelf)
 	err := b.replicator.Replicate(ctx, d, size, others, b.isMajority)
-	if err == nil {
+	switch {
+	case err == nil:
 		return nil
+	case errors.Is(err, fsm.ErrStale):
+		return fsm.ErrStale
+	case errors.Is(err, fsm.ErrTooLarge):
+		return errNotAccepted
 	}
 	b.failures.WithLabelValues("spread").Inc()
 	b.warnCopy.Do(func() { b.log.Warn("blob not copied to a majority", "blob", d, "bytes", size, "err", err) })
@@ -175,6 +184,13 @@ func (b *Blobs) Save(content []byte) (*fsm.Blob, error) {
 		return nil, err
 	}
 	return b.save(bytes.NewReader(content), int64(len(content)))
+}
+
+// Receive stores up to limit bytes from a node that is not trusted. Like an upload, they never take the space that
+// the cluster needs to accept tasks.
+func (b *Blobs) Receive(ctx context.Context, r io.Reader, limit int64) (*fsm.Blob, error) {
+	check := func(size int64) error { return b.awaitSpace(ctx, size, b.cfg.Disk.Minimum()) }
+	return b.save(&spaceReader{r: r, check: check}, limit)
 }
 
 // save stores what it reads from r, at most limit bytes. It returns fsm.ErrDiskFull if the disk

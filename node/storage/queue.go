@@ -177,10 +177,21 @@ func (q *Queue) Finish(ctx context.Context, f *fsm.Finish) error {
 	}
 	unpin := q.blobs.pinRefs(blobs) // copying the first may take so long that the others would be removed as unused
 	defer unpin()
-	if err := q.replicateAll(ctx, blobs, nil); err != nil {
+	if err := q.replicateAll(ctx, blobs, nil); errors.Is(err, fsm.ErrTooLarge) {
+		f = NotStored(f, err)
+	} else if err != nil {
 		return err
 	}
 	return q.Queue.Finish(ctx, f)
+}
+
+// NotStored returns the failure that replaces an outcome which the cluster does not accept. Without any outcome, the
+// attempt would never end.
+func NotStored(f *fsm.Finish, why error) *fsm.Finish {
+	return &fsm.Finish{
+		Key: f.Key, Attempt: f.Attempt, RunUs: f.RunUs, Log: f.Log, Reason: fsm.ReasonError, Aborted: true,
+		Error: &fsm.Failure{Type: "ResultRefused", Message: why.Error()},
+	}
 }
 
 // Checkpoint commits a checkpoint. Like Finish, it copies a large value and the files to a majority of the
@@ -206,8 +217,8 @@ func blobsOf(s *fsm.Saved) (blobs []*fsm.Blob) {
 	return blobs
 }
 
-// replicateAll copies blobs to a majority of the voters. It tries until that succeeds, ctx ends, or it
-// gets the error giveUp, which may be nil.
+// replicateAll copies blobs to a majority of the voters. It tries until that succeeds, ctx ends, they
+// refuse a blob, or it gets the error giveUp, which may be nil.
 func (q *Queue) replicateAll(ctx context.Context, blobs []*fsm.Blob, giveUp error) error {
 	for len(blobs) > 0 {
 		err := q.blobs.replicateRef(ctx, blobs[0])
@@ -215,7 +226,7 @@ func (q *Queue) replicateAll(ctx context.Context, blobs []*fsm.Blob, giveUp erro
 			blobs = blobs[1:]
 			continue
 		}
-		if errors.Is(err, giveUp) {
+		if errors.Is(err, giveUp) || errors.Is(err, fsm.ErrStale) || errors.Is(err, fsm.ErrTooLarge) {
 			return err
 		}
 		select {

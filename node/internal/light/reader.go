@@ -11,8 +11,8 @@ import (
 // maxAhead is how many parts of a step a Reader fetches at once.
 const maxAhead = 1024
 
-// query names what methodRead returns. One of Workflow, Task, Pack and File is set.
-type query struct {
+// Query names what methodRead returns. One of Workflow, Task, Pack and File is set.
+type Query struct {
 	Index    uint64    `json:"index,omitempty"`    // the answer includes the log up to here
 	Workflow string    `json:"workflow,omitempty"` // an id
 	Pack     string    `json:"pack,omitempty"`     // an fsm.PackKey, whose unfinished tasks are counted
@@ -24,14 +24,15 @@ type query struct {
 	Parts uint32 `json:"parts,omitempty"`
 }
 
-type reply struct {
+// Reply is the answer to a Query.
+type Reply struct {
 	Records [][]byte `json:"records"` // an empty one does not exist
 	Count   int      `json:"count"`
 	Size    int64    `json:"size"`
 }
 
 func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error) {
-	var q query
+	var q Query
 	if err := json.Unmarshal(body, &q); err != nil {
 		return nil, fmt.Errorf("decode query: %w", err)
 	}
@@ -41,7 +42,7 @@ func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error
 	if err := s.state.WaitApplied(ctx, q.Index); err != nil {
 		return nil, err
 	}
-	var r reply
+	var r Reply
 	size := 0
 	add := func(record interface{ MarshalVT() ([]byte, error) }, err error) error {
 		if err != nil {
@@ -79,7 +80,7 @@ func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error
 
 // Reader reads records from the leader, for one operation of one goroutine. It implements results.State.
 type Reader struct {
-	ask func(query) (reply, error)
+	ask func(Query) (Reply, error)
 
 	lastTask *fsm.Task // arguments often refer to one step many times
 	step     fsm.Key   // whose parts were fetched last
@@ -89,7 +90,7 @@ type Reader struct {
 
 // NewReader returns a reader that sees the log up to index, and works until ctx ends.
 func NewReader(ctx context.Context, c Cluster, index uint64) *Reader {
-	return &Reader{ask: func(q query) (r reply, err error) {
+	return &Reader{ask: func(q Query) (r Reply, err error) {
 		leader, known := c.Leader()
 		if !known {
 			return r, fsm.ErrNoLeader
@@ -111,19 +112,19 @@ func NewReader(ctx context.Context, c Cluster, index uint64) *Reader {
 
 // PackTasks returns the number of unfinished tasks that need an fsm.PackKey.
 func (r *Reader) PackTasks(key string) (int, error) {
-	answer, err := r.ask(query{Pack: key})
+	answer, err := r.ask(Query{Pack: key})
 	return answer.Count, err
 }
 
 // OwnFile returns the size of a file that belongs to a user, or fsm.ErrNotFound.
 func (r *Reader) OwnFile(digest [32]byte, owner string) (int64, error) {
-	answer, err := r.ask(query{File: &digest, Owner: owner})
+	answer, err := r.ask(Query{File: &digest, Owner: owner})
 	return answer.Size, err
 }
 
 // Workflow returns a workflow, or fsm.ErrNotFound.
 func (r *Reader) Workflow(id string) (*fsm.Workflow, error) {
-	answer, err := r.ask(query{Workflow: id})
+	answer, err := r.ask(Query{Workflow: id})
 	if err != nil {
 		return nil, err
 	}
@@ -136,7 +137,7 @@ func (r *Reader) TaskByKey(k fsm.Key) (*fsm.Task, error) {
 	if r.lastTask != nil && fsm.Key(r.lastTask.Key) == k {
 		return r.lastTask, nil
 	}
-	answer, err := r.ask(query{Task: k[:]})
+	answer, err := r.ask(Query{Task: k[:]})
 	if err != nil {
 		return nil, err
 	}
@@ -153,7 +154,7 @@ func (r *Reader) Part(step *fsm.Task, part uint32) (*fsm.Task, error) {
 		if key == r.step && part == end {
 			count = min(4*len(r.parts), maxAhead)
 		}
-		answer, err := r.ask(query{Task: step.Key, From: part, Parts: uint32(count)})
+		answer, err := r.ask(Query{Task: step.Key, From: part, Parts: uint32(count)})
 		if err != nil {
 			return nil, err
 		}

@@ -103,10 +103,15 @@ func (s *Source) hurry(_ context.Context, from string, _ []byte) ([]byte, error)
 }
 
 func (s *Source) follow(ctx context.Context, from string, body []byte) ([]byte, error) {
+	return s.Follow(ctx, from, body, nil)
+}
+
+// Follow answers methodFollow. choose limits the excerpt; see fsm.State.SubscribeTo.
+func (s *Source) Follow(ctx context.Context, from string, body []byte, choose func() fsm.Selection) ([]byte, error) {
 	if len(body) != 8 {
 		return nil, fmt.Errorf("ticket has %d bytes, want 8", len(body))
 	}
-	n, err := s.redeem(from, binary.BigEndian.Uint64(body))
+	n, err := s.redeem(from, binary.BigEndian.Uint64(body), choose)
 	if err != nil {
 		return nil, err
 	}
@@ -135,7 +140,7 @@ func (s *Source) follow(ctx context.Context, from string, body []byte) ([]byte, 
 }
 
 // redeem returns the session of a ticket, or a new one for the ticket 0.
-func (s *Source) redeem(from string, ticket uint64) (*session, error) {
+func (s *Source) redeem(from string, ticket uint64, choose func() fsm.Selection) (*session, error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	n := s.sessions[from]
@@ -146,7 +151,7 @@ func (s *Source) redeem(from string, ticket uint64) (*session, error) {
 		if n != nil {
 			n.Close()
 		}
-		n = &session{Subscription: s.state.Subscribe(from)}
+		n = &session{Subscription: s.state.SubscribeTo(from, choose)}
 		s.sessions[from] = n
 	case n == nil || n.ticket != ticket:
 		return nil, fsm.ErrStale

@@ -1,0 +1,260 @@
+package confine
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+
+	"pytasks/cluster/blob"
+	"pytasks/fsm"
+	"pytasks/node/internal/light"
+)
+
+// maxReadable is for how many blobs a node remembers that an invited node may read them.
+const maxReadable = 256
+
+// scope is the tasks that are assigned to a node, and the steps before them.
+type scope struct {
+	tasks     []*fsm.Task
+	workflows map[string]*fsm.Workflow // by id
+	// inputs has the steps that the tasks wait for, whose results they may use. causes has the steps before those, too:
+	// a task may be told which of them has failed.
+	inputs, causes map[stepID]bool
+}
+
+type stepID struct {
+	workflow string
+	step     uint32
+}
+
+func stepOf(t *fsm.Task) stepID {
+	if t.Step == nil {
+		return stepID{}
+	}
+	return stepID{fsm.Key(t.Step.Workflow).String(), t.Step.Step}
+}
+
+// scopeOf returns the scope of a node. With an owner, it has only the tasks of that user.
+func (g *Guard) scopeOf(id string, owner *string) (*scope, error) {
+	s := &scope{workflows: map[string]*fsm.Workflow{}, inputs: map[stepID]bool{}, causes: map[stepID]bool{}}
+	for _, a := range g.state.Assigned(g.state.NodeByID(id).GetNumber()) {
+		t, err := g.state.TaskByKey(a.Key)
+		if err != nil {
+			return nil, err
+		}
+		if t == nil || owner != nil && t.Owner != *owner {
+			continue
+		}
+		if s.tasks = append(s.tasks, t); t.Step == nil {
+			continue
+		}
+		step := stepOf(t)
+		if s.workflows[step.workflow] == nil {
+			if s.workflows[step.workflow], err = g.state.Workflow(step.workflow); err != nil {
+				return nil, err
+			}
+		}
+		for _, before := range s.workflows[step.workflow].Steps[step.step].After {
+			s.inputs[stepID{step.workflow, before}] = true
+			s.addCause(stepID{step.workflow, before})
+		}
+	}
+	return s, nil
+}
+
+func (s *scope) addCause(id stepID) {
+	if !s.causes[id] {
+		s.causes[id] = true
+		for _, before := range s.workflows[id.workflow].Steps[id.step].After {
+			s.addCause(stepID{id.workflow, before})
+		}
+	}
+}
+
+// stepWithTask returns the step in causes whose task has a key.
+func (s *scope) stepWithTask(key []byte) (stepID, bool) {
+	for id := range s.causes {
+		if bytes.Equal(s.workflows[id.workflow].Steps[id.step].Task, key) {
+			return id, true
+		}
+	}
+	return stepID{}, false
+}
+
+// isSubTask reports whether one of the node's tasks has queued t, or has waited for it. It may return t's files.
+func (s *scope) isSubTask(t *fsm.Task) bool {
+	return slices.ContainsFunc(s.tasks, func(own *fsm.Task) bool {
+		return own.Owner == t.Owner && (t.Parent == own.ID() || slices.Contains(own.After, t.ID()))
+	})
+}
+
+// findBlob returns a blob that the tasks in a scope may use, nil if there is none with the digest.
+func (g *Guard) findBlob(s *scope, d blob.Digest) (*fsm.Blob, error) {
+	for _, t := range s.tasks {
+		if b := cmp.Or(blobIn(d, t.ArgsBlob, t.Files), blobIn(d, t.Saved.GetValueBlob(), t.Saved.GetFiles())); b != nil {
+			return b, nil
+		}
+	}
+	keys, err := g.state.TasksWithBlob(d)
+	for _, key := range keys {
+		var t *fsm.Task
+		var b *fsm.Blob
+		switch t, err = g.state.TaskByKey(key); {
+		case t == nil:
+		case s.inputs[stepOf(t)]:
+			b = blobIn(d, t.ResultBlob, t.ResultFiles)
+		case s.isSubTask(t):
+			b = blobIn(d, nil, slices.Concat(t.Files, t.ResultFiles))
+		}
+		if b != nil || err != nil {
+			return b, err
+		}
+	}
+	return nil, err
+}
+
+// blobIn returns the value or the file with a digest, nil if there is none.
+func blobIn(d blob.Digest, value *fsm.Blob, files []*fsm.File) *fsm.Blob {
+	if bytes.Equal(value.GetDigest(), d[:]) {
+		return value
+	}
+	for _, f := range files {
+		if bytes.Equal(f.Blob.Digest, d[:]) {
+			return f.Blob
+		}
+	}
+	return nil
+}
+
+// blobOf is findBlob in the scope of a node.
+func (g *Guard) blobOf(id string, owner *string, d blob.Digest) (*fsm.Blob, error) {
+	s, err := g.scopeOf(id, owner)
+	if err != nil {
+		return nil, err
+	}
+	return g.findBlob(s, d)
+}
+
+// isArchive reports whether a blob is the archive of a release that a node may have. Only the leader knows which
+// ones it has got earlier, but the node asks all voters in turn.
+func (g *Guard) isArchive(n *guest, d blob.Digest) bool {
+	n.choosing.Lock()
+	defer n.choosing.Unlock()
+	assigned, waiting := g.workOf(n.id)
+	for _, r := range g.releasesFor(n, append(waiting, assigned...)) {
+		if bytes.Equal(r.Digest, d[:]) {
+			return true
+		}
+	}
+	return false
+}
+
+// readBlob serves a blob that the node's tasks need. The refusal does not tell whether the blob exists.
+func (g *Guard) readBlob(ctx context.Context, c call) ([]byte, error) {
+	refusal := forbidden("no task of this node needs this blob")
+	if len(c.body) < len(blob.Digest{}) {
+		return nil, refusal
+	}
+	n, d := g.guest(c.from), blob.Digest(c.body)
+	n.mu.Lock()
+	known := n.readable[d] // a large blob takes a call for each MiB
+	n.mu.Unlock()
+	if known {
+		return c.next(c.body)
+	}
+	err := g.require(ctx, refusal, func() (bool, error) {
+		b, err := g.blobOf(c.from, nil, d)
+		return b != nil || g.isArchive(n, d), err
+	})
+	if err != nil {
+		return nil, err
+	}
+	n.mu.Lock()
+	if len(n.readable) >= maxReadable {
+		clear(n.readable)
+	}
+	n.readable[d] = true
+	n.mu.Unlock()
+	return c.next(c.body)
+}
+
+// readRecords answers a light.Query about the steps before the node's tasks, or about their files.
+func (g *Guard) readRecords(ctx context.Context, c call) ([]byte, error) {
+	var q light.Query
+	if err := json.Unmarshal(c.body, &q); err != nil {
+		return nil, fmt.Errorf("decode query: %w", err)
+	}
+	if q.File != nil {
+		var b *fsm.Blob
+		err := g.require(ctx, fsm.ErrNotFound, func() (ok bool, err error) {
+			b, err = g.blobOf(c.from, &q.Owner, *q.File)
+			return b != nil, err
+		})
+		if err != nil {
+			return nil, err
+		}
+		return json.Marshal(light.Reply{Size: b.Size})
+	}
+	var s *scope
+	var step stepID
+	err := g.require(ctx, forbidden("no task of this node needs this record"), func() (ok bool, err error) {
+		if s, err = g.scopeOf(c.from, nil); err != nil || q.Workflow != "" {
+			return err == nil && s.workflows[q.Workflow] != nil, err
+		}
+		step, ok = s.stepWithTask(q.Task)
+		return ok && (q.Parts == 0 || s.inputs[step]), nil
+	})
+	switch {
+	case err != nil:
+		return nil, err
+	case q.Workflow != "":
+		record, err := outline(s.workflows[q.Workflow]).MarshalVT()
+		if err != nil {
+			return nil, err
+		}
+		return json.Marshal(light.Reply{Records: [][]byte{record}})
+	}
+	var reply light.Reply
+	body, err := json.Marshal(light.Query{Task: q.Task, From: q.From, Parts: q.Parts})
+	if err == nil {
+		body, err = c.next(body)
+	}
+	if err == nil {
+		err = json.Unmarshal(body, &reply)
+	}
+	for i := 0; i < len(reply.Records) && err == nil; i++ {
+		reply.Records[i], err = outcomeOf(reply.Records[i], s.inputs[step])
+	}
+	if err != nil {
+		return nil, err
+	}
+	return json.Marshal(reply)
+}
+
+// outline returns the names and the order of a workflow's steps, without their lists and conditions.
+func outline(w *fsm.Workflow) *fsm.Workflow {
+	out := &fsm.Workflow{Key: w.Key}
+	for _, s := range w.Steps {
+		out.Steps = append(out.Steps, &fsm.Step{Name: s.Name, Task: s.Task, After: s.After})
+	}
+	return out
+}
+
+// outcomeOf returns what package results reads of an encoded task: neither its arguments nor its log.
+func outcomeOf(record []byte, withResult bool) ([]byte, error) {
+	t := new(fsm.Task)
+	if err := t.UnmarshalVT(record); err != nil || len(record) == 0 {
+		return nil, err
+	}
+	out := &fsm.Task{Key: t.Key, Status: t.Status, Reason: t.Reason, Parts: t.Parts, Tagged: t.Tagged}
+	if t.Error != nil {
+		out.Error = &fsm.Failure{Type: t.Error.Type, Message: t.Error.Message}
+	}
+	if withResult {
+		out.Result, out.ResultBlob, out.ResultFiles = t.Result, t.ResultBlob, t.ResultFiles
+	}
+	return out.MarshalVT()
+}
