@@ -385,7 +385,7 @@ func (n *Node) openBackend() error {
 		ID: n.dir.ID, Name: n.cfg.Name, State: n.state, Queue: n.queue, Cluster: n.link, Disk: n.disk,
 		PackNames: n.catalog.DisplayNames, Registered: n.registration.registered, LoginWorks: n.upkeep.LoginWorks,
 		KeyProblem: n.keys.Problem, SecretProblem: n.secretProblem,
-		FreeMemory: n.host.FreeMemory, Accepting: n.accepting, Now: n.host.Now, Logger: n.log,
+		Issuer: n.invitations, FreeMemory: n.host.FreeMemory, Accepting: n.accepting, Now: n.host.Now, Logger: n.log,
 	})
 	return nil
 }
