@@ -232,6 +232,9 @@ func (f folder) enable() error {
 		return nil
 	}
 	err := f.setCron(true)
+	if errors.Is(err, exec.ErrNotFound) {
+		err = errors.New("cron is not installed")
+	}
 	if err != nil {
 		name := "USER"
 		if u, err := user.Current(); err == nil {

@@ -54,6 +54,11 @@ func Up(ctx context.Context, cfg Config) (name string, view *client.Cluster, err
 	}
 	err = u.add(ctx)
 	view, unhealthy := u.awaitHealth(ctx, false)
+	// A node keeps the others' reports for a moment. Problems that last longer are not about starting nodes.
+	for start := time.Now(); unhealthy == nil && !view.Health.OK && time.Since(start) < 3*time.Second; {
+		time.Sleep(poll)
+		view, unhealthy = u.awaitHealth(ctx, false)
+	}
 	if unhealthy == nil {
 		unhealthy = u.save(ctx)
 	}
