@@ -95,7 +95,8 @@ func (c *Cluster) rejoinLoop(ctx context.Context) {
 	pause, logged := joinBackoff, ""
 	for {
 		wait := pause
-		if c.joined.Load() || len(c.cfg.Join) == 0 {
+		// If this node has found its address itself, the others may know only an earlier one.
+		if c.joined.Load() || len(c.cfg.Join) == 0 && !c.FoundAddress() {
 			wait = c.cfg.Timing.Rejoin
 		}
 		select {
