@@ -38,7 +38,7 @@ func drawCommand(rt *rapid.T, m *model) *Command {
 // drawKind draws a command that is usually valid in the model's state.
 func drawKind(rt *rapid.T, m *model) *Command {
 	reason := rapid.SampledFrom([]string{ReasonWorkerLost, ReasonWorkerLost, ReasonWorkerLost, ReasonDrain, ReasonNotStarted})
-	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 44, 44, 44, 44, 44, 35, 35, 35}
+	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 44, 44, 44, 44, 44, 35, 35, 35, 47, 47, 47, 47, 47}
 	switch kind := rapid.SampledFrom(kinds).Draw(rt, "command"); kind {
 	case 1:
 		return drawSubmit(rt, m)
@@ -198,6 +198,11 @@ func drawKind(rt *rapid.T, m *model) *Command {
 			return drawRaise(rt)
 		}
 		return drawWebhook(rt, m, kind)
+	case 47:
+		if m.level < Level4 {
+			return drawKind(rt, m)
+		}
+		return drawInvitation(rt, m)
 	case 20:
 		return levelRaise(rapid.Uint32Range(0, MaxLevel).Draw(rt, "level"))
 	case 19:
@@ -271,6 +276,9 @@ func drawRelease(rt *rapid.T, m *model) (pack, release string) {
 // drawUp draws a boot of a node: usually the next one, or the current one again.
 func drawUp(rt *rapid.T, m *model) *Command {
 	n := rapid.IntRange(1, drawnNodes).Draw(rt, "node")
+	if m.credentials[fmt.Sprint("id", n+2)] != nil && rapid.Bool().Draw(rt, "invited node") {
+		n += 2
+	}
 	id, name := fmt.Sprint("id", n), fmt.Sprint("name", n)
 	last := uint64(1)
 	for _, n := range m.nodes {
@@ -285,6 +293,7 @@ func drawUp(rt *rapid.T, m *model) *Command {
 	c.GetNodeUp().Isolation = rapid.SampledFrom([]*Isolation{nil, {Layers: []string{"landlock"}}}).Draw(rt, "isolation")
 	c.GetNodeUp().Resources = rapid.SampledFrom([]*Resources{nil, {CpuMilli: 4000}}).Draw(rt, "resources")
 	c.GetNodeUp().Temporary = m.level >= Level3 && rapid.Bool().Draw(rt, "temporary")
+	c.GetNodeUp().Invited = m.level >= Level4 && rapid.IntRange(0, 9).Draw(rt, "invited") == 9
 	return c
 }
 

@@ -78,7 +78,7 @@ func goldenCommands() []*Command {
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
 			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}},
-			Temporary: true,
+			Temporary: true, Invited: true,
 			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, Concurrency: 1, Group: "g"},
 		}}},
 		{Kind: &Command_NodeDown{NodeDown: &NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},
@@ -167,6 +167,15 @@ func goldenCommands() []*Command {
 		{Actor: root, Kind: &Command_SecretRotate{SecretRotate: &SecretRotate{Version: 42, Rotation: &SecretRotation{
 			From: "s1", To: "s2", Sealed: []byte{0x5e, 0xa2}, Phase: 2, Version: 42, StartedMs: 1700000000000,
 		}}}},
+		authorityPut("certificate", 42),
+		{Actor: root, Kind: &Command_InvitationPut{InvitationPut: &InvitationPut{Invitation: &Invitation{
+			Id: "0a1b2c3d4e", Hash: digestOf("secret"), Temporary: true, CreatedMs: 1700000000000, ExpiresMs: 1700003600000,
+			MaxUses: 2, Uses: 1, Users: []string{"ann"}, Packs: []string{"test"}, CreatedBy: "root", Pool: "gpu", Job: "42",
+			Failure: "no quota", FailedMs: 1700000001000, Receipts: [][]byte{{0x7e}}, Closed: true,
+		}}}},
+		invitationRemove("0a1b2c3d4e"),
+		redeem("0a1b2c3d4e", "id1"),
+		credentialRemove("id1", true),
 	}
 }
 
@@ -257,7 +266,7 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"node_up": func(c *Command) {
 			n := c.GetNodeUp()
-			n.Labels, n.Isolation, n.Resources, n.Temporary = nil, nil, nil, false
+			n.Labels, n.Isolation, n.Resources, n.Temporary, n.Invited = nil, nil, nil, false, false
 		},
 		"node_drain":   func(c *Command) { d := c.GetNodeDrain(); d.UntilResumed, d.TimeoutMs, d.Force = false, 0, false },
 		"pack_put":     func(c *Command) { p := c.GetPackPut(); p.Script, p.Unlisted = false, false },

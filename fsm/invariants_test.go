@@ -36,6 +36,7 @@ func (c *comparison) check(s *State, want *model) {
 	c.limits(s, want)
 	c.events(s, want)
 	c.webhooks(s, want)
+	c.invitations(s, want)
 	c.portions(s, want)
 }
 

@@ -12,7 +12,14 @@ func (m *model) nodeUp(c *NodeUp) *Outcome {
 	for _, other := range m.nodes {
 		if other.Id == c.Id {
 			n = proto.CloneOf(other)
-		} else if other.Name == c.Name && !other.Down && !other.Gone {
+		}
+	}
+	credential := m.credentials[c.Id]
+	if credential == nil && (c.Invited || n.Invited != nil) {
+		return &Outcome{Code: Code_NOT_FOUND}
+	}
+	for _, other := range m.nodes {
+		if other.Id != c.Id && other.Name == c.Name && !other.Gone && (!other.Down || credential != nil) {
 			return &Outcome{Code: Code_NAME_TAKEN}
 		}
 	}
@@ -26,13 +33,16 @@ func (m *model) nodeUp(c *NodeUp) *Outcome {
 	n.Name, n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Name, c.Boot, c.Slots, c.Packs, c.Http, c.Version
 	n.Down, n.Gone, n.Temporary = false, false, c.Temporary
 	n.StartLabels, n.Isolation, n.Resources = c.Labels, c.Isolation, c.Resources
+	if credential != nil {
+		n.Invited, n.Temporary, n.Http = &Invited{Users: credential.Users, Pool: credential.Pool}, true, ""
+	}
 	for i, other := range m.nodes {
 		if other.Id != c.Id && other.Name == c.Name { // that node is down
 			m.nodes[i] = proto.CloneOf(other)
 			m.nodes[i].Gone = true
 		}
 	}
-	m.nodes[n.Number] = n
+	m.putNode(n)
 	return &Outcome{Node: n.Number}
 }
 
@@ -58,7 +68,7 @@ func (m *model) changeNode(p *NodeBoot, f func(*Node)) *Outcome {
 		n.Gone, n.Slots, n.Packs, n.Http, n.Version = true, 0, nil, "", ""
 		n.StartLabels, n.Isolation, n.Resources = nil, nil, nil
 	}
-	m.nodes[n.Number] = n
+	m.putNode(n)
 	return &Outcome{}
 }
 

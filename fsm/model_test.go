@@ -45,6 +45,10 @@ type model struct {
 	events     []Event             // those in the store
 	eventsGone EventID             // readers do not see the events up to this one
 
+	authority   *Authority
+	invitations map[string]*Invitation
+	credentials map[string]*NodeCredential // by the id of the node
+
 	uploads  map[[2]string][3]int64     // size, expiry and 1 if it is used, by digest and owner
 	env      map[[2]string]*EnvVariable // by name and pack
 	signing  *SigningKeys               // replaced, never changed
@@ -62,6 +66,7 @@ func newModel() *model {
 		times: map[uint64]int64{}, tasks: map[Key]*Task{}, ended: map[Key]uint64{}, keys: map[string]*IdempotencyRecord{}, nodes: map[uint32]*Node{},
 		schedules: map[string]*Schedule{}, webhooks: map[string]*Webhook{}, limits: map[string]*TypeLimit{}, next: map[string]int64{},
 		workflows: map[Key]*Workflow{}, wasDeleted: map[Key]bool{}, filed: map[Key]finishedAt{}, outcomes: map[string]Key{},
+		invitations: map[string]*Invitation{}, credentials: map[string]*NodeCredential{},
 		packs: map[string]*Pack{}, users: map[string]*User{}, removed: map[string]bool{}, env: map[[2]string]*EnvVariable{}, uploads: map[[2]string][3]int64{}, level: 1,
 	}
 }
@@ -176,6 +181,16 @@ func (m *model) obey(c *Command) *Outcome {
 		return &Outcome{}
 	case *Command_WebhookAck:
 		return m.webhookAck(k.WebhookAck)
+	case *Command_AuthorityPut:
+		return &Outcome{Code: m.authorityPut(k.AuthorityPut)}
+	case *Command_InvitationPut:
+		return &Outcome{Code: m.invitationPut(k.InvitationPut.Invitation)}
+	case *Command_InvitationRemove:
+		return &Outcome{Code: m.invitationRemove(k.InvitationRemove.Id)}
+	case *Command_InvitationRedeem:
+		return &Outcome{Code: m.invitationRedeem(k.InvitationRedeem)}
+	case *Command_CredentialRemove:
+		return &Outcome{Code: m.credentialRemove(k.CredentialRemove)}
 	case *Command_LevelRaise:
 		m.level = max(m.level, k.LevelRaise.Level)
 		return &Outcome{}

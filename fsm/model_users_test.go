@@ -141,6 +141,7 @@ func (m *model) userRemove(name string) *Outcome {
 		return &Outcome{Code: Code_LAST_ADMIN}
 	}
 	delete(m.users, name)
+	m.dropInvitations(func(i *Invitation) bool { return i.CreatedBy == name })
 	if m.level >= Level2 {
 		m.removed[name] = true
 	}
@@ -333,6 +334,15 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 		a.Target, a.Detail = k.LimitPut.Type, audit.LimitText(k.LimitPut)
 	case *Command_LimitRemove:
 		a.Target = k.LimitRemove.Type
+	case *Command_InvitationPut:
+		i := k.InvitationPut.Invitation
+		a.Target, a.Detail = i.Id, map[bool]string{true: "temporary", false: "permanent"}[i.Temporary]
+	case *Command_InvitationRemove:
+		a.Target = k.InvitationRemove.Id
+	case *Command_InvitationRedeem:
+		a.Target, a.Detail = k.InvitationRedeem.Id, k.InvitationRedeem.NodeName
+	case *Command_CredentialRemove:
+		a.Target, a.Detail = k.CredentialRemove.NodeId, m.what
 	}
 	for _, text := range []*string{&a.User, &a.Addr, &a.Target, &a.Detail} {
 		if len(*text) > 255 {

@@ -28,6 +28,7 @@ func (m *model) rehome() (requeued int) {
 		m.changeNode(place(i, n.Boot), func(n *Node) { n.Down, n.Gone = true, true })
 	}
 	m.signing, m.rotation = nil, nil
+	m.dropInvitations(func(*Invitation) bool { return true })
 	if m.level >= Level2 {
 		m.eventsGone = EventID{Index: m.index, Position: math.MaxUint32}
 		for name, w := range m.webhooks {

@@ -140,6 +140,7 @@ func (c *coverage) check(t *testing.T) {
 		"ScheduleFire OK", "ScheduleFire PENDING", "ScheduleFire NOT_FOUND", "ScheduleFire STALE", "ScheduleFire CONFLICT", "ScheduleFire NO_PACK",
 		"WebhookPut OK", "WebhookPut INVALID", "WebhookPut CONFLICT", "WebhookRemove OK", "WebhookRemove NOT_FOUND",
 		"WebhookAck OK", "WebhookAck INVALID", "WebhookAck NOT_FOUND", "WebhookAck STALE",
+		"AuthorityPut OK", "InvitationPut OK", "InvitationPut CONFLICT", "InvitationRedeem OK", "InvitationRedeem NOT_FOUND",
 		"WorkflowStart STARTED", "WorkflowStart INVALID", "WorkflowStart NO_PACK",
 		"StepRun PENDING", "StepRun STARTED", "StepRun SUCCESS", "StepRun STALE", "StepRun INVALID",
 		"StepEnd FAILURE", "StepEnd REVOKED", "StepEnd STALE",
