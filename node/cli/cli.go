@@ -56,7 +56,7 @@ type Program struct {
 
 // Execute runs a command line and returns the exit code of the process.
 func (p Program) Execute(ctx context.Context, args []string) int {
-	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, getenv: getenv, Program: p}
+	c := &cli{in: os.Stdin, out: os.Stdout, err: os.Stderr, getenv: getenv, Program: p.withoutRemembered()}
 	return c.execute(ctx, args)
 }
 
@@ -110,6 +110,9 @@ func (c *cli) execute(ctx context.Context, args []string) int {
 	root := c.root()
 	root.SetArgs(args)
 	cmd, err := root.ExecuteContextC(ctx)
+	if c.api != nil {
+		c.api.Close()
+	}
 	if err == nil {
 		return ExitOK
 	}
@@ -139,7 +142,7 @@ func (c *cli) printError(cmd *cobra.Command, err error) int {
 		fmt.Fprintf(c.err, "The first user of a cluster is %s. The password is in the file %s in the data directory "+
 			"of the first leader.\n", config.FirstUser, config.PasswordFile)
 	case errors.As(err, &task) && !c.json:
-		fmt.Fprintf(c.err, "See %s\n", task.page)
+		fmt.Fprintf(c.err, "See %s\n", c.pageHint(task.page))
 	}
 	return ExitFailed
 }
@@ -164,7 +167,8 @@ func (c *cli) root() *cobra.Command {
 			c.debugCommand(), c.benchCommand(), c.managerCommand(),
 		}},
 		{"Access control", []*cobra.Command{
-			c.userCommand(), c.tokenCommand(), c.apiKeyCommand(), c.keysCommand(), c.secretCommand(),
+			c.loginCommand(), c.userCommand(), c.tokenCommand(), c.apiKeyCommand(), c.keysCommand(),
+			c.secretCommand(),
 			c.authorityCommand(), c.auditCommand(),
 		}},
 		{"Other commands", []*cobra.Command{c.versionCommand()}},
@@ -237,9 +241,10 @@ func exactly(names ...string) cobra.PositionalArgs {
 // clientFlags adds the flags that all commands for a running cluster have.
 func (c *cli) clientFlags(cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().StringVar(&c.addr, "addr", "",
-		"node URLs, separated by commas; uses the first that responds [$PYTASKS_ADDR] (default "+client.DefaultAddr+")")
+		"node URLs, separated by commas; uses the first that responds [$PYTASKS_ADDR] "+
+			"(default: the current cluster, or "+client.DefaultAddr+")")
 	cmd.Flags().StringVar(&c.token, "token", "",
-		"API token, or @FILE to read it from a file [$PYTASKS_TOKEN] (default: the token of a node on this machine)")
+		"API token, or @FILE to read it from a file [$PYTASKS_TOKEN] (default: this machine's key or token)")
 	cmd.Flags().StringVar(&c.ca, "ca", "", "CA certificate file for https URLs [$PYTASKS_CA] (default: the system's)")
 	c.jsonFlag(cmd)
 	return cmd
@@ -247,7 +252,7 @@ func (c *cli) clientFlags(cmd *cobra.Command) *cobra.Command {
 
 func (c *cli) jsonFlag(cmd *cobra.Command) { cmd.Flags().BoolVar(&c.json, "json", false, "print JSON") }
 
-// addrs returns the addresses from --addr or the environment. None means the default address.
+// addrs returns the addresses from --addr or the environment. None means the current cluster.
 func (c *cli) addrs() []string {
 	text := textfile.Trim(cmp.Or(c.addr, c.getenv("PYTASKS_ADDR")))
 	return strings.FieldsFunc(text, func(r rune) bool { return r == ',' || r == ' ' })
@@ -259,6 +264,7 @@ func (c *cli) client() (api *client.Client, err error) {
 		if c.api, err = c.clientFor(c.addrs()); err != nil {
 			return nil, err
 		}
+		c.announce(c.api)
 		var once sync.Once // --watch sends many requests
 		c.api.OnStale = func(addr string) {
 			once.Do(func() {
@@ -285,6 +291,9 @@ func (c *cli) withClient(run func(ctx context.Context, api *client.Client, args 
 
 // clientFor returns a client for the nodes at these addresses.
 func (c *cli) clientFor(addrs []string) (*client.Client, error) {
+	if c.api != nil && c.api.Remembered() != nil && len(addrs) == 1 { // a node that the cluster has named
+		return c.api.Node(addrs[0])
+	}
 	token := cmp.Or(c.token, c.getenv("PYTASKS_TOKEN"))
 	if file, ok := strings.CutPrefix(token, "@"); ok {
 		text, err := textfile.Read(file)
