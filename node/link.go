@@ -261,7 +261,7 @@ func (l *link) waitVisible(ctx context.Context) {
 	}
 	var wg sync.WaitGroup
 	for _, m := range l.Members() {
-		if m.ID != l.self && m.Status == cluster.Alive {
+		if m.ID != l.self && m.Status == cluster.Alive && !m.Invited { // it answers no request itself
 			wg.Go(func() {
 				_, _ = l.Call(ctx, m.ID, methodWaitApplied, binary.BigEndian.AppendUint64(nil, index))
 			})

@@ -42,6 +42,7 @@ import (
 	"pytasks/node/executor"
 	"pytasks/node/internal/authority"
 	"pytasks/node/internal/backend"
+	"pytasks/node/internal/confine"
 	"pytasks/node/internal/invite"
 	"pytasks/node/internal/pool"
 	"pytasks/node/packs"
@@ -96,6 +97,7 @@ type Node struct {
 	authority    *authority.Authority
 	invitations  *invite.Issuer
 	pools        *pool.Manager
+	guard        *confine.Guard // of the calls of invited nodes
 	membership   *membership
 	drainer      *drainer
 	taskAPI      *backend.Tasks
@@ -224,6 +226,7 @@ func (n *Node) observe(c fsm.Changes) {
 		n.resyncExecutor(c.Index)
 	}
 	n.blobs.Observe(c)
+	n.guard.Observe(c)
 	n.exec.Observe(c)
 	n.sched.Observe(c)
 	if c.Nodes || c.Reset {

@@ -276,10 +276,11 @@ func (n *Node) openSecurity() (err error) {
 	if err != nil {
 		return err
 	}
-	if n.secrets.Ring() == nil && n.host.TokenDir != "" {
+	if n.secrets.Ring() == nil && n.host.TokenDir != "" && !n.isInvited() {
 		n.localSecret = security.OpenLocalSecret(n.host.TokenDir, n.log)
 	}
 	n.env = security.NewEnv(n.state, n.queue, n.secrets)
+	n.guard = n.newGuard()
 	n.webhooks = events.NewWebhooks(events.WebhooksConfig{
 		Feed: n.events, State: n.state, Queue: n.queue, Keys: n.secrets, Dial: n.host.DialWebhook,
 		Now: n.host.Now, ClusterTime: n.sched.Time, UserAgent: "pytasks/" + buildVersion(), Logger: n.log,
@@ -383,7 +384,7 @@ func (n *Node) openBackend() error {
 	})
 	n.nodeAPI = backend.NewNodes(backend.NodesConfig{
 		ID: n.dir.ID, Name: n.cfg.Name, State: n.state, Queue: n.queue, Cluster: n.link, Disk: n.disk,
-		PackNames: n.catalog.DisplayNames, Registered: n.registration.registered, LoginWorks: n.upkeep.LoginWorks,
+		PackNames: n.catalog.DisplayNames, Registered: n.registration.registered, LoginWorks: n.loginWorks,
 		KeyProblem: n.keys.Problem, SecretProblem: n.secretProblem,
 		Issuer: n.invitations, FreeMemory: n.host.FreeMemory, Accepting: n.accepting, Now: n.host.Now, Logger: n.log,
 	})
@@ -420,7 +421,8 @@ func (n *Node) openCluster(ctx context.Context) error {
 			Current: n.state.Level, RaiseEntry: fsm.LevelRaiseEntry,
 		},
 		Handlers: n.link.whenReady(handlers), OnLinkDown: n.sched.Suspect, Fatal: n.Fail,
-		Network: host.Network, OpenLog: host.OpenLog, Fault: cluster.Fault(host.Fault),
+		InvitedHandlers: n.link.whenReady(n.guard.Handlers(handlers)),
+		Network:         host.Network, OpenLog: host.OpenLog, Fault: cluster.Fault(host.Fault),
 		Logger: n.log, Registry: n.registry,
 	}
 	n.setVisitors(&clusterCfg)

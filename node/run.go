@@ -114,9 +114,11 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 	if n.localSecret != nil {
 		start("local secret", n.localSecret.Run)
 	}
-	start("keys", n.keys.Run)
-	start("upkeep", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.upkeep.Lead) })
-	start("password", n.upkeep.Run)
+	if !n.isInvited() {
+		start("keys", n.keys.Run)
+		start("upkeep", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.upkeep.Lead) })
+		start("password", n.upkeep.Run)
+	}
 	start("packs", n.packs.Run)
 	start("blobs", n.blobs.Run)
 	start("install", n.installer.Run)
