@@ -30,8 +30,10 @@ type node struct {
 	note    func(kind, node string) // records what happens to the node
 	// replaces is the name of a node that is gone for good. Its clients use this node instead.
 	replaces  string
-	removed   bool // removed from the cluster, so it stays down
-	isPrivate bool // it wants a token for reads, too
+	removed   bool   // removed from the cluster, so it stays down
+	isPrivate bool   // it wants a token for reads, too
+	isInvited bool   // it does not get the secret
+	ownToken  string // for its API; "" means the one that it leaves for command lines
 
 	mu   sync.Mutex
 	host *host // guarded by mu while clients run
@@ -93,7 +95,10 @@ func (n *node) start() {
 			cmd.Env = append(cmd.Env, setting)
 		}
 	}
-	cmd.Env = append(cmd.Env, "PYTASKS_SECRET="+clusterSecret().Text(), "XDG_RUNTIME_DIR="+n.dir,
+	if !n.isInvited {
+		cmd.Env = append(cmd.Env, "PYTASKS_SECRET="+clusterSecret().Text())
+	}
+	cmd.Env = append(cmd.Env, "XDG_RUNTIME_DIR="+n.dir,
 		"CHAOS_JOURNAL="+n.journal(), "CHAOS_FAILPOINTS="+n.failpoints())
 	check(n.t, n.host.onThread(cmd.Start))
 	n.cmd, n.ended = cmd, make(chan struct{})
@@ -112,7 +117,7 @@ var clusterSecret = sync.OnceValue(secret.New)
 func (n *node) token() string {
 	files, _ := filepath.Glob(filepath.Join(n.dir, "pytasks", "*_8080"))
 	if len(files) == 0 {
-		return ""
+		return n.ownToken
 	}
 	text, _ := os.ReadFile(files[0])
 	return "Bearer " + strings.TrimSpace(string(text))

@@ -4,7 +4,8 @@
 // TestSim draws faults at random from a seed, while clients send requests, and then checks the answers
 // with package history. With every fifth seed, the clients are several users with workflows, cached calls,
 // limits and webhooks, and package stories checks what they see. With every fourth, the cluster has a light
-// and a temporary node. The other tests each simulate one situation.
+// node and three temporary ones, of which one is behind NAT and one is invited. The other tests each simulate one
+// situation.
 //
 //	go test ./node/test/sim -short                                      2 seeds and all other tests
 //	go test ./node/test/sim                                             60 seeds and all other tests

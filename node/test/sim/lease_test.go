@@ -58,7 +58,7 @@ func (w *world) wantTask(id, status string, attempt int) {
 // startOn submits a task until it runs on a machine, and cancels the others.
 func (w *world) startOn(m *machine, fields string) (id string) {
 	w.t.Helper()
-	token := sync.OnceValue(func() string { return m.adminToken(w.t) }) // a second one would revoke the first
+	token := sync.OnceValue(func() string { return w.leader().adminToken(w.t) }) // a second one would revoke the first
 	for range 4 * len(w.machines) {
 		id = stringField(m.request(w.t, http.MethodPost, "/task", "{"+fields+"}", http.StatusOK), "id")
 		if time.Sleep(100 * time.Millisecond); w.record(id).Node == m.name {

@@ -18,6 +18,7 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/node"
 	"pytasks/node/config"
+	"pytasks/node/internal/invite"
 	"pytasks/node/security"
 	"pytasks/node/test/history"
 	"pytasks/node/test/internal/stories"
@@ -36,6 +37,7 @@ type machine struct {
 	dir       string       // for files that are not simulated
 	temporary bool         // its node has --temporary
 	hidden    bool         // others cannot connect to its cluster port, as behind NAT
+	invited   bool         // its node has world.invitation instead of the secret
 	clockSkew atomic.Int64 // of its clock, in ns, in addition to world.clockSkew
 	boot      atomic.Int64 // how often the machine itself has started
 
@@ -81,6 +83,12 @@ func (m *machine) config() config.Config {
 	cfg.DrainTimeout, cfg.MaxVoters = 10*time.Second, m.w.maxVoters
 	cfg.Isolation = config.IsolationOff      // no task has a process
 	cfg.Anonymous, cfg.RateLimit = "read", 0 // requests take no time in a simulation
+	if m.invited {
+		cfg.Secrets, cfg.Join = nil, []string{m.w.invitation}
+		if err := invite.Take(&cfg); err != nil {
+			m.w.t.Error(err)
+		}
+	}
 	if m.w.hasUsers {
 		cfg.Anonymous, cfg.MaxFinished = "none", maxFinished
 		cfg.TokenTTL = 1000 * time.Hour // clocks may be off by a day

@@ -33,10 +33,8 @@ func TestKillDuringRotation(t *testing.T) {
 			t.Parallel()
 			var w *world
 			synctest.Test(t, func(t *testing.T) {
-				// The clock starts in 2000, but the cluster's certificates are valid from 2020 on.
-				time.Sleep(time.Until(time.Date(2027, 1, 1, 0, 0, 0, 0, time.UTC)))
 				w = newWorld(t, seed, 3)
-				w.secrets = []secret.Secret{secret.New()}
+				w.useSecret()
 				w.net.SetDelay(0, networkDelay)
 				rng := rand.New(rand.NewPCG(seed, 0))
 				step := &killStep{}

@@ -84,12 +84,14 @@ func (w *world) varySettings() {
 	}
 }
 
-// addLightNodes gives the cluster three voters, a standby, a light node, a temporary one, and one behind NAT.
-// Many faults last long enough for the roles to change.
+// addLightNodes gives the cluster three voters, a standby, a light node, a temporary one, one behind NAT, and an
+// invited one. Many faults last long enough for the roles to change.
 func (w *world) addLightNodes() {
 	w.addTemporary()
 	w.addTemporary().hidden = true
+	w.addTemporary().invited = true
 	w.maxVoters = 3
+	w.useSecret()
 	w.tune = func(c *cluster.Config) {
 		frequentSnapshots(c)
 		c.Holders = 4

@@ -22,16 +22,17 @@ import (
 
 // world is a cluster of real nodes on simulated machines in virtual time, with its clients.
 type world struct {
-	t         *testing.T
-	seed      uint64
-	dir       string
-	net       *simnet.Network
-	machines  []*machine
-	join      []string
-	expect    int
-	maxVoters int
-	tune      func(*cluster.Config) // nil in most tests
-	secrets   []secret.Secret       // of all nodes; nil in most tests
+	t          *testing.T
+	seed       uint64
+	dir        string
+	net        *simnet.Network
+	machines   []*machine
+	join       []string
+	expect     int
+	maxVoters  int
+	tune       func(*cluster.Config) // nil in most tests
+	secrets    []secret.Secret       // of all nodes; nil in most tests
+	invitation string                // for invited machines
 	// killAt reports whether to kill a machine that has reached a failpoint of package security. It
 	// is nil in most tests.
 	killAt    func(m *machine, point string) bool
@@ -120,10 +121,34 @@ func (w *world) noteClockSet(what, node string) {
 	}
 }
 
+// useSecret makes the nodes use TLS. It skips some years, because no certificate is valid when a bubble begins.
+func (w *world) useSecret() {
+	time.Sleep(time.Until(time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)))
+	w.secrets = []secret.Secret{secret.New()}
+}
+
+// startAll starts the machines, the invited ones when there is a cluster that can invite them.
 func (w *world) startAll() {
 	for _, m := range w.machines {
+		if m.invited && w.invitation == "" {
+			w.invite()
+		}
 		m.start()
 	}
+}
+
+func (w *world) invite() {
+	for end := time.Now().Add(startTimeout); time.Now().Before(end); time.Sleep(100 * time.Millisecond) {
+		if m := w.leader(); m != nil && m.node().Parts().State.Authority() != nil {
+			a := m.send(w.t.Context(), http.MethodPost, "/invitations",
+				`{"temporary":true,"max_uses":0,"expires":"72h"}`, m.adminToken(w.t))
+			if w.invitation = stringField(a.Body.Bytes(), "invitation"); w.invitation == "" {
+				w.violation("invite: %d %s", a.Code, a.Body)
+			}
+			return
+		}
+	}
+	w.violation("no authority within %s", startTimeout)
 }
 
 func (w *world) stopAll() {
