@@ -1,0 +1,135 @@
+package laptop
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"pytasks/node/internal/remembered"
+	"pytasks/node/test/harness"
+	"pytasks/node/test/lan"
+	"pytasks/node/test/lan/sshd"
+)
+
+// forkProgram uses the cluster from threads, from a fork, and while it ends.
+const forkProgram = `
+import atexit, os, warnings
+from concurrent.futures import ThreadPoolExecutor
+from pytasks import cluster
+
+def add(x):
+    return cluster.test.main.add.remote(x, 1)
+
+print(sum(ThreadPoolExecutor(8).map(add, range(8))), flush=True)
+warnings.filterwarnings("ignore", ".*multi-threaded.*")
+if os.fork() == 0:
+    print(add(1), flush=True)
+    os._exit(0)
+os.wait()
+atexit.register(lambda: print(len(list(cluster.tasks(tag="none")))))
+`
+
+func TestOtherMachines(t *testing.T) {
+	harness.NeedPython(t)
+	harness.SkipIfShort(t)
+	t.Parallel()
+	network, site := lan.New(t), sshd.New(t)
+	server, pc, off := site.Account(network.Add("a")), site.Account(network.Add("laptop")), network.Add("off")
+	off.SwitchOff()
+	server.Serve()
+	server.Install(harness.Program(t), "bin/pytasks")
+	pc.Install(harness.Program(t), "bin/pytasks")
+	pc.Install(filepath.Join(harness.Repository(t), "taskpacks/python/client/pytasks"), "pytasks")
+	pc.Write("where.py", whereProgram, 0o644)
+	pc.Write("fork.py", forkProgram, 0o644)
+	a, laptop := computer{t, server.Home, server.Command}, computer{t, pc.Home, pc.Command}
+	a.run(true, "pytasks secret new secret")
+	start := func(name string, port int, flags string) (url string) {
+		cmd := server.Command("sh", "-c", fmt.Sprintf("exec pytasks start --name %s --data-dir %[1]s --isolation off "+
+			"--secret-file secret --http 0.0.0.0:%d --gossip 0.0.0.0:%d --cluster 0.0.0.0:%d %s",
+			name, port, port+10, port+20, flags))
+		var log strings.Builder
+		cmd.Stderr, cmd.WaitDelay = &log, time.Second
+		must(t, cmd.Start())
+		t.Cleanup(func() {
+			if _, _ = cmd.Process.Kill(), cmd.Wait(); t.Failed() {
+				t.Logf("the log of %s:\n%s", name, &log)
+			}
+		})
+		return fmt.Sprintf("%s:%d", server.Host.IP, port)
+	}
+	strict, plain := start("lab", 8001, "--require-tls"), start("old", 8002, "")
+	harness.Eventually(t, 30*time.Second, "the nodes", func() error {
+		const ask = "pytasks authority show --addr 127.0.0.1:800"
+		return server.Command("sh", "-ec", ask+"1; "+ask+"2").Run()
+	})
+
+	// Clear text gets one warning, or a refusal that says what to do.
+	const add, addInPython = " pytasks run test.main.add x=1 y=2 --wait", " python3 -W error -c " +
+		`'from pytasks import cluster; cluster.test.main.add.remote(0, 0); print(cluster.test.main.add.remote(1, 2))'`
+	key, _ := a.run(true, "pytasks apikey add pc --for admin --addr 127.0.0.1:8002")
+	at := func(addr string) string { return "PYTASKS_TOKEN=" + key + " PYTASKS_ADDR=" + addr }
+	laptop.prints(at(plain)+add, "3", "in clear text")
+	laptop.prints(at(plain)+addInPython, "3", "in clear text")
+	if _, said := a.run(true, at(plain)+add); said != "" {
+		t.Errorf("on the node's machine: got %q, want no warning", said)
+	}
+	laptop.run(false, at(strict)+add, "refuses tokens and passwords in clear text: use https://"+strict)
+	laptop.run(false, at(strict)+" python3 where.py", "refuses tokens and passwords in clear text. Use https://"+strict)
+
+	// The first node is off, and only SSH reaches the second.
+	line, _ := a.run(true, "pytasks user invite admin --again --addr 127.0.0.1:8001")
+	laptop.run(true, line)
+	laptop.edit(func(c *remembered.Cluster) {
+		c.Nodes = []remembered.Node{{URL: "https://" + off.IP + ":8001"}, {URL: "https://" + strict, SSH: "nobody@a"}}
+	})
+	laptop.prints(add, "3")
+	laptop.prints(addInPython, "3")
+	line, _ = laptop.run(true, "pytasks user invite bob; pytasks cluster forget lab")
+	server.Host.Shell("nft 'add table inet f; add chain inet f in { type filter hook input priority 0; }; " +
+		"add rule inet f in iifname eth0 tcp dport 8001 drop'")
+	laptop.run(false, line+" --ssh a=-oProxyCommand=true", "not an SSH destination")
+	laptop.run(false, line+" --ssh-user nobody", "Permission denied", "The line still works")
+	laptop.run(true, line+" --ssh-user ann")
+	laptop.prints(add, "3", "Using the cluster lab")
+	laptop.run(true, "pytasks top --once")
+	laptop.prints("python3 -W error where.py", "on lab")
+	if out, said := laptop.run(true, "python3 -W error fork.py"); out != "36\n2\n0" || strings.Count(said, "\n") != 1 {
+		t.Errorf("fork.py: got %q and %q, want its results and only the name of the cluster", out, said)
+	}
+
+	// No tunnel outlives its program.
+	noTunnel := func() {
+		t.Helper()
+		harness.Eventually(t, time.Minute, "the end of all tunnels", func() error {
+			if left, _ := laptop.run(true, "ls /tmp | grep pytasks-ssh- || true"); left != "" {
+				return fmt.Errorf("found %s", left)
+			}
+			return nil
+		})
+	}
+	for _, program := range []string{
+		"pytasks dashboard --print",
+		`python3 -uc 'import pytasks, time; print(dir(pytasks.cluster)); time.sleep(600)'`,
+	} {
+		_, cmd := laptop.start(program)
+		_, _ = cmd.Process.Kill(), cmd.Wait()
+		noTunnel()
+	}
+	harness.Eventually(t, time.Minute, "the end of all logins", func() error {
+		if open := pc.Host.Connections(); len(open) > 0 {
+			return fmt.Errorf("connected to %v", open)
+		}
+		return nil
+	})
+
+	// With a second factor, only the user's own master can log in.
+	pc.Configure("ControlPath ~/master\n")
+	laptop.run(true, "ssh -MNf ann@a >/dev/null 2>&1; chmod 0 .ssh/id_*")
+	laptop.prints(add, "3")
+	laptop.prints("python3 -W error fork.py", "36\n2\n0")
+	noTunnel()
+	laptop.run(true, "ssh -O exit ann@a")
+}
