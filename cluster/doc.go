@@ -46,6 +46,8 @@
 //   - leadership and voters: lead.go, plan.go (decides), reconcile.go (acts), lostentries.go
 //     (who may not vote)
 //   - members without the log: light.go, delegate.go (how they rest)
+//   - nodes that accept no connections: reach.go (finds out), attach.go (their side), gateway.go
+//     (the other side), visitors.go (callers without the secret)
 //   - large values next to the log: blobs.go (who has to have them), package blob
 //   - upgrades: level.go
 //   - disk: disk.go (the node's identity, and when to take a snapshot), package raftstore (log and
