@@ -47,14 +47,21 @@ start the node later, it rejoins the cluster with its old data directory.
 To stop a node for a while, do not remove it. Drain it with "pytasks node drain", then stop it.
 
 A running node can only be removed with --force. This also stops the node, which then needs an empty
-data directory to rejoin.`,
+data directory to rejoin.
+
+An invited node needs no --force. Its access ends at once, whether it runs or not, and the invitation
+that it came with is revoked.`,
 		Example: `  pytasks node rm n3`,
 		Args:    exactly("NAME"),
 	})
 	cmd.Flags().BoolVar(&force, "force", false, "remove and stop the node even if it is running")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		if err := api.RemoveNode(ctx, args[0], force); err != nil {
+		report, err := api.RemoveNodeWithReport(ctx, args[0], force)
+		if err != nil {
 			return err
+		}
+		if report != "" {
+			fmt.Fprintln(c.err, term.PrintableLines(report))
 		}
 		return c.printEither(map[string]string{"removed": args[0]}, "removed %s\n", args[0])
 	})
