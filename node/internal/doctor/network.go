@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"syscall"
 	"time"
@@ -36,6 +37,9 @@ func (d *doctor) checkPorts() {
 		{"--http", "tcp", d.Node.HTTP}, {"--cluster", "tcp", d.Node.Cluster},
 		{"--gossip", "tcp", d.Node.Gossip}, {"--gossip", "udp", d.Node.Gossip},
 	} {
+		if d.Node.Invited != nil && port.flag != "--http" { // it opens no other port
+			break
+		}
 		err := tryListen(port.network, port.addr)
 		if err == nil || port.network == "udp" && !free {
 			continue
@@ -47,7 +51,9 @@ func (d *doctor) checkPorts() {
 		d.say("ports", status, "", "%v", cluster.ListenError(port.flag, port.addr, err))
 		free = false
 	}
-	if free {
+	if free && d.Node.Invited != nil {
+		d.say("ports", OK, "", "%s is free", d.Node.HTTP)
+	} else if free {
 		d.say("ports", OK, "", "%s, %s and %s are free", d.Node.HTTP, d.Node.Gossip, d.Node.Cluster)
 	}
 }
@@ -78,6 +84,10 @@ type peer struct {
 
 // checkJoin checks that the node would find its cluster. One node that answers is enough.
 func (d *doctor) checkJoin(ctx context.Context) {
+	if d.Node.Invitation != nil {
+		d.checkInvitation(ctx)
+		return
+	}
 	secrets, err := d.secrets()
 	if err != nil {
 		d.say("join", Problem, "", "%v", err)
@@ -119,6 +129,38 @@ func (d *doctor) checkJoin(ctx context.Context) {
 
 // isRemote reports whether a peer is on another machine.
 func isRemote(p peer) bool { return cluster.FindRoute([]string{p.addr.String()}).Remote != "" }
+
+// checkInvitation checks the way to the cluster and its fingerprint. It does not send the invitation, which would
+// use it up.
+func (d *doctor) checkInvitation(ctx context.Context) {
+	i := d.Node.Invitation
+	if i.Expires.IsZero() { // it is from the data directory
+		d.say("join", OK, "", "this node has joined with an invitation, and knows its cluster")
+		return
+	}
+	_, err := os.Stat(filepath.Join(d.Node.DataDir, datadir.InvitationFile))
+	if unused := err != nil; unused && time.Now().After(i.Expires) {
+		d.say("join", Problem, "Get a new one with `pytasks invite`, or correct this machine's clock.",
+			"the invitation expired on %s", i.Expires.UTC().Format("2006-01-02 15:04 UTC"))
+		return
+	}
+	addrs := strings.Join(i.Addrs, ", ")
+	ctx, cancel := context.WithTimeout(ctx, 2*networkTimeout)
+	defer cancel()
+	switch _, err := cluster.Redeem(ctx, cluster.Network{}, i.Addrs, i.Authority, nil); {
+	case errors.Is(err, cluster.ErrWrongAuthority):
+		d.say("join", Problem, "Get a new invitation from the cluster that runs there.",
+			"the invitation is for another cluster than the one at %s", addrs)
+	case errors.Is(err, cluster.ErrUnreachable), ctx.Err() != nil:
+		d.say("join", Problem, "Check that the nodes run, and that firewalls allow TCP to one of these addresses.",
+			"no node of the invitation's cluster answers at %s", addrs)
+	default:
+		d.say("join", OK, "", "the invitation's cluster answers; `pytasks start` finds out whether it is revoked or used up")
+		if !i.Temporary && !datadir.InUse(d.Node.DataDir) {
+			d.say(inboundCheck, Skipped, "", "it needs the cluster's secret; check again while the node runs")
+		}
+	}
+}
 
 // secrets returns the cluster secrets that the node would accept. After a rotation, the newest one is
 // only in its data directory.
