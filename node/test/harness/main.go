@@ -11,7 +11,8 @@ func Main(m *testing.M) {
 	if err != nil {
 		panic(err)
 	}
-	os.Setenv("XDG_RUNTIME_DIR", dir) // where nodes leave tokens for command lines
+	os.Setenv("XDG_RUNTIME_DIR", dir)    // where nodes leave tokens for command lines
+	os.Setenv("PYTASKS_CONTEXT", "none") // so that no client uses a cluster that the developer has remembered
 	code := m.Run()
 	os.RemoveAll(dir)
 	if built.dir != "" {

@@ -76,7 +76,7 @@ type Process struct {
 	Name        string
 	Dir         string // for its data directory and its log
 	URL         string // of the API, http://host:port
-	GossipAddr  string
+	GossipAddr  string // "" leaves this and ClusterAddr to the node
 	ClusterAddr string
 	Flags       []string // in addition to name, data directory and addresses, and instead of --anonymous read
 	Env         []string // in addition to the test's own environment, "KEY=value"
@@ -120,10 +120,12 @@ func (p *Process) ChangePorts() {
 // Start starts the process and returns at once.
 func (p *Process) Start() {
 	p.T.Helper()
-	args := append([]string{"start", "--name", p.Name, "--data-dir", filepath.Join(p.Dir, "data"),
-		"--http", strings.TrimPrefix(p.URL, "http://"), "--gossip", p.GossipAddr, "--cluster", p.ClusterAddr,
-		"--anonymous", "read"}, p.Flags...)
-	p.Run(args...)
+	args := []string{"start", "--name", p.Name, "--data-dir", filepath.Join(p.Dir, "data"),
+		"--http", strings.TrimPrefix(p.URL, "http://"), "--anonymous", "read"}
+	if p.GossipAddr != "" {
+		args = append(args, "--gossip", p.GossipAddr, "--cluster", p.ClusterAddr)
+	}
+	p.Run(append(args, p.Flags...)...)
 }
 
 // Run starts the program with other arguments instead.

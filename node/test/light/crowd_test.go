@@ -37,13 +37,17 @@ print(len(sent))
 
 // TestCrowdIsKilled lets many temporary nodes join during a map, and kills them at once while they run its tasks.
 func TestCrowdIsKilled(t *testing.T) {
-	harness.NeedPython(t)
 	size := 50
 	if testing.Short() {
 		size = 8
 	}
+	testCrowdIsKilled(t, thisMachine{}, size)
+}
+
+func testCrowdIsKilled(t *testing.T, at place, size int) {
+	harness.NeedPython(t)
 	gate := filepath.Join(t.TempDir(), "gate")
-	ps := harness.StartCluster(t, 3, "--cpus", "6")
+	ps := at.startVoters(t, "--cpus", "6")
 	ps.WaitVoters(3)
 	api, err := client.New(client.Options{Addrs: []string{ps[0].URL}})
 	must(t, err)
@@ -52,7 +56,7 @@ func TestCrowdIsKilled(t *testing.T) {
 
 	var crowd harness.Cluster
 	for i := range size {
-		crowd = append(crowd, ps.StartTemporary(fmt.Sprint("borrowed", i), "--cpus", "1"))
+		crowd = append(crowd, at.startLight(ps, fmt.Sprint("borrowed", i), "--cpus", "1"))
 		if i >= 10 { // all share this machine with the voters
 			crowd[i-10].WaitReady()
 		}

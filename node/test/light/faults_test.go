@@ -19,7 +19,11 @@ import (
 
 func TestFaults(t *testing.T) {
 	harness.SkipIfShort(t)
-	s := startSite(t)
+	testFaults(t, thisMachine{})
+}
+
+func testFaults(t *testing.T, at place) {
+	s := startSite(t, at)
 	s.run(t, "leader killed", func(t *testing.T) { s.loseLeader(t, (*harness.Process).Kill) })
 	s.run(t, "leader stopped", func(t *testing.T) { s.loseLeader(t, (*harness.Process).Stop) })
 	s.run(t, "idle tunnel", s.idleTunnel)
@@ -137,7 +141,7 @@ func (s *site) idleTunnel(t *testing.T) {
 
 // stopLight checks that waits and streams end as they do when a voter shuts down.
 func (s *site) stopLight(t *testing.T) {
-	p := s.voters.StartTemporary("c")
+	p := s.startLight(s.voters, "c")
 	p.WaitReady()
 	p.Token = s.a.Token
 	args, _ := s.gate(t)
@@ -161,7 +165,9 @@ func (s *site) rotateSecret(t *testing.T) {
 	cli(s.a, "secret", "rotate", "--secret-file", harness.WriteSecretFile(t, next))
 	s.b.CheckResult("demo.main.colour", "{}", `"red"`)
 	s.a.Stop()
-	s.a.Env = []string{"PYTASKS_SECRET=" + next.Text()}
+	if !s.isInvited() {
+		s.a.Env = []string{"PYTASKS_SECRET=" + next.Text()}
+	}
 	s.a.Start()
 	s.a.WaitReady()
 	s.a.CheckResult("demo.main.colour", "{}", `"red"`)
@@ -178,8 +184,10 @@ func (s *site) manage(t *testing.T) {
 	s.b.WaitSucceeded(id, time.Minute)
 
 	out, _ := s.a.TryCLI("node", "rm", "b", "--addr", s.a.URL)
-	harness.CheckContains(t, out, "--force")
-	cli(s.a, "node", "rm", "b", "--force")
+	if !s.isInvited() { // that needs no force
+		harness.CheckContains(t, out, "--force")
+		cli(s.a, "node", "rm", "b", "--force")
+	}
 	s.b.WaitExit(time.Minute)
 	harness.CheckContains(t, harness.LastLines(s.b.Log(), 5), "removed")
 	harness.Eventually(t, time.Minute, "b is no member", func() error {
@@ -242,9 +250,11 @@ func (s *site) loseMajority(t *testing.T) {
 
 	last.Kill()
 	refused([3]string{"GET", "/task/" + id + "?wait=5m"}, submit)
-	a, err := s.a.Send("POST", "/task", `{"type":"test.main.add","args":{}}`)
-	must(t, err)
-	check(t, "the status of an invalid task", a.Status, 422)
+	if !s.isInvited() { // that checks no request itself
+		a, err := s.a.Send("POST", "/task", `{"type":"test.main.add","args":{}}`)
+		must(t, err)
+		check(t, "the status of an invalid task", a.Status, 422)
+	}
 
 	harness.StartAll(s.voters...)
 	s.a.WaitReady()

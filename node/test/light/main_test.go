@@ -23,11 +23,43 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 // site is three voters and two light nodes. All requests have the token of admin, unless they name another.
 type site struct {
+	place
 	voters harness.Cluster  // anonymous callers may submit
 	a      *harness.Process // one CPU; anonymous callers may also read
 	b      *harness.Process // anonymous callers may do nothing
 	gates  string           // a folder that tasks can read
 }
+
+// place decides where the nodes of a test run.
+type place interface {
+	startVoters(t *testing.T, flags ...string) harness.Cluster
+	startLight(voters harness.Cluster, name string, flags ...string) *harness.Process
+	// unsettle changes what the light nodes must not depend on, once they run.
+	unsettle(s *site)
+	// isInvited reports whether light nodes have an invitation instead of the secret.
+	isInvited() bool
+}
+
+// notForInvited says why some tests do not apply to invited nodes.
+var notForInvited = map[string]string{
+	"local token": "an invited node has no token for its user's commands",
+	"anonymous":   "an invited node cannot allow more than the voters do",
+	"audit":       "the voters do not believe an invited node about the address of its client",
+}
+
+// thisMachine runs all nodes on loopback addresses. See nat_test.go for the other place.
+type thisMachine struct{}
+
+func (thisMachine) startVoters(t *testing.T, flags ...string) harness.Cluster {
+	return harness.StartCluster(t, 3, flags...)
+}
+
+func (thisMachine) startLight(voters harness.Cluster, name string, flags ...string) *harness.Process {
+	return voters.StartTemporary(name, flags...)
+}
+
+func (thisMachine) unsettle(*site)  {}
+func (thisMachine) isInvited() bool { return false }
 
 const packSource = `
 import os, time
@@ -70,17 +102,24 @@ def post(path: str, body: str) -> dict:
         return {**json.load(answer), "reversed_token": token[::-1]}
 `
 
-func startSite(t *testing.T) *site {
+func startSite(t *testing.T, at place) *site {
 	harness.NeedPython(t)
-	s := &site{gates: t.TempDir()}
-	s.voters = harness.StartCluster(t, 3, "--anonymous", "submit", "--max-file", "16MiB")
-	s.a = s.voters.StartTemporary("a", "--label", "at=a", "--cpus", "1", "--trusted-proxies", "127.0.0.1")
-	s.b = s.voters.StartTemporary("b", "--label", "at=b", "--cpus", "4", "--anonymous", "none", "--task-read", s.gates,
+	s := &site{place: at, gates: t.TempDir()}
+	anonymous := "submit"
+	if s.isInvited() { // it cannot allow more than the voters
+		anonymous = "read"
+	}
+	s.voters = s.startVoters(t, "--anonymous", anonymous, "--max-file", "16MiB")
+	s.a = s.startLight(s.voters, "a", "--label", "at=a", "--cpus", "1", "--trusted-proxies", "127.0.0.1")
+	s.b = s.startLight(s.voters, "b", "--label", "at=b", "--cpus", "4", "--anonymous", "none", "--task-read", s.gates,
 		"--max-file", "14MiB")
 	s.all().WaitReady()
 	token := s.a.Login("admin", s.voters.AdminPassword())
 	for _, p := range s.all() {
 		p.Token = token
+	}
+	if s.isInvited() {
+		t.Setenv("PYTASKS_TOKEN", token) // for commands
 	}
 	s.all().WaitVoters(3)
 	for _, name := range []string{"a", "b"} {
@@ -88,12 +127,17 @@ func startSite(t *testing.T) *site {
 	}
 	cli(s.a, "pack", "install",
 		harness.WriteFolder(t, "demo", "package.json", `{"name":"demo","version":"1"}`, "main.py", packSource))
+	s.unsettle(s)
 	return s
 }
 
 func (s *site) all() harness.Cluster { return append(slices.Clone(s.voters), s.a, s.b) }
 
 func (s *site) run(t *testing.T, name string, test func(*testing.T)) {
+	if why := notForInvited[name]; why != "" && s.isInvited() {
+		t.Logf("%s does not apply: %s", name, why)
+		return
+	}
 	t.Run(name, func(t *testing.T) {
 		s.all().ReportTo(t)
 		test(t)

@@ -15,8 +15,10 @@ import (
 	"pytasks/node/test/harness"
 )
 
-func TestRequests(t *testing.T) {
-	s := startSite(t)
+func TestRequests(t *testing.T) { testRequests(t, thisMachine{}) }
+
+func testRequests(t *testing.T, at place) {
+	s := startSite(t, at)
 	s.run(t, "read your writes", s.readYourWrites)
 	s.run(t, "same answers", s.sameAnswers)
 	s.run(t, "streams", s.streams)
@@ -178,6 +180,9 @@ func (s *site) refusedUploads(t *testing.T) {
 	}
 	s.a.Request(413, "POST", "/files", text) // reads the answer to its end
 
+	if s.isInvited() { // it passes uploads on, so only the limit of the voters applies
+		return
+	}
 	const between = 15 << 20 // too large only for b
 	conn := sendRaw(s.b, "POST /files HTTP/1.1\r\nTransfer-Encoding: chunked\r\n")
 	fmt.Fprintf(conn, "%x\r\n%s\r\n0\r\n\r\n", between, text[:between])
