@@ -9,6 +9,7 @@ import (
 	"net"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -20,14 +21,18 @@ import (
 // calls, probes and tunnels work as on any light node. This file has the attached node's side, and gateway.go
 // the other one.
 
-// leaderlessGateway is how long an attached node stays with a gateway through which it finds no leader. The
-// gateway may be cut off from the others.
+// leaderlessGateway is how long an attached node finds no leader before it looks for another gateway. Its own
+// may be cut off from the others.
 const leaderlessGateway = 2 * time.Second
 
-var (
-	errNoGateway  = errors.New("this node has no connection to the cluster at the moment")
-	errLeaderless = errors.New("no leader answers through this gateway")
-)
+var errNoGateway = errors.New("this node has no connection to the cluster at the moment")
+
+// betterGateway is why a node ends a connection that works.
+type betterGateway struct{ addr string }
+
+func (e *betterGateway) Error() string {
+	return "this gateway knows no leader, but " + e.addr + " does"
+}
 
 // attachment is the state of this node's connection to its gateway.
 type attachment struct {
@@ -54,6 +59,8 @@ type uplink struct {
 type attachRequest struct {
 	nodeEntry
 	Credential []byte `json:"credential,omitempty"` // of an invited node
+	// AsksForLeader makes this only a question, which fails unless the gateway knows a leader.
+	AsksForLeader bool `json:"asks_for_leader,omitempty"`
 }
 
 // nodeEntry describes a node to those that cannot learn about it from gossip.
@@ -106,10 +113,14 @@ func (c *Cluster) leaveGossip() {
 
 // stayAttached keeps a connection to a gateway until ctx ends.
 func (c *Cluster) stayAttached(ctx context.Context) {
-	last, pause := "", redialMin
+	last, first, pause := "", "", redialMin
 	for turn := uint64(1); ctx.Err() == nil; turn++ {
 		began := time.Now()
-		gateway, err := c.attach(ctx, turn, last)
+		gateway, err := c.attach(ctx, turn, c.gatewayAddrs(first, last))
+		first = ""
+		if better, ok := errors.AsType[*betterGateway](err); ok {
+			first = better.addr
+		}
 		switch {
 		case ctx.Err() != nil || c.gossip.leaving.Load():
 			return
@@ -132,9 +143,9 @@ func (c *Cluster) stayAttached(ctx context.Context) {
 	}
 }
 
-// gatewayAddrs returns the addresses to try. The leader comes first, which saves a hop, and the gateway whose
-// connection has just ended comes last.
-func (c *Cluster) gatewayAddrs(last string) []string {
+// gatewayAddrs returns the addresses to try. After the address first, which may be "", comes the leader, which saves
+// a hop. last is the id of the gateway whose connection has just ended.
+func (c *Cluster) gatewayAddrs(first, last string) []string {
 	var addrs, down []string
 	for _, n := range c.peers.all() {
 		switch {
@@ -151,7 +162,7 @@ func (c *Cluster) gatewayAddrs(last string) []string {
 	leader, _ := c.Leader()
 	var ordered []string
 	avoid := c.peers.get(last).addr
-	for _, addr := range slices.Concat([]string{c.peers.get(leader).addr}, shuffled(addrs), shuffled(down)) {
+	for _, addr := range slices.Concat([]string{first, c.peers.get(leader).addr}, shuffled(addrs), shuffled(down)) {
 		if addr != "" && addr != avoid && !slices.Contains(ordered, addr) {
 			ordered = append(ordered, addr)
 		}
@@ -164,16 +175,13 @@ func (c *Cluster) gatewayAddrs(last string) []string {
 
 // attach connects to a gateway, and serves the connection until it ends. It returns the gateway's id, or "" if
 // none has accepted this node, and always an error.
-func (c *Cluster) attach(ctx context.Context, turn uint64, last string) (gateway string, err error) {
+func (c *Cluster) attach(ctx context.Context, turn uint64, addrs []string) (gateway string, err error) {
 	m := c.ownMeta()
 	request := attachRequest{nodeEntry: nodeEntry{ID: c.cfg.ID, Meta: m.encode(), Turn: turn}}
-	var config *tls.Config
-	if invitation := c.cfg.Invitation; invitation != nil {
-		config, request.Credential = visitorTLS(invitation.Authority), invitation.Credential
-	} else if c.cfg.Identity != nil {
-		config = c.cfg.Identity.Client()
+	if c.cfg.Invitation != nil {
+		request.Credential = c.cfg.Invitation.Credential
 	}
-	conn, err := dialAny(ctx, c.cfg.Network, c.gatewayAddrs(last), config)
+	conn, err := dialAny(ctx, c.cfg.Network, addrs, c.gatewayTLS())
 	if err != nil {
 		return "", err
 	}
@@ -235,13 +243,57 @@ func (c *Cluster) talkToGateway(u *uplink) {
 			m := c.ownMeta()
 			_ = writeMessage(control, 0, m.encode()) // the reader notices a broken stream
 		case <-leaderless:
-			if leaderless = nil; len(c.gatewayAddrs("")) > 1 {
-				u.Close(errLeaderless)
+			leaderless = nil
+			addr := c.findGatewayWithLeader(u.gateway)
+			if _, known := c.Leader(); addr != "" && !known {
+				u.Close(&betterGateway{addr})
 			}
 		case <-u.Done():
 			return
 		}
 	}
+}
+
+// findGatewayWithLeader returns the address of another gateway that knows a leader, or "". Without one, a new
+// connection would only break the requests that work without a leader.
+func (c *Cluster) findGatewayWithLeader(current string) string {
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithTimeout(c.life, dialTimeout)
+	defer cancel()
+	own := c.peers.get(current).addr
+	addrs := slices.DeleteFunc(c.gatewayAddrs("", ""), func(addr string) bool { return addr == own })
+	answers := make(chan string, len(addrs))
+	for _, addr := range addrs {
+		asking.Go(func() {
+			conn, err := dialTLS(ctx, c.cfg.Network, addr, c.gatewayTLS())
+			if err == nil {
+				defer conn.Close()
+				_, err = ask(ctx, conn, protoAttach, attachRequest{AsksForLeader: true})
+			}
+			if err != nil {
+				addr = ""
+			}
+			answers <- addr
+		})
+	}
+	for range addrs {
+		if addr := <-answers; addr != "" {
+			return addr
+		}
+	}
+	return ""
+}
+
+// gatewayTLS returns the configuration for connections to a gateway, or nil if they have no TLS.
+func (c *Cluster) gatewayTLS() *tls.Config {
+	switch {
+	case c.cfg.Invitation != nil:
+		return visitorTLS(c.cfg.Invitation.Authority)
+	case c.cfg.Identity != nil:
+		return c.cfg.Identity.Client()
+	}
+	return nil
 }
 
 // takeHolders replaces what this node knows about the others.

@@ -91,6 +91,14 @@ func (c *Cluster) serveAttached(ctx context.Context, conn net.Conn, from caller,
 	if readMessage(conn, maxGreeting, &request) != nil {
 		return
 	}
+	if request.AsksForLeader {
+		var err error
+		if _, known := c.Leader(); !known || !c.canBeGateway() {
+			err = errNoGatewayHere
+		}
+		_ = writeReply(conn, nil, err)
+		return
+	}
 	d := &downlink{id: request.ID, invited: from.visitor}
 	err := c.admitAttached(ctx, d, request, from)
 	var holders []byte

@@ -86,6 +86,25 @@ func TestGatewayIsLost(t *testing.T) {
 	})
 }
 
+// TestGatewayWithoutLeader: a new connection would not help, so the node keeps the one that it has.
+func TestGatewayWithoutLeader(t *testing.T) {
+	simulateAttached(t, func(t *testing.T, w *world, m *machine) {
+		id, g := m.runTask(t, http.StatusOK), w.gatewayOf(m)
+		others := slices.DeleteFunc(w.without(m), func(v *machine) bool { return v == g })
+		others[0].kill()
+		w.net.Cut(g.ip, others[1].ip)
+		w.net.Cut(others[1].ip, g.ip)
+		for range 30 {
+			time.Sleep(time.Second)
+			if now := m.node().Parts().Cluster.Gateway(); now != g.node().Parts().ID {
+				t.Errorf("the gateway is now %q, want %s", now, g.name)
+				break
+			}
+		}
+		m.request(t, http.MethodGet, "/task/"+id+"?consistency=stale", "", http.StatusOK)
+	})
+}
+
 // TestAttachedNodeIsKilled: a closed connection does not prove that a process has ended, so its task keeps its
 // lease. A new boot does prove it.
 func TestAttachedNodeIsKilled(t *testing.T) {
