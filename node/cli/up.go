@@ -29,7 +29,8 @@ func (c *cli) upFlags(cmd *cobra.Command, cfg *up.Config) func(hosts []string) e
 	var options []string
 	var sshConfig, identity, jump string
 	flags := cmd.Flags()
-	flags.StringVar(&cfg.Name, "name", "", "name of the cluster [$"+remembered.Variable+`] (default: the current one, or "default")`)
+	flags.StringVar(&cfg.Name, "name", "",
+		"name of the cluster [$"+remembered.Variable+`] (default: the current one, or "default")`)
 	flags.StringVar(&cfg.Dir, "dir", "", "folder on the machines for the program and the data (default ~/.pytasks)")
 	flags.StringArrayVarP(&options, "ssh-option", "o", nil, "option of ssh, such as Port=2222; repeatable")
 	flags.StringVarP(&sshConfig, "ssh-config", "F", "", "configuration file of ssh")
@@ -109,7 +110,8 @@ the machines, the folder, the options and the flags for ssh.`,
 			return err
 		}
 		distinct := slices.Compact(slices.Sorted(slices.Values(ports)))
-		if copy(cfg.Ports[:], ports); ports != nil && (len(ports) != 3 || len(distinct) != 3 || distinct[0] < 1 || distinct[2] > 65535) {
+		copy(cfg.Ports[:], ports)
+		if ports != nil && (len(ports) != 3 || len(distinct) != 3 || distinct[0] < 1 || distinct[2] > 65535) {
 			return usagef("--ports needs three different ports, such as 9080,9946,9947")
 		}
 		if cfg.Timeout < time.Second {

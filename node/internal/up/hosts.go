@@ -314,7 +314,8 @@ func (r *run) checkHost(ctx context.Context, h *host, level uint32, clock time.D
 			return nil
 		}
 		if h.isNew {
-			return fmt.Errorf("%w; stop that program, or choose other ports with --ports", err)
+			return fmt.Errorf("%w; choose other ports with --ports. If a node of `pytasks up` runs there, "+
+				"pass its --name and --dir", err)
 		}
 		if err := w.pause(ctx, err.Error()); err != nil {
 			return err
@@ -367,10 +368,14 @@ func (r *run) findAddresses(ctx context.Context) error {
 		if self := h.self(); self != nil {
 			current, _, _ = net.SplitHostPort(self.Address)
 		}
-		// If the node hangs, nobody can reach it.
-		others := r.where(func(o *host) bool { return o != h && (!h.Running || h.View != nil) })
+		hangs := h.Running && h.View == nil // then nobody can reach it
+		others := r.where(func(o *host) bool { return o != h && !hangs })
 		var first error
-		for _, address := range r.candidates(ctx, h, current) {
+		candidates := r.candidates(ctx, h, current)
+		if !slices.Contains(candidates, current) {
+			h.View = nil // the others have lost this node, so its restart need not wait for them
+		}
+		for _, address := range candidates {
 			err := each(others, func(o *host) error {
 				var from string
 				err := o.call(ctx, "reach", target{address, h.member.Ports, h.nonce}, &from)

@@ -162,7 +162,7 @@ func (l boundedLog) Write(p []byte) (int, error) {
 // start starts the supervisor so that it outlives the login.
 func (f folder) start() error {
 	_ = os.Remove(f.path(exitFile))
-	if _, err := command("", "systemctl", "--user", "start", filepath.Base(f.unit())); err != nil {
+	if _, err := command("", "systemctl", "--user", "restart", filepath.Base(f.unit())); err != nil {
 		cmd := exec.Command(f.path(programFile), "host", "run", string(f))
 		cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		if err := cmd.Start(); err != nil {
@@ -312,7 +312,8 @@ func command(input, name string, args ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
 	defer cancel()
 	cmd, stderr := exec.CommandContext(ctx, name, args...), &tail{}
-	cmd.Stdin, cmd.Stderr, cmd.Env, cmd.WaitDelay = strings.NewReader(input), stderr, append(os.Environ(), "LC_ALL=C"), time.Second
+	cmd.Stdin, cmd.Stderr, cmd.WaitDelay = strings.NewReader(input), stderr, time.Second
+	cmd.Env = append(os.Environ(), "LC_ALL=C")
 	out, err := cmd.Output()
 	if text := stderr.last(2); err != nil && text != "" {
 		err = errors.New(text)

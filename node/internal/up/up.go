@@ -83,7 +83,7 @@ func (u *upRun) check(ctx context.Context) error {
 	joined := u.where(func(h *host) bool { return h.Joined })
 	// A member that is switched off must not keep the user from repairing the others.
 	failed := each(u.hosts, func(h *host) error {
-		if h.isNew || len(joined) == 0 {
+		if h.isNew || len(joined) == 0 || h.session != nil {
 			return h.absent
 		}
 		return nil
@@ -103,6 +103,10 @@ func (u *upRun) check(ctx context.Context) error {
 			return fmt.Errorf("%s has pytasks %s, which is newer than this %s; upgrade here first, or choose a program "+
 				"with --binary", h.ssh, h.Installed, u.Version)
 		}
+	}
+	takesPorts := func(h *host) bool { return h.isNew || h.member.Ports == u.Ports }
+	if u.Ports != (Ports{}) && !slices.ContainsFunc(u.hosts, takesPorts) {
+		return errors.New("--ports is only for new hosts; take a host out with `pytasks down HOST` to change its ports")
 	}
 	u.enrol()
 	err := errors.Join(failed, each(u.present(), func(h *host) error { return u.checkHost(ctx, h, level, u.usualClock()) }))
@@ -202,7 +206,7 @@ func (u *upRun) update(ctx context.Context) error {
 		}
 		view, err := u.awaitHealth(ctx, true)
 		if err != nil {
-			return err
+			return fmt.Errorf("%w\nOnly a healthy cluster is changed while it runs; otherwise run `pytasks down` first.", err)
 		}
 		h := pending[max(0, slices.IndexFunc(pending, func(h *host) bool { return h.member.Name != view.Leader }))]
 		if err := u.install(ctx, h); err != nil {
@@ -300,7 +304,8 @@ func (u *upRun) save(ctx context.Context) error {
 	if err := u.remember(); err != nil {
 		return err
 	}
-	return errors.Join(u.Store.Use(u.Name), each(members, func(h *host) error { return h.call(ctx, "save", u.spec(h), nil) }))
+	err := each(members, func(h *host) error { return h.call(ctx, "save", u.spec(h), nil) })
+	return errors.Join(err, u.Store.Use(u.Name))
 }
 
 // remember stores the layout on this machine.
@@ -369,11 +374,14 @@ func (r *run) takeOut(ctx context.Context, h *host) error {
 	}
 	staying := r.where(func(o *host) bool { return !o.named && o.Record != nil })
 	var now health
-	i := slices.IndexFunc(staying, func(o *host) bool { return o.call(ctx, "health", nil, &now) == nil && now.Problem == "" })
+	i := slices.IndexFunc(staying, func(o *host) bool {
+		return o.call(ctx, "health", nil, &now) == nil && now.Problem == ""
+	})
 	if i < 0 {
 		return errors.New("no other node is ready, so the cluster cannot remove this one; run `pytasks up` first")
 	}
-	if n := now.View.Member(h.member.Name); n != nil && n.Role == "voter" && n.Status == "alive" && !canSpareVoter(now.View) {
+	n := now.View.Member(h.member.Name)
+	if n != nil && n.Role == "voter" && n.Status == "alive" && !canSpareVoter(now.View) {
 		return errors.New("the cluster would stop without this node, because another one is down; run `pytasks up` first")
 	}
 	if h.absent == nil {

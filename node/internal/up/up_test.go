@@ -118,7 +118,8 @@ func TestAutostart(t *testing.T) {
 			t.Fatal(err)
 		}
 		write(t, f.path(programFile), "")
-		if out, err := exec.Command(verify, "verify", f.unit()).CombinedOutput(); err != nil || bytes.Contains(out, []byte("pytasks")) {
+		out, err := exec.Command(verify, "verify", f.unit()).CombinedOutput()
+		if err != nil || bytes.Contains(out, []byte("pytasks")) {
 			t.Errorf("systemd-analyze: %v: %s", err, out)
 		}
 	}

@@ -1,0 +1,345 @@
+//go:build linux
+
+package up
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"pytasks/node/test/harness"
+)
+
+func TestLifeOfACluster(t *testing.T) {
+	harness.SkipIfShort(t)
+	if _, err := exec.LookPath("tcpdump"); err != nil {
+		t.Skip("needs tcpdump; run .ci/install")
+	}
+	s := newSite(t, "a", "b", "c")
+	s.hosts["a"].Write("bin/crontab", crontab, 0o700)
+	s.hosts["a"].Write("crontab", "0 3 * * * backup\n", 0o600)
+	s.hosts["b"].SetShell("/bin/bash")
+	s.hosts["b"].Write(".bashrc", "printf 'Welcome'; echo 'quota exceeded' >&2; export PYTASKS_HTTP=127.0.0.1:1\n", 0o600)
+	capture := filepath.Join(t.TempDir(), "capture")
+	log := s.network.Switch.Start("tcpdump", "-Z", "root", "--immediate-mode", "-U", "-i", "br0", "-w", capture, "not port 22")
+	harness.Eventually(t, patience, "tcpdump", func() error { return contains(s.read(log), "listening on") })
+
+	start := time.Now()
+	out := s.pytasks("up", "ann@a", "ann@b", "ann@c")
+	s.compute()
+	t.Logf("the first result took %.1fs", time.Since(start).Seconds())
+	s.has(out, "Any one node can fail.", "ann@c: the node will not start after a reboot", "loginctl enable-linger ann")
+	s.lacks(out, "ann@a: the node will not")
+	s.has(s.read(s.hosts["a"].Home+"/crontab"), "@reboot '"+folder("a"), "0 3 * * * backup\n")
+
+	// The capture sees clear text, and the nodes accept no key in it.
+	url := s.hosts["a"].Host.IP + ":8080/cluster"
+	s.has(s.laptop.Run("curl", "-s", "-H", "Authorization: Bearer in-clear-text", url), "tls_required")
+	harness.Eventually(t, patience, "the capture", func() error { return contains(s.read(capture), "Bearer in-clear-text") })
+	packets, key := s.read(capture), s.remembered(s.laptop).Key
+	secret := strings.TrimSpace(s.read(s.file("a", "secret")))
+	for _, text := range []string{key, secret, "def square"} {
+		if strings.Contains(packets, text) {
+			t.Errorf("the capture has %q", text)
+		}
+	}
+	if got := strings.Count(packets, "Bearer "); got != 1 {
+		t.Errorf("the capture has %d tokens, want only that of curl", got)
+	}
+	s.lacks(s.read(s.laptop.Home+"/.config/pytasks/clusters/default.json")+out+fmt.Sprint(s.processes("a")), secret)
+
+	before := s.processes("a")
+	s.lacks(s.pytasks("up"), "copying", "starting")
+	if pid := s.pid("a", "start --config"); before[pid] == "" || s.remembered(s.laptop).Key != key {
+		t.Error("a second run has restarted the node, or changed the key")
+	}
+
+	lost := s.status().Leader
+	wait := s.background("python3", "sim.py", "0.7")
+	s.awaitTask(lost)
+	s.hosts[lost].Host.SwitchOff()
+	s.has(wait(), "506\n")
+	s.hosts[lost].Host.Plug()
+	s.hosts[lost].Serve()
+	s.has(s.pytasks("up"), "starting node "+lost, "Any one node can fail.")
+
+	version, leader := s.writeNewer(), s.status().Leader
+	wait = s.background("python3", "sim.py", "load")
+	s.awaitTask(leader)
+	order := regexp.MustCompile(`changing node (\w)|ready`).FindAllString(s.pytasks("up", "--binary", "newer"), -1)
+	if len(order) != 6 || order[1] != "ready" || order[3] != "ready" || order[4] != "changing node "+leader {
+		t.Errorf("got the steps %q, want one node at a time, and %s last", order, leader)
+	}
+	s.laptop.Write("enough", "", 0o600)
+	s.has(wait(), "right\n")
+	for _, n := range s.status().Nodes {
+		if n.Version != version {
+			t.Errorf("node %s has version %s, want %s", n.Name, n.Version, version)
+		}
+	}
+	s.has(s.refused("up"), "has pytasks "+version+", which is newer")
+
+	s.pytasks("down")
+	for host := range s.hosts {
+		if running := s.processes(host); len(running) > 0 {
+			t.Errorf("%s still runs %v", host, running)
+		}
+		s.read(s.file(host, "data/node.json"))
+	}
+	if got := s.read(s.hosts["a"].Home + "/crontab"); got != "0 3 * * * backup\n" {
+		t.Errorf("the crontab is %q, want only the user's line", got)
+	}
+	s.pytasks("down", "--delete-data")
+	s.wantUntouched("a", "b", "c")
+	if s.remembered(s.laptop) != nil {
+		t.Error("the laptop still remembers the cluster")
+	}
+}
+
+func contains(text, part string) error {
+	if !strings.Contains(text, part) {
+		return fmt.Errorf("no %q yet", part)
+	}
+	return nil
+}
+
+// The machines share a home folder, and the laptop reaches nothing but the SSH port of a jump host.
+func TestBehindAJumpHost(t *testing.T) {
+	harness.Nightly(t)
+	s := newSite(t, "jump", "a")
+	for _, name := range []string{"b", "c"} {
+		s.add(name).Home = s.hosts["a"].Home
+	}
+	for name, shell := range map[string]string{"b": "tcsh", "c": "fish"} {
+		if path, err := exec.LookPath(shell); err == nil {
+			s.hosts[name].SetShell(path)
+		}
+		s.hosts[name].Serve()
+	}
+	s.laptop.Host.Run("nft", fmt.Sprintf(`add table inet out
+		add chain inet out out { type filter hook output priority filter; policy drop; }
+		add rule inet out out ip daddr %s tcp dport 22 accept`, s.hosts["jump"].Host.IP))
+	s.has(s.pytasks("up", "-J", "ann@jump", "ann@a", "ann@b", "ann@c"), "Any one node can fail.")
+	s.compute()
+	s.pytasks("down", "ann@c", "--delete-data")
+	s.wantNodes("a b")
+	s.pytasks("down")
+	s.has(s.pytasks("up"), "There are two voting nodes.")
+	s.has(s.laptop.Run("pytasks", "task", "ls"), "sim.main.square")
+}
+
+func TestFailingHosts(t *testing.T) {
+	harness.Nightly(t)
+	s := newSite(t, "a", "b")
+	fails := func(args string, causes ...string) {
+		t.Helper()
+		s.has(s.refused(append([]string{"up", "ann@a"}, strings.Fields(args)...)...), causes...)
+		s.wantUntouched("a", "b")
+		if s.remembered(s.laptop) != nil {
+			t.Fatal("the laptop remembers a cluster")
+		}
+	}
+	b := s.hosts["b"]
+	s.add("off")
+	fails("ann@off bob@b", "ann@off: ssh: connect to host", "Connection refused", "bob@b: ", "Permission denied",
+		"Nothing was changed.")
+	fails("ann@"+s.hosts["a"].Host.IP, "are the same machine")
+	fails("ann@b --dir /usr/pytasks", "ann@b: ", "cannot write to /usr/pytasks/default-b")
+	for options, cause := range map[string]string{"noexec": "mounted with noexec", "size=1m": "No space left"} {
+		server := regexp.MustCompile(`pid=(\d+)`).FindStringSubmatch(b.Host.Run("ss", "-ltnp", "sport = :22"))[1]
+		b.Host.Run("nsenter", "--mount", "--target", server, "mount", "-n", "-t", "tmpfs", "-o", options, "tmpfs", "/var/spool")
+		s.has(s.refused("up", "ann@b", "--dir", "/var/spool"), cause, "--dir")
+		s.lacks(s.laptop.Run("ssh", "b", "ls /var/spool"), "default")
+	}
+	fails("--binary sim.py", "neither a pytasks program")
+
+	b.Write("bin/uname", "#!/bin/sh\ncase $1 in -s) echo Linux;; -m) echo riscv64;; *) echo b;; esac", 0o700)
+	fails("ann@b", "ann@b: ", "linux_riscv64.tar.gz")
+	fails("ann@b --binary bin/pytasks", "but the machine is linux_riscv64")
+	b.Run("rm", "bin/uname")
+
+	for options, cause := range map[string]string{
+		"cpu: 3":                `there is no option "cpu"`,
+		"name: x":               `remove "name"`,
+		"min-free-disk: 900TiB": "free, and a node needs",
+	} {
+		s.laptop.Write("options.yaml", options, 0o600)
+		fails("--options options.yaml", cause)
+	}
+
+	b.Host.Run("nft", `add table inet f; add chain inet f in { type filter hook input priority filter; }
+		add rule inet f in tcp dport 7947 reject`)
+	fails("ann@b", "ann@b: the others cannot reach it", "7947")
+	b.Host.Run("nft", "delete table inet f")
+
+	// Only b has these files, so its node passes the checks and does not start.
+	b.Write(".pytasks/default-b/options.yaml", "{tls-ca: /none, tls-cert: /none, tls-key: /none}", 0o600)
+	s.has(s.refused("up", "ann@a", "ann@b"), "ann@b: the node did not start", "/none")
+	b.Run("sh", "-ec", "rm .pytasks/default-b/options.yaml; rmdir .pytasks/default-b")
+	s.wantUntouched("a", "b")
+
+	b.Serve("Port 8080")
+	harness.Eventually(t, patience, "the port", func() error { return contains(b.Host.Run("ss", "-ltn"), ":8080") })
+	fails("ann@b", "ann@b: ", "address already in use", "--ports")
+	s.has(s.pytasks("up", "ann@a", "ann@b", "--ports", "9080,9946,9947"), "There are two voting nodes.")
+	s.compute()
+}
+
+func TestGrowAndShrink(t *testing.T) {
+	harness.Nightly(t)
+	s := newSite(t, "a", "b", "c", "d")
+	s.laptop.Write("options.yaml", "label: [site=lab]", 0o600)
+	s.has(s.pytasks("up", "ann@a", "--options", "options.yaml"), "There is one voting node.")
+	s.compute()
+	s.laptop.Run("pytasks", "secret", "rotate")
+	before := s.processes("a")
+	s.has(s.pytasks("up", "ann@b", "ann@c"), "Any one node can fail.")
+	if before[s.pid("a", "start --config")] == "" {
+		t.Error("adding hosts has restarted node a")
+	}
+
+	// A second laptop needs only one host, and the first one learns what it has added.
+	second := s.newLaptop("second")
+	s.hosts["d"].Write(".pytasks/default-d/options.yaml", "label: [gpu=yes]", 0o600)
+	s.has(second.Run("pytasks", "up", "ann@b", "ann@d"), "starting node d")
+	s.has(second.Run("python3", "sim.py"), "506\n")
+	s.lacks(s.pytasks("up"), "starting")
+	if first, other := s.remembered(s.laptop), s.remembered(second); len(first.Nodes) != 4 || first.Key == other.Key {
+		t.Errorf("the first laptop knows %v, want four nodes, and a key of its own", first.Nodes)
+	}
+	view := s.status()
+	for node, want := range map[string]map[string]string{"c": {"site": "lab"}, "d": {"gpu": "yes"}} {
+		if got := view.Member(node).Labels; !maps.Equal(got, want) {
+			t.Errorf("node %s has the labels %v, want %v", node, got, want)
+		}
+	}
+
+	s.has(s.pytasks("down", "ann@a"), "keeping the old data")
+	s.wantNodes("b c d")
+	s.has(s.pytasks("up", "ann@a"), "starting node a")
+
+	s.hosts["d"].Host.SwitchOff()
+	s.has(s.refused("up", "-o", "ConnectTimeout=5"), "is up", "ann@d: ssh: connect", "pytasks down ann@d")
+	s.has(s.pytasks("down", "d"), "its files remain")
+	s.wantNodes("a b c")
+	s.hosts["d"].Host.Plug()
+	s.hosts["d"].Serve()
+	s.has(s.refused("up", "ann@d"), "was taken out")
+	s.pytasks("down", "ann@d", "--delete-data")
+	s.wantUntouched("d")
+	s.has(s.laptop.Run("pytasks", "task", "ls"), "sim.main.square")
+}
+
+func TestRepairs(t *testing.T) {
+	harness.Nightly(t)
+	s := newSite(t, "a", "b", "c")
+	a := s.hosts["a"]
+	a.Write("bin/crontab", crontab, 0o700)
+	s.pytasks("up", "ann@a", "ann@b", "ann@c")
+
+	// A crash, and a reboot with the line of the crontab.
+	crashed := s.pid("a", "start --config")
+	a.Run("kill", "-9", crashed)
+	harness.Eventually(t, patience, "a new process", func() error {
+		if pid := s.pid("a", "start --config"); pid == "" || pid == crashed {
+			return errors.New("there is none")
+		}
+		return nil
+	})
+	a.Host.SwitchOff()
+	a.Host.Plug()
+	a.Serve()
+	boot := time.Now()
+	a.Run("sh", "-c", "env -i "+strings.TrimSpace(strings.TrimPrefix(s.read(a.Home+"/crontab"), "@reboot"))+" >/dev/null 2>&1 &")
+	harness.Eventually(t, patience, "the node after the reboot", func() error {
+		if at := s.status().Member("a").StartedAt; at == nil || at.Before(boot.Add(-time.Second)) {
+			return errors.New("it does not answer")
+		}
+		return nil
+	})
+
+	s.laptop.Run("pytasks", "secret", "rotate")
+	if err := os.RemoveAll(s.hosts["b"].Home + "/.pytasks"); err != nil {
+		t.Log(err) // the node is still writing
+	}
+	s.has(s.pytasks("up"), "starting node b", "Any one node can fail.")
+	s.wantNodes("a b c")
+	if s.read(s.file("a", "secret")) != s.read(s.file("b", "secret")) {
+		t.Error("node a still has the old secret in its file")
+	}
+
+	key := s.remembered(s.laptop).Key
+	s.pytasks("apikey", "rm", regexp.MustCompile(`laptop-\w+`).FindString(s.pytasks("apikey", "ls")))
+	s.hosts["c"].Host.ChangeAddress()
+	s.laptop.Configure("Host c\n  HostName " + s.hosts["c"].Host.IP + "\n")
+	s.has(s.pytasks("up"), "Any one node can fail.")
+	if now := s.remembered(s.laptop); now.Key == key || now.Nodes[2].URL != "https://"+s.hosts["c"].Host.IP+":8080" {
+		t.Errorf("the laptop remembers %v, want the new address, and a new key", now.Nodes)
+	}
+
+	// A node that does not start gets its program and options back, and the others keep running.
+	version := s.writeNewer()
+	s.laptop.Write("options.yaml", "{tls-ca: /none, tls-cert: /none, tls-key: /none}", 0o600)
+	out := s.refused("up", "--binary", "newer", "--options", "options.yaml")
+	s.has(out, "the node did not start", "going back")
+	if got := strings.Count(out, "changing node"); got != 1 {
+		t.Errorf("%d nodes were changed, want 1", got)
+	}
+	s.lacks(s.pytasks("up")+s.laptop.Run("pytasks", "node", "ls", "--json"), "copying", "starting", version)
+	s.compute()
+}
+
+// The hosts clean up by themselves when the laptop is gone.
+func TestLaptopDiesDuringUp(t *testing.T) {
+	harness.Nightly(t)
+	s := newSite(t, "a", "b", "c")
+	s.hosts["c"].Write("bin/crontab", "#!/bin/sh\nwhile [ ! -e go-on ]; do sleep 0.1; done; exit 1", 0o700)
+	s.hosts["a"].Write("bin/crontab", crontab, 0o700)
+	up := s.laptop.Command("pytasks", "up", "ann@a", "ann@b", "ann@c")
+	if err := up.Start(); err != nil {
+		t.Fatal(err)
+	}
+	harness.Eventually(t, patience, "node a", func() error { return contains(fmt.Sprint(s.processes("a")), "start --config") })
+	s.has(s.refused("up", "ann@a"), "another `pytasks up`")
+	s.laptop.Host.Run("sh", "-c", `for p in /proc/[0-9]*; do
+		if [ $p/ns/net -ef /proc/$$/ns/net ] && grep -qx 'ssh\|pytasks' $p/comm; then kill -9 ${p#/proc/}; fi
+	done 2>/dev/null; true`)
+	_ = up.Wait()
+	s.hosts["c"].Write("go-on", "", 0o600)
+	harness.Eventually(t, patience, "empty hosts", func() error {
+		for name, a := range s.hosts {
+			if _, err := os.Stat(a.Home + "/.pytasks"); err == nil {
+				return fmt.Errorf("%s still has files", name)
+			}
+		}
+		return nil
+	})
+	s.wantUntouched("a", "b", "c")
+}
+
+// ssh asks about unknown host keys on the terminal, one host after the other.
+func TestQuestionsOfSSH(t *testing.T) {
+	harness.Nightly(t)
+	s := newSite(t, "a", "b")
+	s.laptop.Write(".ssh/known_hosts", "", 0o600)
+	s.has(s.refused("up", "ann@a"), "ann@a: Host key verification failed")
+	const answer = `import os, pty
+pid, terminal = pty.fork()
+if pid == 0:
+    os.execvp("pytasks", ["pytasks", "up", "ann@a", "ann@b"])
+text, answered = b"", 0
+while b"is up" not in text:
+    text += os.read(terminal, 4096)
+    if text.count(b"(yes/no") > answered:
+        answered += 1
+        os.write(terminal, b"yes\n")
+print(answered, "questions, status", os.waitpid(pid, 0)[1])`
+	s.has(s.laptop.Run("python3", "-c", answer), "2 questions, status 0")
+}
