@@ -104,7 +104,11 @@ func (c *Cluster) Gateways() []string {
 
 // leaveGossip turns a temporary node that gossips into an attached one.
 func (c *Cluster) leaveGossip() {
-	c.leaveLock <- struct{}{}
+	select {
+	case c.leaveLock <- struct{}{}:
+	case <-c.life.Done(): // Close holds the lock, and waits for this goroutine
+		return
+	}
 	c.attachment.on.Store(true)
 	_ = c.gossip.list.Shutdown() // it fails only to close its ports
 	<-c.leaveLock

@@ -47,6 +47,9 @@ func (c *Cluster) watchReach(ctx context.Context) (attach bool) {
 	for ctx.Err() == nil {
 		members := c.MembersChanged()
 		problem, known := c.checkReach(ctx)
+		if ctx.Err() != nil {
+			break
+		}
 		if problem != "" && c.cfg.Temporary && c.mayAttach() && !c.gossip.leaving.Load() {
 			c.log.Info("other nodes cannot connect to this one, so it uses only an outgoing connection", "why", problem)
 			c.reach.problem.Store(nil)
