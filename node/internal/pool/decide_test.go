@@ -65,9 +65,9 @@ func TestDecide(t *testing.T) {
 	removed.Uses = 1
 	inForeground := orderedAgo(11 * m)
 	inForeground.hasProcess = true
-	var tenInARow []*order
+	var inARow []*order
 	for i := range 12 {
-		tenInARow = append(tenInARow, failedAgo(time.Duration(20-i)*m, true))
+		inARow = append(inARow, failedAgo(time.Duration(20-i)*m, true))
 	}
 	// The pool has at most 3 machines with 4 CPUs, 8 GB and zone=eu. They idle for 5 minutes, and must join within 10.
 	for name, tt := range map[string]struct {
@@ -113,8 +113,8 @@ func TestDecide(t *testing.T) {
 		"only one":               {nil, []*order{failedAgo(m, true), orderedAgo(s)}, tasks(200), ""},
 		"failed together":        {nil, []*order{failedAgo(6*s, true), failedAgo(6*s, true)}, tasks(200), "order 1"},
 		"failed twice":           {nil, []*order{failedAgo(m, true), failedAgo(9*s, true)}, tasks(200), ""},
-		"the longest pause":      {nil, tenInARow, tasks(200), "forget 2"},
-		"and its end":            {nil, tenInARow[:10], tasks(200), "order 1"},
+		"the longest pause":      {nil, inARow, tasks(200), "forget 2"},
+		"and its end":            {nil, inARow[:10], tasks(200), "order 1"},
 		"a node has joined":      {nil, []*order{failedAgo(2*s, true), upFor(s)}, tasks(200), "order 2 forget 1"},
 		"an old failure":         {nil, []*order{failedAgo(61*m, true)}, nil, "forget 1"},
 	} {

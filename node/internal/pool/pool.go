@@ -93,6 +93,8 @@ func (m *Manager) Run(ctx context.Context) error {
 		for id, p := range m.processes {
 			p.trim()
 			switch i := m.cfg.State.Invitation(id); {
+			case p.isRunning() && i.GetClosed(): // a later leader has given it up
+				m.change(ctx, &wg, id, func() error { p.stop(); return nil })
 			case p.isRunning() || time.Now().Before(m.busyUntil[id]):
 			case i == nil || i.Closed:
 				p.close()
@@ -100,7 +102,8 @@ func (m *Manager) Run(ctx context.Context) error {
 			case p.err == nil && i.Job == "" && p.job() != "" && i.Uses == 0:
 				m.change(ctx, &wg, id, func() error { return m.update(ctx, id, func(i *fsm.Invitation) { i.Job = p.job() }) })
 			case p.err != nil && i.Uses == 0:
-				m.change(ctx, &wg, id, func() error { return m.end(ctx, &order{Invitation: i}, "the command failed: "+p.err.Error()) })
+				reason := "the command failed: " + p.err.Error()
+				m.change(ctx, &wg, id, func() error { return m.end(ctx, &order{Invitation: i}, reason) })
 			}
 		}
 		m.mu.Unlock()
@@ -133,7 +136,10 @@ func (m *Manager) Lead(ctx context.Context, _ uint64) error {
 			} else if lackingSince[i].IsZero() {
 				lackingSince[i] = time.Now()
 			} else if time.Since(lackingSince[i]) >= settleTime {
-				for n := 0; n < plan.order && ctx.Err() == nil && m.order(ctx, &m.pools[i]); n++ {
+				for range plan.order {
+					if ctx.Err() != nil || !m.order(ctx, &m.pools[i]) {
+						break
+					}
 				}
 			}
 		}
@@ -154,7 +160,8 @@ func (m *Manager) read(configs []config.Pool) []*pool {
 	}
 	for _, c := range m.cfg.State.NodeCredentials() {
 		if byID[c.Invitation] == nil {
-			byID[c.Invitation] = &order{Invitation: &fsm.Invitation{Id: c.Invitation, Pool: c.Pool, CreatedMs: c.CreatedMs, Uses: 1}}
+			revoked := &fsm.Invitation{Id: c.Invitation, Pool: c.Pool, CreatedMs: c.CreatedMs, Uses: 1}
+			byID[c.Invitation] = &order{Invitation: revoked}
 		}
 		o := byID[c.Invitation]
 		o.credential, o.node = c, m.cfg.State.NodeByID(c.NodeId)
@@ -196,7 +203,9 @@ func (m *Manager) order(ctx context.Context, p *config.Pool) bool {
 	text, i, err := m.cfg.Issue(ctx, options)
 	m.mu.Lock()
 	if delete(m.refused, p.Name); err != nil {
-		m.log.Warn("could not invite a machine", "pool", p.Name, "err", err)
+		if last == nil {
+			m.log.Warn("could not invite a machine, will retry", "pool", p.Name, "err", err)
+		}
 		m.refused[p.Name] = &wire.PoolFailure{
 			Reason: "could not create an invitation: " + err.Error(), At: m.now().UTC(), RetryAt: m.now().UTC().Add(firstPause),
 		}

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -42,12 +43,12 @@ type voters struct {
 // Handlers returns the functions that answer the Managers of other nodes, by method.
 func (m *Manager) Handlers() map[string]cluster.Handler {
 	return map[string]cluster.Handler{
-		methodPools: func(context.Context, string, []byte) ([]byte, error) { return m.ownAnswer() },
+		methodPools: func(context.Context, string, []byte) ([]byte, error) { return json.Marshal(m.ownAnswer()) },
 	}
 }
 
-func (m *Manager) ownAnswer() ([]byte, error) {
-	a := answer{Pools: slices.Clone(m.pools), Digest: sha256.Sum256(fmt.Appendf(nil, "%#v", m.pools))}
+func (m *Manager) ownAnswer() *answer {
+	a := &answer{Pools: slices.Clone(m.pools), Digest: sha256.Sum256(fmt.Appendf(nil, "%#v", m.pools))}
 	for i := range a.Pools {
 		if a.Pools[i].Command = nil; a.Pools[i].Cancel != nil {
 			a.Pools[i].Cancel = []string{}
@@ -55,8 +56,8 @@ func (m *Manager) ownAnswer() ([]byte, error) {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	a.Refused = m.refused
-	return json.Marshal(a)
+	a.Refused = maps.Clone(m.refused)
+	return a
 }
 
 // ask returns the answers of some nodes by id. Those that give none are left out.
@@ -72,7 +73,7 @@ func (m *Manager) ask(ctx context.Context, members []cluster.Member) map[string]
 	var wg sync.WaitGroup
 	for i, member := range members {
 		if member.ID == m.cfg.NodeID {
-			bodies[i], _ = m.ownAnswer()
+			bodies[i], _ = json.Marshal(m.ownAnswer())
 			continue
 		}
 		wg.Go(func() { bodies[i], _ = m.cfg.Cluster.Call(ctx, member.ID, methodPools, nil) })
@@ -89,7 +90,7 @@ func (m *Manager) ask(ctx context.Context, members []cluster.Member) map[string]
 
 // Pools returns the pools of the leader, or those of this node if the leader does not answer.
 func (m *Manager) Pools(ctx context.Context) wire.PoolList {
-	list, shown := wire.PoolList{Pools: []wire.Pool{}}, &answer{Pools: m.pools}
+	list, shown := wire.PoolList{Pools: []wire.Pool{}}, m.ownAnswer()
 	members := slices.DeleteFunc(slices.Clone(m.cfg.Cluster.Members()), func(n cluster.Member) bool {
 		return n.Role != cluster.Voter || n.Status != cluster.Alive
 	})
@@ -202,6 +203,8 @@ func (m *metrics) set(p wire.Pool) {
 	if p.Failure != nil {
 		failing = 1
 	}
+	m.orders.WithLabelValues(p.Name) // a counter that appears with 1 has no rate
+	m.failures.WithLabelValues(p.Name)
 	m.most.WithLabelValues(p.Name).Set(float64(p.Max))
 	m.failing.WithLabelValues(p.Name).Set(failing)
 }
