@@ -15,7 +15,7 @@ import (
 )
 
 func (c *cli) clusterCommand() *cobra.Command {
-	return group("cluster", "Choose a cluster, check it, move leadership, recover from lost nodes",
+	return group("cluster", "Choose and check a cluster, move leadership, recover it",
 		c.clusterListCommand(), c.clusterUseCommand(), c.clusterForgetCommand(),
 		c.clusterStatusCommand(), c.clusterStepDownCommand(), c.clusterRecoverCommand())
 }

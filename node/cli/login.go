@@ -228,7 +228,7 @@ rights. For a second machine, or if the line has expired, use --again; the user'
 				Create: true,
 			})
 			if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == "conflict" {
-				return fmt.Errorf("the user %s already exists; to let a machine log in as that user, add --again", line.User)
+				return fmt.Errorf("the user %s exists; to let a machine log in as that user, add --again", line.User)
 			} else if err != nil {
 				return err
 			}
@@ -289,7 +289,7 @@ func (c *cli) discover(ctx context.Context, api *client.Client) (*remembered.Clu
 	}
 	if err != nil {
 		return nil, fmt.Errorf("a login needs nodes that clients reach with the cluster's own certificates; behind a "+
-			"proxy or with --http-tls-cert, use `pytasks user add` and `pytasks apikey add`. The test said: %s", err.Error())
+			"proxy or with --http-tls-cert, use `pytasks user add` and `pytasks apikey add` (%v)", err)
 	}
 	return cluster, nil
 }
@@ -311,7 +311,7 @@ If only SSH reaches the nodes, you need an account on their machines, and "ssh H
 	}
 	cmd.Flags().StringVar(&name, "name", "", "name of the cluster on this machine (default: the one in the line)")
 	cmd.Flags().StringVar(&sshUser, "ssh-user", "", "your account on the machines (default: as ssh chooses)")
-	cmd.Flags().StringToStringVar(&hosts, "ssh", nil, "HOST=DESTINATION: your own SSH destination for a machine in the line")
+	cmd.Flags().StringToStringVar(&hosts, "ssh", nil, "HOST=DESTINATION: your SSH destination for a host in the line")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if args[0] == "-" {
 			text, err := io.ReadAll(io.LimitReader(c.in, maxLoginLine+1))
@@ -357,7 +357,8 @@ func (c *cli) logIn(ctx context.Context, cluster *remembered.Cluster, code strin
 		}()
 	case loadErr != nil:
 		return loadErr
-	case old.User != cluster.User || old.Up != nil || strings.TrimSpace(old.Authority) != strings.TrimSpace(cluster.Authority):
+	case old.User != cluster.User || old.Up != nil,
+		old.Authority != cluster.Authority && old.Nodes[0].URL != cluster.Nodes[0].URL: // another cluster
 		return fmt.Errorf("this machine already has a cluster %s, with the user %s; choose another name with --name, "+
 			"or run `pytasks cluster forget %[1]s`", old.Name, old.User)
 	}

@@ -34,7 +34,8 @@ type credentials struct {
 // TokenFor returns the token for the node at a base URL, or "" if there is none: the token in Options,
 // or else the one from FindToken.
 func (c *Client) TokenFor(ctx context.Context, base string) string {
-	if c.credentials.token != "" {
+	isKey := c.cluster != nil && c.credentials.token == c.cluster.Key
+	if c.credentials.token != "" && (!isKey || strings.HasPrefix(base, "https://")) { // a program can change Addrs
 		return c.credentials.token
 	}
 	return c.FindToken(ctx, base)

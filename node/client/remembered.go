@@ -85,7 +85,8 @@ func (c *Client) Close() {
 
 // settle prefers the node of a remembered cluster that answers first, so that a machine that is off costs no timeout.
 func (c *Client) settle(ctx context.Context) error {
-	if c.dialer == nil || c.proxy.url != nil || c.isSettled.Load() {
+	if c.dialer == nil || c.proxy.url != nil || c.isSettled.Load() || len(c.Addrs) == 0 ||
+		!strings.HasPrefix(c.Addrs[0], "https://") {
 		return nil
 	}
 	conn, url, err := c.dialer.First(ctx, c.Addrs)

@@ -97,7 +97,7 @@ func (n *expiringNode) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func (n *expiringNode) client(t *testing.T) *Client {
 	n.began = time.Now()
-	c, err := New(Options{Token: n.token()})
+	c, err := New(Options{Token: n.token(), Getenv: func(string) string { return "" }})
 	if err != nil {
 		t.Fatal(err)
 	}

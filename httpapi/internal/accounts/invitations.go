@@ -28,7 +28,7 @@ func (a *API) invitationRoutes() []rest.Route {
 		{
 			Method: "POST", Pattern: "/logins", Needs: auth.UsersWrite, Handle: a.inviteUser,
 			ID: "inviteUser", Summary: "Get a code that a user can exchange for an API key, once",
-			Doc:  "It replaces the user's earlier code. Until it is used, it is listed as the API key `" + invitationKey + "`.",
+			Doc:  "It replaces the user's earlier code. While it is open, it is the API key `" + invitationKey + "`.",
 			Body: wire.LoginInvitation{}, Answer: wire.LoginCode{}, Errors: rest.Codes(changeErrors, "upgrade_needed"),
 		},
 		{
@@ -80,7 +80,8 @@ func (a *API) inviteUser(c *rest.Call) (any, error) {
 			return nil, problem.OfChange(err, "Try again.")
 		}
 	} else if len(u.ApiKeys) >= fsm.MaxAPIKeys {
-		return nil, problem.New(wire.CodeInvalid, fmt.Sprintf("A user can have %d API keys. Revoke one first.", fsm.MaxAPIKeys))
+		return nil, problem.New(wire.CodeInvalid,
+			fmt.Sprintf("A user can have %d API keys. Revoke one first.", fsm.MaxAPIKeys))
 	}
 	code, hash := auth.NewAPIKey(u.Name)
 	key := &fsm.ApiKey{

@@ -151,6 +151,9 @@ func TestLogin(t *testing.T) {
 	const askPython = ` python3 -c 'import pytasks; dir(pytasks.cluster)'`
 	own := "PYTASKS_ADDR=" + api.Addrs[0]
 	bob.run(true, own+" pytasks task ls; "+own+askPython)
+	if api.TokenFor(t.Context(), node.URL) != "" {
+		t.Error("the Go client has the key for an address without TLS")
+	}
 	bob.run(false, "pytasks task ls --addr "+node.URL, "first user of a cluster")
 	bob.run(false, "PYTASKS_ADDR="+node.URL+askPython, "Set the environment variable PYTASKS_TOKEN")
 	other.run(false, own+" pytasks task ls", "--ca")

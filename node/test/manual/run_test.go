@@ -175,7 +175,8 @@ func (r *reader) run(script string) error {
 	cmd.Env = slices.DeleteFunc(os.Environ(), func(v string) bool { return strings.HasPrefix(v, "PYTASKS_") })
 	cmd.Env = append(cmd.Env, "PATH="+bin+":"+os.Getenv("PATH"), "CURL="+cmp.Or(curl, "false"), "RECORDS="+r.records,
 		"XDG_CACHE_HOME="+t.TempDir(), "GOCACHE="+strings.TrimSpace(string(goCache)), "PYTHONUNBUFFERED=1",
-		"PYTASKS_ADDR="+r.local("http://127.0.0.1:8080"), "PYTASKS_DATA_DIR="+filepath.Join(t.TempDir(), "data"))
+		"PYTASKS_ADDR="+r.local("http://127.0.0.1:8080"), "PYTASKS_DATA_DIR="+filepath.Join(t.TempDir(), "data"),
+		"PYTASKS_CONTEXT=none")
 	messages, err := os.Create(filepath.Join(r.records, "bash.log")) // a pipe would stay open in background jobs
 	must(t, err)
 	defer messages.Close()

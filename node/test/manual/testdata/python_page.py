@@ -60,7 +60,9 @@ fails after ten minutes without a working node; its task continues. [Errors](err
 }
 
 VARIABLES = {
-    "PYTASKS_ADDR": "the URL of a node, or several with commas between them. The default is `http://127.0.0.1:8080`",
+    "PYTASKS_ADDR": "the URL of a node, or several with commas between them. The default is your current cluster, or"
+    " `http://127.0.0.1:8080`",
+    "PYTASKS_CONTEXT": "the name of [a remembered cluster](../guide/clusters.md) to use instead, or `none`",
     "PYTASKS_TOKEN": "a token. A node that you started on this machine needs none",
     "PYTASKS_USER": "the user to log in as. The default is `admin`",
     "PYTASKS_PASSWORD": "the user's password. With it, the client gets tokens by itself, and ignores `PYTASKS_TOKEN`",

@@ -1,5 +1,5 @@
-"""Opens TLS connections to the nodes of a remembered cluster, directly or through SSH. node/internal/remembered does the
-same, and gives the reasons."""
+"""Opens TLS connections to the nodes of a remembered cluster, directly or through SSH. node/internal/remembered does
+the same, and gives the reasons."""
 
 from __future__ import annotations
 
@@ -155,9 +155,8 @@ class Dialer:
             advice += HOW_TO_LOG_IN
         elif max(failures):
             advice = "Check that `ssh %s` works without a question, and that the nodes run" % max(failures)
-        return ClusterError("Cannot reach the cluster %s (%s): %s. %s. To use another cluster, see `pytasks cluster ls`." % (
-            self.name, ", ".join(self.nodes), err, advice,
-        ))
+        advice += ". To use another cluster, see `pytasks cluster ls`."
+        return ClusterError("Cannot reach the cluster %s (%s): %s. %s" % (self.name, ",".join(self.nodes), err, advice))
 
 
 class Connection(http.client.HTTPConnection):

@@ -73,9 +73,10 @@ def load(name: str) -> Dialer:
         with open(path_of("clusters", name + ".json"), "rb") as file:
             saved = json.loads(file.read(MAX_FILE))
         nodes = {node["url"]: node.get("ssh", "") for node in saved["nodes"]}
-        return Dialer(name, saved["authority"], read_token(saved["key"], "its key"), nodes, saved.get("ssh_options", []))
+        key = read_token(saved["key"], "its key")
+        return Dialer(name, saved["authority"], key, nodes, saved.get("ssh_options", []))
     except FileNotFoundError:
-        raise ClusterError("There is no cluster %.80r. `pytasks cluster ls` lists the remembered clusters." % name) from None
+        raise ClusterError("There is no cluster %.80r. `pytasks cluster ls` lists the clusters." % name) from None
     except (OSError, ssl.SSLError, ValueError, LookupError, TypeError, AttributeError) as err:
         raise ClusterError("Cannot use %s: %s: %s. Repair it, or run `pytasks cluster forget %s`." % (
             path_of("clusters", name + ".json"), type(err).__name__, err, name,
