@@ -233,7 +233,7 @@ func (n *Node) setAccess(o *httpapi.Options) error {
 	o.LoopbackOnly = config.IsLoopback(host)
 	o.Anonymous = httpapi.Anonymous(n.cfg.Anonymous)
 	if !o.LoopbackOnly && n.certificate == nil && !o.RequireTLS {
-		n.log.Warn("the API uses plain HTTP if clients do, so passwords and tokens can be read on the network; "+
+		n.log.Warn("the API accepts plain HTTP, so passwords and tokens can be read on the network; "+
 			"set --require-tls or --http-tls-cert, or use a proxy with HTTPS", "http", n.cfg.HTTP)
 	}
 	var err error
