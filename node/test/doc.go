@@ -17,7 +17,8 @@
 //	pools      Pool and joblib, also with the tests of CPython and joblib
 //	exec       pytasks exec, also beside GNU parallel
 //	nodes      joining, leaving, draining, labels, starting, stopping, reloading
-//	light      nodes without the log, and temporary nodes that are killed
+//	light      nodes without the log, and temporary nodes that are killed; also behind NAT
+//	addresses  nodes on the hosts of package lan, which find, change or block their addresses; needs root
 //	checkpoints  tasks that continue after kills, drains and restarts
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery
 //	security   users, tokens, secrets, certificates, attacks from outside

@@ -38,6 +38,7 @@ func waitAt(ps harness.Cluster, p *harness.Process, host *lan.Host) {
 
 func TestJoinWithoutAddresses(t *testing.T) {
 	harness.SkipIfShort(t)
+	t.Parallel()
 	network := lan.New(t)
 	a, b := network.Add("a"), network.Add("b")
 	b.Shell("ip link add other type veth; ip addr add 10.9.0.1/24 dev other; ip link set other up") // leads nowhere
@@ -118,6 +119,7 @@ func TestAddressChanges(t *testing.T) {
 // TestOnlyNodeMoves checks that a cluster of one node follows its machine, so that others can still join it.
 func TestOnlyNodeMoves(t *testing.T) {
 	harness.SkipIfShort(t)
+	t.Parallel()
 	a := lan.New(t).Add("a")
 	ps := harness.StartClusterOn(t, []*lan.Host{a})
 	a.ChangeAddress()
@@ -126,6 +128,7 @@ func TestOnlyNodeMoves(t *testing.T) {
 
 func TestUnreachable(t *testing.T) {
 	harness.SkipIfShort(t)
+	t.Parallel()
 	network := lan.New(t)
 	a, b, laptop := network.Add("a"), network.Add("b"), network.AddBehindNAT("laptop")
 	ps := harness.StartClusterOn(t, []*lan.Host{a})
