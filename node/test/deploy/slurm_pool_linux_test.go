@@ -1,0 +1,169 @@
+package deploy
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/test/harness"
+	"pytasks/node/test/lan"
+	"pytasks/node/test/lan/sshd"
+	"pytasks/node/test/ports"
+)
+
+// poolOfManual returns a file of the manual's page about pools.
+func poolOfManual(t *testing.T, name string) string {
+	t.Helper()
+	_, text, ok := strings.Cut(readPage(t, "docs/operate/pools.md"), "`"+name+"`:\n\n```yaml\n")
+	if text, _, _ = strings.Cut(text, "```"); !ok {
+		t.Fatalf("the page has no file %s", name)
+	}
+	return text
+}
+
+// TestSlurmPool runs the manual's pool with a real Slurm, which has room for three of its four jobs. The voters and
+// Slurm are on different hosts, and the voters and the jobs run as nobody.
+func TestSlurmPool(t *testing.T) {
+	harness.Nightly(t)
+	if _, err := os.Stat("/usr/sbin/slurmd"); err != nil {
+		t.Skip("Slurm is not installed")
+	}
+	const most = 4
+	dir, err := os.MkdirTemp("", "slurm-pool-") // t.TempDir is closed to other users
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = os.RemoveAll(dir) })
+	network := lan.New(t)
+	slurm := network.Add("slurm")
+	for name, text := range map[string]string{
+		"slurm.conf": strings.NewReplacer("DIR", dir, "localhost", "slurm", "127.0.0.1", slurm.IP,
+			"CPUs=16 RealMemory=32768", "CPUs=24 RealMemory=65536").Replace(slurmConfig),
+		"node.yaml": strings.NewReplacer("max: 10", fmt.Sprint("max: ", most),
+			"start-timeout: 12h", "start-timeout: 12s\n    idle-exit: 4s").Replace(poolOfManual(t, "node.yaml")),
+	} {
+		if err := os.WriteFile(filepath.Join(dir, name), []byte(text), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	}
+	shell := func(script string) string {
+		return strings.TrimSpace(slurm.Shell("cd " + dir + "; export SLURM_CONF=$PWD/slurm.conf; " + script))
+	}
+	shell(fmt.Sprintf("chmod 755 .; cp %q pytasks; chmod a+rx pytasks; mkdir state spool; install -d -o nobody -m 700 home home/tmp; "+
+		"/usr/sbin/slurmctld; /usr/sbin/slurmd", harness.Program(t)))
+	t.Cleanup(func() {
+		if t.Failed() {
+			t.Log(shell("tail -n 12 *.out home/*.out || true"))
+		}
+	})
+
+	var ps harness.Cluster
+	for _, name := range []string{"a", "b", "c"} {
+		host, p := network.Add(name), harness.NewProcess(t, name)
+		host.Expose(strings.TrimPrefix(p.URL, "http://"))
+		p.GossipAddr, p.ClusterAddr = host.IP+":7946", host.IP+":7947"
+		p.Program, p.Flags = "setpriv", []string{
+			"--reuid=nobody", "--regid=nogroup", "--clear-groups", dir + "/pytasks", "start", "--name", name,
+			"--data-dir", dir + "/home/" + name, "--http", strings.TrimPrefix(p.URL, "http://"), "--gossip", p.GossipAddr,
+			"--cluster", p.ClusterAddr, "--anonymous", "read", "--cpus", "1", "--config", dir + "/node.yaml",
+		}
+		p.Env = append(p.Env, "SLURM_CONF="+dir+"/slurm.conf", "PATH="+dir+":/usr/bin:/bin", "HOME="+dir+"/home",
+			"TMPDIR="+dir+"/home/tmp")
+		p.Prepare = func(cmd *exec.Cmd) {
+			cmd.Dir = dir + "/home"
+			host.Enter(cmd)
+		}
+		ps = append(ps, p)
+	}
+	for _, p := range ps {
+		p.Run(append(p.Flags, append(ps.JoinFlags(), "--bootstrap-expect", "3")...)...)
+	}
+	ps.WaitReady()
+
+	peak, seen := 0, map[string]bool{}
+	watch := func(what string, isDone func(jobs []string, pool wire.Pool, tasks map[string]int) bool) {
+		t.Helper()
+		harness.Eventually(t, 2*time.Minute, what, func() error {
+			jobs := strings.Fields(shell("squeue --noheader --format %u/%j/%t"))
+			if peak = max(peak, len(jobs)); peak > most {
+				t.Fatalf("Slurm has the jobs %v, want at most %d", jobs, most)
+			}
+			for _, job := range jobs {
+				if seen[job[:strings.LastIndex(job, "/")]] = true; !strings.HasPrefix(job, "nobody/slurm-") {
+					t.Fatalf("got the job %s, want one of nobody with the name of its node", job)
+				}
+			}
+			var list wire.PoolList
+			var cluster struct{ Tasks map[string]int }
+			if p := ps.Running()[0]; p.GetJSON("/pools?consistency=stale", &list) != nil ||
+				p.GetJSON("/cluster?consistency=stale", &cluster) != nil || !isDone(jobs, list.Pools[0], cluster.Tasks) {
+				pools, _ := json.Marshal(list)
+				return fmt.Errorf("got the jobs %v, the tasks %v and %s", jobs, cluster.Tasks, pools)
+			}
+			return nil
+		})
+	}
+	ids := ps.SubmitAll(harness.Repeat(harness.SleepTask(3*time.Second), 200), 4)
+	watch("nodes run, and a job waits", func(jobs []string, pool wire.Pool, _ map[string]int) bool {
+		return len(jobs) == most && pool.Count("running") > 0
+	})
+	ps.Leader().Kill()
+	cancelled := false
+	watch("all tasks succeed", func(_ []string, pool wire.Pool, tasks map[string]int) bool {
+		cancelled = cancelled || pool.Failure != nil && pool.Failure.Reason == "no node joined within 12s"
+		return tasks["SUCCESS"] == len(ids)
+	})
+	watch("the pool is empty", func(jobs []string, pool wire.Pool, _ map[string]int) bool {
+		return len(jobs) == 0 && len(pool.Orders) == 0
+	})
+	inPool := 0
+	for _, task := range ps.Running().WaitAllSucceeded(ids) {
+		if seen["nobody/"+task.Node] {
+			inPool++
+		}
+	}
+	t.Logf("%d jobs, at most %d at once, ran %d of %d tasks", len(seen), peak, inPool, len(ids))
+	if inPool < len(ids)/2 || !cancelled {
+		t.Errorf("the jobs ran %d tasks, want most; the waiting job timed out: %v, want true", inPool, cancelled)
+	}
+}
+
+// TestSSHPool runs the manual's pool with a real OpenSSH.
+func TestSSHPool(t *testing.T) {
+	harness.Nightly(t)
+	network, site := lan.New(t), sshd.New(t)
+	head, big := site.Account(network.Add("head")), site.Account(network.Add("big"))
+	big.Serve()
+	for _, account := range []*sshd.Account{head, big} {
+		account.Install(harness.Program(t), "bin/pytasks")
+	}
+	head.Write("ssh.yaml", poolOfManual(t, "ssh.yaml")+"    idle-exit: 2s\n", 0o600)
+	head.Write("secret", harness.DefaultSecret().Text(), 0o600)
+	addr := ports.Free(t, 1)[0]
+	head.Host.Expose(addr)
+	p := harness.NewProcess(t, "head")
+	p.URL = "http://" + addr
+	p.Prepare = func(cmd *exec.Cmd) {
+		*cmd = *head.Command("pytasks", "start", "--config", "ssh.yaml", "--secret-file", "secret", "--http", addr, "--cpus", "1",
+			"--gossip", head.Host.IP+":7946", "--cluster", head.Host.IP+":7947", "--anonymous", "read")
+		cmd.Cancel = func() error { return cmd.Process.Kill() } // the copied one belongs to the original
+	}
+	p.Start()
+	p.WaitReady()
+	if task := p.WaitSucceeded(p.Submit(harness.SleepTask(time.Second, `"cpu":64`)), time.Minute); !strings.HasPrefix(task.Node, "big-") {
+		t.Errorf("the task ran on %s, want the pool's machine", task.Node)
+	}
+	harness.Eventually(t, time.Minute, "the machine leaves", func() error {
+		var list wire.PoolList
+		if err := p.GetJSON("/pools", &list); err != nil || len(list.Pools[0].Orders) > 0 || list.Pools[0].Failure != nil {
+			return fmt.Errorf("got %+v and %v", list, err)
+		}
+		return nil
+	})
+}
