@@ -36,7 +36,7 @@ type header struct {
 }
 
 // anyInvitation also matches one of a later release, and one that has lost its beginning: no host has such a name.
-var anyInvitation = regexp.MustCompile(`pti\d+_|^[\w\s]{64,}$`)
+var anyInvitation = regexp.MustCompile(`\bpti\d+_|^[\w\s]{64,}$`)
 
 // IsInvitation reports whether a value of --join is meant as an invitation, and so must not be shown.
 func IsInvitation(text string) bool { return anyInvitation.MatchString(text) }
