@@ -65,7 +65,7 @@ func TestRedeemCountsOnce(t *testing.T) {
 		m := invitingCluster(t)
 		m.ok(invitationPut("one", m.clock+1000, once, func(i *Invitation) { i.Temporary = temporary }))
 		m.gives(Code_NOT_FOUND, redeem("one", "x", func(c *InvitationRedeem) { c.Hash = digestOf("guess") }))
-		m.gives(Code_ID_TAKEN, redeem("one", m.Node(1).Id))
+		m.gives(Code_ID_TAKEN, redeem("open", m.Node(1).Id))
 		m.ok(redeem("one", "x"), redeem("one", "x"))
 		m.gives(Code_FINISHED, redeem("one", "y"))
 		m.gives(Code_FINISHED, redeem("one", "x", func(c *InvitationRedeem) { c.CredentialHash = digestOf("y") }))

@@ -72,7 +72,7 @@ func (m *model) invitationRedeem(c *InvitationRedeem) Code {
 		return Code_OK
 	case i.MaxUses != 0 && i.Uses == i.MaxUses:
 		return Code_FINISHED
-	case isKnown || old != nil:
+	case isKnown && i.Temporary || old != nil:
 		return Code_ID_TAKEN
 	case i.Temporary:
 		m.credentials[c.NodeId] = &NodeCredential{

@@ -143,6 +143,7 @@ func TestRemove(t *testing.T) {
 	}
 	failsWith(start(ps, "late", text), "the invitation was revoked")
 	runsTask(a, "stays")
+	harness.CheckContains(t, cli(a, "audit"), "stays", "credential.remove")
 
 	runs.Flags[1] = a.Invite("--temporary") // with the same data directory
 	runs.Start()
@@ -286,7 +287,16 @@ func TestRotation(t *testing.T) {
 	b.Start()
 	runsTask(a, "b")
 	checkNowhere(t, b.Dir, harness.DefaultSecret().Text())
-	start(ps, "c", b.Invite())
+
+	// A node that has missed a rotation gets the new secret with a new invitation.
+	c := start(ps, "c", b.Invite())
+	runsTask(a, "c")
+	harness.Cluster{a, b, c}.WaitVoters(3)
+	c.Stop()
+	cli(a, "node", "rm", "c")
+	cli(a, "secret", "rotate")
+	c.Flags[1] = a.Invite()
+	c.Start()
 	runsTask(a, "c")
 }
 

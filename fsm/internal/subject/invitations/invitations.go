@@ -156,15 +156,16 @@ func (s *Subject) CheckRedeem(c *record.InvitationRedeem, clockMs int64) (code r
 	return record.Code_OK, false
 }
 
-// Redeem uses an invitation. Beside the codes of CheckRedeem, it returns ID_TAKEN if the cluster knows a node with
-// that id, and QUEUE_FULL if there are too many credentials. node returns the record of a node, or nil.
+// Redeem uses an invitation. Beside the codes of CheckRedeem, it returns ID_TAKEN if a credential would go to a known
+// node, and QUEUE_FULL if there are too many credentials. A permanent node may come again, to get the current
+// secret. node returns the record of a node, or nil.
 func (s *Subject) Redeem(in subject.Input, c *record.InvitationRedeem, node func(id string) *record.Node) record.Code {
 	if code, isRepeated := s.CheckRedeem(c, in.Clock); code != record.Code_OK || isRepeated {
 		return code
 	}
 	i := record.CopyInvitation(s.Invitation(c.Id))
 	switch {
-	case node(c.NodeId) != nil || s.NodeCredential(c.NodeId) != nil:
+	case i.Temporary && node(c.NodeId) != nil, s.NodeCredential(c.NodeId) != nil:
 		return record.Code_ID_TAKEN
 	case !i.Temporary:
 		kept := i.Receipts[max(0, len(i.Receipts)+1-maxReceipts):]
