@@ -309,7 +309,7 @@ func (g *Guard) finish(ctx context.Context, from string, c *fsm.Command) error {
 	}
 	err := g.checkValue(ctx, from, f.Result, f.ResultBlob, f.Files)
 	if a := f.Again; a != nil && err == nil {
-		a.TimeoutMs = min(a.TimeoutMs, longest.Milliseconds())
+		a.TimeoutMs, a.Where = min(a.TimeoutMs, longest.Milliseconds()), clip(a.Where, maxText)
 		err = g.checkValue(ctx, from, a.Args, a.ArgsBlob, nil)
 	}
 	if errors.Is(err, fsm.ErrInvalid) {
