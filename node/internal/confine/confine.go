@@ -140,6 +140,7 @@ func (g *Guard) Handlers(ordinary map[string]cluster.Handler) map[string]cluster
 				if g.state.IsExcerpt() {
 					return nil, fsm.ErrNoLog
 				}
+				ctx = context.WithValue(ctx, caughtUpKey{}, new(bool))
 				next := func(body []byte) ([]byte, error) { return handler(ctx, from, body) }
 				return rule.check(g, ctx, call{from, body, next})
 			}
@@ -163,14 +164,23 @@ func (g *Guard) guest(id string) *guest {
 	return g.guests[id]
 }
 
-// require returns refusal unless a condition on the state is true. Before it refuses, it waits for the newest state.
+// caughtUpKey is the key of a *bool in the context of a call: the state has all that the caller can know of.
+type caughtUpKey struct{}
+
+// require returns refusal unless a condition on the state is true. Before it refuses, it waits for the newest state,
+// but only once in a call: after a map was cancelled, a call may have a thousand stale results.
 func (g *Guard) require(ctx context.Context, refusal error, condition func() (bool, error)) error {
 	if ok, err := condition(); ok || err != nil {
 		return err
 	}
+	caughtUp := ctx.Value(caughtUpKey{}).(*bool)
+	if *caughtUp {
+		return refusal
+	}
 	if err := g.cfg.Cluster.CatchUp(ctx); err != nil {
 		return err
 	}
+	*caughtUp = true
 	if ok, err := condition(); ok || err != nil {
 		return err
 	}

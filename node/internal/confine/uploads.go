@@ -77,9 +77,13 @@ func (g *Guard) obtain(ctx context.Context, from string, d blob.Digest, size int
 	if size < 0 || size > max(g.cfg.MaxFile, maxValue) {
 		return fsm.ErrTooLarge
 	}
-	// A result may reach the leader while its blob is still on its way there.
-	_, err, _ := n.receiving.Do(fmt.Sprint(d, size), func() (any, error) { return nil, g.receive(ctx, n, d, size) })
-	return err
+	// A node that asks again, or whose result reaches the leader before its blob, waits for the same transfer.
+	select {
+	case r := <-n.receiving.DoChan(fmt.Sprint(d, size), func() (any, error) { return nil, g.receive(ctx, n, d, size) }):
+		return r.Err
+	case <-ctx.Done():
+		return context.Cause(ctx)
+	}
 }
 
 // renew reports whether there is a receipt for a blob, and makes it last longer.
@@ -93,7 +97,8 @@ func (n *guest) renew(d blob.Digest, size int64) bool {
 	return ok
 }
 
-// receive fetches a blob from an invited node, and makes a receipt for whatever has arrived.
+// receive fetches a blob from an invited node, and makes a receipt for whatever has arrived. Once the transfer has
+// begun, it outlasts ctx: on a slow line, the node gives up long before the end, and would always start from zero.
 func (g *Guard) receive(ctx context.Context, n *guest, d blob.Digest, size int64) error {
 	select {
 	case n.transfers <- struct{}{}:
@@ -101,6 +106,7 @@ func (g *Guard) receive(ctx context.Context, n *guest, d blob.Digest, size int64
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+	ctx = context.WithoutCancel(ctx) // each chunk has a timeout
 	n.mu.Lock()
 	maps.DeleteFunc(n.receipts, func(_ blob.Digest, r receipt) bool { return time.Since(r.at) > keepReceipt })
 	n.reserved += cost(size)

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -40,6 +41,8 @@ type rogue struct {
 	id    string
 	boot  *fsm.NodeBoot
 	blobs sync.Map // what it sends, by digest
+
+	onChunk atomic.Pointer[func()] // called before it sends a part of a blob
 }
 
 func (s *site) startRogue(t *testing.T) *rogue {
@@ -86,6 +89,9 @@ func (r *rogue) sendBlob(_ context.Context, _ string, body []byte) ([]byte, erro
 	if !ok {
 		return nil, fsm.ErrNotFound
 	}
+	if f := r.onChunk.Load(); f != nil {
+		(*f)()
+	}
 	rest := content.(string)[binary.BigEndian.Uint64(body[32:]):]
 	return []byte(rest[:min(len(rest), 1<<20)]), nil
 }
@@ -110,7 +116,7 @@ func blobRequest(b *fsm.Blob, number int64) []byte {
 // up returns the node's registration, after a change.
 func (r *rogue) up(change func(*fsm.NodeUp)) *fsm.Command {
 	up := &fsm.NodeUp{
-		Id: r.id, Name: "rogue", Boot: r.boot.Boot, Slots: 8, Packs: []byte(falsePacks), Http: "http://127.0.0.1:1",
+		Id: r.id, Name: "rogue", Boot: r.boot.Boot, Slots: 8, Packs: []byte(falsePacks), Http: "http://rogue.invalid",
 		Labels: []*fsm.Label{{Key: "at", Value: "rogue"}},
 	}
 	change(up)
@@ -185,6 +191,7 @@ func TestRefusals(t *testing.T) {
 	s.run(t, "attempts of others", r.attemptsOfOthers)
 	s.run(t, "reading blobs", r.readingBlobs)
 	s.run(t, "storing blobs", r.storingBlobs)
+	s.run(t, "slow line", r.slowLine)
 	s.run(t, "results", r.results)
 	s.run(t, "records", r.records)
 	s.run(t, "other nodes", r.otherNodes)
@@ -249,7 +256,7 @@ func (r *rogue) packs(t *testing.T) {
 	if packs := r.get("/packs"); strings.Contains(packs, "madeup") || strings.Contains(packs, "main.extra") {
 		t.Errorf("got %s, want no pack or task type of the invited node", packs)
 	}
-	if status := r.get("/cluster"); strings.Contains(status, `\u001b`) || strings.Contains(status, "127.0.0.1:1\"") {
+	if status := r.get("/cluster"); strings.Contains(status, `\u001b`) || strings.Contains(status, "rogue.invalid") {
 		t.Errorf("got %s, want neither its control characters nor its URL", status)
 	}
 }
@@ -305,6 +312,26 @@ func (r *rogue) storingBlobs(t *testing.T) {
 		_, err := r.call(t, follower, "blob.keep", blobRequest(r.offer(content, content), 5<<20))
 		check(t, fmt.Sprintf("blob %d has the error %v", i, err), errors.Is(err, want), true)
 	}
+}
+
+// slowLine gives up a call while its blob is on the way. The next call must not start from zero.
+func (r *rogue) slowLine(t *testing.T) {
+	r.take(t, `{"value":1}`)
+	content := harness.LargeText(7, 2<<20)
+	request := blobRequest(r.offer(content, content), 2<<20)
+	ctx, giveUp := context.WithCancel(t.Context())
+	var chunks atomic.Int32
+	r.onChunk.Store(new(func() {
+		if chunks.Add(1) == 2 {
+			giveUp()
+			_, _ = r.CallLeader(t.Context(), "light.hurry", nil) // arrives after the news that it has given up
+		}
+	}))
+	defer r.onChunk.Store(nil)
+	_, _ = r.CallLeader(ctx, "blob.keep", request)
+	_, err := r.call(t, "", "blob.keep", request)
+	must(t, err)
+	check(t, "chunks sent", chunks.Load(), 2)
 }
 
 func (r *rogue) results(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"math/big"
 	"net"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -64,7 +65,7 @@ def ask_home() -> File:
     return make.remote("from home")["file"]
 
 @task(where=GUEST, cache=True)
-def now() -> float:
+def now(key: str) -> float:
     return time.time()
 
 @task(where=GUEST)
@@ -112,6 +113,7 @@ func TestStory(t *testing.T) {
 	s.run(t, "health", s.health)
 	s.run(t, "variables", s.variables)
 	s.run(t, "files", s.files)
+	s.run(t, "features", s.features)
 	s.run(t, "workflow", s.workflow)
 	s.run(t, "cancel", s.cancel)
 	s.run(t, "new secret", s.newSecret)
@@ -135,9 +137,13 @@ func (s *story) install(t *testing.T) {
 	s.setEnv("work", "UNDECLARED", s.hide("a variable of another task type"))
 	s.setEnv("other", "COLOUR", s.hide("a variable of another pack"))
 	s.setEnv("app", "RATE", "0.25")
-	s.api.Request(http.StatusOK, http.MethodPut, "/webhooks/hook", `{"url":"http://127.0.0.1:1/`+s.hide("a webhook")+`"}`)
-	s.cli("pack", "install", harness.WriteFolder(t, "work", "package.json", `{"name":"work","version":"1"}`, "main.py", workSource))
-	s.cli("pack", "install", harness.WriteFolder(t, "app", "pyproject.toml", "[project]\nname = 'app'\nversion = '1'\n[tool.pytasks]\n",
+	hook := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
+	t.Cleanup(hook.Close)
+	s.api.Request(http.StatusOK, http.MethodPut, "/webhooks/hook", `{"url":"`+hook.URL+"/"+s.hide("a webhook")+`"}`)
+	s.cli("pack", "install",
+		harness.WriteFolder(t, "work", "package.json", `{"name":"work","version":"1"}`, "main.py", workSource))
+	s.cli("pack", "install", harness.WriteFolder(t, "app",
+		"pyproject.toml", "[project]\nname = 'app'\nversion = '1'\n[tool.pytasks]\napplication = true\n",
 		"rates.py", "import os\nfrom pytasks import task\nRATE = float(os.environ['RATE'])\n@task\ndef rate(): return RATE\n"))
 	for _, name := range []string{"other", "unused"} {
 		source := fmt.Sprintf("from pytasks import File, task\n@task(secrets=['COLOUR'])\ndef f(data: File):\n    %q\n",
@@ -150,7 +156,7 @@ func (s *story) install(t *testing.T) {
 	s.setEnv("unused", "COLOUR", s.hide("a variable of a pack without work"))
 	s.api.Submit(`{"type":"other.main.f","args":{"data":` + file + `},"where":{"at":"guest"}}`)
 	s.api.Submit(`{"type":"unused.main.f","args":{"data":` + file + `},"where":{"at":"nowhere"}}`)
-	s.api.WaitSucceeded(s.api.SubmitEcho(`{"value":"`+s.hide("arguments of another task")+`"}`, `,"where":{"at":"home"}`), time.Minute)
+	s.api.RunTask("test.main.echo", `{"value":"`+s.hide("arguments of another task")+`"}`, `"where":{"at":"home"}`)
 }
 
 // runThere runs a task, and checks that it has succeeded on the node.
@@ -166,8 +172,7 @@ func (s *story) runThere(t *testing.T, kind, args string) *client.Task {
 func (s *story) health(t *testing.T) {
 	harness.Eventually(t, time.Minute, "the cluster has no problems", func() error {
 		out, err := s.api.TryCLI("cluster", "status", "--addr", s.api.URL)
-		_, rest, _ := strings.Cut(out, "guest")
-		return unless(err == nil && strings.Contains(rest, "invited") && !strings.Contains(rest, "guest"), out)
+		return unless(err == nil && !strings.Contains(out, "! ") && !strings.Contains(out, "did not answer"), out)
 	})
 	if view := s.get("/packs/work"); strings.Contains(view, "guest") {
 		t.Errorf("got %s, want no word about a node without work in the pack", view)
@@ -197,23 +202,29 @@ func (s *story) files(t *testing.T) {
 	}
 	args := harness.EchoArgs(1, 3<<20)
 	s.voters.CheckEcho(s.runThere(t, "test.main.echo", args).ID, args)
-	check(t, "the file of a sub-task", s.get("/task/"+s.runThere(t, "work.main.ask_home", "{}").ID+"/files/out.txt"), "from home")
-	check(t, "the checkpoint", string(s.runThere(t, "work.main.resume", "{}").Result), `"saved"`)
-	check(t, "a cached result", string(s.runThere(t, "work.main.now", "{}").Result),
-		string(s.api.RunTask("work.main.now", "{}").Result))
 	harness.CheckContains(t, string(s.api.RunTask("work.main.too_much", "{}").Raw), "FAILURE", "--max-user-upload-bytes")
+}
+
+// features checks a sub-task, a checkpoint and the cache.
+func (s *story) features(t *testing.T) {
+	parent := s.runThere(t, "work.main.ask_home", "{}")
+	check(t, "the file of a sub-task", s.get("/task/"+parent.ID+"/files/out.txt"), "from home")
+	check(t, "the checkpoint", string(s.runThere(t, "work.main.resume", "{}").Result), `"saved"`)
+	args := `{"key":"` + rand.Text() + `"}`
+	first := s.runThere(t, "work.main.now", args)
+	check(t, "a cached result", string(s.api.RunTask("work.main.now", args).Result), string(first.Result))
 }
 
 func (s *story) workflow(t *testing.T) {
 	answer := s.post("/workflows?wait=30s", `{"steps":[
 		{"name":"made","type":"work.main.make","args":{"text":"passed on","times":100000}},
 		{"name":"beside","type":"work.main.make","args":{"text":%q}},
-		{"name":"parts","type":"work.main.double","each":[1,2,3],"args":{"n":{"$item":true}}},
+		{"name":"parts","type":"work.main.double","each":[1,2,3],"args":{"n":{"$item":""}}},
 		{"name":"all","type":"work.main.join","args":{"made":{"$from":"made"},"parts":{"$from":"parts"}}}]}`,
 		s.hide("another step"+rand.Text()))
 	harness.Eventually(t, time.Minute, "the workflow ends", func() error {
 		w := s.get("/workflows/" + harness.StringField(answer, "id"))
-		return unless(strings.Contains(w, `"text":"passed on","size":100000,"sum":12`), harness.StringField([]byte(w), "status")+w[max(0, len(w)-1500):])
+		return unless(strings.Contains(w, `"text":"passed on","size":100000,"sum":12`), w[max(0, len(w)-1500):])
 	})
 }
 
@@ -229,7 +240,7 @@ func (s *story) look(t *testing.T, id string) {
 	t.Helper()
 	for path, want := range map[string]string{"logs": "waiting", "items": "first", "stack": "in gated"} {
 		harness.Eventually(t, time.Minute, "the "+path+" of a running task", func() error {
-			a, err := s.api.Send(http.MethodGet, "/task/"+id+"/"+path+"?follow=false", "")
+			a, err := s.api.Send(http.MethodGet, "/task/"+id+"/"+path, "")
 			return unless(err == nil && bytes.Contains(a.Body, []byte(want)), a)
 		})
 	}
@@ -296,8 +307,7 @@ func (s *story) newLeader(t *testing.T) {
 	check(t, "its file", s.get("/task/"+id+"/files/out.txt"), "after the gate")
 	s.workflow(t)
 	s.cancel(t)
-	check(t, "the checkpoint", string(s.runThere(t, "work.main.resume", "{}").Result), `"saved"`)
-	check(t, "the file of a sub-task", s.get("/task/"+s.runThere(t, "work.main.ask_home", "{}").ID+"/files/out.txt"), "from home")
+	s.features(t)
 	check(t, "the variable", string(s.runThere(t, "work.main.colour", "{}").Result), reversed(s.colour+"2"))
 	check(t, "the variable of an application", string(s.runThere(t, "app.rates.rate", "{}").Result), "0.25")
 }
