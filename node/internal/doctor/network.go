@@ -287,7 +287,9 @@ func ping(ctx context.Context, addr netip.AddrPort, secrets []secret.Secret) (ke
 }
 
 // withGossip calls use with a memberlist that talks to the node at addr. See pingTransport for replyTo.
-func withGossip(addr netip.AddrPort, keys [][]byte, replyTo netip.AddrPort, use func(*memberlist.Memberlist) error) error {
+func withGossip(
+	addr netip.AddrPort, keys [][]byte, replyTo netip.AddrPort, use func(*memberlist.Memberlist) error,
+) error {
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if err != nil {
 		return err
