@@ -127,3 +127,21 @@ func TestAutostart(t *testing.T) {
 		t.Errorf("the unit is still there: %v", err)
 	}
 }
+
+func TestOptionsOfANode(t *testing.T) {
+	a := &agent{folder: folder(t.TempDir())}
+	s := spec{record: record{Self: member{Name: "a", Ports: Ports{1, 2, 3}}}}
+	s.Options = "cpus: 3\ndrain-timeout: 1h\npools:\n  - name: batch\n    max: 2\n    cpus: 8\n    command: [sbatch, job.sh]\n"
+	write(t, a.path(optionsFile), "drain_timeout: 90\n")
+	text, err := a.render(&s)
+	if err != nil {
+		t.Fatal(err)
+	}
+	cfg, err := a.load(text)
+	if err != nil {
+		t.Fatalf("%v in:\n%s", err, text)
+	}
+	if cfg.CPUs != 3 || cfg.DrainTimeout != 90*time.Second || !strings.Contains(string(cfg.Pools), "sbatch") || !cfg.RequireTLS {
+		t.Errorf("got:\n%s\nwant the shared options, the node's own drain timeout, and TLS", text)
+	}
+}
