@@ -165,10 +165,8 @@ func (n *Node) secretProblem() string {
 // ownAuthority implements httpapi.Authority.
 type ownAuthority struct {
 	*authority.Authority
-	upkeep *security.Upkeep
+	*security.Upkeep
 }
-
-func (a ownAuthority) Replace(ctx context.Context) error { return a.upkeep.ReplaceAuthority(ctx) }
 
 // openAPI creates the HTTP server, and the parts that answer its requests.
 func (n *Node) openAPI() error {

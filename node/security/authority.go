@@ -15,7 +15,7 @@ const authorityLabel = "authority"
 func (s *Secrets) OpenAuthorityKey(a *fsm.Authority) ([]byte, error) {
 	key, err := s.open(authorityLabel, a.SealedBy, a.Sealed)
 	if err != nil {
-		return nil, fmt.Errorf("open the key of the authority for TLS: %w, or run `pytasks authority rotate`", err)
+		return nil, fmt.Errorf("open the key of the authority for TLS: %w, or send POST /authority", err)
 	}
 	return key, nil
 }
@@ -41,18 +41,9 @@ func (u *Upkeep) updateAuthority(ctx context.Context) error {
 	return u.putAuthority(ctx, a.Certificate, key, a.Version)
 }
 
-// ReplaceAuthority creates a new authority, and waits until this node has it.
+// ReplaceAuthority creates a new authority.
 func (u *Upkeep) ReplaceAuthority(ctx context.Context) error {
-	if u.cfg.State.Level() < fsm.Level4 {
-		return authority.ErrNeedsUpgrade
-	}
-	if err := u.createAuthority(ctx, u.cfg.State.Authority().GetVersion()); err != nil {
-		return err
-	}
-	if u.cfg.Cluster.CatchUp(ctx) != nil {
-		return fsm.ErrUnknown // ErrNoLeader would say that nothing has changed
-	}
-	return nil
+	return u.createAuthority(ctx, u.cfg.State.Authority().GetVersion())
 }
 
 // createAuthority replaces the authority with this version by a new one.
@@ -67,8 +58,6 @@ func (u *Upkeep) createAuthority(ctx context.Context, version uint64) error {
 func (u *Upkeep) putAuthority(ctx context.Context, certificate, key []byte, version uint64) error {
 	put := &fsm.AuthorityPut{Certificate: certificate, Version: version}
 	put.SealedBy, put.Sealed = u.cfg.Secrets.seal(authorityLabel, key)
-	if _, err := u.cfg.Queue.Do(ctx, &fsm.Command{Kind: &fsm.Command_AuthorityPut{AuthorityPut: put}}); err != nil {
-		return fmt.Errorf("save the authority for TLS: %w", err)
-	}
-	return nil
+	_, err := u.cfg.Queue.Do(ctx, &fsm.Command{Kind: &fsm.Command_AuthorityPut{AuthorityPut: put}})
+	return err
 }

@@ -15,8 +15,8 @@ import (
 type Authority interface {
 	// PEM returns its certificate.
 	PEM() ([]byte, error)
-	// Replace creates a new authority with a new key.
-	Replace(ctx context.Context) error
+	// ReplaceAuthority creates a new authority with a new key.
+	ReplaceAuthority(ctx context.Context) error
 }
 
 // AuthorityAPI has the routes of the authority.
@@ -33,9 +33,9 @@ func (a AuthorityAPI) Routes() []rest.Route {
 		},
 		{
 			Method: "POST", Pattern: rest.AuthorityPath, Needs: auth.Admin, Handle: a.replace,
-			ID: "replaceAuthority", Summary: "Replace the cluster's authority, and get the new certificate",
+			ID: "replaceAuthority", Summary: "Replace the cluster's authority",
 			Doc:    "Clients, invitations and invited nodes that know only the old one can no longer connect.",
-			Answer: rest.PlainText, Errors: rest.Codes(rest.WriteErrors, wire.CodeUpgradeNeeded, wire.CodeConflict),
+			Answer: wire.Done{}, Errors: rest.Codes(rest.WriteErrors, wire.CodeUpgradeNeeded, wire.CodeConflict),
 		},
 	}
 }
@@ -51,8 +51,8 @@ func (a AuthorityAPI) get(c *rest.Call) (any, error) {
 
 // replace is POST /authority.
 func (a AuthorityAPI) replace(c *rest.Call) (any, error) {
-	if err := a.Authority.Replace(c.WriteContext()); err != nil {
+	if err := a.Authority.ReplaceAuthority(c.WriteContext()); err != nil {
 		return nil, problem.OfWrite(err)
 	}
-	return a.get(c)
+	return wire.Done{Name: "authority", Status: "changed"}, nil
 }

@@ -330,9 +330,9 @@ func tagOf(pattern string) string {
 		return "Events"
 	case "packs", "env":
 		return "Packs"
-	case "whoami", "token", "protected", ".well-known", "keys", "apikeys", "users", "audit":
+	case "whoami", "token", "protected", ".well-known", "keys", "apikeys", "logins", "users", "audit":
 		return "Users and tokens"
-	case "cluster", "nodes", "snapshot", "stats", "authority", "invitations":
+	case "cluster", "nodes", "snapshot", "stats", "authority", "invitations", "pools":
 		return "Cluster"
 	case "ping", "livez", "readyz", "metrics":
 		return "Health"

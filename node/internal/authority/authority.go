@@ -27,14 +27,12 @@ const Name = "pytasks.internal"
 const (
 	// A node serves a certificate for useFor. It is valid for clockSlack more, before and after that.
 	useFor, clockSlack = 5 * 24 * time.Hour, 2 * 24 * time.Hour
-	// checkEvery is how often a node checks whether its certificate still has the right hosts.
-	checkEvery = 2 * time.Second
 	// maxHosts limits the names and addresses in a certificate. A machine with containers can have thousands.
 	maxHosts = 64
 )
 
-// ErrNeedsUpgrade means that the cluster cannot store an authority yet.
-var ErrNeedsUpgrade = fsm.ErrUpgradeNeeded.WithMessage("The cluster gets its own authority for TLS when all nodes " +
+// errNeedsUpgrade means that the cluster cannot store an authority yet.
+var errNeedsUpgrade = fsm.ErrUpgradeNeeded.WithMessage("The cluster gets its own authority for TLS when all nodes " +
 	"are upgraded. `pytasks cluster status` shows the progress.")
 
 // Create returns the certificate of a new authority as DER, and its private key as PKCS #8.
@@ -57,15 +55,12 @@ func Create() (certificate, key []byte, err error) {
 	return certificate, key, err
 }
 
-// State is the part of the replicated state that an Authority needs. *fsm.State implements it.
-type State interface {
-	Authority() *fsm.Authority // nil if there is none
-	Level() uint32
-}
-
 // Config is what New needs.
 type Config struct {
-	State State
+	State interface {
+		Authority() *fsm.Authority // nil if there is none
+		Level() uint32
+	}
 	// OpenKey returns the private key of a record as PKCS #8. nil means that this node must not sign.
 	OpenKey func(*fsm.Authority) ([]byte, error)
 	// Hosts returns the names and addresses of this node, the most important first. Invalid ones are ignored.
@@ -73,15 +68,14 @@ type Config struct {
 	Now   func() time.Time
 }
 
-// Authority is the cluster's authority as one node sees it. Without one, its methods return ErrNeedsUpgrade below
-// cluster level 4, and otherwise fsm.ErrNoLeader.
+// Authority is the cluster's authority as one node sees it. Without one, its methods return fsm.ErrUpgradeNeeded
+// below cluster level 4, and otherwise fsm.ErrNoLeader.
 type Authority struct {
 	cfg Config
 
-	mu      sync.Mutex
-	leaf    *tls.Certificate // nil before the first one; guarded by mu
-	hosts   []string         // that leaf was made for; guarded by mu
-	checked time.Time        // when hosts were last compared; guarded by mu
+	mu    sync.Mutex
+	leaf  *tls.Certificate // nil before the first one; guarded by mu
+	hosts []string         // that leaf was made for; guarded by mu
 }
 
 // New returns the authority of a node.
@@ -92,7 +86,7 @@ func (a *Authority) record() (*fsm.Authority, error) {
 		return r, nil
 	}
 	if a.cfg.State.Level() < fsm.Level4 {
-		return nil, ErrNeedsUpgrade
+		return nil, errNeedsUpgrade
 	}
 	return nil, fsm.ErrNoLeader
 }
@@ -129,13 +123,7 @@ func (a *Authority) Certificate() (*tls.Certificate, error) {
 	if err != nil {
 		return nil, err
 	}
-	now := a.cfg.Now()
-	a.mu.Lock()
-	hosts, isDue := a.hosts, now.Sub(a.checked).Abs() >= checkEvery
-	a.mu.Unlock()
-	if isDue {
-		hosts = a.cfg.Hosts() // asks the kernel
-	}
+	now, hosts := a.cfg.Now(), a.cfg.Hosts()
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if !a.fits(r, hosts, now) {
@@ -144,9 +132,6 @@ func (a *Authority) Certificate() (*tls.Certificate, error) {
 			return nil, fmt.Errorf("sign a certificate with the cluster's authority: %w", err)
 		}
 		a.leaf, a.hosts = leaf, hosts
-	}
-	if isDue {
-		a.checked = now
 	}
 	return a.leaf, nil
 }

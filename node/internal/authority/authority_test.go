@@ -154,7 +154,7 @@ func TestRenewal(t *testing.T) {
 		{"four days", 4 * day, func() {}, false},
 		{"six days", 2 * day, func() {}, true},
 		{"a clock that was set back", -30 * day, func() {}, true},
-		{"a new address", checkEvery, func() { m.hosts = []string{"10.0.0.2"} }, true},
+		{"a new address", 0, func() { m.hosts = []string{"10.0.0.2"} }, true},
 		{"a new seal", 0, func() { m.record = &fsm.Authority{Certificate: m.record.Certificate, Sealed: m.record.Sealed} }, false},
 		{"a new authority", 0, func() { m.create(t) }, true},
 	} {

@@ -60,7 +60,8 @@ func TestAuthority(t *testing.T) {
 	}
 
 	ps[0].Request(http.StatusUnauthorized, http.MethodPost, "/authority", "")
-	second := ps[0].CLI("authority", "rotate", "--addr", ps[0].URL)
+	ps[0].Request(http.StatusOK, http.MethodPost, "/authority", "", admin...)
+	second := ps[0].CLI("authority", "show", "--addr", ps[0].URL)
 	for _, p := range ps {
 		harness.Eventually(t, time.Minute, p.Name+" uses the new authority", func() error { return pingOverTLS(p, second) })
 		if err := pingOverTLS(p, first); !errors.As(err, new(x509.UnknownAuthorityError)) {

@@ -75,8 +75,8 @@ func New(change ...func(*httpapi.Options)) *Setup {
 
 type fakeAuthority struct{}
 
-func (fakeAuthority) PEM() ([]byte, error)          { return []byte("-----BEGIN CERTIFICATE-----\n"), nil }
-func (fakeAuthority) Replace(context.Context) error { return nil }
+func (fakeAuthority) PEM() ([]byte, error)                   { return []byte("-----BEGIN CERTIFICATE-----\n"), nil }
+func (fakeAuthority) ReplaceAuthority(context.Context) error { return nil }
 
 // taskOf accepts the token "task-ID" of each task in s.tasks that is running.
 func (s *Setup) taskOf(token string) (*fsm.Task, bool) {
