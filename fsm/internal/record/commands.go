@@ -82,7 +82,7 @@ var Kinds = [...]Kind{
 	43: {Level: Level3, Sender: ByNode}, // Begin
 	44: {Level: Level3, Sender: ByNode}, // Checkpoint
 	45: {Level: Level4, Sender: ByUser, Action: "files.delete", ForTasks: true},
-	46: {Level: Level4, Sender: ByLeader}, // AuthorityPut
+	46: {Level: Level4, Sender: ByUser, Visible: true, Action: "authority.put"},
 	47: {Level: Level4, Sender: ByUser, Visible: true, Action: "invitation.put"},
 	48: {Level: Level4, Sender: ByUser, Visible: true, Removes: true, Action: "invitation.remove"},
 	49: {Level: Level4, Sender: ByUser, Visible: true, Action: "invitation.redeem"},
