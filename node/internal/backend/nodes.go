@@ -366,6 +366,8 @@ const (
 	maxLag = 100
 	// reportTimeout is how long a node may take to report. Answers of the API wait for it.
 	reportTimeout = time.Second
+	// maxReport limits a report, in bytes.
+	maxReport = 64 << 10
 	// keepReport is how long a report is cached. Each open dashboard asks every few seconds.
 	keepReport = 3 * time.Second
 )
@@ -404,6 +406,11 @@ func (a *Nodes) ownReport() *report {
 // time are missing.
 func (a *Nodes) reports(ctx context.Context) map[string]*report {
 	peers := a.Cluster.Peers()
+	for _, m := range a.Cluster.Members() {
+		if m.Invited && m.Status == cluster.Alive {
+			peers = append(peers, m.ID)
+		}
+	}
 	answers := make([]*report, len(peers))
 	var asking sync.WaitGroup
 	for i, id := range peers {
@@ -448,11 +455,31 @@ func (a *Nodes) ask(ctx context.Context, id string) *report {
 		return &report{Checks: []httpapi.Check{}}
 	}
 	answer := &report{}
-	if err != nil || json.Unmarshal(body, answer) != nil {
+	if err != nil || len(body) > maxReport || json.Unmarshal(body, answer) != nil {
 		return nil
+	}
+	if n := a.State.NodeByID(id); a.State.NodeCredential(id) != nil || n.GetInvited() != nil {
+		answer.Checks = ownChecks(answer.Checks)
 	}
 	answer.clockOffset = answer.Now.Sub(start.Add(end.Sub(start) / 2))
 	return answer
+}
+
+// ownChecks returns the checks that are only about a node itself, in our words. An invited node could otherwise
+// put any advice into "cluster status".
+func ownChecks(reported []httpapi.Check) []httpapi.Check {
+	checks := []httpapi.Check{}
+	for _, c := range []httpapi.Check{
+		{Name: httpapi.CheckNode, Detail: "it is shutting down"},
+		{Name: httpapi.CheckRegistered, Detail: "still joining the cluster, or catching up with it"},
+		{Name: "disk", Detail: "it has too little free disk space"},
+	} {
+		if !slices.ContainsFunc(reported, func(r httpapi.Check) bool { return r.Name == c.Name && !r.OK }) {
+			c.OK, c.Detail = true, ""
+		}
+		checks = append(checks, c)
+	}
+	return checks
 }
 
 // Ready returns the checks that must pass before this node should get requests.
