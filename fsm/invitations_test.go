@@ -106,7 +106,7 @@ func TestInvitedNodeKeepsItsLimits(t *testing.T) {
 func TestOldInvitationsAndCredentialsGo(t *testing.T) {
 	m := invitingCluster(t)
 	m.ok(invitationPut("short", m.clock+1000), invitationPut("order", m.clock+1000, once, ofPool))
-	m.ok(redeem("order", "job"), redeem("open", "left"), redeem("open", "runs"), up("left", "left", 1), up("runs", "runs", 1))
+	m.ok(redeem("open", "left"), redeem("open", "runs"), up("left", "left", 1), up("runs", "runs", 1))
 	m.clock += 10 * dayMs
 	m.ok(down(place(3, 1), ReasonDrain, false), invitationPut("new", m.clock+1000))
 	if m.Invitation("short") != nil || m.Invitation("order") == nil {
@@ -135,18 +135,14 @@ func TestInvitationsHaveALimit(t *testing.T) {
 func TestCredentialsHaveALimit(t *testing.T) {
 	m := invitingCluster(t)
 	m.ok(redeem("open", "runs"), up("runs", "runs", 1))
-	m.clock++
-	m.ok(redeem("open", "first"))
-	for i := range MaxNodeCredentials - 2 { // through commands, this would take seconds
+	for i := range MaxNodeCredentials - 1 { // through commands, this would take seconds
 		id := fmt.Sprint(i)
-		m.mem.Credentials.Set(id, &NodeCredential{NodeId: id, SeenMs: m.clock + 1})
+		m.mem.Credentials.Set(id, &NodeCredential{NodeId: id, SeenMs: m.clock})
 	}
 	m.gives(Code_QUEUE_FULL, redeem("open", "more"))
 	m.clock += dayMs
 	m.ok(redeem("open", "more"))
-	if n := len(m.NodeCredentials()); n != MaxNodeCredentials || m.NodeCredential("first") != nil || m.NodeCredential("runs") == nil {
-		t.Errorf("got %d credentials, want %d, without that of the node which has been away longest", n, MaxNodeCredentials)
-	}
+	m.hasCredentials("more", "runs")
 }
 
 func TestNewClusterKeepsInvitedNodes(t *testing.T) {

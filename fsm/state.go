@@ -79,8 +79,6 @@ type Changes struct {
 	Reset          bool    // a snapshot replaced the whole state
 	Webhooks       bool    // a webhook's record changed
 	Authority      bool    // the certificate authority changed
-	Invitations    bool    // an invitation changed
-	Credentials    bool    // the credential of an invited node changed
 	Deleted        bool    // a user has deleted a task
 	Freed          []*Blob // blobs that have lost a reference; they may have others
 }

@@ -61,8 +61,7 @@ func (a *applier) noteSubjectChanges() {
 	c, m := &a.changes, a.mem
 	c.Packs, c.Users, c.Webhooks = m.Packs.TakeDirty(), m.Users.TakeDirty(), m.Webhooks.TakeDirty()
 	c.SigningKeys, c.SecretRotation = m.SigningKeys.TakeDirty(), m.Rotation.TakeDirty()
-	c.Authority, c.Invitations = m.Authority.TakeDirty(), m.Invitations.TakeDirty()
-	c.Credentials = m.Credentials.TakeDirty()
+	c.Authority = m.Authority.TakeDirty()
 	if m.Variables.TakeDirty() {
 		a.envIndex = c.Index
 	}

@@ -15,23 +15,19 @@ type NewInvitation struct {
 type Invitation struct {
 	ID        string   `json:"id"`
 	Temporary bool     `json:"temporary"`
-	Status    string   `json:"status" enum:"open,used,expired"`
 	Uses      int      `json:"uses"`
 	MaxUses   int      `json:"max_uses" doc:"0 means any number."`
 	Users     []string `json:"users"`
 	Packs     []string `json:"packs"`
 	Pool      string   `json:"pool,omitempty" doc:"The pool that has ordered a machine with it."`
 	CreatedBy string   `json:"created_by,omitempty"`
-	CreatedAt string   `json:"created_at" jsonschema:"format=date-time"`
 	ExpiresAt string   `json:"expires_at" jsonschema:"format=date-time"`
-
 	Text      string   `json:"invitation,omitempty" doc:"The value for --join of pytasks start. Only the answer to POST /invitations has it."`
-	Addresses []string `json:"addresses,omitempty" doc:"A machine must reach one of these. Only the answer to POST /invitations has them."`
 }
 
 // InvitationList is the answer to GET /invitations.
 type InvitationList struct {
-	Invitations []Invitation `json:"invitations" doc:"Oldest first."`
+	Invitations []Invitation `json:"invitations"`
 }
 
 // RemovedNode is the answer to DELETE /nodes/:name.

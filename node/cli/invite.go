@@ -3,15 +3,16 @@ package cli
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net"
 	"slices"
-	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/node/internal/invite"
@@ -33,12 +34,7 @@ nodes must be able to connect to it.`,
 		Example: `  pytasks invite
   pytasks invite --temporary
   pytasks invite --temporary --uses 20 --expires 7d --user ann`,
-		Args: func(cmd *cobra.Command, args []string) error {
-			if len(args) > 0 {
-				return usagef("unknown command `%s %s`%s", cmd.CommandPath(), args[0], suggestCommand(cmd, args[0]))
-			}
-			return nil
-		},
+		Args: exactly(),
 	})
 	flags := cmd.Flags()
 	flags.BoolVar(&wanted.Temporary, "temporary", false, "the machine only runs tasks, and never gets the cluster's secret")
@@ -47,24 +43,21 @@ nodes must be able to connect to it.`,
 	flags.StringSliceVar(&wanted.Users, "user", nil, "run only the tasks of these users; needs --temporary")
 	flags.StringSliceVar(&wanted.Packs, "pack", nil, "run only the tasks of these packs; needs --temporary")
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
-		switch {
-		case flags.Changed("user") && len(wanted.Users) == 0, flags.Changed("pack") && len(wanted.Packs) == 0:
+		if flags.Changed("user") && len(wanted.Users) == 0 || flags.Changed("pack") && len(wanted.Packs) == 0 {
 			return usagef("--user or --pack is empty; leave it out to let the machine run all tasks")
-		case !wanted.Temporary && len(wanted.Users)+len(wanted.Packs) > 0:
-			return usagef("--user and --pack need --temporary, because a permanent node has a copy of everything")
-		case *wanted.MaxUses < 0:
-			return usagef("--uses must not be negative; 0 means any number")
-		case flags.Changed("expires"):
+		}
+		if flags.Changed("expires") {
 			wanted.Expires, _ = json.Marshal(expires) // cannot fail for a string
 		}
 		i, raw, err := api.Invite(ctx, wanted)
 		if err != nil {
 			return err
 		}
-		if _, err := invite.Parse(i.Text); err != nil || strings.ContainsAny(i.Text, " \t\r\n") { // people paste it into a shell
-			return fmt.Errorf("cannot read the invitation %.16q; use the cluster's release of pytasks", i.ID)
+		parsed, err := invite.Parse(i.Text)
+		if err != nil || strings.ContainsAny(i.Text, " \t\r\n") { // people paste it into a shell
+			return errors.New("cannot read the cluster's invitation; use the cluster's release of pytasks")
 		}
-		c.explainInvitation(i)
+		c.explainInvitation(i, parsed.Addrs)
 		return c.printEither(raw, "pytasks start --join %s\n", i.Text)
 	})
 	cmd.AddCommand(c.inviteListCommand(), c.inviteRemoveCommand())
@@ -72,81 +65,48 @@ nodes must be able to connect to it.`,
 }
 
 // explainInvitation says on standard error what an invitation allows, and warns if no other machine can use it.
-func (c *cli) explainInvitation(i *wire.Invitation) {
+func (c *cli) explainInvitation(i *wire.Invitation, addrs []string) {
 	isRemote := func(addr string) bool { host, _, _ := net.SplitHostPort(addr); return !config.IsLoopback(host) }
-	if !slices.ContainsFunc(i.Addresses, isRemote) {
+	if !slices.ContainsFunc(addrs, isRemote) {
 		fmt.Fprintln(c.err, "warning: the cluster listens only on loopback, so only nodes on its own machine can join; "+
 			"for others, restart its nodes with --gossip :7946 --cluster :7947")
 	}
-	if c.json {
-		return
-	}
-	machines, gets := "any number of machines", "the cluster's secret, and with it control of the cluster"
-	if i.MaxUses > 0 {
-		machines = plural(i.MaxUses, "machine")
-	}
+	gets := "the cluster's secret, and with it control of the cluster"
 	if i.Temporary {
 		gets = "the code, files and variables of the tasks that it runs"
 	}
-	fmt.Fprintf(c.err, "Invitation %s is for %s, until %s. Keep it private:\na machine that joins gets %s.\n",
-		i.ID, machines, localTime(i.ExpiresAt), gets)
-	if limits := invitationLimits(i); limits != "" {
-		fmt.Fprintf(c.err, "It runs only tasks of %s.\n", limits)
-	}
-	fmt.Fprintf(c.err, "Run this on a machine that can connect to %s:\n\n", strings.Join(i.Addresses, " or "))
+	fmt.Fprintf(c.err, "Invitation %s (uses: %s) lasts until %s. Keep it private:\na machine that joins gets %s.\n"+
+		"Run this on a machine that can connect to %s:\n\n", i.ID, usesOf(i), localTime(i.ExpiresAt), gets,
+		term.PrintableLines(strings.Join(addrs, " or ")))
 }
 
-func invitationLimits(i *wire.Invitation) string {
-	var limits []string
-	if len(i.Users) > 0 {
-		limits = append(limits, "user "+strings.Join(i.Users, " or "))
+func usesOf(i *wire.Invitation) string {
+	if i.MaxUses == 0 {
+		return fmt.Sprintf("%d, no limit", i.Uses)
 	}
-	if len(i.Packs) > 0 {
-		limits = append(limits, "pack "+strings.Join(i.Packs, " or "))
-	}
-	return strings.Join(limits, ", and ")
+	return fmt.Sprintf("%d of %d", i.Uses, i.MaxUses)
 }
 
 func (c *cli) inviteListCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{Use: "ls", Short: "List the invitations", Args: exactly()})
-	heading := []string{"ID", "KIND", "STATUS", "USES", "EXPIRES", "BY", "ONLY FOR"}
+	heading := []string{"ID", "KIND", "USES", "EXPIRES", "BY", "POOL", "USERS", "PACKS"}
 	cmd.RunE = listRun(c, (*client.Client).Invitations, heading, func(i wire.Invitation) []string {
-		kind, uses, by := "permanent", strconv.Itoa(i.Uses), i.CreatedBy
-		if i.Temporary {
-			kind = "temporary"
+		kind := map[bool]string{true: "temporary", false: "permanent"}[i.Temporary]
+		return []string{
+			i.ID, kind, usesOf(&i), localTime(i.ExpiresAt), i.CreatedBy, i.Pool,
+			strings.Join(i.Users, ","), strings.Join(i.Packs, ","),
 		}
-		if i.MaxUses > 0 {
-			uses += " of " + strconv.Itoa(i.MaxUses)
-		}
-		if i.Pool != "" {
-			by = "pool " + i.Pool
-		}
-		return []string{i.ID, kind, i.Status, uses, localTime(i.ExpiresAt), by, invitationLimits(&i)}
 	})
 	return cmd
 }
 
 func (c *cli) inviteRemoveCommand() *cobra.Command {
-	cmd := c.clientFlags(&cobra.Command{
-		Use:   "rm ID",
-		Short: "Revoke an invitation",
-		Long: `Revoke an invitation, by its id or its whole text. Nodes that have joined with it stay;
-"pytasks node rm" removes them.`,
-		Args: exactly("ID"),
-	})
+	cmd := c.clientFlags(&cobra.Command{Use: "rm ID", Short: "Revoke an invitation", Args: exactly("ID")})
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
-		id := args[0]
-		if invite.IsInvitation(id) {
-			i, err := invite.Parse(id)
-			if err != nil {
-				return &usageError{err}
-			}
-			id = i.ID
-		}
-		if err := api.RevokeInvitation(ctx, id); err != nil {
+		if err := api.RevokeInvitation(ctx, args[0]); err != nil {
 			return err
 		}
-		return c.printEither(map[string]string{"revoked": id}, "revoked %s; nodes that have joined with it stay\n", id)
+		return c.printEither(map[string]string{"revoked": args[0]}, "revoked %s; nodes that have joined with it stay\n", args[0])
 	})
 	return cmd
 }

@@ -14,7 +14,7 @@ func (c *Client) Invite(ctx context.Context, i wire.NewInvitation) (*wire.Invita
 	return call[wire.Invitation](ctx, c, request{method: http.MethodPost, path: "/invitations", json: i})
 }
 
-// Invitations returns the invitations, oldest first.
+// Invitations returns the invitations.
 func (c *Client) Invitations(ctx context.Context) ([]wire.Invitation, json.RawMessage, error) {
 	list, raw, err := get[wire.InvitationList](ctx, c, "/invitations", nil)
 	return list.Invitations, raw, err

@@ -5,7 +5,7 @@ import "time"
 // Invitation is what `pytasks invite` prints, after package invite has taken it out of Join.
 type Invitation struct {
 	ID        string
-	Secret    []byte // nil if the node has joined before, and was started without the invitation
+	Secret    []byte
 	Temporary bool
 	Expires   time.Time
 	Addrs     []string // of the cluster ports of nodes with the log

@@ -18,11 +18,8 @@ import (
 
 // Inviter is a Cluster that machines can join with invitations.
 type Inviter interface {
-	// Invite commits an invitation with the kind and the limits of wanted. It returns the record, the text for
-	// --join, and the addresses in that text.
-	Invite(
-		ctx context.Context, wanted *fsm.Invitation, lifetime time.Duration,
-	) (record *fsm.Invitation, text string, addrs []string, err error)
+	// Invite commits an invitation with the kind and the limits of wanted. text is the value for --join.
+	Invite(ctx context.Context, wanted *fsm.Invitation, lifetime time.Duration) (text string, _ *fsm.Invitation, _ error)
 	// Invitations returns all invitations.
 	Invitations() []*fsm.Invitation
 	// HasUser reports whether a user exists.
@@ -36,6 +33,7 @@ const (
 	permanentLifetime, temporaryLifetime = time.Hour, 24 * time.Hour
 	maxLifetime                          = 366 * 24 * time.Hour
 	maxUses                              = 1_000_000
+	maxInvitationID                      = 16 // in bytes
 )
 
 // invitationRoutes need the scope admin, like replacing the secret: a permanent invitation gives the secret, and
@@ -61,29 +59,20 @@ func (a *API) invitationRoutes() []rest.Route {
 	}
 }
 
-func viewInvitation(i *fsm.Invitation, now time.Time) wire.Invitation {
-	text := func(ms int64) string { return time.UnixMilli(ms).UTC().Format(time.RFC3339Nano) }
-	v := wire.Invitation{
-		ID: i.Id, Temporary: i.Temporary, Status: "open", Uses: int(i.Uses), MaxUses: int(i.MaxUses),
+func viewInvitation(i *fsm.Invitation, text string) wire.Invitation {
+	return wire.Invitation{
+		ID: i.Id, Temporary: i.Temporary, Uses: int(i.Uses), MaxUses: int(i.MaxUses), Text: text,
 		Users: rest.NotNil(i.Users), Packs: rest.NotNil(i.Packs), Pool: i.Pool, CreatedBy: i.CreatedBy,
-		CreatedAt: text(cmp.Or(i.CreatedMs, now.UnixMilli())), ExpiresAt: text(i.ExpiresMs),
+		ExpiresAt: time.UnixMilli(i.ExpiresMs).UTC().Format(time.RFC3339Nano),
 	}
-	if i.IsUsedUp() {
-		v.Status = "used"
-	} else if i.Closed || i.ExpiresMs <= now.UnixMilli() {
-		v.Status = "expired"
-	}
-	return v
 }
 
 // invitations is GET /invitations.
 func (a *API) invitations(c *rest.Call) (any, error) {
 	list := []wire.Invitation{}
 	if inviter, ok := a.Cluster.(Inviter); ok {
-		all := inviter.Invitations()
-		slices.SortStableFunc(all, func(a, b *fsm.Invitation) int { return cmp.Compare(a.CreatedMs, b.CreatedMs) })
-		for _, i := range all {
-			list = append(list, viewInvitation(i, c.Server.Now()))
+		for _, i := range inviter.Invitations() {
+			list = append(list, viewInvitation(i, ""))
 		}
 	}
 	return wire.InvitationList{Invitations: list}, nil
@@ -102,55 +91,49 @@ func (a *API) invite(c *rest.Call) (any, error) {
 	if !ok {
 		return nil, problem.New(wire.CodeConflict, "This cluster makes no invitations.")
 	}
-	wanted, lifetime, err := request.record(inviter.HasUser)
-	if err != nil {
-		return nil, err
+	lifetime, p := request.check(inviter.HasUser)
+	if p != nil {
+		return nil, p
 	}
-	record, text, addrs, err := inviter.Invite(c.WriteContext(), wanted, lifetime)
+	text, record, err := inviter.Invite(c.WriteContext(), &fsm.Invitation{
+		Temporary: request.Temporary, MaxUses: uint32(*request.MaxUses), Users: request.Users, Packs: request.Packs,
+	}, lifetime)
 	if err != nil {
 		return nil, problem.OfChange(err, "Try again. Nobody can use an invitation whose answer was lost.")
 	}
-	view := viewInvitation(record, c.Server.Now())
-	view.Text, view.Addresses = text, addrs
 	c.Header()["Cache-Control"] = []string{"no-store"}
-	return view, nil
+	return viewInvitation(record, text), nil
 }
 
-// record checks the request, and returns the invitation that it describes.
-func (n *newInvitation) record(hasUser func(string) bool) (*fsm.Invitation, time.Duration, error) {
-	invalid := func(format string, args ...any) (*fsm.Invitation, time.Duration, error) {
-		return nil, 0, problem.Newf(wire.CodeInvalid, format, args...)
-	}
-	lifetime, isDuration, uses := permanentLifetime, true, *cmp.Or(n.MaxUses, new(1))
+// check sets the default of MaxUses, and returns the lifetime of the invitation.
+func (n *newInvitation) check(hasUser func(string) bool) (time.Duration, *problem.Problem) {
+	n.MaxUses = cmp.Or(n.MaxUses, new(1))
+	lifetime, isDuration := permanentLifetime, true
 	if jsonbuf.IsSet(n.Expires) {
 		lifetime, isDuration = rest.ParseDuration(strings.Trim(string(n.Expires), `"`))
 	} else if n.Temporary {
 		lifetime = temporaryLifetime
 	}
+	invalid := func(format string, args ...any) *problem.Problem {
+		return problem.Newf(wire.CodeInvalid, format, args...)
+	}
+	badUser := slices.IndexFunc(n.Users, func(name string) bool { return !hasUser(name) })
+	badPack := slices.IndexFunc(n.Packs, func(name string) bool { return taskpacks.CheckName("pack", name) != nil })
 	switch {
 	case !isDuration || lifetime < time.Second || lifetime > maxLifetime:
-		return invalid("expires must be a length of time from 1s to 366d, such as 7d.")
-	case uses < 0 || uses > maxUses:
-		return invalid("max_uses must be from 1 to %d, or 0 for any number.", maxUses)
+		return 0, invalid("expires must be a length of time from 1s to 366d, such as 7d.")
+	case *n.MaxUses < 0 || *n.MaxUses > maxUses:
+		return 0, invalid("The number of uses must be from 1 to %d, or 0 for any number.", maxUses)
 	case !n.Temporary && len(n.Users)+len(n.Packs) > 0:
-		return invalid("Only a temporary invitation can be limited to users or packs, because a permanent node has everything.")
+		return 0, invalid("Limits to users or packs need --temporary, because a permanent node has a copy of everything.")
 	case max(len(n.Users), len(n.Packs)) > fsm.MaxInvitedNames:
-		return invalid("An invitation can name at most %d users, and as many packs.", fsm.MaxInvitedNames)
+		return 0, invalid("An invitation can name at most %d users, and as many packs.", fsm.MaxInvitedNames)
+	case badUser >= 0:
+		return 0, invalid("There is no user %.64q. `pytasks user ls` lists the users.", n.Users[badUser])
+	case badPack >= 0:
+		return 0, invalid("%.64q is not the name of a pack. `pytasks pack ls` lists the packs.", n.Packs[badPack])
 	}
-	for _, name := range n.Users {
-		if !hasUser(name) {
-			return invalid("There is no user %.64q. `pytasks user ls` lists the users.", name)
-		}
-	}
-	for _, name := range n.Packs {
-		if taskpacks.CheckName("pack", name) != nil {
-			return invalid("%.64q is not the name of a pack. `pytasks pack ls` lists the packs.", name)
-		}
-	}
-	unique := func(names []string) []string { return slices.Compact(slices.Sorted(slices.Values(names))) }
-	return &fsm.Invitation{
-		Temporary: n.Temporary, MaxUses: uint32(uses), Users: unique(n.Users), Packs: unique(n.Packs),
-	}, lifetime, nil
+	return lifetime, nil
 }
 
 // revokeInvitation is DELETE /invitations/:id.
@@ -168,5 +151,3 @@ func (a *API) revokeInvitation(c *rest.Call) (any, error) {
 	}
 	return wire.Done{Name: id, Status: "removed"}, nil
 }
-
-const maxInvitationID = 16

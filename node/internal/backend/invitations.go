@@ -12,22 +12,11 @@ import (
 	"pytasks/node/internal/invite"
 )
 
-// Invite commits an invitation with the kind and the limits of wanted. It returns the record, the text for --join,
-// and the addresses in that text.
-func (a *Nodes) Invite(
-	ctx context.Context, wanted *fsm.Invitation, lifetime time.Duration,
-) (record *fsm.Invitation, text string, addrs []string, err error) {
-	text, record, err = a.Issuer.Issue(ctx, invite.Options{
-		Temporary: wanted.Temporary, TTL: lifetime, MaxUses: int(wanted.MaxUses), Users: wanted.Users, Packs: wanted.Packs,
+// Invite commits an invitation with the kind and the limits of wanted, and returns its text and its record.
+func (a *Nodes) Invite(ctx context.Context, wanted *fsm.Invitation, ttl time.Duration) (string, *fsm.Invitation, error) {
+	return a.Issuer.Issue(ctx, invite.Options{
+		Temporary: wanted.Temporary, TTL: ttl, MaxUses: int(wanted.MaxUses), Users: wanted.Users, Packs: wanted.Packs,
 	})
-	if err != nil {
-		return nil, "", nil, err
-	}
-	parsed, err := invite.Parse(text)
-	if err != nil {
-		return nil, "", nil, err
-	}
-	return record, text, parsed.Addrs, nil
 }
 
 // Invitations returns all invitations.

@@ -406,6 +406,7 @@ func (a *Nodes) ownReport() *report {
 // time are missing.
 func (a *Nodes) reports(ctx context.Context) map[string]*report {
 	peers := a.Cluster.Peers()
+	trusted := len(peers)
 	for _, m := range a.Cluster.Members() {
 		if m.Invited && m.Status == cluster.Alive {
 			peers = append(peers, m.ID)
@@ -419,7 +420,10 @@ func (a *Nodes) reports(ctx context.Context) map[string]*report {
 	asking.Wait()
 	all := map[string]*report{a.ID: a.ownReport()}
 	for i, id := range peers {
-		all[id] = answers[i]
+		if all[id] = answers[i]; i >= trusted && all[id] != nil {
+			all[id] = new(*all[id]) // other requests share the report
+			all[id].Checks = ownChecks(all[id].Checks)
+		}
 	}
 	return all
 }
@@ -457,9 +461,6 @@ func (a *Nodes) ask(ctx context.Context, id string) *report {
 	answer := &report{}
 	if err != nil || len(body) > maxReport || json.Unmarshal(body, answer) != nil {
 		return nil
-	}
-	if n := a.State.NodeByID(id); a.State.NodeCredential(id) != nil || n.GetInvited() != nil {
-		answer.Checks = ownChecks(answer.Checks)
 	}
 	answer.clockOffset = answer.Now.Sub(start.Add(end.Sub(start) / 2))
 	return answer

@@ -34,7 +34,7 @@ func TestText(t *testing.T) {
 				t.Errorf("Parse(%q) = %+v, %v; want %+v", given, got, err, want)
 			}
 		}
-		if !regexp.MustCompile(`^\w+$`).MatchString(text) || want.Temporary && len(text) > 120 {
+		if !regexp.MustCompile(`^\w+$`).MatchString(text) || want.Temporary && len(text) > 150 {
 			t.Errorf("got %s, want one short word", text)
 		}
 	}
@@ -42,7 +42,7 @@ func TestText(t *testing.T) {
 
 // TestReleasedText checks that an invitation can still be read after an upgrade.
 func TestReleasedText(t *testing.T) {
-	const text = "pti1_gXImwJfuO4e5oIBNroyjAHwF38inIOvoD0AXIb3Jh50pXaBrPaYnWJhSzouC91yopyPKD2tQUfo08y5G7IEIADhJoPlK4C0gIq21ZWpidcJBAkQu"
+	const text = "pti1_317Rczcw49wA6zy40dw8uBllBi7vIEQ0BlA5pZvW1a1U3mC9fzNypBZfi5jt5C7SFqsHgaoB9P9zDUdzAenos6jPNMdG8vJxDjF63t6J4X4AimDmP0IAiRhkkUN"
 	if got := format(example(true, "192.0.2.1:7947", "a.example:7947")); got != text {
 		t.Errorf("got %s, want %s", got, text)
 	}
@@ -62,9 +62,6 @@ func TestDamagedText(t *testing.T) {
 			t.Errorf("%.200s: got %v, want %v", given, err, errDamaged)
 		}
 	}
-	if _, err := Parse("pti2_abc"); err == nil || !strings.Contains(err.Error(), "newer release") {
-		t.Errorf("got %v, want an error about a newer release", err)
-	}
 }
 
 func TestTake(t *testing.T) {
@@ -72,7 +69,7 @@ func TestTake(t *testing.T) {
 	withSecret := config.Credentials{Secrets: []secret.Secret{secret.New()}}
 	for want, cfg := range map[string]config.Config{
 		"takes one invitation":    {Join: []string{temporary, permanent}},
-		"only host:port":          {Join: []string{temporary, "a.example"}},
+		"nothing beside it":       {Join: []string{"a.example", temporary}},
 		"omit --secret-file":      {Join: []string{temporary}, Credentials: withSecret},
 		"omit --bootstrap-expect": {Join: []string{permanent}, BootstrapExpect: 3},
 		"for a permanent node":    {Join: []string{permanent}, Temporary: true},
@@ -81,9 +78,9 @@ func TestTake(t *testing.T) {
 			t.Errorf("got %v, want %q without the invitation", err, want)
 		}
 	}
-	cfg := config.Config{Join: []string{"127.0.0.1:9", temporary}}
-	if err := Take(&cfg); err != nil || !cfg.Temporary || cfg.Join != nil || len(cfg.Invited.Addrs) != 2 {
-		t.Errorf("got %v, %+v; want an invited node with two addresses", err, cfg)
+	cfg := config.Config{Join: []string{temporary}}
+	if err := Take(&cfg); err != nil || !cfg.Temporary || cfg.Join != nil || len(cfg.Invited.Addrs) != 1 {
+		t.Errorf("got %v, %+v; want an invited node", err, cfg)
 	}
 	for _, host := range []string{"a", "optiplex_1:7946", "opti7_b", "[::1]:7946", strings.Repeat("a.", 60) + "example"} {
 		if IsInvitation(host) {

@@ -20,10 +20,11 @@ import (
 	"pytasks/cluster/secret"
 	"pytasks/fsm"
 	"pytasks/node/config"
+	"pytasks/node/internal/authority"
 )
 
 // maxAddrs limits the addresses in an invitation.
-const maxAddrs = 5
+const maxAddrs = 3
 
 // Cluster is what an Issuer needs from the other nodes.
 type Cluster interface {
@@ -32,19 +33,13 @@ type Cluster interface {
 	CatchUp(ctx context.Context) error
 }
 
-// Authority is the cluster's certificate authority.
-type Authority interface {
-	Certificate() (*tls.Certificate, error)
-	Fingerprint() ([32]byte, error)
-}
-
 // Config is what NewIssuer needs.
 type Config struct {
 	State      *fsm.State
 	Queue      *fsm.Queue
 	Cluster    Cluster
 	Ready      <-chan struct{} // closed when Cluster may be called
-	Authority  Authority
+	Authority  *authority.Authority
 	Secrets    *secret.Ring // nil if the cluster has no secret; it then makes no invitations
 	RequireTLS bool         // of this node; permanent nodes take it over
 	Now        func() time.Time
@@ -72,12 +67,9 @@ type Options struct {
 
 // Issue commits a new invitation, and returns its text and its record. Only the text has the secret.
 func (s *Issuer) Issue(ctx context.Context, o Options) (text string, record *fsm.Invitation, err error) {
-	switch {
-	case s.cfg.Secrets == nil:
+	if s.cfg.Secrets == nil {
 		return "", nil, fsm.ErrConflict.WithMessage("this cluster has no secret, so other machines cannot join it; " +
 			"create one with `pytasks secret new FILE`, and restart the nodes with --secret-file FILE")
-	case s.cfg.State.Level() < fsm.Level4:
-		return "", nil, fsm.ErrUpgradeNeeded
 	}
 	i := &config.Invitation{
 		ID: hex.EncodeToString(random(idBytes)), Secret: random(secretBytes), Temporary: o.Temporary,
@@ -133,7 +125,7 @@ type welcome struct {
 	Pool string `json:"pool,omitempty"` // that has ordered the machine
 
 	// Only for a permanent invitation.
-	Secrets    []string `json:"secrets,omitempty"`
+	Secret     string   `json:"secret,omitempty"`
 	Join       []string `json:"join,omitempty"` // gossip addresses
 	RequireTLS bool     `json:"require_tls,omitempty"`
 }
@@ -151,7 +143,7 @@ var (
 
 const askAgain = "; get a new one with `pytasks invite`"
 
-// errRotating lasts only for seconds, unless a node is down.
+// errRotating is temporary: a change of the secret would not wait for a node that has not registered yet.
 var errRotating = rpc.NewError("rotating", "the cluster is changing its secret; try again when that is done")
 
 // refusals has the errors for the outcomes of fsm.InvitationRedeem.
@@ -182,7 +174,7 @@ func (s *Issuer) Redeem(ctx context.Context, body []byte) ([]byte, error) {
 	switch {
 	case code != fsm.Code_OK:
 		return nil, refusals[code]
-	case isPermanent && s.cfg.State.SecretRotation() != nil: // it would not wait for the new node
+	case isPermanent && (s.cfg.State.SecretRotation() != nil || len(s.cfg.Secrets.Secrets()) > 1):
 		return nil, errRotating
 	case isRepeated:
 	case !isPermanent && slices.ContainsFunc(s.cfg.Cluster.Members(), isMember): // it may not have registered yet
@@ -215,10 +207,7 @@ func (s *Issuer) catchUp(ctx context.Context) error {
 }
 
 func (s *Issuer) permanentWelcome() welcome {
-	w := welcome{RequireTLS: s.cfg.RequireTLS}
-	for _, one := range s.cfg.Secrets.Secrets() {
-		w.Secrets = append(w.Secrets, one.Text())
-	}
+	w := welcome{Secret: s.cfg.Secrets.Current().Text(), RequireTLS: s.cfg.RequireTLS}
 	for _, m := range s.cfg.Cluster.Members() {
 		if m.GossipAddr != "" && (m.Role == cluster.Voter || m.Role == cluster.Nonvoter) {
 			w.Join = append(w.Join, m.GossipAddr)

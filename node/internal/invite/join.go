@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
-	"net"
 	"os"
 	"path/filepath"
 	"slices"
@@ -31,24 +30,18 @@ const (
 	retryPause            = 250 * time.Millisecond
 )
 
-// Take moves an invitation from cfg.Join to cfg.Invitation, if there is one. Other addresses in cfg.Join are further
-// ways to the cluster's port. A temporary invitation also sets cfg.Temporary and cfg.Invited.
+// Take moves an invitation from cfg.Join to cfg.Invitation, if there is one. A temporary one also sets
+// cfg.Temporary and cfg.Invited.
 func Take(cfg *config.Config) error {
-	at := slices.IndexFunc(cfg.Join, IsInvitation)
-	if at < 0 {
+	if !slices.ContainsFunc(cfg.Join, IsInvitation) {
 		return nil
 	}
-	i, err := Parse(cfg.Join[at])
-	if err != nil {
-		return fmt.Errorf("--join: %w", err)
-	}
-	for _, addr := range slices.Delete(slices.Clone(cfg.Join), at, at+1) {
-		if _, _, err := net.SplitHostPort(addr); err != nil || IsInvitation(addr) {
-			return errors.New("--join takes one invitation; beside it, give only host:port of a node's --cluster")
-		}
-		i.Addrs = append(i.Addrs, addr)
-	}
+	i, err := Parse(cfg.Join[0])
 	switch {
+	case len(cfg.Join) > 1:
+		return errors.New("--join takes one invitation, and nothing beside it")
+	case err != nil:
+		return fmt.Errorf("--join: %w", err)
 	case len(cfg.Secrets) > 0:
 		return errors.New("an invitation replaces the cluster's secret; omit --secret-file and PYTASKS_SECRET")
 	case cfg.BootstrapExpect != 0:
@@ -70,16 +63,6 @@ func Configure(cfg *config.Config, flags *pflag.FlagSet) error {
 		return err
 	}
 	cfg.SetTemporaryDefaults(flags)
-	if cfg.Invitation == nil && cfg.DataDir != "" && cfg.DataPool == "" {
-		s, _ := load(cfg.DataDir) // if the directory cannot be read, opening it says so
-		switch m := s.Member; {
-		case m != nil && m.Temporary:
-			return fmt.Errorf("%s belongs to an invited node; pass its invitation to --join, or use another --data-dir",
-				cfg.DataDir)
-		case m != nil && len(cfg.Secrets) == 0:
-			cfg.Invitation = &config.Invitation{ID: m.Invitation, Addrs: m.Join, Authority: m.Authority}
-		}
-	}
 	switch i := cfg.Invitation; {
 	case i == nil:
 		return cfg.SetAddresses(flags)
@@ -87,23 +70,18 @@ func Configure(cfg *config.Config, flags *pflag.FlagSet) error {
 		return nil // it opens no port for other nodes
 	default:
 		joined := *cfg // as it will be after Join
-		joined.Join, joined.Secrets = slices.Concat(cfg.Join, i.Addrs), []secret.Secret{secret.New()}
+		joined.Join, joined.Secrets = slices.Clone(i.Addrs), []secret.Secret{secret.New()}
 		err := joined.SetAddresses(flags)
 		joined.ExposeAPI(flags)
-		cfg.Gossip, cfg.Cluster, cfg.Join = joined.Gossip, joined.Cluster, joined.Join[:len(cfg.Join)]
-		i.SecureHTTP, i.RequireTLS = joined.HTTP, joined.RequireTLS
+		cfg.Gossip, cfg.Cluster, i.SecureHTTP, i.RequireTLS = joined.Gossip, joined.Cluster, joined.HTTP, joined.RequireTLS
 		return err
 	}
 }
 
 // saved is the content of datadir.InvitationFile.
 type saved struct {
-	Seed   []byte  `json:"seed"`
-	Member *member `json:"member,omitempty"` // nil until a cluster has accepted the node
-}
-
-// member says which invitation a node has used, and what it got for it.
-type member struct {
+	Seed []byte `json:"seed"`
+	// The other fields are set when a cluster has accepted the node.
 	Invitation string   `json:"invitation"` // id
 	Temporary  bool     `json:"temporary"`
 	Authority  [32]byte `json:"authority"`
@@ -149,8 +127,10 @@ func Join(ctx context.Context, cfg *config.Config, dir *datadir.Dir, network clu
 	if err != nil {
 		return err
 	}
-	if err := checkUnused(dir, s.Member, i); err != nil {
-		return err
+	// An invited node has no data that could be lost. A permanent one may come again, to get the current secret.
+	used, _ := os.ReadDir(filepath.Join(dir.Path, "cluster")) // a new directory has no such folder
+	if len(used) > 0 && (s.Temporary != i.Temporary || !s.Temporary && s.Authority != i.Authority) {
+		return fmt.Errorf("%s has the data of another node, so the invitation was not used; pass an empty --data-dir", dir.Path)
 	}
 	if s.Seed == nil {
 		s.Seed = random(32)
@@ -162,12 +142,12 @@ func Join(ctx context.Context, cfg *config.Config, dir *datadir.Dir, network clu
 	if i.Temporary {
 		r.Node = uuid.NewSHA1(uuid.Nil, s.derive("id", i)).String()
 	}
-	if m := s.Member; m == nil || m.Invitation != i.ID || m.Authority != i.Authority {
+	if s.Invitation != i.ID || s.Authority != i.Authority {
 		w, err := redeem(ctx, network, i, r)
 		if err != nil {
 			return fmt.Errorf("join the cluster: %w", err)
 		}
-		s.Member = &member{Invitation: i.ID, Temporary: i.Temporary, Authority: i.Authority, welcome: w}
+		s = saved{Seed: s.Seed, Invitation: i.ID, Temporary: i.Temporary, Authority: i.Authority, welcome: w}
 		if err := s.write(dir); err != nil {
 			return err
 		}
@@ -177,7 +157,7 @@ func Join(ctx context.Context, cfg *config.Config, dir *datadir.Dir, network clu
 		return s.configurePermanent(cfg, dir)
 	}
 	cfg.Invited = &config.Invited{Addrs: i.Addrs, Authority: i.Authority, Credential: r.Credential}
-	if s.Member.Pool != "" { // a pool orders a new machine each time
+	if s.Pool != "" { // a pool orders a new machine each time
 		if err := dir.DoNotKeep(); err != nil {
 			return err
 		}
@@ -185,51 +165,23 @@ func Join(ctx context.Context, cfg *config.Config, dir *datadir.Dir, network clu
 	return dir.Become(r.Node)
 }
 
-// checkUnused refuses a directory with data that must not be lost, or cannot be used with the invitation. That
-// happens before the invitation is used up. m may be nil.
-func checkUnused(dir *datadir.Dir, m *member, i *config.Invitation) error {
-	used, _ := os.ReadDir(filepath.Join(dir.Path, "cluster")) // a new directory has no such folder
-	if len(used) == 0 || m != nil && m.Temporary == i.Temporary && (m.Temporary || m.Authority == i.Authority) {
-		return nil
-	}
-	return fmt.Errorf("%s has the data of another node, so the invitation was not used; pass an empty --data-dir", dir.Path)
-}
-
 func (s *saved) configurePermanent(cfg *config.Config, dir *datadir.Dir) error {
-	m := s.Member
-	secrets, ids, err := parseSecrets(m.Secrets)
 	// After a rotation, an operator would write the new secret into the node's file. This node has no operator's file.
 	var ring secret.SavedRing
 	text, _ := os.ReadFile(filepath.Join(dir.Path, secret.RingFile)) // package security reports its problems
+	given, err := secret.Parse(s.Secret)
 	if json.Unmarshal(text, &ring) == nil && ring.Replacing == "" && len(ring.Secrets) == 1 &&
-		slices.Equal(ring.Given, ids) && !slices.Equal(ring.Secrets, m.Secrets) {
-		m.Secrets = ring.Secrets
-		if secrets, _, err = parseSecrets(m.Secrets); err == nil {
+		slices.Equal(ring.Given, []string{given.ID()}) && ring.Secrets[0] != s.Secret {
+		s.Secret = ring.Secrets[0]
+		if given, err = secret.Parse(s.Secret); err == nil {
 			err = s.write(dir)
 		}
 	}
-	if err != nil {
-		return fmt.Errorf("%s in %s: %w", datadir.InvitationFile, dir.Path, err)
-	}
-	cfg.Secrets, cfg.Join = secrets, slices.Compact(slices.Sorted(slices.Values(slices.Concat(cfg.Join, m.Join))))
-	if i := cfg.Invitation; m.RequireTLS {
+	cfg.Secrets, cfg.Join = []secret.Secret{given}, s.Join
+	if i := cfg.Invitation; s.RequireTLS {
 		cfg.HTTP, cfg.RequireTLS = cmp.Or(i.SecureHTTP, cfg.HTTP), cfg.RequireTLS || i.RequireTLS
 	}
-	return nil
-}
-
-func parseSecrets(texts []string) (all []secret.Secret, ids []string, err error) {
-	for _, text := range texts {
-		one, err := secret.Parse(text)
-		if err != nil {
-			return nil, nil, err
-		}
-		all, ids = append(all, one), append(ids, one.ID())
-	}
-	if len(all) == 0 {
-		return nil, nil, errors.New("it has no secret")
-	}
-	return all, ids, nil
+	return err
 }
 
 // redeem sends a request until the cluster accepts or refuses it.

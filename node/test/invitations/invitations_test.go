@@ -18,6 +18,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"pytasks/cluster"
 	"pytasks/httpapi/wire"
@@ -100,7 +101,7 @@ func TestOneCommand(t *testing.T) {
 	}
 	args := strings.Fields(stdout.String())[1:]
 	i := parse(t, args[2])
-	harness.CheckContains(t, stderr.String(), i.ID, "for 1 machine", "only on loopback", a.ClusterAddr)
+	harness.CheckContains(t, stderr.String(), i.ID, "0 of 1", "only on loopback", a.ClusterAddr)
 
 	printed := harness.Pytasks(t, 0, append(args, "--print-config")...)
 	if strings.Contains(printed, "pti1_") || !strings.Contains(printed, "temporary: true") {
@@ -113,10 +114,10 @@ func TestOneCommand(t *testing.T) {
 	runsTask(a, "laptop")
 	checkNowhere(t, laptop.Dir, harness.DefaultSecret().Text(), args[2], string(i.Secret))
 	checkNowhere(t, a.Dir, args[2], string(i.Secret))
-	harness.CheckContains(t, cli(a, "invite", "ls"), i.ID, "temporary", "used", "1 of 1")
+	harness.CheckContains(t, cli(a, "invite", "ls"), i.ID, "temporary", "1 of 1")
 	failsWith(start(ps, "second", args[2]), "the invitation is used up")
 
-	cli(a, "invite", "rm", args[2])
+	cli(a, "invite", "rm", i.ID)
 	for _, stop := range []func(){laptop.Stop, laptop.Kill} {
 		stop()
 		laptop.Run(args...)
@@ -161,7 +162,7 @@ func TestRefusals(t *testing.T) {
 		"is empty":               {"--temporary", "--pack", ""},
 		"not the name of a pack": {"--temporary", "--pack", "a.b"},
 		"from 1s to 366d":        {"--expires", "never"},
-		"must not be negative":   {"--uses", "-1"},
+		"number of uses":         {"--uses", "-1"},
 		"No invitation has":      {"rm", "0123456789"},
 	} {
 		if out, err := a.TryCLI(append([]string{"invite", "--addr", a.URL}, flags...)...); err == nil || !strings.Contains(out, want) {
@@ -174,12 +175,7 @@ func TestRefusals(t *testing.T) {
 
 	text := a.Invite()
 	failsWith(start(ps, "cut", text[:len(text)-5]), "incomplete or has a typo")
-	harness.Eventually(t, harness.ReadyTimeout, "the invitation expires", func() error {
-		if list := cli(a, "invite", "ls"); !strings.Contains(list, "expired") {
-			return errors.New(list)
-		}
-		return nil
-	})
+	<-time.After(time.Until(parse(t, expiring).Expires) + time.Second) // the text has whole seconds
 	failsWith(start(ps, "late", expiring), "the invitation has expired")
 
 	a.Stop()
@@ -282,10 +278,6 @@ func TestRotation(t *testing.T) {
 		p.Start()
 		runsTask(a, p.Name)
 	}
-	b.Stop()
-	b.Flags = b.Flags[2:] // without --join
-	b.Start()
-	runsTask(a, "b")
 	checkNowhere(t, b.Dir, harness.DefaultSecret().Text())
 
 	// A node that has missed a rotation gets the new secret with a new invitation.

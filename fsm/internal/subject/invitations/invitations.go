@@ -7,7 +7,6 @@ package invitations
 
 import (
 	"bytes"
-	"cmp"
 	"crypto/sha256"
 	"slices"
 	"strings"
@@ -50,10 +49,8 @@ const (
 	dayMs = 24 * 60 * 60_000
 	// keepExpiredMs is how long an invitation stays after it has expired, so that a late node learns why it is refused.
 	keepExpiredMs = dayMs
-	// A credential stays for keepAbsentMs after its node has left. The machines of pools rarely come back.
-	keepAbsentMs, keepAbsentOfPoolMs = 30 * dayMs, dayMs
-	// keepNewMs is how long a node has to register before its credential may make room for another one.
-	keepNewMs = 10 * 60_000
+	// keepAbsentMs is how long a credential stays after its node has left. Pools remove those of their nodes earlier.
+	keepAbsentMs = 30 * dayMs
 )
 
 func validName(name string) bool { return name != "" && len(name) <= maxName }
@@ -183,22 +180,16 @@ func (s *Subject) Redeem(in subject.Input, c *record.InvitationRedeem, node func
 	return record.Code_OK
 }
 
-// makeRoomForCredential deletes the credentials of nodes that left long ago. If the table is still full, it deletes
-// that of the node which left first.
+// makeRoomForCredential deletes the credentials of nodes that left long ago, or earlier if the table is full.
 func (s *Subject) makeRoomForCredential(in subject.Input, node func(id string) *record.Node) bool {
-	var oldest *record.NodeCredential
-	for id, c := range s.credentials.ByName {
-		absentMs := in.Now - c.SeenMs
-		switch n := node(id); {
-		case n != nil && !n.Gone, n == nil && absentMs < keepNewMs:
-		case absentMs >= keepAbsentMs, c.Pool != "" && absentMs >= keepAbsentOfPoolMs:
-			s.credentials.Put(id, nil)
-		case oldest == nil || cmp.Or(cmp.Compare(c.SeenMs, oldest.SeenMs), cmp.Compare(id, oldest.NodeId)) < 0:
-			oldest = c
-		}
+	keepMs := int64(keepAbsentMs)
+	if len(s.credentials.ByName) >= MaxNodeCredentials {
+		keepMs = dayMs
 	}
-	if len(s.credentials.ByName) >= MaxNodeCredentials && oldest != nil {
-		s.credentials.Put(oldest.NodeId, nil)
+	for id, c := range s.credentials.ByName {
+		if n := node(id); (n == nil || n.Gone) && in.Now-c.SeenMs >= keepMs {
+			s.credentials.Put(id, nil)
+		}
 	}
 	return len(s.credentials.ByName) < MaxNodeCredentials
 }
