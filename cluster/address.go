@@ -144,7 +144,7 @@ var errNoAddress = errors.New("this machine has no network address that other no
 
 // findAddress chooses and records the address of this boot.
 func (c *Cluster) findAddress() (string, error) {
-	route := FindRoute(slices.Concat(c.cfg.Join, c.peerAddrs()))
+	route := c.routeToOthers()
 	others := route.Remote != "" || route.Unknown
 	text := cmp.Or(route.Source, likelyIP())
 	if text == "" && others {
@@ -156,19 +156,15 @@ func (c *Cluster) findAddress() (string, error) {
 	return text, err
 }
 
-// peerAddrs returns the gossip addresses of the other nodes, those that hold the log first.
-func (c *Cluster) peerAddrs() []string {
-	var holders, light []string
+// routeToOthers returns the route to the join addresses, or else to the nodes that this one has met.
+func (c *Cluster) routeToOthers() Route {
+	addrs := slices.Clone(c.cfg.Join)
 	for _, n := range c.peers.all() {
-		switch {
-		case n.id == c.cfg.ID || n.gossip == "":
-		case n.isLight():
-			light = append(light, n.gossip)
-		default:
-			holders = append(holders, n.gossip)
+		if n.id != c.cfg.ID && n.gossip != "" {
+			addrs = append(addrs, n.gossip)
 		}
 	}
-	return append(holders, light...)
+	return FindRoute(addrs)
 }
 
 // likelyIP returns the address at which other machines most likely reach this one, or "" if it has none.
@@ -197,7 +193,7 @@ func (c *Cluster) NewAddress() string {
 	if !gone && !found.guessed {
 		return ""
 	}
-	route := FindRoute(slices.Concat(c.cfg.Join, c.peerAddrs()))
+	route := c.routeToOthers()
 	next := route.Source
 	if route.Remote == "" && (gone || found.ip.IsLoopback()) {
 		next = likelyIP()

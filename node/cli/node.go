@@ -370,7 +370,7 @@ func (c *cli) printFilteredCluster(view *client.Cluster, filter *nodeFilter) err
 // The values of --status and --role.
 const (
 	nodeStatuses = "alive, failed, left, draining, drained, unreachable"
-	nodeRoles    = "leader, voter, nonvoter, light, temporary, attached, invited, none"
+	nodeRoles    = "leader, voter, nonvoter, light, temporary, none"
 )
 
 // nodeFilter selects nodes. An empty list matches all.
@@ -407,10 +407,8 @@ func (f *nodeFilter) matches(view *client.Cluster, n *client.Member) bool {
 		key, value, _ := strings.Cut(label, "=")
 		return n.Labels[key] != value
 	}
-	hasRole := either(f.roles, n.Role, roleOf(view, n)) || n.Attached && slices.Contains(f.roles, "attached") ||
-		n.Invited && slices.Contains(f.roles, "invited")
 	return either(f.statuses, n.Status, strings.TrimPrefix(statusSuffix(n), ", ")) &&
-		hasRole && !slices.ContainsFunc(f.labels, lacks)
+		either(f.roles, n.Role, roleOf(view, n)) && !slices.ContainsFunc(f.labels, lacks)
 }
 
 // This section keeps the output of several commands short if a cluster has many nodes.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strings"
 	"time"
@@ -153,16 +152,8 @@ func isCutOff(n wire.NodeStatus) bool { return n.Unreachable && n.Status == "ali
 func (h *healthReport) checkReachable(nodes []wire.NodeStatus) {
 	const fix = "Open the ports of --gossip (TCP and UDP) and --cluster (TCP) there, or correct --advertise. " +
 		"A machine that can only connect out needs --temporary."
-	if names := namesOf(nodes, isCutOff); areMany(names, nodes) {
-		h.problemOf(names, nodes, fix, subjectOf(names)+" get no tasks, because other nodes cannot connect to them.")
-		return
-	}
-	for _, n := range nodes {
-		if isCutOff(n) {
-			host, _, _ := net.SplitHostPort(n.Address)
-			h.problemOf([]string{n.Name}, nodes, fix,
-				fmt.Sprintf("Node %s gets no tasks, because other nodes cannot connect to it at %s.", n.Name, host))
-		}
+	if names := namesOf(nodes, isCutOff); len(names) > 0 {
+		h.problemOf(names, nodes, fix, "No tasks go to "+listNodes(names)+", which other nodes cannot connect to.")
 	}
 }
 

@@ -97,8 +97,8 @@ func TestCheckHealth(t *testing.T) {
 		"the same reports": {"a", []wire.NodeStatus{voter("a", warning), voter("b", warning), voter("c", warning)}, 1, nil, []string{"\n: Nodes a, b and c: new tasks are refused."}},
 		"cut off":          {"a", []wire.NodeStatus{voter("a"), voter("b"), voter("c", wire.Check{Name: CheckLeader, Detail: "no leader is known"})}, 1, nil, []string{"Node c is not ready: no leader is known."}},
 		"clocks":           {"a", []wire.NodeStatus{clock("a", 0), clock("b", 40*time.Second), clock("c", 42*time.Second)}, 1, nil, []string{"a: The clock of node a is 40s behind that of node b."}},
-		"unreachable": {"a", []wire.NodeStatus{voter("a"), {Name: "b", Role: "none", Status: "alive", Address: "10.0.0.2:7946", Unreachable: true}}, 0, nil,
-			[]string{"b: Node b gets no tasks, because other nodes cannot connect to it at 10.0.0.2. Open the ports"}},
+		"unreachable": {"a", []wire.NodeStatus{voter("a"), {Name: "b", Role: "none", Status: "alive", Unreachable: true}}, 0, nil,
+			[]string{"b: No tasks go to node b, which other nodes cannot connect to. Open the ports"}},
 		"silent": {"a", []wire.NodeStatus{voter("a"), voter("b"), {Name: "c", Role: "voter", Status: "alive"}}, 1, []string{"Node c did not answer within a second"}, nil},
 	} {
 		t.Run(name, func(t *testing.T) {

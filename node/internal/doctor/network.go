@@ -122,8 +122,8 @@ func (d *doctor) checkJoin(ctx context.Context) {
 		}
 	}
 	witness := slices.IndexFunc(peers, func(p peer) bool { return p.err == nil && isRemote(p) })
-	if witness >= 0 && !datadir.InUse(d.Node.DataDir) {
-		d.checkInbound(ctx, peers[witness])
+	if witness >= 0 && !d.Node.Temporary && !datadir.InUse(d.Node.DataDir) {
+		d.checkInbound(peers[witness])
 	}
 }
 
@@ -138,27 +138,15 @@ func (d *doctor) checkInvitation(ctx context.Context) {
 		d.say("join", OK, "", "this node has joined with an invitation, and knows its cluster")
 		return
 	}
-	_, err := os.Stat(filepath.Join(d.Node.DataDir, datadir.InvitationFile))
-	if unused := err != nil; unused && time.Now().After(i.Expires) {
-		d.say("join", Problem, "Get a new one with `pytasks invite`, or correct this machine's clock.",
-			"the invitation expired on %s", i.Expires.UTC().Format("2006-01-02 15:04 UTC"))
-		return
-	}
 	addrs := strings.Join(i.Addrs, ", ")
 	ctx, cancel := context.WithTimeout(ctx, 2*networkTimeout)
 	defer cancel()
 	switch _, err := cluster.Redeem(ctx, cluster.Network{}, i.Addrs, i.Authority, nil); {
-	case errors.Is(err, cluster.ErrWrongAuthority):
-		d.say("join", Problem, "Get a new invitation from the cluster that runs there.",
-			"the invitation is for another cluster than the one at %s", addrs)
 	case errors.Is(err, cluster.ErrUnreachable), ctx.Err() != nil:
 		d.say("join", Problem, "Check that the nodes run, and that firewalls allow TCP to one of these addresses.",
 			"no node of the invitation's cluster answers at %s", addrs)
 	default:
-		d.say("join", OK, "", "the invitation's cluster answers; `pytasks start` finds out whether it is revoked or used up")
-		if !i.Temporary && !datadir.InUse(d.Node.DataDir) {
-			d.say(inboundCheck, Skipped, "", "it needs the cluster's secret; check again while the node runs")
-		}
+		d.say("join", OK, "", "the invitation's cluster answers; `pytasks start` finds out whether it is still valid")
 	}
 }
 
@@ -272,10 +260,7 @@ func ping(ctx context.Context, addr netip.AddrPort, secrets []secret.Secret) (ke
 		keys = append(keys, s.GossipKey())
 	}
 	for try := 0; try < pingTries*max(1, len(keys)) && ctx.Err() == nil; try++ {
-		err := withGossip(addr, keys, netip.AddrPort{}, func(list *memberlist.Memberlist) error {
-			_, err := list.Ping("", net.UDPAddrFromAddrPort(addr))
-			return err
-		})
+		err := pingOnce(addr, keys, nil)
 		if !errors.As(err, new(memberlist.NoPingResponseError)) {
 			return keys, err
 		}
@@ -286,10 +271,8 @@ func ping(ctx context.Context, addr netip.AddrPort, secrets []secret.Secret) (ke
 	return nil, errSilent
 }
 
-// withGossip calls use with a memberlist that talks to the node at addr. See pingTransport for replyTo.
-func withGossip(
-	addr netip.AddrPort, keys [][]byte, replyTo netip.AddrPort, use func(*memberlist.Memberlist) error,
-) error {
+// pingOnce sends one ping. See pingTransport for replyTo.
+func pingOnce(addr netip.AddrPort, keys [][]byte, replyTo *net.UDPAddr) error {
 	conn, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if err != nil {
 		return err
@@ -308,14 +291,15 @@ func withGossip(
 		return err
 	}
 	defer list.Shutdown()
-	return use(list)
+	_, err = list.Ping("", conn.RemoteAddr())
+	return err
 }
 
 // pingTransport is a memberlist.Transport that talks to one address and listens on no port. Without replyTo, it
 // advertises port 0, so the answer comes back the way the ping went, also through NAT.
 type pingTransport struct {
 	conn    *net.UDPConn
-	replyTo netip.AddrPort
+	replyTo *net.UDPAddr
 	packets chan *memberlist.Packet // capacity 1
 	reader  sync.WaitGroup
 }
@@ -329,8 +313,8 @@ func (t *pingTransport) read() {
 }
 
 func (t *pingTransport) FinalAdvertiseAddr(string, int) (net.IP, int, error) {
-	if t.replyTo.IsValid() {
-		return t.replyTo.Addr().Unmap().AsSlice(), int(t.replyTo.Port()), nil
+	if t.replyTo != nil {
+		return t.replyTo.IP, t.replyTo.Port, nil
 	}
 	return t.conn.LocalAddr().(*net.UDPAddr).IP, 0, nil
 }
@@ -340,8 +324,8 @@ func (t *pingTransport) WriteTo(packet []byte, _ string) (time.Time, error) {
 	return time.Now(), err
 }
 
-func (t *pingTransport) DialTimeout(addr string, timeout time.Duration) (net.Conn, error) {
-	return net.DialTimeout("tcp", addr, timeout)
+func (t *pingTransport) DialTimeout(string, time.Duration) (net.Conn, error) {
+	return nil, errors.ErrUnsupported
 }
 
 func (t *pingTransport) PacketCh() <-chan *memberlist.Packet { return t.packets }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -133,23 +132,17 @@ func TestUnreachable(t *testing.T) {
 	a, b, laptop := network.Add("a"), network.Add("b"), network.AddBehindNAT("laptop")
 	ps := harness.StartClusterOn(t, []*lan.Host{a})
 	closed := harness.NewProcessOn(t, b, "--join", a.IP, "--label", "at=b")
-	doctor := func(host *lan.Host, flags ...string) string {
-		cmd := host.Command(closed.Program, append([]string{"doctor", "--join", a.IP, "--data-dir", closed.DataDir(),
-			"--http", strings.TrimPrefix(closed.URL, "http://"), "--python", "/no/python", "--gpus", "0"}, flags...)...)
+	doctor := func(host *lan.Host) string {
+		cmd := host.Command(closed.Program, "doctor", "--join", a.IP, "--data-dir", closed.DataDir(),
+			"--http", strings.TrimPrefix(closed.URL, "http://"), "--python", "/no/python", "--gpus", "0")
 		cmd.Env = append(os.Environ(), closed.Env...)
 		out, _ := cmd.CombinedOutput()
 		return strings.Join(strings.Fields(string(out)), " ")
 	}
-	harness.CheckContains(t, doctor(b), "ok inbound the node at 192.0.2.1:7946 can connect")
+	harness.CheckContains(t, doctor(b), "ok inbound the node at 192.0.2.1:7946 reaches 192.0.2.2:7946")
 	b.CloseInbound()
 	b.Run("nft", "add rule inet closed in meta l4proto { tcp, udp } th dport 7946 accept")
-	var reports [3]string
-	harness.InParallel(3, func(i int) {
-		reports[i] = doctor([]*lan.Host{b, laptop, laptop}[i], [][]string{nil, nil, {"--temporary"}}[i]...)
-	})
-	harness.CheckContains(t, reports[0], "problem inbound", "cannot reach 192.0.2.2:7947 (TCP), so", "--temporary")
-	harness.CheckContains(t, reports[1], "problem inbound", laptop.IP+":7946 (UDP)")
-	harness.CheckContains(t, reports[2], "ok inbound", "one outgoing connection")
+	harness.CheckContains(t, doctor(laptop), "problem inbound", "cannot reach "+laptop.IP+":7946", "--temporary")
 
 	invitation := ps[0].Invite("--temporary", "--uses", "1")
 	invited := func() string {
@@ -170,9 +163,7 @@ func TestUnreachable(t *testing.T) {
 	harness.Eventually(t, time.Minute, "the status names both nodes", func() error {
 		out, _ := ps[0].TryCLI("cluster", "status", "--addr", ps[0].URL)
 		out = strings.Join(strings.Fields(out), " ")
-		if slices.ContainsFunc([]*lan.Host{b, laptop}, func(h *lan.Host) bool {
-			return !strings.Contains(out, h.Name+" gets no tasks, because other nodes cannot connect to it at "+h.IP)
-		}) {
+		if !strings.Contains(out, "No tasks go to nodes b and laptop, which other nodes cannot connect to. Open the ports") {
 			return errors.New(out)
 		}
 		return nil
