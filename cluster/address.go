@@ -9,8 +9,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/go-sockaddr"
@@ -202,40 +200,4 @@ func (c *Cluster) NewAddress() string {
 		return ""
 	}
 	return next
-}
-
-// msgCallBack starts a gossip message that asks a node to connect to the sender, which need not be a member.
-const msgCallBack byte = 'B'
-
-// CallBackPromise is the UDP packet with which a node says that it has understood a CallBackRequest. Releases
-// before level 4 ignore the request.
-const CallBackPromise = "calling back"
-
-// CallBackRequest returns a gossip message that makes a node send CallBackPromise to the gossip address, and open
-// a TCP connection to both addresses. Send it over TCP.
-func CallBackRequest(gossipAddr, clusterAddr string) []byte {
-	return fmt.Appendf([]byte{msgCallBack}, "%s %s", gossipAddr, clusterAddr)
-}
-
-// callBack answers msg if it is a CallBackRequest. The sender sees for itself what arrives.
-func (c *Cluster) callBack(msg []byte) {
-	if len(msg) == 0 || msg[0] != msgCallBack || len(msg) > 2*maxAddr {
-		return
-	}
-	gossipAddr, clusterAddr, _ := strings.Cut(string(msg[1:]), " ")
-	ctx, cancel := context.WithTimeout(c.life, 2*reachTimeout)
-	defer cancel()
-	if conn, err := new(net.Dialer).DialContext(ctx, "udp", gossipAddr); err == nil {
-		_, _ = conn.Write([]byte(CallBackPromise))
-		conn.Close()
-	}
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	for _, addr := range []string{gossipAddr, clusterAddr} {
-		calls.Go(func() {
-			if conn, err := c.cfg.Network.Dial(ctx, addr); err == nil {
-				conn.Close()
-			}
-		})
-	}
 }

@@ -174,9 +174,8 @@ func (c *Cluster) sendLogLength() bool {
 	return true
 }
 
-// NotifyMsg receives what sendLogLength has sent and requests to call back, and ignores other messages.
+// NotifyMsg receives what sendLogLength has sent, and ignores other messages.
 func (d delegate) NotifyMsg(msg []byte) {
-	d.c.callBack(msg)
 	if len(msg) <= 1+16+8 || msg[0] != msgLogLength || [16]byte(msg[1:17]) != d.c.clusterID() {
 		return
 	}
