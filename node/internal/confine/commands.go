@@ -58,17 +58,6 @@ var commands = map[protoreflect.Name]commandCheck{
 // refusals are the codes with which a check can refuse a command.
 var refusals = []fsm.Code{fsm.Code_INVALID, fsm.Code_STALE, fsm.Code_NAME_TAKEN}
 
-// Commands returns the verdict on each command, by its name in fsm.proto.
-func Commands() map[string]Verdict {
-	verdicts := map[string]Verdict{}
-	for name, check := range commands {
-		if verdicts[string(name)] = Refused; check != nil {
-			verdicts[string(name)] = Checked
-		}
-	}
-	return verdicts
-}
-
 // do passes on the commands that pass their checks. The others get outcomes of their own, because the node would
 // repeat a call that fails, and the results in it would never arrive.
 func (g *Guard) do(ctx context.Context, c call) ([]byte, error) {

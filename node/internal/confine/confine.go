@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"slices"
 	"sync"
 
 	"golang.org/x/sync/singleflight"
@@ -16,22 +17,8 @@ import (
 	"pytasks/node/storage"
 )
 
-// Verdict says whether an invited node may call a method, or send a command.
-type Verdict int
-
-// The verdicts. What has no row in a table is Refused, too.
-const (
-	Refused Verdict = iota
-	Allowed
-	Checked // allowed after a check
-)
-
-// methodRule is a row of the table methods.
-type methodRule struct {
-	verdict Verdict
-	// check answers a call in place of the ordinary handler, which it may use. Only Checked rows have one.
-	check func(g *Guard, ctx context.Context, c call) ([]byte, error)
-}
+// methodCheck answers a call of an invited node in place of the ordinary handler, which it may use.
+type methodCheck func(g *Guard, ctx context.Context, c call) ([]byte, error)
 
 // call is a call of an invited node.
 type call struct {
@@ -40,40 +27,29 @@ type call struct {
 	next func(body []byte) ([]byte, error) // the ordinary handler
 }
 
-// methods classifies all methods between nodes. A test fails if one is missing.
-var methods = map[string]methodRule{
-	"do":        {Checked, (*Guard).do},
-	"heartbeat": {Checked, (*Guard).heartbeat},
-
-	"light.follow": {Checked, (*Guard).follow},
-	"light.read":   {Checked, (*Guard).readRecords},
-	"light.hurry":  {verdict: Allowed},
-
-	"blob.read":     {Checked, (*Guard).readBlob},
-	"blob.keep":     {Checked, (*Guard).keepBlob},
-	"blob.keep_crc": {Checked, (*Guard).keepByCRC},
-
+// methods classifies all methods between nodes. nil means refused, and so does a missing row, which fails a test.
+var methods = map[string]methodCheck{
+	"do": (*Guard).do, "heartbeat": (*Guard).heartbeat,
+	"light.follow": (*Guard).follow, "light.read": (*Guard).readRecords, "light.hurry": (*Guard).allow,
+	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.keep_crc": (*Guard).keepByCRC,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
-	"cluster.read": {verdict: Allowed}, "cluster.roster": {verdict: Allowed},
+	"cluster.read": (*Guard).allow, "cluster.roster": (*Guard).allow,
 
-	// Refused: tasks of others.
-	"task": {}, "wait": {}, "waitany": {}, "log": {}, "items": {}, "stack": {}, "progress": {}, "nudge": {},
-	// Refused: other nodes, secrets, and what only an API with the whole excerpt needs.
-	"name": {}, "report": {}, "secrets": {}, "tokenkey": {}, "apply": {}, "applied": {}, "envindex": {}, "pools": {},
-	// Refused: elections and membership.
-	"stepdown": {}, "cluster.grant": {}, "cluster.yield": {}, "cluster.adopt": {}, "cluster.place": {},
-	"cluster.last": {}, "cluster.end": {}, "cluster.blobs": {}, "cluster.vote": {}, "cluster.remove": {},
-	"cluster.ping": {}, "cluster.relieved": {}, "cluster.bye": {}, "cluster.reach": {}, "cluster.attached": {},
+	// The tasks of others.
+	"task": nil, "wait": nil, "waitany": nil, "log": nil, "items": nil, "stack": nil, "progress": nil, "nudge": nil,
+	// Other nodes, secrets, and what only an API with the whole excerpt needs.
+	"name": nil, "report": nil, "secrets": nil, "tokenkey": nil, "apply": nil, "applied": nil, "envindex": nil,
+	"pools": nil,
+	// Elections and membership.
+	"stepdown": nil, "cluster.grant": nil, "cluster.yield": nil, "cluster.adopt": nil, "cluster.place": nil,
+	"cluster.last": nil, "cluster.end": nil, "cluster.blobs": nil, "cluster.vote": nil, "cluster.remove": nil,
+	"cluster.ping": nil, "cluster.relieved": nil, "cluster.bye": nil, "cluster.reach": nil, "cluster.attached": nil,
 }
 
-// Methods returns the verdict on each method between nodes.
-func Methods() map[string]Verdict {
-	verdicts := map[string]Verdict{}
-	for name, rule := range methods {
-		verdicts[name] = rule.verdict
-	}
-	return verdicts
-}
+func (*Guard) allow(_ context.Context, c call) ([]byte, error) { return c.next(c.body) }
+
+// Methods returns the names of the classified methods, whether they are refused or not.
+func Methods() []string { return slices.Sorted(maps.Keys(methods)) }
 
 // Cluster is what a Guard needs of the other nodes. Methods without a comment are those of cluster.Cluster.
 type Cluster interface {
@@ -118,7 +94,6 @@ type guest struct {
 	variables map[*fsm.EnvVariable]*fsm.EnvVariable // that it has got, by their records; guarded by choosing
 
 	mu       sync.Mutex
-	readable map[blob.Digest]bool    // blobs that it has been allowed to read; guarded by mu
 	receipts map[blob.Digest]receipt // guarded by mu
 	reserved int64                   // cost of the blobs that it is sending; guarded by mu
 }
@@ -132,19 +107,16 @@ func New(cfg Config) *Guard {
 func (g *Guard) Handlers(ordinary map[string]cluster.Handler) map[string]cluster.Handler {
 	invited := map[string]cluster.Handler{}
 	for name, handler := range ordinary {
-		switch rule := methods[name]; rule.verdict {
-		case Allowed:
-			invited[name] = handler
-		case Checked:
-			invited[name] = func(ctx context.Context, from string, body []byte) ([]byte, error) {
-				if g.state.IsExcerpt() {
-					return nil, fsm.ErrNoLog
-				}
-				ctx = context.WithValue(ctx, caughtUpKey{}, new(bool))
-				next := func(body []byte) ([]byte, error) { return handler(ctx, from, body) }
-				return rule.check(g, ctx, call{from, body, next})
+		check := methods[name]
+		if check == nil {
+			continue
+		}
+		invited[name] = func(ctx context.Context, from string, body []byte) ([]byte, error) {
+			if g.state.IsExcerpt() {
+				return nil, fsm.ErrNoLog
 			}
-		case Refused:
+			next := func(body []byte) ([]byte, error) { return handler(ctx, from, body) }
+			return check(g, context.WithValue(ctx, caughtUpKey{}, new(bool)), call{from, body, next})
 		}
 	}
 	return invited
@@ -156,10 +128,7 @@ func (g *Guard) guest(id string) *guest {
 	defer g.mu.Unlock()
 	if g.guests[id] == nil {
 		maps.DeleteFunc(g.guests, func(id string, _ *guest) bool { return g.state.NodeCredential(id) == nil })
-		g.guests[id] = &guest{
-			id: id, transfers: make(chan struct{}, maxTransfers),
-			readable: map[blob.Digest]bool{}, receipts: map[blob.Digest]receipt{},
-		}
+		g.guests[id] = &guest{id: id, transfers: make(chan struct{}, maxTransfers), receipts: map[blob.Digest]receipt{}}
 	}
 	return g.guests[id]
 }

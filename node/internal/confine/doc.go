@@ -1,12 +1,6 @@
 // Package confine decides what an invited node may call, see and change. It runs on the nodes with the log, and
 // assumes that the invited node runs any program, not ours.
 //
-//	confine.go   the table of methods
-//	commands.go  the table of commands, and the checks of what a node reports
-//	excerpt.go   which packs and variables it gets
-//	reads.go     which results and blobs it may read
-//	uploads.go   which blobs it may store, and refer to
-//
 // The rule is that a node can do what the code of its current tasks can do, and no more.
 //
 // # Decisions

@@ -55,24 +55,16 @@ func (g *Guard) offerPacks(id string) {
 	}
 }
 
-// release returns the record of the release with an fsm.PackKey, nil if there is none.
-func (g *Guard) release(key string) *fsm.PackRelease {
-	pack, release, _ := strings.Cut(key, "@")
-	for _, r := range g.state.Pack(pack).GetReleases() {
-		if r.Release == release {
-			return r
-		}
-	}
-	return nil
-}
-
 // releasesFor returns the releases that a node may have, by fsm.PackKey: those in which it has work, and those that
 // it has got before. Taking one away would protect nothing, and its next task would wait. n.choosing is held.
 func (g *Guard) releasesFor(n *guest, work []*fsm.Line) map[string]*fsm.PackRelease {
 	releases := map[string]*fsm.PackRelease{}
 	add := func(key string) {
-		if r := g.release(key); r != nil {
-			releases[key] = r
+		pack, release, _ := strings.Cut(key, "@")
+		for _, r := range g.state.Pack(pack).GetReleases() {
+			if r.Release == release {
+				releases[key] = r
+			}
 		}
 	}
 	for key := range n.releases {

@@ -6,15 +6,13 @@ import (
 	"context"
 	"encoding/json"
 	"fmt"
+	"maps"
 	"slices"
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/node/internal/light"
 )
-
-// maxReadable is for how many blobs a node remembers that an invited node may read them.
-const maxReadable = 256
 
 // scope is the tasks that are assigned to a node, and the steps before them.
 type scope struct {
@@ -91,8 +89,12 @@ func (s *scope) isSubTask(t *fsm.Task) bool {
 	})
 }
 
-// findBlob returns a blob that the tasks in a scope may use, nil if there is none with the digest.
-func (g *Guard) findBlob(s *scope, d blob.Digest) (*fsm.Blob, error) {
+// blobOf returns the blob with a digest if the tasks in a node's scope may use it, and otherwise nil.
+func (g *Guard) blobOf(id string, owner *string, d blob.Digest) (*fsm.Blob, error) {
+	s, err := g.scopeOf(id, owner)
+	if err != nil {
+		return nil, err
+	}
 	for _, t := range s.tasks {
 		if b := cmp.Or(blobIn(d, t.ArgsBlob, t.Files), blobIn(d, t.Saved.GetValueBlob(), t.Saved.GetFiles())); b != nil {
 			return b, nil
@@ -129,27 +131,14 @@ func blobIn(d blob.Digest, value *fsm.Blob, files []*fsm.File) *fsm.Blob {
 	return nil
 }
 
-// blobOf is findBlob in the scope of a node.
-func (g *Guard) blobOf(id string, owner *string, d blob.Digest) (*fsm.Blob, error) {
-	s, err := g.scopeOf(id, owner)
-	if err != nil {
-		return nil, err
-	}
-	return g.findBlob(s, d)
-}
-
 // isArchive reports whether a blob is the archive of a release that a node may have. Only the leader knows which
 // ones it has got earlier, but the node asks all voters in turn.
 func (g *Guard) isArchive(n *guest, d blob.Digest) bool {
 	n.choosing.Lock()
 	defer n.choosing.Unlock()
 	assigned, waiting := g.workOf(n.id)
-	for _, r := range g.releasesFor(n, append(waiting, assigned...)) {
-		if bytes.Equal(r.Digest, d[:]) {
-			return true
-		}
-	}
-	return false
+	releases := slices.Collect(maps.Values(g.releasesFor(n, append(waiting, assigned...))))
+	return slices.ContainsFunc(releases, func(r *fsm.PackRelease) bool { return bytes.Equal(r.Digest, d[:]) })
 }
 
 // readBlob serves a blob that the node's tasks need. The refusal does not tell whether the blob exists.
@@ -158,26 +147,14 @@ func (g *Guard) readBlob(ctx context.Context, c call) ([]byte, error) {
 	if len(c.body) < len(blob.Digest{}) {
 		return nil, refusal
 	}
-	n, d := g.guest(c.from), blob.Digest(c.body)
-	n.mu.Lock()
-	known := n.readable[d] // a large blob takes a call for each MiB
-	n.mu.Unlock()
-	if known {
-		return c.next(c.body)
-	}
+	d := blob.Digest(c.body)
 	err := g.require(ctx, refusal, func() (bool, error) {
 		b, err := g.blobOf(c.from, nil, d)
-		return b != nil || g.isArchive(n, d), err
+		return b != nil || g.isArchive(g.guest(c.from), d), err
 	})
 	if err != nil {
 		return nil, err
 	}
-	n.mu.Lock()
-	if len(n.readable) >= maxReadable {
-		clear(n.readable)
-	}
-	n.readable[d] = true
-	n.mu.Unlock()
 	return c.next(c.body)
 }
 
@@ -217,21 +194,8 @@ func (g *Guard) readRecords(ctx context.Context, c call) ([]byte, error) {
 		}
 		return json.Marshal(light.Reply{Records: [][]byte{record}})
 	}
-	var reply light.Reply
-	body, err := json.Marshal(light.Query{Task: q.Task, From: q.From, Parts: q.Parts})
-	if err == nil {
-		body, err = c.next(body)
-	}
-	if err == nil {
-		err = json.Unmarshal(body, &reply)
-	}
-	for i := 0; i < len(reply.Records) && err == nil; i++ {
-		reply.Records[i], err = outcomeOf(reply.Records[i], s.inputs[step])
-	}
-	if err != nil {
-		return nil, err
-	}
-	return json.Marshal(reply)
+	return g.cfg.Source.Read(ctx, light.Query{Task: q.Task, From: q.From, Parts: q.Parts},
+		func(t *fsm.Task) *fsm.Task { return outcomeOf(t, s.inputs[step]) })
 }
 
 // outline returns the names and the order of a workflow's steps, without their lists and conditions.
@@ -243,11 +207,10 @@ func outline(w *fsm.Workflow) *fsm.Workflow {
 	return out
 }
 
-// outcomeOf returns what package results reads of an encoded task: neither its arguments nor its log.
-func outcomeOf(record []byte, withResult bool) ([]byte, error) {
-	t := new(fsm.Task)
-	if err := t.UnmarshalVT(record); err != nil || len(record) == 0 {
-		return nil, err
+// outcomeOf returns what package results reads of a task, which may be nil: neither its arguments nor its log.
+func outcomeOf(t *fsm.Task, withResult bool) *fsm.Task {
+	if t == nil {
+		return nil
 	}
 	out := &fsm.Task{Key: t.Key, Status: t.Status, Reason: t.Reason, Parts: t.Parts, Tagged: t.Tagged}
 	if t.Error != nil {
@@ -256,5 +219,5 @@ func outcomeOf(record []byte, withResult bool) ([]byte, error) {
 	if withResult {
 		out.Result, out.ResultBlob, out.ResultFiles = t.Result, t.ResultBlob, t.ResultFiles
 	}
-	return out.MarshalVT()
+	return out
 }

@@ -36,6 +36,11 @@ func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error
 	if err := json.Unmarshal(body, &q); err != nil {
 		return nil, fmt.Errorf("decode query: %w", err)
 	}
+	return s.Read(ctx, q, func(t *fsm.Task) *fsm.Task { return t })
+}
+
+// Read returns the encoded Reply to a query. show returns what the caller may see of a task, which may be nil.
+func (s *Source) Read(ctx context.Context, q Query, show func(*fsm.Task) *fsm.Task) ([]byte, error) {
 	if s.state.IsExcerpt() {
 		return nil, fsm.ErrNoLog
 	}
@@ -52,6 +57,7 @@ func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error
 		r.Records, size = append(r.Records, b), size+len(b)
 		return err
 	}
+	addTask := func(t *fsm.Task, err error) error { return add(show(t), err) }
 	var err error
 	switch {
 	case q.Pack != "":
@@ -63,13 +69,13 @@ func (s *Source) read(ctx context.Context, _ string, body []byte) ([]byte, error
 	case len(q.Task) != len(fsm.Key{}):
 		err = fsm.ErrInvalid
 	case q.Parts == 0:
-		err = add(s.state.TaskByKey(fsm.Key(q.Task)))
+		err = addTask(s.state.TaskByKey(fsm.Key(q.Task)))
 	default:
 		var step *fsm.Task
 		step, err = s.state.TaskByKey(fsm.Key(q.Task))
 		end := min(q.From+q.Parts, step.GetParts().GetTotal())
 		for part := q.From; part < end && size < maxPart && err == nil; part++ {
-			err = add(s.state.Part(step, part))
+			err = addTask(s.state.Part(step, part))
 		}
 	}
 	if err != nil {

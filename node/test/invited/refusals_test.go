@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -199,32 +198,26 @@ func TestRefusals(t *testing.T) {
 }
 
 func (r *rogue) methods(t *testing.T) {
-	verdicts, served := confine.Methods(), r.witness.Cluster.Methods()
-	for _, name := range served {
-		verdict, ok := verdicts[name]
-		if !ok {
-			t.Errorf("the method %q is not classified; add it to the table in node/internal/confine/confine.go", name)
-		}
-		if verdict == confine.Refused {
+	check(t, "the methods in the table of node/internal/confine/confine.go",
+		strings.Join(confine.Methods(), " "), strings.Join(r.witness.Cluster.Methods(), " "))
+	needed := strings.Fields(
+		"blob.keep blob.keep_crc blob.read cluster.read cluster.roster do heartbeat light.follow light.hurry light.read")
+	for _, name := range r.witness.Cluster.Methods() {
+		if !slices.Contains(needed, name) {
 			r.refused(t, name, name, nil, cluster.ErrForbidden)
 		}
 	}
-	maps.DeleteFunc(verdicts, func(name string, v confine.Verdict) bool {
-		check(t, "a node serves "+name, slices.Contains(served, name), true)
-		return v == confine.Refused
-	})
-	check(t, "the methods that are not refused", strings.Join(slices.Sorted(maps.Keys(verdicts)), " "),
-		"blob.keep blob.keep_crc blob.read cluster.read cluster.roster do heartbeat light.follow light.hurry light.read")
 	r.refused(t, "an unknown method", "later", nil, cluster.ErrForbidden)
 }
 
 // commands sends each refused command, and each other one in the name of a user.
 func (r *rogue) commands(t *testing.T) {
+	needed := strings.Fields("node_up node_packs node_drain node_down begin checkpoint requeue finish")
 	kinds := new(fsm.Command).ProtoReflect().Descriptor().Oneofs().ByName("kind").Fields()
 	for i := range kinds.Len() {
 		c, name := new(fsm.Command), kinds.Get(i).Name()
 		c.ProtoReflect().Mutable(kinds.Get(i))
-		if confine.Commands()[string(name)] != confine.Refused {
+		if slices.Contains(needed, string(name)) {
 			c.Actor = &fsm.Actor{User: "admin"}
 		}
 		checkNotSent(t, name, r.do(t, c))
