@@ -4,63 +4,38 @@ import (
 	"cmp"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"github.com/spf13/cobra"
 
 	"pytasks/node/cli/internal/term"
-	"pytasks/node/config"
 	"pytasks/node/internal/remembered"
 	"pytasks/node/internal/up"
-	"pytasks/taskpacks/textfile"
 )
 
-const (
-	maxUpHosts   = 100
-	maxUpOptions = 256 << 10 // bytes
-)
+const maxUpHosts = 100
 
 // upFlags adds the flags that up and down share. The function completes cfg from them and from the arguments.
 func (c *cli) upFlags(cmd *cobra.Command, cfg *up.Config) func(hosts []string) error {
 	var options []string
-	var sshConfig, identity, jump string
 	flags := cmd.Flags()
 	flags.StringVar(&cfg.Name, "name", "",
 		"name of the cluster [$"+remembered.Variable+`] (default: the current one, or "default")`)
 	flags.StringVar(&cfg.Dir, "dir", "", "folder on the machines for the program and the data (default ~/.pytasks)")
-	flags.StringArrayVarP(&options, "ssh-option", "o", nil, "option of ssh, such as Port=2222; repeatable")
-	flags.StringVarP(&sshConfig, "ssh-config", "F", "", "configuration file of ssh")
-	flags.StringVarP(&identity, "identity", "i", "", "private key for ssh")
-	flags.StringVarP(&jump, "jump", "J", "", "jump host for ssh")
+	flags.StringArrayVarP(&options, "ssh-option", "o", nil, "option of ssh, such as ProxyJump=HOST; repeatable")
 	return func(hosts []string) error {
 		if len(hosts) > maxUpHosts {
 			return usagef("name at most %d machines; further ones can join with `pytasks invite`", maxUpHosts)
 		}
-		for i, host := range hosts {
+		for _, host := range hosts {
 			if err := remembered.CheckSSH(host); err != nil {
 				return &usageError{err}
-			}
-			if slices.Contains(hosts[:i], host) {
-				return usagef("%s is named twice", host)
 			}
 		}
 		for _, option := range options {
 			cfg.SSHOptions = append(cfg.SSHOptions, "-o", option)
-		}
-		for _, f := range [][2]string{{"-F", sshConfig}, {"-i", identity}} {
-			if file, err := filepath.Abs(f[1]); f[1] != "" { // later commands run in other folders
-				if _, missing := os.Stat(file); cmp.Or(err, missing) != nil {
-					return usagef("%s: %w", f[0], cmp.Or(err, missing))
-				}
-				cfg.SSHOptions = append(cfg.SSHOptions, f[0], file)
-			}
-		}
-		if jump != "" {
-			cfg.SSHOptions = append(cfg.SSHOptions, "-J", jump)
 		}
 		if name := c.getenv(remembered.Variable); name != remembered.None {
 			cfg.Name = cmp.Or(cfg.Name, name)
@@ -82,8 +57,7 @@ func (c *cli) upFlags(cmd *cobra.Command, cfg *up.Config) func(hosts []string) e
 }
 
 func (c *cli) upCommand() *cobra.Command {
-	cfg := up.Config{Timeout: 2 * time.Minute}
-	var options string
+	var cfg up.Config
 	var ports []int
 	cmd := &cobra.Command{
 		Use:   "up [USER@HOST...]",
@@ -93,18 +67,14 @@ starts a node on each, and waits until they are healthy. It needs no root and no
 and programs then use this cluster.
 
 Run it again to add machines, to start nodes that have stopped, or to upgrade one node at a time. It remembers
-the machines, the folder, the options and the flags for ssh.`,
+the machines, the folder and the options of ssh.`,
 		Example: `  pytasks up ann@a ann@b ann@c
-  pytasks up ann@d                     add a machine
-  pytasks up                           repair, or upgrade to this program
-  pytasks up --options nodes.yaml      change the options of all nodes`,
+  pytasks up ann@d      add a machine
+  pytasks up            repair, or upgrade to this program`,
 	}
 	complete := c.upFlags(cmd, &cfg)
-	cmd.Flags().StringVar(&cfg.Binary, "binary", "",
-		"program to install: a file, a release's .tar.gz, or a folder of those for several platforms (default: this one)")
-	cmd.Flags().StringVar(&options, "options", "", "YAML file with options of pytasks start for all nodes")
+	cmd.Flags().StringArrayVar(&cfg.Binaries, "binary", nil, "program to install instead of this one; one for each platform")
 	cmd.Flags().IntSliceVar(&ports, "ports", nil, "ports of new nodes: API, gossip and cluster (default 8080,7946,7947)")
-	config.DurationVar(cmd.Flags(), &cfg.Timeout, "timeout", "how long a node may take to become ready")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := complete(args); err != nil {
 			return err
@@ -114,24 +84,8 @@ the machines, the folder, the options and the flags for ssh.`,
 		if ports != nil && (len(ports) != 3 || len(distinct) != 3 || distinct[0] < 1 || distinct[2] > 65535) {
 			return usagef("--ports needs three different ports, such as 9080,9946,9947")
 		}
-		if cfg.Timeout < time.Second {
-			return usagef("--timeout must be at least 1s")
-		}
-		if _, err := os.Stat(cfg.Binary); err != nil && cfg.Binary != "" {
-			return usagef("--binary: %w", err)
-		}
-		if options != "" {
-			text, err := textfile.Read(options)
-			if err == nil && len(text) > maxUpOptions {
-				err = fmt.Errorf("%s is larger than %d KiB", options, maxUpOptions>>10)
-			}
-			if err != nil {
-				return usagef("--options: %w", err)
-			}
-			cfg.Options = new(string(text))
-		}
 		name, view, err := up.Up(cmd.Context(), cfg)
-		if view == nil {
+		if err != nil {
 			return err
 		}
 		lines := []string{fmt.Sprintf("Cluster %q is up. Your commands and programs now use it.", name)}
@@ -141,7 +95,7 @@ the machines, the folder, the options and the flags for ssh.`,
 		if c.getenv("PYTASKS_ADDR") != "" {
 			c.warn("PYTASKS_ADDR is set; unset it to use this cluster")
 		}
-		fmt.Fprintln(c.out, term.PrintableLines(strings.Join(append(lines, view.Health.Notes...), "\n")))
+		_, err = fmt.Fprintln(c.out, term.PrintableLines(strings.Join(append(lines, view.Health.Notes...), "\n")))
 		return err
 	}
 	return cmd
@@ -151,12 +105,12 @@ func (c *cli) downCommand() *cobra.Command {
 	var cfg up.Config
 	cmd := &cobra.Command{
 		Use:   "down [USER@HOST...]",
-		Short: "Stop a cluster that up has made, or take machines out of it",
+		Short: "Stop a cluster that up has made",
 		Long: `Stop all nodes of a cluster that "pytasks up" has made. They no longer start at boot. Their data stays,
 and "pytasks up" starts them again.
 
-If you name some of the machines, only those stop, and they leave the cluster. That also works for a machine that is
-gone.`,
+If you name some of the machines, only those stop, and "pytasks up" leaves them out from then on. That also works for a
+machine that is gone. Then remove their nodes from the cluster with "pytasks node rm".`,
 		Example: `  pytasks down
   pytasks down ann@c
   pytasks down --delete-data`,

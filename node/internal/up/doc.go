@@ -1,8 +1,7 @@
 // Package up makes a cluster of machines that the user can log in to, and takes it down again.
 //
-// On the user's machine, up.go and down.go decide what to do, hosts.go finds and checks the machines, binary.go
-// chooses the program for each, and ssh.go talks to them. On each host, agent.go answers these requests, and
-// service.go keeps the node running.
+// On the user's machine, up.go decides what to do, binary.go chooses the program for each host, and ssh.go talks to
+// them. On each host, agent.go answers these requests, and service.go keeps the node running.
 //
 // # One login for each host
 //
@@ -20,9 +19,9 @@
 //
 //	~/.pytasks/CLUSTER-HOSTNAME/    has the host name, because machines may share a home folder
 //	  pytasks, bin/                 a link to the program, so that it changes in one step
-//	  node.yaml, secret, data/      what the node needs
-//	  options.yaml                  the user's options for this node
-//	  up.json                       all hosts of the cluster, so that any laptop can continue from one of them
+//	  options.yaml, node.yaml       the user's options, and the copy that the node runs with
+//	  service.json                  the node's flags and environment
+//	  secret, data/                 what the node needs
 //	  node.log, node.log.1, run/    the supervisor's files
 //
 // The same supervisor runs under systemd, under cron and by itself, so that logs, restarts and stopping work alike.

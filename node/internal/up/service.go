@@ -10,15 +10,14 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
-	"os/user"
 	"path/filepath"
 	"runtime"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"pytasks/node/client"
+	"pytasks/node/datadir"
 )
 
 // The files in the folder of a node; see the package's comment.
@@ -28,13 +27,12 @@ const (
 	optionsFile = "options.yaml"
 	secretFile  = "secret"
 	dataFolder  = "data"
-	recordFile  = "up.json"
 	lockFile    = "up.lock" // of the agent
 	logFile     = "node.log"
 	runFolder   = "run"
-	serviceFile = "run/service.json" // has a service
-	runningFile = "run/lock"         // of the supervisor
-	exitFile    = "run/exit"         // why the node last ended by itself
+	serviceFile = "service.json"
+	runningFile = "run/lock" // of the supervisor
+	exitFile    = "run/exit" // why the node last ended by itself
 
 	maxLog = 10 << 20 // bytes in each of two files
 	poll   = 100 * time.Millisecond
@@ -47,10 +45,18 @@ type folder string
 
 func (f folder) path(name string) string { return filepath.Join(string(f), name) }
 
-// service says how the supervisor runs the node.
+// service says how the supervisor runs the node. It is the content of serviceFile.
 type service struct {
-	Env         []string
+	Name        string
+	Ports       Ports
+	Flags, Env  []string
 	StopTimeout time.Duration // from SIGTERM to SIGKILL
+}
+
+// service returns the zero value if no node is installed.
+func (f folder) service() (s service) {
+	_ = readJSON(f.path(serviceFile), &s) // the next install replaces a damaged file
+	return s
 }
 
 // lock locks a file until it is closed. Unlike flock, this kind of lock can name its process.
@@ -82,10 +88,7 @@ func (f folder) supervisor() int {
 // Supervise runs the node in a folder, and starts it again whenever it ends. It stops the node and returns when ctx
 // ends or the folder is deleted.
 func Supervise(ctx context.Context, dir string) error {
-	f, s := folder(dir), service{}
-	if err := readJSON(f.path(serviceFile), &s); err != nil {
-		return err
-	}
+	f := folder(dir)
 	held, err := lock(f.path(runningFile))
 	if err != nil {
 		return fmt.Errorf("the node may be running already: %w", err)
@@ -104,7 +107,7 @@ func Supervise(ctx context.Context, dir string) error {
 	}()
 	for pause := time.Second; ; pause = min(2*pause, time.Minute) {
 		started, output := time.Now(), &tail{echo: boundedLog(f.path(logFile))}
-		err := f.runNode(ctx, s, output)
+		err := f.runNode(ctx, f.service(), output)
 		if ctx.Err() != nil {
 			return nil
 		}
@@ -126,7 +129,8 @@ func (f folder) runNode(ctx context.Context, s service, output io.Writer) error 
 		return err
 	}
 	defer r.Close()
-	node := exec.CommandContext(ctx, f.path(programFile), "start", "--config", f.path(configFile))
+	node := exec.CommandContext(ctx, f.path(programFile),
+		append([]string{"start", "--config", f.path(configFile)}, s.Flags...)...)
 	node.Dir, node.Env, node.Stdout, node.Stderr, node.SysProcAttr = string(f), s.Env, w, w, endWithParent()
 	node.Cancel, node.WaitDelay = func() error { return node.Process.Signal(syscall.SIGTERM) }, s.StopTimeout
 	ended := make(chan error)
@@ -180,13 +184,12 @@ func (f folder) start() error {
 
 // stop stops the node gracefully, if it runs. The supervisor limits how long that takes.
 func (f folder) stop() error {
-	pid, s := f.supervisor(), service{}
+	pid := f.supervisor()
 	if pid == 0 {
 		return nil
 	}
-	_ = readJSON(f.path(serviceFile), &s)
 	err := syscall.Kill(pid, syscall.SIGTERM)
-	for deadline := time.Now().Add(s.StopTimeout + time.Minute); f.supervisor() == pid; time.Sleep(poll / 5) {
+	for deadline := time.Now().Add(f.service().StopTimeout + time.Minute); f.supervisor() == pid; time.Sleep(poll / 5) {
 		if err != nil || time.Now().After(deadline) {
 			return errors.Join(fmt.Errorf("cannot stop the node; end process %d yourself", pid), err)
 		}
@@ -206,7 +209,9 @@ func (f folder) unit() string {
 const unitText = `# Written by pytasks up, and removed by pytasks down.
 [Unit]
 Description=pytasks node
-%s
+# Other machines may share this home folder.
+ConditionHost=%s
+
 [Service]
 ExecStart=%s
 Restart=on-failure
@@ -231,17 +236,9 @@ func (f folder) enable() error {
 		_ = f.setCron(false) // most machines with systemd have no such entry
 		return nil
 	}
-	err := f.setCron(true)
-	if errors.Is(err, exec.ErrNotFound) {
-		err = errors.New("cron is not installed")
-	}
-	if err != nil {
-		name := "USER"
-		if u, err := user.Current(); err == nil {
-			name = u.Username
-		}
+	if err := f.setCron(true); err != nil {
 		return fmt.Errorf("ask an administrator for `loginctl enable-linger %s`, or for a crontab (%w), "+
-			"and run `pytasks up` again", name, err)
+			"and run `pytasks up` again", os.Getenv("USER"), err)
 	}
 	return nil
 }
@@ -256,13 +253,10 @@ func (f folder) enableUnit() error {
 			return err
 		}
 	}
-	condition := ""
-	if host, _ := os.Hostname(); isOnNetwork(os.Getenv("HOME")) { // other machines see this unit too
-		condition = "ConditionHost=" + host + "\n"
-	}
+	host, _ := os.Hostname()
 	err := os.MkdirAll(filepath.Dir(f.unit()), 0o700)
 	if err == nil {
-		err = replace(f.unit(), fmt.Appendf(nil, unitText, condition, f.commandLine()))
+		err = datadir.WriteDurably(f.unit(), fmt.Appendf(nil, unitText, host, f.commandLine()))
 	}
 	if err == nil {
 		_, err = command("", "systemctl", "--user", "enable", f.unit())
@@ -321,17 +315,12 @@ func command(input, name string, args ...string) (string, error) {
 	return string(out), err
 }
 
-// isOnNetwork reports whether Linux has a path on NFS, SMB, AFS, Ceph, Lustre, GPFS or BeeGFS.
-func isOnNetwork(path string) bool {
-	var fs syscall.Statfs_t
-	kinds := []uint32{0x6969, 0xff534d42, 0xfe534d42, 0x5346414f, 0xc36400, 0xbd00bd0, 0x47504653, 0x19830326}
-	return syscall.Statfs(path, &fs) == nil && slices.Contains(kinds, uint32(fs.Type))
-}
-
 func readJSON(path string, v any) error {
 	text, err := os.ReadFile(path)
-	if err == nil && json.Unmarshal(text, v) != nil {
-		return fmt.Errorf("%s is damaged; delete it, and run `pytasks up` again", path)
-	}
-	return err
+	return cmp.Or(err, json.Unmarshal(text, v))
+}
+
+func exists(file string) bool {
+	_, err := os.Stat(file)
+	return err == nil
 }

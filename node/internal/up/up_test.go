@@ -1,17 +1,15 @@
 package up
 
 import (
-	"archive/tar"
 	"bytes"
-	"compress/gzip"
-	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"testing"
 	"time"
+
+	"pytasks/node/client"
 )
 
 func write(t *testing.T, path, text string) {
@@ -39,35 +37,6 @@ func TestVersionOrder(t *testing.T) {
 	}
 }
 
-func TestFolderOfReleaseFiles(t *testing.T) {
-	program, err := os.ReadFile(os.Args[0])
-	var archive bytes.Buffer
-	zipped, _ := gzip.NewWriterLevel(&archive, gzip.NoCompression)
-	files := tar.NewWriter(zipped)
-	err = errors.Join(err, files.WriteHeader(&tar.Header{Name: "release/pytasks", Size: int64(len(program))}))
-	_, failed := files.Write(program)
-	if err := errors.Join(err, failed, files.Close(), zipped.Close()); err != nil {
-		t.Fatal(err)
-	}
-	dir, own := t.TempDir(), runtime.GOOS+"_"+runtime.GOARCH
-	name := "pytasks_1.0.0_" + own + ".tar.gz"
-	write(t, filepath.Join(dir, name), archive.String())
-	write(t, filepath.Join(dir, "pytasks_1.0.0_plan9_386.tar.gz"), archive.String())
-	write(t, filepath.Join(dir, "checksums.txt"), digestOf(archive.Bytes())+"  "+name+"\n")
-	get := func(platform string) (*binary, error) { return (&binaries{given: dir}).get(platform) }
-
-	if got, err := get(own); err != nil || got.digest != digestOf(program) {
-		t.Errorf("got another program, or the error %v", err)
-	}
-	_, err = get("plan9_386")
-	wantError(t, err, "it is for "+own)
-	_, err = get(platformOf("FreeBSD", "aarch64"))
-	wantError(t, err, "pytasks_VERSION_freebsd_arm64.tar.gz")
-	write(t, filepath.Join(dir, name), archive.String()[:archive.Len()-1])
-	_, err = get(own)
-	wantError(t, err, "checksums.txt")
-}
-
 func TestLogIsBounded(t *testing.T) {
 	dir := t.TempDir()
 	log := boundedLog(filepath.Join(dir, logFile))
@@ -84,10 +53,13 @@ func TestLogIsBounded(t *testing.T) {
 }
 
 func TestHostsThatAreRefused(t *testing.T) {
-	old := &host{facts: facts{Version: "0.4.0", Level: 4, Running: true}}
-	wantError(t, new(run).checkHost(t.Context(), old, 5, 0), "cannot go back to 0.4.0")
-	late := &host{isNew: true, clock: -time.Minute}
-	wantError(t, new(run).checkHost(t.Context(), late, 0, time.Second), "differs from the others by 1m1s")
+	member := &host{ssh: "a", facts: facts{Cluster: "x", View: &client.Cluster{}}}
+	member.View.Level = 5
+	r := &run{hosts: []*host{member}}
+	wantError(t, r.checkHost(t.Context(), &host{facts: facts{Version: "0.4.0", Level: 4}}), "cannot go back to 0.4.0")
+	wantError(t, r.checkHost(t.Context(), &host{facts: facts{Level: 5}, clock: -time.Minute}), "from that of a by 1m0s")
+	r.hosts = append(r.hosts, &host{facts: facts{Machine: "other", Cluster: "y"}})
+	wantError(t, r.enrol(), "different clusters")
 }
 
 // The PATH has only scripts, so the test cannot reach the machine's own systemd or cron.
@@ -125,23 +97,5 @@ func TestAutostart(t *testing.T) {
 	}
 	if err := f.disable(); err != nil || exists(f.unit()) {
 		t.Errorf("the unit is still there: %v", err)
-	}
-}
-
-func TestOptionsOfANode(t *testing.T) {
-	a := &agent{folder: folder(t.TempDir())}
-	s := spec{record: record{Self: member{Name: "a", Ports: Ports{1, 2, 3}}}}
-	s.Options = "cpus: 3\ndrain-timeout: 1h\npools:\n  - name: batch\n    max: 2\n    cpus: 8\n    command: [sbatch, job.sh]\n"
-	write(t, a.path(optionsFile), "drain_timeout: 90\n")
-	text, err := a.render(&s)
-	if err != nil {
-		t.Fatal(err)
-	}
-	cfg, err := a.load(text)
-	if err != nil {
-		t.Fatalf("%v in:\n%s", err, text)
-	}
-	if cfg.CPUs != 3 || cfg.DrainTimeout != 90*time.Second || !strings.Contains(string(cfg.Pools), "sbatch") || !cfg.RequireTLS {
-		t.Errorf("got:\n%s\nwant the shared options, the node's own drain timeout, and TLS", text)
 	}
 }

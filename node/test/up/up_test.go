@@ -5,7 +5,6 @@ package up
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -126,9 +125,10 @@ func TestBehindAJumpHost(t *testing.T) {
 	s.laptop.Host.Run("nft", fmt.Sprintf(`add table inet out
 		add chain inet out out { type filter hook output priority filter; policy drop; }
 		add rule inet out out ip daddr %s tcp dport 22 accept`, s.hosts["jump"].Host.IP))
-	s.has(s.pytasks("up", "-J", "ann@jump", "ann@a", "ann@b", "ann@c"), "Any one node can fail.")
+	s.has(s.pytasks("up", "-o", "ProxyJump=ann@jump", "ann@a", "ann@b", "ann@c"), "Any one node can fail.")
 	s.compute()
 	s.pytasks("down", "ann@c", "--delete-data")
+	s.pytasks("node", "rm", "c")
 	s.wantNodes("a b")
 	s.pytasks("down")
 	s.has(s.pytasks("up"), "There are two voting nodes.")
@@ -158,32 +158,29 @@ func TestFailingHosts(t *testing.T) {
 		s.has(s.refused("up", "ann@b", "--dir", "/var/spool"), cause, "--dir")
 		s.lacks(s.laptop.Run("ssh", "b", "ls /var/spool"), "default")
 	}
-	fails("--binary sim.py", "neither a pytasks program")
+	fails("--binary sim.py", "needs a pytasks program")
 
 	b.Write("bin/uname", "#!/bin/sh\ncase $1 in -s) echo Linux;; -m) echo riscv64;; *) echo b;; esac", 0o700)
 	fails("ann@b", "ann@b: ", "linux_riscv64.tar.gz")
-	fails("ann@b --binary bin/pytasks", "but the machine is linux_riscv64")
 	b.Run("rm", "bin/uname")
 
 	for options, cause := range map[string]string{
 		"cpu: 3":                `there is no option "cpu"`,
 		"name: x":               `remove "name"`,
 		"min-free-disk: 900TiB": "free, and a node needs",
+		// This passes the checks, so node a starts and is removed again.
+		"{tls-ca: /none, tls-cert: /none, tls-key: /none}": "the node did not start",
 	} {
-		s.laptop.Write("options.yaml", options, 0o600)
-		fails("--options options.yaml", cause)
+		b.Write(".pytasks/default-b/options.yaml", options, 0o600)
+		s.has(s.refused("up", "ann@a", "ann@b"), "ann@b: ", cause)
+		b.Run("sh", "-ec", "rm .pytasks/default-b/options.yaml; rmdir .pytasks/default-b")
+		s.wantUntouched("a", "b")
 	}
 
 	b.Host.Run("nft", `add table inet f; add chain inet f in { type filter hook input priority filter; }
 		add rule inet f in tcp dport 7947 reject`)
 	fails("ann@b", "ann@b: the others cannot reach it", "7947")
 	b.Host.Run("nft", "delete table inet f")
-
-	// Only b has these files, so its node passes the checks and does not start.
-	b.Write(".pytasks/default-b/options.yaml", "{tls-ca: /none, tls-cert: /none, tls-key: /none}", 0o600)
-	s.has(s.refused("up", "ann@a", "ann@b"), "ann@b: the node did not start", "/none")
-	b.Run("sh", "-ec", "rm .pytasks/default-b/options.yaml; rmdir .pytasks/default-b")
-	s.wantUntouched("a", "b")
 
 	b.Serve("Port 8080")
 	harness.Eventually(t, patience, "the port", func() error { return contains(b.Host.Run("ss", "-ltn"), ":8080") })
@@ -195,8 +192,7 @@ func TestFailingHosts(t *testing.T) {
 func TestGrowAndShrink(t *testing.T) {
 	harness.Nightly(t)
 	s := newSite(t, "a", "b", "c", "d")
-	s.laptop.Write("options.yaml", "label: [site=lab]", 0o600)
-	s.has(s.pytasks("up", "ann@a", "--options", "options.yaml"), "There is one voting node.")
+	s.has(s.pytasks("up", "ann@a"), "There is one voting node.")
 	s.compute()
 	s.laptop.Run("pytasks", "secret", "rotate")
 	before := s.processes("a")
@@ -205,35 +201,33 @@ func TestGrowAndShrink(t *testing.T) {
 		t.Error("adding hosts has restarted node a")
 	}
 
-	// A second laptop needs only one host, and the first one learns what it has added.
-	second := s.newLaptop("second")
-	s.hosts["d"].Write(".pytasks/default-d/options.yaml", "label: [gpu=yes]", 0o600)
-	s.has(second.Run("pytasks", "up", "ann@b", "ann@d"), "starting node d")
-	s.has(second.Run("python3", "sim.py"), "506\n")
-	s.lacks(s.pytasks("up"), "starting")
-	if first, other := s.remembered(s.laptop), s.remembered(second); len(first.Nodes) != 4 || first.Key == other.Key {
-		t.Errorf("the first laptop knows %v, want four nodes, and a key of its own", first.Nodes)
-	}
-	view := s.status()
-	for node, want := range map[string]map[string]string{"c": {"site": "lab"}, "d": {"gpu": "yes"}} {
-		if got := view.Member(node).Labels; !maps.Equal(got, want) {
-			t.Errorf("node %s has the labels %v, want %v", node, got, want)
-		}
-	}
-
-	s.has(s.pytasks("down", "ann@a"), "keeping the old data")
-	s.wantNodes("b c d")
-	s.has(s.pytasks("up", "ann@a"), "starting node a")
-
-	s.hosts["d"].Host.SwitchOff()
-	s.has(s.refused("up", "-o", "ConnectTimeout=5"), "is up", "ann@d: ssh: connect", "pytasks down ann@d")
-	s.has(s.pytasks("down", "d"), "its files remain")
+	// A host that does not start stays out.
+	s.hosts["d"].Write(".pytasks/default-d/options.yaml", "{tls-ca: /none, tls-cert: /none, tls-key: /none}", 0o600)
+	s.has(s.refused("up", "ann@d"), "ann@d: the node did not start")
 	s.wantNodes("a b c")
-	s.hosts["d"].Host.Plug()
-	s.hosts["d"].Serve()
-	s.has(s.refused("up", "ann@d"), "was taken out")
-	s.pytasks("down", "ann@d", "--delete-data")
-	s.wantUntouched("d")
+
+	// Only the node whose options have changed restarts.
+	s.hosts["c"].Write(".pytasks/default-c/options.yaml", "label: [gpu=yes]", 0o600)
+	s.lacks(s.pytasks("up"), "node a at", "node b at", "ann@d")
+	if got := s.status().Member("c").Labels; got["gpu"] != "yes" {
+		t.Errorf("node c has the labels %v, want gpu=yes", got)
+	}
+
+	second := s.newLaptop("second")
+	s.lacks(second.Run("pytasks", "up", "ann@a", "ann@b", "ann@c"), "starting")
+	s.has(second.Run("python3", "sim.py"), "506\n")
+	if s.remembered(s.laptop).Key == s.remembered(second).Key {
+		t.Error("both laptops have the same key")
+	}
+
+	// d replaces a machine that is gone.
+	s.hosts["a"].Host.SwitchOff()
+	s.hosts["d"].Run("rm", ".pytasks/default-d/options.yaml")
+	s.has(s.refused("up", "-o", "ConnectTimeout=5", "ann@d"), "ann@a: ssh: connect", "pytasks down ann@a")
+	s.has(s.refused("down", "-o", "ConnectTimeout=5", "ann@a"), "now leaves out ann@a")
+	s.pytasks("node", "rm", "a")
+	s.has(s.pytasks("up", "ann@d"), "Any one node can fail.")
+	s.wantNodes("b c d")
 	s.has(s.laptop.Run("pytasks", "task", "ls"), "sim.main.square")
 }
 
@@ -271,9 +265,6 @@ func TestRepairs(t *testing.T) {
 	}
 	s.has(s.pytasks("up"), "starting node b", "Any one node can fail.")
 	s.wantNodes("a b c")
-	if s.read(s.file("a", "secret")) != s.read(s.file("b", "secret")) {
-		t.Error("node a still has the old secret in its file")
-	}
 
 	key := s.remembered(s.laptop).Key
 	s.pytasks("apikey", "rm", regexp.MustCompile(`laptop-\w+`).FindString(s.pytasks("apikey", "ls")))
@@ -286,13 +277,16 @@ func TestRepairs(t *testing.T) {
 
 	// A node that does not start gets its program and options back, and the others keep running.
 	version := s.writeNewer()
-	s.laptop.Write("options.yaml", "{tls-ca: /none, tls-cert: /none, tls-key: /none}", 0o600)
-	out := s.refused("up", "--binary", "newer", "--options", "options.yaml")
+	for name, host := range s.hosts {
+		host.Write(".pytasks/default-"+name+"/options.yaml", "{tls-ca: /none, tls-cert: /none, tls-key: /none}", 0o600)
+	}
+	out := s.refused("up", "--binary", "newer")
 	s.has(out, "the node did not start", "going back")
 	if got := strings.Count(out, "changing node"); got != 1 {
 		t.Errorf("%d nodes were changed, want 1", got)
 	}
-	s.lacks(s.pytasks("up")+s.laptop.Run("pytasks", "node", "ls", "--json"), "copying", "starting", version)
+	s.wantNodes("a b c")
+	s.lacks(s.laptop.Run("pytasks", "node", "ls", "--json"), version)
 	s.compute()
 }
 
