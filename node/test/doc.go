@@ -18,6 +18,7 @@
 //	exec       pytasks exec, also beside GNU parallel
 //	nodes      joining, leaving, draining, labels, starting, stopping, reloading
 //	light      nodes without the log, and temporary nodes that are killed; also behind NAT
+//	invited    what an invited node can do, what it cannot, and what it learns
 //	addresses  nodes on the hosts of package lan, which find, change or block their addresses; needs root
 //	checkpoints  tasks that continue after kills, drains and restarts
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery

@@ -134,10 +134,6 @@ func isRemote(p peer) bool { return cluster.FindRoute([]string{p.addr.String()})
 // use it up.
 func (d *doctor) checkInvitation(ctx context.Context) {
 	i := d.Node.Invitation
-	if i.Expires.IsZero() { // it is from the data directory
-		d.say("join", OK, "", "this node has joined with an invitation, and knows its cluster")
-		return
-	}
 	addrs := strings.Join(i.Addrs, ", ")
 	ctx, cancel := context.WithTimeout(ctx, 2*networkTimeout)
 	defer cancel()
