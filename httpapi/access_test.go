@@ -23,7 +23,7 @@ import (
 func TestRoutePermissions(t *testing.T) {
 	open := []string{"GET /", "GET /ping", "GET /livez", "GET /readyz", "GET /token", "POST /token", "GET /.well-known/jwks.json",
 		"GET /docs", "GET /docs/:file", "GET /ui/:version/*file", "GET /openapi.json", "GET /swagger.json", "GET /simple/", "GET /simple/pytasks/",
-		"GET /simple/pytasks/:file", "GET /token/code", "GET /authority", "POST /logins/redeem"}
+		"GET /simple/pytasks/:file", "GET /token/code", "GET /authority", "POST /apikeys/redeem"}
 	needs := append([]string{string(rest.Public), string(rest.Anyone), string(rest.TokenOrSubmit), string(rest.AnyToken), string(rest.TokenOrRead)}, auth.Scopes()...)
 	for _, r := range apitest.New().Routes() {
 		name := r.Method + " " + r.Pattern

@@ -124,6 +124,13 @@ type NewAPIKey struct {
 	AllowedTasks []string        `json:"allowed_tasks,omitempty"`
 	ReadOnly     bool            `json:"read_only,omitempty" doc:"The key changes nothing, and cannot even cancel. Without scopes, it reads the tasks that its user may read now."`
 	Expires      json.RawMessage `json:"expires,omitempty" doc:"How long the key works: seconds, or with a unit (90d). The default is until it is revoked."`
+	Invitation   bool            `json:"invitation,omitempty" doc:"The key does not work as a token, but can be exchanged once at POST /apikeys/redeem. It needs expires."`
+}
+
+// RedeemedInvitation is the body of POST /apikeys/redeem.
+type RedeemedInvitation struct {
+	Key  string `json:"key" required:"true" doc:"From POST /apikeys with invitation."`
+	Name string `json:"name" required:"true" doc:"Of the new API key."`
 }
 
 // APIKey is what the API shows of an API key.

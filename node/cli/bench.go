@@ -92,7 +92,6 @@ With --local, the command first starts a cluster on this machine. Its data is de
 			return err
 		}
 		o.TLS, o.Proxy, o.Tokens = api.TLS, api.Proxy, map[string]string{}
-		o.DialTLS = api.Transport().DialTLSContext
 		for _, addr := range o.Addrs {
 			o.Tokens[addr] = api.TokenFor(cmd.Context(), addr)
 		}

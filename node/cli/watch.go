@@ -141,7 +141,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 	cmd.RunE = c.withID(findTask, func(ctx context.Context, api *client.Client, id string) error {
 		b := c.progressBar("waiting for the task")
 		defer b.Close()
-		b.PrintIfSlow("See " + c.pageHint(api.TaskPage(id)))
+		b.PrintIfSlow("See " + api.TaskPage(id))
 		c.readExact(api)
 		states, log := c.out, io.Writer(nil)
 		switch {
@@ -239,7 +239,7 @@ func progressOf(t *client.Task) (fraction float64, what string) {
 func (c *cli) await(ctx context.Context, api *client.Client, id string, logs bool) (*client.Task, error) {
 	b := c.progressBar("waiting for the task")
 	defer b.Close()
-	b.PrintIfSlow("See " + c.pageHint(api.TaskPage(id)))
+	b.PrintIfSlow("See " + api.TaskPage(id))
 	if b == nil && !logs {
 		return api.Await(ctx, id)
 	}

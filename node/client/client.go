@@ -53,7 +53,6 @@ type Client struct {
 	logins      map[string]*url.Userinfo // for proxies: the users and passwords in Options.Addrs, by base URL
 	cluster     *remembered.Cluster      // nil if the nodes are not those of a remembered cluster
 	dialer      *remembered.Dialer       // for cluster
-	isDev       bool                     // `pytasks dev` takes the place of a remembered cluster
 	isSettled   atomic.Bool              // the preferred node of cluster has answered since the last failure
 	hasWarned   atomic.Bool              // OnClearText was called
 }
@@ -64,8 +63,6 @@ type Options struct {
 	// PYTASKS_ADDR, with PYTASKS_TOKEN; or the current cluster of `pytasks up` or `pytasks login`; or DefaultAddr. While
 	// `pytasks dev` runs, its node takes the place of the current cluster.
 	Addrs []string
-	// Cluster is the name of a remembered cluster to use instead of Addrs and PYTASKS_ADDR.
-	Cluster string
 	// CA is a file with the CA certificates for HTTPS. Default: those of the system.
 	CA string
 	// Token is sent to all nodes. If empty, a remembered cluster gets its own key. For other nodes, the client
@@ -86,15 +83,11 @@ func New(o Options) (*Client, error) {
 	if o.Getenv == nil {
 		o.Getenv = os.Getenv
 	}
-	cluster, isDev, err := o.choose()
+	cluster, err := o.choose()
 	if err != nil {
 		return nil, err
 	}
-	c, err := newClient(o, cluster)
-	if err == nil {
-		c.isDev = isDev
-	}
-	return c, err
+	return newClient(o, cluster)
 }
 
 // newClient returns a client for o.Addrs. cluster is the remembered cluster that has them, or nil.

@@ -29,7 +29,7 @@ func (e *UnreachableError) Error() string {
 	hint := "is a node running there? Start one with `pytasks dev`, " +
 		"or pass the address of another one with --addr or PYTASKS_ADDR"
 	if named, ok := errors.AsType[*clusterError](e.Err); ok {
-		return named.describe()
+		return fmt.Sprintf("cannot reach the cluster %s (%v): %s", named.name, named, named.advice)
 	}
 	if advice := connectionAdvice(e.Err); advice != "" {
 		hint = advice
@@ -178,7 +178,7 @@ func connectionAdvice(err error) string {
 	case isInvalid && invalid.Reason == x509.Expired:
 		return "renew its certificate, or correct the clock of this machine"
 	case errors.As(err, new(*tls.CertificateVerificationError)), errors.As(err, new(x509.UnknownAuthorityError)):
-		return "pass the CA certificate of the cluster with --ca, or " + howToLogIn
+		return "pass the CA certificate of the cluster with --ca"
 	case strings.Contains(err.Error(), "remote error: tls:"):
 		return "it has no certificate yet, or is an invited node; try again, or use another node"
 	case !errors.As(err, new(*proxyError)):

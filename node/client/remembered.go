@@ -17,37 +17,25 @@ import (
 	"pytasks/taskpacks/textfile"
 )
 
-const howToLogIn = "log in with a line from `pytasks user invite`"
+const howToLogIn = "run `pytasks up` again, or log in with a line from `pytasks user invite`"
 
-// choose fills in the addresses, and returns the remembered cluster that has them, if any.
-func (o *Options) choose() (cluster *remembered.Cluster, isDev bool, err error) {
-	if o.Cluster != "" && len(o.Addrs) > 0 {
-		return nil, false, errors.New("choose a cluster either by its name or by its addresses")
-	}
-	if o.Cluster == "" && len(o.Addrs) == 0 {
-		o.Addrs = strings.Fields(strings.ReplaceAll(textfile.Trim(o.Getenv("PYTASKS_ADDR")), ",", " "))
-		if o.Token == "" && len(o.Addrs) > 0 {
-			o.Token = textfile.Trim(o.Getenv("PYTASKS_TOKEN"))
-		}
-	}
+// choose fills in missing addresses, and returns the remembered cluster if they come from one.
+func (o *Options) choose() (*remembered.Cluster, error) {
 	if len(o.Addrs) > 0 {
-		urls := slices.Clone(o.Addrs)
-		for i := range urls {
-			urls[i], _ = BaseURL(urls[i]) // newClient returns the error
-		}
-		if o.CA != "" || !strings.HasPrefix(urls[0], "https://") {
-			return nil, false, nil
-		}
-		return remembered.Owner(o.Getenv, urls), false, nil
+		return nil, nil
+	}
+	if o.Addrs = strings.Fields(strings.ReplaceAll(textfile.Trim(o.Getenv("PYTASKS_ADDR")), ",", " ")); len(o.Addrs) > 0 {
+		o.Token = cmp.Or(o.Token, textfile.Trim(o.Getenv("PYTASKS_TOKEN")))
+		return nil, nil
 	}
 	tokenDir := LocalTokenDir(o.Getenv)
-	cluster, dev, err := remembered.Choose(o.Getenv, o.Cluster, tokenDir)
+	cluster, dev, err := remembered.Choose(o.Getenv, tokenDir)
 	if cluster != nil {
 		o.Addrs = cluster.URLs()
 	} else if dev != "" {
 		o.Addrs, o.TokenDir = []string{dev}, tokenDir
 	}
-	return cluster, dev != "", err
+	return cluster, err
 }
 
 // ForCluster returns a client for a cluster that need not be saved yet. getenv is as in Options.
@@ -57,9 +45,6 @@ func ForCluster(cluster *remembered.Cluster, getenv func(string) string) (*Clien
 
 // Remembered returns the remembered cluster that the client uses, or nil.
 func (c *Client) Remembered() *remembered.Cluster { return c.cluster }
-
-// UsesDev reports whether the client uses the node of `pytasks dev` in place of the current cluster.
-func (c *Client) UsesDev() bool { return c.isDev }
 
 // Node returns a client for one node of a remembered cluster, which shares this client's key and connections.
 func (c *Client) Node(url string) (*Client, error) {
@@ -71,9 +56,6 @@ func (c *Client) Node(url string) (*Client, error) {
 		dialer: c.dialer, credentials: credentials{token: c.credentials.token},
 	}, nil
 }
-
-// Transport returns a new transport that reaches the nodes as this client does. It adds no token.
-func (c *Client) Transport() *http.Transport { return c.http.Transport.(*http.Transport).Clone() }
 
 // Close closes idle connections, and ends SSH tunnels. These also end with the program.
 func (c *Client) Close() {
@@ -100,35 +82,24 @@ func (c *Client) settle(ctx context.Context) error {
 }
 
 func (c *Client) unreachable(err error) error {
-	if err = c.proxy.explain(err, c.Addrs); c.cluster != nil {
-		err = &clusterError{err, c.cluster.Name}
+	unreachable := &UnreachableError{Addrs: c.Addrs, Err: c.proxy.explain(err, c.Addrs)}
+	if c.cluster != nil {
+		advice := "check that its machines run; `pytasks up` starts its nodes again"
+		if errors.As(err, new(x509.UnknownAuthorityError)) {
+			advice = "another cluster has this address, or the authority was replaced; " + howToLogIn
+		}
+		unreachable.Err = &clusterError{unreachable.Err, c.cluster.Name, advice}
 	}
-	return &UnreachableError{c.Addrs, err}
+	return unreachable
 }
 
 // clusterError is the error of a connection to a remembered cluster.
 type clusterError struct {
 	error
-	name string
+	name, advice string
 }
 
 func (e *clusterError) Unwrap() error { return e.error }
-
-func (e *clusterError) describe() string {
-	advice := "check that its machines run; `pytasks up` starts its nodes again"
-	invalid, isInvalid := errors.AsType[x509.CertificateInvalidError](e)
-	if errors.As(e, new(x509.UnknownAuthorityError)) || errors.As(e, new(x509.HostnameError)) {
-		advice = "another cluster has this address, or the authority was replaced; run `pytasks up` again, or " + howToLogIn
-	} else if isInvalid && invalid.Reason == x509.Expired {
-		advice = "correct the clock of this machine or of the node"
-	} else if errors.As(e, new(*proxyError)) {
-		advice = connectionAdvice(e.error)
-	} else if ssh, ok := errors.AsType[*remembered.SSHError](e); ok {
-		advice = "check that `ssh " + ssh.Destination + "` works without a question, and that the nodes run"
-	}
-	return fmt.Sprintf("cannot reach the cluster %s (%s): %s. To use another cluster, see `pytasks cluster ls`",
-		e.name, strings.TrimPrefix(e.error.Error(), "dial: "), advice)
-}
 
 // advise replaces the advice of a node with what fits this client.
 func (c *Client) advise(refused *APIError, r request) *APIError {
@@ -137,15 +108,13 @@ func (c *Client) advise(refused *APIError, r request) *APIError {
 		refused.Message = refused.Addr + " refuses tokens and passwords in clear text: " + howToUseTLS(refused.Addr)
 	case refused.Status == http.StatusUnauthorized && c.cluster != nil && r.user == "" && r.token == "" &&
 		c.cluster.Key != "" && c.credentials.token == c.cluster.Key:
-		refused.Message = "the cluster " + c.cluster.Name + " no longer accepts the key of this machine; " +
-			"run `pytasks up` again, or " + howToLogIn
+		refused.Message = "the cluster " + c.cluster.Name + " no longer accepts the key of this machine; " + howToLogIn
 	}
 	return refused
 }
 
 func howToUseTLS(base string) string {
-	return fmt.Sprintf("use https://%s with --ca (`pytasks authority show` prints it), or %s",
-		strings.TrimPrefix(base, "http://"), howToLogIn)
+	return "use https://" + strings.TrimPrefix(base, "http://") + " with --ca (`pytasks authority show` prints the file)"
 }
 
 // watchClearText makes a request call OnClearText. Only the connection shows whether the node is on this machine.

@@ -129,15 +129,8 @@ func (c *Client) RevokeAPIKeyWithReport(
 	return call[wire.RevokedAPIKey](ctx, c, request{method: http.MethodDelete, path: path})
 }
 
-// InviteUser returns a code that RedeemLogin exchanges for an API key of a user. expires is a length of time.
-func (c *Client) InviteUser(ctx context.Context, user, expires string) (*wire.LoginCode, error) {
-	body := wire.LoginInvitation{User: user, Expires: expires}
-	r := request{method: http.MethodPost, path: "/logins", json: body, idempotent: true}
-	return withoutRaw(call[wire.LoginCode](ctx, c, r))
-}
-
-// RedeemLogin exchanges a code from InviteUser for an API key with a name. That works once.
-func (c *Client) RedeemLogin(ctx context.Context, code, name string) (*wire.APIKey, error) {
-	r := request{method: http.MethodPost, path: "/logins/redeem", json: wire.LoginRedemption{Code: code, Name: name}}
-	return withoutRaw(call[wire.APIKey](ctx, c, r))
+// RedeemAPIKey exchanges a key that was added as an invitation for one with a name. That works once.
+func (c *Client) RedeemAPIKey(ctx context.Context, invitation, name string) (*wire.APIKey, error) {
+	body := wire.RedeemedInvitation{Key: invitation, Name: name}
+	return withoutRaw(call[wire.APIKey](ctx, c, request{method: http.MethodPost, path: "/apikeys/redeem", json: body}))
 }

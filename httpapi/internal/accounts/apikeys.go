@@ -2,6 +2,7 @@ package accounts
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"fmt"
 	"slices"
 	"strings"
@@ -17,7 +18,7 @@ import (
 )
 
 func (a *API) apiKeyRoutes() []rest.Route {
-	return append([]rest.Route{
+	return []rest.Route{
 		{
 			Method: "GET", Pattern: "/apikeys", Needs: rest.AnyToken, Handle: a.apiKeys, CatchUp: true,
 			ID: "listAPIKeys", Summary: "List API keys",
@@ -37,7 +38,12 @@ func (a *API) apiKeyRoutes() []rest.Route {
 				"For another user's key, you need the `users:write` scope.",
 			Answer: wire.RevokedAPIKey{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
 		},
-	}, a.invitationRoutes()...)
+		{
+			Method: "POST", Pattern: "/apikeys/redeem", Needs: rest.Public, Handle: a.redeemInvitation,
+			ID: "redeemAPIKey", Summary: "Exchange an invitation for an API key with the same rights, once",
+			Body: wire.RedeemedInvitation{}, Answer: wire.APIKey{}, Errors: rest.Codes(changeErrors, wire.CodeCredentials),
+		},
+	}
 }
 
 func viewAPIKey(user string, k *fsm.ApiKey) wire.APIKey {
@@ -97,15 +103,71 @@ func (a *API) addAPIKey(c *rest.Call) (any, error) {
 	if p != nil {
 		return nil, p
 	}
+	return a.issueKey(c, u, key, request.Invitation)
+}
+
+// issueKey gives a key its text and its hash, and stores it.
+func (a *API) issueKey(c *rest.Call, u *fsm.User, key *fsm.ApiKey, isInvitation bool) (any, error) {
 	var text string
-	text, key.Hash = auth.NewAPIKey(u.Name)
-	if _, err := c.Server.Do(c.WithActor(ctx), addKey(u.Name, key)); err != nil {
+	if text, key.Hash = auth.NewAPIKey(u.Name); isInvitation {
+		key.Hash = invitationHash(key.Hash)
+	}
+	add := &fsm.Command_ApiKeyAdd{ApiKeyAdd: &fsm.ApiKeyAdd{User: u.Name, Key: key}}
+	if _, err := c.Server.Do(c.WithActor(c.Context()), &fsm.Command{Kind: add}); err != nil {
 		return nil, problem.OfChange(err, "If GET /apikeys lists the key, revoke it. Then try again.")
 	}
 	view := viewAPIKey(u.Name, cmp.Or(a.Users.User(u.Name).KeyWithHash(key.Hash), key))
 	view.Key = text
 	c.Header()["Cache-Control"] = []string{"no-store"}
 	return view, nil
+}
+
+// invitationHash hashes the hash of a key again. So an invitation expires, and can be listed and revoked, like any key.
+// But it does not work as a token, and no real key can be exchanged for another one.
+func invitationHash(keyHash []byte) []byte {
+	sum := sha256.Sum256(keyHash)
+	return sum[:]
+}
+
+// redeemInvitation is POST /apikeys/redeem. It revokes the invitation first: of several requests, only one can do that.
+func (a *API) redeemInvitation(c *rest.Call) (any, error) {
+	var request wire.RedeemedInvitation
+	if err := c.ReadStruct(&request); err != nil {
+		return nil, err
+	}
+	spent := problem.New(wire.CodeCredentials, "This invitation was already used, was revoked, or has expired. "+
+		"Ask for a new one: `pytasks user invite NAME --again`.")
+	user, hash, ok := auth.ParseAPIKey(request.Key)
+	if !ok || !fsm.ValidUserName(user) {
+		return nil, spent
+	}
+	u, err := a.Users.Find(c.Context(), user)
+	if err != nil {
+		return nil, err
+	}
+	old := u.KeyWithHash(invitationHash(hash))
+	if old == nil || c.Server.Now().UnixMilli() >= old.ExpiresMs {
+		return nil, spent
+	}
+	wanted := newAPIKey{
+		Name: request.Name, Scopes: rest.NotNil(old.Scopes), AllowedTasks: old.AllowedTasks, ReadOnly: old.ReadOnly,
+	}
+	key, p := wanted.record(u, c.Server.Now())
+	if p != nil {
+		return nil, p
+	}
+	c.Caller = &auth.Principal{Sub: u.Name} // for the audit log
+	if _, err := c.Server.Do(c.WithActor(c.Context()), revokeKey(u.Name, old)); problem.CodeOf(err) == wire.CodeNotFound {
+		return nil, spent
+	} else if err != nil {
+		return nil, problem.OfChange(err, "Try again.")
+	}
+	return a.issueKey(c, u, key, false)
+}
+
+func revokeKey(user string, key *fsm.ApiKey) *fsm.Command {
+	revoke := &fsm.ApiKeyRevoke{User: user, Name: key.Name, Hash: key.Hash}
+	return &fsm.Command{Kind: &fsm.Command_ApiKeyRevoke{ApiKeyRevoke: revoke}}
 }
 
 // record checks the request, and returns the key that it describes, without a hash.
@@ -129,7 +191,7 @@ func (n *newAPIKey) record(u *fsm.User, now time.Time) (*fsm.ApiKey, *problem.Pr
 	if err := cmp.Or(auth.CheckScopes(key.Scopes), auth.CheckAllowed(key.AllowedTasks)); err != nil {
 		return invalid(err.Error())
 	}
-	if jsonbuf.IsSet(n.Expires) {
+	if jsonbuf.IsSet(n.Expires) || n.Invitation {
 		lifetime, ok := rest.ParseDuration(strings.Trim(string(n.Expires), `"`))
 		if !ok || lifetime <= 0 {
 			return invalid("expires must be a length of time, such as 90d")

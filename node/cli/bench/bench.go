@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"net"
 	"net/http"
 	"net/url"
 	"slices"
@@ -35,13 +34,11 @@ const (
 
 // Options are the flags of `pytasks bench`.
 type Options struct {
-	Addrs  []string          // base URLs; the connections are spread over them
-	Tokens map[string]string // by base URL; "" if the node needs none
-	TLS    *tls.Config
-	Proxy  func(*http.Request) (*url.URL, error) // as in http.Transport; nil means none
-	// DialTLS is http.Transport.DialTLSContext.
-	DialTLS     func(ctx context.Context, network, addr string) (net.Conn, error)
-	Tasks       int // how many tasks to submit, or to read with Get
+	Addrs       []string          // base URLs; the connections are spread over them
+	Tokens      map[string]string // by base URL; "" if the node needs none
+	TLS         *tls.Config
+	Proxy       func(*http.Request) (*url.URL, error) // as in http.Transport; nil means none
+	Tasks       int                                   // how many tasks to submit, or to read with Get
 	Connections int
 	Batch       int    // tasks per request
 	Wait        bool   // each request waits for the result of its task
@@ -453,7 +450,7 @@ func newWorker(l *Load, number int) *worker {
 	w := &worker{
 		load: l, number: number, transport: client.NewTransport(1, l.TLS), at: number % len(l.Addrs), path: "/task",
 	}
-	w.transport.MaxConnsPerHost, w.transport.Proxy, w.transport.DialTLSContext = 1, l.Proxy, l.DialTLS
+	w.transport.MaxConnsPerHost, w.transport.Proxy = 1, l.Proxy
 	switch {
 	case l.Batch > 1:
 		w.path = "/tasks/batch"

@@ -68,14 +68,14 @@ func (d *Dialer) routes(urls []string) []route {
 	var proven, direct, others []route
 	for _, url := range urls {
 		direct = append(direct, route{Node{URL: url}, directHeadStart / time.Duration(len(urls))})
-		// A node that has joined later is probably in the network of the first one.
-		known := max(0, slices.IndexFunc(d.cluster.Nodes, func(n Node) bool { return n.URL == url }))
-		switch r := (route{Node{url, d.cluster.Nodes[known].SSH}, sshHeadStart}); {
-		case r.SSH == "" || !validURL.MatchString(url):
-		case d.needsSSH[url]:
-			proven = append(proven, r)
+	}
+	for _, n := range d.cluster.Nodes {
+		switch {
+		case n.SSH == "" || !slices.Contains(urls, n.URL):
+		case d.needsSSH[n.URL]:
+			proven = append(proven, route{n, sshHeadStart})
 		default:
-			others = append(others, r)
+			others = append(others, route{n, sshHeadStart})
 		}
 	}
 	return slices.Concat(proven, direct, others)
@@ -122,7 +122,7 @@ func (d *Dialer) First(ctx context.Context, urls []string) (net.Conn, string, er
 			case o.SSH == "":
 				directErr = cmp.Or(directErr, o.err)
 			case sshErr == nil:
-				sshErr = &SSHError{o.SSH, o.err}
+				sshErr = fmt.Errorf("through `ssh %s`, which must work without a question: %w", o.SSH, o.err)
 			}
 		}
 	}
@@ -131,18 +131,6 @@ func (d *Dialer) First(ctx context.Context, urls []string) (net.Conn, string, er
 	}
 	return nil, "", &net.OpError{Op: "dial", Err: directErr} // says that no request was sent
 }
-
-// SSHError means that a node could not be reached through SSH.
-type SSHError struct {
-	Destination string
-	Err         error
-}
-
-// Error has the last message of ssh.
-func (e *SSHError) Error() string { return fmt.Sprintf("through ssh %s: %v", e.Destination, e.Err) }
-
-// Unwrap returns the cause.
-func (e *SSHError) Unwrap() error { return e.Err }
 
 // connect includes the handshake, because in another network a different machine may have the node's address.
 func (d *Dialer) connect(ctx context.Context, n Node) (net.Conn, error) {
@@ -240,10 +228,7 @@ func (d *Dialer) tunnelTo(n Node) (*tunnel, error) {
 	if err != nil {
 		return nil, err
 	}
-	target := strings.TrimPrefix(n.URL, "https://")
-	if slices.Contains(d.cluster.Nodes, n) { // its own machine, so this works even if the address has changed
-		target = "127.0.0.1" + target[strings.LastIndexByte(target, ':'):]
-	}
+	target := "127.0.0.1" + n.URL[strings.LastIndexByte(n.URL, ':'):] // works even if the node's address has changed
 	t := &tunnel{socket: dir + "/api", ended: make(chan struct{})}
 	shell := exec.Command("/bin/sh", slices.Concat([]string{"-c", tunnelScript, "sh", dir}, d.cluster.SSHOptions, []string{
 		"-NT", "-oBatchMode=yes", "-oControlMaster=no", "-oClearAllForwardings=no", "-oExitOnForwardFailure=no",

@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"syscall"
 
@@ -228,11 +227,11 @@ func (s Store) write(path string, text []byte) error {
 	return os.Rename(file.Name(), path)
 }
 
-// Choose returns the cluster for a client without an address, or nil. name, or else Variable, replaces the current
+// Choose returns the cluster for a client without an address, or nil. Variable replaces the current
 // cluster. So does a running `pytasks dev`, whose URL is then returned instead. tokenDir is where that node is announced.
-func Choose(getenv func(string) string, name, tokenDir string) (c *Cluster, devURL string, err error) {
-	s := StoreOf(getenv)
-	if name = cmp.Or(name, strings.TrimSpace(getenv(Variable))); name == "" {
+func Choose(getenv func(string) string, tokenDir string) (c *Cluster, devURL string, err error) {
+	s, name := StoreOf(getenv), strings.TrimSpace(getenv(Variable))
+	if name == "" {
 		if name = s.CurrentName(); name != None {
 			devURL = runningDev(tokenDir)
 		}
@@ -242,19 +241,6 @@ func Choose(getenv func(string) string, name, tokenDir string) (c *Cluster, devU
 	}
 	c, err = s.Load(name)
 	return c, "", err
-}
-
-// Owner returns the cluster that has all of these URLs, or nil. In different networks, several may have them; then the
-// chosen one counts.
-func Owner(getenv func(string) string, urls []string) *Cluster {
-	s := StoreOf(getenv)
-	for _, name := range append([]string{strings.TrimSpace(getenv(Variable)), s.CurrentName()}, s.Names()...) {
-		c, err := s.Load(name)
-		if err == nil && !slices.ContainsFunc(urls, func(url string) bool { return !slices.Contains(c.URLs(), url) }) {
-			return c
-		}
-	}
-	return nil
 }
 
 // AnnounceDev makes the clients of this user prefer a node to their current cluster, until stop is called. The file is

@@ -38,7 +38,7 @@ func TestChoose(t *testing.T) {
 	want := func(variable, want string) {
 		t.Helper()
 		env[Variable] = variable
-		c, got, err := Choose(getenv, "", tokenDir)
+		c, got, err := Choose(getenv, tokenDir)
 		if must(err); c != nil {
 			got = c.Name
 		}
@@ -54,12 +54,6 @@ func TestChoose(t *testing.T) {
 	want("a", "a")
 	want(None, "")
 	want("", "b")
-	if c := Owner(getenv, []string{"https://192.0.2.1:1"}); c == nil || c.Name != "b" {
-		t.Errorf("got the owner %v, want the current cluster", c)
-	}
-	if c := Owner(getenv, []string{"https://192.0.2.1:1", "https://192.0.2.2:1"}); c != nil {
-		t.Errorf("got the owner %v for a foreign address, want none", c)
-	}
 	stop, err := AnnounceDev(tokenDir, "http://dev")
 	must(err)
 	want("", "http://dev")
@@ -68,7 +62,7 @@ func TestChoose(t *testing.T) {
 	want("", "b")
 
 	must(os.WriteFile(store.Path("b"), []byte("{"), 0o600))
-	if _, _, err := Choose(getenv, "", tokenDir); err == nil || !strings.Contains(err.Error(), "cluster forget b") {
+	if _, _, err := Choose(getenv, tokenDir); err == nil || !strings.Contains(err.Error(), "cluster forget b") {
 		t.Errorf("a damaged file: got %v, want advice", err)
 	}
 	must(store.Forget("b"))

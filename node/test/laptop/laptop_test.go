@@ -11,13 +11,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"strings"
 	"sync"
 	"syscall"
 	"testing"
 	"time"
 
+	"pytasks/httpapi/wire"
 	"pytasks/node/client"
 	"pytasks/node/internal/remembered"
 	"pytasks/node/test/harness"
@@ -82,6 +82,16 @@ func (c computer) start(script string) (line string, cmd *exec.Cmd) {
 	return strings.TrimSpace(line), cmd
 }
 
+// remember does what `pytasks up` does for a node at a host:port.
+func (c computer) remember(name, addr, authority, key string) {
+	c.t.Helper()
+	text, _ := json.Marshal(remembered.Cluster{
+		Authority: authority, User: "admin", Key: strings.TrimSpace(key), Nodes: []remembered.Node{{URL: "https://" + addr}},
+	})
+	c.run(true, fmt.Sprintf("d=.config/pytasks/clusters; mkdir -p $d; printf %%s '%s' > $d/%s.json; pytasks cluster use %[2]s",
+		text, name))
+}
+
 // edit changes the current cluster.
 func (c computer) edit(change func(*remembered.Cluster)) {
 	c.t.Helper()
@@ -123,22 +133,28 @@ func TestLogin(t *testing.T) {
 	harness.Eventually(t, time.Minute, "the authority", func() error {
 		return exec.Command(harness.Program(t), "authority", "show", "--addr", node.URL).Run()
 	})
-	invite := func(args ...string) string {
-		args = append([]string{"user", "invite", "--addr", node.URL}, args...)
-		return regexp.MustCompile(`pytasks login ptl1_\S+`).FindString(node.CLI(args...))
+	admin := newComputer(t)
+	admin.remember(node.Name, strings.TrimPrefix(node.URL, "http://"),
+		node.CLI("authority", "show", "--addr", node.URL), node.CLI("apikey", "add", "pc", "--for", "admin", "--addr", node.URL))
+	invite := func(args string) string {
+		line, _ := admin.run(true, "pytasks user invite "+args)
+		return line
 	}
 	bob, other := newComputer(t), newComputer(t)
 	line, using := invite("bob"), "sing the cluster "+node.Name
 	bob.run(false, line[:len(line)-40], "incomplete or damaged")
 	bob.run(true, line)
 	other.run(false, line, "already used")
-	other.prints("pytasks cluster ls --json | tr -d ' \n'", `{"clusters":[]}`)
+	admin.run(false, "pytasks user invite bob", "--again")
+	bob.prints("pytasks cluster ls | grep -c 'yes *bob'", "1")
 	bob.prints("ls -l .config/pytasks/clusters/*.json | cut -c1-10", "-rw-------")
 	bob.prints("pytasks run test.main.add x=1 y=2 --wait", "3", using)
 	bob.prints("python3 -W error where.py", "on "+node.Name, using)
 	bob.run(false, "pytasks user ls", "users:write")
 	bob.run(false, invite("eve"), "already has a cluster")
-	getenv := func(name string) string { return map[string]string{"HOME": bob.home, "XDG_RUNTIME_DIR": bob.home + "/run"}[name] }
+	getenv := func(name string) string {
+		return map[string]string{"HOME": bob.home, "XDG_RUNTIME_DIR": bob.home + "/run"}[name]
+	}
 	api, err := client.New(client.Options{Getenv: getenv})
 	must(t, err)
 	defer api.Close()
@@ -147,10 +163,9 @@ func TestLogin(t *testing.T) {
 		t.Fatalf("the Go client got %+v and %v, want one lasting key of bob", keys, err)
 	}
 
-	// Only the cluster's own addresses get the key.
+	// An explicit address wins, and does not get the key.
 	const askPython = ` python3 -c 'import pytasks; dir(pytasks.cluster)'`
 	own := "PYTASKS_ADDR=" + api.Addrs[0]
-	bob.run(true, own+" pytasks task ls; "+own+askPython)
 	if api.TokenFor(t.Context(), node.URL) != "" {
 		t.Error("the Go client has the key for an address without TLS")
 	}
@@ -175,7 +190,7 @@ func TestLogin(t *testing.T) {
 	node.CLI("apikey", "rm", keys[0].Name, "--addr", node.URL)
 	bob.run(false, "pytasks task ls", "no longer accepts the key")
 	bob.run(false, "python3 where.py", "no longer accepts the key")
-	bob.run(true, "echo "+invite("bob", "--again")+" | pytasks login -; pytasks task ls")
+	bob.run(true, invite("bob --again")+"; pytasks task ls")
 	node.CLI("authority", "rotate", "--addr", node.URL)
 	harness.Eventually(t, time.Minute, "a new certificate", func() error {
 		if bob.command("sh", "-c", "pytasks task ls").Run() == nil {
@@ -226,26 +241,28 @@ func checkCodes(t *testing.T, node *harness.Process) {
 	}
 	admin, anybody := connect(strings.TrimSpace(node.CLI("token", "--addr", node.URL))), connect("")
 	invite := func(expires string) string {
-		invitation, err := admin.InviteUser(ctx, "eve", expires)
+		key, _, err := admin.AddAPIKey(ctx,
+			wire.NewAPIKey{Name: expires, User: "eve", Invitation: true, Expires: []byte(`"` + expires + `"`)})
 		must(t, err)
-		return invitation.Code
+		return key.Key
 	}
 	refuse := func(what, code string) {
-		if _, err := anybody.RedeemLogin(ctx, code, "pc"); err == nil || !strings.Contains(err.Error(), "already used") {
+		if _, err := anybody.RedeemAPIKey(ctx, code, "pc"); err == nil || !strings.Contains(err.Error(), "already used") {
 			t.Errorf("%s: got %v, want a refusal", what, err)
 		}
 	}
 	refuse("an expired code", invite("1ms"))
-	replaced, code := invite("1h"), invite("1h")
-	refuse("a replaced code", replaced)
+	revoked, code := invite("2h"), invite("1h")
+	must(t, admin.RevokeAPIKey(ctx, "eve", "2h"))
+	refuse("a revoked code", revoked)
 	if _, _, err := connect(code).APIKeys(ctx); err == nil {
 		t.Error("a code works as a token")
 	}
 	keys := make(chan string, 8)
 	var all sync.WaitGroup
-	for range cap(keys) {
+	for i := range cap(keys) {
 		all.Go(func() {
-			if key, err := anybody.RedeemLogin(ctx, code, "pc"); err == nil {
+			if key, err := anybody.RedeemAPIKey(ctx, code, fmt.Sprint("pc", i)); err == nil {
 				keys <- key.Key
 			}
 		})

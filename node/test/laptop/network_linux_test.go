@@ -80,17 +80,18 @@ func TestOtherMachines(t *testing.T) {
 	laptop.run(false, at(strict)+" python3 where.py", "refuses tokens and passwords in clear text. Use https://"+strict)
 
 	// The first node is off, and only SSH reaches the second.
-	line, _ := a.run(true, "pytasks user invite admin --again --addr 127.0.0.1:8001")
-	laptop.run(true, line)
+	authority, _ := a.run(true, "pytasks authority show --addr 127.0.0.1:8001")
+	key, _ = a.run(true, "pytasks apikey add pc --for admin --addr 127.0.0.1:8001")
+	laptop.remember("lab", strict, authority, key)
 	laptop.edit(func(c *remembered.Cluster) {
 		c.Nodes = []remembered.Node{{URL: "https://" + off.IP + ":8001"}, {URL: "https://" + strict, SSH: "nobody@a"}}
 	})
 	laptop.prints(add, "3")
 	laptop.prints(addInPython, "3")
-	line, _ = laptop.run(true, "pytasks user invite bob; pytasks cluster forget lab")
+	line, _ := laptop.run(true, "pytasks user invite bob; pytasks cluster forget lab")
 	server.Host.Shell("nft 'add table inet f; add chain inet f in { type filter hook input priority 0; }; " +
 		"add rule inet f in iifname eth0 tcp dport 8001 drop'")
-	laptop.run(false, line+" --ssh a=-oProxyCommand=true", "not an SSH destination")
+	laptop.run(false, line+" --ssh-user=-oProxyCommand=true", "not an SSH destination")
 	laptop.run(false, line+" --ssh-user nobody", "Permission denied", "The line still works")
 	laptop.run(true, line+" --ssh-user ann")
 	laptop.prints(add, "3", "Using the cluster lab")

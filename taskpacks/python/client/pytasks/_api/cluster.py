@@ -211,11 +211,11 @@ class Cluster(Tasks):
 def find_nodes(address: str, wait: Optional[float]) -> Nodes:
     """Returns the Nodes at some addresses, or else those of the current cluster. A worker never uses the clusters that
     the user of its node has remembered."""
-    addresses, dialer = read_addresses(address or DEFAULT_ADDRESS), None
-    if not hasattr(runtime.runtime, "pack") and (not address or addresses[0].startswith("https:")):
-        from .._transport import remembered
+    if address or hasattr(runtime.runtime, "pack"):
+        return Nodes(read_addresses(address or DEFAULT_ADDRESS), wait)
+    from .._transport.remembered import choose
 
-        addresses, dialer = (addresses, remembered.owner(addresses)) if address else remembered.choose()
+    addresses, dialer = choose()
     return Nodes(addresses, wait, dialer)
 
 

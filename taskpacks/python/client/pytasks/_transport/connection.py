@@ -211,7 +211,7 @@ def error_of(response, address):
         message, detail = "%s refuses tokens and passwords in clear text." % address, how_to_use_tls(address)
     elif response.status == 401 and dialer and response.nodes.token == dialer.key:
         message = "The cluster %s no longer accepts the key of this machine." % dialer.name
-        detail = "Run `pytasks up` again, or %s." % HOW_TO_LOG_IN
+        detail = HOW_TO_LOG_IN
     elif code == "no_such_path" and urlsplit(address).path:
         detail = "Check the path in the address %s." % address
     if detail:
@@ -246,7 +246,7 @@ def explain_tls(address, err):
             return "Set PYTASKS_ADDR to a name that its certificate has, or add this name to the certificate"
         if err.verify_code in (9, 10):  # not valid yet, and expired
             return "Renew its certificate, or correct the clock of this machine"
-        return "Set SSL_CERT_FILE to the file with the CA certificate of the cluster, or " + HOW_TO_LOG_IN
+        return "Set SSL_CERT_FILE to the file with the CA certificate of the cluster"
     if isinstance(err, ssl.SSLError) and getattr(err, "reason", "") == "TLSV1_ALERT_INTERNAL_ERROR":
         return "It has no certificate yet, or is an invited node. Try again, or use another node"
     if isinstance(err, ssl.SSLError) and getattr(err, "reason", "") in ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE"):

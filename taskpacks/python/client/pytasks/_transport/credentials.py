@@ -13,7 +13,7 @@ from .._base.text import clean_variable
 
 DEFAULT_ADDRESS = "http://127.0.0.1:8080"
 CONTEXT = "PYTASKS_CONTEXT"  # the name of a remembered cluster
-HOW_TO_LOG_IN = "log in with a line from `pytasks user invite`"
+HOW_TO_LOG_IN = "Run `pytasks up` again, or log in with a line from `pytasks user invite`."
 OTHER_PROXIES = ("HTTPS_PROXY", "https_proxy", "HTTP_PROXY", "http_proxy", "ALL_PROXY", "all_proxy")
 
 
@@ -66,9 +66,7 @@ def token_folder() -> Optional[str]:
 
 
 def how_to_use_tls(address: str) -> str:
-    return "Use https://%s with SSL_CERT_FILE (`pytasks authority show` prints it), or %s." % (
-        address.partition("://")[2], HOW_TO_LOG_IN,
-    )
+    return "Use https://%s with SSL_CERT_FILE (`pytasks authority show` prints the file)." % address.partition("://")[2]
 
 
 class Proxy(NamedTuple):

@@ -36,18 +36,6 @@ SSH_OPTIONS = (
 )
 
 
-class NoRoute(ConnectionRefusedError):
-    """No way to a node has worked, so nothing was sent. failures has the first error of the direct way, under "", and
-    of an SSH destination."""
-
-    def __init__(self, failures: dict[str, Exception]) -> None:
-        super().__init__("; ".join(
-            ("through ssh %s: " % ssh if ssh else "") + str(getattr(err, "strerror", None) or err)
-            for ssh, err in sorted(failures.items())
-        ))
-        self.failures = failures
-
-
 class Dialer:
     """A remembered cluster. nodes has the SSH destination for each URL, or "". All threads may share it."""
 
@@ -66,12 +54,10 @@ class Dialer:
 
     def first(self, addresses: list[str]) -> tuple[str, ssl.SSLSocket]:
         """Connects to the node that answers first. Each route has a head start before the next one begins."""
-        fallback = next(iter(self.nodes.values()))  # for nodes that have joined later
-        by_ssh = [(url, self.nodes.get(url, fallback)) for url in addresses if URL.fullmatch(url)]
-        waiting = [(url, "") for url in addresses] + [route for route in by_ssh if route[1] and os.name == "posix"]
+        waiting = [(url, "") for url in addresses] + [(url, self.nodes[url]) for url in addresses if self.nodes[url]]
         waiting.sort(key=lambda route: not (route[1] and self.needs_ssh.get(route[0])))
         outcomes: queue.SimpleQueue[tuple[str, str, ssl.SSLSocket | Exception]] = queue.SimpleQueue()
-        failures: dict[str, Exception] = {}
+        failures: dict[bool, str] = {}  # the first of the direct routes, and of those through SSH
         is_over, running, next_at = threading.Event(), 0, 0.0
 
         def close_late() -> None:
@@ -108,9 +94,9 @@ class Dialer:
                     self.needs_ssh[url] = bool(ssh)
                     return url, outcome
                 running, next_at = running - 1, 0.0
-                if not any(bool(other) == bool(ssh) for other in failures):
-                    failures[ssh] = outcome
-            raise NoRoute(failures)
+                way = "through `ssh %s`, which must work without a question: " % ssh if ssh else ""
+                failures.setdefault(bool(ssh), way + str(getattr(outcome, "strerror", None) or outcome))
+            raise ConnectionRefusedError("; ".join(failures.values()))  # says that nothing was sent
         finally:
             is_over.set()
             close_late()
@@ -130,8 +116,7 @@ class Dialer:
             tunnel = self.tunnels.get(url)
             sock = tunnel.connect() if tunnel else None
             if tunnel is None or sock is None and tunnel.has_ended():
-                target = "127.0.0.1:" + url.rpartition(":")[2] if url in self.nodes else url[len("https://"):]
-                tunnel = self.tunnels[url] = Tunnel(self.ssh_options, ssh, target)
+                tunnel = self.tunnels[url] = Tunnel(self.ssh_options, ssh, "127.0.0.1:" + url.rpartition(":")[2])
         end = time.monotonic() + SSH_TIMEOUT
         while sock is None:
             has_ended, sock = tunnel.has_ended(), tunnel.connect()
@@ -145,17 +130,9 @@ class Dialer:
             raise OSError("the node does not run, or sshd forbids forwarding (AllowTcpForwarding)") from None
 
     def unreachable(self, err: Exception) -> ClusterError:
-        failures = err.failures if isinstance(err, NoRoute) else {"": err}
-        codes = [cause.verify_code for cause in failures.values() if isinstance(cause, ssl.SSLCertVerificationError)]
-        advice = "Check that its machines run; `pytasks up` starts its nodes again"
-        if codes and codes[0] in (9, 10):  # OpenSSL's numbers for not valid yet, and expired
-            advice = "Correct the clock of this machine or of the node"
-        elif codes:
-            advice = "Another cluster has this address, or the authority was replaced. Run `pytasks up` again, or "
-            advice += HOW_TO_LOG_IN
-        elif max(failures):
-            advice = "Check that `ssh %s` works without a question, and that the nodes run" % max(failures)
-        advice += ". To use another cluster, see `pytasks cluster ls`."
+        advice = "Check that its machines run; `pytasks up` starts its nodes again."
+        if "CERTIFICATE_VERIFY_FAILED" in str(err):
+            advice = "Another cluster has this address, or the authority was replaced. " + HOW_TO_LOG_IN
         return ClusterError("Cannot reach the cluster %s (%s): %s. %s" % (self.name, ",".join(self.nodes), err, advice))
 
 

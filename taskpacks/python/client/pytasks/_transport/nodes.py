@@ -421,6 +421,8 @@ class Nodes:
 
     def learn(self):
         """Asks the cluster for the addresses of its other nodes, in the background."""
+        if self.dialer:  # the nodes of a remembered cluster are known
+            return
         with self.lock:
             if self.learning or self.learned_at and time.monotonic() - self.learned_at < LEARN_AFTER:
                 return
@@ -439,8 +441,6 @@ class Nodes:
             # reports 127.0.0.1, because it is behind a proxy, that address is a different program here.
             scheme, here = urlsplit(address).scheme, loopback_ip(address)
             found = [node["http"].rstrip("/") for node in nodes if node["status"] == "alive" and node["http"]]
-            if self.dialer:  # the same port has TLS
-                found = ["https://" + other.partition("://")[2] for other in found]
             self.learned = [
                 other for other in found if urlsplit(other).scheme == scheme and (here or not loopback_ip(other))
             ]

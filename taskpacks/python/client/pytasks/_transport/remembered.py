@@ -33,22 +33,6 @@ def choose() -> tuple[list[str], Dialer | None]:
     return list(dialer.nodes), dialer
 
 
-def owner(addresses: list[str]) -> Dialer | None:
-    """Returns the Dialer of the remembered cluster that has all of these addresses, or None."""
-    try:
-        others = sorted(name[:-len(".json")] for name in os.listdir(path_of("clusters")) if name.endswith(".json"))
-    except OSError:
-        return None
-    for name in [os.environ.get(CONTEXT, "").strip(), current_name(), *others]:
-        try:
-            dialer = load(name)
-        except ClusterError:
-            continue
-        if all(address in dialer.nodes for address in addresses):
-            return dialer
-    return None
-
-
 def path_of(*names: str) -> str:
     folder = os.environ.get("XDG_CONFIG_HOME", "")
     if not os.path.isabs(folder):
