@@ -191,7 +191,7 @@ func TestLogin(t *testing.T) {
 	bob.run(false, "pytasks task ls", "no longer accepts the key")
 	bob.run(false, "python3 where.py", "no longer accepts the key")
 	bob.run(true, invite("bob --again")+"; pytasks task ls")
-	node.CLI("authority", "rotate", "--addr", node.URL)
+	node.Request(200, "POST", "/authority", "", harness.Bearer(strings.TrimSpace(node.CLI("token", "--addr", node.URL)))...)
 	harness.Eventually(t, time.Minute, "a new certificate", func() error {
 		if bob.command("sh", "-c", "pytasks task ls").Run() == nil {
 			return fmt.Errorf("the old authority still works")
