@@ -330,7 +330,7 @@ func tagOf(pattern string) string {
 		return "Events"
 	case "packs", "env":
 		return "Packs"
-	case "whoami", "token", "protected", ".well-known", "keys", "apikeys", "logins", "users", "audit":
+	case "whoami", "token", "protected", ".well-known", "keys", "apikeys", "users", "audit":
 		return "Users and tokens"
 	case "cluster", "nodes", "snapshot", "stats", "authority", "invitations", "pools":
 		return "Cluster"
