@@ -23,10 +23,16 @@ const (
 
 	// chunk is how many bytes one call transfers.
 	chunk = rpc.ChunkSize
-	// replicateTimeout limits the transfers that continue after Replicate has returned, together with
-	// a second for every replicateRate bytes.
-	replicateTimeout, replicateRate = time.Minute, 4 << 20
+	// replicateTimeout limits the transfers that continue after Replicate has returned, in addition to
+	// their TransferTime.
+	replicateTimeout = time.Minute
+	// slowestRate is the share of a slow line that one of many transfers may get, in bytes per second.
+	slowestRate = 16 << 10
 )
+
+// TransferTime is how long copying size bytes between nodes may take. A transfer that is cut off starts from zero,
+// so this must suffice on any line. A node that stops answering breaks its connection much sooner.
+func TransferTime(size int64) time.Duration { return time.Duration(size/slowestRate) * time.Second }
 
 // ErrMissing means that all running nodes have answered, and none has an undamaged copy of the blob.
 var ErrMissing = errors.New("no running node has it")
@@ -203,8 +209,7 @@ func (r *Replicator) Replicate(
 		err error
 	}
 	answers := make(chan answer, len(ids))
-	calls, stop := context.WithTimeout(context.WithoutCancel(ctx),
-		replicateTimeout+time.Duration(size/replicateRate)*time.Second)
+	calls, stop := context.WithTimeout(context.WithoutCancel(ctx), replicateTimeout+TransferTime(size))
 	var wg sync.WaitGroup
 	for _, id := range ids {
 		wg.Go(func() { // ends when the context of calls ends, or the connection

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/fsm/results"
 	"pytasks/taskpacks"
@@ -19,9 +20,8 @@ const (
 	maxArgsMemory = 128 << 20
 	// smallArgs is how many bytes the arguments of a step may have without counting as large.
 	smallArgs = 1 << 20
-	// loadTimeout is how long an attempt may wait for its large arguments, in addition to the
-	// expected transfer time. After that it goes back to the queue, because another node may have
-	// them.
+	// loadTimeout is how long an attempt tries to get its large arguments, not counting a transfer that is
+	// under way. After that it goes back to the queue, because another node may have them.
 	loadTimeout = 30 * time.Second
 	// loadRetry is the pause after a failed attempt to load arguments.
 	loadRetry = time.Second
@@ -57,9 +57,8 @@ func (e *Executor) beginLoading(a *attempt) context.Context {
 	if a.task.Step != nil {
 		size += e.cfg.MaxArgs
 	}
-	transfer := time.Duration(size>>20) * time.Second / 4 // at 4 MiB per second
 	var ctx context.Context
-	ctx, a.cancel = context.WithTimeout(e.base, loadTimeout+transfer)
+	ctx, a.cancel = context.WithTimeout(e.base, loadTimeout+blob.TransferTime(size))
 	return ctx
 }
 
@@ -160,12 +159,16 @@ func (e *Executor) fillArgs(ctx context.Context, a *attempt, limit int) error {
 	return errors.Join(tooLarge, err)
 }
 
-// retryLoading calls load until it succeeds or ctx ends.
+// retryLoading calls load until it succeeds, ctx ends, or it has been failing for loadTimeout.
 func retryLoading(ctx context.Context, load func() error) error {
+	var failingSince time.Time
 	for {
 		err := load()
-		if err == nil {
-			return nil
+		if failingSince.IsZero() {
+			failingSince = time.Now()
+		}
+		if err == nil || time.Since(failingSince) >= loadTimeout {
+			return err
 		}
 		select {
 		case <-time.After(loadRetry):

@@ -25,6 +25,7 @@ type testCluster struct {
 	t     *testing.T
 	nodes map[string]*Blobs
 	calls sync.WaitGroup // the calls between nodes that are running
+	rate  int            // of answers, in bytes per second; 0 means no limit
 
 	mu         sync.Mutex
 	down       map[string]bool       // by node; guarded by mu
@@ -86,7 +87,16 @@ func (n testNode) Call(ctx context.Context, to, method string, body []byte) ([]b
 	n.calls.Add(1)
 	n.mu.Unlock()
 	defer n.calls.Done()
-	return n.nodes[to].Handlers()[method](ctx, n.id, body)
+	answer, err := n.nodes[to].Handlers()[method](ctx, n.id, body)
+	if n.rate == 0 {
+		return answer, err
+	}
+	select {
+	case <-time.After(time.Duration(len(answer)/n.rate) * time.Second):
+		return answer, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
 }
 
 func (c *testCluster) Voters() []string {
@@ -163,6 +173,25 @@ func failureCount(t *testing.T, b *Blobs) (n float64) {
 		}
 	}
 	return n
+}
+
+// TestSlowLine: a transfer that timed out would start from zero, and never end.
+func TestSlowLine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		c.rate = 1_000_000 / 8
+		d, size, err := c.nodes["a"].Put(strings.NewReader(strings.Repeat("x", 20<<20)), 20<<20)
+		if err == nil {
+			err = c.nodes["b"].Fetch(t.Context(), d, size)
+		}
+		if c.change(func() { c.down["b"] = true }); err == nil {
+			err = c.nodes["a"].Replicate(t.Context(), d, size)
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.wantOn(d, "a", "b", "c")
+	})
 }
 
 func TestReplicate(t *testing.T) {
