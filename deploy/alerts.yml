@@ -132,14 +132,6 @@ groups:
           summary: "{{ $value }} schedules could not queue their latest task."
           description: "`pytasks schedule ls` shows which ones, and `pytasks schedule get NAME` says why."
 
-      - alert: PytasksPoolFails
-        expr: max by (job, pool) (pytasks_pool_failing) > 0
-        for: 15m
-        labels: {severity: warning}
-        annotations:
-          summary: "The pool {{ $labels.pool }} gets no machines."
-          description: "`pytasks pool ls` shows why, with the output of the pool's command."
-
       - alert: PytasksPackNotReady
         expr: sum by (job, instance, status) (pytasks_node_packs{status=~"failed|ineligible"}) > 0
         for: 10m

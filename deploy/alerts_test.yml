@@ -261,13 +261,3 @@ tests:
       - expr: 'ALERTS{alertname="PytasksLogInsGuessed", alertstate="firing"}'
         eval_time: 25m
         exp_samples: [{labels: 'ALERTS{alertname="PytasksLogInsGuessed", alertstate="firing", instance="a", job="pytasks", severity="warning"}', value: 1}]
-
-  - name: a pool fails
-    interval: 1m
-    input_series:
-      - {series: 'pytasks_pool_failing{job="pytasks", instance="a", pool="slurm"}', values: 0x4 1x30}
-    promql_expr_test:
-      - {expr: 'ALERTS{alertname="PytasksPoolFails", alertstate="firing"}', eval_time: 19m, exp_samples: []}
-      - expr: 'ALERTS{alertname="PytasksPoolFails", alertstate="firing"}'
-        eval_time: 22m
-        exp_samples: [{labels: 'ALERTS{alertname="PytasksPoolFails", alertstate="firing", job="pytasks", pool="slurm", severity="warning"}', value: 1}]

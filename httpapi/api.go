@@ -51,8 +51,8 @@ type Options struct {
 	State State
 	Do    func(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
 
-	// Pools returns the pools of machines. nil means that there are none.
-	Pools func(context.Context) wire.PoolList
+	// Pools returns warnings about the pools of machines. nil means that there are none.
+	Pools func(context.Context) []wire.HealthProblem
 
 	// Upstream answers the requests that need tasks while this node does not hold the log. nil means that it
 	// always does. Otherwise, the next two fields are required.
@@ -196,7 +196,6 @@ func New(o Options) http.Handler {
 			Cluster: o.Cluster, Snapshots: o.Snapshots, Stats: o.Stats, Tasks: o.Tasks, Schedules: o.Schedules,
 			Webhooks: o.Webhooks, Registry: o.Registry, Pools: o.Pools,
 		},
-		nodes.Pools(o.Pools),
 		site.New(o.Catalog, o.Version),
 	)
 	return s

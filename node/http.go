@@ -187,7 +187,7 @@ func (n *Node) openAPI() error {
 		Files: n.files, Events: n.events, Webhooks: n.webhooks,
 		Schedules: stateAndQueue{n.state, n.queue}, Planner: n.planner,
 		Catalog: n.catalog, Packs: n.installer, Env: n.env, Limits: stateAndQueue{n.state, n.queue},
-		Snapshots: n.saver, Stats: n.stats, Pools: n.pools.Pools,
+		Snapshots: n.saver, Stats: n.stats, Pools: n.pools.Problems,
 		MaxBody: cfg.MaxBody, MaxArgs: cfg.MaxArgs, MaxPack: cfg.MaxPack, CORSOrigins: cfg.CORSOrigins,
 		WorkDir: filepath.Join(cfg.DataDir, "work"), CheckSpace: n.blobs.CheckSpace,
 		Now: n.host.Now, Logger: n.log, Registry: n.registry, Version: buildVersion(),

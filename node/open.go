@@ -134,7 +134,6 @@ func (n *Node) openScheduler() error {
 		State: n.state, Cluster: n.link, Blobs: n.blobs, Registered: n.registration.registered,
 		Packs:        n.catalog.Keys,
 		Schedules:    n.planner,
-		Pools:        func(w scheduler.Waiting) string { return n.pools.Explain(w) },
 		KeepFinished: cfg.KeepFinished, MaxFinished: cfg.MaxFinished, MaxFinishedBytes: cfg.MaxFinishedBytes,
 		MaxFileBytes: cfg.MaxFileBytes,
 		MaxKeys:      cfg.MaxIdempotencyKeys, MaxKeyBytes: cfg.MaxIdempotencyBytes,
@@ -308,7 +307,7 @@ func (n *Node) openPools() (err error) {
 		return errors.New("pools have no effect on a temporary node, because it never leads; set them on the voting nodes")
 	}
 	n.pools, err = pool.New(pool.Config{
-		Pools: n.cfg.Pools, NodeID: n.dir.ID, Environ: n.cfg.PoolEnviron(os.Environ()), Dir: filepath.Join(n.cfg.DataDir, "work"),
+		Pools: n.cfg.Pools, Environ: n.cfg.PoolEnviron(os.Environ()), Dir: filepath.Join(n.cfg.DataDir, "work"),
 		State: n.state, Cluster: n.link, Do: n.queue.Do, Issue: n.invitations.Issue, Unplaced: n.sched.Unplaced,
 		ClusterTime: n.leader.now, Logger: n.log,
 	})
@@ -545,7 +544,6 @@ func (n *Node) openMetrics() error {
 	r.MustRegister(n.blobs.Metrics()...)
 	r.MustRegister(n.packs.Metrics()...)
 	r.MustRegister(n.webhooks.Metrics()...)
-	r.MustRegister(n.pools.Metrics()...)
 	if n.backups != nil {
 		r.MustRegister(n.backups.Metrics()...)
 	}

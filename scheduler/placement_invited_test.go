@@ -116,13 +116,13 @@ func TestGroupIgnoresOtherUsers(t *testing.T) {
 func TestExplainInvited(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		registry := prometheus.NewRegistry()
-		d, _ := lead(t, Config{Registry: registry, Pools: func(w Waiting) string { return "no pool for " + w.Owner }})
+		d, _ := lead(t, Config{Registry: registry})
 		d.invite(amounts(2, 8, 0), &fsm.Invited{Users: []string{"ann", "eve"}, Packs: []string{"p"}})
 		for _, tt := range [][3]string{
 			{"bob", "p.f", "was invited only for the tasks of ann and eve"}, {"ann", "q.f", "was invited only for the tasks in p"},
 		} {
 			e := d.Explain(d.record(d.queueFor(tt[0], d.task(tt[1]))))
-			want := "the nodes that could run it were invited only for other users or packs; no pool for " + tt[0]
+			want := "the nodes that could run it were invited only for other users or packs"
 			if e.Reason != want || e.Nodes[0].Reason != tt[2] {
 				t.Errorf("got %v, want %q and %q", e, want, tt[2])
 			}

@@ -87,8 +87,6 @@ type Config struct {
 	// queue at once if they were free. nil means none.
 	Self          string
 	WarmProcesses func(fsm.QueueKey) int
-	// Pools says what pools do for a task that waits for a node, "" if there are none. nil means none.
-	Pools func(Waiting) string
 	// Registered reports whether the cluster has registered this boot of the node. nil means no.
 	Registered func() bool
 	// Now returns the time of this node's clock. The leader uses it until other nodes have reported
@@ -259,7 +257,7 @@ func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 	}
 	leader := explanations.Leader{
 		State: s.state, NowMs: max(s.Time(), s.state.Now()), Paused: t.isPaused(),
-		Silence: t.silenceOf, Pinned: t.whyPinned, WhyWaits: t.workflows.WhyWaits, Pools: s.cfg.Pools,
+		Silence: t.silenceOf, Pinned: t.whyPinned, WhyWaits: t.workflows.WhyWaits,
 		Fits: func(task *fsm.Task) (fsm.QueueKey, []placement.Fit) {
 			return t.placer.Fits(t.workers.list(), time.Now(), task)
 		},

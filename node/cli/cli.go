@@ -162,7 +162,7 @@ func (c *cli) root() *cobra.Command {
 			c.scheduleCommand(), c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
 		}},
 		{"Operate a cluster", []*cobra.Command{
-			c.clusterCommand(), c.nodeCommand(), c.inviteCommand(), c.poolCommand(), c.limitCommand(),
+			c.clusterCommand(), c.nodeCommand(), c.inviteCommand(), c.limitCommand(),
 			c.snapshotCommand(), c.webhookCommand(),
 			c.debugCommand(), c.benchCommand(), c.managerCommand(),
 		}},

@@ -11,7 +11,6 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"pytasks/fsm"
 	"pytasks/node/internal/yamlfile"
 	"pytasks/taskpacks/typo"
 )
@@ -33,8 +32,6 @@ type Pool struct {
 	IdleExit, TimeLimit time.Duration
 	// StartTimeout is how long a node may take to join. Default: 15m.
 	StartTimeout time.Duration
-	// Users and Packs limit its nodes to their tasks. Empty means all.
-	Users, Packs []string
 }
 
 // MaxStartTimeout limits Pool.StartTimeout, which is how long an invitation lasts.
@@ -109,7 +106,7 @@ func parsePools(list *yaml.Node) (pools []Pool, line int, err error) {
 func (p *Pool) set(key string, value *yaml.Node) error {
 	fields := map[string]any{
 		"name": &p.Name, "command": &p.Command, "cancel": &p.Cancel, "max": &p.Max,
-		"cpus": &p.CPUs, "memory": &p.Memory, "gpus": &p.GPUs, "labels": &p.Labels, "users": &p.Users, "packs": &p.Packs,
+		"cpus": &p.CPUs, "memory": &p.Memory, "gpus": &p.GPUs, "labels": &p.Labels,
 		"idle-exit": &p.IdleExit, "time-limit": &p.TimeLimit, "start-timeout": &p.StartTimeout,
 	}
 	field := &setting{ptr: fields[key]}
@@ -139,15 +136,10 @@ func (p *Pool) set(key string, value *yaml.Node) error {
 			return fmt.Errorf("%s: %q %w", key, text, err)
 		}
 	}
-	if isList && len(*list) == 0 && key != "labels" {
-		return fmt.Errorf("%s is empty; list some, or omit it to allow all", key)
-	}
 	return nil
 }
 
 func (p *Pool) check() error {
-	isBadUser := func(name string) bool { return !fsm.ValidUserName(name) }
-	isBadPack := func(name string) bool { return strings.ContainsAny(name, ".@* ") }
 	switch {
 	case !poolName.MatchString(p.Name):
 		return errors.New("name needs 1 to 32 lower-case letters, digits and dashes, such as `name: slurm`")
@@ -165,10 +157,6 @@ func (p *Pool) check() error {
 		return fmt.Errorf("time-limit is too short; use %s or more, such as 4h, or omit it", minTimeLimit)
 	case p.StartTimeout < time.Second || p.StartTimeout > MaxStartTimeout:
 		return fmt.Errorf("start-timeout must be from 1s to %s", ShortDuration(MaxStartTimeout))
-	case len(p.Users) > fsm.MaxInvitedNames || slices.ContainsFunc(p.Users, isBadUser):
-		return fmt.Errorf("users must be at most %d names of users", fsm.MaxInvitedNames)
-	case len(p.Packs) > fsm.MaxInvitedNames || slices.ContainsFunc(p.Packs, isBadPack):
-		return fmt.Errorf("packs must be at most %d names of packs, such as shop", fsm.MaxInvitedNames)
 	}
 	if err := (&Config{Labels: p.Labels}).checkLabels(); err != nil {
 		return errors.New(strings.Replace(err.Error(), "--label", "labels:", 1))

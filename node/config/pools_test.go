@@ -35,12 +35,11 @@ pools:
     memory: 2GiB
     labels: [zone=eu]
     time_limit: 4h
-    users: ann, bob
 `
 	want := []Pool{{
 		Name: "gpu", Command: []string{"sbatch", "--wrap", "pytasks start --label a=1,b=2"},
 		Cancel: []string{"/bin/sh", "-c", `scancel -n "$PYTASKS_NAME"`}, Max: 4, CPUs: 8, Memory: 2 << 30,
-		Labels: []string{"zone=eu"}, Users: []string{"ann", "bob"},
+		Labels:   []string{"zone=eu"},
 		IdleExit: 5 * time.Minute, TimeLimit: 4 * time.Hour, StartTimeout: 15 * time.Minute,
 	}}
 	for range 2 { // the second time from --print-config
@@ -69,8 +68,6 @@ func TestBadPools(t *testing.T) {
 		good + "  memory: much":            `:6: pools: memory: "much"`,
 		good + "  gpus: [1]":               "write a single value",
 		good + "  labels: [eu]":            "labels: eu is not a label",
-		good + "  users: []":               "users is empty",
-		good + "  packs: [shop.main]":      "names of packs",
 		good + "  idle-exit: 0":            "idle-exit is too short",
 		good + "  start-timeout: 1000h":    "start-timeout must be",
 		good + "  cancel: ''":              "cancel is empty",

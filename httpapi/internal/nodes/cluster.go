@@ -84,7 +84,9 @@ func (a *API) cluster(c *rest.Call) (any, error) {
 	health := checkHealth(&v.ClusterStatus)
 	health.checkSchedules(a.Schedules.Schedules())
 	health.checkWebhooks(a.Webhooks)
-	health.checkPools(a.Pools.list(c.Request.Context()))
+	if a.Pools != nil {
+		health.Problems = append(health.Problems, a.Pools(c.Request.Context())...)
+	}
 	v.Health = wire.Health(health)
 	v.Nodes = withoutNulls(v.Nodes)
 	if v.ClusterStatus.Leader != "" {

@@ -2,6 +2,8 @@
 package nodes
 
 import (
+	"context"
+
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
@@ -21,7 +23,7 @@ type API struct {
 	Tasks     interface{ Counts() fsm.Counts }
 	Schedules interface{ Schedules() []*fsm.Schedule }
 	Webhooks  feed.Webhooks
-	Pools     Pools
+	Pools     func(context.Context) []wire.HealthProblem // may be nil
 	Registry  *prometheus.Registry
 }
 

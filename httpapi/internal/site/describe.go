@@ -332,7 +332,7 @@ func tagOf(pattern string) string {
 		return "Packs"
 	case "whoami", "token", "protected", ".well-known", "keys", "apikeys", "users", "audit":
 		return "Users and tokens"
-	case "cluster", "nodes", "snapshot", "stats", "authority", "invitations", "pools":
+	case "cluster", "nodes", "snapshot", "stats", "authority", "invitations":
 		return "Cluster"
 	case "ping", "livez", "readyz", "metrics":
 		return "Health"

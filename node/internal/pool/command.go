@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// maxOutput is how much of the end of each stream a failure shows, in bytes.
-	maxOutput = 800
-	// maxOutputFile is the size at which the file of a stream is emptied.
+	// maxOutput is how much of the end of the output a failure shows, in bytes.
+	maxOutput = 600
+	// maxOutputFile is the size at which the file with the output is emptied.
 	maxOutputFile = 1 << 20
 	// killAfter is how long a command has between SIGTERM and SIGKILL.
 	killAfter = 10 * time.Second
@@ -48,10 +48,10 @@ func nodeOptions(p *config.Pool, name, invitation string) []string {
 
 // process is a command of a pool that was started.
 type process struct {
-	cmd            *exec.Cmd
-	stdout, stderr *os.File      // have no names
-	done           chan struct{} // closed when the command has returned
-	err            error         // set before that
+	cmd  *exec.Cmd
+	log  *os.File      // has the output, and no name
+	done chan struct{} // closed when the command has returned
+	err  error         // set before that
 }
 
 // start starts a command with some variables besides environ. Its standard input sets the same variables in a shell,
@@ -67,17 +67,14 @@ func start(args, environ, variables []string, dir string) (*process, error) {
 		name, value, _ := strings.Cut(v, "=")
 		fmt.Fprintf(script, "export %s='%s'\n", name, strings.ReplaceAll(value, "'", `'\''`))
 	}
-	var errOut, errErr error
-	p.stdout, errOut = namelessFile(dir)
-	p.stderr, errErr = namelessFile(dir)
-	if err = errors.Join(script.Close(), errOut, errErr); err == nil {
-		p.cmd.Stdin, p.cmd.Stdout, p.cmd.Stderr = stdin, p.stdout, p.stderr
-		p.cmd.Env, p.cmd.SysProcAttr = slices.Concat(environ, variables), &syscall.SysProcAttr{Setsid: true}
-		err = p.cmd.Start()
-	}
-	if err != nil {
-		p.close()
+	_ = script.Close()
+	if p.log, err = namelessFile(dir); err != nil {
 		return nil, err
+	}
+	p.cmd.Stdin, p.cmd.Stdout, p.cmd.Stderr = stdin, p.log, p.log
+	p.cmd.Env, p.cmd.SysProcAttr = slices.Concat(environ, variables), &syscall.SysProcAttr{Setsid: true}
+	if err := p.cmd.Start(); err != nil {
+		return nil, errors.Join(err, p.log.Close())
 	}
 	go func() { // the command may outlive this process, so nobody waits for this goroutine
 		p.err = p.cmd.Wait()
@@ -95,11 +92,6 @@ func namelessFile(dir string) (*os.File, error) {
 	defer os.Remove(f.Name())
 	defer f.Close()
 	return os.OpenFile(f.Name(), os.O_RDWR|os.O_APPEND, 0)
-}
-
-func (p *process) close() {
-	_ = p.stdout.Close()
-	_ = p.stderr.Close()
 }
 
 func (p *process) isRunning() bool {
@@ -124,37 +116,24 @@ func (p *process) stop() {
 	}
 }
 
-// trim empties the files if a node in the foreground has filled them with its log.
+// trim empties the file if a node in the foreground has filled it with its log.
 func (p *process) trim() {
-	for _, f := range []*os.File{p.stdout, p.stderr} {
-		if info, err := f.Stat(); err == nil && info.Size() > maxOutputFile {
-			_ = f.Truncate(0)
-		}
+	if info, err := p.log.Stat(); err == nil && info.Size() > maxOutputFile {
+		_ = p.log.Truncate(0)
 	}
 }
 
-// output returns the end of what the command has printed. p may be nil.
-func (p *process) output() string {
+// explain adds the end of the command's output to a reason, without invitations. p may be nil.
+func (p *process) explain(reason string) string {
 	if p == nil {
-		return ""
+		return reason
 	}
-	return strings.TrimSpace(tail(p.stdout) + "\n" + tail(p.stderr))
-}
-
-// job returns the last line of the standard output.
-func (p *process) job() string {
-	text := tail(p.stdout)
-	return strings.TrimSpace(text[strings.LastIndexByte(text, '\n')+1:])
-}
-
-// tail returns the end of a file as text, without invitations.
-func tail(f *os.File) string {
-	info, err := f.Stat()
-	if err != nil {
-		return ""
+	size, _ := p.log.Seek(0, io.SeekEnd)
+	const more = 16 << 10 // than is shown, so that no part of an invitation is left without its start
+	data, _ := io.ReadAll(io.NewSectionReader(p.log, max(0, size-more), more))
+	text := strings.Join(strings.Fields(invitationText.ReplaceAllString(string(data), "***")), " ")
+	if text == "" {
+		return reason
 	}
-	const more = 16 << 10 // so that the cut below is not inside an invitation whose start was not read
-	data, _ := io.ReadAll(io.NewSectionReader(f, max(0, info.Size()-more), more))
-	text := strings.TrimSpace(invitationText.ReplaceAllString(string(data), "***"))
-	return strings.ToValidUTF8(strings.ReplaceAll(text[max(0, len(text)-maxOutput):], "\x00", ""), "")
+	return fmt.Sprintf("%s; its output ended with %q", reason, text[max(0, len(text)-maxOutput):])
 }

@@ -2,6 +2,7 @@ package pool
 
 import (
 	"os"
+	"strconv"
 	"strings"
 	"testing"
 )
@@ -13,7 +14,7 @@ func run(t *testing.T, line string, variables ...string) *process {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Cleanup(p.close)
+	t.Cleanup(func() { _ = p.log.Close() })
 	if files, _ := os.ReadDir(dir); len(files) > 0 {
 		t.Errorf("got the files %v, want none", files)
 	}
@@ -24,17 +25,17 @@ func run(t *testing.T, line string, variables ...string) *process {
 func TestVariablesOnStandardInput(t *testing.T) {
 	const text = `it's $(echo x) "y" \n`
 	p := run(t, `env -i /bin/sh -c 'eval "$(/bin/cat)"; printf %s "$A"'`, "A="+text)
-	if <-p.done; p.err != nil || p.job() != text {
-		t.Errorf("got %q and %v, want %q", p.output(), p.err, text)
+	if <-p.done; p.err != nil || !strings.HasSuffix(p.explain(""), strconv.Quote(text)) {
+		t.Errorf("got %q and %v, want %q", p.explain(""), p.err, text)
 	}
 }
 
 func TestOutput(t *testing.T) {
 	p := run(t, `seq 100000; echo "job 7"; echo "+ ssh $PYTASKS_JOIN failed" >&2; exit 3`, "PYTASKS_JOIN=pti1_a-B_9")
 	<-p.done
-	got := p.output()
-	if !strings.HasSuffix(got, "100000\njob 7\n+ ssh *** failed") || len(got) > 2*maxOutput || p.job() != "job 7" || p.err == nil {
-		t.Errorf("got %q, the job %q and %v, want the end of both streams without the invitation", got, p.job(), p.err)
+	got := p.explain("failed")
+	if !strings.HasSuffix(got, `100000 job 7 + ssh *** failed"`) || len(got) > 2*maxOutput || p.err == nil {
+		t.Errorf("got %q and %v, want the end of both streams without the invitation", got, p.err)
 	}
 }
 

@@ -26,14 +26,15 @@ const (
 	startReserve = 30 * time.Second
 )
 
-// The states of an order. All but closed count towards the maximum.
+// state is the state of an order. All but closed count towards the maximum.
+type state int
+
 const (
-	ordered = "ordered"
-	late    = "late" // no node has joined in time, and the pool cannot cancel the machine
-	running = "running"
-	silent  = "silent"
-	ending  = "ending"
-	closed  = "closed" // only its failure is left
+	coming state = iota // its node is expected
+	active              // its node is up, or its process may still run
+	late                // no node has joined in time, and the pool cannot cancel the machine
+	over                // it is time to end it
+	closed              // only its failure is left
 )
 
 // order is what the state says about one machine.
@@ -54,37 +55,48 @@ func (o *order) isNew(now time.Time) bool {
 	return c != nil && !c.Left && now.Sub(time.UnixMilli(c.CreatedMs))-o.absent < time.Second
 }
 
-// state returns the state of an order. isOver means that it is time to end it.
-func (o *order) state(p *config.Pool, now time.Time) (state string, isOver bool) {
+func (o *order) state(p *config.Pool, now time.Time) state {
+	until := func(limit time.Duration, s state) state {
+		if o.absent < limit {
+			return s
+		}
+		return over
+	}
 	switch c := o.credential; {
 	case o.node != nil:
-		return running, false
+		return active
 	case c != nil && c.Left:
-		return ending, o.absent >= exitTime
-	case o.isNew(now) && o.absent < returnTime:
-		return ordered, false
+		return until(exitTime, active)
 	case o.isNew(now):
-		return ending, true
+		return until(returnTime, coming)
 	case c != nil && p.Cancel != nil:
-		return silent, o.absent >= returnTime
+		return until(returnTime, active)
 	case c != nil: // a node that is cut off stops its tasks, and exits after its idle time
-		return silent, o.absent >= returnTime+p.IdleExit
+		return until(returnTime+p.IdleExit, active)
 	case o.Closed:
-		return closed, false
-	case o.Uses > 0:
-		return ending, true
-	case o.Failure == "" && now.Sub(time.UnixMilli(o.CreatedMs)) < p.StartTimeout:
-		return ordered, false
-	case p.Cancel != nil || o.hasProcess:
-		return ending, true
+		return closed
+	case o.Uses == 0 && o.Failure == "" && now.Sub(time.UnixMilli(o.CreatedMs)) < p.StartTimeout:
+		return coming
+	case o.Uses > 0 || p.Cancel != nil || o.hasProcess:
+		return over
 	}
-	return late, false
+	return late
 }
 
 // pool is a pool with its orders, oldest first.
 type pool struct {
 	config.Pool
 	orders []*order
+}
+
+// places returns how many machines count towards the maximum.
+func (p *pool) places() (n int) {
+	for _, o := range p.orders {
+		if !o.Closed || o.credential != nil {
+			n++
+		}
+	}
+	return n
 }
 
 // failures returns the orders that have failed since a node last joined, the latest last, and the end of the pause.
@@ -121,33 +133,30 @@ func decide(pools []*pool, waiting []scheduler.Waiting, now time.Time) []plan {
 	for i, p := range pools {
 		failed, retryAt := p.failures(now)
 		recent := failed[max(0, len(failed)-maxFailures):]
-		count, coming := 0, 0
+		expected := 0
 		for _, o := range p.orders {
-			state, isOver := o.state(&p.Pool, now)
+			s := o.state(&p.Pool, now)
 			switch {
-			case isOver:
+			case s == over:
 				plans[i].end = append(plans[i].end, o)
-			case state == late && o.Failure == "":
-				plans[i].late, retryAt = append(plans[i].late, o), now.Add(firstPause)
-			case state == closed && !slices.Contains(recent, o):
+			case s == late && o.Failure == "":
+				plans[i].late = append(plans[i].late, o)
+			case s == closed && !slices.Contains(recent, o):
 				plans[i].forget = append(plans[i].forget, o)
-			case state == ordered:
-				coming++
+			case s == coming:
+				expected++
 				fill(&p.Pool, waiting)
 			}
-			if isOver && o.Uses == 0 && o.Failure == "" { // its failure is not in the log yet
+			if s != coming && o.Uses == 0 && o.Failure == "" { // its failure is not in the log yet
 				retryAt = now.Add(firstPause)
-			}
-			if state != closed {
-				count++
 			}
 		}
 		switch {
 		case now.Before(retryAt):
 		case len(failed) > 0: // try one machine at a time
-			allowed[i] = min(p.Max-count, 1-coming)
+			allowed[i] = min(p.Max-p.places(), 1-expected)
 		default:
-			allowed[i] = p.Max - count
+			allowed[i] = p.Max - p.places()
 		}
 	}
 	for i, p := range pools {
@@ -173,7 +182,7 @@ func fill(p *config.Pool, waiting []scheduler.Waiting) (isUsed bool) {
 // machineOf returns a new node of a pool, as the scheduler would see it.
 func machineOf(p *config.Pool) *scheduler.Worker {
 	w := &scheduler.Worker{
-		Record: &fsm.Node{Invited: &fsm.Invited{Packs: p.Packs}}, Users: p.Users, Labels: map[string]string{},
+		Record: &fsm.Node{}, Labels: map[string]string{},
 		Capacity:     fsm.Amounts{CPU: 1000 * int64(p.CPUs), Memory: p.Memory, GPUs: int64(p.GPUs)},
 		HasTimeLimit: p.TimeLimit > 0, TimeLeft: p.TimeLimit - min(startReserve, p.TimeLimit/2),
 	}

@@ -1,7 +1,7 @@
 // Package pool orders machines while tasks wait. A pool is an operator's command with a size and a maximum.
 //
 // decide.go has all rules, and does no I/O. pool.go applies them once a second on the leader, command.go runs the
-// commands, and status.go shows the result.
+// commands, and status.go reports failures.
 //
 // An order is a single-use invitation, which is in the log before the command runs. So a new leader knows all orders,
 // and their failures, without asking the old one or the batch system. If the leader dies between the two steps, the

@@ -9,13 +9,12 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"google.golang.org/protobuf/proto"
 
-	"pytasks/cluster"
 	"pytasks/fsm"
-	"pytasks/httpapi/wire"
 	"pytasks/node/config"
 	"pytasks/node/internal/invite"
 	"pytasks/scheduler"
@@ -34,8 +33,8 @@ const (
 
 // Cluster is what a Manager needs of cluster.Cluster.
 type Cluster interface {
-	Members() []cluster.Member
-	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
+	IsLeader() bool
+	CallLeader(ctx context.Context, method string, body []byte) ([]byte, error)
 	// CatchUp waits until the state has everything that was committed.
 	CatchUp(ctx context.Context) error
 }
@@ -43,7 +42,6 @@ type Cluster interface {
 // Config configures a Manager. All fields are required.
 type Config struct {
 	Pools   config.Pools
-	NodeID  string
 	Environ []string // for the commands
 	Dir     string   // for temporary files
 	State   *fsm.State
@@ -57,19 +55,16 @@ type Config struct {
 	Logger      *slog.Logger
 }
 
-// Manager orders and ends the machines of pools while this node leads, and shows them on any node with the log.
+// Manager orders and ends the machines of pools while this node leads.
 type Manager struct {
 	cfg     Config
 	pools   []config.Pool
 	log     *slog.Logger
-	metrics *metrics
+	refused atomic.Pointer[error] // why the last invitation could not be made; nil if it could
 
 	mu        sync.Mutex
-	processes map[string]*process          // the commands that this node has started, by order; guarded by mu
-	busyUntil map[string]time.Time         // orders that are being changed, or must not be yet; guarded by mu
-	refused   map[string]*wire.PoolFailure // why a pool got no invitation; guarded by mu
-
-	voters voters
+	processes map[string]*process  // the commands that this node has started, by order; guarded by mu
+	busyUntil map[string]time.Time // orders that are being changed, or must not be yet; guarded by mu
 }
 
 // New returns a Manager, or what is wrong with the pools.
@@ -79,8 +74,8 @@ func New(cfg Config) (*Manager, error) {
 		return nil, fmt.Errorf("pools: %w", err)
 	}
 	return &Manager{
-		cfg: cfg, pools: pools, log: cfg.Logger.With("component", "pool"), metrics: newMetrics(),
-		processes: map[string]*process{}, busyUntil: map[string]time.Time{}, refused: map[string]*wire.PoolFailure{},
+		cfg: cfg, pools: pools, log: cfg.Logger.With("component", "pool"),
+		processes: map[string]*process{}, busyUntil: map[string]time.Time{},
 	}, nil
 }
 
@@ -97,10 +92,8 @@ func (m *Manager) Run(ctx context.Context) error {
 				m.change(ctx, &wg, id, func() error { p.stop(); return nil })
 			case p.isRunning() || time.Now().Before(m.busyUntil[id]):
 			case i == nil || i.Closed:
-				p.close()
+				_ = p.log.Close()
 				delete(m.processes, id)
-			case p.err == nil && i.Job == "" && p.job() != "" && i.Uses == 0:
-				m.change(ctx, &wg, id, func() error { return m.update(ctx, id, func(i *fsm.Invitation) { i.Job = p.job() }) })
 			case p.err != nil && i.Uses == 0:
 				reason := "the command failed: " + p.err.Error()
 				m.change(ctx, &wg, id, func() error { return m.end(ctx, &order{Invitation: i}, reason) })
@@ -124,12 +117,11 @@ func sleep(ctx context.Context, d time.Duration) bool {
 func (m *Manager) Lead(ctx context.Context, _ uint64) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	defer m.metrics.reset()
+	defer m.refused.Store(nil)
 	lackingSince := make([]time.Time, len(m.pools))
 	for len(m.pools) > 0 && sleep(ctx, roundEvery) {
-		pools, now := m.read(m.pools), m.now()
-		for i, plan := range decide(pools, m.cfg.Unplaced(), now) {
-			m.metrics.set(m.describe(pools[i], now))
+		pools := m.read()
+		for i, plan := range decide(pools, m.cfg.Unplaced(), m.now()) {
 			m.tidy(ctx, &wg, pools[i], plan)
 			if plan.order == 0 {
 				lackingSince[i] = time.Time{}
@@ -137,7 +129,7 @@ func (m *Manager) Lead(ctx context.Context, _ uint64) error {
 				lackingSince[i] = time.Now()
 			} else if time.Since(lackingSince[i]) >= settleTime {
 				for range plan.order {
-					if ctx.Err() != nil || !m.order(ctx, &m.pools[i]) {
+					if ctx.Err() != nil || !m.order(ctx, i) {
 						break
 					}
 				}
@@ -152,8 +144,8 @@ func (m *Manager) now() time.Time {
 	return time.UnixMilli(m.cfg.ClusterTime() - m.cfg.State.ClockOffset())
 }
 
-// read returns some pools with their orders.
-func (m *Manager) read(configs []config.Pool) []*pool {
+// read returns the pools with their orders.
+func (m *Manager) read() []*pool {
 	byID, nowMs := map[string]*order{}, m.cfg.ClusterTime()
 	for _, i := range m.cfg.State.Invitations() {
 		byID[i.Id] = &order{Invitation: i}
@@ -169,8 +161,8 @@ func (m *Manager) read(configs []config.Pool) []*pool {
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	pools := make([]*pool, len(configs))
-	for i, c := range configs {
+	pools := make([]*pool, len(m.pools))
+	for i, c := range m.pools {
 		pools[i] = &pool{Pool: c}
 		for id, o := range byID {
 			if p := m.processes[id]; o.Pool == c.Name {
@@ -186,45 +178,33 @@ func (m *Manager) read(configs []config.Pool) []*pool {
 }
 
 // order commits an invitation and starts the command with it. It reports whether the pool may order more.
-func (m *Manager) order(ctx context.Context, p *config.Pool) bool {
-	m.mu.Lock()
-	last := m.refused[p.Name]
-	m.mu.Unlock()
-	if last != nil && m.now().Before(last.RetryAt) {
-		return false
-	}
+func (m *Manager) order(ctx context.Context, position int) bool {
+	p := &m.pools[position]
 	// If the leadership ends now, finish anyway: an order without a command would wait for its timeout.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), writeTimeout)
 	defer cancel()
-	options := invite.Options{Temporary: true, MaxUses: 1, TTL: p.StartTimeout, Users: p.Users, Packs: p.Packs, Pool: p.Name}
+	options := invite.Options{Temporary: true, MaxUses: 1, TTL: p.StartTimeout, Pool: p.Name}
 	if p.Cancel == nil { // the machine keeps its place, so it is welcome whenever it comes
 		options.TTL = config.MaxStartTimeout
 	}
 	text, i, err := m.cfg.Issue(ctx, options)
-	m.mu.Lock()
-	if delete(m.refused, p.Name); err != nil {
-		if last == nil {
+	if err != nil {
+		if m.refused.Swap(&err) == nil {
 			m.log.Warn("could not invite a machine, will retry", "pool", p.Name, "err", err)
 		}
-		m.refused[p.Name] = &wire.PoolFailure{
-			Reason: "could not create an invitation: " + err.Error(), At: m.now().UTC(), RetryAt: m.now().UTC().Add(firstPause),
-		}
-	}
-	m.mu.Unlock()
-	if err != nil {
 		return false
 	}
+	m.refused.Store(nil)
 	// A deposed leader's invitation can still reach the log through the new one. So each counts again afterwards.
-	if len(m.describe(m.read([]config.Pool{*p})[0], m.now()).Orders) > p.Max {
+	if m.read()[position].places() > p.Max {
 		_ = m.remove(ctx, i.Id) // or else it runs into its timeout
 		return false
 	}
 	name := (&order{Invitation: i}).name()
 	m.log.Info("ordering a machine", "pool", p.Name, "node", name)
-	m.metrics.orders.WithLabelValues(p.Name).Inc()
 	process, err := start(p.Command, m.cfg.Environ, nodeOptions(p, name, text), m.cfg.Dir)
 	if err != nil {
-		_ = m.fail(ctx, &order{Invitation: i}, "could not start the command: "+err.Error(), "", true)
+		_ = m.fail(ctx, &order{Invitation: i}, "could not start the command: "+err.Error(), true)
 		return false
 	}
 	m.mu.Lock()
@@ -248,8 +228,8 @@ func (m *Manager) tidy(ctx context.Context, wg *sync.WaitGroup, p *pool, plan pl
 		m.change(ctx, wg, o.Id, func() error { return m.end(ctx, o, reason) })
 	}
 	for _, o := range plan.late {
-		output := cmp.Or(m.processes[o.Id].output(), o.Job)
-		m.change(ctx, wg, o.Id, func() error { return m.fail(ctx, o, tooLate, output, false) })
+		reason := m.processes[o.Id].explain(tooLate)
+		m.change(ctx, wg, o.Id, func() error { return m.fail(ctx, o, reason, false) })
 	}
 	for _, o := range plan.forget {
 		m.change(ctx, wg, o.Id, func() error { return m.remove(ctx, o.Id) })
@@ -287,7 +267,7 @@ func (m *Manager) end(ctx context.Context, o *order, reason string) error {
 	m.mu.Unlock()
 	wasRefused := process != nil && !process.isRunning() && process.err != nil && o.Uses == 0
 	if reason != "" && o.Failure == "" {
-		if err := m.fail(ctx, o, reason, cmp.Or(process.output(), o.Job), false); err != nil {
+		if err := m.fail(ctx, o, process.explain(reason), false); err != nil {
 			return err
 		}
 	}
@@ -301,8 +281,8 @@ func (m *Manager) end(ctx context.Context, o *order, reason string) error {
 		process.stop()
 	}
 	// After a command that failed, there is probably nothing to cancel, and the cancel command may say so.
-	if output, err := m.cancel(ctx, o); err != nil && (!wasRefused || ctx.Err() != nil) {
-		return errors.Join(err, m.fail(ctx, o, "could not cancel "+o.name()+": "+err.Error(), output, false))
+	if err := m.cancel(ctx, o); err != nil && (!wasRefused || ctx.Err() != nil) {
+		return errors.Join(err, m.fail(ctx, o, "could not cancel "+o.name()+": "+err.Error(), false))
 	}
 	if reason != "" {
 		return m.update(ctx, o.Id, func(i *fsm.Invitation) { i.Closed = true })
@@ -312,36 +292,38 @@ func (m *Manager) end(ctx context.Context, o *order, reason string) error {
 }
 
 // cancel runs the cancel command of an order's pool, if there is one.
-func (m *Manager) cancel(ctx context.Context, o *order) (output string, err error) {
+func (m *Manager) cancel(ctx context.Context, o *order) error {
 	args := m.pools[slices.IndexFunc(m.pools, func(p config.Pool) bool { return p.Name == o.Pool })].Cancel
 	if args == nil {
-		return "", nil
+		return nil
 	}
-	p, err := start(args, m.cfg.Environ, []string{"PYTASKS_NAME=" + o.name(), "PYTASKS_JOB=" + o.Job}, m.cfg.Dir)
+	p, err := start(args, m.cfg.Environ, []string{"PYTASKS_NAME=" + o.name()}, m.cfg.Dir)
 	if err != nil {
-		return "", err
+		return err
 	}
-	defer p.close()
+	defer p.log.Close()
 	select {
 	case <-p.done:
-		return p.output(), p.err
+		if p.err == nil {
+			return nil
+		}
+		return errors.New(p.explain(p.err.Error()))
 	case <-ctx.Done(): // the next leader runs it again
-		return "", ctx.Err()
+		return ctx.Err()
 	case <-time.After(cancelTimeout):
 		p.stop()
-		return p.output(), fmt.Errorf("the command took more than %s", config.ShortDuration(cancelTimeout))
+		return errors.New(p.explain("the command took more than " + config.ShortDuration(cancelTimeout)))
 	}
 }
 
-// fail records a failure: its reason, and from the second line on the output.
-func (m *Manager) fail(ctx context.Context, o *order, reason, output string, isClosed bool) error {
+// fail records why an order has failed.
+func (m *Manager) fail(ctx context.Context, o *order, reason string, isClosed bool) error {
 	if ctx.Err() != nil {
 		return ctx.Err()
 	}
-	m.log.Warn("an order has failed", "pool", o.Pool, "node", o.name(), "why", reason, "output", output)
-	m.metrics.failures.WithLabelValues(o.Pool).Inc()
+	m.log.Warn("an order has failed", "pool", o.Pool, "node", o.name(), "why", reason)
 	return m.update(ctx, o.Id, func(i *fsm.Invitation) {
-		i.Failure, i.FailedMs, i.Closed = reason+"\n"+output, m.now().UnixMilli(), i.Closed || isClosed
+		i.Failure, i.FailedMs, i.Closed = reason, m.now().UnixMilli(), i.Closed || isClosed
 	})
 }
 

@@ -1,7 +1,6 @@
 package deploy
 
 import (
-	"encoding/json"
 	"fmt"
 	"os"
 	"os/exec"
@@ -10,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"pytasks/httpapi/wire"
+	"pytasks/node/client"
 	"pytasks/node/test/harness"
 	"pytasks/node/test/lan"
 	"pytasks/node/test/lan/sshd"
@@ -87,7 +86,7 @@ func TestSlurmPool(t *testing.T) {
 	ps.WaitReady()
 
 	peak, seen := 0, map[string]bool{}
-	watch := func(what string, isDone func(jobs []string, pool wire.Pool, tasks map[string]int) bool) {
+	watch := func(what string, isDone func(jobs []string, cluster *client.Cluster) bool) {
 		t.Helper()
 		harness.Eventually(t, 2*time.Minute, what, func() error {
 			jobs := strings.Fields(shell("squeue --noheader --format %u/%j/%t"))
@@ -99,28 +98,25 @@ func TestSlurmPool(t *testing.T) {
 					t.Fatalf("got the job %s, want one of nobody with the name of its node", job)
 				}
 			}
-			var list wire.PoolList
-			var cluster struct{ Tasks map[string]int }
-			if p := ps.Running()[0]; p.GetJSON("/pools?consistency=stale", &list) != nil ||
-				p.GetJSON("/cluster?consistency=stale", &cluster) != nil || !isDone(jobs, list.Pools[0], cluster.Tasks) {
-				pools, _ := json.Marshal(list)
-				return fmt.Errorf("got the jobs %v, the tasks %v and %s", jobs, cluster.Tasks, pools)
+			var cluster client.Cluster
+			if err := ps.Running()[0].GetJSON("/cluster?consistency=stale", &cluster); err != nil || !isDone(jobs, &cluster) {
+				return fmt.Errorf("got the jobs %v, the tasks %v, %+v and %v", jobs, cluster.Tasks, cluster.Health, err)
 			}
 			return nil
 		})
 	}
 	ids := ps.SubmitAll(harness.Repeat(harness.SleepTask(3*time.Second), 200), 4)
-	watch("nodes run, and a job waits", func(jobs []string, pool wire.Pool, _ map[string]int) bool {
-		return len(jobs) == most && pool.Count("running") > 0
+	watch("nodes run, and a job waits", func(jobs []string, cluster *client.Cluster) bool {
+		return len(jobs) == most && len(cluster.Nodes) > len(ps)
 	})
 	ps.Leader().Kill()
 	cancelled := false
-	watch("all tasks succeed", func(_ []string, pool wire.Pool, tasks map[string]int) bool {
-		cancelled = cancelled || pool.Failure != nil && pool.Failure.Reason == "no node joined within 12s"
-		return tasks["SUCCESS"] == len(ids)
+	watch("all tasks succeed", func(_ []string, cluster *client.Cluster) bool {
+		cancelled = cancelled || strings.Contains(fmt.Sprint(cluster.Health), "no node joined within 12s")
+		return cluster.Tasks["SUCCESS"] == len(ids)
 	})
-	watch("the pool is empty", func(jobs []string, pool wire.Pool, _ map[string]int) bool {
-		return len(jobs) == 0 && len(pool.Orders) == 0
+	watch("the pool is empty", func(jobs []string, cluster *client.Cluster) bool {
+		return len(jobs) == 0 && len(cluster.Nodes) == len(ps)
 	})
 	inPool := 0
 	for _, task := range ps.Running().WaitAllSucceeded(ids) {
@@ -160,9 +156,8 @@ func TestSSHPool(t *testing.T) {
 		t.Errorf("the task ran on %s, want the pool's machine", task.Node)
 	}
 	harness.Eventually(t, time.Minute, "the machine leaves", func() error {
-		var list wire.PoolList
-		if err := p.GetJSON("/pools", &list); err != nil || len(list.Pools[0].Orders) > 0 || list.Pools[0].Failure != nil {
-			return fmt.Errorf("got %+v and %v", list, err)
+		if members, err := p.GetMembers(); err != nil || len(members) != 1 {
+			return fmt.Errorf("got %+v and %v", members, err)
 		}
 		return nil
 	})

@@ -10,7 +10,6 @@ import (
 	"testing"
 	"time"
 
-	"pytasks/httpapi/wire"
 	"pytasks/node/test/harness"
 )
 
@@ -33,13 +32,13 @@ const pools = `pools:
     labels: [pool=local]
     idle-exit: 3s
   - name: broken
-    command: echo "no account for $PYTASKS_JOIN" >&2; exit 7
-    max: 5
+    command: date +%s >> DIR/broken; echo "no account for $PYTASKS_JOIN" >&2; exit 7
+    max: 1
     cpus: 1
     labels: [pool=broken]
   - name: cancelled
     command: [echo, job 12]
-    cancel: echo "$PYTASKS_NAME $PYTASKS_JOB" >> DIR/cancelled
+    cancel: echo "$PYTASKS_NAME" >> DIR/cancelled
     start-timeout: 2s
     max: 1
     cpus: 1
@@ -73,37 +72,30 @@ func TestPools(t *testing.T) {
 		t.Fatal(err)
 	}
 	ps := harness.StartCluster(t, 3, "--config", file)
-	await := func(pool, what string, is func(wire.Pool) bool) (found wire.Pool) {
+	// await waits until the output of a command has some texts. One that begins with ! must be absent.
+	await := func(command string, texts ...string) {
 		t.Helper()
-		harness.Eventually(t, time.Minute, what, func() error {
-			var list wire.PoolList
-			if err := ps.Running()[0].GetJSON("/pools", &list); err != nil {
-				return err
-			}
-			for _, found = range list.Pools {
-				if len(found.Orders) > found.Max {
-					t.Fatalf("got %+v, which is above its maximum", found)
-				}
-				if found.Name == pool && is(found) {
-					return nil
+		harness.Eventually(t, time.Minute, command, func() error {
+			out, err := ps.Running()[0].TryCLI(append(strings.Fields(command), "--addr", ps.Running()[0].URL)...)
+			for _, text := range texts {
+				text, absent := strings.CutPrefix(text, "!")
+				if strings.Contains(strings.Join(strings.Fields(out), " "), text) == absent || absent && err != nil {
+					return fmt.Errorf("got %s, want %q", out, texts)
 				}
 			}
-			return fmt.Errorf("got %s", ps.Running()[0].CLI("pool", "ls"))
+			return nil
 		})
-		return found
 	}
 	submit := func(pool string, n int) []string {
 		return ps.SubmitAll(harness.Repeat(harness.SleepTask(time.Second, `"where":{"pool":"`+pool+`"}`), n), 1)
 	}
-	ids, doomed := submit("local", 8), submit("broken", 2)
+	ids := submit("local", 8)
+	submit("broken", 2)
 	submit("cancelled", 2)
 	submit("stuck", 2)
 
-	await("local", "two machines run", func(p wire.Pool) bool { return p.Count("running") == 2 })
-	first := await("broken", "the command fails", func(p wire.Pool) bool { return p.Failure != nil && len(p.Orders) == 0 })
-	if f := first.Failure; f.Reason != "the command failed: exit status 7" || f.Output != "no account for ***" {
-		t.Errorf("got the failure %+v, want the status, and the output without the invitation", f)
-	}
+	ps[0].WaitStarted(ids[1]) // it starts with the first one, or after it
+	await("cluster status", "The pool broken has failed", `exit status 7; its output ended with "no account for ***"`)
 	killed := ps.Leader()
 	killed.Kill()
 	alive := ps.Running()
@@ -112,28 +104,26 @@ func TestPools(t *testing.T) {
 			t.Errorf("got attempt %d on %s, want the first one on a machine of the pool", task.Attempt, task.Node)
 		}
 	}
-	await("broken", "the new leader doubles the pause", func(p wire.Pool) bool {
-		return p.Failure != nil && p.Failure.RetryAt.Sub(p.Failure.At) >= 10*time.Second
-	})
-	harness.CheckContains(t, alive[0].CLI("task", "explain", doomed[0]), "the pool broken has failed")
-	harness.CheckContains(t, alive[0].CLI("pool", "ls"), "exit status 7\n    no account for ***", "late")
-	await("cancelled", "the job is cancelled", func(wire.Pool) bool { return strings.Contains(read("cancelled"), " job 12\n") })
-
-	killed.Flags = append(killed.Flags, "--pools", "[]")
-	killed.Start()
-	await("local", "the pool is empty", func(p wire.Pool) bool { return len(p.Orders) == 0 })
-	stuck := await("stuck", "the job is late", func(p wire.Pool) bool { return p.Count("late") == 1 }).Orders[0]
-	harness.Eventually(t, time.Minute, "the status has all warnings", func() error {
-		status, _ := alive[0].TryCLI("cluster", "status")
-		for _, want := range []string{"other pools", "exit status 7", "no account for", "invite rm " + stuck.Invitation} {
-			if !strings.Contains(strings.Join(strings.Fields(status), " "), want) {
-				return fmt.Errorf("got %s, want %q", status, want)
-			}
+	harness.Eventually(t, time.Minute, "the new leader tries again, and cancels", func() error {
+		if len(strings.Fields(read("broken"))) < 2 || !strings.HasPrefix(read("cancelled"), "cancelled-") {
+			return fmt.Errorf("got the tries %q and the cancelled %q", read("broken"), read("cancelled"))
 		}
 		return nil
 	})
-	if got := read("stuck"); got != stuck.Name+"\n" {
-		t.Errorf("a pool of one machine has ordered %q, want only the late one", got)
+	var first, second int
+	if _, _ = fmt.Sscan(read("broken"), &first, &second); second-first < 5 {
+		t.Errorf("the command ran again after %d s, want a pause of 5 s", second-first)
+	}
+
+	killed.Flags = append(killed.Flags, "--pools", "[]")
+	killed.Start()
+	await("invite ls", "!local")
+	ps = harness.Cluster{killed}
+	stuck := strings.Fields(read("stuck"))
+	await("cluster status", "other pools", "no node joined within 2s", "job 12",
+		"late machines, with the invitations "+strings.TrimPrefix(stuck[0], "stuck-"))
+	if len(stuck) != 1 || len(strings.Fields(read("pids"))) < 2 {
+		t.Errorf("got the late machines %q and the processes %q, want one and at least two", stuck, read("pids"))
 	}
 	if got := read("exceeded"); got != "" {
 		t.Errorf("these machines started while two others ran: %s", got)

@@ -25,7 +25,7 @@ type State interface {
 	EqualTask(t *fsm.Task) (*fsm.Task, error)
 }
 
-// Leader is what the leader knows at one moment. All fields but Pools are required.
+// Leader is what the leader knows at one moment. All fields are required.
 type Leader struct {
 	State  State
 	NowMs  int64 // the cluster's time
@@ -38,8 +38,6 @@ type Leader struct {
 	Pinned func(step *fsm.Task) (reason string, newest fsm.Key)
 	// WhyWaits says what a step waits for.
 	WhyWaits func(step *fsm.Task) string
-	// Pools says what pools do for a task that waits for a node, "" if there are none.
-	Pools func(placement.Waiting) string
 }
 
 // Explain says why a task has not started yet, or stays on a node that does not answer. It returns nil for
@@ -191,16 +189,10 @@ func quoteType(taskType string) string {
 func (l *Leader) explainPending(task *fsm.Task) *fsm.Explanation {
 	queue, nodes := l.Fits(task)
 	e := explain(nodes, queue, task)
-	limited := l.explainLimits(l.State.LimitsOf(fsm.Key(task.Key)))
-	if limited != nil && e.Advice == "" {
+	if limited := l.explainLimits(l.State.LimitsOf(fsm.Key(task.Key))); limited != nil && e.Advice == "" {
 		e = limited
 	} else if before := l.waitingBefore(task, queue); before != "" && e.Advice == "" {
 		e.Reason += "; " + before + " before it"
-	}
-	if l.Pools != nil && limited == nil && e.Reason != startsSoon {
-		if text := l.Pools(placement.Waiting{Queue: queue, Owner: task.Owner, TimeoutMs: task.TimeoutMs}); text != "" {
-			e.Reason += "; " + text
-		}
 	}
 	for _, n := range nodes {
 		e.Nodes = append(e.Nodes, &fsm.NodeReason{Node: n.Record.Name, Reason: obstacle(n, queue, task)})
@@ -298,14 +290,12 @@ func explain(nodes []placement.Fit, queue fsm.QueueKey, task *fsm.Task) *fsm.Exp
 	return e
 }
 
-const startsSoon = "starts in a moment"
-
 // explainBusy says what must end before a task can start on one of the nodes that can run it.
 func explainBusy(able []placement.Fit, queue fsm.QueueKey) *fsm.Explanation {
 	enough, running := 0, 0 // tasks that leave enough room when they end, and all tasks
 	for _, n := range able {
 		if n.HasRoom {
-			return &fsm.Explanation{Reason: startsSoon}
+			return &fsm.Explanation{Reason: "starts in a moment"}
 		}
 		enough, running = enough+n.Enough, running+n.Running
 	}
