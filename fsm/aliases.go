@@ -436,7 +436,7 @@ type SecretRotate = record.SecretRotate
 type AuthorityPut = record.AuthorityPut
 
 // InvitationPut creates an invitation. Apply sets created_ms, created_by and uses. If the invitation exists, only
-// its job, failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
+// its failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
 type InvitationPut = record.InvitationPut
 
 // InvitationRemove revokes an invitation. Nodes that have used it stay.

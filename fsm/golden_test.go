@@ -170,7 +170,7 @@ func goldenCommands() []*Command {
 		authorityPut("certificate", 42),
 		{Actor: root, Kind: &Command_InvitationPut{InvitationPut: &InvitationPut{Invitation: &Invitation{
 			Id: "0a1b2c3d4e", Hash: digestOf("secret"), Temporary: true, CreatedMs: 1700000000000, ExpiresMs: 1700003600000,
-			MaxUses: 2, Uses: 1, Users: []string{"ann"}, Packs: []string{"test"}, CreatedBy: "root", Pool: "gpu", Job: "42",
+			MaxUses: 2, Uses: 1, Users: []string{"ann"}, Packs: []string{"test"}, CreatedBy: "root", Pool: "gpu",
 			Failure: "no quota", FailedMs: 1700000001000, Receipts: [][]byte{{0x7e}}, Closed: true,
 		}}}},
 		invitationRemove("0a1b2c3d4e"),

@@ -40,7 +40,7 @@ func (m *model) invitationPut(given *Invitation) Code {
 	case !bytes.Equal(old.Hash, given.Hash):
 		return Code_CONFLICT
 	case given.CreatedMs != 0:
-		old.Job, old.Closed = given.Job, given.Closed
+		old.Closed = given.Closed
 	}
 	return Code_OK
 }
@@ -150,7 +150,7 @@ func drawInvitation(rt *rapid.T, m *model) *Command {
 		i.Users = rapid.SampledFrom([][]string{nil, nil, {"ann"}}).Draw(rt, "users")
 		i.Pool = rapid.SampledFrom([]string{"", "", "gpu"}).Draw(rt, "pool")
 		if rapid.IntRange(0, 3).Draw(rt, "update") == 3 {
-			i.CreatedMs, i.Job, i.Closed = 1, "42", rapid.Bool().Draw(rt, "closed")
+			i.CreatedMs, i.Closed = 1, rapid.Bool().Draw(rt, "closed")
 		}
 	})
 }

@@ -189,7 +189,6 @@ func CopyInvitation(r *Invitation) *Invitation {
 		Packs:     r.Packs,
 		CreatedBy: r.CreatedBy,
 		Pool:      r.Pool,
-		Job:       r.Job,
 		Failure:   r.Failure,
 		FailedMs:  r.FailedMs,
 		Receipts:  r.Receipts,

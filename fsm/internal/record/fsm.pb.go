@@ -4869,7 +4869,7 @@ func (x *AuthorityPut) GetVersion() uint64 {
 }
 
 // InvitationPut creates an invitation. Apply sets created_ms, created_by and uses. If the invitation exists, only
-// its job, failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
+// its failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
 type InvitationPut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Invitation    *Invitation            `protobuf:"bytes,1,opt,name=invitation,proto3" json:"invitation,omitempty"`
@@ -9660,11 +9660,10 @@ type Invitation struct {
 	Packs         []string               `protobuf:"bytes,9,rep,name=packs,proto3" json:"packs,omitempty"`                           // the same for packs
 	CreatedBy     string                 `protobuf:"bytes,10,opt,name=created_by,json=createdBy,proto3" json:"created_by,omitempty"` // "" for a caller without a user account
 	Pool          string                 `protobuf:"bytes,11,opt,name=pool,proto3" json:"pool,omitempty"`                            // the pool that has ordered a machine with it; "" if a user made it
-	Job           string                 `protobuf:"bytes,12,opt,name=job,proto3" json:"job,omitempty"`                              // what the pool's command calls that machine
-	Failure       string                 `protobuf:"bytes,13,opt,name=failure,proto3" json:"failure,omitempty"`                      // why the pool's order has failed
-	FailedMs      int64                  `protobuf:"varint,14,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"`
-	Receipts      [][]byte               `protobuf:"bytes,15,rep,name=receipts,proto3" json:"receipts,omitempty"` // credential_hash of the latest uses, unless it is temporary
-	Closed        bool                   `protobuf:"varint,16,opt,name=closed,proto3" json:"closed,omitempty"`    // the pool's machine no longer exists, so the invitation cannot be used
+	Failure       string                 `protobuf:"bytes,12,opt,name=failure,proto3" json:"failure,omitempty"`                      // why the pool's order has failed
+	FailedMs      int64                  `protobuf:"varint,13,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"`
+	Receipts      [][]byte               `protobuf:"bytes,14,rep,name=receipts,proto3" json:"receipts,omitempty"` // credential_hash of the latest uses, unless it is temporary
+	Closed        bool                   `protobuf:"varint,15,opt,name=closed,proto3" json:"closed,omitempty"`    // the pool's machine no longer exists, so the invitation cannot be used
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9772,13 +9771,6 @@ func (x *Invitation) GetCreatedBy() string {
 func (x *Invitation) GetPool() string {
 	if x != nil {
 		return x.Pool
-	}
-	return ""
-}
-
-func (x *Invitation) GetJob() string {
-	if x != nil {
-		return x.Job
 	}
 	return ""
 }
@@ -11617,7 +11609,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x16\n" +
 	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12\x1b\n" +
 	"\tsealed_by\x18\x03 \x01(\tR\bsealedBy\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\x04R\aversion\"\x97\x03\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"\x85\x03\n" +
 	"\n" +
 	"Invitation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -11634,12 +11626,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"created_by\x18\n" +
 	" \x01(\tR\tcreatedBy\x12\x12\n" +
-	"\x04pool\x18\v \x01(\tR\x04pool\x12\x10\n" +
-	"\x03job\x18\f \x01(\tR\x03job\x12\x18\n" +
-	"\afailure\x18\r \x01(\tR\afailure\x12\x1b\n" +
-	"\tfailed_ms\x18\x0e \x01(\x03R\bfailedMs\x12\x1a\n" +
-	"\breceipts\x18\x0f \x03(\fR\breceipts\x12\x16\n" +
-	"\x06closed\x18\x10 \x01(\bR\x06closed\"\xfd\x01\n" +
+	"\x04pool\x18\v \x01(\tR\x04pool\x12\x18\n" +
+	"\afailure\x18\f \x01(\tR\afailure\x12\x1b\n" +
+	"\tfailed_ms\x18\r \x01(\x03R\bfailedMs\x12\x1a\n" +
+	"\breceipts\x18\x0e \x03(\fR\breceipts\x12\x16\n" +
+	"\x06closed\x18\x0f \x01(\bR\x06closed\"\xfd\x01\n" +
 	"\x0eNodeCredential\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x1e\n" +

@@ -9045,9 +9045,7 @@ func (m *Invitation) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 			dAtA[i] = 0
 		}
 		i--
-		dAtA[i] = 0x1
-		i--
-		dAtA[i] = 0x80
+		dAtA[i] = 0x78
 	}
 	if len(m.Receipts) > 0 {
 		for iNdEx := len(m.Receipts) - 1; iNdEx >= 0; iNdEx-- {
@@ -9055,25 +9053,18 @@ func (m *Invitation) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 			copy(dAtA[i:], m.Receipts[iNdEx])
 			i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Receipts[iNdEx])))
 			i--
-			dAtA[i] = 0x7a
+			dAtA[i] = 0x72
 		}
 	}
 	if m.FailedMs != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.FailedMs))
 		i--
-		dAtA[i] = 0x70
+		dAtA[i] = 0x68
 	}
 	if len(m.Failure) > 0 {
 		i -= len(m.Failure)
 		copy(dAtA[i:], m.Failure)
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Failure)))
-		i--
-		dAtA[i] = 0x6a
-	}
-	if len(m.Job) > 0 {
-		i -= len(m.Job)
-		copy(dAtA[i:], m.Job)
-		i = protohelpers.EncodeVarint(dAtA, i, uint64(len(m.Job)))
 		i--
 		dAtA[i] = 0x62
 	}
@@ -13885,10 +13876,6 @@ func (m *Invitation) SizeVT() (n int) {
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
-	l = len(m.Job)
-	if l > 0 {
-		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
-	}
 	l = len(m.Failure)
 	if l > 0 {
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
@@ -13903,7 +13890,7 @@ func (m *Invitation) SizeVT() (n int) {
 		}
 	}
 	if m.Closed {
-		n += 3
+		n += 2
 	}
 	n += len(m.unknownFields)
 	return n
@@ -37802,38 +37789,6 @@ func (m *Invitation) UnmarshalVT(dAtA []byte) error {
 			iNdEx = postIndex
 		case 12:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Job", wireType)
-			}
-			var stringLen uint64
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				stringLen |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			intStringLen := int(stringLen)
-			if intStringLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + intStringLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			m.Job = string(dAtA[iNdEx:postIndex])
-			iNdEx = postIndex
-		case 13:
-			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Failure", wireType)
 			}
 			var stringLen uint64
@@ -37864,7 +37819,7 @@ func (m *Invitation) UnmarshalVT(dAtA []byte) error {
 			}
 			m.Failure = string(dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
-		case 14:
+		case 13:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field FailedMs", wireType)
 			}
@@ -37883,7 +37838,7 @@ func (m *Invitation) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
-		case 15:
+		case 14:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Receipts", wireType)
 			}
@@ -37915,7 +37870,7 @@ func (m *Invitation) UnmarshalVT(dAtA []byte) error {
 			m.Receipts = append(m.Receipts, make([]byte, postIndex-iNdEx))
 			copy(m.Receipts[len(m.Receipts)-1], dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
-		case 16:
+		case 15:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Closed", wireType)
 			}
@@ -64324,42 +64279,6 @@ func (m *Invitation) UnmarshalVTUnsafe(dAtA []byte) error {
 			iNdEx = postIndex
 		case 12:
 			if wireType != 2 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Job", wireType)
-			}
-			var stringLen uint64
-			for shift := uint(0); ; shift += 7 {
-				if shift >= 64 {
-					return protohelpers.ErrIntOverflow
-				}
-				if iNdEx >= l {
-					return io.ErrUnexpectedEOF
-				}
-				b := dAtA[iNdEx]
-				iNdEx++
-				stringLen |= uint64(b&0x7F) << shift
-				if b < 0x80 {
-					break
-				}
-			}
-			intStringLen := int(stringLen)
-			if intStringLen < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			postIndex := iNdEx + intStringLen
-			if postIndex < 0 {
-				return protohelpers.ErrInvalidLength
-			}
-			if postIndex > l {
-				return io.ErrUnexpectedEOF
-			}
-			var stringValue string
-			if intStringLen > 0 {
-				stringValue = unsafe.String(&dAtA[iNdEx], intStringLen)
-			}
-			m.Job = stringValue
-			iNdEx = postIndex
-		case 13:
-			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Failure", wireType)
 			}
 			var stringLen uint64
@@ -64394,7 +64313,7 @@ func (m *Invitation) UnmarshalVTUnsafe(dAtA []byte) error {
 			}
 			m.Failure = stringValue
 			iNdEx = postIndex
-		case 14:
+		case 13:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field FailedMs", wireType)
 			}
@@ -64413,7 +64332,7 @@ func (m *Invitation) UnmarshalVTUnsafe(dAtA []byte) error {
 					break
 				}
 			}
-		case 15:
+		case 14:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Receipts", wireType)
 			}
@@ -64444,7 +64363,7 @@ func (m *Invitation) UnmarshalVTUnsafe(dAtA []byte) error {
 			}
 			m.Receipts = append(m.Receipts, dAtA[iNdEx:postIndex])
 			iNdEx = postIndex
-		case 16:
+		case 15:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Closed", wireType)
 			}

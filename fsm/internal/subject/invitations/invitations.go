@@ -42,7 +42,7 @@ const (
 )
 
 const (
-	maxName     = 255  // of a user, a pack, a pool, a node or a job, in bytes
+	maxName     = 255  // of a user, a pack, a pool or a node, in bytes
 	maxFailure  = 2048 // in bytes
 	maxReceipts = 64
 
@@ -87,7 +87,7 @@ func (s *Subject) Put(in subject.Input, c *record.InvitationPut) record.Code {
 		next = record.CopyInvitation(given)
 		next.CreatedMs, next.CreatedBy, next.Uses, next.Receipts = max(in.Clock, 1), in.Actor.GetUser(), 0, nil
 	}
-	next.Job, next.Failure = record.Truncate(given.Job, maxName), record.Truncate(given.Failure, maxFailure)
+	next.Failure = record.Truncate(given.Failure, maxFailure)
 	next.FailedMs, next.Closed = given.FailedMs, given.Closed
 	s.invitations.Put(next.Id, record.Detach(next))
 	return record.Code_OK
