@@ -118,7 +118,7 @@ func (c *cli) userInviteCommand() *cobra.Command {
 		Long: `Add a user to the current cluster, and print a command for their machine. It works once, within a day. Send it
 privately: the first person to run it becomes the user.
 
-The user may run their own scripts, and see and cancel all tasks. For other rights, run "pytasks user add" first, and
+The user may run any task and their own scripts, and see all tasks. For other rights, run "pytasks user add" first, and
 use --again. That also helps with a second machine; the user's earlier line then stops working.`,
 		Example: `  pytasks user invite bob
   pytasks user invite bob --again`,
@@ -133,8 +133,10 @@ use --again. That also helps with a second machine; the user's earlier line then
 		if *again {
 			err = api.RevokeAPIKey(ctx, user, invitationKey)
 		} else {
-			scopes := []string{auth.TasksRead, auth.TasksWrite, auth.PacksWrite}
-			err = api.PutUser(ctx, client.UserChange{Name: user, Password: auth.NewPassword(), Scopes: &scopes, Create: true})
+			err = api.PutUser(ctx, client.UserChange{ // tasks:write would let the user cancel the work of others
+				Name: user, Password: auth.NewPassword(), Create: true,
+				Scopes: &[]string{auth.TasksRead, auth.PacksWrite}, AllowedTasks: &[]string{"*"},
+			})
 		}
 		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == "conflict" {
 			return fmt.Errorf("the user %s exists; to let a machine log in as that user, add --again", user)
@@ -169,7 +171,9 @@ programs use the cluster from now on. If only SSH reaches the nodes, you need an
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		var line remembered.Cluster
 		text, err := base64.RawURLEncoding.DecodeString(strings.TrimPrefix(args[0], loginPrefix))
-		if err != nil || json.Unmarshal(text, &line) != nil {
+		if strings.HasPrefix(args[0], "pti1_") {
+			return usagef("this is an invitation for a machine; pass it to `pytasks start --join`")
+		} else if err != nil || json.Unmarshal(text, &line) != nil {
 			return usagef("the line is incomplete or damaged; copy all that `pytasks user invite` has printed")
 		}
 		cluster := forOtherUser(&line, *sshUser)

@@ -37,7 +37,7 @@ func (c *cli) startCommand() *cobra.Command {
 	var file string
 	var show bool
 	cmd := &cobra.Command{
-		Use:   "start",
+		Use: "start", SuggestFor: []string{"join"},
 		Short: "Start a node",
 		Long: `Start a node. Without --join, a new node starts its own cluster, which other nodes
 can join. The easiest way to join is the command that "pytasks invite" prints.

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/node/cli/internal/term"
+	"pytasks/node/client"
 	"pytasks/node/internal/remembered"
 	"pytasks/node/internal/up"
 )
@@ -94,6 +95,8 @@ the machines, the folder and the options of ssh.`,
 		}
 		if c.getenv("PYTASKS_ADDR") != "" {
 			c.warn("PYTASKS_ADDR is set; unset it to use this cluster")
+		} else if _, dev, _ := remembered.Choose(c.getenv, client.LocalTokenDir(c.getenv)); dev != "" {
+			c.warn("commands and programs use `pytasks dev` until you stop it")
 		}
 		_, err = fmt.Fprintln(c.out, term.PrintableLines(strings.Join(append(lines, view.Health.Notes...), "\n")))
 		return err

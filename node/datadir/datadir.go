@@ -253,15 +253,19 @@ const maxPool = 1000
 //
 // A temporary node without a name or a directory gets new ones.
 func Claim(cfg *config.Config, fault fsm.Fault) (*Dir, error) {
-	if cfg.Temporary && cfg.Name == "" {
+	isUnnamed := cfg.Temporary && cfg.Name == ""
+	if isUnnamed {
 		cfg.Name = temporaryName()
 	}
 	if cfg.Temporary && cfg.DataDir == "" && cfg.DataPool == "" {
 		dir, err := openTemporary(cfg.Invitation, fault)
-		if err == nil {
-			cfg.DataDir = dir.Path
+		if err != nil {
+			return nil, err
 		}
-		return dir, err
+		if cfg.DataDir = dir.Path; isUnnamed && cfg.Invitation != nil {
+			cfg.Name = dir.keepName(cfg.Name)
+		}
+		return dir, nil
 	}
 	if cfg.DataPool == "" {
 		return nil, nil

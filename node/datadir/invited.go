@@ -37,6 +37,16 @@ func isKept(path string) bool {
 	return err == nil && errIdentity == nil && time.Since(identity.ModTime()) < keepInvited
 }
 
+// keepName returns the name that the node had at its first start. Its old attempts would show a new one, too.
+func (d *Dir) keepName(name string) string {
+	file := filepath.Join(d.Path, "name")
+	if kept, err := os.ReadFile(file); err == nil && len(kept) > 0 {
+		return string(kept)
+	}
+	_ = WriteDurably(file, []byte(name)) // the node works under any name
+	return name
+}
+
 // DoNotKeep makes Close remove all of a temporary directory, although it is that of an invited node.
 func (d *Dir) DoNotKeep() error {
 	if !d.temporary {

@@ -32,7 +32,7 @@ type header struct {
 }
 
 // anyInvitation also matches one that has lost its beginning: no host has such a name.
-var anyInvitation = regexp.MustCompile(prefix + `|^[\w\s]{64,}$`)
+var anyInvitation = regexp.MustCompile(prefix + `|^ptl1_|^[\w\s]{64,}$`)
 
 // IsInvitation reports whether a value of --join is meant as an invitation, and so must not be shown.
 func IsInvitation(text string) bool { return anyInvitation.MatchString(text) }
@@ -52,6 +52,9 @@ var errDamaged = errors.New("the invitation is incomplete or has a typo; copy al
 // Parse reads an invitation. It ignores spaces and line breaks, which mail programs add. Its errors never contain
 // the text.
 func Parse(text string) (*config.Invitation, error) {
+	if strings.HasPrefix(text, "ptl1_") {
+		return nil, errors.New("this line is for a person; pass it to `pytasks login`")
+	}
 	digits, ok := strings.CutPrefix(strings.Join(strings.Fields(text), ""), prefix)
 	number := new(big.Int)
 	if ok = ok && len(digits) <= maxText; ok {

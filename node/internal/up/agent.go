@@ -351,7 +351,8 @@ func (a *agent) launch(s spec) error {
 		prefix, _, _ := strings.Cut(entry, "_") // of variables that end with the login, or override the configuration
 		return slices.Contains([]string{"SSH", "DBUS", "PYTASKS", "WORKER"}, prefix)
 	})
-	env = append(env, "XDG_RUNTIME_DIR="+a.path(runFolder))
+	// With the folder on the PATH, a pool has the same command on all hosts.
+	env = append(env, "XDG_RUNTIME_DIR="+a.path(runFolder), "PATH="+os.Getenv("PATH")+":"+string(a.folder))
 	run := service{s.Name, s.Ports, a.flags(s), env, cfg.DrainTimeout + time.Minute}
 	err = errors.Join(err, os.MkdirAll(a.path(runFolder), 0o700), datadir.WriteDurably(a.path(configFile), options),
 		datadir.WriteDurably(a.path(serviceFile), toJSON(run)), a.link(binaryFile(a.digest)))

@@ -18,6 +18,7 @@ import (
 
 	"pytasks/node/client"
 	"pytasks/node/datadir"
+	"pytasks/node/internal/remembered"
 )
 
 // The files in the folder of a node; see the package's comment.
@@ -57,6 +58,22 @@ type service struct {
 func (f folder) service() (s service) {
 	_ = readJSON(f.path(serviceFile), &s) // the next install replaces a damaged file
 	return s
+}
+
+// OnHost returns getenv. If this is the program of a node that Up has installed, the result also leads commands to
+// that node and its token, unless the user has chosen a cluster.
+func OnHost(getenv func(string) string) func(string) string {
+	self, _ := os.Executable() // without it, there is no serviceFile
+	self, _ = filepath.EvalSymlinks(self)
+	f := folder(filepath.Dir(filepath.Dir(self)))
+	s := f.service()
+	if s.Name == "" || getenv("PYTASKS_ADDR") != "" || getenv(remembered.Variable) != "" {
+		return getenv
+	}
+	own := map[string]string{
+		"PYTASKS_ADDR": fmt.Sprint("127.0.0.1:", s.Ports[httpPort]), "XDG_RUNTIME_DIR": f.path(runFolder),
+	}
+	return func(name string) string { return cmp.Or(own[name], getenv(name)) }
 }
 
 // lock locks a file until it is closed. Unlike flock, this kind of lock can name its process.

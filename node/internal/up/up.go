@@ -129,10 +129,15 @@ func Down(ctx context.Context, cfg Config) error {
 	})
 	switch {
 	case len(staying) > 0 && ctx.Err() == nil: // even if the host is gone
-		maps.DeleteFunc(r.places.Dirs, func(ssh, _ string) bool { return slices.Contains(r.Hosts, ssh) })
+		for _, ssh := range r.Hosts {
+			if r.places.Dirs[ssh] != "" {
+				r.Say(fmt.Sprintf("`pytasks up` now leaves out %s, until you run `pytasks up %[1]s`. "+
+					"Remove its node for good with `pytasks node rm`.", ssh))
+			}
+			delete(r.places.Dirs, ssh)
+		}
 		r.known.Nodes = slices.DeleteFunc(r.known.Nodes, func(n remembered.Node) bool { return slices.Contains(r.Hosts, n.SSH) })
 		r.known.Up = toJSON(r.places)
-		r.Say("`pytasks up` now leaves out " + strings.Join(r.Hosts, ", ") + ". Remove a node for good with `pytasks node rm`.")
 		return errors.Join(err, r.Store.Save(r.known))
 	case err == nil && r.DeleteData && r.known.Up != nil:
 		return r.Store.Forget(r.Name)
@@ -153,7 +158,7 @@ func newRun(cfg Config) (r *run, err error) {
 	case err != nil:
 		return nil, err
 	case json.Unmarshal(r.known.Up, &r.places) != nil:
-		return nil, fmt.Errorf("you use a cluster %q that `pytasks up` has not made here; choose another --name", r.Name)
+		return nil, fmt.Errorf("the cluster %q is not from `pytasks up` on this machine; for one of your own, add --name", r.Name)
 	}
 	if r.SSHOptions != nil {
 		r.known.SSHOptions = r.SSHOptions
@@ -212,7 +217,7 @@ func (r *run) check(ctx context.Context) error {
 	err := each(r.hosts, func(h *host) error {
 		err := r.connect(ctx, h, false)
 		if err != nil && h.session == nil && r.places.Dirs[h.ssh] != "" {
-			return fmt.Errorf("%w; to go on without it, run `pytasks down %s`", err, h.ssh)
+			return fmt.Errorf("%w; try again when it is back, or go on without it after `pytasks down %s`", err, h.ssh)
 		}
 		return err
 	})
@@ -243,7 +248,7 @@ func (r *run) enrol() error {
 		ports = cmp.Or(ports, h.Ports)
 		for _, o := range r.hosts[:i] {
 			if o.Machine == h.Machine {
-				return fmt.Errorf("%s and %s are the same machine; name it once", o.ssh, h.ssh)
+				return fmt.Errorf("%s and %s are the same machine; name it once, and as in earlier runs", o.ssh, h.ssh)
 			}
 			if o.Cluster != "" && h.Cluster != "" && o.Cluster != h.Cluster {
 				return fmt.Errorf("%s and %s have nodes of different clusters; leave one of them out", o.ssh, h.ssh)

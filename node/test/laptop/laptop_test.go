@@ -151,6 +151,10 @@ func TestLogin(t *testing.T) {
 	bob.prints("pytasks run test.main.add x=1 y=2 --wait", "3", using)
 	bob.prints("python3 -W error where.py", "on "+node.Name, using)
 	bob.run(false, "pytasks user ls", "users:write")
+	bob.prints("pytasks exec 'echo {}' ::: mine", "mine")
+	admin.run(true, "pytasks run test.main.add x=1 y=2 --delay 1h --id theirs")
+	bob.run(false, "pytasks task cancel theirs", "tasks:write")
+	bob.run(true, "pytasks run test.main.add x=1 y=2 --delay 1h --id mine && pytasks task cancel mine")
 	bob.run(false, invite("eve"), "already has a cluster")
 	getenv := func(name string) string {
 		return map[string]string{"HOME": bob.home, "XDG_RUNTIME_DIR": bob.home + "/run"}[name]
