@@ -20,6 +20,10 @@
 //	light      nodes without the log, and temporary nodes that are killed; also behind NAT
 //	invited    what an invited node can do, what it cannot, and what it learns
 //	addresses  nodes on the hosts of package lan, which find, change or block their addresses; needs root
+//	invitations  joining with an invitation, and the end of that access
+//	up         pytasks up and down, with OpenSSH; needs root
+//	laptop     remembered clusters, logins of colleagues, and clients that have only SSH
+//	ondemand   pools of machines
 //	checkpoints  tasks that continue after kills, drains and restarts
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery
 //	security   users, tokens, secrets, certificates, attacks from outside

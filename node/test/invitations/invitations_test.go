@@ -118,10 +118,15 @@ func TestOneCommand(t *testing.T) {
 	failsWith(start(ps, "second", args[2]), "the invitation is used up")
 
 	cli(a, "invite", "rm", i.ID)
+	name := func() string { return regexp.MustCompile(`(?m)^\S+ +temporary`).FindString(cli(a, "node", "ls")) }
+	first := name()
 	for _, stop := range []func(){laptop.Stop, laptop.Kill} {
 		stop()
 		laptop.Run(args...)
 		runsTask(a, "laptop")
+		if got := name(); got != first || got == "" {
+			t.Errorf("the node is now %q, want its first name %q", got, first)
+		}
 	}
 	harness.CheckContains(t, cli(a, "audit"), "invitation.put", "invitation.redeem", "invitation.remove")
 }

@@ -54,6 +54,9 @@ func TestLifeOfACluster(t *testing.T) {
 	}
 	s.lacks(s.read(s.laptop.Home+"/.config/pytasks/clusters/default.json")+out+fmt.Sprint(s.processes("a")), secret)
 
+	s.has(s.laptop.Run("ssh", "ann@c", folder("c")+"/pytasks", "cluster", "status"), "Any one node can fail.")
+	s.has(s.read(s.file("c", "service.json")), ":"+folder("c")+`"`) // on the node's PATH
+
 	before := s.processes("a")
 	s.lacks(s.pytasks("up"), "copying", "starting")
 	if pid := s.pid("a", "start --config"); before[pid] == "" || s.remembered(s.laptop).Key != key {
