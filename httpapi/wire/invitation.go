@@ -33,6 +33,6 @@ type InvitationList struct {
 // RemovedNode is the answer to DELETE /nodes/:name.
 type RemovedNode struct {
 	Name    string `json:"name"`
-	Status  string `json:"status" enum:"removed"`
+	Status  string `json:"status" enum:"removed,changed,draining,resumed,labelled" doc:"Always removed."`
 	Message string `json:"message,omitempty" doc:"For an invited node: what has ended with it."`
 }

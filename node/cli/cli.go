@@ -242,8 +242,8 @@ func exactly(names ...string) cobra.PositionalArgs {
 // clientFlags adds the flags that all commands for a running cluster have.
 func (c *cli) clientFlags(cmd *cobra.Command) *cobra.Command {
 	cmd.Flags().StringVar(&c.addr, "addr", "",
-		"node URLs, separated by commas; uses the first that responds [$PYTASKS_ADDR] "+
-			"(default: the current cluster, or "+client.DefaultAddr+")")
+		"node URLs, separated by commas; uses the first that responds; replaces a remembered cluster [$PYTASKS_ADDR] "+
+			"(default "+client.DefaultAddr+")")
 	cmd.Flags().StringVar(&c.token, "token", "",
 		"API token, or @FILE to read it from a file [$PYTASKS_TOKEN] (default: this machine's key or token)")
 	cmd.Flags().StringVar(&c.ca, "ca", "", "CA certificate file for https URLs [$PYTASKS_CA] (default: the system's)")

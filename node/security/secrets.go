@@ -73,7 +73,6 @@ type SecretsState interface {
 	SigningKeys() *fsm.SigningKeys
 	EnvVariables() []*fsm.EnvVariable
 	Webhooks() []*fsm.Webhook
-	Authority() *fsm.Authority
 }
 
 // OpenSecrets loads the secrets that this node has saved. If the operator's file has changed since
@@ -484,7 +483,11 @@ func sealsAnything(state SecretsState, id string) bool {
 	key := func(k *fsm.SigningKey) bool { return k.SealedBy == id }
 	variable := func(v *fsm.EnvVariable) bool { return v.SealedBy == id }
 	webhook := func(w *fsm.Webhook) bool { return w.SealedBy == id }
-	return slices.ContainsFunc(state.SigningKeys().GetKeys(), key) || state.Authority().GetSealedBy() == id ||
+	// SecretsState is part of a release, so it cannot get another method.
+	if s, ok := state.(interface{ Authority() *fsm.Authority }); ok && s.Authority().GetSealedBy() == id {
+		return true
+	}
+	return slices.ContainsFunc(state.SigningKeys().GetKeys(), key) ||
 		slices.ContainsFunc(state.EnvVariables(), variable) || slices.ContainsFunc(state.Webhooks(), webhook)
 }
 

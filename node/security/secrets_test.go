@@ -40,7 +40,6 @@ func (s *secretsState) SecretRotation() *fsm.SecretRotation { return s.rotation 
 func (s *secretsState) SigningKeys() *fsm.SigningKeys       { return s.keys }
 func (s *secretsState) EnvVariables() []*fsm.EnvVariable    { return nil }
 func (s *secretsState) Webhooks() []*fsm.Webhook            { return nil }
-func (s *secretsState) Authority() *fsm.Authority           { return nil }
 func (s *secretsState) Nodes() []*fsm.Node                  { return s.nodes }
 
 func openSecrets(t *testing.T, cfg SecretsConfig) *Secrets {

@@ -21,7 +21,7 @@ import (
 	"pytasks/fsm"
 )
 
-// copyTimeout bounds fetching or replicating one blob, in addition to its blob.TransferTime.
+// copyTimeout bounds fetching or replicating one blob, in addition to its TransferTime.
 const copyTimeout = 10 * time.Second
 
 var errNotAccepted = fsm.ErrTooLarge.WithMessage("the cluster does not accept this much data from an invited node; " +
@@ -130,7 +130,7 @@ func (b *Blobs) Open(ctx context.Context, d blob.Digest, size int64) (*os.File, 
 
 // Fetch copies a blob from another node if it is not on this one.
 func (b *Blobs) Fetch(ctx context.Context, d blob.Digest, size int64) error {
-	ctx, cancel := context.WithTimeout(ctx, copyTimeout+blob.TransferTime(size))
+	ctx, cancel := context.WithTimeout(ctx, copyTimeout+TransferTime(size))
 	defer cancel()
 	err := b.replicator.Fetch(ctx, d, size)
 	if err != nil {
@@ -143,7 +143,7 @@ func (b *Blobs) Fetch(ctx context.Context, d blob.Digest, size int64) error {
 // refer to the blob. The error is fsm.ErrDiskFull or fsm.ErrNoLeader. An invited node can also get fsm.ErrTooLarge,
 // and fsm.ErrStale if it has no attempts.
 func (b *Blobs) Replicate(ctx context.Context, d blob.Digest, size int64) error {
-	ctx, cancel := context.WithTimeout(ctx, copyTimeout+blob.TransferTime(size))
+	ctx, cancel := context.WithTimeout(ctx, copyTimeout+TransferTime(size))
 	defer cancel()
 	isSelf := func(id string) bool { return id == b.cfg.NodeID }
 	others := slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Voters()), isSelf)
@@ -301,6 +301,9 @@ func (b *Blobs) isPinned(d blob.Digest) bool {
 	}
 	return false
 }
+
+// TransferTime is how long copying size bytes between nodes may take.
+func TransferTime(size int64) time.Duration { return blob.TransferTime(size) }
 
 // Digest converts a digest from the log.
 func Digest(digest []byte) (blob.Digest, error) {

@@ -39,7 +39,7 @@ func TestStartFails(t *testing.T) {
 		"not an address": {listen("--http", "nonsense"),
 			[]string{"--http nonsense is not an address", "host:port"}},
 		"not a port":              {listen("--gossip", "127.0.0.1:99999"), []string{`"99999" is not a port`}},
-		"join without port":       {[]string{"--join", "127.0.0.1"}, []string{"--join 127.0.0.1 is not an address"}},
+		"join with a wrong port":  {[]string{"--join", "127.0.0.1:port"}, []string{`"port" is not a port`}},
 		"a pack without an index": {listen("--packs", "test,edge"), []string{"--packs edge needs --index"}},
 		"HTTP on all addresses": {listen("--http", "0.0.0.0:8080"),
 			[]string{"not a loopback address", "--http 127.0.0.1:8080"}},

@@ -240,6 +240,11 @@ func testUpgrade(t *testing.T, r release) {
 	ps[2].Program = after
 	ps[2].Start()
 	ps[2].WaitReady()
+	if r.level < fsm.Level2 { // it took the authority for damage, so this start had to rebuild the state from the log
+		replace(ps[2], after)
+	} else if strings.Contains(ps[2].Log(), "state discarded") {
+		t.Error("the old release has discarded the state, instead of leaving it to the new one")
+	}
 	for i, p := range ps { // at level 1, the log is in raft.db; it moves at the first start after the upgrade
 		segments, err := filepath.Glob(filepath.Join(p.Dir, "data/cluster/raft/log/*"))
 		if moved := len(segments) > 0; moved != (i == 2 || r.level >= fsm.Level2) || err != nil {
