@@ -134,6 +134,13 @@ type conn struct {
 func (c *conn) LocalAddr() net.Addr  { return c.session.LocalAddr() }
 func (c *conn) RemoteAddr() net.Addr { return c.session.RemoteAddr() }
 
+// SetDeadline never fails. That of a pipe does once the other side has closed it, and the caller would then drop
+// what it has already read.
+func (c *conn) SetDeadline(t time.Time) error {
+	_ = c.Conn.SetDeadline(t)
+	return nil
+}
+
 func (s *Session) read(accept func(net.Conn)) error {
 	var header [headerSize]byte
 	for {

@@ -91,7 +91,9 @@ func TestCloseDeliversWhatWasWritten(t *testing.T) {
 			conn.Close()
 		})
 		for range 3 * MaxStreams {
-			if got, err := io.ReadAll(open(t, a)); len(got) != 100_000 || err != nil {
+			conn := open(t, a)
+			got, err := io.ReadAll(conn)
+			if err = errors.Join(err, conn.SetDeadline(time.Time{})); len(got) != 100_000 || err != nil {
 				t.Fatalf("got %d bytes and %v, want 100000", len(got), err)
 			}
 		}

@@ -293,6 +293,13 @@ func (r *rogue) readingBlobs(t *testing.T) {
 }
 
 func (r *rogue) storingBlobs(t *testing.T) {
+	for _, id := range r.Voters() { // a follower may not know yet that the node's last task has ended
+		harness.Eventually(t, time.Minute, "a blob is refused", func() error {
+			other := r.offer("other", "other")
+			_, err := r.call(t, id, "blob.keep", blobRequest(other, other.Size))
+			return unless(errors.Is(err, fsm.ErrStale), err)
+		})
+	}
 	small := r.offer("small", "small")
 	r.refused(t, "a blob without a task", "blob.keep", blobRequest(small, small.Size), fsm.ErrStale)
 	r.take(t, `{"value":1}`)

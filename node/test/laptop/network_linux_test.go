@@ -19,10 +19,16 @@ import atexit, os, warnings
 from concurrent.futures import ThreadPoolExecutor
 from pytasks import cluster
 
+before = os.listdir("/tmp")
+
 def add(x):
     return cluster.test.main.add.remote(x, 1)
 
-print(sum(ThreadPoolExecutor(8).map(add, range(8))), flush=True)
+with ThreadPoolExecutor(8) as threads:
+    total = sum(threads.map(add, range(8)))
+tunnels = [name for name in os.listdir("/tmp") if name.startswith("pytasks-ssh-") and name not in before]
+assert len(tunnels) == 1, tunnels
+print(total + add(-1), flush=True)
 warnings.filterwarnings("ignore", ".*multi-threaded.*")
 if os.fork() == 0:
     print(add(1), flush=True)

@@ -53,10 +53,14 @@ class Dialer:
         return Connection(self, address, proxy)
 
     def first(self, addresses: list[str]) -> tuple[str, ssl.SSLSocket]:
-        """Connects to the node that answers first. Each route has a head start before the next one begins."""
+        """Connects to the node that answers first. Each route has a head start before the next one begins.
+
+        The handshakes happen on the calling thread. A thread that has used OpenSSL holds one of its locks while it
+        ends, and if the program forked just then, the child's first handshake would wait forever.
+        """
         waiting = [(url, "") for url in addresses] + [(url, self.nodes[url]) for url in addresses if self.nodes[url]]
         waiting.sort(key=lambda route: not (route[1] and self.needs_ssh.get(route[0])))
-        outcomes: queue.SimpleQueue[tuple[str, str, ssl.SSLSocket | Exception]] = queue.SimpleQueue()
+        outcomes: queue.SimpleQueue[tuple[str, str, socket.socket | Exception]] = queue.SimpleQueue()
         failures: dict[bool, str] = {}  # the first of the direct routes, and of those through SSH
         is_over, running, next_at = threading.Event(), 0, 0.0
 
@@ -91,8 +95,12 @@ class Dialer:
                 except queue.Empty:
                     continue
                 if not isinstance(outcome, Exception):
-                    self.needs_ssh[url] = bool(ssh)
-                    return url, outcome
+                    try:
+                        secured = self.secure(outcome, bool(ssh))
+                        self.needs_ssh[url] = bool(ssh)
+                        return url, secured
+                    except OSError as err:
+                        outcome = err
                 running, next_at = running - 1, 0.0
                 way = "through `ssh %s`, which must work without a question: " % ssh if ssh else ""
                 failures.setdefault(bool(ssh), way + str(getattr(outcome, "strerror", None) or outcome))
@@ -101,17 +109,22 @@ class Dialer:
             is_over.set()
             close_late()
 
-    def secure(self, sock: socket.socket) -> ssl.SSLSocket:
-        with sock:  # the result takes it over
-            return self.context.wrap_socket(sock, server_hostname=SERVER_NAME)
+    def secure(self, sock: socket.socket, is_tunnel: bool = False) -> ssl.SSLSocket:
+        try:
+            with sock:  # the result takes it over
+                return self.context.wrap_socket(sock, server_hostname=SERVER_NAME)
+        except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError):
+            if not is_tunnel:
+                raise
+            raise OSError("the node does not run, or sshd forbids forwarding (AllowTcpForwarding)") from None
 
-    def directly(self, address: str) -> ssl.SSLSocket:
+    def directly(self, address: str) -> socket.socket:
         url = urlsplit(address)
         sock = socket.create_connection((url.hostname, url.port or 443), CONNECT_TIMEOUT)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        return self.secure(sock)
+        return sock
 
-    def through_ssh(self, url: str, ssh: str, is_over: threading.Event) -> ssl.SSLSocket:
+    def through_ssh(self, url: str, ssh: str, is_over: threading.Event) -> socket.socket:
         with self.locks.setdefault(os.getpid(), threading.Lock()):
             tunnel = self.tunnels.get(url)
             sock = tunnel.connect() if tunnel else None
@@ -124,10 +137,7 @@ class Dialer:
                 raise OSError(tunnel.last_words[0])
             if sock is None and (is_over.wait(0.01) or time.monotonic() > end):  # ssh does not say when it listens
                 raise OSError("no answer in time")
-        try:
-            return self.secure(sock)
-        except (ssl.SSLEOFError, ssl.SSLZeroReturnError, ConnectionError):
-            raise OSError("the node does not run, or sshd forbids forwarding (AllowTcpForwarding)") from None
+        return sock
 
     def unreachable(self, err: Exception) -> ClusterError:
         advice = "Check that its machines run; `pytasks up` starts its nodes again."
@@ -192,7 +202,7 @@ class Tunnel:
 
     def connect(self) -> socket.socket | None:
         sock = socket.socket(socket.AF_UNIX)
-        sock.settimeout(SSH_TIMEOUT)
+        sock.settimeout(CONNECT_TIMEOUT)
         if sock.connect_ex(self.path) == 0:
             return sock
         sock.close()

@@ -17,6 +17,9 @@ NONE = "none"
 MAX_FILE = 1 << 20  # bytes
 NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 
+# By name and content of the file. Threads that make their first calls together must not each log in with SSH.
+dialers: dict[tuple[str, bytes], Dialer] = {}
+
 
 def choose() -> tuple[list[str], Dialer | None]:
     """Returns the addresses for a program that has none, and a Dialer if they are those of a remembered cluster."""
@@ -55,10 +58,12 @@ def load(name: str) -> Dialer:
         if not NAME.fullmatch(name):
             raise FileNotFoundError(name)
         with open(path_of("clusters", name + ".json"), "rb") as file:
-            saved = json.loads(file.read(MAX_FILE))
+            text = file.read(MAX_FILE)
+        saved = json.loads(text)
         nodes = {node["url"]: node.get("ssh", "") for node in saved["nodes"]}
         key = read_token(saved["key"], "its key")
-        return Dialer(name, saved["authority"], key, nodes, saved.get("ssh_options", []))
+        dialer = Dialer(name, saved["authority"], key, nodes, saved.get("ssh_options", []))
+        return dialers.setdefault((name, text), dialer)
     except FileNotFoundError:
         raise ClusterError("There is no cluster %.80r. `pytasks cluster ls` lists the clusters." % name) from None
     except (OSError, ssl.SSLError, ValueError, LookupError, TypeError, AttributeError) as err:
