@@ -112,7 +112,6 @@ func (c *Cluster) leaveGossip() {
 	c.attachment.on.Store(true)
 	_ = c.gossip.list.Shutdown() // it fails only to close its ports
 	<-c.leaveLock
-	c.links.closeAll(errMoved) // the leader must see the new way
 }
 
 // stayAttached keeps a connection to a gateway until ctx ends.

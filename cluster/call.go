@@ -226,21 +226,6 @@ func (t *linkTable) retryNow() {
 	}
 }
 
-// closeAll closes the links that this node has opened.
-func (t *linkTable) closeAll(reason error) {
-	var clients []*rpc.Client
-	t.mu.Lock()
-	for _, slot := range t.slots {
-		if slot.client != nil {
-			clients = append(clients, slot.client)
-		}
-	}
-	t.mu.Unlock()
-	for _, client := range clients {
-		client.Close(reason)
-	}
-}
-
 func (t *linkTable) hasIncoming(id string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -253,6 +238,9 @@ func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
 		addr, ok := c.peers.addr(id)
 		if !ok {
 			return nil, fmt.Errorf("%w: %w: %s", ErrUnreachable, ErrUnknownMember, id)
+		}
+		if c.IsAttached() { // so that a link from before counts as one to another address
+			addr += " through the gateway"
 		}
 		t := &c.links
 		t.mu.Lock()
