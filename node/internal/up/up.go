@@ -84,7 +84,7 @@ func Up(ctx context.Context, cfg Config) (name string, view *client.Cluster, err
 	}
 	defer r.close()
 	if err := r.check(ctx); err != nil {
-		return "", nil, fmt.Errorf("%w\nNothing was changed.", err)
+		return "", nil, fmt.Errorf("%w\nNothing was changed", err)
 	}
 	var failed error // of some hosts, while the cluster works
 	if r.founders > 0 {
@@ -364,7 +364,7 @@ func (r *run) found(ctx context.Context) error {
 	defer cancel(nil)
 	_ = each(r.hosts, func(h *host) error {
 		if err := r.install(ctx, h); err != nil {
-			cancel(fmt.Errorf("%s: %w\nThe nodes are removed again.", h.ssh, err))
+			cancel(fmt.Errorf("%s: %w\nThe nodes are removed again", h.ssh, err))
 		}
 		return nil
 	})
@@ -385,11 +385,11 @@ func (r *run) restartChanged(ctx context.Context) error {
 		}
 		view, err := r.awaitHealth(ctx, true)
 		if err != nil {
-			return fmt.Errorf("%w\nOnly a healthy cluster is changed while it runs; otherwise run `pytasks down` first.", err)
+			return fmt.Errorf("%w\nOnly a healthy cluster is changed while it runs; otherwise run `pytasks down` first", err)
 		}
 		h := pending[max(0, slices.IndexFunc(pending, func(h *host) bool { return h.Name != view.Leader }))]
 		if err := r.install(ctx, h); err != nil {
-			return fmt.Errorf("%s: %w\nNo further node was changed.", h.ssh, err)
+			return fmt.Errorf("%s: %w\nNo further node was changed", h.ssh, err)
 		}
 	}
 }

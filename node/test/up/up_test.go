@@ -152,7 +152,7 @@ func TestFailingHosts(t *testing.T) {
 	b := s.hosts["b"]
 	s.add("off")
 	fails("ann@off bob@b", "ann@off: ssh: connect to host", "Connection refused", "bob@b: ", "Permission denied",
-		"Nothing was changed.")
+		"Nothing was changed")
 	fails("ann@"+s.hosts["a"].Host.IP, "are the same machine")
 	fails("ann@b --dir /usr/pytasks", "ann@b: ", "cannot write to /usr/pytasks/default-b")
 	for options, cause := range map[string]string{"noexec": "mounted with noexec", "size=1m": "No space left"} {
