@@ -13,11 +13,12 @@ if "local" in sys.argv:
 node = work.node_process.remote()
 next(work.sleep.submit().logs(follow=True))
 
-# The pipe gets a byte for each signal, even if two arrive before Python runs a handler.
+# The pipe gets a byte for each signal, even if two arrive before Python runs a handler. Without it, select
+# would also miss a Ctrl-C that comes just before the call.
 signals, wake = os.pipe()
+os.set_blocking(wake, False)
+signal.set_wakeup_fd(wake)
 if "catch" in sys.argv:
-    os.set_blocking(wake, False)
-    signal.set_wakeup_fd(wake)
     for number in (signal.SIGINT, signal.SIGTERM, signal.SIGHUP):
         signal.signal(number, lambda *_: None)
 else:
