@@ -266,6 +266,10 @@ type Command_InvitationRedeem = record.Command_InvitationRedeem
 
 type Command_CredentialRemove = record.Command_CredentialRemove
 
+type Command_RunReport = record.Command_RunReport
+
+type Command_RunCancel = record.Command_RunCancel
+
 // Actor is the caller of the API request that led to a command.
 type Actor = record.Actor
 
@@ -278,6 +282,18 @@ type Submit = record.Submit
 // NewTask is one task of a Submit. The node that receives the request chooses the key before it first
 // sends the command, so that Apply recognises a repeated command.
 type NewTask = record.NewTask
+
+// Resume lets a program that starts again find the results of its calls. Apply does not read it.
+type Resume = record.Resume
+
+// RunReport stores what only the program of the actor's run knows. It creates the run if necessary.
+type RunReport = record.RunReport
+
+// RunProgram is what a program knows about its run.
+type RunProgram = record.RunProgram
+
+// RunCancel marks a run, so that its new tasks are revoked at once. The sender cancels the others.
+type RunCancel = record.RunCancel
 
 // Trace is the W3C trace context of a task. The fields have the values of the headers with these names.
 type Trace = record.Trace
@@ -340,6 +356,9 @@ type Saved = record.Saved
 
 // Finish records the outcome of an attempt.
 type Finish = record.Finish
+
+// Measured is what a node has measured about an attempt. Fields that end in _us are in microseconds.
+type Measured = record.Measured
 
 // Again changes a task for its next attempt. What is absent stays as it is.
 type Again = record.Again
@@ -546,6 +565,15 @@ type Outcomes = record.Outcomes
 // Task is the record of one task. A record in the state never changes: each change makes a new one.
 type Task = record.Task
 
+// Run is the record of the tasks that have the same owner and the same Task.run.
+type Run = record.Run
+
+// Ended counts finished calls or tasks.
+type Ended = record.Ended
+
+// Used has the sums of what finished tasks have used, see Measured. cpu_us and memory include their earlier attempts.
+type Used = record.Used
+
 // TaskCache says which result of an equal task a task may use, and which one it has used.
 type TaskCache = record.TaskCache
 
@@ -688,6 +716,12 @@ func Share(limit int64, users int) int64 {
 	return record.Share(limit, users)
 }
 
+// RunState is the record of a run, and the numbers of its unfinished calls and subtasks.
+type RunState = record.RunState
+
+// Unfinished counts unfinished calls or tasks.
+type Unfinished = record.Unfinished
+
 // Key is the internal id of a task.
 type Key = record.Key
 
@@ -730,6 +764,8 @@ const (
 	ReasonParts = record.ReasonParts
 	// the code asked to run again; only in a PastAttempt
 	ReasonAgain = record.ReasonAgain
+	// it was cancelled with its run
+	ReasonRunCancelled = record.ReasonRunCancelled
 )
 
 // Reasons why a tick of a schedule queued no task, apart from ReasonError.

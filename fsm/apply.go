@@ -297,6 +297,10 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 		return outcome(a.invitations.Redeem(a.input(), k.InvitationRedeem, a.nodeByID))
 	case *Command_CredentialRemove: // ends the access of an invited node
 		return a.audited(a.invitations.RemoveCredential(k.CredentialRemove))
+	case *Command_RunReport: // stores what a program knows about its run, or starts the run again
+		return outcome(a.runs.Report(a.input(), a.taskOwner(), k.RunReport))
+	case *Command_RunCancel: // makes a run revoke its new tasks
+		return outcome(a.runs.Cancel(a.input(), k.RunCancel))
 	}
 	return nil, fmt.Errorf("this build does not know the command %T", c.Kind)
 }
@@ -325,7 +329,8 @@ func (a *applier) putTask(old, t *Task) {
 	}
 	inStore := a.index.set(t)
 	a.mem.Tasks.Put(Key(t.Key), tables.TaskChange{Task: t, InStore: inStore})
-	a.mem.Bytes += len(t.Args) + len(t.Result) + len(t.Log) + record.AfterBytes(t.After) + t.Saved.SizeVT()
+	a.mem.Bytes += len(t.Args) + len(t.Result) + len(t.Log) + record.AfterBytes(t.After) + t.Saved.SizeVT() +
+		t.Resume.SizeVT()
 	for _, past := range t.PastAttempts {
 		a.mem.Bytes += len(past.Log)
 	}
@@ -352,6 +357,9 @@ func (a *applier) putTask(old, t *Task) {
 		if t.OnAbort != nil && a.isAborted(t) {
 			a.aborted = append(a.aborted, t)
 		}
+	}
+	if t.Run != "" {
+		a.runs.Follow(a.input(), old, t)
 	}
 	if len(t.After) > 0 {
 		a.keepError(a.updateWaiter(old, t))

@@ -350,8 +350,7 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 	if c.Error == nil {
 		t.Result, t.ResultBlob, t.ResultFiles = c.Result, c.ResultBlob, c.Files
 		endTask(t, a.clock(), Status_SUCCESS, "")
-		a.putTask(old, t)
-		return &Outcome{Status: t.Status}, nil
+		return a.putOutcome(old, t, c.Usage), nil
 	}
 	if c.Again == nil {
 		t.Failures++
@@ -371,8 +370,19 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 	if t.Status == Status_FAILURE && a.Level() >= Level3 {
 		t.ResultFiles = c.Files // those that the error refers to
 	}
+	return a.putOutcome(old, t, c.Usage), nil
+}
+
+// putOutcome stores a task after a Finish, and counts what the attempt has used. u is nil below Level4.
+func (a *applier) putOutcome(old, t *Task, u *Measured) *Outcome {
+	if t.Status.Final() {
+		t.Usage = u
+	}
 	a.putTask(old, t)
-	return &Outcome{Status: t.Status}, nil
+	if u != nil {
+		a.runs.Use(a.input(), t, u)
+	}
+	return &Outcome{Status: t.Status}
 }
 
 // withReason returns a copy of f whose message also says why there is no other attempt. These texts
@@ -425,4 +435,6 @@ func (a *applier) end(old *Task, status Status, reason string, failure *Failure)
 }
 
 // revoke cancels an unfinished task.
-func (a *applier) revoke(old *Task) *Task { return a.end(old, Status_REVOKED, ReasonCancelled, nil) }
+func (a *applier) revoke(old *Task) *Task {
+	return a.end(old, Status_REVOKED, a.cancelReason(old), nil)
+}

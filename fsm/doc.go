@@ -12,8 +12,10 @@
 // A package imports only those below it in this list. TestImportOrder checks that.
 //
 //	fsm                 a task's life: queue, attempts, nodes, limits, workflows, schedules, files, events, purges
+//	internal/runs       the counts of runs, and what tasks have used; it reads tasks, but never changes one
 //	internal/subject/*  one subject each: users, keys, audit, variables, webhooks, packs, invitations;
 //	                    none imports another
+//	internal/runs       the counts and sums of runs, which follow the changes of tasks
 //	internal/subject    what a subject knows about the current command
 //	internal/tables     the buckets, their encodings, and the changes that are not written yet
 //	store               the file, and the checks for damage to it
@@ -98,6 +100,12 @@
 // Again lets the same task run again, with other arguments or after other tasks. A task with
 // OnAbort gets a handler if it ends without its code knowing. See links.go. The model of TestModel does not
 // know these: TestLinkedTasks checks them.
+//
+// # Runs
+//
+// A run is the tasks of one owner that have the same Task.run. putTask counts each change of such a task in the
+// run's record, so a run needs no log entry for each task. A task that is submitted into a cancelled run ends at
+// once. Steps of workflows and the tasks of schedules have no run. See runs.go.
 //
 // # Checkpoints
 //

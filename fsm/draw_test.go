@@ -38,7 +38,7 @@ func drawCommand(rt *rapid.T, m *model) *Command {
 // drawKind draws a command that is usually valid in the model's state.
 func drawKind(rt *rapid.T, m *model) *Command {
 	reason := rapid.SampledFrom([]string{ReasonWorkerLost, ReasonWorkerLost, ReasonWorkerLost, ReasonDrain, ReasonNotStarted})
-	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 44, 44, 44, 44, 44, 35, 35, 35, 47, 47, 47, 47, 47}
+	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 44, 44, 44, 44, 44, 35, 35, 35, 47, 47, 47, 47, 47, 51, 51, 52, 52}
 	switch kind := rapid.SampledFrom(kinds).Draw(rt, "command"); kind {
 	case 1:
 		return drawSubmit(rt, m)
@@ -49,7 +49,7 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		key, attempt := drawTask(rt, m, Status_STARTED)
 		if rapid.Bool().Draw(rt, "success") {
 			return finish(key, attempt, "3", logged(drawLog(rt)), func(f *Finish) {
-				f.Files = drawFiles(rt)
+				f.Files, f.Usage = drawFiles(rt), drawUsage(rt, m)
 				if f.ResultBlob = drawBlob(rt); f.ResultBlob != nil {
 					f.Result = nil
 				}
@@ -58,7 +58,7 @@ func drawKind(rt *rapid.T, m *model) *Command {
 		return fail(key, attempt, retryIn(rapid.Int64Range(-1, 400).Draw(rt, "retry in")), func(f *Finish) {
 			f.Permanent = rapid.IntRange(0, 5).Draw(rt, "permanent") == 5
 			f.WantsRetry = rapid.Bool().Draw(rt, "wants retry")
-			f.Log = drawLog(rt)
+			f.Log, f.Usage = drawLog(rt), drawUsage(rt, m)
 		})
 	case 4:
 		key, attempt := drawTask(rt, m, Status_STARTED)
@@ -207,6 +207,11 @@ func drawKind(rt *rapid.T, m *model) *Command {
 			return drawKind(rt, m)
 		}
 		return drawInvitation(rt, m)
+	case 51, 52:
+		if m.level < Level4 {
+			return drawKind(rt, m)
+		}
+		return drawRunCommand(rt, kind)
 	case 20:
 		return levelRaise(rapid.Uint32Range(0, MaxLevel).Draw(rt, "level"))
 	case 19:
@@ -345,6 +350,9 @@ func drawMoment(rt *rapid.T, m *model, label string) *Moment {
 func drawSubmit(rt *rapid.T, m *model) *Command {
 	tasks := rapid.SliceOfNDistinct(rapid.Custom(func(rt *rapid.T) *NewTask { return drawNew(rt, m) }), 1, 3,
 		func(n *NewTask) string { return string(n.Key) }).Draw(rt, "tasks")
+	for _, n := range tasks {
+		drawRun(rt, m, n)
+	}
 	return keyed(rapid.SampledFrom([]string{"", "", "", "once", "", "", "", "twice", "", "once", strings.Repeat("k", 1025)}).Draw(rt, "idempotency key"),
 		rapid.SampledFrom([]string{"hash", "hash", "other"}).Draw(rt, "hash"), rapid.Int64Range(0, 600).Draw(rt, "keep"), tasks...)
 }

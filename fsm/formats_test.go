@@ -92,6 +92,37 @@ func TestRestoreFormats(t *testing.T) {
 	}
 }
 
+// TestFormatOfLevel checks that the previous release can read snapshots until the level allows runs, and that a
+// snapshot without runs replaces those of a state.
+func TestFormatOfLevel(t *testing.T) {
+	if got := NewestSnapshotFormat(); got != "5" {
+		t.Errorf("the newest format is %q, want 5", got)
+	}
+	from := finishedTasks(t, 1)
+	for _, tt := range []struct {
+		level uint32
+		head  string
+	}{{Level2, snapshotFormat4}, {Level3, snapshotFormat4}, {Level4, snapshotFormat5}} {
+		from.ok(levelRaise(tt.level))
+		snap := snapshotBytes(t, from.State)
+		if !bytes.HasPrefix(snap, []byte(tt.head)) {
+			t.Errorf("at level %d a snapshot begins with %q, want %q", tt.level, snap[:len(tt.head)], tt.head)
+		}
+		m := runMachine(t)
+		m.ok(report("old", 0, 1))
+		if err := m.FSM().Restore(readCloser{bytes.NewReader(snap)}); err != nil {
+			t.Fatalf("level %d: %v", tt.level, err)
+		}
+		m.index = m.Applied()
+		m.is(Status_SUCCESS, 1, k(1))
+		if got := m.runNames(""); len(got) > 0 {
+			t.Errorf("level %d: the runs %v have outlasted the restore", tt.level, got)
+		}
+		m.ok(levelRaise(Level4), submit(task(9, inRun("r", 3))))
+		m.restored(t).hasCalls("r", counted{Waiting: 3})
+	}
+}
+
 // TestDigestOfPacks checks that the digest includes packs and blobs.
 func TestDigestOfPacks(t *testing.T) {
 	sums := map[[sha256.Size]byte]bool{}
@@ -120,6 +151,7 @@ func TestOpenBefore(t *testing.T) {
 		{"before packs", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV1):]) }, true},
 		{"before users", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV2):]) }, true},
 		{"before workflows", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV3):]) }, true},
+		{"before runs", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV4):]) }, true},
 		{"no bucket of the audit log", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketAudit) }, false},
 		{"no bucket of blobs", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketBlobs) }, false},
 		{"no bucket", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketPacks) }, false},

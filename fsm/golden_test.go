@@ -35,6 +35,7 @@ func goldenCommands() []*Command {
 		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true}, Tagged: true,
 		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true, RunsCode: true, Protected: true,
 		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"}, LostAfterMs: 300000,
+		Run: "search", Calls: 20, Resume: &Resume{Keys: rangeKey[:], Code: []byte{0xc0, 0xde}}, RetryOf: rangeKey[:],
 	}
 	task.OnAbort = &OnAbort{
 		Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources,
@@ -60,6 +61,10 @@ func goldenCommands() []*Command {
 			Files: []*File{plot}, Aborted: true, Again: &Again{
 				DelayMs: 1500, Args: []byte(`{"a":2}`), ArgsBlob: plot.Blob, After: []string{"order-8"},
 				SetPriority: true, Priority: 3, SetWhere: true, Where: "zone=us", TimeoutMs: 9000,
+			},
+			Usage: &Measured{
+				Worker: 2, QueuedUs: 10, EnvironmentUs: 20, ImportUs: 30, TransferUs: 40, ComputeUs: 1164, CpuUs: 900,
+				Memory: 15 << 20, Succeeded: 7, Failed: 1, Crowded: true,
 			},
 		}}},
 		{Kind: &Command_Requeue{Requeue: &Requeue{Key: key[:], Attempt: 2, Reason: ReasonDrain}}},
@@ -177,6 +182,11 @@ func goldenCommands() []*Command {
 		invitationRemove("0a1b2c3d4e"),
 		redeem("0a1b2c3d4e", "id1"),
 		credentialRemove("id1", true),
+		{Actor: root, Kind: &Command_RunReport{RunReport: &RunReport{
+			Name: "search", StartId: 0x5eed, AgeMs: 1500,
+			Program: &RunProgram{Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300},
+		}}},
+		{Actor: root, Kind: &Command_RunCancel{RunCancel: &RunCancel{Owner: "ann", Name: "search", Undo: true}}},
 	}
 }
 
@@ -228,7 +238,7 @@ func TestGoldenBefore(t *testing.T) {
 	unlink := func(n *NewTask) {
 		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
 		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
-		n.LostAfterMs = 0
+		n.LostAfterMs, n.Run, n.Calls, n.Resume, n.RetryOf = 0, "", 0, nil, nil
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
@@ -244,7 +254,7 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"finish": func(c *Command) {
 			f := c.GetFinish()
-			f.Again, f.Aborted = nil, false
+			f.Again, f.Aborted, f.Usage = nil, false, nil
 			f.Log, f.ResultBlob, f.WantsRetry, f.RetryAfterMs, f.Files = nil, nil, false, 0, nil
 			f.Error = &Failure{Type: f.Error.Type, Message: f.Error.Message, Traceback: f.Error.Traceback}
 		},

@@ -20,6 +20,7 @@ func TestImportOrder(t *testing.T) {
 		"internal/ready":      {},
 		"internal/tables":     {"internal/record", "store"},
 		"internal/subject":    {"internal/record"},
+		"internal/runs":       {"internal/record", "internal/tables", "internal/subject", "store"},
 		"internal/subject/*":  {"internal/record", "internal/tables", "internal/subject", "store"},
 	}
 	check := func(dir string, d fs.DirEntry, err error) error {

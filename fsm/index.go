@@ -173,7 +173,8 @@ func (x *index) set(t *Task) (inStore bool) {
 		}
 	}
 	l.status, l.dueMs, l.attempt, l.latest = t.Status, dueAt(t), t.Attempt, t.Latest
-	l.bytes = len(t.Args) + len(t.Log) + record.AfterBytes(t.After) + record.TraceSize(t.Trace) + t.Error.SizeVT() + t.Saved.SizeVT()
+	l.bytes = len(t.Args) + len(t.Log) + record.AfterBytes(t.After) + record.TraceSize(t.Trace) + t.Error.SizeVT() +
+		t.Saved.SizeVT() + t.Resume.SizeVT()
 	l.nodeBoot, l.endsMs, l.isStep = t.NodeBoot, t.EndsAt(), t.Step != nil && t.Step.Part == 0
 	if t.Schedule != nil {
 		x.setRun(t, l)

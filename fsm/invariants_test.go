@@ -38,6 +38,7 @@ func (c *comparison) check(s *State, want *model) {
 	c.webhooks(s, want)
 	c.invitations(s, want)
 	c.portions(s, want)
+	c.runs(s, want)
 }
 
 // steps checks the changes of records without the model: a finished task never changes, and
@@ -100,7 +101,7 @@ func (c *comparison) records(s *State, want *model) {
 		default:
 			counts.Tasks[t.Status]++
 			counts.Live++
-			counts.LiveBytes += int64(len(t.Args)+len(t.Log)+proto.Size(t.Saved)) + t.ArgsBlob.GetSize()
+			counts.LiveBytes += int64(len(t.Args)+len(t.Log)+proto.Size(t.Saved)+proto.Size(t.Resume)) + t.ArgsBlob.GetSize()
 		}
 	}
 	for _, w := range want.workflows {
@@ -271,7 +272,7 @@ func (c *comparison) index(s *State, want *model) {
 		}
 		p := placed{
 			where: "due", kind: t.Type, status: t.Status, priority: uint8(t.Priority), order: t.Order, due: dueOf(t), ends: endOf(t),
-			lastNode: t.NodeBoot.GetNode(), lastBoot: t.NodeBoot.GetBoot(), attempt: t.Attempt, size: len(t.Args) + len(t.Log) + proto.Size(t.Saved),
+			lastNode: t.NodeBoot.GetNode(), lastBoot: t.NodeBoot.GetBoot(), attempt: t.Attempt, size: len(t.Args) + len(t.Log) + proto.Size(t.Saved) + proto.Size(t.Resume),
 		}
 		if p.ends != 0 && (next == 0 || p.ends < next) {
 			next = p.ends

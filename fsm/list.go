@@ -309,6 +309,7 @@ type Filter struct {
 	Workflow string // id; only the tasks of its steps and their parts, without those that a rerun has replaced
 	Step     string // with Workflow: only the tasks of the step with this name
 	Parent   string // id; only the tasks that this task has queued, and its handler
+	Run      string // name of a run of Owner; needs Owned
 	Limit    int    // maximum number of tasks in a page; 0 means 50
 	Cursor   string // Page.Next of the previous page
 	// If Bytes is 0, the tasks come without their arguments and results. Otherwise, the page ends once
@@ -320,6 +321,7 @@ type Filter struct {
 	nodes    []uint32   // numbers of all nodes that have or had the name Node, ascending
 	ranges   []keyRange // keys of the tasks of Workflow
 	parentMs int64      // when Parent was created, 0 if that is not known; its children are not older
+	run      *Run       // the record of Run, nil if there is none
 }
 
 // prepare sets the fields that matches and walks need.
@@ -335,6 +337,11 @@ func (s *State) prepare(f *Filter) (err error) {
 		}
 		if !f.Owned || parent.GetOwner() == f.Owner {
 			f.parentMs = parent.GetCreatedMs()
+		}
+	}
+	if f.Run != "" {
+		if r := s.runs.Get(f.Owner, f.Run); r != nil && len(r.FirstKey) > 0 {
+			f.run = r.Run
 		}
 	}
 	if f.Workflow != "" {
@@ -354,6 +361,7 @@ func (f *Filter) matches(t *Task) bool {
 		(f.Node == "" || t.Attempts() > 0 && f.hasNode(t.NodeBoot.GetNode())) &&
 		(f.Prefix == "" || strings.HasPrefix(t.ID(), f.Prefix)) &&
 		(f.Parent == "" || t.Parent == f.Parent) &&
+		(f.Run == "" || t.Run == f.Run) &&
 		(f.Cause == "" || hasCause(t, f.Cause)) &&
 		(f.Error == "" || t.Error != nil && errorContains(t.Error, f.Error))
 }
@@ -374,7 +382,8 @@ func MatchesType(taskType, pattern string) bool { return forms.MatchesType(taskT
 // onlyStatuses reports whether the filter depends only on the status.
 func (f *Filter) onlyStatuses() bool {
 	return !f.Owned && f.Type == "" && f.Tag == "" && f.Node == "" && f.Error == "" && f.Cause == "" &&
-		f.Prefix == "" && f.SinceMs == 0 && f.UntilMs == 0 && f.Retried == nil && f.Workflow == "" && f.Parent == ""
+		f.Prefix == "" && f.SinceMs == 0 && f.UntilMs == 0 && f.Retried == nil && f.Workflow == "" && f.Parent == "" &&
+		f.Run == ""
 }
 
 // buckets returns the buckets with the tasks that may match.
@@ -411,6 +420,9 @@ func (f *Filter) keys() (first Key, end []byte) {
 	if f.UntilMs > 0 {
 		last := firstKey(f.UntilMs + keyTolerance)
 		end = last[:]
+	}
+	if f.run != nil {
+		first, end = highest(first, Key(f.run.FirstKey)), lowest(end, append(f.run.LastKey, 0))
 	}
 	return first, end
 }

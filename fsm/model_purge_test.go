@@ -114,6 +114,7 @@ func (m *model) purge(c *Purge) *Outcome {
 	m.purgeAudits(c)
 	m.purgeUploads(c)
 	m.purgeEvents(c)
+	m.purgeRuns(c)
 	return &Outcome{Count: uint64(p.seen)}
 }
 
@@ -226,7 +227,7 @@ func (c *comparison) portions(s *State, want *model) {
 		files, uploaded := map[string]int64{}, int64(0)
 		for _, t := range want.inOrder(func(t *Task) bool { return t.Owner == owner && !t.Status.Final() }) {
 			queued.Count++
-			queued.Bytes += int64(len(t.Args)+len(t.Log)+t.Saved.SizeVT()) + t.ArgsBlob.GetSize()
+			queued.Bytes += int64(len(t.Args)+len(t.Log)+t.Saved.SizeVT()+t.Resume.SizeVT()) + t.ArgsBlob.GetSize()
 			for _, f := range t.Files {
 				files[string(f.Blob.Digest)] = f.Blob.Size
 			}

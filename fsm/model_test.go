@@ -45,6 +45,8 @@ type model struct {
 	events     []Event             // those in the store
 	eventsGone EventID             // readers do not see the events up to this one
 
+	runs map[[2]string]*Run // by owner and name
+
 	authority   *Authority
 	invitations map[string]*Invitation
 	credentials map[string]*NodeCredential // by the id of the node
@@ -66,7 +68,7 @@ func newModel() *model {
 		times: map[uint64]int64{}, tasks: map[Key]*Task{}, ended: map[Key]uint64{}, keys: map[string]*IdempotencyRecord{}, nodes: map[uint32]*Node{},
 		schedules: map[string]*Schedule{}, webhooks: map[string]*Webhook{}, limits: map[string]*TypeLimit{}, next: map[string]int64{},
 		workflows: map[Key]*Workflow{}, wasDeleted: map[Key]bool{}, filed: map[Key]finishedAt{}, outcomes: map[string]Key{},
-		invitations: map[string]*Invitation{}, credentials: map[string]*NodeCredential{},
+		invitations: map[string]*Invitation{}, credentials: map[string]*NodeCredential{}, runs: map[[2]string]*Run{},
 		packs: map[string]*Pack{}, users: map[string]*User{}, removed: map[string]bool{}, env: map[[2]string]*EnvVariable{}, uploads: map[[2]string][3]int64{}, level: 1,
 	}
 }
@@ -191,6 +193,10 @@ func (m *model) obey(c *Command) *Outcome {
 		return &Outcome{Code: m.invitationRedeem(k.InvitationRedeem)}
 	case *Command_CredentialRemove:
 		return &Outcome{Code: m.credentialRemove(k.CredentialRemove)}
+	case *Command_RunReport:
+		return &Outcome{Code: m.runReport(k.RunReport)}
+	case *Command_RunCancel:
+		return &Outcome{Code: m.runCancel(k.RunCancel)}
 	case *Command_LevelRaise:
 		m.level = max(m.level, k.LevelRaise.Level)
 		return &Outcome{}
@@ -244,6 +250,7 @@ func (m *model) change(t *Task, f func(*Task)) Status {
 	if old := m.tasks[key]; old == nil || old.Status != t.Status || old.Attempt != t.Attempt {
 		m.addEvent(Event{Key: key, Status: t.Status, Attempt: t.Attempt})
 	}
+	m.followRun(t)
 	m.tasks[key] = t
 	return t.Status
 }
@@ -299,9 +306,9 @@ func (m *model) submit(c *Submit) *Outcome {
 	return out
 }
 
-// misplaced reports whether the limit of a task, or the labels that it requires, are invalid.
+// misplaced reports whether the limit of a task, its run, or the labels that it requires, are invalid.
 func misplaced(n *NewTask) bool {
-	return n.Where == "zone=,x" || n.Where == "b=1,a=1" || !limitable(n.Limit)
+	return n.Where == "zone=,x" || n.Where == "b=1,a=1" || !limitable(n.Limit) || len(n.Run) > 512 || n.Run == "" && n.Resume != nil
 }
 
 // once returns the key in m.keys for an Idempotency-Key. Two users can use the same one independently.
@@ -350,7 +357,7 @@ func (m *model) newTask(n *NewTask) *Task {
 		Key: n.Key, CustomId: n.CustomId, Type: n.Type, Args: n.Args, Priority: min(n.Priority, 9), Retry: n.Retry, Tags: n.Tags,
 		TimeoutMs: n.TimeoutMs, CreatedMs: m.clock(), DueMs: n.EtaMs, Order: m.order, Release: n.Release, ArgsBlob: n.ArgsBlob,
 		Schedule: m.ticking, Owner: m.sub, Where: n.Where, Resources: n.Resources, Files: n.Files, Limit: n.Limit, Tagged: n.Tagged,
-		Parent: n.Parent, LostAfterMs: n.LostAfterMs,
+		Parent: n.Parent, LostAfterMs: n.LostAfterMs, Run: n.Run, Calls: n.Calls, Resume: n.Resume,
 	}
 	if m.level >= Level2 {
 		t.OwnerEpoch = m.users[m.sub].GetEpoch()
@@ -365,7 +372,12 @@ func (m *model) newTask(n *NewTask) *Task {
 
 func (m *model) queue(n *NewTask) Status {
 	return m.change(m.newTask(n), func(t *Task) {
+		m.joinRun(t, n)
 		switch {
+		case m.runOf(t).GetCancelled():
+			if t.Status, t.Reason = Status_REVOKED, "run_cancelled"; t.DueMs > m.clock() {
+				t.ClockOffsetMs = m.ahead
+			}
 		case t.DueMs > m.clock():
 			t.Status, t.ClockOffsetMs = Status_SCHEDULED, m.ahead
 		case n.Cache == nil && m.open(n.NodeBoot) && !m.isOver(t) && len(m.limitsOf(t)) == 0:
@@ -439,6 +451,7 @@ func (m *model) finish(c *Finish) *Outcome {
 		return out
 	}
 	return &Outcome{Status: m.change(t, func(t *Task) {
+		defer m.addUsage(t, c.Usage)
 		t.StartedMs = max(min(t.AssignedMs, m.clock()), m.clock()-c.RunUs/1000)
 		t.Log = c.Log[max(0, len(c.Log)-64<<10):]
 		if c.Error == nil {
@@ -517,7 +530,8 @@ func (m *model) cancel(id string) *Outcome {
 	case m.ended[Key(t.Key)] != 0:
 		return &Outcome{Code: Code_FINISHED, Status: t.Status}
 	}
-	return &Outcome{Status: m.change(t, func(t *Task) { t.Status, t.Reason = Status_REVOKED, "cancelled" })}
+	reason := map[bool]string{false: "cancelled", true: "run_cancelled"}[m.runOf(t).GetCancelled()]
+	return &Outcome{Status: m.change(t, func(t *Task) { t.Status, t.Reason = Status_REVOKED, reason })}
 }
 
 func (m *model) tick(c *Tick) *Outcome {

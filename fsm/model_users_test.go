@@ -343,13 +343,17 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 		a.Target, a.Detail = k.InvitationRedeem.Id, k.InvitationRedeem.NodeName
 	case *Command_CredentialRemove:
 		a.Target, a.Detail = k.CredentialRemove.NodeId, m.what
+	case *Command_RunReport:
+		a.Target = k.RunReport.Name
+	case *Command_RunCancel:
+		a.Target, a.Detail = k.RunCancel.Name, map[bool]string{true: "undo"}[k.RunCancel.Undo]
 	}
 	for _, text := range []*string{&a.User, &a.Addr, &a.Target, &a.Detail} {
 		if len(*text) > 255 {
 			*text = (*text)[:255] + "..."
 		}
 	}
-	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35, 39, 45}, a.Action), m.clock(), a}
+	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35, 39, 45, 51, 52}, a.Action), m.clock(), a}
 	for _, o := range m.audits { // all records of an entry and class share the time of the first one
 		if o.index == n.index && o.tasks == n.tasks {
 			n.ms = o.ms

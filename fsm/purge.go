@@ -14,12 +14,13 @@ import (
 // purge deletes finished tasks that are too old, and more of them until the rest is within the limits.
 // Tasks that finished in the same log entry are deleted together. The tasks of a workflow are kept until
 // the workflow has finished, and from then on as if they had finished with it. purge does the same with
-// Idempotency-Keys and audit records. It also deletes expired uploads, and events: see purgeEvents.
+// Idempotency-Keys and audit records. It also deletes old runs, expired uploads, and events: see purgeEvents.
 //
 // purge only needs to look in the store, because the memtable was written before this log entry:
 // see flushIfNeeded. The outcome's Count tells the leader whether there may be more to delete.
 func (a *applier) purge(c *Purge) (*Outcome, error) {
 	var most uint32
+	a.runs.Purge(c.FinishedBeforeMs)
 	err := a.view(func(tx store.Tx) error {
 		for _, purge := range []func(store.Tx, *Purge) (uint32, error){
 			a.purgeTasks, a.purgeKeys, a.audit.Purge, a.purgeUploads, a.purgeEvents,

@@ -287,6 +287,9 @@ func (s *State) Oldest() (finishedMs, keyMs int64) {
 		}
 		return nil
 	})
+	if runMs := s.runs.Oldest(); runMs != 0 && (finishedMs == 0 || runMs < finishedMs) {
+		finishedMs = runMs
+	}
 	return finishedMs, keyMs
 }
 

@@ -141,6 +141,7 @@ func (c *coverage) check(t *testing.T) {
 		"WebhookPut OK", "WebhookPut INVALID", "WebhookPut CONFLICT", "WebhookRemove OK", "WebhookRemove NOT_FOUND",
 		"WebhookAck OK", "WebhookAck INVALID", "WebhookAck NOT_FOUND", "WebhookAck STALE",
 		"AuthorityPut OK", "InvitationPut OK", "InvitationPut CONFLICT", "InvitationRedeem OK", "InvitationRedeem NOT_FOUND",
+		"RunReport OK", "RunReport INVALID", "RunCancel OK", "RunCancel NOT_FOUND", "Submit REVOKED",
 		"WorkflowStart STARTED", "WorkflowStart INVALID", "WorkflowStart NO_PACK",
 		"StepRun PENDING", "StepRun STARTED", "StepRun SUCCESS", "StepRun STALE", "StepRun INVALID",
 		"StepEnd FAILURE", "StepEnd REVOKED", "StepEnd STALE",

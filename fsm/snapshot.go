@@ -14,6 +14,7 @@ import (
 	"math"
 	"os"
 	"slices"
+	"strings"
 
 	"github.com/hashicorp/raft"
 	"github.com/klauspost/compress/s2"
@@ -28,7 +29,9 @@ import (
 // written as their length and their bytes. The SHA-256 of all this is at the end. The same state
 // always gives the same bytes.
 const (
-	// snapshotFormat4 is for states above Level1.
+	// snapshotFormat5 is for states from Level4 on.
+	snapshotFormat5 = "pytasks snapshot 5\n"
+	// snapshotFormat4 is for states at Level2 and Level3, which have no runs.
 	snapshotFormat4 = "pytasks snapshot 4\n"
 	// snapshotFormat3 is for states at Level1, which have no schedules, workflows or limits.
 	snapshotFormat3 = "pytasks snapshot 3\n"
@@ -38,8 +41,9 @@ const (
 	snapshotFormat1 = "pytasks snapshot 1\n"
 	// anySnapshot is the beginning of every format.
 	anySnapshot = "pytasks snapshot "
-	// SnapshotFormat is the number of the newest format that this build can write. It writes that
-	// format once the cluster level allows it.
+	// SnapshotFormat is the number of the format at Level2 and Level3.
+	//
+	// Deprecated: Use NewestSnapshotFormat.
 	SnapshotFormat = "4"
 	// maxRecord limits a key or value of a snapshot, in bytes.
 	maxRecord = 64 << 20
@@ -60,7 +64,14 @@ var formats = []format{
 	{snapshotFormat1, tables.BucketsV1, Level1},
 	{snapshotFormat2, tables.BucketsV2, Level1},
 	{snapshotFormat3, tables.BucketsV3, Level1},
-	{snapshotFormat4, tables.Buckets, Level2},
+	{snapshotFormat4, tables.BucketsV4, Level2},
+	{snapshotFormat5, tables.Buckets, Level4},
+}
+
+// NewestSnapshotFormat returns the number of the newest format that this build can write. It writes that format once
+// the cluster level allows it.
+func NewestSnapshotFormat() string {
+	return strings.TrimSpace(strings.TrimPrefix(formats[len(formats)-1].header, anySnapshot))
 }
 
 var (

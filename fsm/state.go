@@ -14,6 +14,7 @@ import (
 
 	"pytasks/cluster/disk"
 	"pytasks/fsm/internal/ready"
+	"pytasks/fsm/internal/runs"
 	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
@@ -330,6 +331,7 @@ type contents struct {
 	events        eventState
 	finished      finishedStats
 	uploads       *uploads
+	runs          *runs.Runs
 	keyStats      idempotencyStats
 
 	applied     uint64
@@ -358,7 +360,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 			return err
 		}
 		for _, load := range []func(store.Tx) error{
-			mem.LoadResidents, c.loadLimits, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
+			mem.LoadResidents, c.loadLimits, c.loadRuns, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
 			c.loadNodes, c.audit.Load, c.loadEvents, c.loadKeys,
 		} {
 			if err := load(tx); err != nil {
@@ -392,6 +394,7 @@ func (c *contents) loadTasks(tx store.Tx) error {
 				c.index.addWaiter(t)
 			}
 			c.uploads.countTask(t, 1)
+			c.runs.Restore(t)
 			c.index.tasks[Key(t.Key)].inStore = true
 		}
 		return err

@@ -58,7 +58,10 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 		ids[i] = tasks[i].ID()
 	}
 	a.changes.Tasks = slices.Grow(a.changes.Tasks, len(tasks))
-	for _, t := range tasks {
+	for i, t := range tasks {
+		if t.Run != "" {
+			a.keepError(a.joinRun(t, c.Tasks[i]))
+		}
 		a.enqueue(nil, t)
 		if t.CustomId != "" {
 			k := Key(t.Key)
@@ -249,6 +252,7 @@ func validInput(n *NewTask) bool {
 func validNeeds(n *NewTask) bool {
 	return validWhere(n.Where) && validResources(n.Resources) && validLimit(n.Limit) && validLostAfter(n.LostAfterMs) &&
 		len(n.Parent) <= record.MaxNameLen && record.TraceSize(n.Trace) <= MaxTrace && validHandler(n.OnAbort, n.Type) &&
+		validRun(n) &&
 		(len(n.After) == 0 || validAfter(n.After, cmp.Or(n.CustomId, record.KeyText(n.Key))))
 }
 
@@ -274,7 +278,7 @@ func validWhere(where string) bool {
 // arguments contain no blobs or files.
 func validScheduled(n *NewTask) bool {
 	return len(n.Key) == len(Key{}) && n.CustomId == "" && n.ArgsBlob == nil && n.Files == nil && validCache(n.Cache) &&
-		validNeeds(n)
+		validNeeds(n) && n.Run == ""
 }
 
 // newTask returns the record of a new task. The record shares no memory with the log entry:
@@ -292,6 +296,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		Parent: strings.Clone(n.Parent), Trace: record.Detach(n.Trace), Latest: n.Latest, After: record.CloneStrings(n.After),
 		OnAbort: record.Detach(n.OnAbort), Tags: record.CloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
 		RunsCode: n.RunsCode, Protected: n.Protected, LostAfterMs: n.LostAfterMs,
+		Run: strings.Clone(n.Run), Calls: n.Calls, Resume: record.Detach(n.Resume),
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users.Record(owner).GetEpoch()

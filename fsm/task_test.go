@@ -37,7 +37,7 @@ func TestNewTaskCopiesEveryField(t *testing.T) {
 	elsewhere := map[string]string{"DelayMs": "DueMs", "EtaMs": "DueMs"}
 	m := newCluster(t)
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[NewTask]()) {
-		if !field.IsExported() {
+		if !field.IsExported() || field.Name == "RetryOf" { // no record has it: see TestRunRetries
 			continue
 		}
 		n := new(NewTask)

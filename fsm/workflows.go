@@ -81,7 +81,7 @@ func validStep(s *NewStep, position int) bool {
 	}
 	n := s.Task
 	return n.CustomId == "" && n.DelayMs == 0 && n.EtaMs == 0 && n.NodeBoot == nil && validInput(n) && validNeeds(n) &&
-		len(n.After) == 0 && n.OnAbort == nil && !n.Latest
+		len(n.After) == 0 && n.OnAbort == nil && !n.Latest && n.Run == ""
 }
 
 // makeReady makes the task of a step, or of a part, pending. If the leader has chosen a node for
@@ -309,7 +309,7 @@ func (a *applier) rerunStep(w *Workflow, s *RerunStep) (*Task, *Outcome, error) 
 func asNew(t *Task) *Task {
 	c := record.CopyTask(t)
 	c.Attempt, c.GivenBack, c.Failures, c.Lost, c.NodeBoot = 0, 0, 0, 0, nil
-	c.After, c.Cancelled = nil, false
+	c.After, c.Cancelled, c.Usage = nil, false, nil
 	c.Cache = nil // its key was for the arguments and the code of the first run
 	c.DueMs, c.ClockOffsetMs, c.AssignedMs, c.StartedMs, c.FinishedMs = 0, 0, 0, 0, 0
 	c.Result, c.ResultBlob, c.ResultFiles, c.Error, c.Reason, c.PastAttempts, c.Log = nil, nil, nil, nil, "", nil, nil

@@ -81,6 +81,27 @@ func TestBuildAssignsAtOnce(t *testing.T) {
 	})
 }
 
+// TestBuildInCancelledRun checks that no node hears of a task that the leader has placed, but that Apply revokes, and
+// that its slot is free for the next task.
+func TestBuildInCancelledRun(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		d, term := lead(t, Config{}, 1)
+		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level4}}},
+			&fsm.Command{Kind: &fsm.Command_RunReport{RunReport: &fsm.RunReport{Name: "r", Program: &fsm.RunProgram{}}}},
+			&fsm.Command{Kind: &fsm.Command_RunCancel{RunCancel: &fsm.RunCancel{Name: "r"}}})
+		late, next := d.task("p.f", func(n *fsm.NewTask) { n.Run = "r" }), d.task("p.f")
+		term.commit(asked(submit(late)))
+		d.is(fsm.Status_REVOKED, keysOf(late)...)
+		for _, notice := range d.cluster.nudges["id1"] {
+			if len(notice.Tasks) > 0 {
+				t.Errorf("the node was told %v, want no task", notice)
+			}
+		}
+		term.commit(asked(submit(next)))
+		d.is(fsm.Status_STARTED, keysOf(next)...)
+	})
+}
+
 // TestBuildFirstInFirstOut checks that a new task waits behind those that need the same pack, but
 // not behind others.
 func TestBuildFirstInFirstOut(t *testing.T) {

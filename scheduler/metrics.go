@@ -27,6 +27,11 @@ type metrics struct {
 	total    *prometheus.HistogramVec
 	stale    prometheus.Counter
 
+	users  map[string]*userMetrics // only Observe uses it
+	cpu    *prometheus.CounterVec  // user
+	phases *prometheus.CounterVec  // user, phase
+	memory *prometheus.HistogramVec
+
 	workflowsStarted  prometheus.Counter
 	workflowsFinished *prometheus.CounterVec // status
 
@@ -74,6 +79,13 @@ func newMetrics(r prometheus.Registerer) *metrics {
 			prometheus.ExponentialBuckets(0.0005, 2, 14)).WithLabelValues(),
 		batch: hist("pytasks_entry_commands", "Commands in one log entry.",
 			prometheus.ExponentialBuckets(1, 2, 11)).WithLabelValues(),
+
+		users: map[string]*userMetrics{},
+		cpu:   counter("pytasks_task_cpu_seconds_total", "CPU time of the last attempts of finished tasks.", "user"),
+		phases: counter("pytasks_task_phase_seconds_total",
+			"Time of finished tasks by phase: waiting, environment, importing, transfer or computing.", "user", "phase"),
+		memory: hist("pytasks_task_peak_memory_bytes", "Peak memory of the last attempts of finished tasks.",
+			prometheus.ExponentialBuckets(16<<20, 4, 7), "user"),
 
 		workflowsStarted:  counter("pytasks_workflows_started_total", "Workflows started, or run again.").WithLabelValues(),
 		workflowsFinished: counter("pytasks_workflows_finished_total", "Workflows finished.", "status"),
@@ -130,9 +142,54 @@ func (m *metrics) forType(taskType string, removable bool) *typeMetrics {
 	return t
 }
 
+// userMetrics are the metrics of one user. The first maxUsers have their own, and the others share those of
+// otherUsers, which is not a valid name.
+type userMetrics struct {
+	cpu    prometheus.Counter
+	phases [5]prometheus.Counter
+	memory prometheus.Observer
+}
+
+const (
+	maxUsers   = 200
+	otherUsers = "(other)"
+)
+
+// observeUsage counts what a finished task has used.
+func (m *metrics) observeUsage(t *fsm.Task) {
+	user := t.Owner
+	if m.users[user] == nil && len(m.users) >= maxUsers {
+		user = otherUsers
+	}
+	of := m.users[user]
+	if of == nil {
+		of = &userMetrics{cpu: m.cpu.WithLabelValues(user), memory: m.memory.WithLabelValues(user)}
+		for i, phase := range []string{"waiting", "environment", "importing", "transfer", "computing"} {
+			of.phases[i] = m.phases.WithLabelValues(user, phase)
+		}
+		m.users[strings.Clone(user)] = of
+	}
+	var u fsm.Used
+	t.SetUsed(&u)
+	for i, us := range [...]int64{u.WaitingUs, u.EnvironmentUs, u.ImportUs, u.TransferUs, u.ComputeUs} {
+		if us > 0 {
+			of.phases[i].Add(float64(us) / 1e6)
+		}
+	}
+	if u.CpuUs > 0 {
+		of.cpu.Add(float64(u.CpuUs) / 1e6)
+	}
+	if u.Memory > 0 {
+		of.memory.Observe(float64(u.Memory))
+	}
+}
+
 // observe counts a change of a task.
 func (m *metrics) observe(c fsm.Change) {
 	t := c.New
+	if t.Usage != nil {
+		m.observeUsage(t)
+	}
 	of := m.forType(t.Type, t.Release != "")
 	if c.Old == nil {
 		of.enqueued.Inc()

@@ -88,6 +88,29 @@ func TestQueueGauges(t *testing.T) {
 	})
 }
 
+// TestUsageMetrics checks the sums of each user, and that the number of their series is limited.
+func TestUsageMetrics(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	m := newMetrics(registry)
+	for i := range maxUsers + 2 {
+		m.observe(fsm.Change{New: &fsm.Task{
+			Type: "p.f", Owner: fmt.Sprint("user", i), Status: fsm.Status_SUCCESS, FinishedMs: 15_000,
+			Usage: &fsm.Measured{EnvironmentUs: 1e6, ImportUs: 2e6, TransferUs: 3e6, ComputeUs: 4e6, CpuUs: 6e6, Memory: 1 << 20},
+		}})
+	}
+	got := series(t, registry)
+	for user, tasks := range map[string]float64{"user0": 1, otherUsers: 2, fmt.Sprint("user", maxUsers): 0} {
+		for name, each := range map[string]float64{
+			"phase_seconds_total environment": 1, "phase_seconds_total importing": 2, "phase_seconds_total transfer": 3,
+			"phase_seconds_total computing": 4, "phase_seconds_total waiting": 5, "cpu_seconds_total": 6, "peak_memory_bytes": 1,
+		} {
+			if name = "pytasks_task_" + name + " " + user; got[name] != tasks*each {
+				t.Errorf("%s is %v, want %v", name, got[name], tasks*each)
+			}
+		}
+	}
+}
+
 // TestTypesBounded checks that the series of a task type are deleted with its pack, and that their
 // number is limited.
 func TestTypesBounded(t *testing.T) {

@@ -435,7 +435,7 @@ func (noBlobs) Load(context.Context, *fsm.Blob) ([]byte, error) { return nil, re
 
 // forNode returns the part of a task's record that the node needs to run it.
 func forNode(t *fsm.Task) *fsm.Task {
-	if t.Attempt == 1 && t.Step == nil && len(t.After)+len(t.Tags) == 0 {
+	if t.Attempt == 1 && t.Step == nil && len(t.After)+len(t.Tags) == 0 && t.Resume == nil {
 		return t // it has little else
 	}
 	return &fsm.Task{
@@ -445,7 +445,7 @@ func forNode(t *fsm.Task) *fsm.Task {
 		Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Deadline: t.Deadline, Retry: t.Retry, Step: t.Step,
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort, Unconfirmed: t.Unconfirmed,
 		RunsCode: t.RunsCode, Protected: t.Protected, Saved: t.Saved, LostAfterMs: t.LostAfterMs, Limit: t.Limit,
-		GivenBack: t.GivenBack,
+		GivenBack: t.GivenBack, Run: t.Run, CreatedMs: t.CreatedMs, AssignedMs: t.AssignedMs,
 	}
 }
 

@@ -87,6 +87,8 @@ var Kinds = [...]Kind{
 	48: {Level: Level4, Sender: ByUser, Visible: true, Removes: true, Action: "invitation.remove"},
 	49: {Level: Level4, Sender: ByUser, Visible: true, Action: "invitation.redeem"},
 	50: {Level: Level4, Sender: ByUser, Visible: true, Removes: true, Action: "credential.remove"},
+	51: {Level: Level4, Sender: ByUser, Action: "run.report", ForTasks: true},
+	52: {Level: Level4, Sender: ByUser, Action: "run.cancel", ForTasks: true},
 }
 
 // CommandNumbers maps the Go type of Command.Kind to the command's number.

@@ -302,6 +302,8 @@ type Command struct {
 	//	*Command_InvitationRemove
 	//	*Command_InvitationRedeem
 	//	*Command_CredentialRemove
+	//	*Command_RunReport
+	//	*Command_RunCancel
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
 	unknownFields protoimpl.UnknownFields
@@ -795,6 +797,24 @@ func (x *Command) GetCredentialRemove() *CredentialRemove {
 	return nil
 }
 
+func (x *Command) GetRunReport() *RunReport {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_RunReport); ok {
+			return x.RunReport
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetRunCancel() *RunCancel {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_RunCancel); ok {
+			return x.RunCancel
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetActor() *Actor {
 	if x != nil {
 		return x.Actor
@@ -1006,6 +1026,14 @@ type Command_CredentialRemove struct {
 	CredentialRemove *CredentialRemove `protobuf:"bytes,50,opt,name=credential_remove,json=credentialRemove,proto3,oneof"`
 }
 
+type Command_RunReport struct {
+	RunReport *RunReport `protobuf:"bytes,51,opt,name=run_report,json=runReport,proto3,oneof"`
+}
+
+type Command_RunCancel struct {
+	RunCancel *RunCancel `protobuf:"bytes,52,opt,name=run_cancel,json=runCancel,proto3,oneof"`
+}
+
 func (*Command_Submit) isCommand_Kind() {}
 
 func (*Command_Assign) isCommand_Kind() {}
@@ -1105,6 +1133,10 @@ func (*Command_InvitationRemove) isCommand_Kind() {}
 func (*Command_InvitationRedeem) isCommand_Kind() {}
 
 func (*Command_CredentialRemove) isCommand_Kind() {}
+
+func (*Command_RunReport) isCommand_Kind() {}
+
+func (*Command_RunCancel) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
@@ -1353,7 +1385,11 @@ type NewTask struct {
 	Protected bool `protobuf:"varint,38,opt,name=protected,proto3" json:"protected,omitempty"`
 	// How long an attempt may run without contact to the leader, from MinLostAfter to MaxLostAfter. 0 means a
 	// default, which grows with the time that the attempt has run.
-	LostAfterMs   int64 `protobuf:"varint,39,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`
+	LostAfterMs   int64   `protobuf:"varint,39,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`
+	Run           string  `protobuf:"bytes,40,opt,name=run,proto3" json:"run,omitempty"`      // name of the owner's Run, which the first task creates; "" for none
+	Calls         uint32  `protobuf:"varint,41,opt,name=calls,proto3" json:"calls,omitempty"` // how many calls of the run it contains; 0 for a subtask
+	Resume        *Resume `protobuf:"bytes,42,opt,name=resume,proto3" json:"resume,omitempty"`
+	RetryOf       []byte  `protobuf:"bytes,43,opt,name=retry_of,json=retryOf,proto3" json:"retry_of,omitempty"` // key of a finished task whose place it takes in the counts of the run
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1598,6 +1634,302 @@ func (x *NewTask) GetLostAfterMs() int64 {
 	return 0
 }
 
+func (x *NewTask) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
+func (x *NewTask) GetCalls() uint32 {
+	if x != nil {
+		return x.Calls
+	}
+	return 0
+}
+
+func (x *NewTask) GetResume() *Resume {
+	if x != nil {
+		return x.Resume
+	}
+	return nil
+}
+
+func (x *NewTask) GetRetryOf() []byte {
+	if x != nil {
+		return x.RetryOf
+	}
+	return nil
+}
+
+// Resume lets a program that starts again find the results of its calls. Apply does not read it.
+type Resume struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Keys          []byte                 `protobuf:"bytes,1,opt,name=keys,proto3" json:"keys,omitempty"` // 16 bytes for each call, chosen by the program
+	Code          []byte                 `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"` // digest of the code and the variables that the task was accepted with
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Resume) Reset() {
+	*x = Resume{}
+	mi := &file_fsm_fsm_proto_msgTypes[6]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Resume) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Resume) ProtoMessage() {}
+
+func (x *Resume) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[6]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Resume.ProtoReflect.Descriptor instead.
+func (*Resume) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+}
+
+func (x *Resume) GetKeys() []byte {
+	if x != nil {
+		return x.Keys
+	}
+	return nil
+}
+
+func (x *Resume) GetCode() []byte {
+	if x != nil {
+		return x.Code
+	}
+	return nil
+}
+
+// RunReport stores what only the program of the actor's run knows. It creates the run if necessary.
+type RunReport struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	StartId       uint64                 `protobuf:"fixed64,2,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"` // random; unless it is 0 or the run has it already, the run starts again
+	AgeMs         int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`        // how long ago the program began the run
+	Program       *RunProgram            `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunReport) Reset() {
+	*x = RunReport{}
+	mi := &file_fsm_fsm_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunReport) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunReport) ProtoMessage() {}
+
+func (x *RunReport) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunReport.ProtoReflect.Descriptor instead.
+func (*RunReport) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *RunReport) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RunReport) GetStartId() uint64 {
+	if x != nil {
+		return x.StartId
+	}
+	return 0
+}
+
+func (x *RunReport) GetAgeMs() int64 {
+	if x != nil {
+		return x.AgeMs
+	}
+	return 0
+}
+
+func (x *RunReport) GetProgram() *RunProgram {
+	if x != nil {
+		return x.Program
+	}
+	return nil
+}
+
+// RunProgram is what a program knows about its run.
+type RunProgram struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Total         int64                  `protobuf:"varint,1,opt,name=total,proto3" json:"total,omitempty"`                                // calls; 0 if it does not know
+	Reused        int64                  `protobuf:"varint,2,opt,name=reused,proto3" json:"reused,omitempty"`                              // results that it has taken from the tasks of earlier starts
+	Failed        int64                  `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`                              // calls that have failed without a task of this start
+	Dropped       int64                  `protobuf:"varint,4,opt,name=dropped,proto3" json:"dropped,omitempty"`                            // calls that it will never send
+	PreparingMs   int64                  `protobuf:"varint,5,opt,name=preparing_ms,json=preparingMs,proto3" json:"preparing_ms,omitempty"` // how long it has waited until the cluster had its code
+	UploadingMs   int64                  `protobuf:"varint,6,opt,name=uploading_ms,json=uploadingMs,proto3" json:"uploading_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunProgram) Reset() {
+	*x = RunProgram{}
+	mi := &file_fsm_fsm_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunProgram) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunProgram) ProtoMessage() {}
+
+func (x *RunProgram) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunProgram.ProtoReflect.Descriptor instead.
+func (*RunProgram) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *RunProgram) GetTotal() int64 {
+	if x != nil {
+		return x.Total
+	}
+	return 0
+}
+
+func (x *RunProgram) GetReused() int64 {
+	if x != nil {
+		return x.Reused
+	}
+	return 0
+}
+
+func (x *RunProgram) GetFailed() int64 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *RunProgram) GetDropped() int64 {
+	if x != nil {
+		return x.Dropped
+	}
+	return 0
+}
+
+func (x *RunProgram) GetPreparingMs() int64 {
+	if x != nil {
+		return x.PreparingMs
+	}
+	return 0
+}
+
+func (x *RunProgram) GetUploadingMs() int64 {
+	if x != nil {
+		return x.UploadingMs
+	}
+	return 0
+}
+
+// RunCancel marks a run, so that its new tasks are revoked at once. The sender cancels the others.
+type RunCancel struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Undo          bool                   `protobuf:"varint,3,opt,name=undo,proto3" json:"undo,omitempty"` // removes the mark
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *RunCancel) Reset() {
+	*x = RunCancel{}
+	mi := &file_fsm_fsm_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *RunCancel) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*RunCancel) ProtoMessage() {}
+
+func (x *RunCancel) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use RunCancel.ProtoReflect.Descriptor instead.
+func (*RunCancel) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *RunCancel) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *RunCancel) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *RunCancel) GetUndo() bool {
+	if x != nil {
+		return x.Undo
+	}
+	return false
+}
+
 // Trace is the W3C trace context of a task. The fields have the values of the headers with these names.
 type Trace struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -1610,7 +1942,7 @@ type Trace struct {
 
 func (x *Trace) Reset() {
 	*x = Trace{}
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1622,7 +1954,7 @@ func (x *Trace) String() string {
 func (*Trace) ProtoMessage() {}
 
 func (x *Trace) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1635,7 +1967,7 @@ func (x *Trace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trace.ProtoReflect.Descriptor instead.
 func (*Trace) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Trace) GetTraceparent() string {
@@ -1677,7 +2009,7 @@ type OnAbort struct {
 
 func (x *OnAbort) Reset() {
 	*x = OnAbort{}
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1689,7 +2021,7 @@ func (x *OnAbort) String() string {
 func (*OnAbort) ProtoMessage() {}
 
 func (x *OnAbort) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1702,7 +2034,7 @@ func (x *OnAbort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnAbort.ProtoReflect.Descriptor instead.
 func (*OnAbort) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *OnAbort) GetType() string {
@@ -1775,7 +2107,7 @@ type Cache struct {
 
 func (x *Cache) Reset() {
 	*x = Cache{}
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1787,7 +2119,7 @@ func (x *Cache) String() string {
 func (*Cache) ProtoMessage() {}
 
 func (x *Cache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1800,7 +2132,7 @@ func (x *Cache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cache.ProtoReflect.Descriptor instead.
 func (*Cache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *Cache) GetKey() []byte {
@@ -1844,7 +2176,7 @@ type StepCache struct {
 
 func (x *StepCache) Reset() {
 	*x = StepCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1856,7 +2188,7 @@ func (x *StepCache) String() string {
 func (*StepCache) ProtoMessage() {}
 
 func (x *StepCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1869,7 +2201,7 @@ func (x *StepCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepCache.ProtoReflect.Descriptor instead.
 func (*StepCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *StepCache) GetOptions() *Cache {
@@ -1907,7 +2239,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1919,7 +2251,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1932,7 +2264,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Moment) GetAfterMs() int64 {
@@ -1969,7 +2301,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1981,7 +2313,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1994,7 +2326,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Limit) GetKey() string {
@@ -2029,7 +2361,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2041,7 +2373,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2054,7 +2386,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Rate) GetTasks() uint32 {
@@ -2088,7 +2420,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2100,7 +2432,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2113,7 +2445,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Resources) GetCpuMilli() uint32 {
@@ -2163,7 +2495,7 @@ type Blob struct {
 
 func (x *Blob) Reset() {
 	*x = Blob{}
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2175,7 +2507,7 @@ func (x *Blob) String() string {
 func (*Blob) ProtoMessage() {}
 
 func (x *Blob) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2188,7 +2520,7 @@ func (x *Blob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blob.ProtoReflect.Descriptor instead.
 func (*Blob) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Blob) GetDigest() []byte {
@@ -2217,7 +2549,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2229,7 +2561,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2242,7 +2574,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *File) GetBlob() *Blob {
@@ -2282,7 +2614,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2294,7 +2626,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2307,7 +2639,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Retry) GetMaxAttempts() uint32 {
@@ -2363,7 +2695,7 @@ type RetryOn struct {
 
 func (x *RetryOn) Reset() {
 	*x = RetryOn{}
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2375,7 +2707,7 @@ func (x *RetryOn) String() string {
 func (*RetryOn) ProtoMessage() {}
 
 func (x *RetryOn) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2388,7 +2720,7 @@ func (x *RetryOn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryOn.ProtoReflect.Descriptor instead.
 func (*RetryOn) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *RetryOn) GetFailures() []string {
@@ -2409,7 +2741,7 @@ type NodeBoot struct {
 
 func (x *NodeBoot) Reset() {
 	*x = NodeBoot{}
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2421,7 +2753,7 @@ func (x *NodeBoot) String() string {
 func (*NodeBoot) ProtoMessage() {}
 
 func (x *NodeBoot) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2434,7 +2766,7 @@ func (x *NodeBoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeBoot.ProtoReflect.Descriptor instead.
 func (*NodeBoot) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *NodeBoot) GetNode() uint32 {
@@ -2468,7 +2800,7 @@ type Assign struct {
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2480,7 +2812,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2493,7 +2825,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Assign) GetKey() []byte {
@@ -2543,7 +2875,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2555,7 +2887,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2568,7 +2900,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Begin) GetKey() []byte {
@@ -2604,7 +2936,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2616,7 +2948,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2629,7 +2961,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Checkpoint) GetKey() []byte {
@@ -2669,7 +3001,7 @@ type Saved struct {
 
 func (x *Saved) Reset() {
 	*x = Saved{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2681,7 +3013,7 @@ func (x *Saved) String() string {
 func (*Saved) ProtoMessage() {}
 
 func (x *Saved) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2694,7 +3026,7 @@ func (x *Saved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saved.ProtoReflect.Descriptor instead.
 func (*Saved) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *Saved) GetNumber() uint64 {
@@ -2764,13 +3096,14 @@ type Finish struct {
 	Files         []*File                `protobuf:"bytes,13,rep,name=files,proto3" json:"files,omitempty"`                                      // that result refers to
 	Again         *Again                 `protobuf:"bytes,14,opt,name=again,proto3" json:"again,omitempty"`                                      // only with error: run the task again, without counting a failure
 	Aborted       bool                   `protobuf:"varint,15,opt,name=aborted,proto3" json:"aborted,omitempty"`                                 // the error is not from the task's code, whatever the reason says
+	Usage         *Measured              `protobuf:"bytes,16,opt,name=usage,proto3" json:"usage,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2782,7 +3115,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2795,7 +3128,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Finish) GetKey() []byte {
@@ -2903,6 +3236,139 @@ func (x *Finish) GetAborted() bool {
 	return false
 }
 
+func (x *Finish) GetUsage() *Measured {
+	if x != nil {
+		return x.Usage
+	}
+	return nil
+}
+
+// Measured is what a node has measured about an attempt. Fields that end in _us are in microseconds.
+type Measured struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Worker        uint32                 `protobuf:"varint,1,opt,name=worker,proto3" json:"worker,omitempty"`                                    // from 1; no two attempts on a node have the same at once
+	QueuedUs      int64                  `protobuf:"varint,2,opt,name=queued_us,json=queuedUs,proto3" json:"queued_us,omitempty"`                // from its assignment until it got the worker
+	EnvironmentUs int64                  `protobuf:"varint,3,opt,name=environment_us,json=environmentUs,proto3" json:"environment_us,omitempty"` // while the task existed, and the node prepared its release
+	ImportUs      int64                  `protobuf:"varint,4,opt,name=import_us,json=importUs,proto3" json:"import_us,omitempty"`                // this and the next two add up to the time in which it had the worker
+	TransferUs    int64                  `protobuf:"varint,5,opt,name=transfer_us,json=transferUs,proto3" json:"transfer_us,omitempty"`
+	ComputeUs     int64                  `protobuf:"varint,6,opt,name=compute_us,json=computeUs,proto3" json:"compute_us,omitempty"`
+	CpuUs         int64                  `protobuf:"varint,7,opt,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
+	Memory        int64                  `protobuf:"varint,8,opt,name=memory,proto3" json:"memory,omitempty"` // the peak, in bytes
+	// Calls of the task. If both are 0, all of them have the task's outcome. The rest are sent again in other tasks.
+	Succeeded     uint32 `protobuf:"varint,9,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
+	Failed        uint32 `protobuf:"varint,10,opt,name=failed,proto3" json:"failed,omitempty"`
+	Crowded       bool   `protobuf:"varint,11,opt,name=crowded,proto3" json:"crowded,omitempty"` // its machine had more work than CPUs, so it may have wanted more than cpu_us
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Measured) Reset() {
+	*x = Measured{}
+	mi := &file_fsm_fsm_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Measured) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Measured) ProtoMessage() {}
+
+func (x *Measured) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Measured.ProtoReflect.Descriptor instead.
+func (*Measured) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Measured) GetWorker() uint32 {
+	if x != nil {
+		return x.Worker
+	}
+	return 0
+}
+
+func (x *Measured) GetQueuedUs() int64 {
+	if x != nil {
+		return x.QueuedUs
+	}
+	return 0
+}
+
+func (x *Measured) GetEnvironmentUs() int64 {
+	if x != nil {
+		return x.EnvironmentUs
+	}
+	return 0
+}
+
+func (x *Measured) GetImportUs() int64 {
+	if x != nil {
+		return x.ImportUs
+	}
+	return 0
+}
+
+func (x *Measured) GetTransferUs() int64 {
+	if x != nil {
+		return x.TransferUs
+	}
+	return 0
+}
+
+func (x *Measured) GetComputeUs() int64 {
+	if x != nil {
+		return x.ComputeUs
+	}
+	return 0
+}
+
+func (x *Measured) GetCpuUs() int64 {
+	if x != nil {
+		return x.CpuUs
+	}
+	return 0
+}
+
+func (x *Measured) GetMemory() int64 {
+	if x != nil {
+		return x.Memory
+	}
+	return 0
+}
+
+func (x *Measured) GetSucceeded() uint32 {
+	if x != nil {
+		return x.Succeeded
+	}
+	return 0
+}
+
+func (x *Measured) GetFailed() uint32 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *Measured) GetCrowded() bool {
+	if x != nil {
+		return x.Crowded
+	}
+	return false
+}
+
 // Again changes a task for its next attempt. What is absent stays as it is.
 type Again struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2921,7 +3387,7 @@ type Again struct {
 
 func (x *Again) Reset() {
 	*x = Again{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2933,7 +3399,7 @@ func (x *Again) String() string {
 func (*Again) ProtoMessage() {}
 
 func (x *Again) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2946,7 +3412,7 @@ func (x *Again) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Again.ProtoReflect.Descriptor instead.
 func (*Again) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Again) GetDelayMs() int64 {
@@ -3025,7 +3491,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3037,7 +3503,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3050,7 +3516,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Failure) GetType() string {
@@ -3093,7 +3559,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3105,7 +3571,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3118,7 +3584,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -3154,7 +3620,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3166,7 +3632,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3179,7 +3645,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Cancel) GetId() string {
@@ -3207,7 +3673,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3219,7 +3685,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3232,7 +3698,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -3252,7 +3718,7 @@ type FilesDelete struct {
 
 func (x *FilesDelete) Reset() {
 	*x = FilesDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3264,7 +3730,7 @@ func (x *FilesDelete) String() string {
 func (*FilesDelete) ProtoMessage() {}
 
 func (x *FilesDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3277,7 +3743,7 @@ func (x *FilesDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesDelete.ProtoReflect.Descriptor instead.
 func (*FilesDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *FilesDelete) GetTasks() []*TaskRest {
@@ -3299,7 +3765,7 @@ type TaskRest struct {
 
 func (x *TaskRest) Reset() {
 	*x = TaskRest{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3311,7 +3777,7 @@ func (x *TaskRest) String() string {
 func (*TaskRest) ProtoMessage() {}
 
 func (x *TaskRest) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3324,7 +3790,7 @@ func (x *TaskRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRest.ProtoReflect.Descriptor instead.
 func (*TaskRest) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TaskRest) GetId() string {
@@ -3358,7 +3824,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3370,7 +3836,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3383,7 +3849,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -3421,7 +3887,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3433,7 +3899,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3446,7 +3912,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -3554,7 +4020,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3566,7 +4032,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3579,7 +4045,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *NodeUp) GetId() string {
@@ -3677,7 +4143,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3689,7 +4155,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3702,7 +4168,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -3731,7 +4197,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3743,7 +4209,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3756,7 +4222,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Label) GetKey() string {
@@ -3792,7 +4258,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3804,7 +4270,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3817,7 +4283,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -3856,7 +4322,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3868,7 +4334,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3881,7 +4347,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -3932,7 +4398,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3944,7 +4410,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3957,7 +4423,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -4001,7 +4467,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4013,7 +4479,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4026,7 +4492,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *PackPut) GetName() string {
@@ -4112,7 +4578,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4124,7 +4590,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4137,7 +4603,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *PackUse) GetName() string {
@@ -4170,7 +4636,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4182,7 +4648,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4195,7 +4661,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PackRemove) GetName() string {
@@ -4244,7 +4710,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4256,7 +4722,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4269,7 +4735,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -4303,7 +4769,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4315,7 +4781,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4328,7 +4794,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *UserPut) GetName() string {
@@ -4390,7 +4856,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4402,7 +4868,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4415,7 +4881,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *UserRemove) GetName() string {
@@ -4436,7 +4902,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4448,7 +4914,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4461,7 +4927,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -4490,7 +4956,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4502,7 +4968,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4515,7 +4981,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -4551,7 +5017,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4563,7 +5029,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4576,7 +5042,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -4617,7 +5083,7 @@ type ApiKey struct {
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4629,7 +5095,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4642,7 +5108,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ApiKey) GetName() string {
@@ -4712,7 +5178,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4724,7 +5190,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4737,7 +5203,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -4765,7 +5231,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4777,7 +5243,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4790,7 +5256,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -4820,7 +5286,7 @@ type AuthorityPut struct {
 
 func (x *AuthorityPut) Reset() {
 	*x = AuthorityPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4832,7 +5298,7 @@ func (x *AuthorityPut) String() string {
 func (*AuthorityPut) ProtoMessage() {}
 
 func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4845,7 +5311,7 @@ func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityPut.ProtoReflect.Descriptor instead.
 func (*AuthorityPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *AuthorityPut) GetCertificate() []byte {
@@ -4887,7 +5353,7 @@ type InvitationPut struct {
 
 func (x *InvitationPut) Reset() {
 	*x = InvitationPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4899,7 +5365,7 @@ func (x *InvitationPut) String() string {
 func (*InvitationPut) ProtoMessage() {}
 
 func (x *InvitationPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4912,7 +5378,7 @@ func (x *InvitationPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationPut.ProtoReflect.Descriptor instead.
 func (*InvitationPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *InvitationPut) GetInvitation() *Invitation {
@@ -4932,7 +5398,7 @@ type InvitationRemove struct {
 
 func (x *InvitationRemove) Reset() {
 	*x = InvitationRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4944,7 +5410,7 @@ func (x *InvitationRemove) String() string {
 func (*InvitationRemove) ProtoMessage() {}
 
 func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4957,7 +5423,7 @@ func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRemove.ProtoReflect.Descriptor instead.
 func (*InvitationRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *InvitationRemove) GetId() string {
@@ -4982,7 +5448,7 @@ type InvitationRedeem struct {
 
 func (x *InvitationRedeem) Reset() {
 	*x = InvitationRedeem{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4994,7 +5460,7 @@ func (x *InvitationRedeem) String() string {
 func (*InvitationRedeem) ProtoMessage() {}
 
 func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5007,7 +5473,7 @@ func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRedeem.ProtoReflect.Descriptor instead.
 func (*InvitationRedeem) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *InvitationRedeem) GetId() string {
@@ -5056,7 +5522,7 @@ type CredentialRemove struct {
 
 func (x *CredentialRemove) Reset() {
 	*x = CredentialRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5068,7 +5534,7 @@ func (x *CredentialRemove) String() string {
 func (*CredentialRemove) ProtoMessage() {}
 
 func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5081,7 +5547,7 @@ func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialRemove.ProtoReflect.Descriptor instead.
 func (*CredentialRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *CredentialRemove) GetNodeId() string {
@@ -5109,7 +5575,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5121,7 +5587,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5134,7 +5600,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -5161,7 +5627,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5173,7 +5639,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5186,7 +5652,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *EnvPut) GetName() string {
@@ -5235,7 +5701,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5247,7 +5713,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5260,7 +5726,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -5294,7 +5760,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5306,7 +5772,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5319,7 +5785,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -5381,7 +5847,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5393,7 +5859,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5406,7 +5872,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -5428,7 +5894,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5440,7 +5906,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5453,7 +5919,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -5498,7 +5964,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5510,7 +5976,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5523,7 +5989,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -5615,7 +6081,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5627,7 +6093,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5640,7 +6106,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -5713,7 +6179,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5725,7 +6191,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5738,7 +6204,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -5787,7 +6253,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5799,7 +6265,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5812,7 +6278,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -5894,7 +6360,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5906,7 +6372,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5919,7 +6385,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -5975,7 +6441,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5987,7 +6453,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6000,7 +6466,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -6036,7 +6502,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6048,7 +6514,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6061,7 +6527,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -6144,7 +6610,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6156,7 +6622,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6169,7 +6635,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *LimitPut) GetType() string {
@@ -6231,7 +6697,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6243,7 +6709,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6256,7 +6722,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -6277,7 +6743,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6289,7 +6755,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6302,7 +6768,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -6328,7 +6794,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6340,7 +6806,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6353,7 +6819,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -6409,7 +6875,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6421,7 +6887,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6434,7 +6900,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -6473,7 +6939,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6485,7 +6951,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6498,7 +6964,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -6580,7 +7046,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6592,7 +7058,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6605,7 +7071,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -6669,7 +7135,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6681,7 +7147,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6694,7 +7160,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -6728,7 +7194,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6740,7 +7206,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6753,7 +7219,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -6775,7 +7241,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6787,7 +7253,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6800,7 +7266,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -6839,7 +7305,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6851,7 +7317,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6864,7 +7330,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -6922,7 +7388,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6934,7 +7400,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6947,7 +7413,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -6991,7 +7457,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7003,7 +7469,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7016,7 +7482,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -7078,7 +7544,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7090,7 +7556,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7103,7 +7569,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -7123,7 +7589,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7135,7 +7601,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7148,7 +7614,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -7171,12 +7637,13 @@ type Task struct {
 	Tags          []string               `protobuf:"bytes,8,rep,name=tags,proto3" json:"tags,omitempty"`
 	TimeoutMs     int64                  `protobuf:"varint,9,opt,name=timeout_ms,json=timeoutMs,proto3" json:"timeout_ms,omitempty"`
 	CreatedMs     int64                  `protobuf:"varint,10,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	DueMs         int64                  `protobuf:"varint,11,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`         // by the members' clocks; 0 for a task that was ready at once
-	Order         uint64                 `protobuf:"varint,12,opt,name=order,proto3" json:"order,omitempty"`                      // position in the queue, among tasks of the same priority
-	Attempt       uint32                 `protobuf:"varint,13,opt,name=attempt,proto3" json:"attempt,omitempty"`                  // number of the current or last attempt; 0 before the first
-	Failures      uint32                 `protobuf:"varint,14,opt,name=failures,proto3" json:"failures,omitempty"`                // attempts that ended with an error
-	Lost          uint32                 `protobuf:"varint,15,opt,name=lost,proto3" json:"lost,omitempty"`                        // attempts whose node was lost since the task last saved something new
-	NodeBoot      *NodeBoot              `protobuf:"bytes,16,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // the boot that runs the current attempt, or ran the last one
+	DueMs         int64                  `protobuf:"varint,11,opt,name=due_ms,json=dueMs,proto3" json:"due_ms,omitempty"`             // by the members' clocks; 0 for a task that was ready at once
+	Order         uint64                 `protobuf:"varint,12,opt,name=order,proto3" json:"order,omitempty"`                          // position in the queue, among tasks of the same priority
+	Attempt       uint32                 `protobuf:"varint,13,opt,name=attempt,proto3" json:"attempt,omitempty"`                      // number of the current or last attempt; 0 before the first
+	Failures      uint32                 `protobuf:"varint,14,opt,name=failures,proto3" json:"failures,omitempty"`                    // attempts that ended with an error
+	Lost          uint32                 `protobuf:"varint,15,opt,name=lost,proto3" json:"lost,omitempty"`                            // attempts whose node was lost since the task last saved something new
+	GivenBack     uint32                 `protobuf:"varint,74,opt,name=given_back,json=givenBack,proto3" json:"given_back,omitempty"` // how many of the assignments that attempt counts never started, see attempts.go
+	NodeBoot      *NodeBoot              `protobuf:"bytes,16,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"`     // the boot that runs the current attempt, or ran the last one
 	AssignedMs    int64                  `protobuf:"varint,17,opt,name=assigned_ms,json=assignedMs,proto3" json:"assigned_ms,omitempty"`
 	StartedMs     int64                  `protobuf:"varint,18,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"`
 	FinishedMs    int64                  `protobuf:"varint,19,opt,name=finished_ms,json=finishedMs,proto3" json:"finished_ms,omitempty"`
@@ -7204,29 +7671,34 @@ type Task struct {
 	Schedule      *ScheduleTick          `protobuf:"bytes,46,opt,name=schedule,proto3" json:"schedule,omitempty"`       // the tick that queued it; absent for other tasks
 	Step          *StepRef               `protobuf:"bytes,40,opt,name=step,proto3" json:"step,omitempty"`               // the step of a workflow that the task belongs to; absent for other tasks
 	Parts         *StepParts             `protobuf:"bytes,41,opt,name=parts,proto3" json:"parts,omitempty"`             // of a step with each, once it has started; absent for other tasks
-	Tagged        bool                   `protobuf:"varint,60,opt,name=tagged,proto3" json:"tagged,omitempty"`          // see NewTask
-	Parent        string                 `protobuf:"bytes,61,opt,name=parent,proto3" json:"parent,omitempty"`           // this and the next four are as in NewTask
+	Parent        string                 `protobuf:"bytes,61,opt,name=parent,proto3" json:"parent,omitempty"`           // this and the next three are as in NewTask
 	Trace         *Trace                 `protobuf:"bytes,62,opt,name=trace,proto3" json:"trace,omitempty"`
-	Latest        bool                   `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
 	After         []string               `protobuf:"bytes,64,rep,name=after,proto3" json:"after,omitempty"`
 	OnAbort       *OnAbort               `protobuf:"bytes,65,opt,name=on_abort,json=onAbort,proto3" json:"on_abort,omitempty"`
-	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"`           // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
-	Unconfirmed   bool                   `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                       // the current attempt waits for its Begin
-	Cancelled     bool                   `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                           // see Cancel.let_finish
-	RunsCode      bool                   `protobuf:"varint,69,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`             // see NewTask
-	Protected     bool                   `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`                           // see NewTask
-	LostAfterMs   int64                  `protobuf:"varint,71,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`  // see NewTask
-	Saved         *Saved                 `protobuf:"bytes,72,opt,name=saved,proto3" json:"saved,omitempty"`                                    // the newest checkpoint; absent once the task has finished
-	LeaseMs       int64                  `protobuf:"varint,73,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`                // lease of the current attempt, if its node has extended it
-	GivenBack     uint32                 `protobuf:"varint,74,opt,name=given_back,json=givenBack,proto3" json:"given_back,omitempty"`          // how many of the assignments that attempt counts never started, see attempts.go
-	FilesDeleted  bool                   `protobuf:"varint,75,opt,name=files_deleted,json=filesDeleted,proto3" json:"files_deleted,omitempty"` // see FilesDelete
+	FirstArgs     []byte                 `protobuf:"bytes,66,opt,name=first_args,json=firstArgs,proto3" json:"first_args,omitempty"`          // SHA-256 of the arguments that it was submitted with, if an Again has replaced them
+	LostAfterMs   int64                  `protobuf:"varint,71,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"` // see NewTask
+	Saved         *Saved                 `protobuf:"bytes,72,opt,name=saved,proto3" json:"saved,omitempty"`                                   // the newest checkpoint; absent once the task has finished
+	LeaseMs       int64                  `protobuf:"varint,73,opt,name=lease_ms,json=leaseMs,proto3" json:"lease_ms,omitempty"`               // lease of the current attempt, if its node has extended it
+	Usage         *Measured              `protobuf:"bytes,80,opt,name=usage,proto3" json:"usage,omitempty"`                                   // of the attempt that has finished it
+	Run           string                 `protobuf:"bytes,76,opt,name=run,proto3" json:"run,omitempty"`                                       // this and the next two are as in NewTask
+	Resume        *Resume                `protobuf:"bytes,78,opt,name=resume,proto3" json:"resume,omitempty"`
+	Calls         uint32                 `protobuf:"varint,77,opt,name=calls,proto3" json:"calls,omitempty"`
+	RunStart      uint32                 `protobuf:"varint,79,opt,name=run_start,json=runStart,proto3" json:"run_start,omitempty"` // Run.starts when it was queued
+	// Small fields stand together, because Go pads each group, and every change of a task copies the struct.
+	Tagged        bool `protobuf:"varint,60,opt,name=tagged,proto3" json:"tagged,omitempty"` // this and the next three are as in NewTask
+	Latest        bool `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
+	RunsCode      bool `protobuf:"varint,69,opt,name=runs_code,json=runsCode,proto3" json:"runs_code,omitempty"`
+	Protected     bool `protobuf:"varint,70,opt,name=protected,proto3" json:"protected,omitempty"`
+	Unconfirmed   bool `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                       // the current attempt waits for its Begin
+	Cancelled     bool `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                           // see Cancel.let_finish
+	FilesDeleted  bool `protobuf:"varint,75,opt,name=files_deleted,json=filesDeleted,proto3" json:"files_deleted,omitempty"` // see FilesDelete
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7238,7 +7710,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7251,7 +7723,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Task) GetKey() []byte {
@@ -7355,6 +7827,13 @@ func (x *Task) GetFailures() uint32 {
 func (x *Task) GetLost() uint32 {
 	if x != nil {
 		return x.Lost
+	}
+	return 0
+}
+
+func (x *Task) GetGivenBack() uint32 {
+	if x != nil {
+		return x.GivenBack
 	}
 	return 0
 }
@@ -7555,13 +8034,6 @@ func (x *Task) GetParts() *StepParts {
 	return nil
 }
 
-func (x *Task) GetTagged() bool {
-	if x != nil {
-		return x.Tagged
-	}
-	return false
-}
-
 func (x *Task) GetParent() string {
 	if x != nil {
 		return x.Parent
@@ -7574,13 +8046,6 @@ func (x *Task) GetTrace() *Trace {
 		return x.Trace
 	}
 	return nil
-}
-
-func (x *Task) GetLatest() bool {
-	if x != nil {
-		return x.Latest
-	}
-	return false
 }
 
 func (x *Task) GetAfter() []string {
@@ -7604,34 +8069,6 @@ func (x *Task) GetFirstArgs() []byte {
 	return nil
 }
 
-func (x *Task) GetUnconfirmed() bool {
-	if x != nil {
-		return x.Unconfirmed
-	}
-	return false
-}
-
-func (x *Task) GetCancelled() bool {
-	if x != nil {
-		return x.Cancelled
-	}
-	return false
-}
-
-func (x *Task) GetRunsCode() bool {
-	if x != nil {
-		return x.RunsCode
-	}
-	return false
-}
-
-func (x *Task) GetProtected() bool {
-	if x != nil {
-		return x.Protected
-	}
-	return false
-}
-
 func (x *Task) GetLostAfterMs() int64 {
 	if x != nil {
 		return x.LostAfterMs
@@ -7653,11 +8090,81 @@ func (x *Task) GetLeaseMs() int64 {
 	return 0
 }
 
-func (x *Task) GetGivenBack() uint32 {
+func (x *Task) GetUsage() *Measured {
 	if x != nil {
-		return x.GivenBack
+		return x.Usage
+	}
+	return nil
+}
+
+func (x *Task) GetRun() string {
+	if x != nil {
+		return x.Run
+	}
+	return ""
+}
+
+func (x *Task) GetResume() *Resume {
+	if x != nil {
+		return x.Resume
+	}
+	return nil
+}
+
+func (x *Task) GetCalls() uint32 {
+	if x != nil {
+		return x.Calls
 	}
 	return 0
+}
+
+func (x *Task) GetRunStart() uint32 {
+	if x != nil {
+		return x.RunStart
+	}
+	return 0
+}
+
+func (x *Task) GetTagged() bool {
+	if x != nil {
+		return x.Tagged
+	}
+	return false
+}
+
+func (x *Task) GetLatest() bool {
+	if x != nil {
+		return x.Latest
+	}
+	return false
+}
+
+func (x *Task) GetRunsCode() bool {
+	if x != nil {
+		return x.RunsCode
+	}
+	return false
+}
+
+func (x *Task) GetProtected() bool {
+	if x != nil {
+		return x.Protected
+	}
+	return false
+}
+
+func (x *Task) GetUnconfirmed() bool {
+	if x != nil {
+		return x.Unconfirmed
+	}
+	return false
+}
+
+func (x *Task) GetCancelled() bool {
+	if x != nil {
+		return x.Cancelled
+	}
+	return false
 }
 
 func (x *Task) GetFilesDeleted() bool {
@@ -7665,6 +8172,326 @@ func (x *Task) GetFilesDeleted() bool {
 		return x.FilesDeleted
 	}
 	return false
+}
+
+// Run is the record of the tasks that have the same owner and the same Task.run.
+type Run struct {
+	state     protoimpl.MessageState `protogen:"open.v1"`
+	Owner     string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                         // "" for a record that only has what all tasks of the owner have used
+	Starts    uint32                 `protobuf:"varint,3,opt,name=starts,proto3" json:"starts,omitempty"`                    // how many RunReports have started it
+	StartId   uint64                 `protobuf:"fixed64,4,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"`  // of the last of them
+	FirstKey  []byte                 `protobuf:"bytes,5,opt,name=first_key,json=firstKey,proto3" json:"first_key,omitempty"` // the lowest and the highest key of its tasks
+	LastKey   []byte                 `protobuf:"bytes,6,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
+	ChangedMs int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"` // in the cluster's time
+	Types     []string               `protobuf:"bytes,11,rep,name=types,proto3" json:"types,omitempty"`                          // the first few
+	// The rest is about the latest start.
+	StartedMs     int64       `protobuf:"varint,8,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"` // by the members' clocks
+	EndedMs       int64       `protobuf:"varint,9,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`       // when it last moved, by the members' clocks
+	Cancelled     bool        `protobuf:"varint,10,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                 // see RunCancel
+	Calls         *Ended      `protobuf:"bytes,12,opt,name=calls,proto3" json:"calls,omitempty"`
+	Subtasks      *Ended      `protobuf:"bytes,13,opt,name=subtasks,proto3" json:"subtasks,omitempty"`
+	Used          *Used       `protobuf:"bytes,14,opt,name=used,proto3" json:"used,omitempty"`
+	Program       *RunProgram `protobuf:"bytes,15,opt,name=program,proto3" json:"program,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Run) Reset() {
+	*x = Run{}
+	mi := &file_fsm_fsm_proto_msgTypes[90]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Run) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Run) ProtoMessage() {}
+
+func (x *Run) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[90]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Run.ProtoReflect.Descriptor instead.
+func (*Run) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+}
+
+func (x *Run) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Run) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Run) GetStarts() uint32 {
+	if x != nil {
+		return x.Starts
+	}
+	return 0
+}
+
+func (x *Run) GetStartId() uint64 {
+	if x != nil {
+		return x.StartId
+	}
+	return 0
+}
+
+func (x *Run) GetFirstKey() []byte {
+	if x != nil {
+		return x.FirstKey
+	}
+	return nil
+}
+
+func (x *Run) GetLastKey() []byte {
+	if x != nil {
+		return x.LastKey
+	}
+	return nil
+}
+
+func (x *Run) GetChangedMs() int64 {
+	if x != nil {
+		return x.ChangedMs
+	}
+	return 0
+}
+
+func (x *Run) GetTypes() []string {
+	if x != nil {
+		return x.Types
+	}
+	return nil
+}
+
+func (x *Run) GetStartedMs() int64 {
+	if x != nil {
+		return x.StartedMs
+	}
+	return 0
+}
+
+func (x *Run) GetEndedMs() int64 {
+	if x != nil {
+		return x.EndedMs
+	}
+	return 0
+}
+
+func (x *Run) GetCancelled() bool {
+	if x != nil {
+		return x.Cancelled
+	}
+	return false
+}
+
+func (x *Run) GetCalls() *Ended {
+	if x != nil {
+		return x.Calls
+	}
+	return nil
+}
+
+func (x *Run) GetSubtasks() *Ended {
+	if x != nil {
+		return x.Subtasks
+	}
+	return nil
+}
+
+func (x *Run) GetUsed() *Used {
+	if x != nil {
+		return x.Used
+	}
+	return nil
+}
+
+func (x *Run) GetProgram() *RunProgram {
+	if x != nil {
+		return x.Program
+	}
+	return nil
+}
+
+// Ended counts finished calls or tasks.
+type Ended struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Done          int64                  `protobuf:"varint,1,opt,name=done,proto3" json:"done,omitempty"`
+	Failed        int64                  `protobuf:"varint,2,opt,name=failed,proto3" json:"failed,omitempty"`
+	Cancelled     int64                  `protobuf:"varint,3,opt,name=cancelled,proto3" json:"cancelled,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ended) Reset() {
+	*x = Ended{}
+	mi := &file_fsm_fsm_proto_msgTypes[91]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ended) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ended) ProtoMessage() {}
+
+func (x *Ended) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[91]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ended.ProtoReflect.Descriptor instead.
+func (*Ended) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+}
+
+func (x *Ended) GetDone() int64 {
+	if x != nil {
+		return x.Done
+	}
+	return 0
+}
+
+func (x *Ended) GetFailed() int64 {
+	if x != nil {
+		return x.Failed
+	}
+	return 0
+}
+
+func (x *Ended) GetCancelled() int64 {
+	if x != nil {
+		return x.Cancelled
+	}
+	return 0
+}
+
+// Used has the sums of what finished tasks have used, see Measured. cpu_us and memory include their earlier attempts.
+type Used struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Tasks         int64                  `protobuf:"varint,1,opt,name=tasks,proto3" json:"tasks,omitempty"`
+	WaitingUs     int64                  `protobuf:"varint,2,opt,name=waiting_us,json=waitingUs,proto3" json:"waiting_us,omitempty"`
+	EnvironmentUs int64                  `protobuf:"varint,3,opt,name=environment_us,json=environmentUs,proto3" json:"environment_us,omitempty"`
+	ImportUs      int64                  `protobuf:"varint,4,opt,name=import_us,json=importUs,proto3" json:"import_us,omitempty"`
+	TransferUs    int64                  `protobuf:"varint,5,opt,name=transfer_us,json=transferUs,proto3" json:"transfer_us,omitempty"`
+	ComputeUs     int64                  `protobuf:"varint,6,opt,name=compute_us,json=computeUs,proto3" json:"compute_us,omitempty"`
+	CpuUs         int64                  `protobuf:"varint,7,opt,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
+	Memory        int64                  `protobuf:"varint,8,opt,name=memory,proto3" json:"memory,omitempty"` // the highest
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Used) Reset() {
+	*x = Used{}
+	mi := &file_fsm_fsm_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Used) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Used) ProtoMessage() {}
+
+func (x *Used) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Used.ProtoReflect.Descriptor instead.
+func (*Used) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *Used) GetTasks() int64 {
+	if x != nil {
+		return x.Tasks
+	}
+	return 0
+}
+
+func (x *Used) GetWaitingUs() int64 {
+	if x != nil {
+		return x.WaitingUs
+	}
+	return 0
+}
+
+func (x *Used) GetEnvironmentUs() int64 {
+	if x != nil {
+		return x.EnvironmentUs
+	}
+	return 0
+}
+
+func (x *Used) GetImportUs() int64 {
+	if x != nil {
+		return x.ImportUs
+	}
+	return 0
+}
+
+func (x *Used) GetTransferUs() int64 {
+	if x != nil {
+		return x.TransferUs
+	}
+	return 0
+}
+
+func (x *Used) GetComputeUs() int64 {
+	if x != nil {
+		return x.ComputeUs
+	}
+	return 0
+}
+
+func (x *Used) GetCpuUs() int64 {
+	if x != nil {
+		return x.CpuUs
+	}
+	return 0
+}
+
+func (x *Used) GetMemory() int64 {
+	if x != nil {
+		return x.Memory
+	}
+	return 0
 }
 
 // TaskCache says which result of an equal task a task may use, and which one it has used.
@@ -7680,7 +8507,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7692,7 +8519,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7705,7 +8532,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -7747,7 +8574,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7759,7 +8586,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7772,7 +8599,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -7808,7 +8635,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7820,7 +8647,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7833,7 +8660,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -7925,7 +8752,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7937,7 +8764,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7950,7 +8777,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Step) GetName() string {
@@ -8022,7 +8849,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8034,7 +8861,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8047,7 +8874,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -8092,7 +8919,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8104,7 +8931,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8117,7 +8944,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -8167,7 +8994,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8179,7 +9006,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8192,7 +9019,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -8228,7 +9055,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8240,7 +9067,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8253,7 +9080,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Explanation) GetReason() string {
@@ -8288,7 +9115,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8300,7 +9127,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8313,7 +9140,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -8347,7 +9174,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8359,7 +9186,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8372,7 +9199,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -8460,7 +9287,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8472,7 +9299,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8485,7 +9312,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -8633,7 +9460,7 @@ type Invited struct {
 
 func (x *Invited) Reset() {
 	*x = Invited{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8645,7 +9472,7 @@ func (x *Invited) String() string {
 func (*Invited) ProtoMessage() {}
 
 func (x *Invited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8658,7 +9485,7 @@ func (x *Invited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invited.ProtoReflect.Descriptor instead.
 func (*Invited) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Invited) GetUsers() []string {
@@ -8693,7 +9520,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8705,7 +9532,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8718,7 +9545,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -8751,7 +9578,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8763,7 +9590,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8776,7 +9603,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Pack) GetName() string {
@@ -8832,7 +9659,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8844,7 +9671,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8857,7 +9684,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -8899,7 +9726,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8911,7 +9738,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8924,7 +9751,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -9045,7 +9872,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9057,7 +9884,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9070,7 +9897,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Schedule) GetName() string {
@@ -9165,7 +9992,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9177,7 +10004,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9190,7 +10017,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -9257,7 +10084,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9269,7 +10096,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9282,7 +10109,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *User) GetName() string {
@@ -9373,7 +10200,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9385,7 +10212,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9398,7 +10225,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -9431,7 +10258,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9443,7 +10270,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9456,7 +10283,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *SigningKey) GetId() string {
@@ -9523,7 +10350,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9535,7 +10362,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9548,7 +10375,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -9606,7 +10433,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9618,7 +10445,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9631,7 +10458,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Authority) GetCertificate() []byte {
@@ -9686,7 +10513,7 @@ type Invitation struct {
 
 func (x *Invitation) Reset() {
 	*x = Invitation{}
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9698,7 +10525,7 @@ func (x *Invitation) String() string {
 func (*Invitation) ProtoMessage() {}
 
 func (x *Invitation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9711,7 +10538,7 @@ func (x *Invitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invitation.ProtoReflect.Descriptor instead.
 func (*Invitation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Invitation) GetId() string {
@@ -9838,7 +10665,7 @@ type NodeCredential struct {
 
 func (x *NodeCredential) Reset() {
 	*x = NodeCredential{}
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9850,7 +10677,7 @@ func (x *NodeCredential) String() string {
 func (*NodeCredential) ProtoMessage() {}
 
 func (x *NodeCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9863,7 +10690,7 @@ func (x *NodeCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeCredential.ProtoReflect.Descriptor instead.
 func (*NodeCredential) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *NodeCredential) GetNodeId() string {
@@ -9952,7 +10779,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9964,7 +10791,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9977,7 +10804,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -10048,7 +10875,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10060,7 +10887,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10073,7 +10900,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *Webhook) GetName() string {
@@ -10161,7 +10988,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10173,7 +11000,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10186,7 +11013,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -10242,7 +11069,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10254,7 +11081,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10267,7 +11094,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -10301,7 +11128,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10313,7 +11140,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10326,7 +11153,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *Audit) GetUser() string {
@@ -10397,7 +11224,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10409,7 +11236,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10422,7 +11249,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -10459,7 +11286,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10471,7 +11298,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10484,7 +11311,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -10535,7 +11362,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10547,7 +11374,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10560,7 +11387,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -10673,7 +11500,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10685,7 +11512,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10698,7 +11525,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -10735,7 +11562,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10747,7 +11574,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10760,7 +11587,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -10818,7 +11645,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xc1\x17\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xb3\x18\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -10883,7 +11710,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0einvitation_put\x18/ \x01(\v2\x1a.pytasks.fsm.InvitationPutH\x00R\rinvitationPut\x12L\n" +
 	"\x11invitation_remove\x180 \x01(\v2\x1d.pytasks.fsm.InvitationRemoveH\x00R\x10invitationRemove\x12L\n" +
 	"\x11invitation_redeem\x181 \x01(\v2\x1d.pytasks.fsm.InvitationRedeemH\x00R\x10invitationRedeem\x12L\n" +
-	"\x11credential_remove\x182 \x01(\v2\x1d.pytasks.fsm.CredentialRemoveH\x00R\x10credentialRemove\x12(\n" +
+	"\x11credential_remove\x182 \x01(\v2\x1d.pytasks.fsm.CredentialRemoveH\x00R\x10credentialRemove\x127\n" +
+	"\n" +
+	"run_report\x183 \x01(\v2\x16.pytasks.fsm.RunReportH\x00R\trunReport\x127\n" +
+	"\n" +
+	"run_cancel\x184 \x01(\v2\x16.pytasks.fsm.RunCancelH\x00R\trunCancel\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"\xda\x01\n" +
 	"\x05Actor\x12\x12\n" +
@@ -10902,7 +11733,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xcc\b\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xd4\t\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -10935,7 +11766,31 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vunconfirmed\x18$ \x01(\bB\x04\xc0\x8b$\x03R\vunconfirmed\x12!\n" +
 	"\truns_code\x18% \x01(\bB\x04\xc0\x8b$\x03R\brunsCode\x12\"\n" +
 	"\tprotected\x18& \x01(\bB\x04\xc0\x8b$\x03R\tprotected\x12(\n" +
-	"\rlost_after_ms\x18' \x01(\x03B\x04\xc0\x8b$\x03R\vlostAfterMs\"u\n" +
+	"\rlost_after_ms\x18' \x01(\x03B\x04\xc0\x8b$\x03R\vlostAfterMs\x12\x16\n" +
+	"\x03run\x18( \x01(\tB\x04\xc0\x8b$\x04R\x03run\x12\x1a\n" +
+	"\x05calls\x18) \x01(\rB\x04\xc0\x8b$\x04R\x05calls\x121\n" +
+	"\x06resume\x18* \x01(\v2\x13.pytasks.fsm.ResumeB\x04\xc0\x8b$\x04R\x06resume\x12\x1f\n" +
+	"\bretry_of\x18+ \x01(\fB\x04\xc0\x8b$\x04R\aretryOf\"<\n" +
+	"\x06Resume\x12\x18\n" +
+	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
+	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\x84\x01\n" +
+	"\tRunReport\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
+	"\bstart_id\x18\x02 \x01(\x06R\astartId\x12\x15\n" +
+	"\x06age_ms\x18\x03 \x01(\x03R\x05ageMs\x121\n" +
+	"\aprogram\x18\x04 \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\"\xb2\x01\n" +
+	"\n" +
+	"RunProgram\x12\x14\n" +
+	"\x05total\x18\x01 \x01(\x03R\x05total\x12\x16\n" +
+	"\x06reused\x18\x02 \x01(\x03R\x06reused\x12\x16\n" +
+	"\x06failed\x18\x03 \x01(\x03R\x06failed\x12\x18\n" +
+	"\adropped\x18\x04 \x01(\x03R\adropped\x12!\n" +
+	"\fpreparing_ms\x18\x05 \x01(\x03R\vpreparingMs\x12!\n" +
+	"\fuploading_ms\x18\x06 \x01(\x03R\vuploadingMs\"I\n" +
+	"\tRunCancel\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
+	"\x04undo\x18\x03 \x01(\bR\x04undo\"u\n" +
 	"\x05Trace\x12&\n" +
 	"\vtraceparent\x18\x01 \x01(\tB\x04\xc0\x8b$\x03R\vtraceparent\x12$\n" +
 	"\n" +
@@ -11022,7 +11877,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"value_blob\x18\x05 \x01(\v2\x11.pytasks.fsm.BlobR\tvalueBlob\x12'\n" +
 	"\x05files\x18\x06 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12\x18\n" +
-	"\arelease\x18\a \x01(\tR\arelease\"\xfd\x03\n" +
+	"\arelease\x18\a \x01(\tR\arelease\"\xb0\x04\n" +
 	"\x06Finish\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -11041,7 +11896,23 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0eretry_after_ms\x18\f \x01(\x03B\x04\xc0\x8b$\x02R\fretryAfterMs\x12-\n" +
 	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x02R\x05files\x12.\n" +
 	"\x05again\x18\x0e \x01(\v2\x12.pytasks.fsm.AgainB\x04\xc0\x8b$\x03R\x05again\x12\x1e\n" +
-	"\aaborted\x18\x0f \x01(\bB\x04\xc0\x8b$\x03R\aaborted\"\xc3\x02\n" +
+	"\aaborted\x18\x0f \x01(\bB\x04\xc0\x8b$\x03R\aaborted\x121\n" +
+	"\x05usage\x18\x10 \x01(\v2\x15.pytasks.fsm.MeasuredB\x04\xc0\x8b$\x04R\x05usage\"\x84\x03\n" +
+	"\bMeasured\x12\x1c\n" +
+	"\x06worker\x18\x01 \x01(\rB\x04\xc0\x8b$\x04R\x06worker\x12!\n" +
+	"\tqueued_us\x18\x02 \x01(\x03B\x04\xc0\x8b$\x04R\bqueuedUs\x12+\n" +
+	"\x0eenvironment_us\x18\x03 \x01(\x03B\x04\xc0\x8b$\x04R\renvironmentUs\x12!\n" +
+	"\timport_us\x18\x04 \x01(\x03B\x04\xc0\x8b$\x04R\bimportUs\x12%\n" +
+	"\vtransfer_us\x18\x05 \x01(\x03B\x04\xc0\x8b$\x04R\n" +
+	"transferUs\x12#\n" +
+	"\n" +
+	"compute_us\x18\x06 \x01(\x03B\x04\xc0\x8b$\x04R\tcomputeUs\x12\x1b\n" +
+	"\x06cpu_us\x18\a \x01(\x03B\x04\xc0\x8b$\x04R\x05cpuUs\x12\x1c\n" +
+	"\x06memory\x18\b \x01(\x03B\x04\xc0\x8b$\x04R\x06memory\x12\"\n" +
+	"\tsucceeded\x18\t \x01(\rB\x04\xc0\x8b$\x04R\tsucceeded\x12\x1c\n" +
+	"\x06failed\x18\n" +
+	" \x01(\rB\x04\xc0\x8b$\x04R\x06failed\x12\x1e\n" +
+	"\acrowded\x18\v \x01(\bB\x04\xc0\x8b$\x04R\acrowded\"\xc3\x02\n" +
 	"\x05Again\x12\x1f\n" +
 	"\bdelay_ms\x18\x01 \x01(\x03B\x04\xc0\x8b$\x03R\adelayMs\x12\x18\n" +
 	"\x04args\x18\x02 \x01(\fB\x04\xc0\x8b$\x03R\x04args\x124\n" +
@@ -11373,7 +12244,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\x99\x10\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb8\x11\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -11392,7 +12263,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05order\x18\f \x01(\x04R\x05order\x12\x18\n" +
 	"\aattempt\x18\r \x01(\rR\aattempt\x12\x1a\n" +
 	"\bfailures\x18\x0e \x01(\rR\bfailures\x12\x12\n" +
-	"\x04lost\x18\x0f \x01(\rR\x04lost\x122\n" +
+	"\x04lost\x18\x0f \x01(\rR\x04lost\x12\x1d\n" +
+	"\n" +
+	"given_back\x18J \x01(\rR\tgivenBack\x122\n" +
 	"\tnode_boot\x18\x10 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x1f\n" +
 	"\vassigned_ms\x18\x11 \x01(\x03R\n" +
 	"assignedMs\x12\x1d\n" +
@@ -11426,24 +12299,62 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bschedule\x18. \x01(\v2\x19.pytasks.fsm.ScheduleTickR\bschedule\x12(\n" +
 	"\x04step\x18( \x01(\v2\x14.pytasks.fsm.StepRefR\x04step\x12,\n" +
 	"\x05parts\x18) \x01(\v2\x16.pytasks.fsm.StepPartsR\x05parts\x12\x16\n" +
-	"\x06tagged\x18< \x01(\bR\x06tagged\x12\x16\n" +
 	"\x06parent\x18= \x01(\tR\x06parent\x12(\n" +
-	"\x05trace\x18> \x01(\v2\x12.pytasks.fsm.TraceR\x05trace\x12\x16\n" +
-	"\x06latest\x18? \x01(\bR\x06latest\x12\x14\n" +
+	"\x05trace\x18> \x01(\v2\x12.pytasks.fsm.TraceR\x05trace\x12\x14\n" +
 	"\x05after\x18@ \x03(\tR\x05after\x12/\n" +
 	"\bon_abort\x18A \x01(\v2\x14.pytasks.fsm.OnAbortR\aonAbort\x12\x1d\n" +
 	"\n" +
-	"first_args\x18B \x01(\fR\tfirstArgs\x12 \n" +
-	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
-	"\tcancelled\x18D \x01(\bR\tcancelled\x12\x1b\n" +
-	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +
-	"\tprotected\x18F \x01(\bR\tprotected\x12\"\n" +
+	"first_args\x18B \x01(\fR\tfirstArgs\x12\"\n" +
 	"\rlost_after_ms\x18G \x01(\x03R\vlostAfterMs\x12(\n" +
 	"\x05saved\x18H \x01(\v2\x12.pytasks.fsm.SavedR\x05saved\x12\x19\n" +
-	"\blease_ms\x18I \x01(\x03R\aleaseMs\x12\x1d\n" +
+	"\blease_ms\x18I \x01(\x03R\aleaseMs\x12+\n" +
+	"\x05usage\x18P \x01(\v2\x15.pytasks.fsm.MeasuredR\x05usage\x12\x10\n" +
+	"\x03run\x18L \x01(\tR\x03run\x12+\n" +
+	"\x06resume\x18N \x01(\v2\x13.pytasks.fsm.ResumeR\x06resume\x12\x14\n" +
+	"\x05calls\x18M \x01(\rR\x05calls\x12\x1b\n" +
+	"\trun_start\x18O \x01(\rR\brunStart\x12\x16\n" +
+	"\x06tagged\x18< \x01(\bR\x06tagged\x12\x16\n" +
+	"\x06latest\x18? \x01(\bR\x06latest\x12\x1b\n" +
+	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +
+	"\tprotected\x18F \x01(\bR\tprotected\x12 \n" +
+	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
+	"\tcancelled\x18D \x01(\bR\tcancelled\x12#\n" +
+	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\"\xdb\x03\n" +
+	"\x03Run\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
+	"\x06starts\x18\x03 \x01(\rR\x06starts\x12\x19\n" +
+	"\bstart_id\x18\x04 \x01(\x06R\astartId\x12\x1b\n" +
+	"\tfirst_key\x18\x05 \x01(\fR\bfirstKey\x12\x19\n" +
+	"\blast_key\x18\x06 \x01(\fR\alastKey\x12\x1d\n" +
 	"\n" +
-	"given_back\x18J \x01(\rR\tgivenBack\x12#\n" +
-	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\"\x8c\x01\n" +
+	"changed_ms\x18\a \x01(\x03R\tchangedMs\x12\x14\n" +
+	"\x05types\x18\v \x03(\tR\x05types\x12\x1d\n" +
+	"\n" +
+	"started_ms\x18\b \x01(\x03R\tstartedMs\x12\x19\n" +
+	"\bended_ms\x18\t \x01(\x03R\aendedMs\x12\x1c\n" +
+	"\tcancelled\x18\n" +
+	" \x01(\bR\tcancelled\x12(\n" +
+	"\x05calls\x18\f \x01(\v2\x12.pytasks.fsm.EndedR\x05calls\x12.\n" +
+	"\bsubtasks\x18\r \x01(\v2\x12.pytasks.fsm.EndedR\bsubtasks\x12%\n" +
+	"\x04used\x18\x0e \x01(\v2\x11.pytasks.fsm.UsedR\x04used\x121\n" +
+	"\aprogram\x18\x0f \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\"Q\n" +
+	"\x05Ended\x12\x12\n" +
+	"\x04done\x18\x01 \x01(\x03R\x04done\x12\x16\n" +
+	"\x06failed\x18\x02 \x01(\x03R\x06failed\x12\x1c\n" +
+	"\tcancelled\x18\x03 \x01(\x03R\tcancelled\"\xee\x01\n" +
+	"\x04Used\x12\x14\n" +
+	"\x05tasks\x18\x01 \x01(\x03R\x05tasks\x12\x1d\n" +
+	"\n" +
+	"waiting_us\x18\x02 \x01(\x03R\twaitingUs\x12%\n" +
+	"\x0eenvironment_us\x18\x03 \x01(\x03R\renvironmentUs\x12\x1b\n" +
+	"\timport_us\x18\x04 \x01(\x03R\bimportUs\x12\x1f\n" +
+	"\vtransfer_us\x18\x05 \x01(\x03R\n" +
+	"transferUs\x12\x1d\n" +
+	"\n" +
+	"compute_us\x18\x06 \x01(\x03R\tcomputeUs\x12\x15\n" +
+	"\x06cpu_us\x18\a \x01(\x03R\x05cpuUs\x12\x16\n" +
+	"\x06memory\x18\b \x01(\x03R\x06memory\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -11799,7 +12710,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 120)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -11809,298 +12720,317 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Origin)(nil),                    // 5: pytasks.fsm.Origin
 	(*Submit)(nil),                    // 6: pytasks.fsm.Submit
 	(*NewTask)(nil),                   // 7: pytasks.fsm.NewTask
-	(*Trace)(nil),                     // 8: pytasks.fsm.Trace
-	(*OnAbort)(nil),                   // 9: pytasks.fsm.OnAbort
-	(*Cache)(nil),                     // 10: pytasks.fsm.Cache
-	(*StepCache)(nil),                 // 11: pytasks.fsm.StepCache
-	(*Moment)(nil),                    // 12: pytasks.fsm.Moment
-	(*Limit)(nil),                     // 13: pytasks.fsm.Limit
-	(*Rate)(nil),                      // 14: pytasks.fsm.Rate
-	(*Resources)(nil),                 // 15: pytasks.fsm.Resources
-	(*Blob)(nil),                      // 16: pytasks.fsm.Blob
-	(*File)(nil),                      // 17: pytasks.fsm.File
-	(*Retry)(nil),                     // 18: pytasks.fsm.Retry
-	(*RetryOn)(nil),                   // 19: pytasks.fsm.RetryOn
-	(*NodeBoot)(nil),                  // 20: pytasks.fsm.NodeBoot
-	(*Assign)(nil),                    // 21: pytasks.fsm.Assign
-	(*Begin)(nil),                     // 22: pytasks.fsm.Begin
-	(*Checkpoint)(nil),                // 23: pytasks.fsm.Checkpoint
-	(*Saved)(nil),                     // 24: pytasks.fsm.Saved
-	(*Finish)(nil),                    // 25: pytasks.fsm.Finish
-	(*Again)(nil),                     // 26: pytasks.fsm.Again
-	(*Failure)(nil),                   // 27: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 28: pytasks.fsm.Requeue
-	(*Cancel)(nil),                    // 29: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 30: pytasks.fsm.TaskDelete
-	(*FilesDelete)(nil),               // 31: pytasks.fsm.FilesDelete
-	(*TaskRest)(nil),                  // 32: pytasks.fsm.TaskRest
-	(*Tick)(nil),                      // 33: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 34: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 35: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 36: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 37: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 38: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 39: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 40: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 41: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 42: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 43: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 44: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 45: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 46: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 47: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 48: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 49: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 50: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 51: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 52: pytasks.fsm.SecretRotate
-	(*AuthorityPut)(nil),              // 53: pytasks.fsm.AuthorityPut
-	(*InvitationPut)(nil),             // 54: pytasks.fsm.InvitationPut
-	(*InvitationRemove)(nil),          // 55: pytasks.fsm.InvitationRemove
-	(*InvitationRedeem)(nil),          // 56: pytasks.fsm.InvitationRedeem
-	(*CredentialRemove)(nil),          // 57: pytasks.fsm.CredentialRemove
-	(*ClockStep)(nil),                 // 58: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 59: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 60: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 61: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 62: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 63: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 64: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 65: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 66: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 67: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 68: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 69: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 70: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 71: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 72: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 73: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 74: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 75: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 76: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 77: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 78: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 79: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 80: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 81: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 82: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 83: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 84: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 85: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 86: pytasks.fsm.Task
-	(*TaskCache)(nil),                 // 87: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 88: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 89: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 90: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 91: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 92: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 93: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 94: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 95: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 96: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 97: pytasks.fsm.Node
-	(*Invited)(nil),                   // 98: pytasks.fsm.Invited
-	(*Drain)(nil),                     // 99: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 100: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 101: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 102: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 103: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 104: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 105: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 106: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 107: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 108: pytasks.fsm.SecretRotation
-	(*Authority)(nil),                 // 109: pytasks.fsm.Authority
-	(*Invitation)(nil),                // 110: pytasks.fsm.Invitation
-	(*NodeCredential)(nil),            // 111: pytasks.fsm.NodeCredential
-	(*EnvVariable)(nil),               // 112: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 113: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 114: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 115: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 116: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 117: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 118: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 119: pytasks.fsm.Heartbeat
-	(*HeldGroup)(nil),                 // 120: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 121: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 122: google.protobuf.FieldOptions
+	(*Resume)(nil),                    // 8: pytasks.fsm.Resume
+	(*RunReport)(nil),                 // 9: pytasks.fsm.RunReport
+	(*RunProgram)(nil),                // 10: pytasks.fsm.RunProgram
+	(*RunCancel)(nil),                 // 11: pytasks.fsm.RunCancel
+	(*Trace)(nil),                     // 12: pytasks.fsm.Trace
+	(*OnAbort)(nil),                   // 13: pytasks.fsm.OnAbort
+	(*Cache)(nil),                     // 14: pytasks.fsm.Cache
+	(*StepCache)(nil),                 // 15: pytasks.fsm.StepCache
+	(*Moment)(nil),                    // 16: pytasks.fsm.Moment
+	(*Limit)(nil),                     // 17: pytasks.fsm.Limit
+	(*Rate)(nil),                      // 18: pytasks.fsm.Rate
+	(*Resources)(nil),                 // 19: pytasks.fsm.Resources
+	(*Blob)(nil),                      // 20: pytasks.fsm.Blob
+	(*File)(nil),                      // 21: pytasks.fsm.File
+	(*Retry)(nil),                     // 22: pytasks.fsm.Retry
+	(*RetryOn)(nil),                   // 23: pytasks.fsm.RetryOn
+	(*NodeBoot)(nil),                  // 24: pytasks.fsm.NodeBoot
+	(*Assign)(nil),                    // 25: pytasks.fsm.Assign
+	(*Begin)(nil),                     // 26: pytasks.fsm.Begin
+	(*Checkpoint)(nil),                // 27: pytasks.fsm.Checkpoint
+	(*Saved)(nil),                     // 28: pytasks.fsm.Saved
+	(*Finish)(nil),                    // 29: pytasks.fsm.Finish
+	(*Measured)(nil),                  // 30: pytasks.fsm.Measured
+	(*Again)(nil),                     // 31: pytasks.fsm.Again
+	(*Failure)(nil),                   // 32: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 33: pytasks.fsm.Requeue
+	(*Cancel)(nil),                    // 34: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 35: pytasks.fsm.TaskDelete
+	(*FilesDelete)(nil),               // 36: pytasks.fsm.FilesDelete
+	(*TaskRest)(nil),                  // 37: pytasks.fsm.TaskRest
+	(*Tick)(nil),                      // 38: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 39: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 40: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 41: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 42: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 43: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 44: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 45: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 46: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 47: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 48: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 49: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 50: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 51: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 52: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 53: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 54: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 55: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 56: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 57: pytasks.fsm.SecretRotate
+	(*AuthorityPut)(nil),              // 58: pytasks.fsm.AuthorityPut
+	(*InvitationPut)(nil),             // 59: pytasks.fsm.InvitationPut
+	(*InvitationRemove)(nil),          // 60: pytasks.fsm.InvitationRemove
+	(*InvitationRedeem)(nil),          // 61: pytasks.fsm.InvitationRedeem
+	(*CredentialRemove)(nil),          // 62: pytasks.fsm.CredentialRemove
+	(*ClockStep)(nil),                 // 63: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 64: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 65: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 66: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 67: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 68: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 69: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 70: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 71: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 72: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 73: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 74: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 75: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 76: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 77: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 78: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 79: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 80: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 81: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 82: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 83: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 84: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 85: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 86: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 87: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 88: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 89: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 90: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 91: pytasks.fsm.Task
+	(*Run)(nil),                       // 92: pytasks.fsm.Run
+	(*Ended)(nil),                     // 93: pytasks.fsm.Ended
+	(*Used)(nil),                      // 94: pytasks.fsm.Used
+	(*TaskCache)(nil),                 // 95: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 96: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 97: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 98: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 99: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 100: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 101: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 102: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 103: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 104: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 105: pytasks.fsm.Node
+	(*Invited)(nil),                   // 106: pytasks.fsm.Invited
+	(*Drain)(nil),                     // 107: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 108: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 109: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 110: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 111: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 112: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 113: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 114: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 115: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 116: pytasks.fsm.SecretRotation
+	(*Authority)(nil),                 // 117: pytasks.fsm.Authority
+	(*Invitation)(nil),                // 118: pytasks.fsm.Invitation
+	(*NodeCredential)(nil),            // 119: pytasks.fsm.NodeCredential
+	(*EnvVariable)(nil),               // 120: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 121: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 122: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 123: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 124: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 125: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 126: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 127: pytasks.fsm.Heartbeat
+	(*HeldGroup)(nil),                 // 128: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 129: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 130: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	6,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
-	21,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
-	25,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	28,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	29,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	33,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	34,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	35,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	38,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	39,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	41,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	42,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	43,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	44,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	45,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	46,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	51,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	52,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	40,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	73,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	58,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	59,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	60,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	66,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	74,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	76,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	78,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	79,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	80,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	68,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	69,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	70,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	71,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	72,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	30,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	61,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	62,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	63,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	82,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	47,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	48,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	49,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
-	22,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
-	23,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
-	31,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
-	53,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
-	54,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
-	55,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
-	56,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
-	57,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
-	4,   // 51: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	7,   // 52: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	18,  // 53: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	20,  // 54: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 55: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	15,  // 56: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	17,  // 57: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	13,  // 58: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	12,  // 59: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	12,  // 60: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	10,  // 61: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	8,   // 62: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	9,   // 63: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	18,  // 64: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	15,  // 65: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	10,  // 66: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	14,  // 67: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	16,  // 68: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	19,  // 69: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	20,  // 70: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 71: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
-	16,  // 72: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
-	17,  // 73: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
-	27,  // 74: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	16,  // 75: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	17,  // 76: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	26,  // 77: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	16,  // 78: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	32,  // 79: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
-	37,  // 80: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	36,  // 81: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	15,  // 82: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	20,  // 83: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 84: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 85: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	37,  // 86: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	16,  // 87: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
-	20,  // 88: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	50,  // 89: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	107, // 90: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	108, // 91: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	110, // 92: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
-	64,  // 93: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	65,  // 94: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	16,  // 95: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	67,  // 96: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	7,   // 97: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	74,  // 98: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	14,  // 99: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	75,  // 100: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	90,  // 101: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	7,   // 102: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	77,  // 103: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	20,  // 104: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	10,  // 105: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	20,  // 106: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	16,  // 107: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	17,  // 108: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	10,  // 109: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	27,  // 110: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	81,  // 111: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	11,  // 112: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 113: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 114: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 115: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	83,  // 116: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 117: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	18,  // 118: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	20,  // 119: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	27,  // 120: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	96,  // 121: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	93,  // 122: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	16,  // 123: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	16,  // 124: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	15,  // 125: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	17,  // 126: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	17,  // 127: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	13,  // 128: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	12,  // 129: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	12,  // 130: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	87,  // 131: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	94,  // 132: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	88,  // 133: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	91,  // 134: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	92,  // 135: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	8,   // 136: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	9,   // 137: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	24,  // 138: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	10,  // 139: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	90,  // 140: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 141: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	11,  // 142: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	95,  // 143: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	99,  // 144: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	37,  // 145: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	37,  // 146: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	36,  // 147: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	15,  // 148: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	98,  // 149: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
-	102, // 150: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	101, // 151: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	16,  // 152: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
-	67,  // 153: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	104, // 154: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	5,   // 155: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	50,  // 156: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	107, // 157: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	64,  // 158: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 159: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	14,  // 160: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	116, // 161: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 162: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	86,  // 163: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	20,  // 164: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	121, // 165: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	15,  // 166: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	120, // 167: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	15,  // 168: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	122, // 169: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	170, // [170:170] is the sub-list for method output_type
-	170, // [170:170] is the sub-list for method input_type
-	170, // [170:170] is the sub-list for extension type_name
-	169, // [169:170] is the sub-list for extension extendee
-	0,   // [0:169] is the sub-list for field type_name
+	25,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
+	29,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
+	33,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	34,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	38,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	39,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	40,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	43,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	44,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	46,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	47,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	48,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	49,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	50,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	51,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	56,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	57,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	45,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	78,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	63,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	64,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	65,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	71,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	79,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	81,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	83,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	84,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	85,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	73,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	74,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	75,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	76,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	77,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	35,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	66,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	67,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	68,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	87,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	52,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	53,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	54,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	26,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
+	27,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
+	36,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
+	58,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
+	59,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
+	60,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
+	61,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
+	62,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
+	9,   // 51: pytasks.fsm.Command.run_report:type_name -> pytasks.fsm.RunReport
+	11,  // 52: pytasks.fsm.Command.run_cancel:type_name -> pytasks.fsm.RunCancel
+	4,   // 53: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	7,   // 54: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	22,  // 55: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	24,  // 56: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 57: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	19,  // 58: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	21,  // 59: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	17,  // 60: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	16,  // 61: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	16,  // 62: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	14,  // 63: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	12,  // 64: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	13,  // 65: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	8,   // 66: pytasks.fsm.NewTask.resume:type_name -> pytasks.fsm.Resume
+	10,  // 67: pytasks.fsm.RunReport.program:type_name -> pytasks.fsm.RunProgram
+	22,  // 68: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	19,  // 69: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	14,  // 70: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	18,  // 71: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	20,  // 72: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	23,  // 73: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	24,  // 74: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	28,  // 75: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
+	20,  // 76: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
+	21,  // 77: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
+	32,  // 78: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	20,  // 79: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	21,  // 80: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	31,  // 81: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	30,  // 82: pytasks.fsm.Finish.usage:type_name -> pytasks.fsm.Measured
+	20,  // 83: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	37,  // 84: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
+	42,  // 85: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	41,  // 86: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	19,  // 87: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	24,  // 88: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 89: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 90: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	42,  // 91: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	20,  // 92: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
+	24,  // 93: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	55,  // 94: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	115, // 95: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	116, // 96: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	118, // 97: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
+	69,  // 98: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	70,  // 99: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	20,  // 100: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	72,  // 101: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	7,   // 102: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	79,  // 103: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	18,  // 104: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	80,  // 105: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	98,  // 106: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	7,   // 107: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	82,  // 108: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	24,  // 109: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	14,  // 110: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	24,  // 111: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 112: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	21,  // 113: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	14,  // 114: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	32,  // 115: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	86,  // 116: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	15,  // 117: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 118: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 119: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 120: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	88,  // 121: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 122: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	22,  // 123: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	24,  // 124: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	32,  // 125: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	104, // 126: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	101, // 127: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	20,  // 128: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	20,  // 129: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	19,  // 130: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	21,  // 131: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	21,  // 132: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	17,  // 133: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	16,  // 134: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	16,  // 135: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	95,  // 136: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	102, // 137: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	96,  // 138: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	99,  // 139: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	100, // 140: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	12,  // 141: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	13,  // 142: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	28,  // 143: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	30,  // 144: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
+	8,   // 145: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
+	93,  // 146: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
+	93,  // 147: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
+	94,  // 148: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
+	10,  // 149: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
+	14,  // 150: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	98,  // 151: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 152: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	15,  // 153: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	103, // 154: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	107, // 155: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	42,  // 156: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	42,  // 157: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	41,  // 158: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	19,  // 159: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	106, // 160: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
+	110, // 161: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	109, // 162: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	20,  // 163: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
+	72,  // 164: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	112, // 165: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 166: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	55,  // 167: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	115, // 168: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	69,  // 169: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 170: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	18,  // 171: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	124, // 172: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 173: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	91,  // 174: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	24,  // 175: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	129, // 176: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	19,  // 177: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	128, // 178: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	19,  // 179: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	130, // 180: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	181, // [181:181] is the sub-list for method output_type
+	181, // [181:181] is the sub-list for method input_type
+	181, // [181:181] is the sub-list for extension type_name
+	180, // [180:181] is the sub-list for extension extendee
+	0,   // [0:180] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -12159,15 +13089,17 @@ func file_fsm_fsm_proto_init() {
 		(*Command_InvitationRemove)(nil),
 		(*Command_InvitationRedeem)(nil),
 		(*Command_CredentialRemove)(nil),
+		(*Command_RunReport)(nil),
+		(*Command_RunCancel)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[117].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[125].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   120,
+			NumMessages:   128,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

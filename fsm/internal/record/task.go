@@ -96,6 +96,8 @@ const (
 	ReasonInput       = "input"        // the arguments of a step could not be built, or they or an Again are invalid
 	ReasonParts       = "parts"        // some parts of a step failed
 	ReasonAgain       = "again"        // the code asked to run again; only in a PastAttempt
+
+	ReasonRunCancelled = "run_cancelled" // it was cancelled with its run
 )
 
 // Reasons why a tick of a schedule queued no task, apart from ReasonError.
@@ -194,7 +196,9 @@ func AfterBytes(after []string) int {
 }
 
 // ExtraBytes returns what a new task counts against the size of the queue in addition to its arguments.
-func (n *NewTask) ExtraBytes() int { return AfterBytes(n.After) + TraceSize(n.Trace) }
+func (n *NewTask) ExtraBytes() int {
+	return AfterBytes(n.After) + TraceSize(n.Trace) + n.Resume.SizeVT()
+}
 
 // TraceSize returns the size of the texts in a trace, in bytes.
 func TraceSize(t *Trace) int {

@@ -38,14 +38,16 @@ var (
 	BucketRates     = []byte("rates")     // slots.id -> slots.nextUs, if it is in the future
 	BucketDeleted   = []byte("deleted")   // task key -> entries of BucketFinished to ignore, see taskDelete
 	BucketEvents    = []byte("events")    // log index -> time_ms and the events of the entry, see addEvent
+	bucketRuns      = []byte("runs")      // owner, a zero byte, name -> Run
 
 	// buckets has all buckets, in the order in which they are in snapshots: see NewMemtable.
 	Buckets = NewMemtable().buckets
 	// BucketsV1 has the buckets of the first release, BucketsV2 those of the first release with
-	// packs, and BucketsV3 those of all states at Level1.
+	// packs, BucketsV3 those of all states at Level1, and BucketsV4 those of all states below Level4.
 	BucketsV1    = Buckets[:9:9]
 	BucketsV2    = Buckets[:11:11]
 	BucketsV3    = Buckets[:14:14]
+	BucketsV4    = Buckets[:21:21]
 	StoreBuckets = store.Buckets{Names: Buckets, Required: len(BucketsV1)}
 
 	MetaApplied     = []byte("applied") // index of the last log entry that the store includes
@@ -83,6 +85,7 @@ type Memtable struct {
 	Events      *Journal
 	Cache       *Table[string, *record.Key]
 	Deleted     *Table[record.Key, []byte]
+	Runs        *Table[string, *record.Run]
 
 	overlays []overlay // all of the above
 	buckets  [][]byte  // that they write to
@@ -121,6 +124,7 @@ func NewMemtable() *Memtable {
 	m.Events = addJournal(m, BucketEvents)
 	m.Cache = addTable(m, BucketCache, nameKey, taskKeyCodec)
 	m.Deleted = addTable(m, BucketDeleted, record.Key.Bytes, bytesCodec)
+	m.Runs = addTable(m, bucketRuns, nameKey, messageCodec[record.Run]())
 	return m
 }
 

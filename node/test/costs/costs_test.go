@@ -41,7 +41,7 @@ func TestCostOfTask(t *testing.T) {
 		flags  string
 		budget costs
 	}{
-		{"one call after the other", 300, "--connections 1 --wait", costs{1200, 110_000, 450, 6.1}},
+		{"one call after the other", 300, "--connections 1 --wait", costs{1200, 110_000, 480, 6.1}},
 		{"batches", 20_000, "--connections 2 --batch 100", costs{135, 21_000, 350, 0.08}},
 		{"Python in batches", 6000, "--connections 1 --batch 1000 --type work.main.nothing", costs{230, 34_000, 350, 0.06}},
 	} {

@@ -326,6 +326,10 @@ func describe(c *record.Command, out *record.Outcome, changed string, nodeName f
 		return summary{target: k.ApiKeyAdd.User, detail: k.ApiKeyAdd.Key.GetName()}
 	case *record.Command_ApiKeyRevoke:
 		return summary{target: k.ApiKeyRevoke.User, detail: k.ApiKeyRevoke.Name}
+	case *record.Command_RunReport:
+		return summary{target: k.RunReport.Name}
+	case *record.Command_RunCancel:
+		return summary{target: k.RunCancel.Name, detail: map[bool]string{true: "undo"}[k.RunCancel.Undo]}
 	case *record.Command_FilesDelete:
 		return summary{target: cmp.Or(k.FilesDelete.Tasks...).GetId(), count: int(out.Count)}
 	case *record.Command_InvitationPut:

@@ -1,0 +1,50 @@
+package record
+
+// RunState is the record of a run, and the numbers of its unfinished calls and subtasks.
+//
+//fsm:export
+type RunState struct {
+	*Run
+	OpenCalls, OpenSubtasks Unfinished
+}
+
+// Unfinished counts unfinished calls or tasks.
+//
+//fsm:export
+type Unfinished struct{ Running, Waiting int }
+
+// Equal reports whether two reports say the same. p may be nil.
+func (p *RunProgram) Equal(other *RunProgram) bool {
+	return p != nil && p.Total == other.Total && p.Reused == other.Reused && p.Failed == other.Failed &&
+		p.Dropped == other.Dropped && p.PreparingMs == other.PreparingMs && p.UploadingMs == other.UploadingMs
+}
+
+// BusyUs returns how long an attempt had its worker.
+func (u *Measured) BusyUs() int64 { return u.ImportUs + u.TransferUs + u.ComputeUs }
+
+// SetUsed divides the time of a finished task with a Usage into phases. What its node has not measured is waiting,
+// except for the time in which a large result was copied to other nodes.
+func (t *Task) SetUsed(used *Used) {
+	u := t.Usage
+	used.Tasks, used.CpuUs, used.Memory = 1, u.CpuUs, u.Memory
+	used.EnvironmentUs, used.ImportUs, used.TransferUs, used.ComputeUs = u.EnvironmentUs, u.ImportUs, u.TransferUs, u.ComputeUs
+	if t.ResultBlob != nil || len(t.ResultFiles) > 0 || t.FilesDeleted {
+		used.TransferUs += max(0, (t.FinishedMs-t.AssignedMs)*1000-u.QueuedUs-u.BusyUs())
+	}
+	measured := used.EnvironmentUs + used.ImportUs + used.TransferUs + used.ComputeUs
+	used.WaitingUs = max(0, (t.FinishedMs-t.CreatedMs)*1000-measured)
+}
+
+// Add adds other to the sums.
+func (u *Used) Add(other *Used) {
+	// A million tasks that wait for months are enough for an overflow.
+	add := func(sum *int64, n int64) { *sum = max(*sum, *sum+n) }
+	add(&u.Tasks, other.Tasks)
+	add(&u.WaitingUs, other.WaitingUs)
+	add(&u.EnvironmentUs, other.EnvironmentUs)
+	add(&u.ImportUs, other.ImportUs)
+	add(&u.TransferUs, other.TransferUs)
+	add(&u.ComputeUs, other.ComputeUs)
+	add(&u.CpuUs, other.CpuUs)
+	u.Memory = max(u.Memory, other.Memory)
+}

@@ -1,0 +1,326 @@
+// Package runs keeps the records of runs, and what each user's tasks have used. It follows the changes of tasks,
+// so a task costs no log entry of its own. It never changes a task.
+//
+// The numbers of unfinished tasks are derived. Those of finished tasks are stored, because a purge may delete the
+// first tasks of a run before the last ones have started.
+package runs
+
+import (
+	"bytes"
+	"cmp"
+	"slices"
+	"strings"
+
+	"github.com/google/btree"
+
+	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/subject"
+	"pytasks/fsm/internal/tables"
+	"pytasks/fsm/store"
+)
+
+const (
+	// MaxIdle limits the runs without unfinished tasks that a user keeps. Those that can be resumed count
+	// separately, so that the others never push them out.
+	MaxIdle = 1000
+	// maxName limits the name of a run, in bytes.
+	maxName = 512
+	// maxTypes limits Run.types.
+	maxTypes = 3
+)
+
+// Runs has the runs of all users. The state's lock guards it.
+type Runs struct {
+	table *tables.Table[string, *record.Run]
+	byID  map[id]*run                   // the name "" has the usage of all tasks of its owner
+	idle  map[shelf]*btree.BTreeG[*run] // those without unfinished tasks, by the time of their last change
+}
+
+type id struct{ owner, name string }
+
+// shelf is the group of runs to which MaxIdle applies.
+type shelf struct {
+	owner     string
+	resumable bool
+}
+
+type run struct {
+	record.RunState
+	key        string // in the table
+	unfinished int    // tasks
+	isIdle     bool   // Runs.idle has it
+}
+
+// Load reads the records from the store. Call Restore for each unfinished task afterwards.
+func Load(tx store.Tx, table *tables.Table[string, *record.Run]) (*Runs, error) {
+	s := &Runs{table: table, byID: map[id]*run{}, idle: map[shelf]*btree.BTreeG[*run]{}}
+	records, err := table.Load(tx, func(key []byte) string { return string(key) })
+	for _, r := range records {
+		s.shelve(s.add(r))
+	}
+	return s, err
+}
+
+// Restore counts an unfinished task from the store.
+func (s *Runs) Restore(t *record.Task) {
+	if r := s.of(t); r != nil {
+		s.unshelve(r)
+		r.count(t, 1)
+	}
+}
+
+// ValidName reports whether the state can store a run with this name. Package httpapi has the rules for users.
+func ValidName(name string) bool { return name != "" && len(name) <= maxName }
+
+func (s *Runs) add(rec *record.Run) *run {
+	r := &run{RunState: record.RunState{Run: rec}, key: rec.Owner + "\x00" + rec.Name}
+	s.byID[id{rec.Owner, rec.Name}] = r
+	return r
+}
+
+// of returns the run of a task, nil if it has none.
+func (s *Runs) of(t *record.Task) *run {
+	if t.Run == "" {
+		return nil
+	}
+	return s.byID[id{t.Owner, t.Run}]
+}
+
+// open returns a run to change, and creates it if necessary. Call close afterwards.
+func (s *Runs) open(in subject.Input, owner, name string) *run {
+	r := s.byID[id{owner, name}]
+	if r == nil {
+		r = s.add(newRecord(in, strings.Clone(owner), strings.Clone(name)))
+	}
+	s.unshelve(r)
+	if s.table.Active[r.key] != r.Run { // the flusher may be reading it
+		r.Run = record.Detach(r.Run)
+		s.table.Put(r.key, r.Run)
+	}
+	return r
+}
+
+func newRecord(in subject.Input, owner, name string) *record.Run {
+	return &record.Run{
+		Owner: owner, Name: name, StartedMs: in.Clock, EndedMs: in.Clock, ChangedMs: in.Now,
+		Calls: &record.Ended{}, Subtasks: &record.Ended{}, Used: &record.Used{},
+	}
+}
+
+func (s *Runs) remove(r *run) {
+	s.unshelve(r)
+	delete(s.byID, id{r.Owner, r.Name})
+	s.table.Put(r.key, nil)
+}
+
+// close ends a change of a run. If the run is idle now, and its owner has too many such, close deletes the oldest.
+func (s *Runs) close(r *run) {
+	s.shelve(r)
+	if idle := s.idle[shelf{r.Owner, r.Starts > 0}]; r.isIdle && idle.Len() > MaxIdle {
+		oldest, _ := idle.Min()
+		s.remove(oldest)
+	}
+}
+
+// shelve lets a run without unfinished tasks be deleted.
+func (s *Runs) shelve(r *run) {
+	if r.unfinished > 0 || r.Name == "" {
+		return
+	}
+	at := shelf{r.Owner, r.Starts > 0}
+	if s.idle[at] == nil {
+		s.idle[at] = btree.NewG(8, func(a, b *run) bool {
+			return cmp.Or(cmp.Compare(a.ChangedMs, b.ChangedMs), cmp.Compare(a.Name, b.Name)) < 0
+		})
+	}
+	s.idle[at].ReplaceOrInsert(r)
+	r.isIdle = true
+}
+
+func (s *Runs) unshelve(r *run) {
+	if r.isIdle {
+		s.idle[shelf{r.Owner, r.Starts > 0}].Delete(r)
+		r.isIdle = false
+	}
+}
+
+// count adds an unfinished task (by is 1), or removes it (-1).
+func (r *run) count(t *record.Task, by int) {
+	r.unfinished += by
+	open, n := &r.OpenCalls, int(t.Calls)
+	if n == 0 {
+		open, n = &r.OpenSubtasks, 1
+	}
+	if t.Status == record.Status_STARTED {
+		open.Running += by * n
+	} else {
+		open.Waiting += by * n
+	}
+}
+
+// countEnded adds a finished task (by is 1), or removes it (-1). Tasks of earlier starts do not count.
+func (r *run) countEnded(t *record.Task, by int64) {
+	if t.RunStart != r.Starts {
+		return
+	}
+	ended, n := r.Calls, int64(t.Calls)
+	if n == 0 {
+		ended, n = r.Subtasks, 1
+	}
+	add := func(count *int64, n int64) { *count = max(0, *count+by*n) }
+	switch u := t.Usage; {
+	case t.Status == record.Status_REVOKED:
+		add(&ended.Cancelled, n)
+	case t.Calls > 0 && (u.GetSucceeded() > 0 || u.GetFailed() > 0):
+		succeeded := min(n, int64(u.Succeeded))
+		add(&ended.Done, succeeded)
+		add(&ended.Failed, min(n-succeeded, int64(u.Failed)))
+	case t.Status == record.Status_SUCCESS:
+		add(&ended.Done, n)
+	default:
+		add(&ended.Failed, n)
+	}
+}
+
+// Join returns the Task.run_start of a new task, and whether its run is cancelled.
+func (s *Runs) Join(t *record.Task) (start uint32, isCancelled bool) {
+	if r := s.of(t); r != nil {
+		return r.Starts, r.Cancelled
+	}
+	return 0, false
+}
+
+// Follow counts a change of a task that has a run. old is nil for a new task.
+func (s *Runs) Follow(in subject.Input, old, t *record.Task) {
+	r := s.open(in, t.Owner, t.Run)
+	r.ChangedMs, r.EndedMs = in.Now, in.Clock
+	if old != nil {
+		r.count(old, -1)
+	} else {
+		r.include(t)
+	}
+	if t.Status.Final() {
+		r.countEnded(t, 1)
+	} else {
+		r.count(t, 1)
+	}
+	s.close(r)
+}
+
+// include notes the key and the type of a new task.
+func (r *run) include(t *record.Task) {
+	if len(r.FirstKey) == 0 || bytes.Compare(t.Key, r.FirstKey) < 0 {
+		r.FirstKey = t.Key
+	}
+	if bytes.Compare(t.Key, r.LastKey) > 0 {
+		r.LastKey = t.Key
+	}
+	if t.Calls > 0 && len(r.Types) < maxTypes && !slices.Contains(r.Types, t.Type) {
+		r.Types = append(r.Types, t.Type)
+	}
+}
+
+// Replace stops counting a finished task, because its retry has joined the same run. It returns false if the run has
+// never counted the task, which is then left from a deleted run with the same name.
+func (s *Runs) Replace(in subject.Input, old *record.Task) bool {
+	if r := s.of(old); r == nil || len(r.FirstKey) == 0 || bytes.Compare(old.Key, r.FirstKey) < 0 {
+		return false
+	}
+	r := s.open(in, old.Owner, old.Run)
+	r.countEnded(old, -1)
+	s.close(r)
+	return true
+}
+
+// Use adds an attempt that has reported its usage to the sums of its owner and its run. t is the record after it.
+func (s *Runs) Use(in subject.Input, t *record.Task, u *record.Measured) {
+	used := record.Used{CpuUs: u.CpuUs, Memory: u.Memory}
+	if t.Status.Final() {
+		t.SetUsed(&used)
+	}
+	s.open(in, t.Owner, "").Used.Add(&used)
+	if r := s.of(t); r != nil { // also for a task of an earlier start, which this one may have waited for
+		s.open(in, t.Owner, t.Run).Used.Add(&used)
+		s.close(r)
+	}
+}
+
+// Report stores what the actor's program says about a run.
+func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) record.Code {
+	p := c.Program
+	if !ValidName(c.Name) || p == nil || min(p.Total, p.Reused, p.Failed, p.Dropped, c.AgeMs) < 0 {
+		return record.Code_INVALID
+	}
+	r := s.open(in, owner, c.Name)
+	defer s.close(r)
+	if c.StartId != 0 && c.StartId != r.StartId {
+		next := newRecord(in, r.Owner, r.Name)
+		next.Starts, next.StartId, next.FirstKey, next.LastKey = r.Starts+1, c.StartId, r.FirstKey, r.LastKey
+		next.Types = r.Types // a start may find all of its tasks
+		r.Run = next
+		s.table.Put(r.key, next)
+	}
+	if !r.Program.Equal(p) {
+		r.Program, r.ChangedMs, r.EndedMs = record.Detach(p), in.Now, in.Clock
+	}
+	r.StartedMs = min(r.StartedMs, in.Clock-c.AgeMs)
+	return record.Code_OK
+}
+
+// Cancel marks a run as cancelled, or removes that mark.
+func (s *Runs) Cancel(in subject.Input, c *record.RunCancel) record.Code {
+	if c.Name == "" || s.byID[id{c.Owner, c.Name}] == nil {
+		return record.Code_NOT_FOUND
+	}
+	r := s.open(in, c.Owner, c.Name)
+	r.Cancelled = !c.Undo
+	s.close(r)
+	return record.Code_OK
+}
+
+// Purge deletes the runs without unfinished tasks that have not changed since a time.
+func (s *Runs) Purge(beforeMs int64) {
+	for at, idle := range s.idle {
+		for r, ok := idle.Min(); ok && r.ChangedMs < beforeMs; r, ok = idle.Min() {
+			s.remove(r)
+		}
+		if idle.Len() == 0 {
+			delete(s.idle, at)
+		}
+	}
+}
+
+// Oldest returns the time of the first run that Purge would delete, or 0 if there is none.
+func (s *Runs) Oldest() (ms int64) {
+	for _, idle := range s.idle {
+		if r, ok := idle.Min(); ok && (ms == 0 || r.ChangedMs < ms) {
+			ms = r.ChangedMs
+		}
+	}
+	return ms
+}
+
+// Get returns a copy of a run, nil if there is none.
+func (s *Runs) Get(owner, name string) *record.RunState {
+	if r := s.byID[id{owner, name}]; r != nil {
+		return r.copy()
+	}
+	return nil
+}
+
+// Select returns copies of the runs that match, in a random order.
+func (s *Runs) Select(match func(owner, name string) bool) (found []*record.RunState) {
+	for _, r := range s.byID {
+		if match(r.Owner, r.Name) {
+			found = append(found, r.copy())
+		}
+	}
+	return found
+}
+
+// copy is necessary because a record changes in place until the flusher gets it.
+func (r *run) copy() *record.RunState {
+	state := r.RunState
+	state.Run = record.Detach(r.Run)
+	return &state
+}
