@@ -42,7 +42,12 @@ type attempt struct {
 	toDeadline  bool             // timeout ends at the deadline of the task; set before the code starts
 	heldUp      bool             // the code returned taskpacks.ErrHeldUp
 
-	accepted time.Time // when it came to this node
+	accepted time.Time       // when it came to this node
+	taken    time.Time       // when it got its resources
+	worker   int             // see room.takeWorker
+	usage    taskpacks.Usage // what its func has measured
+	loading  time.Duration   // how long it took to fetch its arguments
+	storing  time.Duration   // how long it took to store a large result
 
 	// The other fields are guarded by the executor's mu.
 
@@ -86,6 +91,7 @@ func (e *Executor) runOne(ctx context.Context, a *attempt) (context.Context, *at
 	_ = e.cfg.Fault.At("executor.start.before")
 	outcome := e.call(ctx, a)
 	if outcome != nil {
+		outcome.Usage = e.usageOf(a)
 		_ = e.cfg.Fault.At("executor.finish.before")
 		a.log.end()
 		keep := 0
@@ -193,7 +199,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		ProgressData: func(fraction float64, text string, data json.RawMessage) {
 			e.setProgress(a, fraction, mask.hide(text), bytes.Clone(data))
 		},
-		Items: a.items, Stack: stack, Files: files,
+		Items: a.items, Stack: stack, Files: files, Usage: &a.usage,
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 		Ready:   func() error { return e.ready(ctx, a) },
 		Save:    func(state []byte) error { return saver.save(ctx, state) },

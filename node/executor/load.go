@@ -79,6 +79,7 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 		err = e.confirm(ctx, a)
 	}
 	if ctx = e.endLoading(a, err); ctx != nil {
+		a.loading = time.Since(a.taken)
 		e.run(ctx, a)
 	}
 	a.args, a.saved = nil, nil // the executor may keep the attempt for a long time

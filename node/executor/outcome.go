@@ -22,7 +22,9 @@ func (e *Executor) storeResult(a *attempt, result []byte) *fsm.Finish {
 	a.returned = true
 	e.mu.Unlock()
 	_ = e.cfg.Fault.At("blob.result.before")
+	began := time.Now()
 	b, err := e.cfg.Blobs.Save(result)
+	a.storing = time.Since(began)
 	if err != nil {
 		e.log.Warn("could not store large result", "task", a.task.ID(), "attempt", a.task.Attempt, "err", err)
 		return failure(fmt.Errorf("could not store the result on the disk of node %s: %w", e.cfg.Node, err), nil)

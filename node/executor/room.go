@@ -36,7 +36,8 @@ type room struct {
 	groups  map[groupKey][]*reservation // those that attempts may share
 	numbers []bool                      // which values of reservation.number are in use, from 1
 	warm    map[warmKey]warmth
-	changed bool // the leader does not know the latest Lending or Groups yet
+	workers []bool // which values of attempt.worker are in use, from 1
+	changed bool   // the leader does not know the latest Lending or Groups yet
 }
 
 // reservation has the resources that one attempt holds on its node, or several attempts of a group.
@@ -80,7 +81,7 @@ func (r *room) take(a *attempt) bool {
 			r.addToGroup(s)
 		}
 	}
-	a.held = s
+	a.held, a.worker = s, r.takeWorker()
 	s.attempts++
 	r.running++
 	r.updateLending(s)
@@ -93,7 +94,7 @@ func (r *room) giveBack(a *attempt) {
 	if a.waits > 0 {
 		r.countWaiting(s, -1)
 	}
-	a.held, a.waits = nil, 0
+	a.held, a.waits, r.workers[a.worker-1] = nil, 0, false
 	s.attempts--
 	r.running--
 	if r.updateLending(s); s.attempts > 0 {
@@ -295,6 +296,7 @@ func (e *Executor) startOrKeep(keep bool) (keptCtx context.Context, kept *attemp
 	started := false
 	for a := e.takeWaiting(); a != nil; a = e.takeWaiting() {
 		e.lastStart, started = time.Now(), true
+		a.taken = e.lastStart
 		switch {
 		case a.mustLoad():
 			ctx := e.beginLoading(a)

@@ -316,6 +316,9 @@ func installedView(
 			Current: r.Release == p.Current, Script: r.Script, InstalledAt: time.UnixMilli(r.InstalledMs).UTC(),
 			Unfinished: state.PackTasks(p.Name + "@" + r.Release),
 		})
+		if len(r.Users) > 0 {
+			v.Releases[len(v.Releases)-1].InstalledBy = r.Users[0]
+		}
 		if r.Release == release {
 			info := infoOf(r, p.Name, log)
 			v.Version, v.Kind = r.Version, r.Kind

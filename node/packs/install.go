@@ -127,6 +127,16 @@ func (i *Installer) Release(name, release string) (v httpapi.PackView, ok bool) 
 	return installedView(state, p, release, packsOfNodes(state, i.loader.log), i.loader.log), true
 }
 
+// OpenArchive opens the archive of a release. The error is fsm.ErrNotFound if it is not installed.
+func (i *Installer) OpenArchive(ctx context.Context, name, release string) (io.ReadSeekCloser, error) {
+	for _, r := range i.loader.cfg.State.Pack(name).GetReleases() {
+		if r.Release == release {
+			return i.loader.cfg.Blobs.Open(ctx, blob.Digest(r.Digest), r.Size)
+		}
+	}
+	return nil, fsm.ErrNotFound
+}
+
 // install installs a pack on the whole cluster. It first opens the pack on this node, then copies
 // the archive to a majority of the voters, and only then writes the release to the log. So the log
 // never lists a release that no node can run, or whose archive could be lost with one node. If a

@@ -136,6 +136,17 @@ func (l *Loader) Func(taskType, release string) (*taskpacks.Func, error) {
 	return nil, taskpacks.Permanent(fmt.Errorf("release %s of pack %s has no task type %s", release, r.pack, taskType))
 }
 
+// Prepared returns when this node began to prepare a release, and when the release was ready. Both are zero if the
+// node does not have it.
+func (l *Loader) Prepared(taskType, release string) (began, ready time.Time) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	if r := l.releases[fsm.PackKey(taskType, release)]; r != nil && r.opened != nil {
+		return r.began, r.ready
+	}
+	return began, ready
+}
+
 // Run prepares the releases that the state lists and removes all others. When ctx ends, it closes
 // all releases and returns.
 func (l *Loader) Run(ctx context.Context) error {

@@ -44,6 +44,8 @@ type release struct {
 
 	isApplication bool   // known once it has been unpacked
 	envIndex      uint64 // Loader.envIndex at the start of the last try
+
+	began, ready time.Time // of the last try, and when it succeeded
 }
 
 // prepare makes a release ready to run, unless it already is. If from is nil, prepare fetches and
@@ -55,7 +57,7 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 		return nil
 	}
 	l.mu.Lock()
-	r.envIndex = l.envIndex.Load()
+	r.envIndex, r.began = l.envIndex.Load(), time.Now()
 	l.mu.Unlock()
 	// A large part may take longer than the timeout. Its transfer must not start again with each try.
 	whole := ctx
@@ -105,7 +107,7 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 		funcs[opened.Pack.Funcs[i].Name] = &opened.Pack.Funcs[i]
 	}
 	l.mu.Lock()
-	r.opened, r.funcs, r.failures = opened, funcs, 0
+	r.opened, r.funcs, r.failures, r.ready = opened, funcs, 0, time.Now()
 	l.mu.Unlock()
 	l.log.Info("pack ready", "pack", r.key, "kind", opened.Manifest.Kind, "funcs", len(funcs),
 		"took", time.Since(start).Round(time.Millisecond))

@@ -27,6 +27,8 @@
 // its CPUs: the worker sends {"waiting": true} and then {"waiting": false}, and continues when it
 // receives {"resumed": true}. A worker exits when descriptor 3 is closed.
 //
+// It may also send {"usage": {...}}, with what only it can know about the call: see the type workerUsage.
+//
 // A request has "saved": true if the task has a checkpoint. During a call, the worker may send {"checkpoint": {...}}
 // to read or replace that, and gets one reply for each: see the type question. After {"move": true}, the task continues
 // on another node, whatever the answer is.
@@ -76,4 +78,5 @@
 //	                      and package cgroup
 //	files.go, folders.go  the files in arguments and results, and the folders of calls
 //	cpu.go, memory.go     keep tasks from taking what the node needs
+//	usage.go              what a call has used
 package process

@@ -145,6 +145,8 @@ type answer struct {
 	Checkpoint *question `json:"checkpoint"`
 	Move       bool      `json:"move"` // the call is about to end, and wants to continue on another node
 
+	Usage *workerUsage `json:"usage"`
+
 	// Only shared workers send these.
 	Started    int     `json:"started"` // the id of the thread that runs the code
 	OnLoop     bool    `json:"on_loop"`

@@ -31,6 +31,9 @@ type group struct {
 	exited     chan struct{}              // closed when the process is gone
 	done       chan struct{}              // closed when all processes of the group are gone
 
+	cpu  time.Duration // of the process, and of the children that it has waited for; set before exited is closed
+	peak int64         // see exitPeak; set before exited is closed
+
 	hitThreadLimit int  // see cgroup.Group.ThreadLimitHit; set before done is closed
 	cutShort       bool // see Output.CutShort; set before exited is closed
 	disconnected   bool // it closed its connection to the node and did not exit, so the node killed it
@@ -56,13 +59,15 @@ func (h *Host) watch(g *group) {
 // wait waits for the process, and at most linger for the rest of its group. Then it kills that.
 func (g *group) wait(linger time.Duration) {
 	defer close(g.exited)
-	g.status = waitFor(g.pid, func() {
+	var used syscall.Rusage
+	g.status = waitFor(g.pid, &used, func() {
 		g.cutShort = linger > 0 && !g.awaitOthers(linger)
 		g.mu.Lock()
 		defer g.mu.Unlock()
 		g.ended = true
 		syscall.Kill(-g.pid, syscall.SIGKILL)
 	})
+	g.cpu, g.peak = time.Duration(used.Utime.Nano()+used.Stime.Nano()), exitPeak(int64(used.Maxrss))
 }
 
 // awaitOthers reports whether the processes of the group other than its leader have ended in time.

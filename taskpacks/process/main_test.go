@@ -80,7 +80,7 @@ func work(first string) {
 			continue
 		}
 		var arg struct {
-			N      int
+			N, Ms  int
 			Text   string
 			Argv   []string
 			Setsid bool
@@ -180,6 +180,21 @@ func work(first string) {
 		case "allocate":
 			held := allocate(arg.N)
 			send(fmt.Sprintf(`{"result":%d}`, len(held)))
+		case "use":
+			use(arg.N, arg.Ms)
+			send(`{"result":1}`)
+		case "use and crash":
+			use(arg.N, arg.Ms)
+			syscall.Kill(os.Getpid(), syscall.SIGKILL)
+		case "child uses": // reports its child, as Python's worker does
+			var used syscall.Rusage
+			syscall.Wait4(spawn("child", false, "use", fmt.Sprint(arg.N, arg.Ms)), nil, 0, &used)
+			cpu := time.Duration(used.Utime.Nano() + used.Stime.Nano())
+			send(fmt.Sprintf(`{"usage":{"child_cpu":%f,"child_peak":%d}}`, cpu.Seconds(), used.Maxrss<<10))
+			send(`{"result":1}`)
+		case "usage": // sends this text as its usage
+			send(`{"usage":` + arg.Text + `}`)
+			send(`{"result":1}`)
 		case "open":
 			fd, _ := unix.Open(os.DevNull, unix.O_RDONLY, 0)
 			send(fmt.Sprintf(`{"result":%d}`, fd))
@@ -213,6 +228,14 @@ func allocate(n int) []byte {
 		b[i] = 1
 	}
 	return b
+}
+
+// use takes n bytes of memory and ms milliseconds of CPU time, however busy the machine is.
+func use(n, ms int) {
+	end := cpuTime(os.Getpid()) + time.Duration(ms)*time.Millisecond
+	defer unix.Munmap(allocate(max(1, n)))
+	for cpuTime(os.Getpid()) < end {
+	}
 }
 
 // listen creates a socket in a folder, with a name as long as that of Python's multiprocessing.
@@ -266,6 +289,10 @@ func child(args []string) {
 		fmt.Println("holds")
 		time.Sleep(time.Hour)
 		_ = held
+	case "use":
+		var n, ms int
+		fmt.Sscan(args[1], &n, &ms)
+		use(n, ms)
 	case "map": // writes to the shared memory of descriptor 3
 		var n int
 		fmt.Sscan(args[1], &n)

@@ -53,7 +53,7 @@ type sharedCall struct {
 }
 
 // call runs a request. The error is errNoSeat, or wraps errUnread, if no code has run.
-func (m *mux) call(ctx context.Context, req *Request) (json.RawMessage, error) {
+func (m *mux) call(ctx context.Context, req *Request, used *taskpacks.Usage) (json.RawMessage, error) {
 	call, _ := taskpacks.CallFrom(ctx)
 	c := &sharedCall{
 		mux: m, owner: call.Owner, repeatable: call.Repeatable, log: taskpacks.Log(ctx), resume: func() {},
@@ -79,7 +79,9 @@ func (m *mux) call(ctx context.Context, req *Request) (json.RawMessage, error) {
 	defer taskpacks.StackFrom(ctx).Show(c.readStack)()
 	m.send(c.number, frameRequest, req.frame(m.w.dir.path, m.w.host.shortTmp(m.w.tmp.path), c.files.paths()))
 
+	began := time.Now()
 	end, err := c.await(ctx, call.Stopping)
+	used.Compute += time.Since(began)
 	isTimeout := errors.Is(errors.Join(ctx.Err(), context.Cause(ctx)), context.DeadlineExceeded)
 	c.heldUp = c.heldUp && isTimeout && req.Attempt <= maxHeldUpAttempt
 	switch {

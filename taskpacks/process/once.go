@@ -7,6 +7,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"time"
 
 	"pytasks/taskpacks"
 )
@@ -64,6 +65,7 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	if ctx.Err() != nil {
 		return Output{}, stoppedError(ctx, nil)
 	}
+	began, used := time.Now(), taskpacks.UsageFrom(ctx)
 	p.resources = resourcesOf(ctx)
 	h.freeGPUs(p.resources)
 	var owner string
@@ -100,6 +102,7 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	if err != nil {
 		return Output{}, err
 	}
+	started := time.Now()
 	if p.Background {
 		_ = g.setAutogroup(backgroundNice) // the kernel may have none
 	}
@@ -126,6 +129,8 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 		copying.Go(output.run)
 	}
 	running, ended := context.WithCancel(context.WithoutCancel(ctx))
+	var sampled int64
+	copying.Go(func() { sampled = samplePeak(running, g.pid) })
 	if s.During != nil {
 		copying.Go(func() {
 			s.During(running, func(f func([]byte)) {
@@ -148,6 +153,10 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	stdinWriter.Close() // a process outside the group may hold the other end
 	copying.Wait()
 	<-log.ended
+	used.Import += started.Sub(began)
+	used.Compute += time.Since(started)
+	used.CPU, used.Memory = used.CPU+g.cpu, max(used.Memory, g.peak, sampled)
+	used.Crowded = g.cpu >= rereadAfter && h.isCrowded()
 	out := Output{Exit: g.status.ExitStatus(), Stderr: []byte(log.finishCall()), CutShort: g.cutShort}
 	if g.status.Signaled() {
 		out.Signal = int(g.status.Signal())

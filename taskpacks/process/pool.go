@@ -80,16 +80,20 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 	if req.Concurrency > 1 {
 		return p.callShared(ctx, sharedKind(kind, &req), &req)
 	}
-	log := taskpacks.Log(ctx)
+	log, used := taskpacks.Log(ctx), taskpacks.UsageFrom(ctx)
 	p.addBusy(1)
 	defer p.addBusy(-1)
 	for {
+		began := time.Now()
 		w, err := p.get(ctx, log, kind)
+		if waited := time.Since(began); waited > time.Millisecond { // otherwise a worker was idle
+			used.Import += waited
+		}
 		if err != nil {
 			return nil, err
 		}
 		isNew, sent := w.calls == 0, req // call changes the request
-		result, err := w.call(ctx, log, &sent)
+		result, err := w.call(ctx, log, &sent, used)
 		p.put(w)
 		switch {
 		case !errors.Is(err, errUnread):
@@ -348,6 +352,7 @@ func (p *Pool) callShared(ctx context.Context, k kind, req *Request) (json.RawMe
 
 func (p *Pool) callOnLease(ctx context.Context, k kind, req Request) (json.RawMessage, error) {
 	call, _ := taskpacks.CallFrom(ctx)
+	began, used := time.Now(), taskpacks.UsageFrom(ctx)
 	l, isFirst, err := p.join(k, call.Reservation)
 	if err != nil {
 		return nil, err
@@ -363,10 +368,12 @@ func (p *Pool) callOnLease(ctx context.Context, k kind, req Request) (json.RawMe
 	case <-ctx.Done():
 		return nil, stoppedError(ctx, nil)
 	}
+	used.Import += time.Since(began)
 	if l.err != nil {
 		return nil, copyError(l.err)
 	}
-	result, err := l.mux.call(ctx, &req)
+	result, err := l.mux.call(ctx, &req, used)
+	l.mux.w.measure(used)
 	if why := l.mux.afterCall(err != nil); why != "" {
 		p.replace(l, why)
 	}

@@ -75,15 +75,24 @@ func (s killOnExit) close() {
 
 // waitFor waits until a child ends, calls ended while no other process can have its id yet, and
 // returns its status.
-func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
+func waitFor(pid int, used *syscall.Rusage, ended func()) (status syscall.WaitStatus) {
 	for unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOWAIT, nil) == unix.EINTR {
 	}
 	ended()
 	for {
-		if _, err := syscall.Wait4(pid, &status, 0, nil); err != syscall.EINTR {
+		if _, err := syscall.Wait4(pid, &status, 0, used); err != syscall.EINTR {
 			return status
 		}
 	}
+}
+
+// cpuTime returns the user and system time of a running process, without that of its children. It takes one system
+// call, and returns 0 if the process is gone.
+func cpuTime(pid int) time.Duration {
+	const schedulerClock = 2 // as in clock_getcpuclockid
+	var t unix.Timespec
+	_ = unix.ClockGettime(int32(^pid<<3|schedulerClock), &t)
+	return time.Duration(t.Nano())
 }
 
 // members returns the running processes of a process group.

@@ -38,9 +38,9 @@ func isNoExec(path string) bool {
 }
 
 // waitFor waits for a child to end, calls ended and returns its status.
-func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
+func waitFor(pid int, used *syscall.Rusage, ended func()) (status syscall.WaitStatus) {
 	for {
-		if _, err := syscall.Wait4(pid, &status, 0, nil); err != syscall.EINTR {
+		if _, err := syscall.Wait4(pid, &status, 0, used); err != syscall.EINTR {
 			ended()
 			return status
 		}
@@ -49,6 +49,9 @@ func waitFor(pid int, ended func()) (status syscall.WaitStatus) {
 
 // Without /proc, memory is not limited, processes that a call leaves behind run until their worker
 // ends, and processes that outlive the node keep running.
+
+// cpuTime returns 0, because only the end of a process tells its CPU time here.
+func cpuTime(int) time.Duration { return 0 }
 
 // members returns only pgid, because this system does not list the other processes of the group.
 func members(pgid int) []int { return []int{pgid} }

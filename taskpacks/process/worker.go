@@ -65,6 +65,7 @@ type worker struct {
 	usedTmps int        // folders with temporary files of earlier calls, which its modules may still use
 	calls    int
 	leaks    leakCheck
+	meter    meter
 	forks    int         // lastPID when the worker was last known to have no child processes
 	forksAt  time.Time   // when that was; zero before its first call has ended
 	idle     *time.Timer // calls Pool.expire; nil until it is idle for the first time
@@ -172,7 +173,7 @@ func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
 
 // call sends a request to the worker and returns the result. If the worker cannot be used again,
 // call ends it.
-func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.RawMessage, error) {
+func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *taskpacks.Usage) (json.RawMessage, error) {
 	w.calls++
 	w.log.drain() // output since the last call does not belong to this one
 	w.log.startCall(log)
@@ -191,7 +192,12 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 		return nil, err
 	}
 	frame := req.frame(w.dir.path, w.host.shortTmp(w.tmp.path), w.files.paths())
+	began := time.Now()
 	a, err := w.exchange(ctx, frame)
+	w.meter.addReport(used, a.Usage, time.Since(began))
+	if err != io.EOF {
+		w.measure(used)
+	}
 	var fileErr error
 	if err == nil && a.Result != nil {
 		a.Result, fileErr = w.files.collect(a.Result) // now, because the folders are removed below
@@ -211,6 +217,9 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request) (json.Ra
 		w.cleanFolders()
 	} else {
 		printed = w.shutDown(err)
+	}
+	if err == io.EOF {
+		w.measure(used)
 	}
 
 	switch {
@@ -250,6 +259,7 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 	}
 	out := callOutput{files: w.files, items: taskpacks.ItemsFrom(ctx), limit: w.host.cfg.MaxResult}
 	resume, moves := func() {}, false
+	var used *workerUsage
 	for {
 		a, err = readAnswer(w.answers, out.limit)
 		switch {
@@ -261,6 +271,8 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			err = w.reply(a.Checkpoint.begin(ctx, w.files)())
 		case a.Move:
 			moves = true
+		case a.Usage != nil:
+			used = a.Usage
 		case a.Spent != "":
 			w.host.log.Debug("a worker is replaced", "why", a.Spent)
 			w.spent = true
@@ -273,7 +285,7 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			if a.Yielded {
 				a.Result = out.items.List()
 			}
-			a.Move = moves
+			a.Move, a.Usage = moves, used
 			return a, nil
 		}
 		if err != nil {
@@ -547,7 +559,7 @@ func (w *worker) isLeaking() bool {
 	}
 	why := "this system cannot measure it"
 	if now, ok := usageOf(w.pid); ok {
-		why = w.leaks.add(now, w.limit.bytes)
+		why = w.leaks.add(w.meter.withPeak(now), w.limit.bytes)
 	}
 	if why == "" || w.calls < minCalls {
 		return false

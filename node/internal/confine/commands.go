@@ -53,6 +53,7 @@ var commands = map[protoreflect.Name]commandCheck{
 	"webhook_put": nil, "webhook_remove": nil, "user_put": nil, "user_remove": nil,
 	"api_key_add": nil, "api_key_revoke": nil, "api_key_use": nil, "signing_keys_put": nil, "secret_rotate": nil,
 	"invitation_put": nil, "invitation_remove": nil, "invitation_redeem": nil, "credential_remove": nil,
+	"run_report": nil, "run_cancel": nil,
 }
 
 // refusals are the codes with which a check can refuse a command.
@@ -286,6 +287,12 @@ func (g *Guard) finish(ctx context.Context, from string, c *fsm.Command) error {
 	}
 	f.RunUs, f.Log = min(max(f.RunUs, 1), longest.Microseconds()), f.Log[max(0, len(f.Log)-maxReport):]
 	f.RetryInMs, f.RetryAfterMs = 0, min(f.RetryAfterMs, longest.Milliseconds())
+	if u := f.Usage; u != nil { // it goes into the sums of the task's owner
+		for _, us := range []*int64{&u.QueuedUs, &u.EnvironmentUs, &u.ImportUs, &u.TransferUs, &u.ComputeUs, &u.CpuUs} {
+			*us = min(max(*us, 0), longest.Microseconds())
+		}
+		u.Memory = min(max(u.Memory, 0), fsm.MaxMemory)
+	}
 	if e := f.Error; e == nil {
 		f.Reason, f.Again = "", nil
 	} else {

@@ -52,6 +52,19 @@ func Parent(proc string, pid int) int {
 	return parent
 }
 
+// Tree returns a process, and up to 256 of the descendants that main threads have started.
+func Tree(pid int) []int {
+	found := []int{pid}
+	for i := 0; i < len(found); i++ {
+		for _, field := range bytes.Fields(Read(found[i], "task/"+strconv.Itoa(found[i])+"/children")) {
+			if child, err := strconv.Atoi(string(field)); err == nil && len(found) <= 256 {
+				found = append(found, child)
+			}
+		}
+	}
+	return found
+}
+
 // IsZombie reports whether a process has ended. It is still listed until its parent waits for it.
 func IsZombie(pid int) bool {
 	fields := statFields("/proc", pid)
