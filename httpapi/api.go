@@ -18,6 +18,7 @@ import (
 	"pytasks/httpapi/internal/nodes"
 	"pytasks/httpapi/internal/packs"
 	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/internal/runs"
 	"pytasks/httpapi/internal/schedules"
 	"pytasks/httpapi/internal/site"
 	"pytasks/httpapi/internal/tasks"
@@ -50,6 +51,9 @@ type Options struct {
 	// commit. Without them, cache keys leave out variables, workflows cannot be deleted, and there are no API keys.
 	State State
 	Do    func(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error)
+
+	// Runs reads runs. nil means that there are no routes for them; otherwise State and Do are required.
+	Runs Runs
 
 	// Environments stores the Python packages of callers. nil means that the node refuses them.
 	Environments Environments
@@ -185,6 +189,9 @@ func New(o Options) http.Handler {
 		},
 	}
 	w := &flows.API{API: t, Workflows: o.Workflows, State: o.State}
+	if o.Runs != nil {
+		s.Add(&runs.API{API: t, Runs: o.Runs})
+	}
 	s.Add(
 		w, t,
 		&schedules.API{API: w, Schedules: o.Schedules, Planner: o.Planner},
@@ -206,6 +213,9 @@ func New(o Options) http.Handler {
 
 // Upstream leads from a light node to the nodes that hold the log.
 type Upstream = rest.Upstream
+
+// Runs reads runs and their tasks.
+type Runs = runs.Runs
 
 // Environments stores the Python packages of callers.
 type Environments = packs.Environments

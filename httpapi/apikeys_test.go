@@ -28,7 +28,7 @@ func addKey(s *apitest.Setup, key *fsm.ApiKey) string {
 // TestKeysOnAllRoutes sends every request that changes something with keys and tokens of an administrator that
 // allow little. Only the listed routes may get as far as their handler.
 func TestKeysOnAllRoutes(t *testing.T) {
-	cancels := []string{"POST /task/:id/cancel", "POST /tasks/cancel", "POST /workflows/:id/cancel"}
+	cancels := []string{"POST /task/:id/cancel", "POST /tasks/cancel", "POST /workflows/:id/cancel", "POST /runs/:name/cancel"}
 	const revoke = "DELETE /apikeys/:user/:name" // its handler accepts only the key itself
 	for _, mode := range []access.Anonymous{access.AnonymousNone, access.AnonymousRead} {
 		s := apitest.New(func(o *httpapi.Options) { o.Anonymous = mode })

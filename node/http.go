@@ -202,7 +202,7 @@ func (n *Node) openAPI() error {
 	context.AfterFunc(n.accepting, func() { _ = n.installer.Close() }) // before the loops that installations need end
 	n.onClose(n.installer.Close)
 	options := httpapi.Options{
-		Tasks: n.taskAPI, Workflows: n.taskAPI, Cluster: n.nodeAPI, State: n.state, Do: n.queue.Do,
+		Tasks: n.taskAPI, Workflows: n.taskAPI, Runs: n.taskAPI, Cluster: n.nodeAPI, State: n.state, Do: n.queue.Do,
 		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered,
 		Files: n.files, Events: n.events, Webhooks: n.webhooks,
 		Schedules: stateAndQueue{n.state, n.queue}, Planner: n.planner,

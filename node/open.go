@@ -549,7 +549,7 @@ func (n *Node) openMetrics() error {
 		Name: "pytasks_build_info", Help: "Always 1; the labels describe the running program.",
 		ConstLabels: prometheus.Labels{
 			"version": buildVersion(), "node": n.cfg.Name, "goversion": runtime.Version(),
-			"snapshot_format": fsm.SnapshotFormat,
+			"snapshot_format": fsm.NewestSnapshotFormat(),
 		},
 	})
 	build.Set(1)

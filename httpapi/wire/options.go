@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-// Option is one row of TaskOptions.
+// Option is one row of OptionTable.
 type Option struct {
 	Name     string // in JSON, manifests and Python
 	Singular string // the name of the query parameter and the flag, if they take one item of a list
@@ -119,7 +119,7 @@ var kinds = map[OptionKind]struct{ schema, format, textFormat string }{
 }
 
 // firstListed has the order in which error messages, forms and generated clients list the options of a place,
-// where it is not that of TaskOptions. Other options come after these, so new ones need no entry.
+// where it is not that of OptionTable. Other options come after these, so new ones need no entry.
 var firstListed = map[Place]string{
 	InBody:  "priority delay eta timeout retry id tags where release cpu memory gpu limit",
 	InQuery: "priority delay eta timeout expires deadline id tags where cpu memory gpu limit release retry_on max_attempts",
@@ -132,20 +132,20 @@ var firstListed = map[Place]string{
 func OptionsIn(place Place) []*Option {
 	var list []*Option
 	for _, name := range strings.Fields(firstListed[place]) {
-		list = append(list, &TaskOptions[slices.IndexFunc(TaskOptions[:], func(o Option) bool { return o.Name == name })])
+		list = append(list, &OptionTable[slices.IndexFunc(OptionTable, func(o Option) bool { return o.Name == name })])
 	}
-	for i := range TaskOptions {
-		if o := &TaskOptions[i]; o.In&place != 0 && !slices.Contains(list, o) {
+	for i := range OptionTable {
+		if o := &OptionTable[i]; o.In&place != 0 && !slices.Contains(list, o) {
 			list = append(list, o)
 		}
 	}
 	return list
 }
 
-// FieldIndex returns the position in TaskOptions of the option with this name in a body, or -1.
+// FieldIndex returns the position in OptionTable of the option with this name in a body, or -1.
 func FieldIndex(name string) int {
-	for i := range TaskOptions {
-		if o := &TaskOptions[i]; o.Name == name && o.IsField() {
+	for i := range OptionTable {
+		if o := &OptionTable[i]; o.Name == name && o.IsField() {
 			return i
 		}
 	}
@@ -252,7 +252,7 @@ const (
 	NoOnAbort      = "none"    // switches off the on_abort of the task type
 )
 
-// The positions of the options in TaskOptions. They are not stored or sent.
+// The positions of the options in OptionTable. They are not stored or sent.
 const (
 	OptionPriority = iota
 	OptionDelay
@@ -283,11 +283,14 @@ const (
 	OptionVersion
 	OptionExact
 	OptionConcurrency
+	OptionRun
+	OptionCalls
+	OptionResumeKeys
 )
 
-// TaskOptions declares every option of a task. Nodes and the command line read it when they run. The
+// OptionTable declares every option of a task. Nodes and the command line read it when they run. The
 // other places are generated from it, so run `make generate` after a change. Do not change it at run time.
-var TaskOptions = [...]Option{
+var OptionTable = []Option{
 	OptionPriority: {
 		Name: "priority", Kind: KindInt, In: anyCall | anyPlan | InRetry | InDecorator, Example: `7`, Default: `5`,
 		Rules: `"minimum":0,"maximum":9`,
@@ -504,7 +507,36 @@ var TaskOptions = [...]Option{
 			"They run in threads, or on one event loop if the function is async.",
 		Without: "1",
 	},
+
+	// These are for calls again. They come last, because released programs may use the positions of the others.
+	OptionRun: {
+		Name: "run", Kind: KindText, In: anyCall | InRetry, Example: `"nightly"`,
+		Rules: fmt.Sprintf(`"minLength":1,"maxLength":%d`, MaxRunName),
+		Doc: "The name of your run that the task belongs to; any text without `/`. The first task creates the run. " +
+			"If a task of a run submits another, that one joins the same run.",
+		Without: "none; a map, an Executor and `pytasks exec` choose a name",
+		Usage:   "add the task to your run with this name",
+		Label:   "Run", Hint: "a name for tasks that belong together",
+	},
+	OptionCalls: {
+		Name: "calls", Kind: KindInt, In: InBody | InGo | InRetry, Example: `2`,
+		Rules:   fmt.Sprintf(`"minimum":0,"maximum":%d`, MaxCalls),
+		Doc:     "With `run`: how many calls the task contains. With 0, it counts as a subtask.",
+		Without: "1; 0 if a task of the run submits it",
+	},
+	OptionResumeKeys: {
+		Name: "resume_keys", Kind: KindList, In: InBody | InGo | InRetry, Example: `["AAAAAAAAAAAAAAAAAAAAAA"]`,
+		Rules: fmt.Sprintf(`"items":{"type":"string","pattern":"^[A-Za-z0-9_-]{%d}$"},"maxItems":%d`,
+			ResumeKeyLen, MaxResumeKeys),
+		Doc:     "With `run`: 16 bytes in base64url for each call, which `GET /runs/{name}/resume` returns with the task.",
+		Without: "none",
+	},
 }
+
+// TaskOptions has the options up to OptionConcurrency. Its length is part of its type, so it cannot grow.
+//
+// Deprecated: Use OptionTable.
+var TaskOptions = [OptionConcurrency + 1]Option(OptionTable)
 
 var idRule = fmt.Sprintf(`"pattern":"^[A-Za-z0-9._:-]{1,%d}$"`, MaxIDLen)
 
@@ -554,6 +586,10 @@ type Submission struct {
 	OnAbort     string   `json:"on_abort,omitempty"` // a task type, or NoOnAbort
 	Traceparent string   `json:"traceparent,omitempty"`
 	LostAfter   string   `json:"lost_after,omitempty"` // such as 5m
+
+	Run        string   `json:"run,omitempty"`
+	Calls      *int     `json:"calls,omitempty"`
+	ResumeKeys []string `json:"resume_keys,omitempty"`
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

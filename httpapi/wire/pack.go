@@ -72,6 +72,8 @@ type PackRelease struct {
 	Script      bool      `json:"script,omitempty" doc:"This release is a script that a client sent. Unused scripts are removed."`
 	InstalledAt time.Time `json:"installed_at"`
 	Unfinished  int       `json:"unfinished" doc:"Number of unfinished tasks that need this release."`
+
+	InstalledBy string `json:"installed_by,omitempty" doc:"The user who installed or sent it first, if known. Only for callers with the scope packs:write."`
 }
 
 // PackList is the answer to GET /packs.

@@ -68,7 +68,7 @@ type Task struct {
 	Timeout    float64           `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
 	Retry      *TaskRetry        `json:"retry,omitempty"`
 	RetriedAs  string            `json:"retried_as,omitempty" doc:"The id of the task that retries this one. In lists, only with ?fields=retried_as."`
-	Reason     string            `json:"reason" optional:"true" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled or expired."`
+	Reason     string            `json:"reason" optional:"true" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled, run_cancelled or expired."`
 	Pending    string            `json:"pending_reason" optional:"true" doc:"Why a PENDING task has not started yet, or which tasks of after it waits for. For a STARTED task, that its node does not answer."`
 	Progress   *Progress         `json:"progress" optional:"true" doc:"What a running task has reported."`
 	Error      *TaskError        `json:"error" optional:"true"`
@@ -89,6 +89,11 @@ type Task struct {
 
 	LostAfter  float64     `json:"lost_after,omitempty" doc:"The option lost_after in seconds."`
 	Checkpoint *Checkpoint `json:"checkpoint,omitempty" doc:"The state that the task has saved last. Only until the task ends, and not in lists."`
+
+	Run     string `json:"run,omitempty" doc:"The name of the owner's run that it belongs to."`
+	Calls   int    `json:"calls,omitempty" doc:"How many calls of its run it contains."`
+	Printed int    `json:"printed,omitempty" doc:"The size of its stored log in bytes. Only for finished tasks of a run, and not in lists."`
+	Usage   *Usage `json:"usage,omitempty" doc:"What its last attempt has used. Only for finished tasks, in GET /task/{id}."`
 }
 
 // Checkpoint describes the state that a task has saved. Only the task can read its content.
@@ -125,7 +130,7 @@ func (t *Task) Failure() error {
 }
 
 // JSONProperties returns the schema of cache, which is that of the option.
-func (Task) JSONProperties() string { return `{"cache":` + TaskOptions[OptionCache].Schema() + `}` }
+func (Task) JSONProperties() string { return `{"cache":` + OptionTable[OptionCache].Schema() + `}` }
 
 // Limit is the limit that a task shares with others that have the same key.
 type Limit struct {

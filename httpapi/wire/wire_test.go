@@ -19,10 +19,10 @@ func TestSameAsFSM(t *testing.T) {
 	if !slices.Equal(statuses, want) {
 		t.Errorf("got the statuses %v, want %v", statuses, want)
 	}
-	if o := TaskOptions[OptionLostAfter]; o.Shortest != fsm.MinLostAfter || o.Longest != fsm.MaxLostAfter {
+	if o := OptionTable[OptionLostAfter]; o.Shortest != fsm.MinLostAfter || o.Longest != fsm.MaxLostAfter {
 		t.Errorf("lost_after is from %v to %v, want %v to %v", o.Shortest, o.Longest, fsm.MinLostAfter, fsm.MaxLostAfter)
 	}
-	if rules := TaskOptions[OptionConcurrency].Rules; !strings.HasSuffix(rules, fmt.Sprint(":", fsm.MaxConcurrency)) {
+	if rules := OptionTable[OptionConcurrency].Rules; !strings.HasSuffix(rules, fmt.Sprint(":", fsm.MaxConcurrency)) {
 		t.Errorf("concurrency has the rules %s, want the maximum %d", rules, fsm.MaxConcurrency)
 	}
 	if MaxParts != fsm.MaxParts {

@@ -52,13 +52,8 @@ func (s *Submitter) setCache(ctx context.Context, r *Request, n *fsm.NewTask, sp
 	if r.cacheRule == nil {
 		return nil
 	}
-	if (len(spec.Secrets) > 0 || spec.AllSecrets) && !s.hasLatestEnv { // a key with an old variable would find an old result
-		ctx, cancel := context.WithTimeout(ctx, s.rules.Timeout)
-		defer cancel()
-		if s.rules.CatchUpEnv(ctx) != nil {
-			return &problem.Problem{Err: fsm.ErrNoLeader}
-		}
-		s.hasLatestEnv = true
+	if p := s.awaitVariables(ctx, spec); p != nil {
+		return p
 	}
 	c := s.rules.CacheOf(spec, n.Release, r.cacheRule)
 	switch {
@@ -71,6 +66,20 @@ func (s *Submitter) setCache(ctx context.Context, r *Request, n *fsm.NewTask, sp
 			"until the upgrade of the cluster is complete")
 	default:
 		n.Cache = c.ForArgs(r.Args)
+	}
+	return nil
+}
+
+// awaitVariables waits until this node has the current variables of a task type. A key with an old one would find
+// an old result.
+func (s *Submitter) awaitVariables(ctx context.Context, spec *taskpacks.Spec) *problem.Problem {
+	if (len(spec.Secrets) > 0 || spec.AllSecrets) && !s.hasLatestEnv {
+		ctx, cancel := context.WithTimeout(ctx, s.rules.Timeout)
+		defer cancel()
+		if s.rules.CatchUpEnv(ctx) != nil {
+			return &problem.Problem{Err: fsm.ErrNoLeader}
+		}
+		s.hasLatestEnv = true
 	}
 	return nil
 }

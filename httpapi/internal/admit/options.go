@@ -456,8 +456,8 @@ func PortableWorkflow(definition []byte) []byte {
 // portableOption rewrites one field of a task or a step. It does not change an invalid value.
 func portableOption(key string, value []byte) []byte {
 	var kind wire.OptionKind
-	if i := wire.FieldIndex(key); i >= 0 && wire.TaskOptions[i].In&wire.InStep != 0 {
-		kind = wire.TaskOptions[i].Kind
+	if i := wire.FieldIndex(key); i >= 0 && wire.OptionTable[i].In&wire.InStep != 0 {
+		kind = wire.OptionTable[i].Kind
 	}
 	text := valueText(value)
 	portable, err := text, error(nil)

@@ -257,7 +257,7 @@ func TestTableAgreesWithFSM(t *testing.T) {
 		},
 	} {
 		for _, want := range wants {
-			if o := &wire.TaskOptions[option]; !strings.Contains(o.Schema(), want) {
+			if o := &wire.OptionTable[option]; !strings.Contains(o.Schema(), want) {
 				t.Errorf("%s: got the schema %s, want %s in it", o.Name, o.Schema(), want)
 			}
 		}

@@ -28,7 +28,7 @@ const MaxDepth = 100
 // checks them.
 type Request struct {
 	TaskType, Args []byte
-	Options        [len(wire.TaskOptions)][]byte
+	Options        [wire.OptionResumeKeys + 1][]byte // one for each row of wire.OptionTable
 
 	// Repeats is the task whose stored args these are, for a retry; otherwise nil.
 	Repeats *fsm.Task
@@ -82,7 +82,7 @@ func (r *Request) field(name string) *[]byte {
 // optionsOutside returns the names of the options that the request has, but that do not exist in a place.
 func (r *Request) optionsOutside(place wire.Place) (names []string) {
 	for i, value := range &r.Options {
-		switch o := &wire.TaskOptions[i]; {
+		switch o := &wire.OptionTable[i]; {
 		case o.In&place != 0 || !jsonbuf.IsSet(value):
 		case i == wire.OptionID: // its fault comes first
 			names = slices.Insert(names, 0, o.Name)
@@ -113,8 +113,8 @@ func ReadTask(object []byte) (r Request) {
 // ReadQueryTask reads the options of a task from query parameters. It converts them to the form
 // that they have in JSON, so that NewTask checks both the same way.
 func ReadQueryTask(q url.Values) (r Request) {
-	for i := range wire.TaskOptions {
-		o := &wire.TaskOptions[i]
+	for i := range wire.OptionTable {
+		o := &wire.OptionTable[i]
 		texts := q[o.Param()]
 		if o.In&wire.InQuery == 0 || len(texts) == 0 || texts[0] == "" && !o.Repeats() {
 			continue
@@ -209,6 +209,9 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 		return p
 	}
 	if p := s.setCache(ctx, r, n, spec); p != nil {
+		return p
+	}
+	if p := s.setRun(ctx, r, n, spec); p != nil {
 		return p
 	}
 	s.setOrigin(r, n)

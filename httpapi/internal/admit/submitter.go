@@ -32,7 +32,9 @@ type Submitter struct {
 
 	caughtUp     bool // specIn has already waited for the node to catch up
 	traceBytes   int  // of the tracestate and baggage of all tasks so far
-	hasLatestEnv bool // setCache has already waited for the variables
+	hasLatestEnv bool // awaitVariables has already waited
+
+	lastRun string // the last valid value of the option run
 }
 
 // For returns a submitter for the tasks of one request.

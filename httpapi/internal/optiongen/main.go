@@ -1,4 +1,4 @@
-// Optiongen writes the files that follow from wire.TaskOptions but cannot import it: the options of
+// Optiongen writes the files that follow from wire.OptionTable but cannot import it: the options of
 // manifests, Python's options and stubs, the dashboard's fields, and the reference page.
 //
 // Usage: optiongen ROOT, where ROOT is the folder of go.mod. `make generate` runs it.

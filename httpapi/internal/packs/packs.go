@@ -12,18 +12,20 @@ import (
 	"sync"
 	"time"
 
+	"pytasks/fsm"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
 
 const (
-	// packUploadTimeout is how long the archive of a pack may take to arrive.
-	packUploadTimeout = 10 * time.Minute
+	// packTransferTimeout is how long the archive of a pack may take to arrive.
+	packTransferTimeout = 10 * time.Minute
 	// packInstallTimeout is how long installing a pack may take.
 	packInstallTimeout = time.Hour
 	// packRemoveTimeout is how long removing a pack may take.
@@ -46,6 +48,12 @@ type Packs interface {
 	// Remove removes a release of a pack, or the whole pack if release is empty. If unfinished
 	// tasks need it, Remove returns an error; with force, these tasks fail instead.
 	Remove(ctx context.Context, name, release string, force bool) error
+}
+
+// archiveOpener is an optional part of Packs. Without it, nobody can download a release.
+type archiveOpener interface {
+	// OpenArchive opens the archive of a release. It fetches it from another node if necessary.
+	OpenArchive(ctx context.Context, name, release string) (io.ReadSeekCloser, error)
 }
 
 // PackSource says where a pack comes from. One of Archive, URL and Index is set.
@@ -85,11 +93,22 @@ func packWithoutNulls(p wire.Pack) wire.Pack {
 	return p
 }
 
+// withoutSenders hides who has installed the releases of a pack, unless the caller may read their code.
+func withoutSenders(c *rest.Call, p wire.Pack) wire.Pack {
+	if !c.Caller.May(auth.PacksWrite) {
+		p.Releases = slices.Clone(p.Releases)
+		for i := range p.Releases {
+			p.Releases[i].InstalledBy = ""
+		}
+	}
+	return p
+}
+
 // packs is GET /packs.
 func (a *API) packs(c *rest.Call) (any, error) {
 	list := []wire.Pack{}
 	for _, p := range a.Packs.List() {
-		list = append(list, packWithoutNulls(p))
+		list = append(list, packWithoutNulls(withoutSenders(c, p)))
 	}
 	return wire.PackList{Packs: list}, nil
 }
@@ -109,7 +128,45 @@ func (a *API) pack(c *rest.Call) (any, error) {
 	if c.Claims == nil && !c.Caller.May(auth.TasksRead) {
 		p.Nodes, p.Releases, p.Packages = nil, nil, nil
 	}
-	return packWithoutNulls(p), nil
+	return packWithoutNulls(withoutSenders(c, p)), nil
+}
+
+// hasRun reports whether a user has sent a script, or queued tasks for it.
+func (a *API) hasRun(user, pack, release string) bool {
+	return slices.ContainsFunc(a.Planner.Pack(pack).GetReleases(), func(r *fsm.PackRelease) bool {
+		return r.Release == release && slices.Contains(r.Users, user)
+	})
+}
+
+// archive is GET /packs/:name/releases/:release/archive. It needs the scope packs:write, because code may contain
+// secrets. Its holders can replace any installed pack, but a script belongs to those who have run it.
+func (a *API) archive(c *rest.Call) (any, error) {
+	name, release := c.Param("name"), c.Param("release")
+	if taskpacks.IsScript(release) && !c.Caller.May(auth.TasksRead) && !a.hasRun(c.Caller.Sub, name, release) {
+		return nil, problem.Forbidden("This is not a script of yours. To read it, you need the `" + auth.TasksRead + "` scope.")
+	}
+	archives, ok := a.Packs.(archiveOpener)
+	if !ok {
+		return nil, problem.New(wire.CodeNotFound, "This node does not serve the archives of packs.")
+	}
+	ctx, cancel := c.ContextFor(a.MaxPack)
+	defer cancel()
+	content, err := archives.OpenArchive(ctx, name, release)
+	if problem.CodeOf(err) == wire.CodeNotFound {
+		return nil, a.noSuchPack(name, release)
+	}
+	if err != nil {
+		return nil, err
+	}
+	defer content.Close()
+	h := c.Header()
+	h.Set("Content-Type", "application/octet-stream")
+	h.Set("Content-Disposition", "attachment")
+	h.Set("Cache-Control", "private, no-cache")
+	h["X-Content-Type-Options"] = rest.NoSniff
+	c.ExtendDeadline(packTransferTimeout)
+	http.ServeContent(c, c.Request, "", time.Time{}, content)
+	return nil, nil
 }
 
 // findPack returns a pack. If release is empty, it is the current one.
@@ -157,7 +214,7 @@ func (a *API) installPack(c *rest.Call) (any, error) {
 		if c.Request.ContentLength > a.MaxPack {
 			return nil, c.RefuseUpload(a.failPack(&http.MaxBytesError{Limit: a.MaxPack}, "", ""))
 		}
-		err := http.NewResponseController(c.Writer).SetReadDeadline(time.Now().Add(packUploadTimeout))
+		err := http.NewResponseController(c.Writer).SetReadDeadline(time.Now().Add(packTransferTimeout))
 		if err != nil && !errors.Is(err, http.ErrNotSupported) {
 			return nil, err
 		}

@@ -44,6 +44,16 @@ func (a *API) Routes() []rest.Route {
 			Params: []openapi.Param{releaseParam}, Answer: wire.Pack{}, Errors: rest.Codes(wire.CodeNotFound),
 		},
 		{
+			Method: "GET", Pattern: "/packs/:name/releases/:release/archive", Needs: auth.PacksWrite, Handle: a.archive,
+			CatchUp: true,
+			ID:      "getPackArchive", Summary: "Download the code of a release, as a zip or tar.gz file",
+			Answer: rest.AnyFile, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
+			OtherAnswers: []openapi.Answer{
+				{Status: 206, Doc: "The part of the archive that the Range header asks for."},
+				{Status: 416, Doc: "The archive does not have the part that the Range header asks for."},
+			},
+		},
+		{
 			Method: "DELETE", Pattern: "/packs/:name", Needs: auth.PacksWrite, Handle: a.removePack,
 			ID: "removePack", Summary: "Remove a pack; with ?force=true, unfinished tasks that need it fail",
 			Params: removeParams, Answer: wire.Done{}, Errors: packErrors,

@@ -312,7 +312,7 @@ func jsonContent(schema any) []openapi.Content {
 
 // tags are the groups of operations on the documentation page.
 var tags = []openapi.Tag{
-	{Name: "Tasks"}, {Name: "Workflows"}, {Name: "Schedules"}, {Name: "Events"}, {Name: "Packs"},
+	{Name: "Tasks"}, {Name: "Runs"}, {Name: "Workflows"}, {Name: "Schedules"}, {Name: "Events"}, {Name: "Packs"},
 	{Name: "Users and tokens"},
 	{Name: "Cluster"}, {Name: "Health"}, {Name: "Python client"}, {Name: "Documentation"},
 }
@@ -322,6 +322,8 @@ func tagOf(pattern string) string {
 	switch first {
 	case "task", "tasks", "run", "files", "limits":
 		return "Tasks"
+	case "runs", "usage":
+		return "Runs"
 	case "workflows":
 		return "Workflows"
 	case "schedules":

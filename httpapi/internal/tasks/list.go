@@ -134,8 +134,12 @@ func readFilter(c *rest.Call, limit int) (f fsm.Filter, err error) {
 	f = fsm.Filter{
 		Prefix: q.Get("id"), Type: q.Get("type"), Tag: q.Get("tag"), Owner: q.Get("owner"), Owned: q.Get("owner") != "",
 		Node: q.Get("node"), Error: q.Get("error"), Cause: q.Get("cause"), Cursor: q.Get("cursor"), Limit: limit,
-		Workflow: q.Get("workflow"), Step: q.Get("step"), Parent: q.Get("parent"),
+		Workflow: q.Get("workflow"), Step: q.Get("step"), Parent: q.Get("parent"), Run: q.Get("run"),
 	}
+	if f.Run != "" && !q.Has("owner") { // each user has their own names
+		f.Owner = c.Caller.Sub
+	}
+	f.Owned = f.Owned || f.Run != ""
 	for _, v := range q["status"] {
 		s := fsm.Status(fsm.Status_value[strings.ToUpper(v)])
 		if s == fsm.Status_UNKNOWN {
@@ -228,16 +232,23 @@ func NamesOf(statuses []fsm.Status) string {
 // A permanent error skips only its task.
 
 // retryMany is POST /tasks/retry.
-func (a *API) retryMany(c *rest.Call) (any, error) {
+func (a *API) retryMany(c *rest.Call) (any, error) { return a.RetryPage(c, nil) }
+
+// RetryPage retries the next tasks that match the filter in c.Query, and for which wanted is true unless it is nil.
+func (a *API) RetryPage(c *rest.Call, wanted func(*fsm.Task) bool) (*wire.Retried, error) {
 	page, err := a.pageToChange(c, Finished, maxListBytes)
 	if err != nil {
 		return nil, err
 	}
+	if wanted != nil {
+		page.Tasks = slices.DeleteFunc(page.Tasks, func(t *fsm.Task) bool { return !wanted(t) })
+	}
+	defer c.ReleaseBody()
 	if p := ReserveArgs(c, page.Tasks...); p != nil {
 		return nil, p
 	}
 	slices.Reverse(page.Tasks) // so that they run in the same order as before
-	answer := wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}, NextCursor: page.Next}
+	answer := &wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}, NextCursor: page.Next}
 	s, by, steps := new(fsm.Submit), a.Submitter(c), a.steps()
 	for _, old := range page.Tasks {
 		if p := steps.refuse(old); p != nil {
@@ -271,7 +282,7 @@ func (a *API) retryMany(c *rest.Call) (any, error) {
 		out, err := a.commit(c, s)
 		switch {
 		case errors.Is(err, fsm.ErrIDTaken): // another request has just retried some of them
-			return a.retryMany(c)
+			return a.RetryPage(c, wanted)
 		case problem.InDoubt(err):
 			return nil, problem.Unconfirmed(repeatIt)
 		case err != nil:
@@ -284,7 +295,10 @@ func (a *API) retryMany(c *rest.Call) (any, error) {
 }
 
 // cancelMany is POST /tasks/cancel.
-func (a *API) cancelMany(c *rest.Call) (any, error) {
+func (a *API) cancelMany(c *rest.Call) (any, error) { return a.CancelPage(c) }
+
+// CancelPage cancels the next tasks that match the filter in c.Query.
+func (a *API) CancelPage(c *rest.Call) (*wire.Cancelled, error) {
 	cancelOne, err := a.canceller(c)
 	if err != nil {
 		return nil, err
@@ -305,7 +319,7 @@ func (a *API) cancelMany(c *rest.Call) (any, error) {
 		return nil, err
 	}
 	n := int(running.Load())
-	return wire.Cancelled{Cancelled: r.changed - n, Running: n, Skipped: r.skipped, NextCursor: r.next}, nil
+	return &wire.Cancelled{Cancelled: r.changed - n, Running: n, Skipped: r.skipped, NextCursor: r.next}, nil
 }
 
 // changedTasks is the result of changeMany.

@@ -293,6 +293,7 @@ var (
 		rest.Text("workflow", "Only tasks of the workflow with this id."),
 		rest.Text("step", "Only the task of this step, and those of its parts. Requires `workflow`."),
 		rest.Text("parent", "Only tasks that the task with this id has submitted, and its `on_abort` task."),
+		rest.Text("run", "Only tasks of your run with this name, or of that of `owner`."),
 	}
 	failuresParams = append(
 		slices.DeleteFunc(slices.Clone(filterParams), func(p openapi.Param) bool { return p.Name == "status" }),

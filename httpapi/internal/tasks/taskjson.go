@@ -2,6 +2,7 @@ package tasks
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"io"
 	"net/http"
@@ -13,6 +14,7 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/rawjson"
 )
 
@@ -59,6 +61,9 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		b = append(b, '}')
 	}
 	b = e.appendContext(b, t)
+	if t.Run != "" && len(t.Log) > 0 && t.Status.Final() {
+		b = jsonbuf.Int(append(b, `,"printed":`...), int64(len(t.Log)))
+	}
 	if t.Error != nil {
 		b = AppendTaskError(b, t.Error)
 		b = jsonbuf.Text(b, "traceback", t.Error.Traceback)
@@ -255,6 +260,9 @@ func (e *encoder) appendLinks(b []byte, t *fsm.Task) []byte {
 	if t.Parent != "" && seesLinks(e.Call, t) {
 		b = jsonbuf.Text(b, "parent", t.Parent)
 	}
+	if t.Run != "" && seesLinks(e.Call, t) {
+		b = jsonbuf.Int(append(jsonbuf.Text(b, "run", t.Run), `,"calls":`...), int64(t.Calls))
+	}
 	if t.Trace != nil {
 		b = jsonbuf.Text(b, "traceparent", t.Trace.Traceparent)
 	}
@@ -401,7 +409,23 @@ type gap struct {
 func (a *API) sendTask(c *rest.Call, t *fsm.Task, status int, args bool) (any, error) {
 	e := a.encoder(c)
 	b := e.appendTask(c.Buf[:0], t, args)
-	return e.sendTasks(status, c.AppendWarnings(append(e.appendRetriedAs(b[:len(b)-1], t), '}')))
+	b = e.appendRetriedAs(b[:len(b)-1], t)
+	if t.Usage != nil {
+		var used fsm.Used
+		t.SetUsed(&used)
+		text, _ := json.Marshal(ViewUsage(&used)) // cannot fail for finite numbers
+		b = append(append(b, `,"usage":`...), text...)
+	}
+	return e.sendTasks(status, c.AppendWarnings(append(b, '}')))
+}
+
+// ViewUsage converts what tasks have used.
+func ViewUsage(u *fsm.Used) wire.Usage {
+	seconds := func(us int64) float64 { return float64(us) / 1e6 }
+	return wire.Usage{CPU: seconds(u.CpuUs), PeakMemory: u.Memory, Phases: wire.Phases{
+		Waiting: seconds(u.WaitingUs), Environment: seconds(u.EnvironmentUs), Importing: seconds(u.ImportUs),
+		Transfer: seconds(u.TransferUs), Computing: seconds(u.ComputeUs),
+	}}
 }
 
 // minSendTime is how long a client may take to read an answer with large args or results, plus a

@@ -91,7 +91,9 @@ func fullTask(status fsm.Status) *fsm.Task {
 		Reason: "error", Error: &fsm.Failure{Type: "E", Message: "m", Traceback: "t", Exception: `{}`},
 		PastAttempts: []*fsm.PastAttempt{{Attempt: 1, Node: 1, StartMs: 1, EndMs: 2, Reason: "error", Message: "m"}},
 		LostAfterMs:  60_000,
-		Saved:        &fsm.Saved{Number: 1, Attempt: 1, TimeMs: 2, Files: []*fsm.File{{Blob: &fsm.Blob{Size: 1}}}, Release: "1"},
+		Run:          "search", Calls: 3, Log: []byte("printed"),
+		Usage: &fsm.Measured{EnvironmentUs: 1, ImportUs: 1, TransferUs: 1, ComputeUs: 1, CpuUs: 1, Memory: 1},
+		Saved: &fsm.Saved{Number: 1, Attempt: 1, TimeMs: 2, Files: []*fsm.File{{Blob: &fsm.Blob{Size: 1}}}, Release: "1"},
 	}
 }
 

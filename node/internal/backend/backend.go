@@ -6,6 +6,7 @@
 //	logs.go       output, stack traces and progress, from the node that runs an attempt
 //	results.go    results, and the items that a task yields
 //	workflows.go  workflows
+//	runs.go       runs
 //	nodes.go      Nodes: the cluster's status, the checks of this node, and changes of nodes
 package backend
 

@@ -1,2 +1,2 @@
-// Package options tests that each row of wire.TaskOptions works in every place that it names.
+// Package options tests that each row of wire.OptionTable works in every place that it names.
 package options

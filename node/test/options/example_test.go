@@ -20,8 +20,8 @@ type example struct {
 
 // examples returns the options that exist in all of these places. unique keeps the ids of tasks apart.
 func (n *node) examples(places wire.Place, unique string) (list []example) {
-	for i := range wire.TaskOptions {
-		e := example{&wire.TaskOptions[i], decode(wire.TaskOptions[i].Example)}
+	for i := range wire.OptionTable {
+		e := example{&wire.OptionTable[i], decode(wire.OptionTable[i].Example)}
 		switch i {
 		case wire.OptionID:
 			e.value = fmt.Sprint(e.value, "-", unique)
@@ -50,6 +50,9 @@ func taskOf(taskType string) map[string]any {
 // task returns the body of POST /task with the example.
 func (e example) task() map[string]any {
 	task := taskOf(plain)
+	if e.Name == "calls" || e.Name == "resume_keys" { // they have no effect without a run
+		task["run"] = "with-" + e.Name
+	}
 	if field, part, isPart := strings.Cut(e.path(), "."); isPart {
 		task[field] = map[string]any{part: e.value}
 	} else {

@@ -120,10 +120,25 @@ func (n *node) post(status int, path string, body any) map[string]any {
 // submit queues a task, and returns its id.
 func (n *node) submit(task map[string]any) string { return n.Submit(encode(task)) }
 
+// task returns a task with its resume keys, which only the route of its run shows.
+func (n *node) task(t *testing.T, id any) map[string]any {
+	t.Helper()
+	task := n.get(t, fmt.Sprint("/task/", id))
+	if task["run"] != "with-resume_keys" {
+		return task
+	}
+	for _, item := range n.get(t, "/runs/with-resume_keys/resume")["items"].([]any) {
+		if fields := item.(map[string]any); fields["id"] == id {
+			task["resume_keys"] = fields["keys"]
+		}
+	}
+	return task
+}
+
 // want checks that the task with this id has the example.
 func (n *node) want(t *testing.T, e example, id any) {
 	t.Helper()
-	if task := n.get(t, fmt.Sprint("/task/", id)); !e.isIn(task) {
+	if task := n.task(t, id); !e.isIn(task) {
 		t.Errorf("%s: sent %s, but the task is %s", e.Name, encode(e.value), encode(task))
 	}
 }
@@ -213,7 +228,7 @@ func (n *node) sendSchedule(t *testing.T, e example) {
 func (n *node) retry(t *testing.T, e example) {
 	path := "/task/" + n.submit(e.task())
 	n.end(t, path)
-	task := n.get(t, fmt.Sprint("/task/", n.post(http.StatusOK, path+"/retry", struct{}{})["id"]))
+	task := n.task(t, n.post(http.StatusOK, path+"/retry", struct{}{})["id"])
 	if got, want := e.isIn(task), e.In&wire.InRetry != 0; got != want {
 		t.Errorf("%s: got kept = %v, want %v; the retry is %s", e.Name, got, want, encode(task))
 	}
@@ -224,7 +239,7 @@ func (n *node) useGo(t *testing.T, e example) {
 	if err := json.Unmarshal([]byte(encode(e.task())), &s); err != nil {
 		t.Fatalf("%s: %v", e.Name, err)
 	}
-	api, err := client.New(client.Options{Addrs: []string{n.URL}})
+	api, err := client.New(client.Options{Addrs: []string{n.URL}, Token: n.Token})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -345,7 +360,7 @@ func (n *node) readOpenAPI(t *testing.T) check {
 		if got, want := query.GetByInAndName("query", e.Param()) != nil, e.In&wire.InQuery != 0; got != want {
 			t.Errorf("%s: got in the query = %v, want %v", e.Name, got, want)
 		}
-		if !e.isStart() && doc.Components.Schemas["Task"].Value.Properties[field] == nil {
+		if !e.isStart() && e.Name != "resume_keys" && doc.Components.Schemas["Task"].Value.Properties[field] == nil {
 			t.Errorf("%s: the schema of the answer lacks it; add a field to wire.Task", e.Name)
 		}
 	}

@@ -58,10 +58,14 @@ func New(change ...func(*httpapi.Options)) *Setup {
 		},
 	}
 	o.Schedules, o.Webhooks, o.Authority = NewFakeSchedules(), &FakeWebhooks{}, fakeAuthority{}
+	o.Runs = noRuns{}
 	for _, f := range change {
 		f(&o)
 	}
-	o.Planner = admit.NewPlanner(admit.PlannerOptions{Catalog: o.Catalog, User: s.Accounts.User, Anonymous: o.Anonymous})
+	o.Planner = admit.NewPlanner(admit.PlannerOptions{
+		Catalog: o.Catalog, User: s.Accounts.User, Anonymous: o.Anonymous,
+		Pack: func(string) *fsm.Pack { return nil },
+	})
 	s.Raw = newAPI(o)
 	next := Checked(s.Raw)
 	s.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -77,6 +81,23 @@ type fakeAuthority struct{}
 
 func (fakeAuthority) PEM() ([]byte, error)                   { return []byte("-----BEGIN CERTIFICATE-----\n"), nil }
 func (fakeAuthority) ReplaceAuthority(context.Context) error { return nil }
+
+// noRuns has no runs. With it, the tests that cover all routes also get those for runs.
+type noRuns struct{}
+
+func (noRuns) Nodes() []*fsm.Node { return nil }
+
+func (noRuns) Scan(context.Context, fsm.Filter, rest.Consistency, func(*fsm.Task) bool) (string, error) {
+	return "", nil
+}
+
+func (noRuns) Run(context.Context, string, string, rest.Consistency) (*fsm.RunState, error) {
+	return nil, fsm.ErrNotFound
+}
+
+func (noRuns) Runs(context.Context, func(owner, name string) bool, rest.Consistency) ([]*fsm.RunState, error) {
+	return nil, nil
+}
 
 // taskOf accepts the token "task-ID" of each task in s.tasks that is running.
 func (s *Setup) taskOf(token string) (*fsm.Task, bool) {

@@ -1,0 +1,158 @@
+package runs
+
+import (
+	"math/rand/v2"
+	"net/url"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/admit"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/wire"
+)
+
+// maxReported limits the numbers in a report, so that sums of them cannot overflow.
+const maxReported = 1e12
+
+// checkChange returns an error unless the caller may change runs at all.
+func checkChange(c *rest.Call) error {
+	switch {
+	case c.TokenProblem != nil:
+		return c.TokenProblem
+	case c.Caller.Sub == "":
+		return rest.NeedsToken(rest.AnyToken)
+	case c.Task != nil: // its token is only for its own pack
+		return problem.Forbidden("A running task cannot change a run. Do that in the program that has started it.")
+	}
+	return nil
+}
+
+// report is PUT /runs/:name.
+func (a *API) report(c *rest.Call) (any, error) {
+	var body wire.RunReport
+	if err := checkChange(c); err != nil {
+		return nil, err
+	}
+	if err := c.ReadStruct(&body); err != nil {
+		return nil, err
+	}
+	name := c.Param("name")
+	if !admit.ValidRunName(name) {
+		return nil, problem.BadRequest("The name of a run must be " + admit.RunNameRule)
+	}
+	for _, n := range []float64{
+		float64(body.Total), float64(body.Reused), float64(body.Failed), float64(body.Dropped),
+		body.Seconds * 1000, body.Preparing * 1000, body.Uploading * 1000,
+	} {
+		if n < 0 || n > maxReported {
+			return nil, problem.BadRequest("Counts and milliseconds must be from 0 to 10^12.")
+		}
+	}
+	if err := a.checkLevel(c); err != nil {
+		return nil, err
+	}
+	cmd := &fsm.RunReport{Name: name, AgeMs: int64(body.Seconds * 1000), Program: &fsm.RunProgram{
+		Total: int64(body.Total), Reused: int64(body.Reused), Failed: int64(body.Failed), Dropped: int64(body.Dropped),
+		PreparingMs: int64(body.Preparing * 1000), UploadingMs: int64(body.Uploading * 1000),
+	}}
+	if body.Start {
+		cmd.StartId = rand.Uint64() | 1
+	}
+	if _, err := a.Do(c.WriteContext(), &fsm.Command{Kind: &fsm.Command_RunReport{RunReport: cmd}}); err != nil {
+		return nil, problem.OfWrite(err)
+	}
+	return a.get(c)
+}
+
+// mark sets or removes the mark that makes a run revoke its new tasks.
+func (a *API) mark(c *rest.Call, r *fsm.RunState, isCancelled bool) error {
+	cmd := &fsm.RunCancel{Owner: r.Owner, Name: r.Name, Undo: !isCancelled}
+	if _, err := a.Do(c.WriteContext(), &fsm.Command{Kind: &fsm.Command_RunCancel{RunCancel: cmd}}); err != nil {
+		return problem.OfWrite(err)
+	}
+	return nil
+}
+
+// eachPage calls change for each page of the run's tasks that also match query. change reads c.Query.
+func eachPage(c *rest.Call, r *fsm.RunState, query url.Values, change func() (next string, err error)) error {
+	c.Query = query
+	query.Set("run", r.Name)
+	query.Set("owner", r.Owner)
+	for {
+		c.ExtendDeadline(time.Minute)
+		next, err := change()
+		if next == "" || err != nil {
+			return err
+		}
+		query.Set("cursor", next)
+	}
+}
+
+// cancel is POST /runs/:name/cancel. If it stops halfway, the same request cancels the rest.
+func (a *API) cancel(c *rest.Call) (any, error) {
+	if err := checkChange(c); err != nil {
+		return nil, err
+	}
+	r, err := a.find(c, rest.Default)
+	if err != nil {
+		return nil, err
+	}
+	if !c.Caller.Owns(r.Owner) && !c.Caller.May(auth.TasksWrite) {
+		return nil, problem.Forbidden("This is another user's run. To cancel it, you need the `" + auth.TasksWrite + "` scope.")
+	}
+	if err := a.mark(c, r, true); err != nil {
+		return nil, err
+	}
+	var answer wire.RunCancellation
+	err = eachPage(c, r, url.Values{}, func() (string, error) {
+		page, err := a.CancelPage(c)
+		if err != nil {
+			return "", err
+		}
+		answer.Cancelled += page.Cancelled
+		return page.NextCursor, nil
+	})
+	return answer, err
+}
+
+// maxListed limits the ids and the skipped tasks in the answer to a retry.
+const maxListed = 1000
+
+// retry is POST /runs/:name/retry. Repeating it is safe, unless retries have failed in between: those run again.
+func (a *API) retry(c *rest.Call) (any, error) {
+	if err := checkChange(c); err != nil {
+		return nil, err
+	}
+	r, err := a.find(c, rest.Linearizable)
+	if err != nil {
+		return nil, err
+	}
+	if c.Caller.Sub != r.Owner {
+		return nil, problem.Forbidden("Only its owner can retry a run, because retries belong to whoever asks for them.")
+	}
+	if r.Cancelled {
+		if err := a.mark(c, r, false); err != nil {
+			return nil, err
+		}
+	}
+	answer := wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}}
+	// Calls that run again submit their subtasks again.
+	isCall := func(t *fsm.Task) bool { return t.RunStart == r.Starts && (t.Calls > 0 || t.Parent == "") }
+	err = eachPage(c, r, url.Values{"status": {"FAILURE", "REVOKED"}, "retried": {"false"}}, func() (string, error) {
+		page, err := a.RetryPage(c, isCall)
+		if err != nil {
+			return "", err
+		}
+		answer.Retried += page.Retried
+		answer.IDs = append(answer.IDs, page.IDs[:min(len(page.IDs), maxListed-len(answer.IDs))]...)
+		answer.Skipped = append(answer.Skipped, page.Skipped[:min(len(page.Skipped), maxListed-len(answer.Skipped))]...)
+		return page.NextCursor, nil
+	})
+	answer.Warnings = c.Warnings
+	if v := view(r, c.Server.Now()); v.Status == wire.RunStopped || v.Calls.Cancelled > int(r.Calls.Cancelled) {
+		answer.Warnings = append(answer.Warnings, "the program has not sent all of its calls; start it again to run them")
+	}
+	return answer, err
+}

@@ -1,0 +1,306 @@
+package runs
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/base64"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/auth"
+	"pytasks/httpapi/internal/access"
+	"pytasks/httpapi/internal/admit"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/internal/runs/timeline"
+	"pytasks/httpapi/internal/tasks"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+)
+
+// silence is how long a run without unfinished tasks still counts as running if its program has more calls.
+const silence = 30 * time.Second
+
+// maySee reports whether the caller may read the runs of a user. Runs without an owner need tasks:read, as lists of
+// such tasks do: a run shows the ids of its tasks, and an id may be enough to read one.
+func maySee(c *rest.Call, owner string) bool {
+	return c.Caller.Sub == owner || c.Caller.May(auth.TasksRead)
+}
+
+// find returns the run that a request names, if the caller may see it.
+func (a *API) find(c *rest.Call, consistency rest.Consistency) (*fsm.RunState, error) {
+	name, owner := c.Param("name"), c.Caller.Sub
+	if c.Query.Has("owner") {
+		owner = c.Query.Get("owner")
+	}
+	if !maySee(c, owner) {
+		return nil, access.LacksScope(auth.TasksRead)
+	}
+	if err := a.checkLevel(c); err != nil {
+		return nil, err
+	}
+	r, err := a.Runs.Run(c.Context(), owner, name, consistency)
+	if problem.CodeOf(err) == wire.CodeNotFound {
+		return nil, problem.Newf(wire.CodeNotFound, "%s has no run %.200q. `pytasks runs` lists those that are kept.",
+			cmp.Or(owner, "The anonymous user"), name)
+	}
+	return r, err
+}
+
+// checkLevel returns an error unless the cluster has runs.
+func (a *API) checkLevel(c *rest.Call) error {
+	if a.Rules.CheckRunLevel() != nil {
+		c.CatchUp() // this node may have just started
+	}
+	if p := a.Rules.CheckRunLevel(); p != nil {
+		return p
+	}
+	return nil
+}
+
+// view converts a run.
+func view(r *fsm.RunState, now time.Time) wire.Run {
+	counts := func(e *fsm.Ended, open fsm.Unfinished) wire.RunCounts {
+		return wire.RunCounts{
+			Done: int(e.Done), Failed: int(e.Failed), Cancelled: int(e.Cancelled),
+			Running: open.Running, Waiting: open.Waiting,
+		}
+	}
+	sum := func(c *wire.RunCounts) int { return c.Done + c.Failed + c.Cancelled + c.Running + c.Waiting }
+	v := wire.Run{
+		Name: r.Name, Owner: r.Owner, Types: append([]string{}, r.Types...), Starts: int(r.Starts),
+		Calls: counts(r.Calls, r.OpenCalls), Subtasks: counts(r.Subtasks, r.OpenSubtasks),
+		StartedAt: time.UnixMilli(r.StartedMs).UTC(), Usage: tasks.ViewUsage(r.Used),
+	}
+	calls, program := &v.Calls, r.Program
+	calls.Reused = int(program.GetReused())
+	calls.Done += calls.Reused
+	calls.Failed += int(program.GetFailed())
+	unsent := max(0, int(program.GetTotal())-sum(calls))
+	dropped := min(unsent, int(program.GetDropped()))
+	if r.Cancelled {
+		dropped = unsent
+	}
+	calls.Cancelled += dropped
+	calls.Waiting += unsent - dropped
+
+	switch {
+	case r.OpenCalls != fsm.Unfinished{} || r.OpenSubtasks != fsm.Unfinished{}:
+		v.Status = wire.RunRunning
+	case r.Cancelled && (calls.Cancelled+v.Subtasks.Cancelled > 0 || sum(calls) == 0): // it may have ended before
+		v.Status = wire.RunCancelled
+	case calls.Waiting > 0 || sum(calls)+sum(&v.Subtasks) == 0:
+		if v.Status = wire.RunRunning; now.Sub(time.UnixMilli(r.EndedMs)) > silence {
+			v.Status, v.Pending = wire.RunStopped, "its program has ended before it sent all calls; start it again"
+		}
+	case calls.Failed > 0:
+		v.Status = wire.RunFailure
+	case calls.Cancelled > 0:
+		v.Status = wire.RunCancelled
+	default:
+		v.Status = wire.RunSuccess
+	}
+	endMs := r.EndedMs
+	if v.Status == wire.RunRunning {
+		endMs = max(endMs, now.UnixMilli())
+	} else {
+		v.Subtasks.Total = sum(&v.Subtasks)
+	}
+	v.Seconds = float64(max(0, endMs-r.StartedMs)) / 1000
+	if program.GetTotal() > 0 || v.Status != wire.RunRunning {
+		calls.Total = sum(calls)
+	}
+	if ended := calls.Done - calls.Reused + calls.Failed; v.Status == wire.RunRunning && calls.Total > 0 && ended > 0 {
+		working := max(0, v.Seconds-float64(program.GetPreparingMs())/1000)
+		v.Left = math.Round(working*float64(calls.Running+calls.Waiting)/float64(ended)*10) / 10
+	}
+	return v
+}
+
+// list is GET /runs.
+func (a *API) list(c *rest.Call) (any, error) {
+	status, limit := strings.ToUpper(c.Query.Get("status")), tasks.DefaultLimit
+	statuses := []string{wire.RunRunning, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped}
+	if status != "" && !slices.Contains(statuses, status) {
+		return nil, problem.BadRequest("status must be one of " + strings.Join(statuses, ", "))
+	}
+	if text := c.Query.Get("limit"); text != "" {
+		if limit, _ = strconv.Atoi(text); limit < 1 || limit > tasks.MaxLimit {
+			return nil, problem.Newf(wire.CodeBadRequest, "limit must be a whole number from 1 to %d", tasks.MaxLimit)
+		}
+	}
+	only := c.Query.Get("owner")
+	if only != "" && !maySee(c, only) {
+		return nil, access.LacksScope(auth.TasksRead)
+	}
+	found, err := a.all(c, func(owner, name string) bool { return name != "" && (only == "" || owner == only) })
+	if err != nil {
+		return nil, err
+	}
+	list := wire.RunList{Items: []wire.Run{}}
+	for _, r := range found {
+		if v := view(r, c.Server.Now()); status == "" || v.Status == status {
+			list.Items = append(list.Items, v)
+		}
+	}
+	rank := func(r *wire.Run) int { return map[bool]int{false: 1}[r.Status == wire.RunRunning] }
+	slices.SortFunc(list.Items, func(x, y wire.Run) int {
+		return cmp.Or(rank(&x)-rank(&y), y.StartedAt.Compare(x.StartedAt), cmp.Compare(x.Name, y.Name))
+	})
+	list.Items, list.More = list.Items[:min(limit, len(list.Items))], len(list.Items) > limit
+	return list, nil
+}
+
+// all returns the runs that match, and that the caller may see.
+func (a *API) all(c *rest.Call, match func(owner, name string) bool) ([]*fsm.RunState, error) {
+	if err := a.checkLevel(c); err != nil {
+		return nil, err
+	}
+	seesAll := c.Caller.May(auth.TasksRead)
+	return a.Runs.Runs(c.Context(), func(owner, name string) bool {
+		return (seesAll || c.Caller.Sub == owner) && match(owner, name)
+	}, c.Consistency)
+}
+
+// usage is GET /usage.
+func (a *API) usage(c *rest.Call) (any, error) {
+	found, err := a.all(c, func(_, name string) bool { return name == "" })
+	if err != nil {
+		return nil, err
+	}
+	list := wire.UsageList{Users: []wire.UserUsage{}}
+	for _, r := range found {
+		list.Users = append(list.Users, wire.UserUsage{
+			Owner: r.Owner, Since: time.UnixMilli(r.StartedMs).UTC(), Tasks: int(r.Used.Tasks), Usage: tasks.ViewUsage(r.Used),
+		})
+	}
+	slices.SortFunc(list.Users, func(x, y wire.UserUsage) int { return cmp.Compare(x.Owner, y.Owner) })
+	return list, nil
+}
+
+// get is GET /runs/:name.
+func (a *API) get(c *rest.Call) (any, error) {
+	r, err := a.find(c, c.Consistency)
+	if err != nil {
+		return nil, err
+	}
+	v := view(r, c.Server.Now())
+	isQuiet := c.Server.Now().Sub(time.UnixMilli(r.EndedMs)) > time.Second
+	if v.Status == wire.RunRunning && isQuiet {
+		v.Pending = a.whyWaiting(c, r)
+	}
+	return v, nil
+}
+
+// whyWaiting says why none of a run's tasks runs. It returns "" if some do, or if it cannot tell.
+func (a *API) whyWaiting(c *rest.Call, r *fsm.RunState) string {
+	f := filterOf(r)
+	f.Limit, f.Statuses = 1, []fsm.Status{fsm.Status_PENDING, fsm.Status_SCHEDULED, fsm.Status_RETRY}
+	switch running := r.OpenCalls.Running + r.OpenSubtasks.Running; {
+	case running+r.OpenCalls.Waiting+r.OpenSubtasks.Waiting == 0:
+		return "the cluster waits for the program to send calls"
+	case running > 0: // the leader explains it if the task's node is silent
+		f.Statuses = []fsm.Status{fsm.Status_STARTED}
+	}
+	page, err := a.Tasks.List(c.Context(), f, rest.Stale)
+	if err != nil || len(page.Tasks) == 0 {
+		return ""
+	}
+	t, err := a.Tasks.Task(c.Context(), page.Tasks[0].ID(), rest.Default)
+	switch {
+	case err != nil:
+		return ""
+	case t.Explanation != nil:
+		return t.Explanation.Reason
+	case t.Status == fsm.Status_RETRY:
+		return "its tasks have failed, and wait for their next attempts"
+	case t.Status == fsm.Status_SCHEDULED:
+		return "its tasks wait for their time, or for other tasks"
+	}
+	return ""
+}
+
+func filterOf(r *fsm.RunState) fsm.Filter {
+	return fsm.Filter{Run: r.Name, Owner: r.Owner, Owned: true}
+}
+
+// timeline is GET /runs/:name/timeline.
+func (a *API) timeline(c *rest.Call) (any, error) {
+	var window timeline.Window
+	for name, to := range map[string]*float64{"from": &window.From, "to": &window.To} {
+		var err error
+		if *to, err = strconv.ParseFloat(cmp.Or(c.Query.Get(name), "0"), 64); err != nil || !(*to >= 0 && *to < 1e12) {
+			return nil, problem.BadRequest(name + " must be a number of seconds, 0 or more")
+		}
+	}
+	width, err := strconv.Atoi(cmp.Or(c.Query.Get("width"), strconv.Itoa(defaultWidth)))
+	if window.Width = width; err != nil || width < 0 || width > maxWidth {
+		return nil, problem.Newf(wire.CodeBadRequest, "width must be a whole number from 0 to %d", maxWidth)
+	}
+	r, err := a.find(c, c.Consistency)
+	if err != nil {
+		return nil, err
+	}
+	b := timeline.New(r, view(r, c.Server.Now()).Seconds, a.Runs.Nodes())
+	next, err := a.Runs.Scan(c.Context(), filterOf(r), rest.Stale, func(t *fsm.Task) bool {
+		b.Add(t)
+		return true
+	})
+	if err != nil {
+		return nil, err
+	}
+	v := b.Build(window, a.Tasks.NodeName)
+	v.More = v.More || next != ""
+	return v, nil
+}
+
+// resumable is GET /runs/:name/resume.
+func (a *API) resumable(c *rest.Call) (any, error) {
+	r, err := a.find(c, rest.Linearizable) // a task that this node does not know yet would run twice
+	if err != nil {
+		return nil, err
+	}
+	f, page, keys := filterOf(r), wire.ResumableTasks{Items: []wire.ResumableTask{}}, 0
+	f.Cursor = c.Query.Get("cursor")
+	codes := map[[2]string][]byte{} // by type and release
+	page.NextCursor, err = a.Runs.Scan(c.Context(), f, rest.Stale, func(t *fsm.Task) bool {
+		if t.Resume == nil || t.Status == fsm.Status_REVOKED || t.FilesDeleted {
+			return true
+		}
+		item := wire.ResumableTask{
+			ID: strings.Clone(t.ID()), Type: strings.Clone(t.Type), Release: strings.Clone(t.Release),
+			Status: wire.Status(t.Status.String()), Keys: []string{},
+		}
+		code, ok := codes[[2]string{item.Type, item.Release}]
+		if !ok {
+			code = a.currentCode(item.Type, item.Release)
+			codes[[2]string{item.Type, item.Release}] = code
+		}
+		if code != nil && bytes.Equal(code, t.Resume.Code) {
+			for key := range slices.Chunk(t.Resume.Keys, admit.ResumeKeySize) {
+				item.Keys = append(item.Keys, base64.RawURLEncoding.EncodeToString(key))
+			}
+			page.Items, keys = append(page.Items, item), keys+len(item.Keys)+5
+		}
+		return keys < maxResumeKeys
+	})
+	return page, err
+}
+
+// currentCode returns the Resume.Code that a task would get now, or nil if its code is gone or replaced. A program
+// names the release of its script in its keys. For an installed pack, only the current release counts.
+func (a *API) currentCode(taskType, release string) []byte {
+	spec, current, _ := a.Catalog.Spec(taskType)
+	if taskpacks.IsScript(release) {
+		spec, _ = a.Catalog.SpecIn(taskType, release)
+		current = release
+	}
+	if spec == nil || release != current { // a task that follows the latest release may have left that of its Resume
+		return nil
+	}
+	return a.Rules.ResumeCode(spec, current)
+}
