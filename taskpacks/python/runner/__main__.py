@@ -1,6 +1,6 @@
 """Runs the tasks of one Python pack. A node compiles this file into the folder above, and starts it as
 
-    python -I -u -B runner.VERSION.pyc describe|serve|test FOLDER NAME SCRIPT [ARGUMENT...]
+    python -I -u -B runner.VERSION.pyc describe|serve|test|debug FOLDER NAME SCRIPT [ARGUMENT...]
 
 FOLDER is the pack's folder, and NAME is the pack's name. SCRIPT is the file of a script that a client
 has sent, or "" for other packs. An application has its options in the variable _PYTASKS_APPLICATION.
@@ -10,6 +10,7 @@ has sent, or "" for other packs. An application has its options in the variable 
 - "serve" imports the pack, then receives one request after the other, runs the task and sends the
   result.
 - "test" runs the pack's unit tests. Arguments are passed on to unittest.
+- "debug" is "serve" for `pytasks task debug`: see debug.py. The argument says how to get missing packages.
 
 The node and this program exchange frames: four bytes for the length, big endian, then JSON. Frames
 come in on file descriptor 3 and go out on 4, so they never mix with what the pack prints. When the node
@@ -71,7 +72,7 @@ def main(pack, worker):
     keep_truncate_working()
     worker.install()
     mode = sys.argv[1]
-    if mode == "serve":
+    if mode in ("serve", "debug"):
         return worker.serve()
     if mode == "describe":
         from _pytasks_runner.packs.describe import describe
@@ -88,8 +89,16 @@ def open_pack():
     return Script(*sys.argv[2:5]) if sys.argv[4] else Pack(*sys.argv[2:4])
 
 
+def new_worker(pack):
+    if sys.argv[1] == "debug":
+        from _pytasks_runner.debug import DebugWorker
+
+        return DebugWorker(pack, sys.argv[5])
+    return Worker(pack)
+
+
 pack = open_pack()
-worker = Worker(pack)
+worker = new_worker(pack)
 if __name__ == "__main__":
     try:
         status = main(pack, worker)

@@ -16,6 +16,7 @@ from pytasks._values.plain import SIMPLIFIERS, to_json
 from .base import logs
 from .base.channel import Channel, start_stack_thread
 from .base.errors import ArgumentError, PackError, describe_error
+from .base.timing import timing
 from .calls import protocol
 from .calls.process import ProcessState
 from .packs.pack import Task
@@ -167,6 +168,7 @@ class Worker(runtime.Runtime):
         self.importing = False
         _signal.signal(_signal.SIGINT, self.stop)  # again, because the pack may have changed it
         process.save()
+        timing.watch_imports()
         self.channel.write('{"ready":true}')
         while True:
             frame = self.next_request()
@@ -175,6 +177,7 @@ class Worker(runtime.Runtime):
                 hooks.worker_stopping()
                 self.close_loop()
                 return 0
+            timing.begin()
             try:
                 request = protocol.read_request(frame)
             except RecursionError:
@@ -186,8 +189,11 @@ class Worker(runtime.Runtime):
             answer = contextvars.copy_context().run(self.run_request, request, b'"$pytasks"' in frame)
             if self.forked:  # the task forked, and this is the child, which returned from the task as well
                 return 0
+            usage = timing.frame()
             why_spent = process.finish_call()
             with self.lock:
+                if usage:
+                    self.channel.write(usage)
                 if why_spent:
                     self.channel.write(to_json({"spent": why_spent}))
                 self.channel.write(answer)
@@ -251,6 +257,7 @@ class Worker(runtime.Runtime):
     def run_task(self, task, values, has_tags):
         try:
             try:
+                timing.start_computing()
                 result = protocol.start_task(task, values, has_tags, self.results)
                 if isinstance(result, types.GeneratorType):
                     protocol.send_items(result, self.send_item)
@@ -265,6 +272,7 @@ class Worker(runtime.Runtime):
         finally:
             self.running = False
             _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
+        timing.stop_computing()
         return protocol.result_frame(task, result, self.encode_result)
 
     def encode_result(self, result, continues=False):

@@ -35,8 +35,9 @@ if TYPE_CHECKING:
     from ._executor.joblib_backend import joblib_backend as joblib_backend
     from ._executor.pool import Pool as Pool
     from ._program.hooks import HookError as HookError, around_task as around_task, on_worker_start as on_worker_start
+    from ._runs.names import run as run
     from ._typed import task as task
-    from ._values.failures import ClusterError as ClusterError, TaskFailed as TaskFailed
+    from ._values.failures import ClusterError as ClusterError, RunCancelled as RunCancelled, TaskFailed as TaskFailed
     from ._values.files import File as File
     from ._version import __version__ as __version__
 else:
@@ -57,6 +58,8 @@ _LATER = {  # what __getattr__ loads, and from which module
     "joblib_backend": "_executor.joblib_backend",
     "ClusterError": "_values.failures",
     "TaskFailed": "_values.failures",
+    "RunCancelled": "_values.failures",
+    "run": "_runs.names",  # not in __all__, where it would hide subprocess.run
     "File": "_values.files",
     "around_task": "_program.hooks",
     "HookError": "_program.hooks",

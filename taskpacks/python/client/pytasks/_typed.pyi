@@ -75,6 +75,7 @@ class Remote(Generic[R]):
         on_abort: str = ...,
         traceparent: str = ...,
         lost_after: Time = ...,
+        run: str = ...,
         ordered: bool = ..., errors: Literal["raise", "return", "skip"] = ..., unpack: bool = ..., window: int = ..., progress: bool = ...,
         name: str = ..., after: Any = ..., when: Any = ..., on_failure: Literal["stop", "continue"] = ...
     ) -> T:

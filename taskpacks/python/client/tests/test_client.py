@@ -25,6 +25,7 @@ import unittest.mock
 from fake import SCHEMA, Node
 
 import pytasks
+from pytasks._display.screens import display
 from pytasks import TaskFailed, cluster, task
 from pytasks._base import runtime
 from pytasks._calls import cancel
@@ -430,12 +431,13 @@ class ClientTest(unittest.TestCase):
     def test_progress_bar(self):
         """The bar leaves its line before the program prints a result."""
         screen = io.StringIO()
-        with unittest.mock.patch("sys.stderr", screen), unittest.mock.patch("pytasks._api.map.INTERVAL", 0):
+        with unittest.mock.patch("sys.stderr", screen):
             for result in add.map([1, 2, 3], ordered=False, progress=True):
+                display.update()
                 screen.write("got\n")
         lines = [line.rstrip().rpartition("\r")[2] for line in screen.getvalue().split("\n")]
         self.assertEqual(lines[:3], ["got"] * 3)
-        self.assertRegex(lines[3], r"^add \[#{30}\] 3/3 in ")
+        self.assertRegex(lines[3], r"^add-\w{8} \[#{20}\] 3/3 in ")
 
     def test_progress_of_a_task(self):
         class Screen(io.StringIO):
@@ -446,7 +448,7 @@ class ClientTest(unittest.TestCase):
                 return super().write(text)
 
         for ordered in True, False:
-            with unittest.mock.patch("sys.stderr", Screen()), unittest.mock.patch("pytasks._api.map.ASK_EVERY", 0):
+            with unittest.mock.patch("sys.stderr", Screen()), unittest.mock.patch("pytasks._runs.run.TICK", 0.01):
                 self.assertEqual(len(list(wait.map([1], ordered=ordered, progress=True, errors="return"))), 1)
 
     def test_interrupted_map(self):

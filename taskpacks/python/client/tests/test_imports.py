@@ -9,12 +9,13 @@ PACKAGES = {"pytasks": CLIENT / "pytasks", "_pytasks_runner": CLIENT.parent / "r
 # A module imports only from its own layer and from those before it. docs/architecture.md says what each is for.
 LAYERS = {
     "pytasks": [
-        "_version stored", "_binary", "_base", "_source", "_values _failures", "_transport", "_environment", "_program",
-        "_checks", "_calls", "_api _typed _tasks", "_adapter _executor celery django", "testing _runner",
-        "__init__ __main__",
+        "_version stored", "_binary", "_base", "_display", "_source", "_values _failures", "_transport", "_environment",
+        "_program", "_checks", "_calls", "_runs", "_api _typed _tasks", "_adapter _executor celery django",
+        "testing _runner", "__init__ __main__",
     ],
     "_pytasks_runner": [
-        "__init__", "base", "checks", "values", "adapters", "packs", "calls", "shared", "worker", "__main__ seeded",
+        "__init__", "base", "checks", "values", "adapters", "packs", "calls", "shared", "worker", "debug",
+        "__main__ seeded",
     ],
 }
 MAX_FILES = 30  # of a folder; more hide a second subject

@@ -316,11 +316,11 @@ class WorkflowTest(unittest.TestCase):
         screen = io.StringIO()
         with workflow("w") as w:
             add.submit(add.map(range(5))[0])
-        with unittest.mock.patch("pytasks._api.workflow.Bar", lambda name, total: Bar(name, total, True)), contextlib.redirect_stderr(screen):
-            from pytasks._api.map import Bar
+        with unittest.mock.patch("pytasks._api.workflow.Meter", lambda name: Meter(name, True)), contextlib.redirect_stderr(screen):
+            from pytasks._display.meter import Meter
 
             w.wait()
-        self.assertRegex(screen.getvalue(), r"w \[#{30}\] 6/6 in ")
+        self.assertRegex(screen.getvalue(), r"w \[#{20}\] 6/6 in ")
 
     def test_async(self):
         async def main():

@@ -10,9 +10,10 @@ import logging
 import os
 import pickle
 import sys
+import threading
 import time
 import types
-from binascii import crc32
+from binascii import b2a_base64, crc32
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
 from pytasks import Permanent, TaskStopped, stored
@@ -28,6 +29,7 @@ from pytasks._values.plain import encode
 
 from ..base.errors import describe_error
 from ..base.on_import import after_import
+from ..base.timing import timing
 from ..checks.sockets import Sockets
 from ..values.results import ResultFiles
 
@@ -116,6 +118,38 @@ def as_data(value: Any, depth: int = 4) -> Any:
 
 
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
+MAX_LIVE = 1 << 20  # so many of them are also sent while the task runs
+BURST, PAUSE = 1000, 0.2  # after so many writes, they are sent only once in so many seconds
+
+
+class Live:
+    """Yields the output of a task for a caller that shows it at once. What it cannot send now goes with the next."""
+
+    def __init__(self, worker: Any) -> None:
+        self.worker, self.attempt, self.lock = worker, worker.call.attempt, threading.Lock()
+        self.index = self.offset = 0  # of the first byte that it has not sent
+        self.times, self.sent_at = 0, 0.0
+
+    def send(self, output: List[Tuple[int, bytearray]]) -> None:
+        worker = self.worker
+        if self.times >= BURST and time.monotonic() - self.sent_at < PAUSE:
+            return
+        # A signal handler may print while its thread is sending.
+        if worker.forked or worker.writing or worker.is_leftover() or not self.lock.acquire(blocking=False):
+            return
+        try:
+            self.times, self.sent_at = self.times + 1, time.monotonic()
+            while True:
+                is_last, (fd, data) = self.index == len(output) - 1, output[self.index]
+                part = data[self.offset:]
+                if part:
+                    worker.send('{"item":[%d,%d,"%s"]}' % (self.attempt, fd, b2a_base64(part, newline=False).decode()))
+                if is_last:
+                    self.offset += len(part)
+                    return
+                self.index, self.offset = self.index + 1, 0
+        finally:
+            self.lock.release()
 
 
 class Observer:
@@ -125,12 +159,13 @@ class Observer:
         self.is_on = False
         self.output: List[Tuple[int, bytearray]] = []
         self.size = 0
+        self.live: Optional[Live] = None
         for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
             raw: Any = stream.buffer  # handlers of logging keep the stream, so replacing sys.stderr would miss them
             raw.write = functools.partial(self.write, fd, raw.write)
 
-    def start(self) -> None:
-        self.is_on, self.output, self.size = True, [], 0
+    def start(self, live: Optional[Live]) -> None:
+        self.is_on, self.output, self.size, self.live = True, [], 0, live
 
     def stop(self) -> List[Tuple[int, bytes]]:
         """Returns the output with its file descriptors."""
@@ -149,10 +184,13 @@ class Observer:
         count = write(data)
         if self.is_on and count:
             if self.size < MAX_OUTPUT:
+                written = bytes(data)[:min(count, MAX_OUTPUT - self.size)]
                 if not self.output or self.output[-1][0] != fd:
                     self.output.append((fd, bytearray()))
-                self.output[-1][1].extend(bytes(data)[:min(count, MAX_OUTPUT - self.size)])
+                self.output[-1][1].extend(written)
             self.size += count
+            if self.live is not None and self.size < MAX_LIVE and written.endswith(b"\n"):
+                self.live.send(self.output)
         return count
 
     def add_record(self, data: bytes) -> None:
@@ -160,6 +198,8 @@ class Observer:
             if self.size < MAX_OUTPUT:
                 self.output.append((RECORD, bytearray(data)))
             self.size += len(data)
+            if self.live is not None and self.size < MAX_LIVE:
+                self.live.send(self.output)
 
 
 class Generators:
@@ -196,6 +236,7 @@ NAME = "PytasksWorker-%d"
 ENOUGH_BYTES = 8 << 20
 MAX_BYTES = 32 << 20  # the same within a chunk whose size the program has chosen
 MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
+BATCHES = ("pytasks._executor.pool", "pytasks._executor.joblib_worker")  # modules whose functions make several calls
 
 
 class CallsFailed(Exception):
@@ -230,10 +271,11 @@ class CallTask:
         return True
 
     def run(self, kwargs: Dict[str, Any]) -> Dict[str, Any]:
+        timing.since = 0.0  # only the calls themselves are computing
         if not hasattr(self.worker, "calls"):
             self.worker.calls = Process(self.worker)
         self.worker.calls.take_number(kwargs["data"].get("worker"))
-        return Batch(self.worker.calls, unseal(kwargs["data"]), kwargs["data"]["format"]).run()
+        return Batch(self.worker.calls, unseal(kwargs["data"]), kwargs["data"]["format"]).run("live" in kwargs["data"])
 
 
 def add_spec(pack: Any) -> None:
@@ -290,7 +332,9 @@ class Process:
             initializer = unpack(setup.initializer, notes) if setup.initializer is not None else None
             self.before = {id(scope): dict(scope) for scope in self.scopes()}
             if initializer is not None:
+                began, imports = time.monotonic(), timing.imports
                 initialize(*initializer)
+                timing.imports = imports + time.monotonic() - began  # it is a part of the worker's start
                 self.own = self.assigned()
             self.is_initialized = True
 
@@ -353,22 +397,34 @@ class Batch:
         self.parcel: Any = None  # of the latest Part
         self.chunk: List[Any] = []  # the values in that parcel
         self.size = 0  # of the values, in bytes
+        self.printed: List[int] = []  # the size of the output after each call; empty if there is none
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
 
-    def run(self) -> Dict[str, Any]:
+    def run(self, is_live: bool = False) -> Dict[str, Any]:
         observer = self.process.observer
-        observer.start()
+        observer.start(Live(self.worker) if is_live else None)
         try:
             seconds = self.run_calls()
         finally:
             output = observer.stop()
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
+        self.notes.update(attempt=is_live and self.worker.call.attempt, printed=self.printed)
+        if self.error is not None or len(self.values) < len(self.request.calls):
+            self.count_calls()
         answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})
         if self.error is not None:
             raise CallsFailed(with_answer(self.worker, self.error, answer, self.format))
         more = " (the first of %d results)" % len(self.values) if len(self.values) > 1 else ""
         return {"value": self.preview + more, "data": seal(answer, self.format, File, place)}
+
+    def count_calls(self) -> None:
+        """Tells the node how many calls of the program have succeeded and failed, if the task's outcome does not."""
+        failures = [value for value in self.values if type(value) is Failure]
+        if len(self.request.calls) > 1:
+            timing.counts = len(self.values) - len(failures), len(failures)
+        elif failures and "position" in failures[0].described:
+            timing.counts = failures[0].described["position"], 1
 
     def run_calls(self) -> float:
         """Returns how long the calls have taken, without what only the first call of a process needs."""
@@ -387,6 +443,8 @@ class Batch:
         began = time.monotonic()
         end = began + (request.seconds or float("inf"))
         step, checks = request.chunksize or 1, request.checks
+        observer = self.process.observer
+        timing.start_computing()
         for arguments in request.calls:
             is_between = bool(values) and len(values) % step == 0
             if is_between and time.monotonic() > end or self.is_full(len(values)):
@@ -396,6 +454,9 @@ class Batch:
                 checks = False
                 self.note_change(", or set chunksize")
             values.append(self.run_call(arguments, renews=is_new_chunk or is_between and request.fresh))
+            if observer.size:  # a run that is resumed may need only some of these calls
+                self.printed += [0] * (len(values) - 1 - len(self.printed)) + [observer.size]
+        timing.stop_computing()
         seconds = time.monotonic() - began
         if generators is not None:
             self.notes["streams"] = generators.used(self.worker.pack)
@@ -411,7 +472,12 @@ class Batch:
         return self.size > (ENOUGH_BYTES if may_end else MAX_BYTES)
 
     def unpack(self, parcel: Parcel) -> List[Any]:
-        return unpack(parcel, self.notes, self.process.texts)
+        was_computing = timing.stop_computing()
+        try:
+            return unpack(parcel, self.notes, self.process.texts)
+        finally:
+            if was_computing:
+                timing.start_computing()
 
     def note_change(self, advice: str) -> None:
         if self.has_changed():
@@ -453,13 +519,20 @@ class Batch:
             else:
                 result = self.function(*arguments)
         except BaseException as err:
-            return self.failure(err)
+            return self.failure(err, arguments=arguments)
         try:
             if not self.values:
-                self.preview = display.shorten(display.preview(result), display.MAX_PREVIEW)
-            return result if is_atom(result) else self.pack(result)
+                shown = result.values[0] if stored.name_of(type(result)) == "Outcome" and result.values else result
+                self.preview = display.shorten(display.preview(shown), display.MAX_PREVIEW)
+            if is_atom(result):
+                return result
+            timing.stop_computing()
+            return self.pack(result)
         except BaseException as err:
-            return self.failure(err)._replace(result=display.preview(result))
+            return self.failure(err, arguments=arguments)._replace(result=display.preview(result))
+        finally:
+            if not timing.since:
+                timing.start_computing()
 
     def pack(self, value: Any) -> Parcel:
         pickled = pickling.dump([value], like_joblib=stored.name_of(type(value)) == "Outcome", format=self.format)
@@ -473,13 +546,21 @@ class Batch:
                 self.size += MAX_BYTES  # ends the task, because the next call may write to the same file
         return parcel
 
-    def failure(self, err: BaseException, is_fatal: bool = False) -> Failure:
+    def failure(self, err: BaseException, is_fatal: bool = False, arguments: Any = None) -> Failure:
+        """arguments are those of the call, if it has started."""
         if isinstance(err, TaskStopped) or self.worker.forked:
             raise err
         pickling.explain_read_only(err)
         described = describe_error(self.worker.pack, err, "the call")
+        is_batch = getattr(self.function, "__module__", "") in BATCHES and bool(display.failed)
+        position, preview = display.failed.pop() if is_batch else (len(self.values), "")
         if self.error is None:
             self.error = dict(described, permanent=is_fatal or isinstance(err, (Permanent, Incompatible)))
+            if arguments is not None:
+                preview = preview or display.preview_call(self.function, arguments, self.request.keywords)
+                self.error["exception"] = dict(described.get("exception") or {}, call=preview, position=position)
+        if is_batch:
+            described = dict(described, position=position)
         parcels = []
         for version in lambda: err, lambda: without_unpicklable(err):
             try:

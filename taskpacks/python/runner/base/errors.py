@@ -12,6 +12,7 @@ from . import modules
 
 FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep  # has this package and pytasks
 MAX_TEXT = 8 << 10  # for messages and tracebacks, in characters: every node stores them with the task
+observers: list = []  # functions that get each exception and its description, while its frames still exist
 
 
 class PackError(Exception):
@@ -82,6 +83,8 @@ def describe_error(pack, err, whose):
         described["retry"] = True
         if err.after is not None:
             described["retry_after"] = max(1, round(err.after * 1000))  # in ms; 0 would mean that it is not set
+    for observe in observers:
+        observe(err, described)
     return described
 
 

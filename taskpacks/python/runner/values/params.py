@@ -5,6 +5,7 @@ from pytasks._values.converted import SCALARS
 from pytasks._values.plain import message_of
 
 from ..base.errors import ArgumentError
+from ..base.timing import timing
 from .kinds import describe_param, fits, or_none, read_simple, with_annotation_text
 
 KEYWORDS = "**"  # stands for the name of **kwargs. Callers put it before a keyword that would mean something else
@@ -126,6 +127,7 @@ class Converters:
         objects.clear()
         if not task.is_celery:
             results.watch(arguments)
+        timing.start_computing()  # converting the arguments was transfer
         if not self.positional:
             return task.run(converted)
         if not task.wrapper_is_known:

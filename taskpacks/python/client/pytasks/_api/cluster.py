@@ -215,7 +215,7 @@ class Cluster(Tasks):
 def find_nodes(address: str, wait: Optional[float]) -> Nodes:
     """Returns the Nodes at some addresses, or else those of the current cluster. A worker never uses the clusters that
     the user of its node has remembered."""
-    if address or hasattr(runtime.runtime, "pack"):
+    if address or hasattr(runtime.runtime, "pack") and not hasattr(runtime.runtime, "is_debugging"):
         return Nodes(read_addresses(address or DEFAULT_ADDRESS), wait)
     from .._transport.remembered import choose
 

@@ -13,6 +13,8 @@ from .._calls.locate import locate, settings_for
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
 from .._calls.submission import SETTINGS, Submission
 from .._program.script import _scripts as scripts
+from .._runs import names
+from .._runs.calls import submit_in
 from .._transport.features import refusal
 from .._transport.nodes import Nodes
 from .._transport.tracing import current_traceparent
@@ -29,6 +31,7 @@ class RemoteTask:
     task = None  # the pytasks._api.task.Task, if its code is on this machine
     release = None  # where of_task has found that code
     settings = None  # the JSON of settings_for, if all calls get the same
+    run = None  # the Run of the map that has this copy
 
     def __init__(self, cluster, type, signature, options=None, parameters=None):
         self.cluster, self.type, self.signature = cluster, type, signature
@@ -90,7 +93,16 @@ class RemoteTask:
             elif err.code != "upgrade_needed":
                 raise
             return self.not_submitted(err.with_traceback(None))
+        if self.run or names.blocks or "run" in self._options:
+            return self.send(request, self.look_again, queue)
         return self.cluster._submit(request, self.look_again, queue)
+
+    def send(self, request, look_again, queue):
+        """Is Cluster._submit for a call that may belong to a run. Those of a map have its run in their options."""
+        run = self.run or names.chosen(queue.nodes, self._options.get("run"))
+        if run is not None and (self.run is None or run.earlier is not None):
+            return submit_in(run, self, request, look_again, queue)
+        return self.cluster._submit(request, look_again, queue)
 
     def not_submitted(self, err):
         """Returns a future with an error."""
@@ -161,7 +173,8 @@ class RemoteTask:
         try:
             return future.result()
         except KeyboardInterrupt:
-            future.cancel()
+            if future._run is None or not future._run.keeps_tasks():
+                future.cancel()
             raise
 
     def stream(self, /, *args, **kwargs):

@@ -8,6 +8,7 @@ from .._base.errors import not_celery
 from .._base.json_text import loads
 from .._calls.arguments import Parameters
 from .._calls.submission import write_object
+from .._runs import names
 from .._values.failures import ClusterError, InvalidCall
 from .function import RemoteTask
 
@@ -110,6 +111,8 @@ class InstalledTask(RemoteTask):
                 return refused._replace(args=self.request(self.description(known), args, kwargs).args)
             return self.look_again(refused, err) if known.parameters.reads_tags else refused
 
+        if self.run or names.blocks or "run" in self._options:
+            return self.send(request, look_again, queue)
         return self.cluster._submit(request, look_again, queue)
 
     def current_parameters(self):

@@ -1,14 +1,14 @@
-"""Many calls of one task, and their progress bar."""
+"""Many calls of one task."""
 
 import asyncio
 import collections
 import concurrent.futures
 import itertools
+import json
 import operator
 import os
 import queue
 import sys
-import threading
 import time
 import weakref
 
@@ -20,74 +20,10 @@ from .._calls.arguments import Shared, share, share_repeated
 from .._calls.cancel import cancel
 from .._calls.future import TaskFuture
 from .._calls.watcher import before_blocking
-from .._values.failures import ClusterError, InvalidCall
+from .._runs import calls as in_run, names
+from .._runs.run import Run, new_name
+from .._values.failures import ClusterError, InvalidCall, RunCancelled
 
-WIDTH = 30
-WIDEST = 79  # of the whole text: if it wrapped, "\r" would only return to the start of its last line
-INTERVAL = 0.1  # seconds between two updates
-
-
-class Bar:
-    """Shows on a terminal or in a notebook how many tasks are finished."""
-
-    def __init__(self, name, total, shown=None):
-        """total is None if it is unknown. By default, the bar is shown on terminals and in notebooks."""
-        self.name, self.total = name, total
-        self.out = sys.stdout if in_notebook() else sys.stderr
-        self.shown = (in_notebook() or self.out is not None and self.out.isatty()) if shown is None else shown
-        self.began, self.updated, self.length = time.monotonic(), 0.0, 0
-        self.asked, self.progress = self.began, None  # when it last asked for the Progress of a task, and the answer
-
-    def update(self, finished, last=False):
-        """finished has the count of finished tasks, and of the failed ones among them."""
-        now = time.monotonic()
-        if not self.shown or not last and now - self.updated < INTERVAL:
-            return
-        self.updated = now
-        text = self.text(finished.count, finished.failed, now - self.began, last)[:WIDEST]
-        padding = " " * (self.length - len(text))
-        self.length = 0 if last else len(text)
-        self.out.write("\r" + text + padding + ("\n" if last else ""))
-        self.out.flush()
-
-    def clear(self):
-        """Removes the bar from its line, because the program may print there."""
-        if self.length:
-            self.out.write("\r" + " " * self.length + "\r")
-            self.out.flush()
-            self.length = 0
-
-    def text(self, done, failed, seconds, last):
-        text = "%s %d" % (self.name, done)
-        if self.total:
-            full = WIDTH * min(done, self.total) // self.total
-            text = "%s [%s%s] %d/%d" % (self.name, "#" * full, "." * (WIDTH - full), done, self.total)
-        if failed:
-            text += ", %d failed" % failed
-        if last:
-            return text + " in %s" % duration(seconds)
-        if self.total and done:
-            text += ", %s left" % duration(seconds / done * (self.total - done))
-        if self.progress:
-            text += ", next: %d%% %s" % (100 * self.progress.fraction, " ".join(self.progress.text.split()))
-        return text
-
-
-def duration(seconds):
-    if seconds < 60:
-        return "%.1f s" % seconds
-    minutes, seconds = divmod(round(seconds), 60)
-    return "%d:%02d:%02d" % (minutes // 60, minutes % 60, seconds) if minutes >= 60 else "%d:%02d" % (minutes, seconds)
-
-
-def in_notebook():
-    """Reports whether this program runs in a notebook, where the output is no terminal but shows \\r like one."""
-    ipython = sys.modules.get("IPython")
-    shell = ipython and ipython.get_ipython()
-    return type(shell).__name__ == "ZMQInteractiveShell"
-
-
-ASK_EVERY = 2  # how often the bar asks for the progress of a task, in seconds
 REMEMBERED = 1_000_000  # calls that again can repeat
 MAX_UNREAD = 1_000_000  # calls that a map starts by itself if nobody reads it; a longer range stands for "endless"
 FIXED = (list, tuple, range, itertools.repeat)  # unlike a generator, these cannot change an object between two calls
@@ -106,7 +42,7 @@ class TaskMap:
     "return" yields the exception instead of a result, and "skip" yields nothing.
     unpack=True expects all arguments of a call in one item: a tuple, or a dict with their names.
     window is how many tasks may be started before their results are taken.
-    progress=False hides the progress bar. By default, it shows on terminals and in notebooks.
+    progress=False hides the progress, and what the tasks print. By default, both show on terminals and in notebooks.
     Other named arguments go to every call. So do these, if the function has a parameter with that name. Then
     set the option with task.options(window=10).map(xs).
     """
@@ -133,8 +69,7 @@ class TaskMap:
             raise TypeError("map needs one iterable" + ("" if unpack else ", or several"))
         if type(window) is not int or window < 1:
             raise ValueError("window=%r: use a whole number, 1 or more" % (window,))
-        self.task = object.__new__(type(task))  # copy.copy would import the program's copyreg.py, if it has one
-        vars(self.task).update(vars(task))
+        self.task = copy_of(task)
         self.task.cluster = task.cluster._chosen()  # after pytasks.local() has ended, its calls must not go elsewhere
         try:
             self.task.settings = self.task.current_settings()
@@ -159,17 +94,36 @@ class TaskMap:
         self._exhausted = self._slow = False  # about calls
         self._past = []  # for again: the id of each task that has succeeded, and the arguments of the other calls
         self._open = collections.OrderedDict()  # futures whose results were not taken yet, with their index
-        self._finished = Finished(self.settings["ordered"])
+        self._join_run()
+        self._finished = Finished(self.settings["ordered"], self._run)
         self._iterated = self._looped = self._closed = False
         self._settled = False  # whether the program needs no message about calls that do not run
         self._process, self._scope = os.getpid(), runtime.scope()
-        self._bar = Bar(self.task.type.rpartition(".")[2], total, self.settings["progress"])
         try:
             self._start_calls()
         except BaseException:  # KeyboardInterrupt, or an argument that JSON cannot represent
             self.close()
             raise
         maps[id(self)] = self
+
+    def _join_run(self):
+        """Chooses the run: the program's, or else one of its own."""
+        task = self.task = copy_of(self.task)  # again shares it with another map
+        nodes, self._key, reference = task.cluster._queue.nodes, object(), weakref.ref(self)
+        run = names.chosen(nodes, task._options.get("run"))
+        self._owns_run = run is None
+        self._run = task.run = run = run or Run(nodes, new_name(task.type.rpartition(".")[2]), self.settings["progress"])
+        if run.is_remote:
+            task._written = {**task._written, "run": json.dumps(run.name)}
+        run.plan(self._key, self._total)
+        if run.output is not None:
+            run.tasks[self._key] = lambda: in_run.oldest(list(getattr(reference(), "_open", ())))
+
+    def _leave_run(self):
+        self._run.end_plan(self._key, self._exhausted)
+        self._run.tasks.pop(self._key, None)
+        if self._owns_run:
+            self._run.end()
 
     def _start_calls(self):
         window = self.settings["window"]
@@ -180,7 +134,7 @@ class TaskMap:
         """Starts up to count calls. With results_first, it stops if the input is slow and a result is there.
 
         The input is read in the caller's thread, because it may be tied to that thread, like a cursor of sqlite3."""
-        found, waited = [], 0.0
+        found, waited, run, counted = [], 0.0, self._run, self._started
         try:
             for _ in range(count):
                 if self._exhausted or self._closed or results_first and self._slow and self._has_result():
@@ -200,9 +154,14 @@ class TaskMap:
                         self._past = None
                 if isinstance(call, str):
                     future = TaskFuture(self.task.cluster._queue, id=call)
+                    future._is_earlier = True
                     found.append(future)
                 else:
                     future = self._submit(*call)
+                if run.output is not None or self._slow or self._started % 256 == 1:  # each call would cost time
+                    run.add(self._started - counted, self._key)
+                    counted = self._started
+                    in_run.follow(run, future)
                 self._open[future] = self._started - 1
                 future._when_done(self._finished.add)
                 if self._closed:  # by another thread, which has not seen this future
@@ -210,6 +169,10 @@ class TaskMap:
                 elif results_first and self._slow and len(self._open) == 1:
                     concurrent.futures.wait([future], min(took / 4, SLOW_INPUT))  # it may be faster than the next item
         finally:
+            if counted < self._started:
+                run.add(self._started - counted, self._key)
+            if self._exhausted:
+                run.end_plan(self._key)
             if found:
                 found[0].queue.watcher.add(found)
 
@@ -240,19 +203,17 @@ class TaskMap:
                 self._settled = True  # the error says that calls are missing
                 raise
             if not self._open:
-                self._bar.update(self._finished, last=True)
-                self._bar.shown = False
+                self._finished.wait_for(self._started)
+                self._leave_run()
                 raise StopIteration
             try:
                 future = self._next_future()
             except BaseException as err:  # KeyboardInterrupt, or TaskStopped in a task
-                self._bar.update(self._finished, last=True)
                 left = sum(not future.done() for future in self._open)
                 self.close()
-                if isinstance(err, KeyboardInterrupt):
+                if isinstance(err, KeyboardInterrupt) and not self._run.is_left:
                     print("pytasks: cancels %d calls; again() repeats what is missing" % left, file=sys.stderr)
                 raise
-            self._bar.clear()
             if future not in self._open:
                 raise StopIteration  # another thread has called close
             index = self._open.pop(future)
@@ -263,12 +224,11 @@ class TaskMap:
                 return future.result()
             if isinstance(error, InvalidCall):
                 error.args = ("item %d of map, counted from 0: %s" % (index, error),)
-            if self.settings["errors"] == "return":
-                return error
-            if self.settings["errors"] == "raise":
-                self._bar.update(self._finished, last=True)
+            if self.settings["errors"] == "raise" or isinstance(error, RunCancelled):
                 self.close()
                 raise error
+            if self.settings["errors"] == "return":
+                return error
             if not future.is_queued() and not future.cancelled():
                 log.error("map skips a call of %s that was not submitted: %s", self.task.type, error)
 
@@ -277,37 +237,16 @@ class TaskMap:
         before_blocking()
         if self.settings["ordered"]:
             future = next(iter(self._open))
-            while self._bar.shown and not future.done():
-                concurrent.futures.wait([future], INTERVAL)
-                self._update_bar()
             if not future.done():
                 with runtime.waiting():
                     future._wait()
             return future
-        while self._bar.shown:
-            try:
-                self._update_bar()
-                return self._finished.futures.get(timeout=INTERVAL)
-            except queue.Empty:
-                pass
         with runtime.waiting():
             while True:
                 try:
                     return self._finished.futures.get(timeout=interruptible.STEP)
                 except queue.Empty:
                     pass
-
-    def _update_bar(self):
-        """Shows how many tasks are finished, and what the first of the others reports."""
-        if time.monotonic() - self._bar.asked > ASK_EVERY:
-            self._bar.asked, self._bar.progress = time.monotonic(), None
-            first = next((future for future in list(self._open) if not future.done()), None)
-            if first is not None and first.is_queued():
-                try:
-                    self._bar.progress = first.progress
-                except ClusterError:
-                    pass  # the result will say what is wrong
-        self._bar.update(self._finished)
 
     def again(self):
         """Repeats only the calls that failed or whose results you have not got yet. Returns a TaskMap with the
@@ -326,13 +265,22 @@ class TaskMap:
 
     def close(self):
         """Cancels the tasks whose results were not taken yet, and starts no others."""
+        self._close()
+
+    def _close(self, is_dropped=False):
         self._closed = True
         futures, self._open = list(self._open), collections.OrderedDict()
-        self._bar.shown = False
         for future in futures:
             future._acknowledge()
-        if any(not future.done() for future in futures):
-            cancel(futures)
+        unfinished = sum(not future.done() for future in futures)
+        if unfinished and not self._run.keeps_tasks():
+            self._finished.is_closed = True
+            self._run.ended(dropped=unfinished)
+            if is_dropped and self._run.earlier is not None:  # Ctrl-C in the body of a loop looks like break
+                self._run.abandoned += futures
+            else:
+                cancel(futures)
+        self._leave_run()
 
     def __del__(self):
         # A child process must not start or cancel the tasks of its parent.
@@ -340,7 +288,9 @@ class TaskMap:
             return
         self._settle(cancels=self._iterated)
         if self._iterated and self._open:
-            self.close()  # as when you leave the loop
+            self._close(is_dropped=True)  # as when you leave the loop
+        elif hasattr(self, "_run"):
+            self._leave_run()
 
     def _settle(self, failed=False, cancels=False):
         """Runs when the program drops the map or ends. It starts the rest of a map that nobody has read, or says which
@@ -404,19 +354,25 @@ class Finished:
     """The finished futures of a TaskMap. It has no reference to the TaskMap, so that Python deletes the TaskMap as
     soon as the program leaves the loop."""
 
-    def __init__(self, ordered):
-        self.count = self.failed = 0  # guarded by lock
-        self.lock = threading.Lock()
+    def __init__(self, ordered, run):
+        self.run, self.count = run, 0
+        self.is_closed = False  # the map has counted the rest as dropped
         self.futures = None if ordered else queue.SimpleQueue()  # those whose results were not taken yet
 
     def add(self, future):
         """Runs in the threads that get the results."""
-        failed = future._has_failed()
-        with self.lock:
+        with self.run.lock:
             self.count += 1
-            self.failed += failed
+            if not self.is_closed:
+                in_run.count(self.run, future)
         if self.futures is not None:
             self.futures.put(future)
+
+    def wait_for(self, count):
+        """Waits a moment for add: a future is done before its callbacks run."""
+        for _ in range(100):
+            if self.count < count and not self.is_closed:
+                time.sleep(0.001)
 
 
 maps: "weakref.WeakValueDictionary[int, TaskMap]" = weakref.WeakValueDictionary()  # that the program has kept
@@ -433,13 +389,19 @@ def settle_all(failed):
 submitter.before_flush.append(settle_all)
 
 
+def copy_of(task):
+    copy = object.__new__(type(task))  # copy.copy would import the program's copyreg.py, if it has one
+    vars(copy).update(vars(task))
+    return copy
+
+
 def size_of(items):
     """Returns how many items there are, or None if that is unknown."""
     try:
         if hasattr(items, "__len__"):
             return len(items)
         size = operator.length_hint(items, -1)  # the iterators of lists and ranges know it
-    except (OverflowError, TypeError):  # a huge range, or tqdm around a generator
+    except Exception:  # a huge range, tqdm around a generator, or a class without a real __len__
         return None
     return size if size >= 0 else None
 

@@ -10,7 +10,6 @@ import json
 import re
 import sys
 import time
-import types
 from typing import Dict, Optional
 from urllib.parse import quote
 
@@ -22,13 +21,14 @@ from .._calls.options import MAP_OPTIONS
 from .._calls.received import readable, without_tags
 from .._calls.submission import post, write_object
 from .._calls.submitter import use_installed
+from .._display.meter import Meter
+from .._display.screens import display
 from .._program.script import _scripts as scripts
 from .._transport.backoff import Backoff
 from .._transport.connection import is_temporary
 from .._values.failures import ClusterError, explain_type
 from .._values.plain import Tagged, dump
 from .function import block
-from .map import Bar
 from .steps import Placeholder, Step, condition, item, line_of_caller, refuse_texts
 
 POLL = 10  # how long one request waits for the end of a workflow, in seconds
@@ -270,10 +270,10 @@ class Workflow:
         """Waits until the workflow has ended, and returns its status. On terminals and in notebooks, a progress bar
         shows how far it is."""
         end = float("inf") if timeout is None else time.monotonic() + timeout
-        bar, backoff = Bar(self.name, None), Backoff()
-        with runtime.waiting():
+        meter, backoff = Meter(self.name), Backoff()
+        with runtime.waiting(), display.showing(meter):
             while True:
-                pause = max(0, min(end - time.monotonic(), BAR_INTERVAL if bar.shown else POLL))
+                pause = max(0, min(end - time.monotonic(), BAR_INTERVAL if meter.is_listed else POLL))
                 asked = time.monotonic()
                 try:
                     info = self._ask("?results=0&wait=%dms" % (pause * 1000), pause, patience=0)
@@ -281,19 +281,15 @@ class Workflow:
                     if not is_temporary(err):
                         raise
                     info = self._ask("?results=0")  # a proxy may cut off only the requests that wait
-                count = types.SimpleNamespace(count=0, failed=0)
-                bar.total = 0
+                total = finished = failed = 0
                 for step in info["steps"]:
                     status = step["status"]
                     parts = step.get("parts") or {
                         "total": 1, "finished": status in (*FINAL, SKIPPED), "failed": status == "FAILURE",
                     }
-                    bar.total += parts["total"]
-                    count.count += parts["finished"]
-                    count.failed += parts["failed"]
-                ended = info["status"] != "STARTED"
-                bar.update(count, last=ended)
-                if ended:
+                    total, finished, failed = total + parts["total"], finished + parts["finished"], failed + parts["failed"]
+                meter.total, meter.done, meter.failed = total, finished - failed, failed
+                if info["status"] != "STARTED":
                     return info["status"]
                 if time.monotonic() >= end:
                     raise concurrent.futures.TimeoutError("the workflow %s has not ended in time" % self.name)

@@ -24,6 +24,7 @@ KINDS = {
     "on_abort": "text",
     "traceparent": "text",
     "lost_after": "duration",
+    "run": "text",
 }
 PATHS = {  # the options that are sent as a part of another one
     "max_attempts": "retry.max_attempts",
@@ -40,6 +41,7 @@ RANGES = {  # the kind, the least value and the greatest; durations are in secon
     "gpu": ("int", 0, 1000),
     "limit.running": ("int", 1, 1000000),
     "lost_after": ("duration", 15, 86400),
+    "calls": ("int", 0, 1000000),
 }
 LENGTHS = {  # the most characters, items or labels
     "retry.on": 32,
@@ -48,10 +50,13 @@ LENGTHS = {  # the most characters, items or labels
     "where": 8,
     "limit.key": 128,
     "after": 100000,
+    "run": 128,
+    "resume_keys": 1000,
 }
 PATTERNS = {
     "id": "^[A-Za-z0-9._:-]{1,128}$",
     "after[]": "^[A-Za-z0-9._:-]{1,128}$",
+    "resume_keys[]": "^[A-Za-z0-9_-]{22}$",
 }
 FIELDS = {
     "retry": ("max_attempts", "on", "initial", "factor", "max", "jitter"),

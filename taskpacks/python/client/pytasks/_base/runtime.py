@@ -133,6 +133,7 @@ sources: dict = {}  # the contents of files with tasks, by path
 module_names: dict = {}  # this program's names for the scripts that it has sent, by those that workers have
 tasks: dict = {}  # the latest tasks of this program, by module and name
 runtime = Runtime()
+forks: list = [0]  # which fork of its parent this process and each ancestor is, and then how often it has forked
 call_ended: list = []  # functions that end_call calls
 
 
@@ -171,5 +172,11 @@ def current() -> Call:
     return runtime.current() or Call("", 1, "")
 
 
+def count_fork() -> None:
+    forks[-1] += 1
+
+
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(before=count_fork, after_in_child=lambda: forks.append(0))
 for _item in (Call, progress, current):
     _item.__module__ = "pytasks"

@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from .._base import interruptible, runtime
 from .._base.unread_calls import Loss, Reporter, log
-from .._values.failures import ClusterError, explain_type, failure_of
+from .._values.failures import ClusterError, RunCancelled, explain_type, failure_of
 from .._values.plain import Tagged
 from .received import Received, readable, without_tags
 from .watcher import before_blocking
@@ -48,6 +48,10 @@ class TaskFuture(concurrent.futures.Future):
     """
 
     _cancelling = threading.RLock()  # held while a future becomes cancelled
+    _printer = None  # shows what the task prints, see _runs/output.py
+    _run = None  # the Run that counts it, unless its map does
+    _is_earlier = False  # its task is from an earlier start of the run
+    _has_printed = False  # it has finished with a log
 
     def __init__(self, queue, request=None, id=None, look_again=None):
         """Takes the task's Submission if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
@@ -99,10 +103,14 @@ class TaskFuture(concurrent.futures.Future):
         because programs may have many futures."""
         task = self._task or task  # info returns it without its tags
         self._status = status_of(task)
+        if "printed" in task:
+            self._has_printed = True
         try:
             if self._status in ("SUCCESS", SKIPPED):
                 self.set_result(None if self._status == SKIPPED else part_of(task, "result"))
                 self._has_result = True
+            elif task.get("reason") == "run_cancelled":
+                self.set_exception(RunCancelled.of(task.get("run", "of this task")))
             elif self._status == "REVOKED":
                 self._set_cancelled()
             else:

@@ -8,6 +8,7 @@ from __future__ import annotations
 import datetime
 import inspect
 import math
+import unicodedata
 from typing import Any, Callable, Container, Mapping, Sequence
 
 from .._base.errors import REASONS, failure_names
@@ -37,6 +38,7 @@ FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
 }
 # A smaller number is a duration by mistake: as seconds since 1970, it would be before the year 2001.
 FIRST_ETA = 10**9
+MAX_RUN_NAME = 128  # characters
 
 
 class InvalidOption(InvalidCall, ValueError):
@@ -167,6 +169,17 @@ def read_handler(handler: Any) -> str:
     return str(handler.options().type)
 
 
+def read_run(name: Any) -> str:
+    if not isinstance(name, str):
+        raise ValueError('%.80r is not a name, such as "nightly"' % (name,))
+    is_refused = any(c in "/\ufffd" or unicodedata.category(c) in ("Cc", "Cs") for c in name)
+    if is_refused or name in ("", ".", "..") or len(name) > MAX_RUN_NAME:
+        raise ValueError("%.80r cannot be a name: use 1 to %d characters, without / and control characters" % (
+            name, MAX_RUN_NAME,
+        ))
+    return name
+
+
 def ids_of(after: Any) -> list[str]:
     """Converts the option after outside of a workflow. It waits until the cluster has the tasks of futures."""
     tasks = list(after) if isinstance(after, (list, tuple, set, frozenset)) else [after]
@@ -195,6 +208,7 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {  # for what differs from its kin
     "retry.initial": parse_duration,
     "retry.max": parse_duration,
     "retry.on": read_failures,
+    "run": read_run,
 }
 
 

@@ -17,6 +17,7 @@ import weakref
 from typing import Any
 
 from .._base import interruptible, runtime, unread_calls
+from .._display.meter import preparing
 from .._transport import shortcut
 from .._transport.connection import is_temporary
 from .._transport.nodes import VALUES, CallNodes
@@ -283,7 +284,8 @@ class Submitter:
             return None
         for script in lacking:
             try:
-                send_script(script, self.queue.nodes)
+                with preparing.during():
+                    send_script(script, self.queue.nodes)
             except ClusterError as refused:
                 refused.__suppress_context__ = True  # hides err, because a missing script is normal
                 for future in batch:

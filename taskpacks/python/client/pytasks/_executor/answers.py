@@ -55,6 +55,7 @@ class Reader:
         """needs_one_worker reports whether the program may rely on all calls running in the same process."""
         self.wrap, self.needs_one_worker, self.sends_packages = wrap, needs_one_worker, sends_packages
         self.workers = 0  # how many have started
+        self.has_one_initialized = False  # the pool has one worker, with an initializer
         self.differences = Differences()
         self.is_new = self.differences.is_new
         self.streams: Set[str] = set()  # the generators that workers have used, with their first states
@@ -123,6 +124,12 @@ class Reader:
                 "%s ran in another process than the calls before it, although there is one worker at a time, so it did"
                 " not see their changes to global variables: pass state as arguments, or set it in an initializer"
                 % name, RuntimeWarning
+            )
+        if "resumed" in notes and (self.has_one_initialized or self.needs_one_worker()) and self.is_new("worker"):
+            warnings.warn(
+                "%s ran in a new process after results of an earlier start were reused, so it did not see what those"
+                " calls had changed in their worker, such as a random generator: pass state as arguments, or give the"
+                " run a new name" % name, RuntimeWarning
             )
         for stream in notes.get("streams", ()):
             generator = stream.rpartition(" ")[0]

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import atexit
 import collections
+import functools
 import heapq
 import json
 import math
@@ -27,12 +28,15 @@ from .._calls import cancel, submitter
 from .._calls.future import FINAL, TaskFuture
 from .._calls.submission import Submission
 from .._calls.submitter import is_too_large
+from .._runs.calls import oldest
+from .._runs.run import Run
 from .._transport.features import UPGRADE, refusal
-from .._values.failures import ClusterError
+from .._values.failures import ClusterError, RunCancelled
 from .._values.files import VALUE_TYPE
-from . import answers, display
-from .envelope import Answer, Request, configured_loggers, seal, unseal
+from . import answers, display, resume
+from .envelope import Answer, Failure, Request, configured_loggers, seal, unseal
 from .jobs import LONGEST, Call, Calls, take_unsent, unsent
+from .live import Printer, is_output_seen
 from .store import Store, Upload
 
 FIRST_WINDOW = 2  # so many tasks are sent without asking for the size of the cluster
@@ -41,6 +45,7 @@ SHORT_TASKS_PER_SLOT = 16  # for tasks that take less time than their way throug
 SHORT = 0.005  # seconds
 STREAK = 32  # after so many short tasks in a row, the next ones are expected to be short
 MAX_UNSENT = 100
+MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
 
 
@@ -51,6 +56,14 @@ class Chunk:
         self.job, self.calls = job, calls
         self.worker = worker  # the number that its process has; no other running chunk has the same
         self.task: Any = None  # a TaskFuture
+        self.printer: Optional[Printer] = None
+        self.earlier = ""  # the id of the task that has these calls, if an earlier start of the run has sent them
+        self.positions: List[int] = []  # of the calls in that task
+
+
+def weight_of(calls: List[Call]) -> int:
+    """Returns how many calls of the program these are. Only those with a task of their own stand for several."""
+    return sum(call.weight for call in calls) if calls and calls[0].weight > 1 else len(calls)
 
 
 class Dispatcher:
@@ -66,6 +79,7 @@ class Dispatcher:
         self.reader, self.cleaner = reader, Cleaner()
         self.slots = self.window = max_workers or FIRST_WINDOW  # how many tasks can run, and be in the cluster
         self.streak = 0
+        self.has_reused = False  # it has taken results from an earlier start
         self.max_bytes = math.inf  # of the calls in a chunk; less after one was too large
         self.pins_numbers = False  # each number has processes of its own
         self.loggers: Dict[str, Any] = {}  # as they were when the thread started
@@ -76,14 +90,22 @@ class Dispatcher:
         self.free: List[int] = []  # a heap of the numbers that chunks have given back
         self.finished: Deque[Chunk] = collections.deque()
         self.thread: Optional[threading.Thread] = None
+        self.shown: Set[Run] = set()  # those that can ask for its tasks, until the thread ends
         self.broken: Optional[BaseException] = None
         self.scope: Optional[runtime.Scope] = None  # of the thread
 
     def add(self, job: Calls, calls: List[Call]) -> None:
+        run = job.run
+        if run.earlier is not None and calls:
+            run.earlier.cancel_outdated(self.queue, job.type_for(calls[0]), calls[0].code.release)
+            calls = resume.with_keys(run.earlier, job, calls)
         with self.changed:
             if self.thread is not None and self.scope is not runtime.scope():  # it has the token of another call
                 raise RuntimeError("another call of a task with concurrency uses this pool: create one in each call")
             self.scope = runtime.scope()
+            if run.output is not None and run not in self.shown:
+                self.shown.add(run)
+                run.tasks[self] = functools.partial(self.tasks_of, run)
             job.waiting.extend(calls)
             if not job.is_listed:
                 job.is_listed = True
@@ -100,6 +122,11 @@ class Dispatcher:
         if error is not None:  # it has happened while the caller prepared the calls
             self.drop(error, job)
 
+    def tasks_of(self, run: Run) -> List[Any]:
+        with self.changed:
+            chunks = sorted(self.running, key=lambda chunk: chunk.calls[0].number)
+            return oldest(chunk.task for chunk in chunks if chunk.job.run is run)
+
     def drop(self, error: BaseException, only: Optional[Calls] = None) -> None:
         """Fails the waiting calls of one job, or of all."""
         with self.changed:
@@ -109,18 +136,21 @@ class Dispatcher:
             self.changed.notify_all()
         for job, calls in dropped:
             if calls:
+                job.run.ended(dropped=weight_of(calls))
                 guard(job.fail, calls, error)
 
-    def abort(self, error: BaseException, waiting: Optional[BaseException] = None) -> None:
-        """Fails all calls, and cancels their tasks in the background. waiting is another error for unsent calls."""
+    def abort(self, error: BaseException, waiting: Optional[BaseException] = None, by_key: bool = False) -> None:
+        """Fails all calls, and cancels their tasks in the background. waiting is another error for unsent calls.
+        by_key means that Ctrl-C has ended the program."""
         with self.changed:
             self.broken = self.broken or error
             chunks, self.running = self.running, set()
-        tasks = [chunk.task for chunk in chunks if chunk.task is not None]
+        tasks = [chunk.task for chunk in chunks if not chunk.job.run.keeps_tasks(by_key) and chunk.task is not None]
         if tasks:
             cancel.cancel(tasks)
         self.drop(waiting or error)
         for chunk in chunks:
+            chunk.job.run.ended(dropped=weight_of(chunk.calls))
             guard(chunk.job.fail, chunk.calls, error)
 
     def join(self, timeout: Optional[float] = None) -> bool:
@@ -133,9 +163,9 @@ class Dispatcher:
             self.interrupt()
             raise
 
-    def interrupt(self) -> None:
+    def interrupt(self, by_key: bool = False) -> None:
         """Ctrl-C also reaches the workers of a local pool."""
-        self.abort(BrokenProcessPool("The program was interrupted."), CancelledError())
+        self.abort(BrokenProcessPool("The program was interrupted."), CancelledError(), by_key)
 
     def run(self) -> None:
         with runtime.waiting():  # inside a task, the calls may need its CPUs
@@ -161,15 +191,21 @@ class Dispatcher:
                 if not self.running and not self.jobs:
                     self.thread = None
                     active.discard(self)
+                    while self.shown:
+                        self.shown.pop().tasks.pop(self, None)
                     self.changed.notify_all()
                     return False
                 self.changed.wait(pause or None)
             if can_send:
                 job = self.jobs[0]
-                calls = job.take(self.slots, self.max_bytes)
+                earlier, calls, positions = resume.take_sent(job) if job.run.earlier else (None, [], [])
+                calls = calls or job.take(self.slots, self.max_bytes)
                 if not job.begin():
+                    job.run.ended(dropped=weight_of(calls))
                     return True
                 chunk = Chunk(job, calls, heapq.heappop(self.free) if self.free else len(self.running) + 1)
+                if earlier is not None:
+                    chunk.earlier, chunk.positions = earlier.id, positions
                 self.running.add(chunk)
             else:
                 chunk = self.finished.popleft()
@@ -190,15 +226,22 @@ class Dispatcher:
 
     def send(self, chunk: Chunk) -> None:
         try:
-            task = TaskFuture(self.queue, self.request_for(chunk))
-            self.queue.submitter.add(task)
+            if chunk.earlier:
+                task: Any = TaskFuture(self.queue, id=chunk.earlier)
+                self.queue.watcher.add([task])
+            else:
+                chunk.printer = Printer() if chunk.job.run.output is not None and is_output_seen() else None
+                task = TaskFuture(self.queue, self.request_for(chunk))
+                task._printer = chunk.printer
+                self.queue.submitter.add(task)
         except Exception as err:
             self.fail(chunk, err)
             return
         with self.changed:
             chunk.task, is_aborted = task, chunk not in self.running
         if is_aborted:
-            cancel.cancel([task])
+            if not chunk.job.run.is_left:
+                cancel.cancel([task])
             return
 
         def finish(_: Any) -> None:
@@ -221,13 +264,19 @@ class Dispatcher:
         self.pins_numbers = self.pins_numbers or first.code.reads_number
         workers = "%s-%d" % (self.workers, chunk.worker) if self.pins_numbers else self.workers
         preview = first.preview or display.preview_arguments(first.arguments if type(first.arguments) is tuple else ())
-        if len(calls) > 1:
-            preview += " (the first of %d calls)" % len(calls)
-        task = {
-            "type": "%s.call.%s" % (first.code.pack, display.type_name(job.name)),
-            "args": {"workers": workers, "call": preview, "data": data},
+        weight = weight_of(calls)
+        if weight > 1:
+            preview += " (the first of %d calls)" % weight
+        if chunk.printer is not None:
+            data["live"] = True
+        task: Dict[str, Any] = {
+            "type": job.type_for(first), "args": {"workers": workers, "call": preview, "data": data},
             **self.options, "release": first.code.release,
         }
+        if job.run.is_remote:
+            task.update(run=job.run.name, calls=min(weight, MAX_WEIGHT))
+        if job.run.earlier is not None:
+            task["resume_keys"] = resume.keys_of(job, calls)
         return Submission.of(task, json.JSONEncoder(separators=(",", ":"), default=Upload.reference).encode)
 
     def claim(self, chunk: Chunk, rest: Optional[List[Call]] = None) -> bool:
@@ -251,19 +300,30 @@ class Dispatcher:
         answer, error = self.outcome_of(task)
         with self.changed:
             chunk.task = None  # the task's callback refers to the chunk
+        if chunk.earlier and job.run.earlier and (answer or task._status or getattr(error, "status", 0) == 404):
+            answer = resume.usable_part(job.run.earlier, answer, chunk.calls, chunk.positions)
+        if chunk.printer is not None:
+            answer = chunk.printer.finish(answer)
         if answer is None:
             self.fail(chunk, error, task.is_queued())
             return
         count = len(answer.values)
-        if count < len(chunk.calls):  # the chunks were too large, so they grow again from here
-            job.cost.measured = 0
-        job.measure(count, answer.seconds)
+        if chunk.earlier:
+            self.has_reused = self.has_reused or count > 0
+        else:
+            if self.has_reused:
+                answer.notes["resumed"] = True
+            if count < len(chunk.calls):  # the chunks were too large, so they grow again from here
+                job.cost.measured = 0
+            job.measure(count, answer.seconds)
         self.streak = self.streak + 1 if answer.seconds < SHORT else 0
         if self.max_workers is None and not self.streak and self.window > FIRST_WINDOW:
             self.resize()
-        if self.claim(chunk, chunk.calls[count:]):
+        if self.claim(chunk, chunk.calls[count:]) and count:
+            has_failed = task.exception() is not None
+            count_outcomes(chunk, answer.values if has_failed else [], count)
             values, errors, fatal = self.reader.read(answer, job.name, task.id, task.url)
-            if not errors and not task.exception():
+            if not errors and not has_failed and job.run.earlier is None:
                 self.cleaner.add(self.store.nodes, task.id, task.result()["data"], chunk.calls)
             if fatal is not None and self.breaks:
                 self.abort(fatal)
@@ -305,6 +365,7 @@ class Dispatcher:
             is_refused = error.code not in ("", "no_such_path")  # by a node, and not by a proxy or a wrong address
             if is_refused and not self.store.nodes.takes_tags() and self.store.nodes.remedy == UPGRADE:
                 error = refusal("This cluster cannot run Executor, Pool or joblib yet.", self.store.nodes)
+        self.count_failed(chunk, error, was_queued)
         crash = answers.crash_in(error, chunk.job.name)
         if crash is not None and self.breaks:
             self.abort(crash)
@@ -313,6 +374,31 @@ class Dispatcher:
         guard(chunk.job.fail, chunk.calls, crash or error)
         if isinstance(error, ClusterError) and not was_queued and not is_too_large(error):
             self.drop(error, None if error.status in REFUSES_ALL else chunk.job)
+
+    def count_failed(self, chunk: Chunk, error: BaseException, was_queued: bool) -> None:
+        """Counts a chunk without an answer. If it was cancelled, this also stops what would be sent in vain."""
+        run, code = chunk.job.run, getattr(error, "code", "") if isinstance(error, ClusterError) else ""
+        if isinstance(error, RunCancelled):
+            with self.changed:
+                jobs = [job for job in self.jobs if job.run is run]
+            for job in jobs:
+                self.drop(error, job)
+        elif code == "revoked" and chunk.job.fails_as_one:
+            self.drop(error, chunk.job)
+        if code in ("revoked", "run_cancelled"):
+            run.ended(dropped=weight_of(chunk.calls))
+        else:
+            run.ended(failed=weight_of(chunk.calls), has_task=was_queued and not chunk.earlier)
+
+
+def count_outcomes(chunk: Chunk, values: List[Any], count: int) -> None:
+    """Counts the first calls of a chunk. values has their outcomes, unless all have succeeded."""
+    failures, weight = [value for value in values if type(value) is Failure], weight_of(chunk.calls[:count])
+    done, failed = weight - len(failures), len(failures)
+    if failures and weight > count:  # one of the calls that travel together has ended them all
+        position = failures[0].described.get("position")
+        done, failed = (0, weight) if position is None else (position, 1)
+    chunk.job.run.ended(done, failed, weight - done - failed, has_task=not chunk.earlier)
 
 
 def guard(function: Any, *args: Any) -> None:
@@ -433,7 +519,7 @@ def finish_all(is_interrupted: bool) -> None:
         while own_dispatchers():
             for dispatcher in own_dispatchers():
                 if is_interrupted or not dispatcher.wait_at_exit:
-                    dispatcher.interrupt()
+                    dispatcher.interrupt(is_interrupted)
                 dispatcher.join()
     except BaseException:
         for dispatcher in own_dispatchers():

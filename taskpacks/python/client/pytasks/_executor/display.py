@@ -23,6 +23,18 @@ def name_of(function: Any) -> str:
     return (name if isinstance(name, str) else type(function).__qualname__).rpartition("<locals>.")[2]
 
 
+def preview_call(function: Any, values: Sequence[Any], keywords: Sequence[str] = ()) -> str:
+    return "%s(%s)" % (shorten(name_of(function), MAX_NAME), preview_arguments(values, keywords))
+
+
+failed: list[tuple[int, str]] = []  # on a worker: see note_failed
+
+
+def note_failed(position: int, function: Any, values: Sequence[Any], keywords: Sequence[str] = ()) -> None:
+    """Tells the worker which call has failed in a function that makes several, and how many had succeeded."""
+    failed[:] = [(position, preview_call(function, values, keywords))]
+
+
 def type_name(name: str) -> str:
     """Returns what a name becomes in the type of a task."""
     return re.sub(r"[^\w.<>]", "_", name).encode()[-MAX_NAME:].decode(errors="ignore") or "_"

@@ -11,6 +11,7 @@ import time
 import weakref
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Tuple, TypeVar
 
+from .._api.map import size_of
 from .._base import interruptible
 from .._base.errors import TaskStopped
 from .session import Job, Session
@@ -30,7 +31,7 @@ class Executor(concurrent.futures.Executor):
 
     At most max_workers calls run at once; by default, as many as the cluster has room for. mp_context has no effect.
     options are those of tasks, such as cpu, memory, gpu, where, timeout and max_attempts. With environment="local", the
-    calls get the packages of this machine."""
+    calls get the packages of this machine. With run="name", a program that starts again gets the results that exist."""
 
     def __init__(
         self, max_workers: Optional[int] = None, mp_context: object = None,
@@ -69,13 +70,19 @@ class Executor(concurrent.futures.Executor):
             raise ValueError("buffersize must be None or > 0")
         end = None if timeout is None else time.monotonic() + timeout
         items, results = zip(*iterables), Results()
-        job = self._session.job(fn, results.deliver, chunksize, fresh=chunksize in (None, 1))
+        sizes = [size_of(iterable) for iterable in iterables if type(iterable) is not itertools.repeat]
+        total = None if None in sizes else min(filter(None, sizes), default=None)
+        job = self._session.job(fn, results.deliver, chunksize, fresh=chunksize in (None, 1), total=total)
         array = getattr(sys.modules.get("numpy"), "ndarray", None)
         stable = all(type(iterable) in STABLE or type(iterable) is array for iterable in iterables)
         if buffersize is None:
-            job.add(items, stable)
+            try:
+                job.add(items, stable)
+            finally:
+                job.end_plan()
             return results.read(job, end, lambda: None)
         size, executor = chunksize or 1, weakref.ref(self)
+        weakref.finalize(job, job.run.end_plan, job.plan, False).atexit = False  # nobody may read the results
         job.add(itertools.islice(items, buffersize * size), stable)
 
         def refill() -> None:

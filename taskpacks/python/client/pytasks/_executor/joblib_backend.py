@@ -18,10 +18,10 @@ from typing import Any, Callable, Dict, List, Optional, Set
 
 from .._calls.submitter import is_too_large
 from .._checks.process_state import is_generator
-from .display import name_of
+from .display import name_of, preview_arguments
 from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
 from .jobs import Future
-from .session import Session
+from .session import Batched, Session
 from .store import Presumed
 
 WATCHED_BATCHES = 4  # in so many batches, the worker checks whether a call only works by changing its inputs
@@ -57,7 +57,15 @@ def joblib_backend(n_jobs: Optional[int] = None, **options: Any) -> Any:
         check_n_jobs(n_jobs)
     elif not hasattr(backend, "retrieve_result"):  # before 1.3, joblib does not ask for default_n_jobs
         n_jobs = UNSET
-    return importlib.import_module("joblib").parallel_backend(backend, n_jobs=n_jobs)
+    block = importlib.import_module("joblib").parallel_backend(backend, n_jobs=n_jobs)
+    leave = type(block).unregister
+
+    def unregister() -> None:
+        leave(block)
+        backend.runs.end()
+
+    block.unregister = unregister
+    return block
 
 
 @functools.lru_cache(maxsize=None)
@@ -87,6 +95,17 @@ def divides_random_work(frame: Any) -> bool:
     return is_function and any(map(is_generator, [*variables.values(), *attributes.values()]))
 
 
+def fits_of_search() -> Optional[int]:
+    """Returns the number of calls if a search of scikit-learn has started the loop. joblib gets a generator."""
+    frame: Any = sys._getframe()
+    for _ in range(12):
+        frame = frame and frame.f_back
+        if frame and frame.f_code.co_name == "evaluate_candidates":
+            counts = [frame.f_locals.get(name) for name in ("n_candidates", "n_splits")]
+            return counts[0] * counts[1] if all(type(count) is int for count in counts) else None
+    return None
+
+
 class Backend:
     """The backend of a with block only hands a copy of itself to each Parallel, because several may be running."""
 
@@ -101,7 +120,7 @@ class Backend:
         base: Any = super()
         base.__init__(nesting_level=nesting_level)
         self._idle = Session(options=options)  # checks the options, and knows the size of the cluster
-        self.options = options
+        self.options, self.runs = options, self._idle.runs
         self._limit: Optional[int] = None
         self._loop: Optional[Loop] = None
 
@@ -125,7 +144,7 @@ class Backend:
             raise backends.FallbackToBackend(backends.SequentialBackend(nesting_level=self.nesting_level))
         if self.parallel is not parallel:
             copy = type(self)(self.nesting_level, **self.options)
-            copy.parallel = parallel
+            copy.parallel, copy.runs = parallel, self.runs
             raise backends.FallbackToBackend(copy)
         self._limit = None if n_jobs in (None, -1) else count
         return count
@@ -134,7 +153,7 @@ class Backend:
         key = repr(sorted(self.options.items()))
         session = Session(
             max_workers=self._limit, options=self.options, breaks=False, workers=workers.get(key),
-            inspect=refuse_shared_array, wrap=pickling_error, like_joblib=True,
+            inspect=refuse_shared_array, wrap=pickling_error, like_joblib=True, runs=self.runs,
         )
         session.dispatcher.wait_at_exit = False  # only a generator that nobody reads can have calls then
         workers[key] = session.workers
@@ -144,6 +163,8 @@ class Backend:
     def submit(self, func: Any, callback: Optional[Callable[[Batch], None]] = None) -> Batch:
         """Starts a joblib.parallel.BatchedCalls."""
         assert self._loop is not None
+        if self._loop.run is None:
+            self._loop.begin(getattr(self.parallel, "n_tasks", None) or fits_of_search())
         return self._loop.submit(func.items, callback)
 
     apply_async = submit
@@ -153,7 +174,8 @@ class Backend:
 
     def compute_batch_size(self) -> int:
         base: Any = super()
-        size = 1 if self._idle.never_chunks else int(base.compute_batch_size())
+        run = self._loop and self._loop.run  # a batch is found again only as a whole, and its size follows the clock
+        size = 1 if self._idle.never_chunks or run and run.earlier else int(base.compute_batch_size())
         return min(size, self._loop.max_calls) if self._loop else size
 
     def batch_completed(self, batch_size: int, duration: float) -> None:
@@ -210,6 +232,12 @@ class Loop:
         self.warnings: List[Caught] = []
         self.generators: Dict[int, Any] = {}  # among the arguments of the first calls, by id
         self.differences: Set[str] = set()  # sentences for the program
+        self.run: Any = None  # None until the first batch
+
+    def begin(self, total: Optional[int]) -> None:
+        self.session.check_open()
+        self.run = self.session.runs.get(self.session.store.nodes)
+        self.run.plan(self, total)
 
     def submit(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> Batch:
         batch = Batch(calls, callback)
@@ -231,7 +259,9 @@ class Loop:
         future: Any
         try:
             arguments = self.settings, shapes, self.batches <= WATCHED_BATCHES, *values
-            future = self.session.submit(run_batch, arguments, {}, batch.name, self.shared)
+            _, args, kwargs = calls[0]
+            part = Batched(self.run, self, len(calls), preview_arguments([*args, *kwargs.values()], list(kwargs)))
+            future = self.session.submit(run_batch, arguments, {}, batch.name, self.shared, part)
         except Exception as err:  # joblib calls this in our callback, where nobody would see it
             future = Future()
             future.set_exception(err)
@@ -270,6 +300,8 @@ class Loop:
 
     def abort(self) -> None:
         self.has_ended = True
+        if self.run is not None:
+            self.run.end_plan(self, is_complete=sys.exc_info()[1] is None)
         self.session.abort()
 
     def end(self) -> None:

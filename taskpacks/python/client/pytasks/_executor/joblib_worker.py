@@ -15,6 +15,7 @@ from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tu
 
 from .._base.module_names import module_for
 from . import pickling
+from .display import note_failed
 
 MAX_WARNINGS = 100  # of one batch
 NUMPY_DEFAULTS = (("divide", "warn"), ("over", "warn"), ("under", "ignore"), ("invalid", "warn"))
@@ -148,6 +149,7 @@ def run_batch(settings: Settings, shapes: Sequence[Shape], watch: bool, *values:
     results: List[Any] = []
     differences: List[str] = []
     at = 0
+    call: Sequence[Any] = ()
     caught: List[warnings.WarningMessage] = []
     try:
         with applied(settings) as caught, watch_draws(settings.is_seeded, differences):
@@ -159,6 +161,8 @@ def run_batch(settings: Settings, shapes: Sequence[Shape], watch: bool, *values:
                 if before is not None and results[0] is None and fingerprint(call) != before:
                     differences.append(LOST_CHANGES)
     except BaseException:
+        if call and len(results) < len(shapes):
+            note_failed(len(results), call[0], call[1:], shapes[len(results)][1])
         for warning in caught[:MAX_WARNINGS]:  # they may explain the error
             warnings.showwarning(warning.message, warning.category, warning.filename, warning.lineno)
         raise

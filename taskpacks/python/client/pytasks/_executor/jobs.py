@@ -9,6 +9,9 @@ import time
 from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Tuple
 
 from .._base.runtime import Scope, scope
+from .._runs.earlier import MAX_KEYS
+from .._runs.run import Run
+from .display import type_name
 from .envelope import MAX_FILES, Setup
 from .pickling import Parcel
 
@@ -49,6 +52,8 @@ class Call(NamedTuple):
     preview: str = ""  # not for a tuple
     size: int = 64  # bytes
     files: int = 0
+    weight: int = 1  # how many calls of the program it is, such as those in a batch of joblib
+    key: str = ""  # in a run that can be resumed
 
 
 class Cost:
@@ -74,11 +79,13 @@ class Calls:
     guesses_chunks = False  # its calls share objects, and a local pool may have had other chunks
     is_cut = False  # a chunk was too large to be sent in one piece
     joins_chunks = False  # short chunks may share a task, in which each gets its own copy of the function
+    fails_as_one = False  # the program gets no result if one call has none
 
-    def __init__(self, name: str, deliver: Deliver, chunksize: Optional[int]) -> None:
+    def __init__(self, name: str, run: Run, deliver: Deliver, chunksize: Optional[int]) -> None:
         """deliver(start, values, errors) gets the outcome of each call once. values[i] belongs to the call number
         start + i, unless errors has the key i."""
-        self.name, self.deliver, self.chunksize = name, deliver, chunksize
+        self.name, self.run, self.deliver, self.chunksize = name, run, deliver, chunksize
+        self.type_name, self.calls_per_key = type_name(name), chunksize or 1
         self.waiting: Deque[Call] = collections.deque()
         self.is_listed = False  # the session knows that calls are waiting
         self.is_cancelled = False
@@ -86,6 +93,9 @@ class Calls:
         self.cost = Cost()
         self.is_growing = False  # a thread is adding calls
         self.paused_at = 0.0
+
+    def type_for(self, call: Call) -> str:
+        return "%s.call.%s" % (call.code.pack, self.type_name)
 
     def begin(self) -> bool:
         """Is called before calls are sent. Returns False if nobody wants them any more."""
@@ -118,7 +128,8 @@ class Calls:
 
     def take(self, slots: int, limit: float) -> List[Call]:
         """Removes the calls for the next task, and returns them. Unless it is one, they have at most limit bytes."""
-        count, waiting = self.next_size(slots), self.waiting
+        count, waiting, earlier = self.next_size(slots), self.waiting, self.run.earlier
+        count = count if earlier is None else min(count, MAX_KEYS * self.calls_per_key)
         first, self.paused_at = waiting.popleft(), 0.0
         calls, size, files = [first], first.size, first.files
         while waiting and len(calls) < count:
@@ -133,6 +144,8 @@ class Calls:
                 self.is_cut = self.is_cut or call.number % (self.chunksize or 1) > 0
                 break
             if call.number != first.number + len(calls) or call.code is not first.code:
+                break
+            if earlier is not None and call.key != calls[-1].key and call.key in earlier.places:
                 break
             calls.append(waiting.popleft())
             size += call.size
@@ -171,7 +184,7 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
 class Single(Calls):
     """One call with a future."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, run: Run) -> None:
         future = self.future = Future()
         self.has_begun = False
 
@@ -181,7 +194,7 @@ class Single(Calls):
             else:
                 future.set_result(values[0])
 
-        super().__init__(name, deliver, 1)
+        super().__init__(name, run, deliver, 1)
 
     def begin(self) -> bool:
         if not self.has_begun:

@@ -18,9 +18,12 @@ from typing import (
     Any, Callable, Deque, Dict, Iterable, Iterator, List, Mapping, NoReturn, Optional, Set, Tuple, TypeVar,
 )
 
-from .display import name_of
+from .._api.map import size_of
+from .display import name_of, note_failed
 from .session import Job, Session, groups
 from .store import has_state, shared_by
+
+STABLE_CHUNKS = 256  # of a map in a named run, at most
 
 T = TypeVar("T")
 Arguments = Iterator[Tuple[Any, ...]]
@@ -233,9 +236,12 @@ class Pool:
         self._add(result)
         try:
             job = self._job_for(func, iterable, chunksize, result)
+            job.fails_as_one = True
             job.add(arguments(iterable), stable=type(iterable) in STABLE)
         except BaseException as err:
             error = err
+        if job is not None:
+            job.end_plan(error is None)
         result._set_length(job.count if job else 0, error)
         if error is not None and not isinstance(error, Exception):
             raise error
@@ -248,9 +254,11 @@ class Pool:
         # Other iterables may be readable only once.
         shared = shared_by(zip(iterable)) if chunksize is None and type(iterable) in (list, tuple) else []
         if chunksize is not None or not len(iterable) or not shared and not has_state(func):
-            return session.job(func, result._deliver, chunksize)
+            return session.job(func, result._deliver, chunksize, total=len(iterable))
         size = 1 if session.never_chunks else -(-len(iterable) // (4 * session.slots()))
-        job = session.job(func, result._deliver, size)
+        if not session.never_chunks and session.dispatcher.max_workers is None and session.can_resume():
+            size = 1 << (len(iterable) // STABLE_CHUNKS).bit_length()  # the next start may find other nodes
+        job = session.job(func, result._deliver, size, total=len(iterable))
         job.joins_chunks = not session.never_chunks
         if session.never_chunks or session.dispatcher.max_workers is None:
             job.guesses_chunks, job.shared = True, shared
@@ -262,10 +270,11 @@ class Pool:
         results = IMapIterator(self, ordered)
         arguments: Callable[[Any], Arguments] = zip
         if size > 1:  # as in multiprocessing, an exception takes the place of its chunk, and ends the iteration
-            job = self._session.job(run_chunk, results._deliver, 1, name_of(func))
+            job = self._session.job(run_chunk, results._deliver, 1, name_of(func), total=size_of(iterable))
+            job.holds_chunks = True
             arguments = functools.partial(chunks, func, size)
         else:
-            job = self._session.job(func, results._deliver, size or None, fresh=True)
+            job = self._session.job(func, results._deliver, size or None, fresh=True, total=size_of(iterable))
         feeder = Feeder(job, self._add(results), self._session.slots, lambda: self._state != RUN)
         start_thread("imap", feeder.run, iterable, arguments)
         return (value for chunk in results for value in chunk) if size > 1 else results
@@ -290,7 +299,14 @@ def chunks(func: Callable[[Any], Any], size: int, items: Iterator[Any]) -> Argum
 
 
 def run_chunk(func: Callable[[Any], Any], *items: Any) -> List[Any]:
-    return [func(item) for item in items]
+    results: List[Any] = []
+    try:
+        for item in items:
+            results.append(func(item))
+    except BaseException:
+        note_failed(len(results), func, [item])
+        raise
+    return results
 
 
 def start_thread(name: str, function: Callable[..., None], *args: Any) -> threading.Thread:
@@ -556,6 +572,7 @@ class Feeder:
                 pass
         except BaseException as err:
             error = err
+        self.job.end_plan(error is None and not self.results._is_terminated)
         self.results._set_length(self.job.count, error)
 
     def add(self, calls: Iterator[Tuple[Any, ...]], room: int, is_stable: bool) -> bool:

@@ -5,16 +5,19 @@ from __future__ import annotations
 import itertools
 import operator
 import os
+import threading
 import time
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Optional, Sequence, Tuple
+from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, NamedTuple, Optional, Sequence, Tuple
 
 from .._api.cluster import cluster
 from .._base import runtime
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, read
 from .._calls.submitter import is_too_large
 from .._environment import setting
+from .._runs import names
+from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
 from . import dispatch, display
 from .answers import Reader, Wrap
@@ -38,6 +41,37 @@ REFUSED = {  # the options of tasks that make no sense here
 }
 
 
+class Batched(NamedTuple):
+    """Calls of a map that travel as one."""
+
+    run: Run
+    plan: object  # the key of the map in the run
+    weight: int
+    preview: str  # of the first
+
+
+class RunChoice:
+    """Finds the run for the calls of a pool: the one that the program has chosen, or else one of its own."""
+
+    def __init__(self, name: Optional[str]) -> None:
+        """name is the option run."""
+        self.name, self.lock = name, threading.Lock()
+        self.own: Optional[Run] = None
+
+    def get(self, nodes: Any) -> Run:
+        run = names.chosen(nodes, self.name)
+        if run is not None and self.name is None:
+            return run  # its block ends it
+        with self.lock:
+            if run is not None or self.own is None or self.own.nodes is not nodes:
+                self.own = run or Run(nodes, new_name(names.program_name()))
+            return self.own
+
+    def end(self) -> None:
+        if self.own is not None:
+            self.own.end()
+
+
 class Session:
     """It is safe to use from several threads."""
 
@@ -46,10 +80,12 @@ class Session:
         initargs: Iterable[Any] = (), max_tasks_per_child: Optional[int] = None,
         options: Optional[Mapping[str, Any]] = None, breaks: bool = True, workers: Optional[str] = None,
         inspect: Optional[Inspect] = None, wrap: Wrap = lambda error, stage, preview: error, like_joblib: bool = False,
+        runs: Optional[RunChoice] = None,
     ) -> None:
         """With breaks, a crash or a failed initializer fails all calls, and not only those of its task. workers is
         the attribute of an earlier session whose processes this one continues to use. inspect gets the objects that
-        are pickled, other than built-in containers and atoms, and may raise an error. like_joblib is as in pickling."""
+        are pickled, other than built-in containers and atoms, and may raise an error. like_joblib is as in pickling.
+        runs is that of the sessions whose run this one shares."""
         if max_workers is not None and operator.index(max_workers) <= 0:
             raise ValueError("max_workers must be greater than 0")
         if initializer is not None and not callable(initializer):
@@ -64,6 +100,8 @@ class Session:
             if name in REFUSED and value is not None:
                 raise TypeError("the option %s cannot be used here: %s" % (name, REFUSED[name]))
         given = read(options, unusable=REFUSED, others=["environment"])
+        self.runs, self.owns_run = runs or RunChoice(given.get("run")), runs is None
+        given.pop("run", None)
         # These are about one call, so each needs a task of its own.
         self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
         self.workers = workers or os.urandom(16).hex()
@@ -75,6 +113,7 @@ class Session:
         )
         is_single = max_workers == 1 and max_tasks_per_child is None
         reader = Reader(wrap, self.tracker.has_state if is_single else lambda: False, self.tracker.sends_packages)
+        reader.has_one_initialized = is_single and initializer is not None
         self.dispatcher = dispatch.Dispatcher(
             self.store, reader, self.workers, max_workers and int(max_workers), {"timeout": NO_TIMEOUT, **given}, breaks
         )
@@ -100,6 +139,10 @@ class Session:
         self.connect()
         return self.dispatcher.max_workers or cluster_slots(self.store.nodes, self.dispatcher.options)
 
+    def can_resume(self) -> bool:
+        self.connect()
+        return self.runs.get(self.store.nodes).earlier is not None
+
     def check_open(self) -> None:
         if self.broken is not None and not self.closed:
             raise BrokenProcessPool("The pool is not usable anymore. %s" % self.broken) from self.broken
@@ -118,31 +161,35 @@ class Session:
 
     def submit(
         self, fn: Callable[..., Any], args: Sequence[Any], kwargs: Mapping[str, Any], name: Optional[str] = None,
-        unchanged: Optional[Unchanged] = None,
+        unchanged: Optional[Unchanged] = None, part_of: Optional[Batched] = None,
     ) -> Future:
-        """Starts one call. If it cannot be sent, the future has the error."""
+        """Starts one call. If it cannot be sent, the future has the error. part_of is for a batch of calls."""
         self.check_open()
-        job = Single(name or display.name_of(fn))
+        run, plan, weight, preview = part_of or (self.runs.get(self.store.nodes), None, 1, "")
+        job = Single(name or display.name_of(fn), run)
         job.keywords = tuple(kwargs)
+        run.add(weight, plan)
         try:
             values = [*args, *kwargs.values()]
             pickled = self.dump([fn, *values], unchanged)
             code = self.code_for(pickled.named)
-            call = self.call(0, code, pickled, display.preview_arguments(values, job.keywords))
+            call = self.call(0, code, pickled, preview or display.preview_arguments(values, job.keywords))
         except Exception as err:
+            run.ended(failed=weight, has_task=False)
             job.fail([], err)
         else:
-            self.dispatcher.add(job, [call])
+            self.dispatcher.add(job, [call if weight == 1 else call._replace(weight=weight)])
         return job.future
 
     def job(
         self, fn: Callable[..., Any], deliver: Deliver, chunksize: Optional[int] = None, name: Optional[str] = None,
-        fresh: bool = False,
+        fresh: bool = False, total: Optional[int] = None,
     ) -> Job:
         """Returns a Job for many calls of a function. Without a chunksize, it follows how long the calls take. With
-        fresh, no call sees what another one has changed in fn, as if each had a task of its own."""
+        fresh, no call sees what another one has changed in fn, as if each had a task of its own. total is the number
+        of calls, if it is known. Call end_plan when all are added."""
         self.check_open()
-        return Job(self, fn, deliver, chunksize or (1 if self.never_chunks else None), name, fresh)
+        return Job(self, fn, deliver, chunksize or (1 if self.never_chunks else None), name, fresh, total)
 
     def dump(self, values: Sequence[Any], unchanged: Optional[Unchanged] = None) -> Pickled:
         try:
@@ -171,13 +218,18 @@ class Session:
 
     def join(self, timeout: Optional[float] = None) -> bool:
         """Waits until all calls are done. Returns False if the time is up. Ctrl-C aborts them."""
-        return self.process != os.getpid() or self.dispatcher.join(timeout)
+        is_done = self.process != os.getpid() or self.dispatcher.join(timeout)
+        if is_done and self.owns_run:
+            self.runs.end()
+        return is_done
 
     def abort(self, error: Optional[BaseException] = None) -> None:
         """Ends the session without waiting. Running calls are stopped and get the error; the others are cancelled."""
         self.close()
         if self.process == os.getpid():
             self.dispatcher.abort(error or BrokenProcessPool("The workers were terminated."), CancelledError())
+            if self.owns_run:
+                self.runs.end()
 
 
 class Job(Calls):
@@ -185,9 +237,12 @@ class Job(Calls):
 
     def __init__(
         self, session: Session, fn: Callable[..., Any], deliver: Deliver, chunksize: Optional[int], name: Optional[str],
-        fresh: bool,
+        fresh: bool, total: Optional[int],
     ) -> None:
-        super().__init__(name or display.name_of(fn), deliver, chunksize)
+        super().__init__(name or display.name_of(fn), session.runs.get(session.store.nodes), deliver, chunksize)
+        self.plan = object()
+        self.run.plan(self.plan, total)
+        self.holds_chunks = False  # each call is one of run_chunk
         self.session, self.cost = session, session.costs.setdefault(self.name, self.cost)
         self.cost.jobs += 1
         self.code: Any = None
@@ -218,17 +273,27 @@ class Job(Calls):
                 for item in () if calls else group:
                     self.count += 1
                     try:
-                        ready.append(self.prepare(self.count - 1, item, unchanged))
+                        call = self.prepare(self.count - 1, item, unchanged)
+                        ready.append(as_chunk(call, item) if self.holds_chunks else call)
                     except Exception as err:
+                        self.run.add(len(item) - 1 if self.holds_chunks else 1, self.plan)
+                        self.run.ended(failed=len(item) - 1 if self.holds_chunks else 1, has_task=False)
                         self.deliver(self.count - 1, [None], {0: err})
                 # The next item of a generator may take any time, and this one must not wait for it.
                 if not stable or len(ready) >= BATCH or time.monotonic() - began > SLOW_ITEMS:
                     ready, calls, began = [], ready, time.monotonic()
-                    self.session.dispatcher.add(self, calls)
+                    self.hand_over(calls)
         finally:
             self.is_growing = False
             if ready or self.waiting:  # also ends a pause
-                self.session.dispatcher.add(self, ready)
+                self.hand_over(ready)
+
+    def hand_over(self, calls: List[Call]) -> None:
+        self.run.add(dispatch.weight_of(calls), self.plan)
+        self.session.dispatcher.add(self, calls)
+
+    def end_plan(self, is_complete: bool = True) -> None:
+        self.run.end_plan(self.plan, is_complete)
 
     def look_ahead(self, items: Iterator[Tuple[Any, ...]], unchanged: Unchanged) -> Iterator[Tuple[Any, ...]]:
         """Shows the store the first two items, and returns all."""
@@ -284,7 +349,13 @@ class Job(Calls):
     def cancel(self) -> None:
         """Drops the calls that have not been sent. They get a CancelledError."""
         self.is_cancelled = True
+        self.end_plan(is_complete=False)
         self.session.dispatcher.drop(CancelledError(), self)
+
+
+def as_chunk(call: Call, item: Tuple[Any, ...]) -> Call:
+    """item has a function, and its argument for each call."""
+    return call._replace(weight=len(item) - 1, preview=display.preview_arguments(item[1:2]))
 
 
 def groups(items: Iterable[Any], size: int) -> Iterator[Tuple[Any, ...]]:

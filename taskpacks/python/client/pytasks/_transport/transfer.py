@@ -11,6 +11,7 @@ import time
 import weakref
 from urllib.parse import quote
 
+from .._display.screens import upload_of
 from .._values.failures import ClusterError
 from .._values.files import File
 from .backoff import Backoff
@@ -67,7 +68,8 @@ def upload(nodes, file, only=None):
         headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
         wait = size // SLOWEST
         path = "/files?name=" + quote(file.name)
-        stored = json.loads(nodes.read("POST", path, body, headers, wait))["$file"]
+        with upload_of(body, size) as counted:
+            stored = json.loads(nodes.read("POST", path, counted, headers, wait))["$file"]
         if stored != digest and file._parts is not None:
             raise ValueError("a large argument changed while it was sent: pass a copy")
         digest = stored

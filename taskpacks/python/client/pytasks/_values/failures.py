@@ -26,6 +26,16 @@ class InvalidCall(ClusterError, TypeError):
     """The arguments or the options of a call do not fit the task."""
 
 
+class RunCancelled(ClusterError):
+    """Somebody has cancelled the run of a call, for example on the dashboard."""
+
+    __module__ = "pytasks"
+
+    @classmethod
+    def of(cls, name: str) -> "RunCancelled":
+        return cls("The run %s was cancelled." % name, "run_cancelled", 409)
+
+
 def explain_type(err, request):
     """Returns a better error if the cluster has refused an argument because of its type: one that shows the value.
     Returns other errors as they are. request is the task as JSON."""

@@ -16,7 +16,7 @@ from kombu.utils.functional import LRUCache
 
 from .._adapter import Record
 from .._base import runtime
-from . import _attempt, _chords, _client, _internals, _messages, _outcomes, _publish, _waiting
+from . import _attempt, _chords, _client, _groups, _internals, _messages, _outcomes, _publish, _waiting
 from ._messages import KEY
 from ._outcomes import Outcome
 
@@ -217,7 +217,8 @@ class Backend(BaseBackend):
             while intervals:
                 intervals.pop()()
 
-        with contextlib.closing(self.resolve([result, *parents], timeout, on_message, on_tick, [result.id])) as stream:
+        stream = self.resolve([result, *parents], timeout, on_message, on_tick, [result.id])
+        with _groups.showing(self.cluster.nodes, parents_of(result), 1), contextlib.closing(stream):
             for done, meta in stream:
                 if done is result:
                     break
@@ -231,10 +232,12 @@ class Backend(BaseBackend):
     ) -> Iterator[Tuple[str, Any]]:
         self._ensure_not_eager()
         members = [member for member in result.results if not isinstance(member, ResultSet)]
-        for done, meta in self.resolve(members, timeout, on_message, on_interval, [member.id for member in members]):
-            yield done.id, meta
-            if on_interval:
-                on_interval()
+        stream = self.resolve(members, timeout, on_message, on_interval, [member.id for member in members])
+        with _groups.showing(self.cluster.nodes, [result]):
+            for done, meta in stream:
+                yield done.id, meta
+                if on_interval:
+                    on_interval()
         yield from ((member.id, list(member.results)) for member in result.results if isinstance(member, ResultSet))
 
     def get_many(

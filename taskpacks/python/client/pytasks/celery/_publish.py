@@ -10,7 +10,7 @@ from .._adapter import Record, TaskType
 from .._base import runtime
 from .._base.forms import parse_time
 from .._transport.tracing import TRACEPARENT, current_traceparent
-from . import _attempt, _messages, _options, _outcomes
+from . import _attempt, _groups, _messages, _options, _outcomes
 from ._client import Client, Refused, log
 from ._messages import KEY
 from ._outcomes import FINISHED, Outcome
@@ -31,13 +31,14 @@ def publish(client: Client, message: _messages.Message) -> None:
             return
     key = _attempt.new_key(id)
     known = client.find(name)
+    in_run = _groups.options_for(client.nodes, message.headers.get("group"))
     try:
-        submit(client, to_task(message, known, id, key), known, id)
+        submit(client, {**to_task(message, known, id, key), **in_run}, known, id)
     except Refused as err:
         if err.code not in ("invalid_task", "unknown_type") or known in client.types(fresh=True).get(name, ()):
             raise
         known = client.find(name)  # a new release has other parameters
-        submit(client, to_task(message, known, id, key), known, id)
+        submit(client, {**to_task(message, known, id, key), **in_run}, known, id)
 
 
 def to_task(message: _messages.Message, known: TaskType, id: str, key: str) -> Dict[str, Any]:
@@ -99,7 +100,7 @@ def submit(client: Client, task: Dict[str, Any], known: TaskType, celery_id: str
 
 def is_revoked(record: Record) -> bool:
     """Reports whether somebody has revoked the id of a task. The tag is from _control.reserve."""
-    if record.get("reason") != "cancelled" and "revoked" not in record["tags"]:
+    if record.get("reason") not in ("cancelled", "run_cancelled") and "revoked" not in record["tags"]:
         return False
     return "finished_at" not in record or time.time() - parse_time(record["finished_at"]) < KEEP_REVOKED
 

@@ -1,0 +1,2 @@
+// Package runs tests runs with Python programs on real nodes: counts, the progress display, cancelling and resuming.
+package runs
