@@ -322,7 +322,10 @@ func TestTaskPrefix(t *testing.T) {
 
 // TestHelpFits: without a terminal, help is at most 80 columns wide.
 func TestHelpFits(t *testing.T) {
-	for _, line := range []string{"--help", "start --help", "run --help", "task retry --help", "bench --help"} {
+	for _, line := range []string{
+		"--help", "start --help", "run --help", "task retry --help", "bench --help",
+		"runs --help", "runs show --help", "runs cancel --help", "runs retry --help",
+	} {
 		_, out, _ := runCLI(t, nil, strings.Fields(line)...)
 		for text := range strings.Lines(out) {
 			if text = strings.TrimRight(text, "\n"); utf8.RuneCountInString(text) > 80 && strings.Contains(strings.TrimSpace(text), " ") {

@@ -114,7 +114,7 @@ func (c *cli) serveDashboard(ctx context.Context, api *client.Client, page strin
 }
 
 // dashboardPage matches the pages that `pytasks dashboard` can open. Everything else is a task id.
-var dashboardPage = regexp.MustCompile(`^(overview|run|tasks|workflows?|schedules|packs|nodes|access)([/?]|$)`)
+var dashboardPage = regexp.MustCompile(`^(overview|runs?|tasks|workflows?|schedules|packs|nodes|access)([/?]|$)`)
 
 // findPage returns the part of a page's address after #. It is empty if there are no args.
 func findPage(ctx context.Context, api *client.Client, args []string) (string, error) {

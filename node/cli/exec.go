@@ -41,13 +41,15 @@ type execOptions struct {
 	run execrun.Config
 
 	argFiles, inputs, env                   []string
-	array, replace, colsep, header          string
+	array, replace, colsep, header, name    string
 	null, link, quote, once, csv, skipBlank bool
 	retries                                 int
 }
 
 // notForExec are the task options that `exec` sets itself, or whose flags mean something else in GNU parallel.
-var notForExec = []int{wire.OptionID, wire.OptionRelease, wire.OptionTags, wire.OptionDelay, wire.OptionETA}
+var notForExec = []int{
+	wire.OptionID, wire.OptionRelease, wire.OptionTags, wire.OptionDelay, wire.OptionETA, wire.OptionRun,
+}
 
 func (c *cli) execCommand() *cobra.Command {
 	var o execOptions
@@ -64,6 +66,8 @@ of the arguments. The argument is appended, unless the command has a placeholder
   {/}   without its folder    {/.}  without both
   {//}  its folder            {#}   the number of the command
   {2}   the argument from the second source, or the second column; also {2.}, {2/} ...
+
+With --run NAME, Ctrl-C leaves the commands running, and the same command line resumes the run.
 
 The exit code is that of a single command, or else the number of failed commands, up to 101. It is 255
 if pytasks itself fails.`,
@@ -113,6 +117,7 @@ if pytasks itself fails.`,
 	flags.StringVar(&o.run.JobLog, "joblog", "", "write how each command ended to this file; +FILE appends")
 	flags.BoolVar(&o.run.Resume, "resume", false, "run only the commands that the last run did not finish")
 	flags.BoolVar(&o.run.ResumeFailed, "resume-failed", false, "like --resume, and also run those that failed")
+	flags.StringVar(&o.name, "run", "", "name the run; if you start it again, it keeps the results of equal commands")
 	for _, always := range []string{"keep-order", "group", "bar", "progress", "eta", "will-cite"} { // of GNU parallel
 		flags.BoolP(always, map[string]string{"keep-order": "k"}[always], false, "")
 		_ = flags.MarkHidden(always)
@@ -123,7 +128,7 @@ if pytasks itself fails.`,
 	})
 	for _, option := range wire.OptionsIn(wire.InFlag) {
 		if option.In&wire.InBody != 0 && !slices.ContainsFunc(notForExec, func(i int) bool {
-			return wire.TaskOptions[i].Name == option.Name
+			return wire.OptionTable[i].Name == option.Name
 		}) {
 			value := addOptionFlag(flags, option)
 			o.options = append(o.options, optionFlag{option, flags.Lookup(option.Flag()), value})
@@ -176,6 +181,8 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 		return usagef("--retries: use a number from 1 to %d", wire.MaxAttempts)
 	case cmd.Flags().Changed("retries") && cmd.Flags().Changed("max-attempts"):
 		return usagef("use only one of --retries and --max-attempts")
+	case cmd.Flags().Changed("run") && !isRunName(o.name):
+		return usagef("--run: use a name of 1 to %d characters, without /", wire.MaxRunName)
 	case o.run.MaxArgs < 1:
 		return usagef("--max-args: use a number from 1")
 	case cmd.Flags().Changed("header") && o.header != ":":
@@ -197,6 +204,7 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 	if len(o.run.JobLog) > 1 {
 		o.run.JobLog, o.run.AppendLog = strings.CutPrefix(o.run.JobLog, "+")
 	}
+	task.Run = o.name
 	o.run.Task, o.run.Getenv, o.run.Environ = *task, c.getenv, os.Environ()
 	if o.run.Env, o.run.Locale, err = c.execEnv(o.env); err != nil {
 		return err
@@ -342,6 +350,15 @@ func (c *cli) execEnv(flags []string) (env, locale []string, err error) {
 	return env, locale, nil
 }
 
+func isPipe(w io.Writer) bool {
+	file, ok := w.(*os.File)
+	if !ok {
+		return false
+	}
+	info, err := file.Stat()
+	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
+}
+
 func (c *cli) runExec(ctx context.Context, cfg execrun.Config) error {
 	// The commands must be cancelled if the terminal closes, or if the reader of the output has had enough.
 	if !signal.Ignored(syscall.SIGHUP) {
@@ -355,10 +372,11 @@ func (c *cli) runExec(ctx context.Context, cfg execrun.Config) error {
 
 	bar := c.progressBar("preparing")
 	defer bar.Close()
-	cfg.Stdout, cfg.Stderr, cfg.Progress = c.out, bar.Above(c.err), bar.Update
+	cfg.Stdout, cfg.Stderr, cfg.Bar, cfg.PageHint = c.out, bar.Above(c.err), bar, c.pageHint
 	if term.Of(c.out) != nil {
 		cfg.Stdout = bar.Above(c.out)
 	}
+	cfg.ShowsLog = bar != nil && !isPipe(c.out) // the reader of a pipe would print into those lines
 	cfg.Say = func(line string) { fmt.Fprintln(cfg.Stderr, term.Printable(line)) }
 	status, err := execrun.Run(ctx, cfg)
 	switch {

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -50,11 +51,12 @@ func (c *cli) table(heading ...string) *term.Table {
 	return t
 }
 
-// progressBar shows a progress bar on standard error. It returns nil if that is not a terminal or
-// if the command prints JSON. The caller must close the bar.
+// progressBar shows a progress bar on standard error. It returns nil if that is not a terminal, if
+// the command prints JSON, or if PYTASKS_PROGRESS is off. The caller must close the bar.
 func (c *cli) progressBar(what string) *term.Bar {
 	screen := term.Of(c.err)
-	if screen == nil || c.json || !c.supportsEscapes() {
+	isOff := slices.Contains([]string{"0", "false", "no", "off"}, strings.ToLower(c.getenv("PYTASKS_PROGRESS")))
+	if screen == nil || c.json || isOff || !c.supportsEscapes() {
 		return nil
 	}
 	return term.StartBar(screen, what, min(term.BarDelay, c.interval()))
@@ -112,9 +114,9 @@ func statusStyle(status string) term.Style {
 		return term.Green
 	case word == "FAILURE" || word == "failed":
 		return term.Red
-	case word == "STARTED" || word == "RETRY" || word == "alive" || word == httpapi.PackPreparing:
+	case word == "STARTED" || word == "RUNNING" || word == "RETRY" || word == "alive" || word == httpapi.PackPreparing:
 		return term.Yellow
-	case word == "REVOKED" || word == "SKIPPED" || word == "left":
+	case word == "REVOKED" || word == "SKIPPED" || word == "CANCELLED" || word == "STOPPED" || word == "left":
 		return term.Faint
 	}
 	return term.Plain

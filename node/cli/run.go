@@ -25,6 +25,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
@@ -127,11 +128,27 @@ func (c *cli) readArgs(
 	if err != nil {
 		return err
 	}
-	if texts, err = uploadFiles(ctx, api, schema, texts); err != nil {
+	sending, bar := c.uploadBar(ctx)
+	texts, err = uploadFiles(sending, api, schema, texts)
+	bar.Close()
+	if err != nil {
 		return err
 	}
 	task.Args, err = parseArgs(task.Type, schema, texts, c.in, c.warn)
 	return err
+}
+
+// uploadBar returns a context whose requests show in a bar how much they have sent. The caller must close the bar.
+func (c *cli) uploadBar(ctx context.Context) (context.Context, *term.Bar) {
+	bar := c.progressBar("sending the task")
+	if bar == nil {
+		return ctx, nil
+	}
+	return client.WithUploadProgress(ctx, func(sent, size int64) {
+		if size >= runview.MinUpload {
+			bar.Update(float64(sent)/float64(size), runview.Uploading(sent, size))
+		}
+	}), bar
 }
 
 // schemaOf returns the JSON Schema of the args of a task type. An empty release means the current
@@ -176,7 +193,9 @@ func (c *cli) schemaOf(ctx context.Context, api *client.Client, taskType, releas
 
 // run queues a task and prints its id, or its result.
 func (c *cli) run(ctx context.Context, api *client.Client, task *client.Submission, o *runOptions) error {
-	t, err := api.Submit(ctx, task, rand.Text())
+	sending, bar := c.uploadBar(ctx)
+	t, err := api.Submit(sending, task, rand.Text())
+	bar.Close()
 	if err != nil {
 		return err
 	}
@@ -234,7 +253,7 @@ func (c *cli) printResult(t *client.Task) error {
 	return nil
 }
 
-// taskOptions are the flags of commands that submit a task. They come from wire.TaskOptions.
+// taskOptions are the flags of commands that submit a task. They come from wire.OptionTable.
 type taskOptions struct {
 	options []optionFlag
 	noCache bool

@@ -16,6 +16,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/fsm"
+	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/node/config"
@@ -25,7 +26,7 @@ func (c *cli) taskCommand() *cobra.Command {
 	return group("task", "List, show, follow, cancel and retry tasks",
 		c.taskGetCommand(), c.taskListCommand(), c.taskWatchCommand(), c.taskExplainCommand(), c.taskLogsCommand(),
 		c.taskStackCommand(), c.taskFilesCommand(), c.taskCancelCommand(), c.taskRetryCommand(), c.taskRemoveCommand(),
-		c.taskFailuresCommand())
+		c.taskFailuresCommand(), c.taskDebugCommand())
 }
 
 func (c *cli) taskGetCommand() *cobra.Command {
@@ -138,11 +139,13 @@ func (c *cli) showTask(t *client.Task, page string) error {
 	if t.Latest {
 		release += " (latest)"
 	}
+	used := runview.Usage(t.Usage)
+	preview, isPickled := runview.PreviewOf(t)
 	table := c.details(t.Status, [][2]string{
 		{"id", t.ID},
 		{"type", t.Type},
 		{"release", release},
-		{"args", readable(t.Args)},
+		{"args", argsOf(t, t.Args)},
 		{"status", t.Status + reason},
 		{"priority", string(t.Priority)},
 		{"tags", strings.Join(t.Tags, ", ")},
@@ -150,6 +153,7 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"needs", needsOf(t)},
 		{"limit", taskLimitText(t.Limit)},
 		{"owner", t.Owner},
+		{"run", t.Run},
 		{"parent", t.Parent},
 		{"after", afterOf(t)},
 		{"on abort", t.OnAbort},
@@ -169,8 +173,12 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"assigned", localTime(t.AssignedAt)},
 		{"started", localTime(t.StartedAt)},
 		{"finished", localTime(t.FinishedAt)},
+		{"phases", used.Phases},
+		{"CPU time", used.CPU},
+		{"peak memory", used.Memory},
 		{"files", map[bool]string{true: "deleted"}[t.FilesDeleted]},
 		{"page", page},
+		{"failed call", preview.Failed},
 	})
 	for _, past := range t.Attempts {
 		table.Row("attempt "+strconv.Itoa(past.Attempt), fmt.Sprintf("on %s, %s %s", past.Node, past.Reason, past.Message))
@@ -179,8 +187,8 @@ func (c *cli) showTask(t *client.Task, page string) error {
 	case t.Error != nil:
 		table.Row("error", t.Error.String())
 	case t.Status == "SUCCESS":
-		table.Row("result", readable(t.Result))
-		if hint := downloadHint(t); hint != "" {
+		table.Row("result", resultOf(t))
+		if hint := downloadHint(t); hint != "" && !isPickled {
 			table.Row("download", hint)
 		}
 	}
@@ -241,7 +249,7 @@ func (c *cli) taskPrinter(wide bool) func(page []*client.Task, last bool) error 
 		for _, t := range page {
 			cells := []string{t.ID, t.Type, t.Status, countOrEmpty(t.Attempt), t.Node, localTime(t.CreatedAt), duration(t)}
 			if wide {
-				cells = append(cells, truncate(readable(withoutMessage(t.Args))), truncate(resultOf(t)))
+				cells = append(cells, truncate(argsOf(t, withoutMessage(t.Args))), truncate(resultOf(t)))
 			}
 			table.Row(cells...)
 			table.Mark(0, term.LinkTo(c.api.TaskPage(t.ID)))
@@ -269,11 +277,21 @@ func countOrEmpty(n int) string {
 	return strconv.Itoa(n)
 }
 
+// argsOf returns args for people, or the preview that the task has of them.
+func argsOf(t *client.Task, args json.RawMessage) string {
+	if preview, ok := runview.PreviewOf(t); ok {
+		return preview.Args
+	}
+	return readable(args)
+}
+
 // resultOf returns the result of a task, or why it has none.
 func resultOf(t *client.Task) string {
-	switch {
+	switch preview, isPickled := runview.PreviewOf(t); {
 	case t.Error != nil:
 		return t.Error.String()
+	case t.Status == "SUCCESS" && isPickled:
+		return preview.Result
 	case t.Status == "SUCCESS":
 		return readable(t.Result)
 	}

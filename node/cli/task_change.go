@@ -164,7 +164,8 @@ then retry the failed tasks with "--release latest".
 You can retry a task only once. If you repeat the command, it prints the same new id and runs nothing.
 To run the task again, retry the new id.
 
-With --status or --cause, the command retries all tasks that match, after asking for confirmation.`,
+With --status, the command retries all tasks that match, after asking for confirmation. --cause and --run
+alone select failed tasks.`,
 		Example: `  pytasks task retry 01a2b3c4 --wait
   pytasks task retry --status FAILURE --type hello.main.average --yes
   pytasks task retry --cause 3f2a9c81d4e7
@@ -180,7 +181,7 @@ With --status or --cause, the command retries all tasks that match, after asking
 	cmd.Args = func(cmd *cobra.Command, ids []string) error {
 		filtered := len(o.filter.query()) > 0 || o.limit != 0
 		switch wrong := o.filter.wrongStatus(finished); {
-		case len(ids) == 0 && len(o.filter.statuses) == 0 && *o.filter.values["cause"] == "":
+		case len(ids) == 0 && len(o.filter.statuses) == 0 && *o.filter.values["cause"]+*o.filter.values["run"] == "":
 			return usagef("%s needs task ids, or a filter such as --status FAILURE or --cause", cmd.CommandPath())
 		case len(ids) > 0 && filtered:
 			return usagef("%s takes either task ids or filter flags, not both", cmd.CommandPath())
@@ -193,7 +194,7 @@ With --status or --cause, the command retries all tasks that match, after asking
 	}
 	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, ids []string) error {
 		if len(ids) == 0 && len(o.filter.statuses) == 0 {
-			o.filter.statuses = []string{"FAILURE"} // only these have a cause
+			o.filter.statuses = []string{"FAILURE"}
 		}
 		var err error
 		for i := range ids { // complete all ids before retrying any task, because one may be ambiguous
@@ -341,6 +342,7 @@ type taskFilter struct {
 var filterFlags = []struct{ name, usage, phrase string }{
 	{"type", "only tasks of this type; \"sim.*\" means all tasks of the pack sim", " of "},
 	{"tag", "only tasks with this tag", " with the tag "},
+	{"run", "only tasks of your run with this name, or of that of --owner", " of the run "},
 	{"owner", "only tasks of this user", " owned by "},
 	{"node", "only tasks whose last attempt was on this node", " on the node "},
 	{"error", "only tasks with this text in their error", " with the error "},

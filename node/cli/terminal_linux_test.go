@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -16,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/httpapi"
+	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client/clienttest"
 )
@@ -144,6 +146,54 @@ func TestWatchOnTerminal(t *testing.T) {
 	p.shows(t, "\x1b[J\r\n")
 }
 
+// TestBarWithView: the heading appears once, output of calls stays text below the bar, and the last line remains.
+func TestBarWithView(t *testing.T) {
+	p := openPTY(t, 21, 10)
+	b, meter := term.StartBar(p.tty, "preparing", 0), runview.NewMeter("fit", 2)
+	fmt.Fprint(meter, "\x1b]0;a title that is too long\a\n")
+	b.Show(meter, "See the page")
+	p.shows(t, "See the page\r\n\rfit [..........] 0/2\x1b[K\r\n\r  \uFFFD]0;a title that i\x1b[0m\x1b[K\x1b[1A")
+	b.Draw()
+	meter.Count(false, false)
+	b.Close()
+	p.shows(t, "\r\x1b[Jfit 1/2 in ")
+	if got := p.shown(); strings.Count(got, "See") != 1 {
+		t.Errorf("got %q, want one heading", got)
+	}
+}
+
+// TestExecStoppedOnTerminal: exec shows its run, says that it cancels after Ctrl-C, and leaves its last line.
+func TestExecStoppedOnTerminal(t *testing.T) {
+	t.Chdir(t.TempDir())
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	mayCancel := make(chan struct{})
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		switch r.URL.Path {
+		case "/tasks/wait":
+			return
+		case "/tasks/cancel":
+			select {
+			case <-mayCancel:
+			case <-t.Context().Done():
+			}
+		}
+		fmt.Fprint(w, `{"level": 4, "ids": ["a"], "calls": {"running": 1}}`)
+	}))
+	t.Cleanup(node.Close)
+	p, code := openPTY(t, 80, 10), make(chan int, 1)
+	ctx, interrupt := context.WithCancel(t.Context())
+	go func() { code <- onTerminal(p, xterm).execute(ctx, []string{"exec", "--addr", node.URL, "sleep 9"}) }()
+	p.shows(t, "pytasks: "+node.URL+"/#runs/sleep-")
+	p.shows(t, "] 0/1, 1 running")
+	interrupt()
+	p.shows(t, "] 0/1, cancelling")
+	close(mayCancel)
+	if got := <-code; got != exitInterrupted {
+		t.Errorf("got the exit code %d, want %d", got, exitInterrupted)
+	}
+	p.shows(t, "] 0/1 in ")
+}
+
 // TestProgressBar: the bar stays on one line, other output appears above it, and it disappears at
 // the end.
 func TestProgressBar(t *testing.T) {
@@ -178,6 +228,8 @@ func TestProgressBar(t *testing.T) {
 
 	c := onTerminal(p, xterm)
 	for name, change := range map[string]func(){
+		"PYTASKS_PROGRESS": func() { c = onTerminal(p, map[string]string{"TERM": "xterm", "PYTASKS_PROGRESS": "0"}) },
+
 		"json": func() { c.json = true }, "a dumb terminal": func() { c.getenv = func(string) string { return "dumb" } }, "no terminal": func() { c.err = io.Discard },
 	} {
 		c = onTerminal(p, xterm)

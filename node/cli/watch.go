@@ -169,7 +169,7 @@ The exit code is 0 if the task succeeds, and 1 if not.`,
 		}
 		b.Close()
 		if !c.json && t.Status == "SUCCESS" {
-			fmt.Fprintln(states, "result", readable(t.Result))
+			fmt.Fprintln(states, "result", term.Printable(resultOf(t)))
 		}
 		return failureOf(api, t)
 	})

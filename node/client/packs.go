@@ -37,9 +37,12 @@ func (c *Client) Release(ctx context.Context, name, release string) (*wire.Pack,
 func (c *Client) InstallArchive(
 	ctx context.Context, archive []byte, contentType string, query url.Values, progress func(int),
 ) (*wire.Pack, error) {
+	if progress != nil {
+		ctx = WithUploadProgress(ctx, func(sent, _ int64) { progress(int(sent)) })
+	}
 	return c.packCall(ctx, request{
 		method: http.MethodPost, path: "/packs", query: query, body: archive, contentType: contentType,
-		work: installTimeout, idempotent: true, lines: true, progress: progress,
+		work: installTimeout, idempotent: true, lines: true,
 	})
 }
 

@@ -48,7 +48,6 @@ type request struct {
 	wait         time.Duration // ?wait=: how long the node may wait for a task to finish
 	work         time.Duration // extra time for slow requests, such as installing a pack
 	idempotent   bool          // safe to repeat, although it is a POST
-	progress     func(int)     // if set, called with the number of bytes of body that were sent
 	user         string        // log in with user and password instead of a token
 	password     string
 	token        string // replaces the client's token
@@ -182,11 +181,8 @@ func (c *Client) send(ctx context.Context, base string, r request) (*http.Respon
 		}
 		req.Header.Set("Content-Type", "application/octet-stream")
 	}
-	if r.progress != nil && len(r.body) > 0 {
-		req.GetBody = func() (io.ReadCloser, error) {
-			return io.NopCloser(&progressReader{bytes.NewReader(r.body), len(r.body), r.progress}), nil
-		}
-		req.Body, _ = req.GetBody()
+	if progress, ok := ctx.Value(progressKey{}).(func(sent, size int64)); ok && req.ContentLength > 0 {
+		req.Body = countSent(req.Body, req.ContentLength, progress)
 	}
 	if r.body != nil {
 		req.Header.Set("Content-Type", cmp.Or(r.contentType, "application/json"))
@@ -232,17 +228,25 @@ func (c *Client) authorize(req *http.Request, base string, r request) {
 	}
 }
 
-// progressReader reports how much of a request body has been read.
-type progressReader struct {
-	body     *bytes.Reader
-	size     int
-	progress func(int)
+type progressKey struct{}
+
+// WithUploadProgress returns a context whose requests call progress while they send a body of size bytes. It may
+// be called from any goroutine. If a request is repeated, sent starts at 0 again.
+func WithUploadProgress(ctx context.Context, progress func(sent, size int64)) context.Context {
+	return context.WithValue(ctx, progressKey{}, progress)
 }
 
-func (r *progressReader) Read(p []byte) (int, error) {
-	n, err := r.body.Read(p)
-	r.progress(r.size - r.body.Len())
-	return n, err
+func countSent(body io.ReadCloser, size int64, progress func(sent, size int64)) io.ReadCloser {
+	var sent int64
+	return struct {
+		io.Reader
+		io.Closer
+	}{readerFunc(func(p []byte) (int, error) {
+		n, err := body.Read(p)
+		sent += int64(n)
+		progress(sent, size)
+		return n, err
+	}), body}
 }
 
 // call sends a request and decodes the JSON response. It also returns the raw JSON. The value is not

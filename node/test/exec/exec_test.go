@@ -181,6 +181,8 @@ func TestNodeKilled(t *testing.T) {
 		t.Fatalf("got %v, %d bytes and %q, want all output in order", err, len(first)+len(rest), stderr.String())
 	}
 	t.Logf("%d commands took %v; stderr: %q", len(args), time.Since(start), stderr.String())
+	survivor := nodes.Without(leader)[0]
+	harness.CheckContains(t, survivor.CLI("runs"), "SUCCESS", fmt.Sprintf(" %d/%[1]d ", len(args)))
 	for i, name := range args {
 		if got := u.read(name + ".out"); got != want[i]+want[i] {
 			t.Errorf("%s.out: got %q, want %q twice", name, got, want[i])

@@ -158,6 +158,9 @@ func (r *run) hint(j *job, errorOutput string) {
 // saveFiles stores the files of a job, and returns the digests of those that have their paths.
 func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string, err error) {
 	digests, r.target.isBlind = map[string]string{}, j.appendsBlindly()
+	if r.createdList != "" {
+		r.target.onCreate = func(name, digest string) { r.noteCreated(j, name, digest) }
+	}
 	open := func(f taskpacks.File) (io.ReadCloser, error) { return r.open(ctx, j, f), nil }
 	return digests, j.outcome.Files.Each(open, func(e command.Entry, content io.Reader) error {
 		if e.Kind == command.KindDeleted {
@@ -241,7 +244,7 @@ func (r *run) summarize(stopped bool) {
 		how = "failed or could not save a file"
 	}
 	switch {
-	case r.Single || r.log.file == nil:
+	case r.Single || r.log.file == nil || stopped && r.isNamed():
 	case r.cause != nil && r.report.delivered < len(r.jobs):
 		flag := map[bool]string{false: "--resume", true: "--resume-failed"}[r.report.failures > 0]
 		r.Say(fmt.Sprintf("pytasks: halted at command %d, after %d of %d commands; add %s to run the rest",

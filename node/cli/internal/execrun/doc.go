@@ -7,5 +7,7 @@
 //	deliver.go   downloads small outputs ahead of their turn
 //	run.go       prints the outputs in order, saves the files (target.go) and writes the log (joblog.go)
 //
+// progress.go shows and reports how far they are. resume.go finds the tasks of a named run's earlier starts.
+//
 // Start reading at Run.
 package execrun

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/runview"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/command"
@@ -391,6 +392,7 @@ func (m *memo[K, V]) get(key K, compute func() (V, error)) (V, error) {
 // uploader sends each content once.
 type uploader struct {
 	api   *client.Client
+	meter *runview.Meter
 	dir   string // the working directory
 	again bool   // send files even if the cluster seems to have them
 
@@ -475,11 +477,13 @@ func (u *uploader) file(ctx context.Context, local, name string) (taskpacks.File
 					return err
 				}
 			}
-			answer, err := u.api.Upload(ctx, local)
-			if err != nil {
-				return err
-			}
-			return json.Unmarshal(answer, &file)
+			return u.meter.Upload(ctx, size, func(ctx context.Context) error {
+				answer, err := u.api.Upload(ctx, local)
+				if err != nil {
+					return err
+				}
+				return json.Unmarshal(answer, &file)
+			})
 		})
 		return file, err
 	})

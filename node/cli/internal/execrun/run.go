@@ -17,7 +17,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"pytasks/fsm"
+	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/runview"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/command"
@@ -29,7 +33,7 @@ type Config struct {
 	Template *cmdline.Template
 	Rows     *cmdline.Rows
 	Single   bool              // there is one command without arguments, whose exit status is that of the run
-	Task     client.Submission // the options of all tasks
+	Task     client.Submission // the options of all tasks; with Run, the run can be resumed
 	Jobs     int               // how many commands may run at once; 0 means no limit
 	MaxArgs  int               // how many rows a command takes, if they fit; 0 means one
 	Halt     Halt
@@ -57,8 +61,10 @@ type Config struct {
 	ResumeFailed bool   // leave out those that have succeeded
 
 	Stdout, Stderr io.Writer
-	Say            func(line string)                   // prints a line about the run
-	Progress       func(fraction float64, text string) // may be called at any time, from any goroutine
+	Say            func(line string)        // prints a line about the run
+	ShowsLog       bool                     // the bar may use more lines, for the log of a running command
+	Bar            *term.Bar                // shows the progress; may be nil
+	PageHint       func(link string) string // says how to open a page of the dashboard
 }
 
 // job is one command.
@@ -73,6 +79,8 @@ type job struct {
 	appenders [][]cmdline.Mention
 
 	id        string        // of its task
+	isAdopted bool          // an earlier start has queued the task
+	wasDone   bool          // it had succeeded before this start
 	halts     bool          // its end has halted the run
 	isDropped bool          // Config.Halt has ended it, so it counts as not run
 	finished  chan struct{} // closed when task or err is set
@@ -86,10 +94,18 @@ type job struct {
 
 func (j *job) add(in *input) { j.inputs = append(j.inputs, in) }
 
+// isCancelledWithRun reports whether a finished job has ended because somebody has cancelled the whole run.
+func (j *job) isCancelledWithRun() bool {
+	return j.err == nil && j.task.Reason == fsm.ReasonRunCancelled
+}
+
+var errCancelled = errors.New("was cancelled")
+
 // run is the state of Run.
 type run struct {
 	*Config
 	jobs     []*job
+	name     string // in the cluster; "" if that is too old to have runs
 	tag      string // of its tasks
 	release  string
 	stdin    *taskpacks.File
@@ -98,15 +114,24 @@ type run struct {
 	target   *target
 	log      *jobLog
 	report   report
+	meter    *runview.Meter
 	halter
+
+	// Only for a named run:
+	earlier     map[string]wire.ResumableTask // by their keys
+	commands    map[string]bool               // the commandID of each job, also of those that Resume leaves out
+	createdList string                        // see noteCreated; "" if there is no place for it
 
 	mu               sync.Mutex
 	warned           map[string]bool // guarded by mu
-	finished, failed int             // tasks, for the progress; guarded by mu
+	finished, failed int             // tasks; guarded by mu
+	queued           int             // tasks of this start; guarded by mu
+
+	adoptedDone, adoptedFailed int // tasks of earlier starts; guarded by mu
 }
 
 // Run runs the commands and returns the exit status. If it returns an error, it has cancelled those that had not
-// ended.
+// ended, unless the run has a name.
 func Run(ctx context.Context, cfg Config) (status int, err error) {
 	r := &run{Config: &cfg, tag: "exec-" + strings.ToLower(rand.Text()[:10]), warned: map[string]bool{}}
 	earlierFailures, err := r.plan(ctx)
@@ -129,16 +154,27 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 		return 0, err
 	}
 	defer r.target.root.Close()
+	stopReports, err := r.startReports(ctx)
+	if err != nil {
+		r.log.close(false)
+		return 0, err
+	}
 	err = r.runAll(ctx)
-	if err != nil && r.hasTasks {
-		r.Progress(-1, "cancelling")
+	if err != nil && r.hasTasks && !r.isNamed() {
+		r.meter.Cancelling()
 		if failed := r.cancel(ctx, false); failed != nil {
 			r.Say("pytasks: " + failed.Error())
 		}
 	}
+	r.Bar.Close()
+	stopReports()
 	r.log.close(err == nil && r.report.failures == 0 && !earlierFailures && r.report.delivered == len(r.jobs))
 	if !errors.Is(err, ErrOutputClosed) {
 		r.summarize(err != nil)
+	}
+	if err != nil && r.isNamed() && !errors.Is(err, errCancelled) {
+		r.Say("pytasks: the commands that were sent go on; start the same command line again to resume, " +
+			"or stop them with `pytasks runs cancel " + cmdline.Quote(r.name) + "`")
 	}
 	if r.Single {
 		return r.report.lastStatus, err
@@ -170,7 +206,10 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		}
 		r.jobs, arguments, row = append(r.jobs, j), append(arguments, args), row+rows
 	}
-	r.total = len(r.jobs)
+	r.total, r.commands = len(r.jobs), map[string]bool{}
+	for i := 0; i < len(r.jobs) && r.isNamed(); i++ {
+		r.commands[commandID(r.jobs[i].command)] = true
+	}
 	r.log = newJobLog(r.Config, r.jobs)
 	if earlierFailures, err = r.leaveOutLogged(); err != nil {
 		return false, err
@@ -238,10 +277,12 @@ func (r *run) leaveOutLogged() (earlierFailures bool, err error) {
 // prepare opens everything that the run needs.
 func (r *run) prepare(ctx context.Context) error {
 	_, r.release = pack()
-	r.uploader = &uploader{api: r.API, dir: r.Dir}
-	if err := r.connect(ctx); err != nil {
+	hasRuns, err := r.connect(ctx)
+	if err != nil {
 		return err
 	}
+	r.chooseName(hasRuns)
+	r.uploader = &uploader{api: r.API, meter: r.meter, dir: r.Dir}
 	if r.Stdin != nil {
 		file, err := r.uploader.generated(ctx, "stdin", func(w io.Writer) error {
 			_, err := io.Copy(w, r.Stdin)
@@ -264,32 +305,33 @@ func (r *run) prepare(ctx context.Context) error {
 		return fmt.Errorf("open the target folder: %w", err)
 	}
 	r.target = &target{
-		root: root, overwrite: r.Overwrite, keptDir: "pytasks-kept" + strings.TrimPrefix(r.tag, "exec"),
-		written: map[fileID]int{},
+		root: root, overwrite: r.Overwrite, keptDir: "pytasks-kept-" + strings.ToLower(rand.Text()[:10]),
+		written: map[fileID]int{}, created: map[string]string{},
 	}
 	if r.Resume {
 		r.target.leftovers = r.log.readLeftovers()
+	}
+	if r.isNamed() && r.CacheDir != "" {
+		r.leaveOutCreated()
 	}
 	return nil
 }
 
 func (r *run) runAll(ctx context.Context) error {
-	r.Progress(0, fmt.Sprintf("0 of %d", len(r.jobs)))
 	g, ctx := errgroup.WithContext(ctx)
 	queued, next := make(chan *job, maxAhead), make(chan *job, transfers)
 	g.Go(func() error { return r.submit(ctx, g, queued) })
 	g.Go(func() error { return r.fetchAhead(ctx, g, queued, next) })
 	g.Go(func() error {
 		for j := range next {
-			select {
-			case <-j.fetched:
-			case <-ctx.Done():
-			}
-			if ctx.Err() != nil {
+			if r.awaitFetched(ctx, j); ctx.Err() != nil {
 				break
 			}
 			if j.isDropped {
 				continue
+			}
+			if j.isCancelledWithRun() {
+				return fmt.Errorf("the run %s %w", r.name, errCancelled)
 			}
 			if err := r.deliver(ctx, j); err != nil {
 				return err
@@ -319,21 +361,24 @@ func (r *run) warn(text string) {
 func (r *run) countFinished(j *job) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if j.isDropped = r.cause != nil && (r.Halt.now || j.err == nil && j.task.Status == "REVOKED"); j.isDropped {
+	j.isDropped = r.cause != nil && (r.Halt.now || j.err == nil && j.task.Status == "REVOKED")
+	if j.isDropped || j.isCancelledWithRun() {
 		return
 	}
-	if r.finished++; j.err != nil || j.task.Status != "SUCCESS" {
+	failed := j.err != nil || j.task.Status != "SUCCESS"
+	if r.finished++; failed {
 		r.failed++
 	}
+	if j.isAdopted && failed {
+		r.adoptedFailed++
+	} else if j.isAdopted {
+		r.adoptedDone++
+	}
+	r.meter.Count(failed, j.wasDone)
 	if r.slots != nil {
 		r.countForHalt(j)
 		<-r.slots
 	}
-	text := fmt.Sprintf("%d of %d", r.finished, len(r.jobs))
-	if r.failed > 0 {
-		text += fmt.Sprintf(", %d failed", r.failed)
-	}
-	r.Progress(float64(r.finished)/float64(len(r.jobs)), text)
 }
 
 // Halt says when a run ends early, as --halt of GNU parallel does. The zero value never does.

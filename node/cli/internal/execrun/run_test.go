@@ -14,6 +14,7 @@ import (
 
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
+	"pytasks/taskpacks/command"
 )
 
 // config returns a run of one command in dir. What it says goes to said.
@@ -27,7 +28,7 @@ func config(t *testing.T, dir, text string, said *strings.Builder) Config {
 		Template: template, Rows: rows, Single: true, Dir: dir, Target: dir, Shared: []string{filepath.Dir(dir) + "/shared"},
 		Getenv: func(name string) string { return map[string]string{"SET": "1"}[name] },
 		Stdout: io.Discard, Stderr: io.Discard, Say: func(line string) { fmt.Fprintln(said, line) },
-		Progress: func(float64, string) {},
+		PageHint: func(link string) string { return link },
 	}
 }
 
@@ -88,5 +89,46 @@ func TestOldCluster(t *testing.T) {
 	check(t, err)
 	if _, err := Run(t.Context(), cfg); err == nil || !strings.Contains(err.Error(), "has level 2; upgrade") {
 		t.Errorf("got %v, want a request to upgrade", err)
+	}
+}
+
+func TestRunsNeedLevel4(t *testing.T) {
+	for _, test := range []struct {
+		level, runs int // the level, or 0 if the caller may not read it; the status of GET /runs
+		want        bool
+	}{{3, 200, false}, {4, 500, true}, {0, 200, true}, {0, 404, false}, {0, 409, false}} {
+		node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			if r.URL.Path == "/runs" {
+				w.WriteHeader(test.runs)
+			} else if r.URL.Path == "/cluster" && test.level == 0 {
+				w.WriteHeader(http.StatusForbidden)
+			}
+			fmt.Fprintf(w, `{"level": %d, "code": "forbidden"}`, test.level)
+		}))
+		defer node.Close()
+		api, err := client.New(client.Options{Addrs: []string{node.URL}})
+		check(t, err)
+		r := &run{Config: &Config{API: api}}
+		if got, err := r.connect(t.Context()); got != test.want || err != nil {
+			t.Errorf("%+v: got %t and %v", test, got, err)
+		}
+		r.Task.Run = "named"
+		if _, err := r.connect(t.Context()); (err == nil) != test.want {
+			t.Errorf("%+v: got %v for a run with a name", test, err)
+		}
+	}
+}
+
+func TestWithout(t *testing.T) {
+	var entries []command.Entry
+	for name := range strings.FieldsSeq("new new/empty new/empty/new new/kept new/kept/mine new/kept/new new/new") {
+		entries = append(entries, command.Entry{Path: command.Text(name)})
+	}
+	var got []string
+	for _, e := range without(entries, func(name string) bool { return filepath.Base(name) != "mine" }) {
+		got = append(got, string(e.Path))
+	}
+	if want := []string{"new", "new/kept", "new/kept/mine"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

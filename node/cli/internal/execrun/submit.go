@@ -3,6 +3,7 @@ package execrun
 import (
 	"archive/zip"
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -87,18 +88,26 @@ func pack() (archive []byte, release string) {
 	return out.Bytes(), fmt.Sprintf("script+%x", sum[:16])
 }
 
-// connect makes sure that the cluster can run commands.
-func (r *run) connect(ctx context.Context) error {
+// connect makes sure that the cluster can run commands, and reports whether it has runs.
+func (r *run) connect(ctx context.Context) (hasRuns bool, err error) {
 	view, err := r.API.Cluster(ctx)
 	if err == nil && view.Level > 0 && view.Level < fsm.Level3 {
-		return fmt.Errorf("pytasks exec needs cluster level %d, and this cluster has level %d; upgrade all its nodes, "+
-			"and check `pytasks cluster status`", fsm.Level3, view.Level)
+		return false, fmt.Errorf("pytasks exec needs cluster level %d, and this cluster has level %d; "+
+			"upgrade all its nodes, and check `pytasks cluster status`", fsm.Level3, view.Level)
 	}
 	if err != nil && !hasCode(err, wire.CodeForbidden) { // then the next request finds out
-		return err
+		return false, err
+	}
+	hasRuns = view.Level >= fsm.Level4
+	if err != nil {
+		_, _, err = r.API.Runs(ctx, url.Values{"limit": {"1"}})
+		hasRuns = err == nil
+	}
+	if r.isNamed() && !hasRuns {
+		return false, cmp.Or(err, errors.New("--run needs cluster level 4; upgrade all nodes, or use --resume"))
 	}
 	r.openSlots(view)
-	return r.install(ctx)
+	return hasRuns, r.install(ctx)
 }
 
 func (r *run) install(ctx context.Context) error {
@@ -150,6 +159,7 @@ func (r *run) submit(ctx context.Context, g *errgroup.Group, queued chan<- *job)
 			}
 		}
 	}
+	r.warnUnadopted()
 	return nil
 }
 
@@ -198,14 +208,21 @@ func (r *run) submitBatch(ctx context.Context, batch []*job) error {
 		if r.isHalted() {
 			return errHalted
 		}
+		fresh, tasks := r.adopt(batch, tasks)
 		answer, err := r.queue(ctx, tasks)
 		switch {
-		case err == nil && len(answer.IDs) != len(batch):
-			return fmt.Errorf("the node has returned %d ids for %d tasks", len(answer.IDs), len(batch))
+		case err == nil && len(answer.IDs) != len(fresh):
+			return fmt.Errorf("the node has returned %d ids for %d tasks", len(answer.IDs), len(fresh))
 		case err == nil:
-			for i, j := range batch {
-				j.id, j.finished = answer.IDs[i], make(chan struct{})
+			for i, j := range fresh {
+				j.id = answer.IDs[i]
 			}
+			for _, j := range batch {
+				j.finished = make(chan struct{})
+			}
+			r.mu.Lock()
+			r.queued += len(fresh)
+			r.mu.Unlock()
 			for _, text := range answer.Warnings {
 				r.warn(taskIndex.ReplaceAllString(text, ""))
 			}
@@ -213,7 +230,7 @@ func (r *run) submitBatch(ctx context.Context, batch []*job) error {
 		case tries == 3:
 			return err
 		case hasCode(err, wire.CodeNoFile): // in a long run, an upload can expire
-			r.uploader = &uploader{api: r.API, dir: r.Dir, again: true}
+			r.uploader = &uploader{api: r.API, meter: r.meter, dir: r.Dir, again: true}
 		case hasCode(err, wire.CodeUnknownRelease, wire.CodeNoPack): // newer scripts have displaced the pack
 			if err := r.install(ctx); err != nil {
 				return err
@@ -229,6 +246,9 @@ var taskIndex = regexp.MustCompile(`^tasks\[\d+\]:? *`)
 
 // queue submits tasks once, even if it has to repeat the request.
 func (r *run) queue(ctx context.Context, tasks []client.Submission) (answer *wire.BatchQueued, err error) {
+	if len(tasks) == 0 {
+		return &wire.BatchQueued{}, nil
+	}
 	// A request that is under way when the run is stopped must end first, or cancel would miss its tasks.
 	sending, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
@@ -249,6 +269,12 @@ func (r *run) queue(ctx context.Context, tasks []client.Submission) (answer *wir
 // notInType matches what cannot be in the name of a task type.
 var notInType = regexp.MustCompile(`[^\w.+-]+`)
 
+// typeName returns the name of a program as a part of a task type.
+func typeName(program string) string {
+	name := cmp.Or(strings.Trim(notInType.ReplaceAllString(program, "_"), "._"), "bash")
+	return name[:min(len(name), 64)]
+}
+
 // submission uploads the inputs of a job, and returns its task.
 func (r *run) submission(ctx context.Context, j *job) (task client.Submission, err error) {
 	args := command.Job{
@@ -261,18 +287,20 @@ func (r *run) submission(ctx context.Context, j *job) (task client.Submission, e
 	if args.Files, err = r.uploader.tree(ctx, j.inputs); err != nil {
 		return task, err
 	}
-	name := strings.Trim(notInType.ReplaceAllString(j.program, "_"), "._")
-	if name == "" {
-		name = "bash"
-	}
 	task = r.Task
-	task.Type, task.Release, task.Tags = packName+".call."+name[:min(len(name), 64)], r.release, []string{r.tag}
+	task.Run = r.name
+	task.Type, task.Release, task.Tags = packName+".call."+typeName(j.program), r.release, []string{r.tag}
 	if r.Jobs > 0 {
 		task.Limit = fmt.Appendf(nil, `{"key":%q,"running":%d}`, r.tag, r.Jobs)
 	}
 	text, err := json.Marshal(args)
 	if err == nil {
 		err = json.Unmarshal(text, &task.Args)
+	}
+	if err == nil && r.isNamed() {
+		var key string
+		key, err = resumeKey(task)
+		task.ResumeKeys = []string{key}
 	}
 	return task, err
 }
@@ -319,6 +347,9 @@ func (r *run) cancel(ctx context.Context, letFinish bool) error {
 	defer stop()
 	err := patiently(ctx, func() error {
 		filter := url.Values{"tag": {r.tag}}
+		if r.isNamed() { // another user's run may have the same tag
+			filter.Set("run", r.name)
+		}
 		if letFinish {
 			filter.Set("running", "finish")
 		}

@@ -28,6 +28,9 @@ type target struct {
 	leftovers map[string]string // SHA-256 by path: files of commands that failed in an earlier run, which may be replaced
 	// isBlind reports whether the current command may have appended to a file that it did not get. It may be nil.
 	isBlind func(name string) bool
+	// onCreate is called before a file or folder gets a path that was free. For a folder, digest is "". It may be nil.
+	onCreate func(name, digest string)
+	created  map[string]string // like leftovers: files from earlier starts of a named run, whose paths count as free
 
 	written map[fileID]int // the number of the command that has written each file
 	same    int            // how many files existed already with the same content
@@ -60,7 +63,7 @@ func (t *target) save(number int, e command.Entry, content io.Reader) (s saved, 
 	_, missing := t.root.Lstat(dir)
 	if !filepath.IsLocal(name) || path.Clean(name) != name || strings.Contains(name, "\x00") {
 		why = outside
-	} else if err := t.root.MkdirAll(dir, 0o777); err != nil {
+	} else if err := t.makeFolder(dir); err != nil {
 		why = "cannot be created: " + cause(err)
 	}
 	if e.Kind == command.KindFolder {
@@ -93,12 +96,33 @@ func (t *target) save(number int, e command.Entry, content io.Reader) (s saved, 
 		return saved{}, err
 	}
 	if why == "" {
+		t.announce(name, s.digest)
 		why, s.note = t.place(number, temp, name, s.digest)
 	}
 	if why != "" {
 		s = saved{problem: fmt.Sprintf("%s %s; the new one is %s", name, why, t.keep(number, temp, name))}
 	}
 	return s, nil
+}
+
+// makeFolder creates a folder, and those around it.
+func (t *target) makeFolder(name string) error {
+	for dir := name; dir != "." && t.announce(dir, ""); {
+		dir = path.Dir(dir)
+	}
+	return t.root.MkdirAll(name, 0o777)
+}
+
+// announce calls onCreate if a path is free, and reports whether it has done so.
+func (t *target) announce(name, digest string) bool {
+	if t.onCreate == nil {
+		return false
+	}
+	if _, err := t.root.Lstat(name); !errors.Is(err, fs.ErrNotExist) && (digest == "" || t.created[name] == "") {
+		return false
+	}
+	t.onCreate(name, digest)
+	return true
 }
 
 // create writes a file or a link under a new name. If why is not empty, it has read nothing and left nothing.
@@ -139,7 +163,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 		}
 		oldDigest, other := t.digestOf(name, old), t.written[idOf(old)]
 		isSame := oldDigest == digest && old.Mode() == mine.Mode()
-		isLeftover := oldDigest != "" && oldDigest == t.leftovers[name]
+		isLeftover := oldDigest != "" && (oldDigest == t.leftovers[name] || oldDigest == t.created[name])
 		switch {
 		case other != 0 && isSame:
 			_ = t.root.Remove(temp) // we have just created it
@@ -164,6 +188,12 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 	}
 	t.written[idOf(mine)] = number
 	return "", ""
+}
+
+// has reports whether a path is a file or link with this digest, or a folder if digest is "".
+func (t *target) has(name, digest string) bool {
+	info, err := t.root.Lstat(name)
+	return err == nil && info.IsDir() == (digest == "") && t.digestOf(name, info) == digest
 }
 
 // digestOf returns what create returns for the same file, or "".

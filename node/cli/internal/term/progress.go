@@ -35,7 +35,11 @@ type Bar struct {
 	fraction float64    // 0 to 1, or Unknown
 	what     string
 	hint     string // see PrintIfSlow
-	drawn    bool   // the bar is on the screen, with the cursor after it
+	view     View   // see Show; nil if there is none
+	heading  string // of view, until it is printed
+	viewSeen bool   // view has been drawn
+	drawn    bool   // the bar is on the screen, with the cursor on its first line
+	isTall   bool   // it has more lines than one
 	midline  bool   // the last text written above the bar did not end with a newline
 }
 
@@ -71,6 +75,23 @@ func (b *Bar) Update(fraction float64, what string) {
 	b.fraction, b.what = fraction, what
 }
 
+// View is what a bar shows in place of its fraction and text. The bar makes the lines printable, and cuts them
+// to the width of the terminal, which is in columns.
+type View interface {
+	Lines(width int) []string
+	LastLine(width int) string // stays on the screen
+}
+
+// Show lets the bar draw a view from now on. A heading that is not empty is printed once above it.
+func (b *Bar) Show(view View, heading string) {
+	if b == nil {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.view, b.heading = view, heading
+}
+
 // PrintIfSlow prints a line above the bar if the command takes long.
 func (b *Bar) PrintIfSlow(hint string) {
 	if b == nil {
@@ -96,7 +117,8 @@ func (b *Bar) Upload(what string, size int) func(int) {
 	}
 }
 
-// Close removes the bar from the screen. It can be called twice.
+// Close removes the bar from the screen. If it has drawn a view, it leaves the last line of that. Close can be
+// called twice.
 func (b *Bar) Close() {
 	if b == nil {
 		return
@@ -112,6 +134,11 @@ func (b *Bar) Close() {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.clear()
+	if b.viewSeen && !b.midline {
+		width, _ := Size(b.screen)
+		_, _ = fmt.Fprintln(b.screen, clip(Printable(b.view.LastLine(width-1)), width-1))
+	}
+	b.viewSeen = false
 }
 
 // Above returns a writer for text that a command prints while the bar is on the screen. The text
@@ -152,21 +179,42 @@ func (b *Bar) Draw() {
 		_, _ = fmt.Fprintln(b.screen, b.hint)
 		b.hint = ""
 	}
-	width, _ := Size(b.screen)
-	_, _ = fmt.Fprintf(b.screen, "\r%s\x1b[K", clip(barLine(b.fraction, b.what, elapsed), width-1))
+	if b.heading != "" {
+		b.clear()
+		_, _ = fmt.Fprintln(b.screen, Printable(b.heading))
+		b.heading = ""
+	}
+	width, height := Size(b.screen)
+	lines := []string{barLine(b.fraction, b.what, elapsed)}
+	if b.viewSeen = b.view != nil; b.viewSeen {
+		lines = b.view.Lines(width - 1)
+		lines = lines[:min(len(lines), height)]
+	}
+	for i, line := range lines {
+		lines[i] = "\r" + clip(Printable(line), width-1) + "\x1b[K"
+	}
+	text := strings.Join(lines, "\n")
+	if b.isTall {
+		text += "\x1b[J"
+	}
+	if b.isTall = len(lines) > 1; b.isTall {
+		text += fmt.Sprintf("\x1b[%dA", len(lines)-1)
+	}
+	_, _ = io.WriteString(b.screen, text)
 	b.drawn = true
 }
 
 // clear removes the bar from its line. The caller must hold mu.
 func (b *Bar) clear() {
-	if b.drawn {
+	if b.isTall {
+		_, _ = fmt.Fprint(b.screen, "\r\x1b[J")
+	} else if b.drawn {
 		_, _ = fmt.Fprint(b.screen, "\r\x1b[K")
-		b.drawn = false
 	}
+	b.drawn, b.isTall = false, false
 }
 
 func barLine(fraction float64, what string, elapsed time.Duration) string {
-	what = Printable(what)
 	elapsed = elapsed.Truncate(time.Second)
 	if fraction < 0 {
 		return fmt.Sprintf("%s, %s", what, elapsed)

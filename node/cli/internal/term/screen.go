@@ -110,16 +110,33 @@ func clip(line string, width int) string {
 			if r == end {
 				end = 0
 			}
-		case columns == width:
+		case columns+runeColumns(r) > width:
 			if strings.Contains(line, endLink) {
 				return line[:i] + endLink + "\x1b[0m"
 			}
 			return line[:i] + "\x1b[0m"
 		default:
-			columns++
+			columns += runeColumns(r)
 		}
 	}
 	return line
+}
+
+// Columns returns how wide a text without escape sequences is on a terminal.
+func Columns(text string) (columns int) {
+	for _, r := range text {
+		columns += runeColumns(r)
+	}
+	return columns
+}
+
+// runeColumns counts emoji and East Asian scripts as wide, and with them a few characters that are not. That only
+// cuts a line early, while a line that is too long cannot be redrawn.
+func runeColumns(r rune) int {
+	if r >= '\u2600' && r != utf8.RuneError || '\u1100' <= r && r < '\u1160' {
+		return 2
+	}
+	return 1
 }
 
 // DrawScreen returns what to write to a terminal to replace its contents with a text. It omits

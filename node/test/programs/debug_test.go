@@ -1,0 +1,19 @@
+package programs
+
+import (
+	"testing"
+
+	"pytasks/node/test/harness"
+)
+
+// TestDebug uses pdb through `pytasks task debug`.
+func TestDebug(t *testing.T) {
+	harness.NeedPython(t)
+	run(t, "python3", "python3", "test_debug.py", "Frames", "Others")
+}
+
+func TestDebugKindsOfTasks(t *testing.T) {
+	harness.Nightly(t)
+	harness.NeedPython(t)
+	run(t, harness.LibraryPython(), harness.LibraryPython(), "test_debug.py", "Kinds")
+}
