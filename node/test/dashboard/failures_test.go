@@ -29,7 +29,7 @@ func TestLostNodes(t *testing.T) {
 
 	leader.Kill()
 	seesNewTask("the leader is gone")
-	u.ClickNamed("link", "Run")
+	u.ClickNamed("link", "Submit")
 	u.FillNamed("searchbox", "Search tasks", "echo")
 	u.Press("Enter")
 	u.FillNamed("textbox", "value", "still here")

@@ -47,12 +47,12 @@ func fill(ps harness.Cluster) []page {
 		}
 	}
 	picture := ps[2].Submit(`{"type":"images.main.thumbnail","args":{"photo":"beach.jpg"},"tags":["shop"]}`)
-	failed := ps[2].Submit(`{"type":"etl.main.load_orders","args":{"day":"2026-12-23","region":"au"},"tags":["nightly"]}`)
+	failed := ps[2].Submit(`{"type":"etl.main.load_orders","args":{"day":"2026-12-23","region":"au"},"tags":["nightly"],"run":"december"}`)
 	ps[0].WaitFinished(picture, time.Minute)
 	ps[0].WaitFinished(failed, time.Minute)
 	var running string
 	for seed := range 5 {
-		running = ps[2].Submit(fmt.Sprintf(`{"type":"sim.main.simulate","args":{"seed":%d,"steps":%d,"pause":0.5},"timeout":"1h"}`, seed, 3000+100*seed))
+		running = ps[2].Submit(fmt.Sprintf(`{"type":"sim.main.simulate","args":{"seed":%d,"steps":%d,"pause":0.5},"timeout":"1h","run":"epidemic"}`, seed, 3000+100*seed))
 	}
 	ps[0].WaitStarted(running)
 	for seed := range 2 { // the second waits for the GPUs
@@ -69,6 +69,8 @@ func fill(ps harness.Cluster) []page {
 		{"overview", "overview", "Slowest 5 %"},
 		{"run", "run", "Make a small version of a photo."},
 		{"run-form", "run/sim.main.simulate", "Edit as JSON"},
+		{"runs", "runs", "Usage by user"},
+		{"one-run", "runs/december", "Whole run"},
 		{"tasks", "tasks", "More filters"},
 		{"task-picture", "task/" + picture, "beach.png"},
 		{"task-failed", "task/" + failed, "Traceback"},
@@ -94,7 +96,7 @@ func someTasks(round int) (bodies []string) {
 	}
 	for i, region := range []string{"eu", "us", "asia", "au"} {
 		if region != "au" || round%5 == 0 {
-			bodies = append(bodies, fmt.Sprintf(`{"type":"etl.main.load_orders","args":{"day":"2026-12-%02d","region":%q},"tags":["nightly"]}`, 1+(round+i)%23, region))
+			bodies = append(bodies, fmt.Sprintf(`{"type":"etl.main.load_orders","args":{"day":"2026-12-%02d","region":%q},"tags":["nightly"],"run":"december"}`, 1+(round+i)%23, region))
 		}
 	}
 	return bodies

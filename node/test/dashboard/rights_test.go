@@ -27,7 +27,7 @@ func TestRights(t *testing.T) {
 
 	// A page has loaded when it shows the text.
 	pages := []struct{ address, text, controls string }{
-		{"overview", "Throughput", "Run,Run a task,Access"},
+		{"overview", "Throughput", "Submit,Run a task,Access"},
 		{"tasks?status=FAILURE", "out of paper", "Retry all"},
 		{"task/" + failed, "Timeline", "Retry,Edit and run"},
 		{"workflow/" + workflow, "1 of 1 finished", "Run failed steps again,Run again from here"},

@@ -11,6 +11,7 @@ import { attempt, confirm, errorNotice, notice, say } from "./lib/ui.js";
 const pages = {
   overview: () => import("./pages/overview.js"),
   run: () => import("./pages/run.js"),
+  runs: () => import("./pages/runs.js"),
   tasks: () => import("./pages/tasks.js"),
   task: () => import("./pages/task.js"),
   workflows: () => import("./pages/workflows.js"),
@@ -25,7 +26,8 @@ const pages = {
 // The navigation. allowed says who sees a page, from GET /whoami.
 const navigation = [
   { name: "overview", text: "Overview", allowed: (can) => can.read },
-  { name: "run", text: "Run", allowed: (can) => can.submit },
+  { name: "run", text: "Submit", allowed: (can) => can.submit },
+  { name: "runs", text: "Runs", allowed: (can, user) => can.read || can.submit || user },
   { name: "tasks", text: "Tasks", allowed: (can, user) => can.read || can.submit || user, also: "task" },
   { name: "workflows", text: "Workflows", allowed: (can, user) => can.read || can.submit || user, also: "workflow" },
   { name: "schedules", text: "Schedules", allowed: (can, user) => can.read || can.submit || user },

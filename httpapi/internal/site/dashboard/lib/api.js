@@ -174,6 +174,9 @@ async function fetchWithin(timeout, address, options) {
   }
 }
 
+// anonymous is the owner of what was submitted without a token. A query leaves out "", but has this as "owner=".
+export const anonymous = { toString: () => "" };
+
 export function queryText(query) {
   const params = new URLSearchParams();
   for (const [name, value] of Object.entries(query || {})) {

@@ -2,7 +2,7 @@
 
 import { get, post } from "./api.js";
 import { h } from "./dom.js";
-import { count, plural } from "./format.js";
+import { count, date, plural } from "./format.js";
 import { confirm, dialog, dialogButtons, errorNotice, say, statusWord } from "./ui.js";
 
 const actions = {
@@ -72,16 +72,20 @@ export async function actOnAll(name, query) {
 // typePart returns the text that a type must contain: convert for the filter *convert*.
 export const typePart = (filter = "") => filter.match(/^\*([^*]+)\*$/)?.[1];
 
+// isTime reports whether the filter since is a point in time, and not a duration.
+export const isTime = (since = "") => /^\d{4}-/.test(since) && !Number.isNaN(Date.parse(since));
+
 // inWords says which tasks match: "Failed, type lab.main.train".
 function inWords(query) {
-  const { status, type, since, retried, node, owner, tag, error, cause, id, parent } = query;
+  const { status, type, since, retried, node, owner, tag, error, cause, id, parent, run } = query;
   const words = [
     status ? statusWord(status) : "Any status",
     type && (typePart(type) ? `type contains “${typePart(type)}”` : "type " + type),
-    since && "created in the last " + since,
+    since && (isTime(since) ? "created since " + date(since) : "created in the last " + since),
+    run && "of the run " + run,
     retried && (retried === "false" ? "not retried yet" : "already retried"),
     node && "on node " + node,
-    owner && "submitted by " + owner,
+    owner && "submitted by " + (String(owner) || "anonymous callers"),
     tag && "tag " + tag,
     error && `error contains “${error}”`,
     cause && "the same cause",

@@ -5,6 +5,7 @@
 // scrolled down. Then a button shows the new tasks.
 
 import { get } from "./api.js";
+import { listedArgs, loadPreviews, mayBeCall } from "./calls.js";
 import { withoutMessage } from "./celery.js";
 import { h } from "./dom.js";
 import { count, duration, plural } from "./format.js";
@@ -22,7 +23,9 @@ export class TaskList {
     this.newest = null; // the first part as it is now, if it has tasks that are not shown yet
     this.still = false; // the user points at the list, so rows must not move
     this.observer = new IntersectionObserver((entries) => this.#scrolled(entries), { rootMargin: "1500px 0px" });
-    signal.addEventListener("abort", () => this.observer.disconnect());
+    this.previews = new Map(); // see previewsOf in calls.js, by previewKey
+    this.rowObserver = new IntersectionObserver((entries) => this.#rowsSeen(entries));
+    signal.addEventListener("abort", () => [this.observer, this.rowObserver].forEach((o) => o.disconnect()));
   }
 
   async #load(cursor) {
@@ -35,6 +38,28 @@ export class TaskList {
     if (!this.parts.length) this.parts = [await this.#load()];
     else for (const part of this.parts.filter((p) => p.near)) this.#update(part, await this.#load(part.cursor));
     if (this.endIsNear) await this.#loadNext();
+    const listed = new Set(this.parts.flatMap((part) => part.tasks.map(previewKey)));
+    for (const key of this.previews.keys()) if (!listed.has(key)) this.previews.delete(key);
+  }
+
+  // #rowsSeen loads the previews that a list lacks. Each needs a request, so only rows in the window get them.
+  #rowsSeen(entries) {
+    for (const { target } of entries.filter((entry) => entry.isIntersecting)) {
+      this.rowObserver.unobserve(target);
+      const task = target.listTask;
+      loadPreviews(task.id, this.signal).then((previews) => {
+        this.previews.set(previewKey(task), previews);
+        this.changed();
+      }, () => {}); // the row keeps what the list has
+    }
+  }
+
+  #row(task) {
+    const key = previewKey(task);
+    const lacksPreviews = mayBeCall(task) && !this.previews.has(key) &&
+      (!task.preview || (listedArgs(task) !== null && ["SUCCESS", "FAILURE"].includes(task.status)));
+    return row(task, this.previews.get(key) || {},
+      lacksPreviews && h("div", { key, listTask: task, created: (element) => this.rowObserver.observe(element) }));
   }
 
   #update(part, fresh) {
@@ -108,16 +133,20 @@ export class TaskList {
           h("thead", {}, h("tr", {}, h("th", {}, "Status"), h("th", {}, "Task"), h("th", { class: "wide" }, "Node"),
             h("th", { class: "wide" }, "Created"), h("th", { class: "number wide" }, "Time"))),
           this.parts.map((part) => h("tbody", { key: part.cursor || "first", listPart: part, created: observe },
-            part.near ? part.tasks.map(row)
+            part.near ? part.tasks.map((t) => this.#row(t))
               : h("tr", { class: "space" }, h("td", { colspan: 5, style: { height: part.height + "px" } })))))),
       // The key makes this a new element after each part, because an observer always reports new elements.
       next && h("p", { key: next, class: "empty", created: observe }, "Loading more…"));
   }
 }
 
-function row(t) {
-  const args = argsInWords(t.preview);
+const previewKey = ({ id, status }) => `${status}/${id}`;
+
+// row shows a task. sensor is an empty element that reports when the row is in the window.
+function row(t, previews, sensor) {
+  const args = previews.failed || previews.args || argsInWords(t);
   const error = t.error && `${t.error.type}: ${t.error.message}`;
+  const outcome = error || (previews.result && "→ " + previews.result);
   const open = (event) => {
     if (!event.target.closest("a") && !String(getSelection())) location.hash = "task/" + t.id;
   };
@@ -126,17 +155,19 @@ function row(t) {
       t.retried_as ? h("a", { class: "retried", href: "#task/" + t.retried_as }, "Retried →")
         : h("div", { class: "muted phone-only" }, t.attempt > 0 && tookTime(t))),
     h("td", { class: "what" },
-      h("div", { title: error && args }, h("a", { href: "#task/" + t.id }, t.type),
-        error && h("span", { class: "muted mono wide" }, " ", args)),
-      h("div", { class: error ? "error-text" : "muted mono", title: error || args }, error || args)),
+      h("div", { title: outcome && args }, h("a", { href: "#task/" + t.id }, t.type),
+        outcome && h("span", { class: "muted mono wide" }, " ", args)),
+      h("div", { class: error ? "error-text" : "muted mono", title: outcome || args }, outcome || args), sensor),
     h("td", { class: "wide" }, t.node || "–"),
     h("td", { class: "wide" }, time(t.created_at)),
     h("td", { class: "number wide" }, tookTime(t)));
 }
 
-// argsInWords writes the beginning of a JSON object like the arguments of a call: x=1, name="a".
-export function argsInWords(preview) {
+// argsInWords writes the beginning of a listed task's arguments like those of a call: x=1, name="a".
+export function argsInWords(task) {
+  const { preview } = task, ofCall = listedArgs(task);
   if (!preview) return "large arguments";
+  if (ofCall !== null) return ofCall || "no arguments";
   const text = withoutMessage(preview);
   if (!text) return "encoded arguments";
   try {

@@ -5,7 +5,7 @@ import { ago, bytes, date, sentence, short } from "./format.js";
 
 const statusWords = {
   SCHEDULED: "Scheduled", PENDING: "Waiting", STARTED: "Running", RETRY: "Retrying", SUCCESS: "Succeeded", FAILURE: "Failed",
-  REVOKED: "Cancelled", SKIPPED: "Skipped",
+  REVOKED: "Cancelled", SKIPPED: "Skipped", STOPPED: "Stopped",
 };
 export const statusWord = (status) => statusWords[status] || status;
 

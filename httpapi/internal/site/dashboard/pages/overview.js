@@ -5,7 +5,10 @@ import "../lib/chart.js";
 import { h } from "../lib/dom.js";
 import { count, duration, plural, short } from "../lib/format.js";
 import { importantFirst, isLarge, kindLinks, totals } from "../lib/manynodes.js";
+import { runTable } from "../lib/runs.js";
 import { card, code, meters, nodeState, notice, problems } from "../lib/ui.js";
+
+const runsLevel = 4; // the first level of a cluster that has runs
 
 export const show = (page) => page.live(async () => {
   const { signal } = page;
@@ -13,6 +16,8 @@ export const show = (page) => page.live(async () => {
     get("cluster", { consistency: "stale" }, { signal }), get("stats", {}, { signal }),
   ]);
   page.showHealth(cluster);
+  const runs = cluster.level >= runsLevel && await get("runs", { status: "RUNNING", limit: 5, consistency: "stale" }, { signal })
+    .catch(() => null); // the rest of the page matters most when the cluster has problems
   const isNew = stats.total.submitted === 0 && Object.values(cluster.tasks).every((n) => n === 0);
   page.render("Overview",
     h("div", { class: "heading" }, h("h1", {}, "Overview"),
@@ -21,6 +26,7 @@ export const show = (page) => page.live(async () => {
     oftenFailing(stats.types),
     isNew && card("Use it from Python", {}, firstSteps()),
     queue(cluster.tasks, stats),
+    runs?.items?.length > 0 && card("Unfinished runs", { actions: h("a", { href: "#runs" }, "Show all runs") }, runTable(runs.items)),
     h("div", { class: "columns" }, throughput(stats), speed(stats)),
     nodes(cluster),
     types(stats.types),

@@ -1,12 +1,14 @@
 // One task: why it failed, what it does, or why it waits.
 
 import { get, inPath, lines, post, queryText, remove, text } from "../lib/api.js";
+import { previewsOf } from "../lib/calls.js";
 import { progressData, splitArguments } from "../lib/celery.js";
 import { h } from "../lib/dom.js";
 import { readable } from "../lib/exact.js";
 import { ago, bytes, count, date, duration, plural, sentence } from "../lib/format.js";
 import { print } from "../lib/json.js";
 import { mergeAlike } from "../lib/manynodes.js";
+import { phases, phaseTimes, runAddress } from "../lib/runs.js";
 import {
   actionButton, badge, card, confirm, copyButton, errorNotice, facts, isFinished, notice, say, signInTo, withCode,
 } from "../lib/ui.js";
@@ -51,6 +53,7 @@ async function refresh(view, id) {
     if (task.args) view.args = argumentsOf(task, filesOf(id));
     const data = progressData(task.progress?.data);
     if (!view.data || print(data) !== print(view.data.value)) view.data = { value: data, fileAt: filesOf(id) };
+    view.previews = previewsOf({ ...task, args: view.args.value });
     view.result = { value: task.result, fileAt: filesOf(id) };
   }
   if (!view.defaults) findDefaults(view); // the rest of the page does not wait for them
@@ -109,25 +112,27 @@ async function hasItems(id, signal) {
 }
 
 function draw(view) {
-  const { page, task } = view;
+  const { page, task, previews } = view;
+  const hasLargeArgs = previews.args === null && view.args.isLarge;
   page.render(task.type,
     heading(view),
     h("div", { class: "with-aside" },
       h("div", { class: "stack" },
         task.status === "STARTED" && task.node && running(view),
         (isWaiting(task) || waitsForOthers(task)) && waiting(view),
-        task.error && failure(task.error),
+        task.error && failure(task.error, previews.failed),
         task.status === "REVOKED" && notice("info", revokedBecause[task.reason] || "This task was cancelled."),
         task.cached && notice("info", "This task did not run. It has the result of ",
           h("a", { href: "#task/" + task.cached_from }, "an equal task"), "."),
-        task.status === "SUCCESS" && result(view.result),
+        task.status === "SUCCESS" && (previews.result === null ? result(view.result) : preview("Result", previews.result)),
         view.yields && task.status !== "SUCCESS" && items(page, task.id),
         task.attempt > 0 && timeline(task),
+        task.usage && usage(task.usage),
         view.children && children(task, view.children),
-        view.args.isLarge && callArguments(view),
+        hasLargeArgs && callArguments(view),
         task.attempt > 0 && log(page, task.id)),
       h("div", { class: "stack" },
-        !view.args.isLarge && callArguments(view),
+        !hasLargeArgs && (previews.args === null ? callArguments(view) : preview("Arguments", previews.args)),
         details(view))));
 }
 
@@ -135,6 +140,7 @@ const revokedBecause = {
   expired: "This task expired before it could start.",
   replaced: "The next run of its schedule replaced this task.",
   skipped: "This step was skipped.",
+  run_cancelled: "This task was cancelled with its run.",
 };
 
 const stepAddress = ({ workflow, step }) => `#workflow/${workflow}` + queryText({ step });
@@ -215,6 +221,23 @@ const isEmpty = (value) => value === null || (typeof value === "object" && Objec
 const result = (data) => (isEmpty(data.value) ? card("Result", {}, h("p", { class: "muted" }, "This task returned nothing."))
   : card("Result", { actions: copyValue(data.value) }, h("json-value", { data })));
 
+// preview stands in for pickles, which only the program can read.
+const preview = (title, text) => card(title, { actions: h("span", { class: "muted" }, "Preview") },
+  text ? h("code", { class: "breakable" }, text) : h("p", { class: "muted" }, "None."));
+
+// usage shows where the time of a finished task went.
+function usage(used) {
+  const seconds = Object.fromEntries(phases.map((name) => [name, Number(used.phases[name])]));
+  const all = Object.values(seconds).reduce((a, b) => a + b) || 1;
+  return card("What it used", {},
+    h("div", { class: "phases" }, phases.map((name) =>
+      h("span", { class: "phase-" + name, style: { width: 100 * seconds[name] / all + "%" } }))),
+    phaseTimes(seconds),
+    (used.cpu_seconds || used.peak_memory) && facts(
+      ["CPU time", used.cpu_seconds && duration(Number(used.cpu_seconds))],
+      ["Peak memory", used.peak_memory && bytes(used.peak_memory)]));
+}
+
 function callArguments({ args, defaults }) {
   const none = isEmpty(args.value);
   return card("Arguments", { actions: !none && copyValue(args.value) },
@@ -254,6 +277,7 @@ function details({ page, task, pack: release }) {
   const filter = (name, value) => h("a", { key: value, href: "#tasks" + queryText({ [name]: value }) }, value);
   return card("Details", { actions: deleteButton(page, task) }, facts(
     ["Id", [h("code", {}, task.id), " ", copyButton(task.id, "Copy id")]],
+    ["Run", task.run && [h("a", { href: runAddress(task.run, task.owner) }, task.run), task.calls > 1 && `, ${plural(task.calls, "call")}`]],
     ["Step", task.workflow && h("a", { href: stepAddress(task) }, task.step, task.part !== undefined && `, part ${task.part}`)],
     ["Schedule", task.schedule && h("a", { href: "#schedules/" + encodeURIComponent(task.schedule) }, task.schedule)],
     ["Parent", task.parent && taskLink(task.parent)],

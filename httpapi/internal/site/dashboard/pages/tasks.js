@@ -1,16 +1,17 @@
 // The tasks, with filters that are part of the address.
 
-import { get, queryText } from "../lib/api.js";
-import { actOnAll, typePart } from "../lib/bulk.js";
+import { anonymous, get, queryText } from "../lib/api.js";
+import { actOnAll, isTime, typePart } from "../lib/bulk.js";
 import { h } from "../lib/dom.js";
-import { count } from "../lib/format.js";
+import { count, date } from "../lib/format.js";
+import { runAddress } from "../lib/runs.js";
 import { TaskList } from "../lib/tasklist.js";
 import { actionButton, field, isFinished, signInTo, statusWord } from "../lib/ui.js";
 import { causes, findCauses } from "./tasks/causes.js";
 
 const statuses = ["", "PENDING", "STARTED", "FAILURE", "SUCCESS", "SCHEDULED", "REVOKED"];
 const filters = [
-  "status", "type", "since", "retried", "node", "owner", "tag", "error", "cause", "id", "workflow", "step", "parent",
+  "status", "type", "since", "retried", "node", "owner", "tag", "error", "cause", "id", "workflow", "step", "parent", "run",
 ];
 const typingPause = 300; // ms without a key until the list follows the fields
 
@@ -21,6 +22,7 @@ let types = []; // names of all task types; kept, so that the filter knows them 
 export async function show(page) {
   const view = { page, query: {}, total: "", address };
   for (const name of filters) if (page.query.get(name)) view.query[name] = page.query.get(name);
+  if (view.query.run && page.query.get("owner") === "") view.query.owner = anonymous;
   const draw = () => page.render("Tasks",
     h("div", { class: "heading" }, h("h1", {}, "Tasks ", h("span", { class: "muted total" }, view.total)), bulkActions(view)),
     statusLinks(view), filterForm(view), causes(view),
@@ -94,11 +96,16 @@ function filterForm(view) {
     type: "search", name, value: query[name] || "",
     oninput: ({ target }) => change({ [name]: target.value.trim() }, typingPause), ...props,
   }));
-  view.showsMore ||= ["node", "owner", "tag", "error", "id"].some((name) => query[name]); // also after their text is deleted
-  const { workflow, step, cause, parent } = query;
+  // They stay open after their text is deleted. The owner of a run is a part of its address, not the user's choice.
+  view.showsMore ||= ["node", "tag", "error", "id"].some((name) => query[name]) || Boolean(query.owner && !query.run);
+  const { workflow, step, cause, parent, run, since } = query;
+  const times = [["", "At any time"], ["15m", "In the last 15 minutes"], ["1h", "In the last hour"], ["24h", "In the last 24 hours"]];
+  if (isTime(since)) times.push([since, "Since " + date(since)]);
   return h("form", { class: "filters", onsubmit: (event) => { event.preventDefault(); change({}); } },
     workflow && h("p", {}, step ? `Only the step ${step} of ` : "Only tasks of ", h("a", { href: "#workflow/" + workflow }, "one workflow"),
       ". ", h("a", { href: "#tasks" }, "Show all tasks")),
+    run && h("p", { class: "breakable" }, "Only tasks of the run ", h("a", { href: runAddress(run, query.owner || view.page.who.user) }, run), ". ",
+      h("a", { href: "#tasks" }, "Show all tasks")),
     parent && h("p", {}, "Only tasks that ", h("a", { href: "#task/" + encodeURIComponent(parent) }, "one task"), " has submitted. ",
       h("a", { href: "#tasks" }, "Show all tasks")),
     cause && h("p", {}, "Only tasks that failed for the same cause. ", h("a", { href: "#tasks?status=FAILURE" }, "Show all failed tasks")),
@@ -110,8 +117,7 @@ function filterForm(view) {
     h("datalist", { id: "types" }, types.map((type) => h("option", { key: type, value: type }))),
     field("Created", h("select", {
       name: "since", value: query.since || "", onchange: ({ target }) => change({ since: target.value }),
-    }, [["", "At any time"], ["15m", "In the last 15 minutes"], ["1h", "In the last hour"], ["24h", "In the last 24 hours"]]
-      .map(([value, label]) => h("option", { key: value, value }, label)))),
+    }, times.map(([value, label]) => h("option", { key: value, value }, label)))),
     (isFinished(query) || query.retried) && h("label", { class: "check" },
       h("input", {
         type: "checkbox", checked: query.retried === "false",
@@ -120,7 +126,7 @@ function filterForm(view) {
     h("details", { open: view.showsMore }, h("summary", {}, "More filters"),
       h("div", { class: "filters" },
         text("Error contains", "error"), text("Node", "node"), text("Owner", "owner"), text("Tag", "tag"),
-        text("Id begins with", "id"))));
+        text("Run", "run"), text("Id begins with", "id"))));
 }
 
 // bulkActions are for all tasks that match the filters at the moment of the click.

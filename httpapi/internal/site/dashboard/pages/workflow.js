@@ -167,7 +167,7 @@ function chosen(view, step) {
     step.error && !step.parts && step.status === "FAILURE" &&
       h("p", {}, h("a", { href: "#task/" + step.task }, "Show the traceback and the log")),
     view.failures.length > 0 && h("ul", { class: "entries failures" }, view.failures.map((t) => h("li", { key: t.id },
-      h("a", { href: "#task/" + t.id }, "Part " + count(t.part)), " ", h("span", { class: "muted mono" }, argsInWords(t.preview)),
+      h("a", { href: "#task/" + t.id }, "Part " + count(t.part)), " ", h("span", { class: "muted mono" }, argsInWords(t)),
       h("div", { class: "error-text" }, t.error && `${t.error.type}: ${t.error.message}`)))),
     "result" in step && result(view, step),
     step.result_at && h("p", {}, h("a", { href: "#task/" + step.task }, "Show the result"), ", which is large"));

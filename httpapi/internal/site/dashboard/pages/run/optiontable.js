@@ -76,4 +76,8 @@ export const options = [
     name: "lost_after", key: "lost_after", path: "lost_after", kind: "duration",
     label: "Run on without contact for", hint: "15s to 24h; then it moves to another node",
   },
+  {
+    name: "run", key: "run", path: "run", kind: "text",
+    label: "Run", hint: "a name for tasks that belong together",
+  },
 ];

@@ -33,7 +33,7 @@ export function children(task, { tasks, hasMore }) {
     tasks.length === 0 && h("p", { class: "muted" }, "Too many tasks came after this one to search them here."),
     h("ul", { class: "entries" }, tasks.map((t) => h("li", { key: t.id },
       badge(t.status), " ", h("a", { href: "#task/" + encodeURIComponent(t.id) }, t.type), " ",
-      h("span", { class: "muted mono" }, t.type === task.on_abort ? "on abort" : argsInWords(t.preview))))));
+      h("span", { class: "muted mono" }, t.type === task.on_abort ? "on abort" : argsInWords(t))))));
 }
 
 // awaited lists the tasks in the option after.

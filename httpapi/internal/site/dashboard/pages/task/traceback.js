@@ -3,12 +3,14 @@
 import { h } from "../../lib/dom.js";
 import { card, copyButton } from "../../lib/ui.js";
 
-export function failure({ type, message, traceback = "" }) {
+// failure shows the error of a task. call is the call that has raised it, if the task has several.
+export function failure({ type, message, traceback = "" }, call) {
   const frames = framesOf(traceback);
   const culprit = frames.findLast((frame) => frame.own);
   const isLong = traceback.split("\n").length > 30;
   return card("Error", { class: "task-error", actions: copyButton(traceback || `${type}: ${message}`, "Copy error") },
     h("p", { class: "error-message" }, h("strong", {}, type), message && [": ", message]),
+    call && h("p", { class: "breakable" }, "The call that failed: ", h("code", {}, call)),
     traceback && [
       isLong && culprit && h("pre", { class: "traceback" }, h("mark", {}, culprit.text)),
       h("details", { open: !isLong }, h("summary", {}, culprit ? "Traceback" : "Details"), tracebackView(frames, culprit)),
