@@ -15,12 +15,13 @@ SECTIONS = {
     "Tasks": ["task"],
     "Calls": ["TaskFuture", "TaskMap", "TaskItems", "File"],
     "Pools": ["Executor", "Pool", "joblib_backend"],
+    "Runs": ["run"],
     "Clusters": ["connect", "cluster", "Cluster", "local", "LocalCluster"],
     "Workflows": ["workflow", "Workflow", "Step", "item"],
     "In a running task": ["current", "Call", "progress"],
     "Hooks": ["on_worker_start", "around_task", "django.setup"],
     "Testing": ["testing.eager", "testing.Eager", "RecordedCall", "testing.EagerTasks"],
-    "Exceptions": ["TaskFailed", "ClusterError", "Retry", "Permanent", "TaskStopped", "HookError"],
+    "Exceptions": ["TaskFailed", "ClusterError", "RunCancelled", "Retry", "Permanent", "TaskStopped", "HookError"],
 }
 OTHER_NAMES = {"TaskTimeout", "TaskCancelled"}  # TaskStopped describes them
 HELPERS = {"TYPE_CHECKING", "protect_package", "django", "testing"}  # of __init__.py
@@ -60,6 +61,7 @@ fails after ten minutes without a working node; its task continues. [Errors](err
 }
 
 VARIABLES = {
+    "PYTASKS_PROGRESS": "With `0`, there is no [progress display](runs.md#the-display).",
     "PYTASKS_ADDR": "the URL of a node, or several with commas between them. The default is your current cluster, or"
     " `http://127.0.0.1:8080`",
     "PYTASKS_CONTEXT": "the name of [a remembered cluster](../guide/clusters.md) to use instead, or `none`",
