@@ -15,13 +15,14 @@ OLD, STABLE = 1, 2  # the formats: with the private names of 0.3.0, and with fin
 STABLE_LEVEL = 4  # from this cluster level on, all workers have this file
 OPTIONS = {OLD: "pytasks._program.options", STABLE: "<libraries>"}  # the module that has their options in a Setup
 
-# By the module in 0.3.0: the module that has these names today, and the names. Never remove a name.
+# By the module in 0.3.0: the module that has these names today, and the names. Never remove a name. Those that are
+# newer than 0.3.0 are listed under their first module, and only work from STABLE_LEVEL on.
 NAMES = {
     "_executor.by_value": ("_executor.pickling", "new_function set_state"),
     "_executor.envelope": ("_executor.envelope", "Answer Failure Part Request Setup"),
     "_executor.joblib_backend": ("_executor.joblib_backend", "SharedArrayError Unset new_backend"),
     "_executor.joblib_worker": ("_executor.joblib_worker", "Caught Outcome Settings run_batch"),
-    "_executor.pickling": ("_executor.pickling", "Incompatible Parcel file_at import_module new_exception"),
+    "_executor.pickling": ("_executor.pickling", "Incompatible Parcel file_at import_module input_at new_exception"),
     "_executor.pool": ("_executor.pool", "run_chunk"),
     "_executor.records": ("_executor.envelope", "Logger"),
     "_executor.shared_memory": ("_executor.pickling", "protect"),

@@ -12,7 +12,7 @@ from unittest import mock
 import pytasks
 from pytasks import stored
 from pytasks._executor import dispatch, pickling
-from pytasks._executor.envelope import Answer, seal, unseal
+from pytasks._executor.envelope import Answer, inputs_in, seal, unseal
 from pytasks._program.extraction import task_statement
 
 # pickle.dumps(pytasks.TaskFailed({"id": "a", "reason": "timeout"}), 0) in release 0.3.0, without its memo
@@ -68,6 +68,19 @@ class NamesTest(unittest.TestCase):
             assert b"pytasks._" not in data and pickle.loads(data).id == "a", data
         """)
         self.assertEqual(pickle.loads(OLD_FAILURE).id, "a")
+
+    def test_inputs(self):
+        def parcel_of(*values):
+            return pickling.dump(values).parcel(b"".join)
+
+        answers = [Answer([value], 0.0, [], {}) for value in (7, parcel_of([1]))]
+        request = {"inputs": [seal(answer, stored.STABLE, pytasks.File, b"".join) for answer in answers]}
+        call = parcel_of(pickling.Input(1), {"key": [pickling.Input(0), pickling.Input(1)]})
+        self.assertEqual(modules_in(*call.segments), {"pytasks.stored"})
+        values = pickling.load(call, True, inputs=inputs_in(request, lambda parcel: pickling.load(parcel, True)))
+        self.assertEqual(values, [[1], {"key": [7, [1]]}])
+        self.assertIs(values[0], values[1]["key"][1])
+        self.assertRaisesRegex(pickling.Incompatible, "only be in the arguments", pickling.load, call, True)
 
     def test_format_follows_the_level(self):
         down = pytasks.ClusterError("down")

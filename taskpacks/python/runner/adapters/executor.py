@@ -21,9 +21,9 @@ from pytasks._base import runtime
 from pytasks._base.module_names import module_for
 from pytasks._executor import display, pickling
 from pytasks._executor.envelope import (
-    MAX_INLINE, RECORD, Answer, Applied, Failure, Logger, Part, Request, Setup, seal, unseal,
+    MAX_INLINE, RECORD, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
 )
-from pytasks._executor.pickling import PROTOCOL, Incompatible, Parcel, differences, is_atom, load, new_exception
+from pytasks._executor.pickling import PROTOCOL, Incompatible, Inputs, Parcel, differences, is_atom, load, new_exception
 from pytasks._values.files import File
 from pytasks._values.plain import encode
 
@@ -275,7 +275,7 @@ class CallTask:
         if not hasattr(self.worker, "calls"):
             self.worker.calls = Process(self.worker)
         self.worker.calls.take_number(kwargs["data"].get("worker"))
-        return Batch(self.worker.calls, unseal(kwargs["data"]), kwargs["data"]["format"]).run("live" in kwargs["data"])
+        return Batch(self.worker.calls, kwargs["data"]).run("live" in kwargs["data"])
 
 
 def add_spec(pack: Any) -> None:
@@ -378,8 +378,10 @@ def initialize(function: Any, *args: Any) -> None:
         tempfile.tempdir = usual
 
 
-def unpack(parcel: Parcel, notes: Dict[str, List[str]], texts: Optional[Dict[str, Any]] = None) -> List[Any]:
-    values = load(parcel, is_worker=True, texts=texts)
+def unpack(
+    parcel: Parcel, notes: Dict[str, List[str]], texts: Optional[Dict[str, Any]] = None, inputs: Optional[Inputs] = None
+) -> List[Any]:
+    values = load(parcel, is_worker=True, texts=texts, inputs=inputs)
     for difference in differences(parcel.versions, is_worker=True) if parcel.versions else ():
         if difference not in notes.setdefault("versions", []):
             notes["versions"].append(difference)
@@ -389,8 +391,10 @@ def unpack(parcel: Parcel, notes: Dict[str, List[str]], texts: Optional[Dict[str
 class Batch:
     """The calls of one task."""
 
-    def __init__(self, process: Process, request: Request, format: int) -> None:
-        self.process, self.worker, self.request, self.format = process, process.worker, request, format
+    def __init__(self, process: Process, envelope: Dict[str, Any]) -> None:
+        self.process, self.worker, self.envelope = process, process.worker, envelope
+        self.request: Request = unseal(envelope)
+        self.format: int = envelope["format"]
         self.values: List[Any] = []
         self.notes: Dict[str, Any] = {}
         self.function: Any = None  # the copy that the latest call has used
@@ -474,10 +478,13 @@ class Batch:
     def unpack(self, parcel: Parcel) -> List[Any]:
         was_computing = timing.stop_computing()
         try:
-            return unpack(parcel, self.notes, self.process.texts)
+            return unpack(parcel, self.notes, self.process.texts, self.inputs())
         finally:
             if was_computing:
                 timing.start_computing()
+
+    def inputs(self) -> Optional[Inputs]:
+        return inputs_in(self.envelope, functools.partial(unpack, notes=self.notes))
 
     def note_change(self, advice: str) -> None:
         if self.has_changed():
@@ -487,10 +494,11 @@ class Batch:
         """Reports whether the calls have changed the function, or objects that they share."""
         request = self.request
         try:
-            new = load(self.parcel, is_worker=True)[:-1] if self.chunk else []
+            new = load(self.parcel, is_worker=True, inputs=self.inputs())[:-1] if self.chunk else []
             used = self.chunk[:-1]
             if request.function is not None and not request.fresh:
-                new, used = [*new, *load(request.function, is_worker=True)], [*used, self.function]
+                new += load(request.function, is_worker=True, inputs=self.inputs())
+                used.append(self.function)
             first, second = pickling.dump(new), pickling.dump(used)
         except Exception:
             return True  # they could be pickled before

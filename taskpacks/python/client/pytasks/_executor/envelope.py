@@ -3,7 +3,11 @@
 An envelope is {"format": 2, "pickle": BASE64 or a file, "files": [...]}. Its pickle has only plain data and Parcels, so
 it always opens, and a value that cannot be unpickled fails only its own call. That of a request also has "worker", a
 number. New fields belong there, because earlier releases cannot open a pickle with a longer Request. stored.py explains
-the formats; an answer has that of its request."""
+the formats; an answer has that of its request.
+
+From cluster level 4 on, a request may have "inputs", a list of the envelopes of Answers. The caller writes
+{"$from": 0, "path": "/data"} for the task's first input, and the node puts that task's envelope there. The worker
+replaces pickling.Input(n) with the first value of the Answer at position n, in the arguments and in the function."""
 
 from __future__ import annotations
 
@@ -19,7 +23,7 @@ from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 
 from .. import stored
 from .._values.files import File
-from .pickling import PROTOCOL, Incompatible, Parcel, Unpickler, file_at
+from .pickling import PROTOCOL, Incompatible, Inputs, Parcel, Unpickler, file_at
 
 MAX_INLINE = 256 << 10  # a larger blob is a file, in bytes
 MAX_FILES = 400  # no more calls join a task after so many; the cluster takes 1,000
@@ -109,6 +113,21 @@ def unseal(envelope: Dict[str, Any]) -> Any:
     reader = Unpickler(io.BytesIO(blob._buffer() if isinstance(blob, File) else binascii.a2b_base64(blob)))
     reader.files = envelope["files"]
     return reader.load()
+
+
+def inputs_in(envelope: Dict[str, Any], unpack: Callable[[Parcel], List[Any]]) -> Optional[Inputs]:
+    """Returns the inputs of a request for one parcel. It gets new copies, but only one of each."""
+    if "inputs" not in envelope:
+        return None
+    loaded: Dict[int, Any] = {}
+
+    def input_at(position: int) -> Any:
+        if position not in loaded:
+            value = unseal(envelope["inputs"][position]).values[0]
+            loaded[position] = unpack(value)[0] if type(value) is Parcel else value
+        return loaded[position]
+
+    return input_at
 
 
 def blobs_of(parcel: Parcel) -> List[Any]:

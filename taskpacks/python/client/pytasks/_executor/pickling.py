@@ -48,6 +48,7 @@ without_source: set[str] = set()  # modules of this program whose functions can 
 
 Place = Callable[[List[Any]], Any]  # turns a list of buffers into bytes or a file
 Inspect = Callable[[Any], object]  # may raise an error for an object, or return what its __reduce__ should
+Inputs = Callable[[int], Any]  # returns the value of the Input with a position
 
 
 class Parcel(NamedTuple):
@@ -80,6 +81,24 @@ def is_atom(value: object) -> bool:
 def file_at(index: int) -> File:
     """Stands for a File in a pickle. Unpickler replaces this function."""
     raise pickle.UnpicklingError("only the Executor that made a call can read its files")
+
+
+class Input:
+    """Stands for the result of another task, anywhere in the values of a call: see envelope.py. An Inspect may return
+    Input(position).__reduce__() for an object of its own."""
+
+    __slots__ = ("position",)
+
+    def __init__(self, position: int) -> None:
+        self.position = position
+
+    def __reduce__(self) -> Tuple[Any, ...]:
+        return input_at, (self.position,)
+
+
+def input_at(position: int) -> Any:
+    """Stands for an Input in a pickle. On a worker, Unpickler replaces this function."""
+    raise Incompatible("the result of another call can only be in the arguments of a call")
 
 
 def has_name(obj: Any) -> bool:
@@ -308,6 +327,7 @@ class Segments(io.RawIOBase):
 class Unpickler(pickle.Unpickler):
     files: List[File]
     texts: Dict[str, Any]
+    inputs: Optional[Inputs] = None
     here = ""  # what errors call this side
 
     def persistent_load(self, name: Any) -> Any:
@@ -315,9 +335,9 @@ class Unpickler(pickle.Unpickler):
 
     def find_class(self, module: str, name: str) -> Any:
         if module == stored.__name__ and name == "find":
-            return functools.partial(find_stored, self.files)
+            return functools.partial(find_stored, self.files, self.inputs)
         if stored.is_old_name(module, name):
-            return find_stored(self.files, name)
+            return find_stored(self.files, self.inputs, name)
         found = import_module(module, self.here)
         try:
             for part in name.split("."):
@@ -327,7 +347,9 @@ class Unpickler(pickle.Unpickler):
         return found
 
 
-def find_stored(files: List[File], name: str) -> Any:
+def find_stored(files: List[File], inputs: Optional[Inputs], name: str) -> Any:
+    if name == "input_at" and inputs is not None:
+        return inputs
     return files.__getitem__ if name == "file_at" else stored.find(name)
 
 
@@ -347,7 +369,9 @@ def import_module(name: str, here: str) -> Any:
         raise Incompatible("the module %s is not installed %s%s" % (err.name or name, here, advice)) from None
 
 
-def load(parcel: Parcel, is_worker: bool, texts: Optional[Dict[str, Any]] = None) -> List[Any]:
+def load(
+    parcel: Parcel, is_worker: bool, texts: Optional[Dict[str, Any]] = None, inputs: Optional[Inputs] = None
+) -> List[Any]:
     """Returns new copies of the values in a parcel. This runs whatever code the sender has chosen. texts keeps large
     strings and bytes for the next parcel, by the SHA-256 of their segment: they need no copy."""
     here = "on the cluster" if is_worker else "in your program"
@@ -371,7 +395,7 @@ def load(parcel: Parcel, is_worker: bool, texts: Optional[Dict[str, Any]] = None
         blobs = [KEPT_TEXT % key.encode() if key in texts else blob for key, blob in zip(digests, parcel.segments)]
         source = io.BufferedReader(Segments(blobs))
     reader = Unpickler(source, buffers=buffers)
-    reader.files, reader.texts, reader.here = parcel.files, texts, here
+    reader.files, reader.texts, reader.inputs, reader.here = parcel.files, texts, inputs, here
     try:
         loaded: List[Any] = [reader.load() for _ in parcel.segments]
     except Exception as err:
