@@ -11,12 +11,32 @@ def double(x: int) -> int:
     return 2 * x
 
 
-def burn(x: int) -> int:
-    """Uses 5 ms of CPU time."""
-    end = time.thread_time() + 0.005
+def compute(seconds: float) -> None:
+    """Uses this much CPU time."""
+    end = time.thread_time() + seconds
     while time.thread_time() < end:
         pass
+
+
+def burn(x: int) -> int:
+    compute(0.005)
     return 2 * x
+
+
+def brief(x: int) -> int:
+    compute(0.001)
+    return 2 * x
+
+
+def nap(x: int) -> int:
+    time.sleep(0.03)
+    return 2 * x
+
+
+def step(seconds: float, *inputs: int) -> int:
+    """Returns a number that depends on each input and on their order."""
+    compute(seconds)
+    return sum((3 + i) * x + 1 for i, x in enumerate(inputs)) % 1_000_000_007
 
 
 def wait(x: int) -> int:

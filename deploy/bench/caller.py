@@ -20,8 +20,9 @@ from operator import methodcaller
 from typing import Any, Callable
 
 import bench_work
+from jobs import Jobs
+from rows import CPUS
 
-CPUS = len(os.sched_getaffinity(0))
 SHARED_CALLS = 200
 
 
@@ -77,6 +78,9 @@ class Calls:
         options = {"pure": False} if self.system == "dask" else {}  # or Dask remembers the results of earlier calls
         submit = partial(self.client.submit, getattr(bench_work, function), **options)
         return run(submit, methodcaller("result"), tasks, pause)
+
+    def job(self, name: str, *args: object) -> Any:
+        return getattr(Jobs(self.system, self.client), name)(*args)
 
     def settle(self) -> None:
         """Dask and Celery send messages when futures are deleted. That work must not fall into the next run."""

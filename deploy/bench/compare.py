@@ -13,15 +13,18 @@ import math
 import os
 import platform
 import sys
+import time
 from pathlib import Path
-from typing import Any, Iterator
+from typing import Any, Callable, Iterator
 
 import systems
 from harness import (
-    CPUS, Cluster, Table, attempt, family, import_pyplot, log, new_parser, program, rounded, save, take_turns, within)
+    CPUS, Caller, Cluster, Failure, Table, attempt, family, import_pyplot, log, new_parser, program, rounded, save,
+    take_turns, within)
 from rows import DEFAULT_ROWS, GOALS, NAMES, RELEASE, ROWS, Row
 
 MARGIN = 1.25  # a run aims at this multiple of --seconds, so that few runs are too short
+SEARCH_RUNS = 3  # after which the search for the shortest efficient task ends, if it has results on both sides
 DISTURBED = 0.1  # cores that other programs may use during a run before the report mentions it
 COLORS = {"pytasks": "#1f6fb4", "other": "#7fbf9b", "release": "#a6c8e4"}
 FOREIGN = "other programs, cores"
@@ -45,14 +48,75 @@ def measure(run: systems.Run, row: Row, seconds: float, earlier: dict[str, float
         tasks = math.ceil(tasks / took * aim)
 
 
+def shortest_efficient(cost: Callable[[float], float]) -> float:
+    """Returns the seconds of work at which a task costs twice as much, given a function that measures that cost."""
+    short, excess = 0.0, cost(0)  # the excess is the overhead minus the work
+    long, lack, work, runs = math.inf, 0.0, excess, 1
+    while long == math.inf or runs < SEARCH_RUNS:
+        if runs == 2 * SEARCH_RUNS:
+            raise Failure(f"even tasks of {1000 * short:.0f} ms do not reach half the efficiency")
+        over, runs = cost(work) - 2 * work, runs + 1
+        if abs(over) < work / 20:
+            return work + over
+        if over > 0:
+            short, excess = work, over
+        else:
+            long, lack = work, -over
+        work = work + 1.5 * over if long == math.inf else short + (long - short) * excess / (excess + lack)
+    return work
+
+
+def measure_job(caller: Caller, row: Row) -> dict[str, float]:
+    def run(*args: object) -> float:
+        took = caller.ask("job", row.job[0], *args)
+        caller.ask("settle")
+        return float(took)
+
+    def cost(seconds: float) -> float:
+        tasks: int = row.job[1] // (1 if seconds else 5)  # empty tasks only give the search its start
+        each = run(tasks, seconds) * row.cores / tasks
+        log(f"  a task of {rounded(1000 * seconds)} ms costs {rounded(1000 * each)} ms")
+        return each
+
+    for _ in range(2):  # the first run may end before all workers have started
+        run(*row.rehearsal)
+    start, before = time.monotonic(), [sum(family(root).values()) for root in (os.getpid(), 0)]
+    if row.cores:
+        value = shortest_efficient(cost)
+    else:
+        value = run(*row.job[1:])
+    own, everything = (sum(family(root).values()) - cpu for root, cpu in zip((os.getpid(), 0), before))
+    return {row.unit: 1000 * value, FOREIGN: max(0, everything - own) / (time.monotonic() - start)}
+
+
+def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float, tables: dict[str, Table],
+                 notes: list[str]) -> Iterator[tuple[str, dict[str, float]]]:
+    """Starts a system, and yields its cells for each of these rows."""
+    key, row = keys[0], ROWS[keys[0]]
+    if not row.job:
+        run = systems.start(name, cluster, row)
+        for key in keys:
+            yield key, measure(run, ROWS[key], seconds, tables[key].medians(name))
+        return
+    caller = systems.start_python(name, cluster, row)
+    lacks = "" if name in row.peers else caller.ask("job", "lacks", row.job[0])
+    if lacks == "dask_get":
+        notes.append(f"Replaced: {key}, {name}: its client lacks dask_get, so Dask uses an Executor")
+    elif lacks:
+        notes.append(f"Skipped: {key}, {name}: its client lacks {lacks}")
+        return
+    yield key, measure_job(caller, row)
+
+
 def turns(rows: list[str], names: list[str], number: int) -> list[tuple[str, list[str]]]:
     """Returns each start of a system in a round, with its rows."""
-    starts: dict[tuple[str, bool, int, float], list[str]] = {}
+    starts: dict[tuple[str, bool, int, float, str], list[str]] = {}
     for key in rows:
         row = ROWS[key]
         for _, name in take_turns([name for name in names if name in row.systems], [number]):
             nodes = 0 if name in row.peers else row.nodes
-            starts.setdefault((name, bool(row.function), nodes, row.pause), []).append(key)
+            alone = "" if row.through == "pack" else key
+            starts.setdefault((name, bool(row.function), nodes, row.pause, alone), []).append(key)
     return [(start[0], keys) for start, keys in starts.items()]
 
 
@@ -98,7 +162,7 @@ def plot(pyplot: Any, tables: dict[str, Table], file: Path) -> None:
 
 def parse_options() -> argparse.Namespace:
     parser = new_parser(__doc__)
-    parser.epilog = "rows:\n" + "".join(f"  {key:8}{row.title}\n" for key, row in ROWS.items())
+    parser.epilog = "rows:\n" + "".join(f"  {key:10}{row.title}\n" for key, row in ROWS.items())
     parser.epilog += "\nsystems:\n" + "".join(f"  {key:9}{name}\n" for key, name in NAMES.items())
     add = parser.add_argument
     add("--rows", nargs="+", choices=ROWS, default=DEFAULT_ROWS, metavar="ROW", help="the loads")
@@ -116,6 +180,13 @@ def parse_options() -> argparse.Namespace:
     elif "other" in chosen:
         parser.error("the system other needs --other")
     options.rows = [key for key, row in ROWS.items() if key in options.rows and chosen.intersection(row.systems)]
+    options.notes = []
+    if os.geteuid() != 0 and (far := [key for key in options.rows if ROWS[key].far]):
+        options.notes = [f"Skipped: {', '.join(far)}: the delay is between network namespaces, which need root"]
+        options.rows = [key for key in options.rows if key not in far]
+        log(options.notes[0])
+        if not options.rows:
+            sys.exit(1)
     options.systems = [
         name for name in NAMES if name in chosen and any(name in ROWS[key].systems for key in options.rows)]
     if not options.rows:
@@ -142,12 +213,11 @@ def main() -> int:
     for number in range(options.rounds):
         for name, keys in turns(options.rows, options.systems, number):
             with attempt(f"{name} in round {number + 1}", failures), Cluster(binaries[name], options.data) as cluster:
-                run = systems.start(name, cluster, ROWS[keys[0]])
-                for key in keys:
-                    cells = measure(run, ROWS[key], options.seconds, tables[key].medians(name))
+                for key, cells in measure_turn(name, cluster, keys, options.seconds, tables, options.notes):
                     tables[key].add(name, cells)
                     log(f"round {number + 1}, {key}, {name}: {rounded(cells[ROWS[key].unit])} {ROWS[key].unit}")
 
+    notes += dict.fromkeys(options.notes)
     notes += [note for key, table in tables.items() for note in judge(key, table)]
     text = save(options.out / "compare", tables.values(), notes + failures)
     plot(pyplot, tables, options.out / "compare.png")

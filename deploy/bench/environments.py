@@ -76,11 +76,6 @@ class Venv:
 class Site(Cluster):
     """A cluster, and programs that use it. Their cache is empty at first."""
 
-    ip = "127.0.0.1"  # of the next node
-
-    def addresses(self, count: int) -> list[str]:
-        return [f"{self.ip}:{next(self.ports)}" for _ in range(count)]
-
     def prepare_client(self) -> None:
         """Gives programs this binary's client and a key. They use HTTPS, because ssh also encrypts."""
         self.sign_in()

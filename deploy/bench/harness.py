@@ -20,7 +20,7 @@ import threading
 import time
 import zipfile
 from pathlib import Path
-from typing import Any, Callable, Collection, Iterable, Iterator, Sequence, TypeVar
+from typing import Any, Callable, Collection, ContextManager, Iterable, Iterator, Sequence, TypeVar
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -61,6 +61,8 @@ def free_ports() -> Iterator[int]:
 class Processes(contextlib.ExitStack):
     """The processes of one start of a system, in a new folder. They do not see the user's settings."""
 
+    ip = "127.0.0.1"  # of the next server
+
     def __init__(self, parent: Path | None = None, keep: bool = False) -> None:
         super().__init__()
         self.folder = Path(tempfile.mkdtemp(prefix="bench-", dir=parent)).resolve()
@@ -75,7 +77,7 @@ class Processes(contextlib.ExitStack):
         self.push(self.stop)
 
     def addresses(self, count: int) -> list[str]:
-        return [f"127.0.0.1:{next(self.ports)}" for _ in range(count)]
+        return [f"{self.ip}:{next(self.ports)}" for _ in range(count)]
 
     def start(self, name: str, *command: object, pipe: bool = False) -> subprocess.Popen[str]:
         with (self.folder / f"{name}.log").open("a") as log:
@@ -231,12 +233,14 @@ class Cluster(Processes):
         """Returns the node for a single client. If that could be the leader, the election would decide the result."""
         return (self.by_role()["voter"] or self.nodes)[0]
 
-    def caller(self, system: str) -> Caller:
+    def caller(self, system: str, host: ContextManager[None] = contextlib.nullcontext()) -> Caller:
         """Starts a caller with the client that this binary serves."""
         if not (self.folder / "client").exists():
             wheel = self.nodes[0].call("GET", "/simple/pytasks/pytasks.whl")
             zipfile.ZipFile(io.BytesIO(wheel)).extractall(self.folder / "client")
-        return Caller(self, system, self.follower().url)
+        url = self.follower().url
+        with host:
+            return Caller(self, system, url)
 
     def command(self, *args: object, at: Sequence[Node] = ()) -> str:
         return self.output(self.program, *args, "--addr", ",".join(node.url for node in at or self.nodes))

@@ -1,4 +1,4 @@
-"""Hosts with links of a limited rate, and OpenSSH between them. They are network namespaces, which need root."""
+"""Hosts with slow or long links, and OpenSSH between them. They are network namespaces, which need root."""
 
 from __future__ import annotations
 
@@ -6,9 +6,10 @@ import contextlib
 import ctypes
 import os
 import socket
+import sys
 from typing import Iterator
 
-from harness import Failure, Processes
+from harness import HERE, Failure, Processes
 
 # sshd gets its own /run and accounts, so that it neither changes this machine nor reads the settings of its users.
 SSHD = """mount -n -t tmpfs -o mode=755 tmpfs /run; mkdir /run/sshd; mount -n --bind "$HOME/passwd" /etc/passwd
@@ -62,6 +63,26 @@ def network(processes: Processes, count: int, rate: int) -> list[Host]:
         with host.entered():
             run(f"ip address add {host.ip}/24 dev eth0", "ip link set eth0 up", "ip link set lo up", limit("eth0"))
     return hosts
+
+
+def distant_hosts(processes: Processes, round_trip: float) -> tuple[Host, Host]:
+    """Returns two hosts that are this many seconds apart. This thread stays on the first until the processes end."""
+    near, far = Host(processes, 1), Host(processes, 2)
+    processes.enter_context(near.entered())
+    netem = f"tc qdisc add dev eth0 root netem delay {round_trip * 500}ms limit 100000"
+    try:
+        processes.output("sh", "-ec", f"ip link add eth0 type veth peer name eth0 netns {far.pid}; {netem}")
+        with far.entered():
+            processes.output(*netem.split())
+    except ChildProcessError:
+        processes.output("sh", "-c", "ip link delete eth0 || true")
+        processes.start("relay", sys.executable, "-B", HERE / "relay.py", round_trip / 2, near.namespace, far.namespace)
+    for host in near, far:
+        with host.entered():
+            processes.wait_for("the link exists", lambda: socket.if_nametoindex("eth0"))
+            processes.output("sh", "-ec", f"ip address add {host.ip}/24 dev eth0; ip link set eth0 txqueuelen 10000 up")
+            processes.output("ip", "link", "set", "lo", "up")
+    return near, far
 
 
 def serve_ssh(processes: Processes, host: Host) -> list[str]:

@@ -2,14 +2,20 @@
 
 from __future__ import annotations
 
-from typing import NamedTuple
+import os
+from typing import Any, NamedTuple
 
 RELEASE = "8f963944"
+ROUND_TRIP = 0.05  # seconds to a far client or worker
+WORKER_CPUS = 4  # of the only worker in rows with that delay
+CPUS = len(os.sched_getaffinity(0))
+STENCIL_WIDTH = 2 * CPUS
 
 NAMES = {
     "pytasks": "pytasks",
     "other": "the binary of --other",
     "release": f"release {RELEASE}",
+    "task": "pytasks, through @task",
     "nats": "NATS JetStream",
     "pool": "ProcessPoolExecutor",
     "celery": "Celery, Redis not synced",
@@ -26,6 +32,12 @@ class Row(NamedTuple):
     clients: int = 1
     batch: int = 1
     pause: float = 0  # seconds before each call, in which the node ends its idle worker
+    through: str = "pack"  # how the caller uses pytasks: pack, task or executor
+    against: tuple[str, ...] = ()  # the peers, if they are not the usual ones
+    job: tuple[Any, ...] = ()  # a method in jobs.py and its arguments; the value is its time
+    rehearsal: tuple[Any, ...] = ()  # smaller arguments, to warm up
+    far: str = ""  # "client" or "worker" is ROUND_TRIP away from the rest
+    cores: int = 0  # that the job can use; with this, the value is the shortest task that keeps half of them busy
 
     @property
     def unit(self) -> str:
@@ -33,11 +45,18 @@ class Row(NamedTuple):
 
     @property
     def peers(self) -> tuple[str, ...]:
-        return () if self.pause else ("pool", "celery", "dask") if self.function else ("nats",)
+        if self.against or self.pause:
+            return self.against
+        return ("pool", "celery", "dask") if self.function else ("nats",)
 
     @property
     def systems(self) -> tuple[str, ...]:
         return ("pytasks", "other", "release", *self.peers)
+
+
+def job(title: str, through: str, call: tuple[Any, ...], rehearsal: tuple[Any, ...], **more: Any) -> Row:
+    more.setdefault("against", ("dask",))
+    return Row(title, 3, 0, "double", latency=True, through=through, job=call, rehearsal=rehearsal, **more)
 
 
 ROWS = {
@@ -50,6 +69,21 @@ ROWS = {
     "noop1": Row("Python no-ops from one thread, one node", 1, 200, "double"),
     "cpu1": Row("Python tasks of 5 ms, one node", 1, 80, "burn"),
     "call3": Row("one Python call, three nodes", 3, 30, "double", latency=True),
+    "executor": Row(
+        "one call through an Executor, three nodes", 3, 30, "double", True, through="executor", against=("task",)),
+    "arrays": job(
+        "100 arrays of 100 kB, client 50 ms away", "task", ("arrays", 100, 100_000), (12, 100_000), far="client"),
+    "large": job(
+        "80 MB there and back, worker 50 ms away", "task", ("arrays", 1, 80_000_000), (4, 2_000_000), far="worker"),
+    "naps": job("160 tasks of 30 ms, worker 50 ms away", "task", ("maps", "nap", 1, 160), ("nap", 1, 24), far="worker"),
+    "array": job("dask.array of 128 MB, three nodes", "executor", ("array", 4000), (3000,)),
+    "maps": job(
+        "50 maps of 20 calls of 1 ms, three nodes", "executor", ("maps", "brief", 50, 20), ("brief", 10, 20),
+        against=("pool", "dask")),
+    "chain": job("shortest efficient task, chain of 1,000", "task", ("chain", 1000), (50, 0.001), cores=1),
+    "stencil": job(
+        "shortest efficient task, stencil", "executor", ("stencil", 100 * STENCIL_WIDTH), (10 * STENCIL_WIDTH, 0.005),
+        cores=CPUS),
 }
 
 # The median of pytasks divided by that of a system: at least this for a rate, and at most this for a time.
@@ -59,5 +93,13 @@ GOALS = {
     "noop": ("pool", 1.0),
     "cpu": ("pool", 0.95),
     "call": ("celery", 0.6),
+    "executor": ("task", 1.0),
+    "arrays": ("dask", 1.0),
+    "large": ("dask", 1.2),
+    "naps": ("dask", 0.6),
+    "array": ("dask", 1.25),
+    "maps": ("pool", 1.3),
+    "chain": ("dask", 0.5),
+    "stencil": ("dask", 0.5),
 }
 DEFAULT_ROWS = [*GOALS, "start"]

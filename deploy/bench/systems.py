@@ -12,11 +12,16 @@ from pathlib import Path
 from typing import Any, Callable, Sequence
 
 from harness import CPUS, HERE, ROOT, Caller, Cluster, Failure, Processes, output
-from rows import RELEASE, Row
+from hosts import distant_hosts
+from rows import RELEASE, ROUND_TRIP, WORKER_CPUS, Row
 
 PROGRAMS = ROOT / "build" / "compare"
 WORK = (HERE / "bench_work.py").read_text()
 PACK = WORK + "from pytasks import task\ndouble, burn, first = map(task, (double, burn, first))\n"
+SCRIPT = WORK + """from pytasks import task
+double, step = task(double), task(step)
+negate, nap = task(exact=True, where={where})(negate), task(where={where})(nap)
+"""
 CELERY = WORK + """
 from celery import Celery
 app = Celery("main", broker="{url}", backend="{url}")
@@ -71,15 +76,51 @@ def start(name: str, cluster: Cluster, row: Row) -> Run:
         return start_nats(cluster, row)
     if name == "celery":
         start_celery(cluster, CELERY, [], [f"--concurrency={CPUS}"])
-    if name in row.peers:
-        return python_load(Caller(cluster, name))
     if not row.function:
         cluster.grow(row.nodes, cpus=CPUS)
         return lambda row, tasks: (cluster.bench(
             tasks, f"--connections={row.clients}", f"--batch={row.batch}", "--verify=sample")["seconds"], 0)
+    return python_load(start_python(name, cluster, row))
+
+
+def start_python(name: str, cluster: Cluster, row: Row) -> Caller:
+    if row.far:
+        return start_far(name, cluster, row)
+    if name in row.peers and name != "task":
+        return Caller(cluster, name)
     cluster.grow(row.nodes, *(["--worker-idle=1ms"] if row.pause else []))
-    install(cluster, PACK)
-    return python_load(cluster.caller("pack"))
+    if row.through == "pack":
+        install(cluster, PACK)
+    else:
+        (cluster.work / "main.py").write_text(SCRIPT.format(where=None))
+    return cluster.caller("task" if name == "task" else row.through)
+
+
+def start_far(name: str, cluster: Cluster, row: Row) -> Caller:
+    """Starts three nodes or Dask's scheduler, one worker that runs all tasks, and the caller."""
+    near, far = distant_hosts(cluster, ROUND_TRIP)
+    worker, client = (far, near) if row.far == "worker" else (near, far)
+    cluster.ip = near.ip
+    if name == "dask":
+        address, port = cluster.addresses(1)[0], next(cluster.ports)
+        cluster.env["PYTHONPATH"] += f":{HERE}"
+        python = (sys.executable, "-B", "-m")
+        cluster.start("scheduler", *python, "distributed.cli.dask_scheduler", "--host", address, "--no-dashboard",
+                      "--dashboard-address", f"127.0.0.1:{port}")
+        with worker.entered():
+            cluster.start("worker", *python, "distributed.cli.dask_worker", address, "--host", worker.ip, "--no-nanny",
+                          "--no-dashboard", "--nthreads", WORKER_CPUS)
+        with client.entered():
+            return Caller(cluster, name, address)
+    secret = f"--secret-file={cluster.folder}/secret"
+    cluster.output(cluster.program, "secret", "new", cluster.folder / "secret")
+    cluster.grow(row.nodes, secret)
+    cluster.sign_in()
+    cluster.env["PYTASKS_TOKEN"], cluster.ip = cluster.token, worker.ip
+    with worker.entered():
+        cluster.add(1, secret, "--temporary", f"--cpus={WORKER_CPUS}", "--label=bench=worker")
+    (cluster.work / "main.py").write_text(SCRIPT.format(where={"bench": "worker"}))
+    return cluster.caller(row.through, client.entered())
 
 
 def install(cluster: Cluster, code: str) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import sys
 import unittest
+from types import SimpleNamespace
 
 import caller
 import compare
 import harness
+import jobs
 from rows import ROWS
 
 
@@ -79,6 +81,22 @@ class Runs(unittest.TestCase):
                 lambda _, tasks: (delays.pop() if delays else tasks / 8000, 0), ROWS["noop"], 1.5, earlier)
             self.assertAlmostEqual(sample["tasks/s"], 8000)
             self.assertGreaterEqual(sample["seconds"], 1.5)
+
+    def test_the_search_finds_where_overhead_equals_work(self) -> None:
+        for name, cost, want in [
+            ("constant", lambda work: work + 3, 3),
+            ("hidden by the work", lambda work: work + 3 - work / 2, 2),
+            ("growing with the work", lambda work: work + 3 + work / 4, 4),
+        ]:
+            with self.subTest(overhead=name):
+                self.assertAlmostEqual(compare.shortest_efficient(cost), want, delta=0.1)
+
+    def test_each_job_has_its_own_start(self) -> None:
+        self.assertEqual(compare.turns(["large", "naps"], ["dask"], 0), [("dask", ["large"]), ("dask", ["naps"])])
+
+    def test_jobs_check_their_results(self) -> None:
+        with self.assertRaisesRegex(ValueError, r"got \[\[0, 1\]\], want \[\[0, 2\]\]"):
+            jobs.Jobs("pool", SimpleNamespace(map=lambda _, values: values)).maps("double", 1, 2)
 
     def test_wrong_results_fail(self) -> None:
         for pause in (None, 0):
