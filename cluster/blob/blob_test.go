@@ -295,7 +295,7 @@ func TestReplicate(t *testing.T) {
 	d := n.put("a", "hello")
 	broken := errors.New("its disk is full")
 	n.between = func(_, to, method string, answer []byte) ([]byte, error) {
-		if method == methodKeep && to == "c" {
+		if method == methodPut && to == "c" {
 			return nil, broken
 		}
 		return answer, nil

@@ -23,7 +23,11 @@ const (
 	methodKeepCRC = "blob.keep_crc"
 	// methodKeepToRead is methodKeep for a blob that the called node will read soon. Nodes before level 4 lack it.
 	methodKeepToRead = "blob.keep_to_read"
+	// methodPut is methodKeep with the bytes after the size, which saves a round trip. Nodes before level 4 lack it.
+	methodPut = "blob.put"
 
+	// MaxPut is the size of the largest blob that is sent without being asked for, in bytes.
+	MaxPut = 256 << 10
 	// chunk is how many bytes one call transfers.
 	chunk = rpc.ChunkSize
 	// replicateTimeout limits the transfers that continue after Replicate has returned, in addition to
@@ -33,8 +37,8 @@ const (
 	slowestRate = 16 << 10
 )
 
-// TransferTime is how long copying size bytes between nodes may take. A transfer that is cut off starts from zero,
-// so this must suffice on any line. A node that stops answering breaks its connection much sooner.
+// TransferTime is how long copying size bytes between nodes may take. It must suffice on any line. A node that stops
+// answering breaks its connection much sooner.
 func TransferTime(size int64) time.Duration { return time.Duration(size/slowestRate) * time.Second }
 
 // ErrMissing means that all running nodes have answered, and none has an undamaged copy of the blob.
@@ -66,7 +70,9 @@ type Replicator struct {
 	// OnToRead is called for each blob that this node has got or sent for ToRead. It must not block, and may be nil.
 	OnToRead func(d Digest, size int64)
 
-	sent atomic.Int64 // bytes
+	sent     atomic.Int64 // bytes
+	window   Window
+	partials partials
 
 	mu       sync.Mutex
 	fetching map[Digest]*fetch // guarded by mu
@@ -83,18 +89,20 @@ type source struct {
 	nodes func() []string
 	spare bool    // nobody on this node is waiting to read the blob
 	crc   *uint32 // if set, the bytes are compared with it instead of the digest
+	bytes []byte  // if set, the node has sent the blob with its request
 }
 
 // Handlers returns the methods that other nodes call.
 func (r *Replicator) Handlers() map[string]Handler {
 	return map[string]Handler{
 		methodRead: r.handleRead, methodKeep: r.handleKeep, methodKeepCRC: r.handleKeepCRC,
-		methodKeepToRead: r.handleKeepToRead,
+		methodKeepToRead: r.handleKeepToRead, methodPut: r.handlePut,
 	}
 }
 
 // Fetch makes sure that this node has the blob. It asks one node after another and refuses bytes
-// with a different digest. If it fails, it returns the errors of all nodes, and ErrMissing if the
+// with a different digest. Each continues where the last transfer has stopped. If it fails,
+// it returns the errors of all nodes, and ErrMissing if the
 // blob is lost.
 func (r *Replicator) Fetch(ctx context.Context, d Digest, size int64) error {
 	return r.fetch(ctx, d, size, source{nodes: r.Peers})
@@ -105,7 +113,7 @@ func (r *Replicator) FetchFrom(ctx context.Context, d Digest, size int64, nodes 
 	return r.fetch(ctx, d, size, source{nodes: nodes})
 }
 
-// Sent returns how many bytes other nodes have fetched from this one.
+// Sent returns how many bytes other nodes have got from this one.
 func (r *Replicator) Sent() int64 { return r.sent.Load() }
 
 func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from source) error {
@@ -156,7 +164,7 @@ func (r *Replicator) Open(ctx context.Context, d Digest, size int64) (*os.File, 
 
 func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, from source) error {
 	if r.CheckSpace != nil {
-		if err := r.CheckSpace(size); err != nil {
+		if err := r.CheckSpace(size - r.partials.sizeOf(d)); err != nil {
 			return fmt.Errorf("fetch blob %s: %w", d, err)
 		}
 	}
@@ -180,35 +188,55 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, fro
 	return errors.Join(errs...)
 }
 
+// fetchFrom gets the rest of a blob from one node. If that node fails, what has arrived stays for the next transfer.
 func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id string, from source) error {
+	if from.bytes != nil {
+		return r.Store.putAs(d, from.bytes)
+	}
+	if p := r.partials.take(d); p != nil && p.limit != size {
+		p.discard()
+	} else if p != nil {
+		if err := r.complete(ctx, d, p, id); !errors.Is(err, ErrDigest) {
+			return err
+		}
+		// The damage may be in the beginning, which says nothing about this node's copy.
+	}
 	w, err := r.Store.create(size)
 	if err != nil {
 		return err
 	}
-	defer w.discard()
 	if from.spare && size >= chunk {
 		w.out = uncached(w.file)
 	}
 	if from.crc != nil {
 		w.sum = nil
 	}
-	for w.size < size {
-		got, err := r.Call(ctx, id, methodRead, binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(w.size)))
+	return r.complete(ctx, d, &partial{writer: w, wantCRC: from.crc}, id)
+}
+
+// complete reads the rest of a blob from a node. It commits p, keeps it for later, or discards it.
+func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id string) error {
+	chunks := r.window.Reader(ctx, p.size, p.limit, func(ctx context.Context, offset int64) ([]byte, error) {
+		return r.Call(ctx, id, methodRead, binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(offset)))
+	})
+	defer chunks.Close()
+	for p.size < p.limit {
+		got, err := chunks.nextChunk()
+		if err == nil {
+			_, err = p.Write(got)
+		} else if p.size > 0 && !errors.Is(err, ErrDigest) && r.partials.keep(d, p) {
+			return err
+		}
 		if err != nil {
+			p.discard()
 			return err
 		}
-		if len(got) == 0 {
-			return fmt.Errorf("the blob ends after %d of %d bytes: %w", w.size, size, ErrDigest)
-		}
-		if _, err := w.Write(got); err != nil {
-			return err
-		}
-		rpc.Recycle(got)
 	}
-	if from.crc != nil && w.crc != *from.crc {
+	defer p.discard()
+	if p.wantCRC != nil && p.crc != *p.wantCRC {
 		return fmt.Errorf("blob %s: %w", d, ErrDigest)
 	}
-	return w.commit(d)
+	return p.commit(d)
 }
 
 type toReadKey struct{}
@@ -238,10 +266,11 @@ func (r *Replicator) Replicate(
 	}
 	answers := make(chan answer, len(ids))
 	calls, stop := context.WithTimeout(context.WithoutCancel(ctx), replicateTimeout+TransferTime(size))
+	put := sync.OnceValue(func() []byte { return r.putRequest(d, size) })
 	var wg sync.WaitGroup
 	for _, id := range ids {
 		wg.Go(func() { // ends when the context of calls ends, or the connection
-			answers <- answer{id, r.askToKeep(calls, id, d, size)}
+			answers <- answer{id, r.askToKeep(calls, id, d, size, put)}
 		})
 	}
 	go func() { wg.Wait(); stop() }()
@@ -266,12 +295,38 @@ func (r *Replicator) Replicate(
 	return errors.Join(errs...)
 }
 
+// putRequest returns the body of methodPut, or nil if the blob is too large or cannot be read.
+func (r *Replicator) putRequest(d Digest, size int64) []byte {
+	if size > MaxPut {
+		return nil
+	}
+	f, err := r.Store.open(d) // the other node verifies the bytes
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	body := make([]byte, requestSize+size)
+	binary.BigEndian.PutUint64(body[copy(body, d[:]):], uint64(size))
+	if _, err := io.ReadFull(f, body[requestSize:]); err != nil {
+		return nil
+	}
+	return body
+}
+
 // askToKeep makes another node fetch a blob from this one. If this node has just hashed a large blob, the
 // other only compares its CRC, which costs a tenth. It checks the digest before it reads the blob.
-func (r *Replicator) askToKeep(ctx context.Context, id string, d Digest, size int64) error {
+func (r *Replicator) askToKeep(ctx context.Context, id string, d Digest, size int64, put func() []byte) error {
 	body := binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(size))
 	if ctx.Value(toReadKey{}) != nil {
 		if _, err := r.Call(ctx, id, methodKeepToRead, body); !errors.Is(err, errNoMethod) {
+			return err
+		}
+	}
+	if put() != nil {
+		if _, err := r.Call(ctx, id, methodPut, put()); !errors.Is(err, errNoMethod) {
+			if err == nil {
+				r.sent.Add(size)
+			}
 			return err
 		}
 	}
@@ -328,6 +383,15 @@ func (r *Replicator) handleKeepCRC(ctx context.Context, from string, body []byte
 	return nil, r.keep(ctx, from, body[:end], source{spare: true, crc: &crc})
 }
 
+func (r *Replicator) handlePut(ctx context.Context, from string, body []byte) ([]byte, error) {
+	request := body[:min(len(body), requestSize)]
+	content := body[len(request):]
+	if _, size, err := decodeRequest(request); err == nil && (size != int64(len(content)) || size > MaxPut) {
+		return nil, fmt.Errorf("blob request has %d bytes for a blob of %d", len(content), size)
+	}
+	return nil, r.keep(ctx, from, request, source{bytes: content})
+}
+
 // keep makes sure that this node has an undamaged copy of the blob in a request.
 func (r *Replicator) keep(ctx context.Context, from string, request []byte, how source) error {
 	d, size, err := decodeRequest(request)
@@ -341,11 +405,14 @@ func (r *Replicator) keep(ctx context.Context, from string, request []byte, how 
 	return r.fetch(ctx, d, size, how)
 }
 
+// requestSize is the length of a digest with an offset or a size.
+const requestSize = 32 + 8
+
 // decodeRequest returns the digest and the offset or size in a request.
 func decodeRequest(body []byte) (Digest, int64, error) {
 	n := len(Digest{})
-	if len(body) != n+8 {
-		return Digest{}, 0, fmt.Errorf("blob request has %d bytes, want %d", len(body), n+8)
+	if len(body) != requestSize {
+		return Digest{}, 0, fmt.Errorf("blob request has %d bytes, want %d", len(body), requestSize)
 	}
 	number := binary.BigEndian.Uint64(body[n:])
 	if number > 1<<40 {

@@ -53,6 +53,10 @@ type Store struct {
 	buffers buffers
 	hashing singleflight.Group // by digest
 
+	syncing sync.Mutex    // held during a sync of the folder
+	syncs   atomic.Uint64 // how many have begun
+	synced  uint64        // number of the last one that has succeeded; guarded by syncing
+
 	// mu guards the maps and the names in the folder. Without it, RemoveUnused could delete a blob that
 	// a caller has just asked for, and removeDamaged one that has just replaced a damaged file.
 	mu       sync.Mutex
@@ -124,6 +128,19 @@ func (s *Store) Put(r io.Reader, limit int64) (Digest, int64, error) {
 	}
 	d := w.digest()
 	return d, w.size, w.commit(d)
+}
+
+// putAs stores content as blob d, if its digest matches.
+func (s *Store) putAs(d Digest, content []byte) error {
+	w, err := s.create(int64(len(content)))
+	if err != nil {
+		return err
+	}
+	defer w.discard()
+	if _, err := w.Write(content); err != nil {
+		return fmt.Errorf("store blob: %w", err)
+	}
+	return w.commit(d)
 }
 
 // Adopt is like Put for a file on the same disk, without a copy. move gives the file the name that it
@@ -337,8 +354,15 @@ func (w *writer) discard() {
 	}
 }
 
-// sync makes the names of new blobs durable.
+// sync makes the names of new blobs durable. Callers that wait for their turn share the next sync.
 func (s *Store) sync() error {
+	before := s.syncs.Load()
+	s.syncing.Lock()
+	defer s.syncing.Unlock()
+	if s.synced > before {
+		return nil
+	}
+	number := s.syncs.Add(1)
 	dir, err := os.Open(s.dir)
 	if err != nil {
 		return fmt.Errorf("store blob: %w", err)
@@ -346,6 +370,7 @@ func (s *Store) sync() error {
 	if err := errors.Join(dir.Sync(), dir.Close()); err != nil {
 		return fmt.Errorf("store blob: %w", err)
 	}
+	s.synced = number
 	return nil
 }
 

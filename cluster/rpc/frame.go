@@ -151,6 +151,9 @@ type frameWriter struct {
 	spare   []byte    // guarded by mu
 	writing bool      // guarded by mu: drain is running
 	err     error     // guarded by mu: why the connection is broken
+
+	// chunks counts the chunks that have asked for their turn, and turn those that have had it. Guarded by mu.
+	chunks, turn uint64
 }
 
 func newFrameWriter(conn net.Conn, timeout time.Duration) *frameWriter {
@@ -163,7 +166,7 @@ func newFrameWriter(conn net.Conn, timeout time.Duration) *frameWriter {
 // send queues a frame and makes sure that it gets written. An error means that no byte of it was
 // sent.
 func (w *frameWriter) send(kind byte, id uint32, body []byte) error {
-	return w.add(func(b []byte) []byte {
+	return w.add(len(body) == ChunkSize, func(b []byte) []byte {
 		if need := len(b) + headerSize + len(body); len(body) == ChunkSize && need > cap(b) && need <= len(chunkBuffer{}) {
 			b = append(newChunk()[:0], b...)
 		}
@@ -173,11 +176,20 @@ func (w *frameWriter) send(kind byte, id uint32, body []byte) error {
 
 // sendPair sends a frame with a payload of two parts.
 func (w *frameWriter) sendPair(kind byte, id uint32, first string, body []byte) error {
-	return w.add(func(b []byte) []byte { return appendPair(b, kind, id, first, body) })
+	return w.add(false, func(b []byte) []byte { return appendPair(b, kind, id, first, body) })
 }
 
-func (w *frameWriter) add(appendTo func([]byte) []byte) error {
+// add queues a frame. Chunks enter the queue in order and one at a time, so small frames pass those that wait.
+func (w *frameWriter) add(isChunk bool, appendTo func([]byte) []byte) error {
 	w.mu.Lock()
+	if isChunk {
+		mine := w.chunks
+		w.chunks++
+		for (w.turn != mine || len(w.unsent) >= ChunkSize) && w.err == nil {
+			w.room.Wait()
+		}
+		w.turn++
+	}
 	for len(w.unsent) > maxUnsent && w.err == nil {
 		w.room.Wait()
 	}
@@ -208,6 +220,7 @@ func (w *frameWriter) drain(rounds int) {
 		}
 		out := w.unsent
 		w.unsent, w.spare = w.spare[:0], nil
+		w.room.Broadcast()
 		w.mu.Unlock()
 		err := w.write(out)
 		w.mu.Lock()
@@ -219,8 +232,8 @@ func (w *frameWriter) drain(rounds int) {
 		if err != nil && w.err == nil {
 			w.err = err
 			w.conn.Close()
+			w.room.Broadcast()
 		}
-		w.room.Broadcast()
 	}
 	w.writing = false
 	w.mu.Unlock()

@@ -5,9 +5,11 @@ import (
 	"errors"
 	"maps"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
@@ -22,7 +24,7 @@ const (
 	// all blobs before it gets a vote.
 	checkVoterEvery = 5 * time.Second
 	retryFetch      = 5 * time.Second
-	// maxTransfers is how many blobs FetchAll fetches at the same time.
+	// maxTransfers is how many blobs FetchAll or fetchMissing fetches at the same time.
 	maxTransfers = 8
 )
 
@@ -104,7 +106,7 @@ func (b *Blobs) Run(ctx context.Context) error {
 	}
 }
 
-// fetchMissing fetches missing blobs one after the other if this node votes. It reports whether all
+// fetchMissing fetches missing blobs if this node votes. It reports whether all
 // of them are here now.
 func (b *Blobs) fetchMissing(ctx context.Context) (all bool) {
 	b.mu.Lock()
@@ -114,20 +116,26 @@ func (b *Blobs) fetchMissing(ctx context.Context) (all bool) {
 	if !b.isVoter() {
 		return true // if it becomes a voter, Run looks for missing blobs
 	}
-	var last error
-	failed := 0
+	var g errgroup.Group
+	g.SetLimit(maxTransfers)
+	var failed atomic.Int64
 	for d, size := range missing {
 		if b.store.Has(d) || ctx.Err() != nil {
 			continue
 		}
-		if err := b.Fetch(ctx, d, size); err != nil {
-			failed, last = failed+1, err
-		}
+		g.Go(func() error {
+			err := b.Fetch(ctx, d, size)
+			if err != nil {
+				failed.Add(1)
+			}
+			return err
+		})
 	}
-	if failed > 0 {
-		b.log.Warn("blobs not fetched, will retry", "blobs", failed, "in", retryFetch, "err", last)
+	err := g.Wait()
+	if err != nil {
+		b.log.Warn("blobs not fetched, will retry", "blobs", failed.Load(), "in", retryFetch, "err", err)
 	}
-	return failed == 0
+	return err == nil
 }
 
 // findMissing makes Run fetch the blobs that the state refers to and that are not on this node. It returns
@@ -285,7 +293,7 @@ func (b *Blobs) Metrics() []prometheus.Collector {
 	return []prometheus.Collector{
 		b.failures,
 		prometheus.NewCounterFunc(prometheus.CounterOpts{
-			Name: "pytasks_blob_sent_bytes_total", Help: "Bytes of blobs that other nodes have fetched from this one.",
+			Name: "pytasks_blob_sent_bytes_total", Help: "Bytes of blobs that other nodes have got from this one.",
 		}, func() float64 { return float64(b.replicator.Sent()) }),
 		gauge("pytasks_blobs", "Blobs on this node's disk, counted once a minute.", b.count.Load),
 		gauge("pytasks_blob_bytes", "Size of the blobs on this node's disk.", b.Bytes),

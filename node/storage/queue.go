@@ -23,8 +23,8 @@ const (
 	// Requests with at most safeTasks tasks and safeBytes of arguments are always smaller than
 	// maxSubmit, because the other fields of a task take at most 4 KiB.
 	safeTasks, safeBytes = 1000, 16 << 20
-	// parallelCopies is how many arguments of one request are stored and replicated at once.
-	parallelCopies = 4
+	// parallelCopies is how many blobs of one request or result are stored and replicated at once.
+	parallelCopies = 8
 	// retryResult is how soon a result that did not reach a majority is replicated again.
 	retryResult = time.Second
 )
@@ -220,13 +220,19 @@ func blobsOf(s *fsm.Saved) (blobs []*fsm.Blob) {
 // replicateAll copies blobs to a majority of the voters. It tries until that succeeds, ctx ends, they
 // refuse a blob, or it gets the error giveUp, which may be nil.
 func (q *Queue) replicateAll(ctx context.Context, blobs []*fsm.Blob, giveUp error) error {
-	for len(blobs) > 0 {
-		err := q.blobs.replicateRef(ctx, blobs[0])
-		if err == nil {
-			blobs = blobs[1:]
-			continue
-		}
-		if errors.Is(err, giveUp) || errors.Is(err, fsm.ErrStale) || errors.Is(err, fsm.ErrTooLarge) {
+	g, ctx := errgroup.WithContext(ctx)
+	g.SetLimit(parallelCopies)
+	for _, b := range blobs {
+		g.Go(func() error { return q.replicate(ctx, b, giveUp) })
+	}
+	return g.Wait()
+}
+
+// replicate is replicateAll for one blob.
+func (q *Queue) replicate(ctx context.Context, b *fsm.Blob, giveUp error) error {
+	for ctx.Err() == nil {
+		err := q.blobs.replicateRef(ctx, b)
+		if err == nil || errors.Is(err, giveUp) || errors.Is(err, fsm.ErrStale) || errors.Is(err, fsm.ErrTooLarge) {
 			return err
 		}
 		select {
@@ -235,7 +241,7 @@ func (q *Queue) replicateAll(ctx context.Context, blobs []*fsm.Blob, giveUp erro
 			return errors.Join(err, context.Cause(ctx))
 		}
 	}
-	return nil
+	return context.Cause(ctx)
 }
 
 // Blob opens large arguments or a large result. It returns fsm.ErrNoBlob if no reachable node has

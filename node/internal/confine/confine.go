@@ -32,6 +32,7 @@ var methods = map[string]methodCheck{
 	"do": (*Guard).do, "heartbeat": (*Guard).heartbeat,
 	"light.follow": (*Guard).follow, "light.read": (*Guard).readRecords, "light.hurry": (*Guard).allow,
 	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.keep_crc": (*Guard).keepByCRC,
+	"blob.put": (*Guard).putBlob,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
 	"cluster.read": (*Guard).allow, "cluster.roster": (*Guard).allow,
 
@@ -78,6 +79,7 @@ type Guard struct {
 	cfg     Config
 	state   *fsm.State
 	parsing chan struct{} // has an element for each large value that is in memory to be checked
+	window  blob.Window
 
 	mu     sync.Mutex
 	guests map[string]*guest // by node id; guarded by mu

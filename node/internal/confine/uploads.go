@@ -15,6 +15,7 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/cluster/blob"
+	"pytasks/cluster/rpc"
 	"pytasks/fsm"
 	"pytasks/node/storage"
 	"pytasks/taskpacks"
@@ -25,6 +26,8 @@ const (
 	maxTransfers = 16
 	// chunkTimeout is how long it may take for each MiB.
 	chunkTimeout = time.Minute
+	// retryChunk is the pause before it is asked for a chunk again, after its connection has broken.
+	retryChunk = 250 * time.Millisecond
 	// keepReceipt is longer than package storage keeps a blob that nothing refers to.
 	keepReceipt = 15 * time.Minute
 	// maxValue limits a result or a checkpoint, in bytes. It is the highest --max-result, with room for escapes.
@@ -40,9 +43,23 @@ type receipt struct {
 // cost returns what a blob counts against Config.MaxUnclaimed.
 func cost(size int64) int64 { return max(size, fsm.MinUploadSize) }
 
+const digestLen = len(blob.Digest{})
+
 // keepBlob stores a blob of a node that runs a task.
 func (g *Guard) keepBlob(ctx context.Context, c call) ([]byte, error) {
-	const digestLen = len(blob.Digest{})
+	return g.storeBlob(ctx, c, nil)
+}
+
+// putBlob is keepBlob for a request that has the bytes.
+func (g *Guard) putBlob(ctx context.Context, c call) ([]byte, error) {
+	content := c.body[min(len(c.body), digestLen+8):]
+	if len(content) > blob.MaxPut {
+		return nil, forbidden("the request is too long")
+	}
+	return g.storeBlob(ctx, c, content)
+}
+
+func (g *Guard) storeBlob(ctx context.Context, c call, content []byte) ([]byte, error) {
 	if len(c.body) < digestLen+8 {
 		return nil, forbidden("the request is too short")
 	}
@@ -51,7 +68,7 @@ func (g *Guard) keepBlob(ctx context.Context, c call) ([]byte, error) {
 		return g.state.Running(g.state.NodeByID(c.from).GetNumber()) > 0, nil
 	})
 	if err == nil {
-		err = g.obtain(ctx, c.from, d, size)
+		err = g.obtain(ctx, c.from, d, size, content)
 	}
 	if err != nil {
 		return nil, err
@@ -64,7 +81,8 @@ func (*Guard) keepByCRC(context.Context, call) ([]byte, error) { return nil, clu
 
 // obtain makes sure that this node has a blob, and that an invited node has the right to refer to it: its tasks may
 // read the blob, or it has sent the bytes. The error is fsm.ErrInvalid or fsm.ErrTooLarge if that will never be so.
-func (g *Guard) obtain(ctx context.Context, from string, d blob.Digest, size int64) error {
+// content is nil unless the bytes came with the request.
+func (g *Guard) obtain(ctx context.Context, from string, d blob.Digest, size int64, content []byte) error {
 	n := g.guest(from)
 	if g.cfg.Blobs.Has(d) {
 		if n.renew(d, size) {
@@ -78,8 +96,9 @@ func (g *Guard) obtain(ctx context.Context, from string, d blob.Digest, size int
 		return fsm.ErrTooLarge
 	}
 	// A node that asks again, or whose result reaches the leader before its blob, waits for the same transfer.
+	receive := func() (any, error) { return nil, g.receive(ctx, n, d, size, content) }
 	select {
-	case r := <-n.receiving.DoChan(fmt.Sprint(d, size), func() (any, error) { return nil, g.receive(ctx, n, d, size) }):
+	case r := <-n.receiving.DoChan(fmt.Sprint(d, size), receive):
 		return r.Err
 	case <-ctx.Done():
 		return context.Cause(ctx)
@@ -99,7 +118,7 @@ func (n *guest) renew(d blob.Digest, size int64) bool {
 
 // receive fetches a blob from an invited node, and makes a receipt for whatever has arrived. Once the transfer has
 // begun, it outlasts ctx: on a slow line, the node gives up long before the end, and would always start from zero.
-func (g *Guard) receive(ctx context.Context, n *guest, d blob.Digest, size int64) error {
+func (g *Guard) receive(ctx context.Context, n *guest, d blob.Digest, size int64, content []byte) error {
 	select {
 	case n.transfers <- struct{}{}:
 		defer func() { <-n.transfers }()
@@ -118,8 +137,7 @@ func (g *Guard) receive(ctx context.Context, n *guest, d blob.Digest, size int64
 	var got *fsm.Blob
 	err := error(fsm.ErrTooLarge)
 	if total <= g.cfg.MaxUnclaimed {
-		read := func(offset int64) ([]byte, error) { return g.readChunk(ctx, n.id, d, offset) }
-		got, err = g.cfg.Blobs.Receive(ctx, io.LimitReader(&chunkReader{read: read}, size), size)
+		got, err = g.save(ctx, n.id, d, size, content)
 	}
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -135,35 +153,47 @@ func (g *Guard) receive(ctx context.Context, n *guest, d blob.Digest, size int64
 
 var errNotSent = invalid("refer to a file or a value that its tasks do not have")
 
-// readChunk returns a part of a blob on an invited node.
+// save stores content, or else what an invited node sends for a digest.
+func (g *Guard) save(ctx context.Context, id string, d blob.Digest, size int64, content []byte) (*fsm.Blob, error) {
+	var r io.Reader = bytes.NewReader(content)
+	if content == nil {
+		chunks := g.window.Reader(ctx, 0, size, func(ctx context.Context, offset int64) ([]byte, error) {
+			return g.readChunk(ctx, id, d, offset)
+		})
+		defer chunks.Close()
+		r = chunks
+	}
+	got, err := g.cfg.Blobs.Receive(ctx, io.LimitReader(r, size), size)
+	if errors.Is(err, blob.ErrDigest) {
+		return nil, errNotSent
+	}
+	return got, err
+}
+
+// readChunk returns a part of a blob on an invited node. If the connection breaks, it waits for the next one.
 func (g *Guard) readChunk(ctx context.Context, id string, d blob.Digest, offset int64) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, chunkTimeout)
 	defer cancel()
-	chunk, err := g.cfg.Cluster.Call(ctx, id, "blob.read", binary.BigEndian.AppendUint64(d[:], uint64(offset)))
-	switch {
-	case errors.Is(err, cluster.ErrUnknown), errors.Is(err, cluster.ErrUnreachable), errors.Is(err, cluster.ErrClosed),
-		err != nil && ctx.Err() != nil:
-		return nil, err
-	case err != nil || len(chunk) == 0:
-		return nil, errNotSent
+	for {
+		chunk, err := g.cfg.Cluster.Call(ctx, id, "blob.read", binary.BigEndian.AppendUint64(d[:], uint64(offset)))
+		switch {
+		case errors.Is(err, cluster.ErrClosed), err != nil && ctx.Err() != nil:
+			return nil, err
+		case errors.Is(err, cluster.ErrUnknown), errors.Is(err, cluster.ErrUnreachable):
+			if offset == 0 { // there is nothing to lose
+				return nil, err
+			}
+		case err != nil || len(chunk) > rpc.ChunkSize:
+			return nil, errNotSent
+		default:
+			return chunk, nil
+		}
+		select {
+		case <-time.After(retryChunk):
+		case <-ctx.Done():
+			return nil, err
+		}
 	}
-	return chunk, nil
-}
-
-// chunkReader reads one chunk after the other. No chunk is empty.
-type chunkReader struct {
-	read   func(offset int64) ([]byte, error)
-	offset int64
-	rest   []byte
-}
-
-func (r *chunkReader) Read(p []byte) (n int, err error) {
-	if len(r.rest) == 0 {
-		r.rest, err = r.read(r.offset)
-	}
-	n = copy(p, r.rest)
-	r.rest, r.offset = r.rest[n:], r.offset+int64(n)
-	return n, err
 }
 
 // Observe drops the receipts of the blobs that tasks now refer to. It does not block.
@@ -211,7 +241,7 @@ func (g *Guard) checkValue(ctx context.Context, from string, inline []byte, larg
 		if len(b.GetDigest()) != len(blob.Digest{}) {
 			return errNotSent
 		}
-		if err := g.obtain(ctx, from, blob.Digest(b.Digest), b.Size); errors.Is(err, fsm.ErrTooLarge) {
+		if err := g.obtain(ctx, from, blob.Digest(b.Digest), b.Size, nil); errors.Is(err, fsm.ErrTooLarge) {
 			return invalid("store this much data")
 		} else if err != nil {
 			return err

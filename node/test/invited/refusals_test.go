@@ -201,7 +201,8 @@ func (r *rogue) methods(t *testing.T) {
 	check(t, "the methods in the table of node/internal/confine/confine.go",
 		strings.Join(confine.Methods(), " "), strings.Join(r.witness.Cluster.Methods(), " "))
 	needed := strings.Fields(
-		"blob.keep blob.keep_crc blob.read cluster.read cluster.roster do heartbeat light.follow light.hurry light.read")
+		"blob.keep blob.keep_crc blob.put blob.read cluster.read cluster.roster do heartbeat " +
+			"light.follow light.hurry light.read")
 	for _, name := range r.witness.Cluster.Methods() {
 		if !slices.Contains(needed, name) {
 			r.refused(t, name, name, nil, cluster.ErrForbidden)
@@ -306,6 +307,9 @@ func (r *rogue) storingBlobs(t *testing.T) {
 	r.refused(t, "only a CRC", "blob.keep_crc", append(blobRequest(small, small.Size), 0, 0, 0, 0), cluster.ErrNoMethod)
 	r.refused(t, "a huge blob", "blob.keep", blobRequest(small, 1<<40), fsm.ErrTooLarge)
 	r.refused(t, "other bytes", "blob.keep", blobRequest(r.offer("right", "wrong"), 5), fsm.ErrInvalid)
+	r.refused(t, "other bytes in the request", "blob.put", append(blobRequest(blobOf("right"), 5), "wrong"...), fsm.ErrInvalid)
+	_, err := r.call(t, "", "blob.put", append(blobRequest(blobOf("put"), 3), "put"...))
+	must(t, err)
 	follower := slices.DeleteFunc(r.Voters(), func(id string) bool { leader, _ := r.Leader(); return id == leader })[0]
 	for i, want := range []error{nil, nil, fsm.ErrTooLarge} { // the quota is 12 MiB
 		content := harness.LargeText(uint64(i), 5<<20)
