@@ -185,6 +185,12 @@ class ExecutorTest(unittest.TestCase):
         values.append(1)
         self.assertEqual((futures[1].result(), list(results)), (0, [0]))
 
+    def test_calls_in_a_row_need_one_request_each(self):
+        pool, submitter = self.pool(), pytasks.cluster._queue.submitter
+        with unittest.mock.patch.object(submitter, "post", wraps=submitter.post) as batches:
+            self.assertEqual([pool.submit(abs, -x).result() for x in range(50)], list(range(50)))
+        self.assertLess(batches.call_count, 50)  # the thread for batches may be faster at times
+
     def test_tiny_calls_share_tasks(self):
         self.assertEqual(list(self.pool().map(abs, range(100_000))), list(range(100_000)))
         self.assertLess(len(self.tasks()), 1000)

@@ -40,7 +40,8 @@ HOMES = {name: ("pytasks." + old, "pytasks." + new) for old, (new, names) in NAM
 
 def find(name: str) -> Any:
     """Returns the function or class that pickles know by a name."""
-    return getattr(importlib.import_module(HOMES[name][1]), name)
+    module = HOMES[name][1]
+    return getattr(sys.modules.get(module), name, None) or getattr(importlib.import_module(module), name)
 
 
 def __getattr__(name: str) -> Any:

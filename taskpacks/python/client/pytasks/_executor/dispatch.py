@@ -15,10 +15,9 @@ import os
 import sys
 import threading
 import time
-import weakref
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Deque, Dict, List, Mapping, Optional, Set, Tuple
+from typing import Any, Deque, Dict, List, Optional, Set, Tuple
 from urllib.parse import quote
 
 from .. import stored
@@ -35,15 +34,12 @@ from .._values.failures import ClusterError, RunCancelled
 from .._values.files import VALUE_TYPE
 from . import answers, display, resume
 from .envelope import Answer, Failure, Request, configured_loggers, seal, unseal
-from .jobs import LONGEST, Call, Calls, take_unsent, unsent
+from .jobs import LONGEST, Call, Calls, Single, take_unsent, unsent
 from .live import Printer, is_output_seen
 from .store import Store, Upload
+from .window import FIRST_WINDOW, Pace, ask, cluster_slots
 
-FIRST_WINDOW = 2  # so many tasks are sent without asking for the size of the cluster
-TASKS_PER_SLOT = 2  # one runs, and one waits at the node
-SHORT_TASKS_PER_SLOT = 16  # for tasks that take less time than their way through the cluster
-SHORT = 0.005  # seconds
-STREAK = 32  # after so many short tasks in a row, the next ones are expected to be short
+LINGER = 1.0  # how long the thread waits for more work, in seconds
 MAX_UNSENT = 100
 MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
@@ -56,6 +52,7 @@ class Chunk:
         self.job, self.calls = job, calls
         self.worker = worker  # the number that its process has; no other running chunk has the same
         self.task: Any = None  # a TaskFuture
+        self.sent_at = time.monotonic()
         self.printer: Optional[Printer] = None
         self.earlier = ""  # the id of the task that has these calls, if an earlier start of the run has sent them
         self.positions: List[int] = []  # of the calls in that task
@@ -67,7 +64,7 @@ def weight_of(calls: List[Call]) -> int:
 
 
 class Dispatcher:
-    """Its thread exists only while there is work. Outcomes are delivered from that thread, without the lock."""
+    """Its thread ends soon after the work. Outcomes are delivered from that thread, without the lock."""
 
     def __init__(
         self, store: Store, reader: answers.Reader, workers: str, max_workers: Optional[int], options: Dict[str, Any],
@@ -78,24 +75,26 @@ class Dispatcher:
         self.max_workers, self.options, self.breaks = max_workers, options, breaks
         self.reader, self.cleaner = reader, Cleaner()
         self.slots = self.window = max_workers or FIRST_WINDOW  # how many tasks can run, and be in the cluster
-        self.streak = 0
+        self.pace = Pace()
         self.has_reused = False  # it has taken results from an earlier start
         self.max_bytes = math.inf  # of the calls in a chunk; less after one was too large
         self.pins_numbers = False  # each number has processes of its own
-        self.loggers: Dict[str, Any] = {}  # as they were when the thread started
+        self.loggers: Dict[str, Any] = {}  # as they were when the work began
         self.wait_at_exit = True  # the end of the program waits for the calls, instead of aborting them
         self.changed = threading.Condition()  # guards the following
         self.jobs: Deque[Calls] = collections.deque()  # those with waiting calls
         self.running: Set[Chunk] = set()
         self.free: List[int] = []  # a heap of the numbers that chunks have given back
         self.finished: Deque[Chunk] = collections.deque()
-        self.thread: Optional[threading.Thread] = None
+        self.thread: Optional[threading.Thread] = None  # None if there is no work
+        self.spare: Optional[threading.Thread] = None  # the thread while it waits for more
         self.shown: Set[Run] = set()  # those that can ask for its tasks, until the thread ends
+        self.is_closed = False  # no more work will come
         self.broken: Optional[BaseException] = None
         self.scope: Optional[runtime.Scope] = None  # of the thread
 
     def add(self, job: Calls, calls: List[Call]) -> None:
-        run = job.run
+        run, chunk = job.run, None
         if run.earlier is not None and calls:
             run.earlier.cancel_outdated(self.queue, job.type_for(calls[0]), calls[0].code.release)
             calls = resume.with_keys(run.earlier, job, calls)
@@ -112,15 +111,44 @@ class Dispatcher:
                 self.jobs.append(job)
             error = self.broken or (CancelledError() if job.is_cancelled else None)
             if error is None and self.thread is None:
-                self.loggers = configured_loggers()
-                thread = threading.Thread(target=self.run, name="pytasks executor", daemon=True)
-                thread.start()
-                self.thread = thread
-                active.add(self)
-            elif len(self.running) < self.window and not (job.paused_at and job.is_growing):
+                self.start()
+                if isinstance(job, Single) and run.earlier is None and not calls[0].code.reads_number:
+                    chunk = self.take(job)
+            if chunk is None and len(self.running) < self.window and not (job.paused_at and job.is_growing):
                 self.changed.notify_all()
         if error is not None:  # it has happened while the caller prepared the calls
             self.drop(error, job)
+        elif chunk is not None and isinstance(job, Single):
+            self.send_alone(job, chunk)
+
+    def start(self) -> None:
+        """Finds a thread for new work. The caller holds the lock."""
+        self.loggers = configured_loggers()
+        thread, self.spare = self.spare, None
+        if thread is None:
+            thread = threading.Thread(target=self.run, name="pytasks executor", daemon=True)
+            thread.start()
+        self.thread = thread
+        active.add(self)
+
+    def send_alone(self, job: Single, chunk: Chunk) -> None:
+        """Sends the only call from the program's thread. If that waits for the result next, one request is enough."""
+
+        def send(timeout: Optional[float]) -> None:
+            try:
+                task._send(timeout)
+            except BaseException:  # Ctrl-C may have interrupted the callback
+                if task.done():
+                    self.finish(chunk)
+                raise
+
+        try:
+            task = self.send(chunk, is_urgent=False)
+        except BaseException:
+            self.fail(chunk, BrokenProcessPool("The program was interrupted."), was_queued=True)
+            raise
+        if task is not None and not job.future.done():
+            job.future._send = send
 
     def tasks_of(self, run: Run) -> List[Any]:
         with self.changed:
@@ -169,13 +197,32 @@ class Dispatcher:
 
     def run(self) -> None:
         with runtime.waiting():  # inside a task, the calls may need its CPUs
-            try:
-                while self.step():
-                    pass
-            except BaseException as err:  # nobody else would notice
-                self.abort(answers.broken_by(err, "The executor has failed"))
-                while self.step():
-                    pass
+            while True:
+                try:
+                    if not self.step():
+                        return
+                except BaseException as err:  # nobody else would notice
+                    self.abort(answers.broken_by(err, "The executor has failed"))
+
+    def rest(self) -> bool:
+        """Notes that the work is done, and reports whether there is more after a while. The caller holds the lock."""
+        thread, self.thread = self.thread, None
+        active.discard(self)
+        while self.shown:
+            self.shown.pop().tasks.pop(self, None)
+        self.changed.notify_all()
+        if hasattr(runtime.runtime, "pack"):  # a task would seem to wait
+            return False
+        self.spare = thread
+        self.changed.wait_for(lambda: self.spare is not thread or self.is_closed, LINGER)
+        if self.spare is thread:
+            self.spare = None
+        return self.thread is thread
+
+    def close(self) -> None:
+        with self.changed:
+            self.is_closed = True
+            self.changed.notify_all()
 
     def step(self) -> bool:
         """Does the next piece of work. Returns False if there is no more."""
@@ -188,27 +235,13 @@ class Dispatcher:
                 can_send = can_send and not pause
                 if can_send or self.finished:
                     break
-                if not self.running and not self.jobs:
-                    self.thread = None
-                    active.discard(self)
-                    while self.shown:
-                        self.shown.pop().tasks.pop(self, None)
-                    self.changed.notify_all()
+                if self.running or self.jobs:
+                    self.changed.wait(pause or None)
+                elif not self.rest():
                     return False
-                self.changed.wait(pause or None)
-            if can_send:
-                job = self.jobs[0]
-                earlier, calls, positions = resume.take_sent(job) if job.run.earlier else (None, [], [])
-                calls = calls or job.take(self.slots, self.max_bytes)
-                if not job.begin():
-                    job.run.ended(dropped=weight_of(calls))
-                    return True
-                chunk = Chunk(job, calls, heapq.heappop(self.free) if self.free else len(self.running) + 1)
-                if earlier is not None:
-                    chunk.earlier, chunk.positions = earlier.id, positions
-                self.running.add(chunk)
-            else:
-                chunk = self.finished.popleft()
+            chunk = self.take(self.jobs[0]) if can_send else self.finished.popleft()
+            if chunk is None or chunk not in self.running:
+                return True
         if can_send:
             self.send(chunk)
             if self.pins_numbers or self.max_workers is None and self.jobs and len(self.running) >= self.window:
@@ -217,14 +250,27 @@ class Dispatcher:
             self.receive(chunk)
         return True
 
+    def take(self, job: Calls) -> Optional[Chunk]:
+        """Returns the next chunk of a job, or None if nobody wants it any more. The caller holds the lock."""
+        earlier, calls, positions = resume.take_sent(job) if job.run.earlier else (None, [], [])
+        calls = calls or job.take(self.slots, self.max_bytes)
+        if not job.begin():
+            job.run.ended(dropped=weight_of(calls))
+            return None
+        chunk = Chunk(job, calls, heapq.heappop(self.free) if self.free else len(self.running) + 1)
+        if earlier is not None:
+            chunk.earlier, chunk.positions = earlier.id, positions
+        self.running.add(chunk)
+        return chunk
+
     def resize(self) -> None:
-        each = SHORT_TASKS_PER_SLOT if self.streak >= STREAK else TASKS_PER_SLOT
         self.slots = cluster_slots(self.store.nodes, self.options)
-        self.window = each * self.slots
+        self.window = self.pace.per_slot * self.slots
         if self.pins_numbers:  # with more numbers than slots, nodes would replace processes all the time
             self.slots = self.window = min(self.slots, self.max_workers or self.slots)
 
-    def send(self, chunk: Chunk) -> None:
+    def send(self, chunk: Chunk, is_urgent: bool = True) -> Any:
+        """Returns the chunk's task, if it has one."""
         try:
             if chunk.earlier:
                 task: Any = TaskFuture(self.queue, id=chunk.earlier)
@@ -236,21 +282,22 @@ class Dispatcher:
                 self.queue.submitter.add(task)
         except Exception as err:
             self.fail(chunk, err)
-            return
+            return None
         with self.changed:
             chunk.task, is_aborted = task, chunk not in self.running
         if is_aborted:
             if not chunk.job.run.is_left:
                 cancel.cancel([task])
-            return
+            return None
+        when_done: Any = TaskFuture._when_done if is_urgent else Future.add_done_callback  # the first hurries it
+        when_done(task, lambda _: self.finish(chunk))
+        return task
 
-        def finish(_: Any) -> None:
-            with self.changed:
-                if chunk in self.running:
-                    self.finished.append(chunk)
-                    self.changed.notify_all()
-
-        task._when_done(finish)
+    def finish(self, chunk: Chunk) -> None:
+        with self.changed:
+            if chunk in self.running:
+                self.finished.append(chunk)
+                self.changed.notify_all()
 
     def request_for(self, chunk: Chunk) -> Submission:
         job, calls, first = chunk.job, chunk.calls, chunk.calls[0]
@@ -286,6 +333,8 @@ class Dispatcher:
                 return False
             self.running.remove(chunk)
             heapq.heappush(self.free, chunk.worker)
+            if self.thread is not threading.current_thread():
+                self.changed.notify_all()
             if rest:
                 chunk.job.waiting.extendleft(reversed(rest))
                 if not chunk.job.is_listed:
@@ -307,7 +356,7 @@ class Dispatcher:
         if answer is None:
             self.fail(chunk, error, task.is_queued())
             return
-        count = len(answer.values)
+        count, has_failed = len(answer.values), task.cancelled() or task.exception() is not None
         if chunk.earlier:
             self.has_reused = self.has_reused or count > 0
         else:
@@ -316,11 +365,11 @@ class Dispatcher:
             if count < len(chunk.calls):  # the chunks were too large, so they grow again from here
                 job.cost.measured = 0
             job.measure(count, answer.seconds)
-        self.streak = self.streak + 1 if answer.seconds < SHORT else 0
-        if self.max_workers is None and not self.streak and self.window > FIRST_WINDOW:
+            is_large = not has_failed and bool(task.result()["data"]["files"])
+            self.pace.add(answer.seconds, time.monotonic() - chunk.sent_at, is_large)
+        if self.max_workers is None and (self.jobs or self.window > self.pace.per_slot * self.slots):
             self.resize()
         if self.claim(chunk, chunk.calls[count:]) and count:
-            has_failed = task.exception() is not None
             count_outcomes(chunk, answer.values if has_failed else [], count)
             values, errors, fatal = self.reader.read(answer, job.name, task.id, task.url)
             if not errors and not has_failed and job.run.earlier is None:
@@ -411,49 +460,9 @@ def guard(function: Any, *args: Any) -> None:
         log.exception("a callback of an executor has raised an exception")
 
 
-# ---- How many calls the cluster can run at once, and which pickles its workers can read ----
-
-KEEP = 15.0  # how long to use an answer, in seconds
-UNKNOWN = 64  # for a caller that may not list the nodes
-
-recent: weakref.WeakKeyDictionary[Any, Dict[str, Tuple[float, Any]]] = weakref.WeakKeyDictionary()
-
-
-def ask(nodes: Any, path: str, field: str) -> Any:
-    """Returns a field of a recent answer, or None if the cluster has never given one."""
-    read_at, value = recent.setdefault(nodes, {}).get(path) or (float("-inf"), None)
-    if time.monotonic() - read_at > KEEP:
-        try:
-            value = json.loads(nodes.read("GET", path, patience=0))[field]
-        except (ClusterError, KeyError, ValueError):
-            pass  # if the cluster is down, the calls will say so
-        recent[nodes][path] = time.monotonic(), value
-    return value
-
-
 def format_of(nodes: Any) -> int:
     """Returns the format for new pickles. Every worker reads the old one, so that is the answer in case of doubt."""
     return stored.STABLE if (ask(nodes, "/cluster", "level") or 0) >= stored.STABLE_LEVEL else stored.OLD
-
-
-def cluster_slots(nodes: Any, options: Mapping[str, Any]) -> int:
-    """Returns how many tasks with these options fit on all nodes together, but at least 1."""
-    listed = ask(nodes, "/nodes", "nodes")
-    if not listed:
-        return UNKNOWN
-    return max(1, sum(room(node, options) for node in listed if node["status"] == "alive" and not node["draining"]))
-
-
-def room(node: Dict[str, Any], options: Mapping[str, Any]) -> int:
-    labels, has = node.get("labels") or {}, node.get("resources") or {}
-    if any(labels.get(key) != value for key, value in (options.get("where") or {}).items()):
-        return 0
-    fits = [node["slots"] / (options.get("cpu") or 1)]
-    if options.get("gpu"):
-        fits.append(has.get("gpu", 0) / int(options["gpu"]))
-    if options.get("memory") and has.get("memory"):
-        fits.append(has["memory"] / options["memory"])
-    return int(min(fits) + 1e-9)
 
 
 # ---- Deleting large values ----

@@ -18,6 +18,7 @@ from .pickling import Parcel
 TARGET = 0.2  # how long an automatic chunk should take, in seconds
 LONGEST = 0.5  # after this time, a worker hands back the rest of an automatic chunk, in seconds
 SHORTEST = 0.02  # a shorter chunk is not worth a task, in seconds
+SHORTEST_SHARE = 0.004  # the same if workers would be idle otherwise
 TRUSTED = 8  # after so many maps of a function, the next one is expected to be like the last
 GROWTH = 16  # a chunk has at most so many times the calls that have been measured
 MAX_CALLS = 50_000  # in an automatic chunk
@@ -110,9 +111,9 @@ class Calls:
         if self.has_fixed_tasks() or not measured:
             return self.chunksize or 1
         share = math.ceil(len(self.waiting) / slots / 2)  # gets smaller, so that the workers finish together
-        least = SHORTEST / seconds
-        if self.cost.jobs < TRUSTED:  # these calls may be slower than the last, so each worker gets some
-            least = min(least, math.ceil(self.count / slots))
+        # Each worker gets some, unless the calls are known to be too short for that.
+        each = max(math.ceil(self.count / slots), SHORTEST_SHARE / seconds if self.cost.jobs >= TRUSTED else 0)
+        least = min(SHORTEST / seconds, each)
         size, step = int(min(max(share, least), TARGET / seconds, measured * GROWTH, MAX_CALLS)), self.chunksize or 1
         return max(step, size + -size % step)
 
@@ -163,18 +164,26 @@ class Calls:
 
 class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
     seconds = 0.0  # how long the call took on the worker
+    _send: Optional[Callable[[Optional[float]], None]] = None  # lets the thread that waits for it send its task
 
     def result(self, timeout: Optional[float] = None) -> Any:
         try:
+            self._hurry(timeout)
             return super().result(timeout)
         finally:
             self._acknowledge()
             del self  # the traceback of its exception would keep it alive
 
     def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
+        self._hurry(timeout)
         error = super().exception(timeout)
         self._acknowledge()
         return error
+
+    def _hurry(self, timeout: Optional[float]) -> None:
+        send, self._send = self._send, None
+        if send is not None:
+            send(timeout)
 
     def _acknowledge(self) -> None:
         if unsent and self.done() and not self.cancelled() and id(super().exception()) in unsent:
@@ -189,6 +198,7 @@ class Single(Calls):
         self.has_begun = False
 
         def deliver(start: int, values: List[Any], errors: Dict[int, BaseException]) -> None:
+            future._send = None
             if errors:
                 future.set_exception(errors[0])
             else:

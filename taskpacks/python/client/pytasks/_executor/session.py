@@ -21,12 +21,13 @@ from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
 from . import dispatch, display
 from .answers import Reader, Wrap
-from .dispatch import cluster_slots, format_of
+from .dispatch import format_of
 from .envelope import MAX_FILES, Part, weigh
 from .jobs import Call, Calls, Code, Cost, Deliver, Future, Single
 from .pickling import Inspect, Pickled, is_atom
 from .program import CodeTracker
 from .store import Store, Unchanged, shared_by
+from .window import cluster_slots
 
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
 BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
@@ -213,6 +214,8 @@ class Session:
         """Refuses new calls. With cancel, it also drops those that have not been sent."""
         self.closed = True
         self.store.clear()
+        if self.process == os.getpid():
+            self.dispatcher.close()
         if cancel:
             self.dispatcher.drop(CancelledError())
 
