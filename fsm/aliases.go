@@ -357,6 +357,9 @@ type Saved = record.Saved
 // Finish records the outcome of an attempt.
 type Finish = record.Finish
 
+// Held has the large parts of an intermediate value. Only the node that made them has them, and not durably.
+type Held = record.Held
+
 // Measured is what a node has measured about an attempt. Fields that end in _us are in microseconds.
 type Measured = record.Measured
 
@@ -368,6 +371,9 @@ type Failure = record.Failure
 
 // Requeue ends an attempt without an outcome and returns its task to the queue.
 type Requeue = record.Requeue
+
+// LostInput is an intermediate value that a node could not get.
+type LostInput = record.LostInput
 
 // Cancel revokes an unfinished task.
 type Cancel = record.Cancel
@@ -564,6 +570,15 @@ type Outcomes = record.Outcomes
 
 // Task is the record of one task. A record in the state never changes: each change makes a new one.
 type Task = record.Task
+
+// Graph says how values flow to and from a task. See inputs.go and lineage.go.
+type Graph = record.Graph
+
+// Input is what a node needs to know about one input of its task.
+type Input = record.Input
+
+// Inputs is the leader's answer to a node that asks for some inputs of its task.
+type Inputs = record.Inputs
 
 // Run is the record of the tasks that have the same owner and the same Task.run.
 type Run = record.Run
@@ -766,6 +781,8 @@ const (
 	ReasonAgain = record.ReasonAgain
 	// it was cancelled with its run
 	ReasonRunCancelled = record.ReasonRunCancelled
+	// a task whose result it takes has failed, or was revoked
+	ReasonInputFailed = record.ReasonInputFailed
 )
 
 // Reasons why a tick of a schedule queued no task, apart from ReasonError.

@@ -175,6 +175,7 @@ type applier struct {
 	err             error            // see keepError
 	endedSteps      []*Task          // finished tasks of workflows, see continueWorkflows
 	aborted         []*Task          // see queueHandlers
+	remakes         []*Task          // see endRemakes
 	copied          int              // bytes of cached results that the entry has copied, see maxCopied
 }
 
@@ -188,7 +189,7 @@ func (a *applier) applyCommand(c *Command) (*Outcome, error) {
 	}
 	out, err := a.dispatch(c)
 	if err == nil {
-		err = a.continueWorkflows()
+		err = cmp.Or(a.continueWorkflows(), a.endRemakes())
 		a.queueHandlers()
 	}
 	return out, cmp.Or(err, a.err)
@@ -347,7 +348,8 @@ func (a *applier) putTask(old, t *Task) {
 		r := resultOf(t)
 		if id := a.index.awaitedID(t); id != nil {
 			r.awaited = true
-			a.index.markFinished(id)
+			a.index.markFinished(id, t)
+			a.keepError(a.updateLineage(id, t))
 		}
 		a.finished.add(&r, a.workflows)
 		a.fileFinished(&r, Key(t.Key), a.now, a.changes.Index)
@@ -356,6 +358,9 @@ func (a *applier) putTask(old, t *Task) {
 		}
 		if t.OnAbort != nil && a.isAborted(t) {
 			a.aborted = append(a.aborted, t)
+		}
+		if t.Graph.GetRemakes() != nil {
+			a.remakes = append(a.remakes, t)
 		}
 	}
 	if t.Run != "" {
@@ -371,7 +376,7 @@ func (a *applier) putTask(old, t *Task) {
 }
 
 // tick ends waiting tasks that have expired or missed their deadline, parts of steps that have ended,
-// and tasks that get the result of an equal one. Then it makes due tasks pending, in the order of
+// tasks that get the result of an equal one, and those whose inputs have failed. Then it makes due tasks pending, in the order of
 // their due times. c.Limit applies to all of these tasks together. Before that, it moves as many tasks
 // to the latest release.
 func (a *applier) tick(c *Tick) (*Outcome, error) {
@@ -391,9 +396,14 @@ func (a *applier) tick(c *Tick) (*Outcome, error) {
 		return nil, err
 	}
 	ended += cancelled + answered
+	doomed, err := a.endDoomed(c.Limit - ended)
+	if err != nil {
+		return nil, err
+	}
+	ended += doomed
 	var due []Key
 	a.index.due.Ascend(func(t *unfinishedTask) bool {
-		if t.dueMs > a.now || len(due) >= int(c.Limit-ended) {
+		if t.dueMs > a.now || len(due) >= int(c.Limit-ended) || a.index.isDoomed(t.Key) {
 			return false
 		}
 		due = append(due, t.Key)
@@ -409,7 +419,11 @@ func (a *applier) tick(c *Tick) (*Outcome, error) {
 		if len(t.After) > 0 { // it has been ready only since now
 			t.DueMs, t.ClockOffsetMs = a.clock(), a.clockOffset
 		}
-		a.enqueue(old, t)
+		if t.Graph != nil && old.Status == Status_SCHEDULED {
+			a.putTask(old, t) // it keeps its place, so a graph runs depth first if it was submitted that way
+		} else {
+			a.enqueue(old, t)
+		}
 	}
 	return &Outcome{}, nil
 }

@@ -31,6 +31,9 @@ func (a *applier) requeue(c *Requeue) (*Outcome, error) {
 	if old == nil {
 		return out, err
 	}
+	if len(c.Lost) > 0 {
+		return a.awaitLost(old, c.Lost)
+	}
 	t := a.requeueTask(old, c.Reason)
 	return &Outcome{Status: t.Status}, nil
 }
@@ -294,7 +297,7 @@ func (a *applier) assign(c *Assign) (*Outcome, error) {
 	// A scheduled task with a Cache must wait for the Tick, which looks for a cached result.
 	canSkipTick := old.Status == Status_RETRY || old.Status == Status_SCHEDULED && old.Cache == nil
 	l := a.index.tasks[Key(old.Key)]
-	isReady := old.Status == Status_PENDING || canSkipTick && l.dueMs <= a.now
+	isReady := old.Status == Status_PENDING || canSkipTick && l.dueMs <= a.now && !a.index.isDoomed(l.Key)
 	if !isReady || old.IsOver(a.now) || a.index.isAbandoned(old) || c.Attempt != old.Attempt+1 ||
 		a.isBehind(old) || c.Pack != "" && c.Pack != l.Line.Queue.Pack ||
 		!a.canAssign(c.NodeBoot) || !a.index.ready.MayStart(&l.Task) {
@@ -337,7 +340,7 @@ func (a *applier) runningTask(key []byte, attempt uint32) (*Task, *Outcome, erro
 }
 
 func (a *applier) finish(c *Finish) (*Outcome, error) {
-	if !validBlob(c.ResultBlob) || !validFiles(c.Files) {
+	if !validBlob(c.ResultBlob) || !validFiles(c.Files) || !validHeld(c) {
 		return &Outcome{Code: Code_INVALID}, nil
 	}
 	old, out, err := a.runningTask(c.Key, c.Attempt)
@@ -348,7 +351,11 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 	t.StartedMs = max(min(old.AssignedMs, a.clock()), a.clock()-c.RunUs/1000)
 	t.Log = c.Log[max(0, len(c.Log)-maxLog):]
 	if c.Error == nil {
+		if c.Held != nil && t.Graph.GetReaders() == 0 { // users can ask for this result
+			return &Outcome{Code: Code_INVALID, Status: old.Status}, nil
+		}
 		t.Result, t.ResultBlob, t.ResultFiles = c.Result, c.ResultBlob, c.Files
+		hold(t, c.Held)
 		endTask(t, a.clock(), Status_SUCCESS, "")
 		return a.putOutcome(old, t, c.Usage), nil
 	}

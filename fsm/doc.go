@@ -101,6 +101,15 @@
 // OnAbort gets a handler if it ends without its code knowing. See links.go. The model of TestModel does not
 // know these: TestLinkedTasks checks them.
 //
+// # Graphs
+//
+// The first ids in After can be inputs: tasks whose results the node puts into the arguments. They must exist
+// already, so a graph has no cycles. If one fails, the next Tick ends its readers: see inputs.go.
+//
+// The result of a task with readers is an intermediate value. Its node holds the large parts, and the record has
+// only their digests. If a reader cannot get them, Apply queues a copy of the task, and puts the copy's result into
+// the record of the original: see lineage.go.
+//
 // # Runs
 //
 // A run is the tasks of one owner that have the same Task.run. putTask counts each change of such a task in the

@@ -485,7 +485,7 @@ func (sub *Subscription) takeTasks(u *Update) error {
 		for _, t := range started {
 			l := s.index.tasks[Key(t.Key)]
 			if l != nil && l.status == Status_STARTED && l.attempt == t.Attempt && l.nodeBoot.Is(t.NodeBoot) {
-				u.Started = append(u.Started, t)
+				u.Started = append(u.Started, s.withInputs(t))
 			}
 		}
 		return nil

@@ -36,6 +36,7 @@ func goldenCommands() []*Command {
 		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true, RunsCode: true, Protected: true,
 		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"}, LostAfterMs: 300000,
 		Run: "search", Calls: 20, Resume: &Resume{Keys: rangeKey[:], Code: []byte{0xc0, 0xde}}, RetryOf: rangeKey[:],
+		Inputs: 1, Readers: 2,
 	}
 	task.OnAbort = &OnAbort{
 		Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources,
@@ -62,12 +63,18 @@ func goldenCommands() []*Command {
 				DelayMs: 1500, Args: []byte(`{"a":2}`), ArgsBlob: plot.Blob, After: []string{"order-8"},
 				SetPriority: true, Priority: 3, SetWhere: true, Where: "zone=us", TimeoutMs: 9000,
 			},
+			Held: &Held{
+				Value: &Blob{Digest: rangeKey[:], Size: 70_000}, NodeBoot: &NodeBoot{Node: 1, Boot: 2}, Depth: 3,
+				Files: []*File{{Blob: &Blob{Digest: key[:], Size: 9000}, Name: "part", Type: "text/plain"}},
+			},
 			Usage: &Measured{
 				Worker: 2, QueuedUs: 10, EnvironmentUs: 20, ImportUs: 30, TransferUs: 40, ComputeUs: 1164, CpuUs: 900,
 				Memory: 15 << 20, Succeeded: 7, Failed: 1, Crowded: true,
 			},
 		}}},
-		{Kind: &Command_Requeue{Requeue: &Requeue{Key: key[:], Attempt: 2, Reason: ReasonDrain}}},
+		{Kind: &Command_Requeue{Requeue: &Requeue{
+			Key: key[:], Attempt: 2, Reason: ReasonDrain, Lost: []*LostInput{{Key: rangeKey[:], Remade: 1}},
+		}}},
 		{Kind: &Command_Cancel{Cancel: &Cancel{Id: "nightly", LetFinish: true}}},
 		{Actor: root, Kind: &Command_TaskDelete{TaskDelete: &TaskDelete{Id: "nightly"}}},
 		{Kind: &Command_Tick{Tick: &Tick{Limit: 100}}},
@@ -239,13 +246,15 @@ func TestGoldenBefore(t *testing.T) {
 		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
 		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
 		n.LostAfterMs, n.Run, n.Calls, n.Resume, n.RetryOf = 0, "", 0, nil, nil
+		n.Inputs, n.Readers = 0, 0
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
 		"api_key_add": func(c *Command) {
 			c.Actor, c.GetApiKeyAdd().Key.ReadOnly = &Actor{User: c.Actor.User, Addr: c.Actor.Addr}, false
 		},
-		"cancel": func(c *Command) { c.GetCancel().LetFinish = false },
+		"requeue": func(c *Command) { c.GetRequeue().Lost = nil },
+		"cancel":  func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]
 			unlink(n)
@@ -254,7 +263,7 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"finish": func(c *Command) {
 			f := c.GetFinish()
-			f.Again, f.Aborted, f.Usage = nil, false, nil
+			f.Again, f.Aborted, f.Usage, f.Held = nil, false, nil, nil
 			f.Log, f.ResultBlob, f.WantsRetry, f.RetryAfterMs, f.Files = nil, nil, false, 0, nil
 			f.Error = &Failure{Type: f.Error.Type, Message: f.Error.Message, Traceback: f.Error.Traceback}
 		},

@@ -25,11 +25,14 @@ const MaxAfter = 100_000
 // ownedID is the id of a task that belongs to a certain user.
 type ownedID struct{ owner, id string }
 
-// awaitedID is an id in the After of unfinished tasks.
+// awaitedID is an id in the After of unfinished tasks, or in the lineage of such an id.
 type awaitedID struct {
 	ownedID
 	finished bool
+	failed   bool // it has finished, and has no result to give
 	first    *await
+	keptBy   int          // how many others have it in keeps
+	keeps    []*awaitedID // its inputs, while a node holds its result; see lineage.go
 }
 
 // await is one element of a task's After, in the list of all that have the same id.
@@ -37,6 +40,7 @@ type await struct {
 	waiter     *waiter
 	id         *awaitedID
 	prev, next *await
+	isInput    bool
 }
 
 // waiter is an unfinished task with After.
@@ -45,6 +49,7 @@ type waiter struct {
 	awaits []await
 	open   int   // how many of them are not finished
 	dueMs  int64 // dueAt, which applies once open is 0
+	doomed bool  // an input has failed, so the next Tick ends the task
 }
 
 // validAfter reports whether the task with the id own can wait for these ids.
@@ -59,14 +64,10 @@ func (x *index) addWaiter(t *Task) (added []*awaitedID) {
 	w := &waiter{task: x.tasks[Key(t.Key)], awaits: make([]await, len(t.After)), dueMs: dueAt(t)}
 	x.waiters[Key(t.Key)] = w
 	for i, id := range t.After {
-		awaited := x.awaited[ownedID{t.Owner, id}]
-		if awaited == nil {
-			awaited = &awaitedID{ownedID: ownedID{t.Owner, id}}
-			x.awaited[awaited.ownedID] = awaited
-			added = append(added, awaited)
-		}
+		awaited := x.await(ownedID{t.Owner, id}, &added)
 		a := &w.awaits[i]
-		*a = await{waiter: w, id: awaited, next: awaited.first}
+		*a = await{waiter: w, id: awaited, next: awaited.first, isInput: i < len(t.Inputs())}
+		w.doomed = w.doomed || a.isInput && awaited.failed
 		if a.next != nil {
 			a.next.prev = a
 		}
@@ -77,6 +78,16 @@ func (x *index) addWaiter(t *Task) (added []*awaitedID) {
 	}
 	x.updateDue(w)
 	return added
+}
+
+// await returns the entry for an id. If there was none, it also appends it to added.
+func (x *index) await(id ownedID, added *[]*awaitedID) *awaitedID {
+	awaited := x.awaited[id]
+	if awaited == nil {
+		awaited = &awaitedID{ownedID: id}
+		x.awaited[id], *added = awaited, append(*added, awaited)
+	}
+	return awaited
 }
 
 // removeWaiter undoes addWaiter. It returns the ids that no task waits for any more.
@@ -91,24 +102,31 @@ func (x *index) removeWaiter(w *waiter) (removed []*awaitedID) {
 		if a.next != nil {
 			a.next.prev = a.prev
 		}
-		if a.id.first == nil {
-			delete(x.awaited, a.id.ownedID)
-			removed = append(removed, a.id)
-		}
+		removed = x.dropUnused(a.id, removed)
 	}
 	delete(x.waiters, w.task.Key)
 	return removed
 }
 
-// markFinished makes the tasks due that have waited only for this id. The next Tick makes them pending.
-func (x *index) markFinished(id *awaitedID) {
-	if id.finished {
+// markFinished notes that t has finished, and makes the tasks due that have waited only for it. The next Tick makes
+// them pending. While the result of t is made again, they wait once more.
+func (x *index) markFinished(id *awaitedID, t *Task) {
+	finished, failed := !t.Graph.GetRemaking(), t.Status != Status_SUCCESS || t.Graph.GetLost() != nil
+	opens := 0
+	switch {
+	case finished && !id.finished:
+		opens = -1
+	case !finished && id.finished:
+		opens = 1
+	case failed == id.failed:
 		return
 	}
-	id.finished = true
+	id.finished, id.failed = finished, failed
 	for a := id.first; a != nil; a = a.next {
-		if a.waiter.open--; a.waiter.open == 0 {
-			x.updateDue(a.waiter)
+		w := a.waiter
+		w.open += opens
+		if w.doomed = w.doomed || a.isInput && failed; w.open == 0 || w.doomed || opens > 0 {
+			x.updateDue(w)
 		}
 	}
 }
@@ -119,7 +137,9 @@ func (x *index) updateDue(w *waiter) {
 		return
 	}
 	x.due.Delete(l)
-	if l.dueMs = w.dueMs; w.open > 0 {
+	if l.dueMs = w.dueMs; w.doomed {
+		l.dueMs = 0
+	} else if w.open > 0 {
 		l.dueMs = neverDue
 	}
 	x.due.ReplaceOrInsert(l)
@@ -148,6 +168,11 @@ func (a *applier) updateWaiter(old, t *Task) error {
 	if !t.Status.Final() {
 		added = a.index.addWaiter(t)
 	}
+	return a.repin(added, removed)
+}
+
+// repin pins the finished tasks with the ids that were added to the index, and unpins those with the removed ones.
+func (a *applier) repin(added, removed []*awaitedID) error {
 	if len(added)+len(removed) == 0 {
 		return nil
 	}
@@ -215,11 +240,17 @@ func (c *contents) loadAwaited(tx store.Tx) error {
 }
 
 // startAwaiting notes which of these ids belong to finished tasks, and pins those tasks.
-func (c *contents) startAwaiting(tx store.Tx, ids []*awaitedID) error {
-	return c.eachFinishedWith(tx, ids, func(id *awaitedID, t *Task) {
-		c.finished.setAwaited(t, true, c.workflows)
-		c.index.markFinished(id)
-	})
+func (c *contents) startAwaiting(tx store.Tx, ids []*awaitedID) (err error) {
+	for len(ids) > 0 && err == nil {
+		var ancestors []*awaitedID
+		err = c.eachFinishedWith(tx, ids, func(id *awaitedID, t *Task) {
+			c.finished.setAwaited(t, true, c.workflows)
+			c.index.markFinished(id, t)
+			c.index.keepInputs(id, t, &ancestors)
+		})
+		ids = ancestors
+	}
+	return err
 }
 
 // refuseIfAwaited returns the outcome of a command that would delete t, nil if no task needs t.
@@ -227,6 +258,11 @@ func (a *applier) refuseIfAwaited(t *Task) (*Outcome, error) {
 	id := a.index.awaitedID(t)
 	if id == nil {
 		return nil, nil
+	}
+	if id.first == nil {
+		return &Outcome{Code: Code_CONFLICT, Status: t.Status, Message: fmt.Sprintf(
+			"unfinished tasks may need task %s to compute an intermediate value again; wait until they have finished", t.ID(),
+		)}, nil
 	}
 	oldest := Key(id.first.waiter.task.Key)
 	for w := id.first; w != nil; w = w.next {
@@ -288,10 +324,12 @@ func problemOfAgain(c *Again, t *Task) string {
 	switch {
 	case slices.Contains(c.After, t.ID()):
 		return "a task cannot wait for itself"
-	case !validAfter(c.After, t.ID()):
+	case !validAfter(c.After, t.ID()) || len(c.After)+len(t.Inputs()) > MaxAfter:
 		return fmt.Sprintf("after must have at most %d valid ids", MaxAfter)
 	case replacesArgs(c) && t.Step != nil:
 		return "a step of a workflow cannot change its arguments"
+	case replacesArgs(c) && t.Graph != nil:
+		return "a task with inputs or readers cannot change its arguments"
 	case !validBlob(c.ArgsBlob) || c.ArgsBlob != nil && len(c.Args) > 0:
 		return "its new arguments are invalid"
 	case c.DelayMs < 0 || c.DelayMs > maxAgainDelayMs || c.TimeoutMs < 0:
@@ -331,7 +369,7 @@ func (a *applier) runAgain(t *Task, f *Finish) {
 		t.Args, t.ArgsBlob = bytes.Clone(c.Args), record.Detach(c.ArgsBlob)
 	}
 	if len(c.After) > 0 {
-		t.After = record.CloneStrings(c.After)
+		t.After = slices.Concat(t.Inputs(), record.CloneStrings(c.After))
 	}
 	if c.SetPriority {
 		t.Priority = c.Priority
@@ -407,16 +445,22 @@ func (a *applier) queueHandlers() {
 		if !ok {
 			continue
 		}
-		h, key := parent.OnAbort, a.handlerKey(parent)
+		h, key := parent.OnAbort, a.derivedKey(parent)
 		ty := a.index.ready.Intern(h.Type, release)
-		a.enqueue(nil, &Task{
+		handler := &Task{
 			Key: key[:], Type: ty.Name, Release: ty.Release, Latest: parent.Latest, Status: Status_PENDING,
 			TimeoutMs: h.TimeoutMs, Retry: h.Retry, Where: h.Where, Resources: h.Resources, LostAfterMs: h.LostAfterMs,
 			Args: parent.Args, ArgsBlob: parent.ArgsBlob, Files: parent.Files, Tagged: parent.Tagged,
 			Owner: parent.Owner, OwnerEpoch: parent.OwnerEpoch, Priority: parent.Priority, CreatedMs: a.clock(),
 			Trace: parent.Trace, Parent: parent.ID(), RunsCode: h.RunsCode || parent.RunsCode, Protected: h.Protected,
 			After: []string{parent.ID()}, // keeps the parent's record, which the handler reads
-		})
+		}
+		if inputs := parent.Inputs(); len(inputs) > 0 { // its arguments refer to them
+			handler.After, handler.Graph = slices.Concat(inputs, handler.After), &Graph{Inputs: parent.Graph.Inputs}
+			handler.Status, handler.DueMs, handler.ClockOffsetMs = Status_SCHEDULED, a.clock(), a.clockOffset
+		}
+		a.enqueue(nil, handler)
+		a.keepError(a.countReaders([]*Task{handler}))
 	}
 }
 
@@ -430,9 +474,9 @@ func (a *applier) handlerRelease(t *Task) (release string, ok bool) {
 	return release, release != ""
 }
 
-// handlerKey returns a UUIDv7 with the current time, on which lists rely. Apply has no random numbers, so the
-// rest is a hash.
-func (a *applier) handlerKey(parent *Task) Key {
+// derivedKey returns the key for a task that Apply queues because of another one. It is a UUIDv7 with the current
+// time, on which lists rely. Apply has no random numbers, so the rest is a hash.
+func (a *applier) derivedKey(parent *Task) Key {
 	sum := sha256.Sum256(append(tables.U64(a.lastOrder), parent.Key...))
 	key := firstKey(a.clock())
 	copy(key[6:], sum[:])

@@ -340,10 +340,6 @@ func (a *applier) filesDelete(c *FilesDelete) (*Outcome, error) {
 		if !rest.Shrinks(old) || a.index.awaitedID(old) != nil {
 			continue
 		}
-		// The size of the record changes, and with it the entry in tables.BucketFinished.
-		if err := a.unfileFinished(old); err != nil {
-			return nil, err
-		}
 		t := record.CopyTask(old)
 		t.Files, t.ResultFiles, t.FilesDeleted = nil, nil, true
 		if len(rest.Args) > 0 {
@@ -352,17 +348,32 @@ func (a *applier) filesDelete(c *FilesDelete) (*Outcome, error) {
 		if len(rest.Result) > 0 {
 			t.Result, t.ResultBlob = bytes.Clone(rest.Result), nil
 		}
-		a.removeBlobs(old)
-		a.addBlobs(t)
-		a.mem.Tasks.Put(Key(t.Key), tables.TaskChange{Task: t, InStore: true})
-		a.mem.Bytes += t.SizeVT()
-		r := resultOf(t)
-		a.finished.add(&r, a.workflows)
-		a.finished.remove(old)
-		a.fileFinished(&r, Key(t.Key), a.now, a.changes.Index)
+		if err := a.replaceFinished(old, t); err != nil {
+			return nil, err
+		}
 		out.Count++
 	}
 	return out, nil
+}
+
+// replaceFinished replaces the record of a finished task. That is no event: the status stays.
+func (a *applier) replaceFinished(old, t *Task) error {
+	was, r := resultOf(old), resultOf(t)
+	was.awaited = a.index.awaitedID(t) != nil
+	r.awaited = was.awaited
+	if r.size != was.size { // the entry in tables.BucketFinished has the size
+		if err := a.unfileFinished(old); err != nil {
+			return err
+		}
+		a.fileFinished(&r, Key(t.Key), a.now, a.changes.Index)
+	}
+	a.removeBlobs(old)
+	a.addBlobs(t)
+	a.mem.Tasks.Put(Key(t.Key), tables.TaskChange{Task: t, InStore: true})
+	a.mem.Bytes += t.SizeVT()
+	a.finished.add(&r, a.workflows)
+	a.finished.change(&was, a.finished.owners[t.Owner], -1)
+	return nil
 }
 
 // MaxDeleted is how many tasks one WorkflowDelete may list. Other log entries wait while it is applied.

@@ -57,6 +57,9 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 		tasks[i] = a.newTask(n, owner)
 		ids[i] = tasks[i].ID()
 	}
+	if out, err := a.checkInputs(tasks); out != nil || err != nil {
+		return out, err
+	}
 	a.changes.Tasks = slices.Grow(a.changes.Tasks, len(tasks))
 	for i, t := range tasks {
 		if t.Run != "" {
@@ -68,6 +71,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 			a.mem.Names.Put(t.CustomId, &k)
 		}
 	}
+	a.keepError(a.countReaders(tasks))
 	out := &Outcome{Ids: ids}
 	if len(tasks) > 0 {
 		out.Status = tasks[0].Status
@@ -252,7 +256,7 @@ func validInput(n *NewTask) bool {
 func validNeeds(n *NewTask) bool {
 	return validWhere(n.Where) && validResources(n.Resources) && validLimit(n.Limit) && validLostAfter(n.LostAfterMs) &&
 		len(n.Parent) <= record.MaxNameLen && record.TraceSize(n.Trace) <= MaxTrace && validHandler(n.OnAbort, n.Type) &&
-		validRun(n) &&
+		validRun(n) && validGraph(n) &&
 		(len(n.After) == 0 || validAfter(n.After, cmp.Or(n.CustomId, record.KeyText(n.Key))))
 }
 
@@ -278,7 +282,7 @@ func validWhere(where string) bool {
 // arguments contain no blobs or files.
 func validScheduled(n *NewTask) bool {
 	return len(n.Key) == len(Key{}) && n.CustomId == "" && n.ArgsBlob == nil && n.Files == nil && validCache(n.Cache) &&
-		validNeeds(n) && n.Run == ""
+		validNeeds(n) && n.Run == "" && n.Inputs == 0 && n.Readers == 0
 }
 
 // newTask returns the record of a new task. The record shares no memory with the log entry:
@@ -297,6 +301,9 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		OnAbort: record.Detach(n.OnAbort), Tags: record.CloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
 		RunsCode: n.RunsCode, Protected: n.Protected, LostAfterMs: n.LostAfterMs,
 		Run: strings.Clone(n.Run), Calls: n.Calls, Resume: record.Detach(n.Resume),
+	}
+	if n.Inputs > 0 || n.Readers > 0 {
+		t.Graph = &Graph{Inputs: n.Inputs, Readers: n.Readers}
 	}
 	if a.Level() >= Level2 {
 		t.OwnerEpoch = a.users.Record(owner).GetEpoch()

@@ -34,7 +34,7 @@ func TestNewKey(t *testing.T) {
 
 // TestNewTaskCopiesEveryField fails if newTask lacks a new field of NewTask: the option would have no effect.
 func TestNewTaskCopiesEveryField(t *testing.T) {
-	elsewhere := map[string]string{"DelayMs": "DueMs", "EtaMs": "DueMs"}
+	elsewhere := map[string]string{"DelayMs": "DueMs", "EtaMs": "DueMs", "Inputs": "Graph", "Readers": "Graph"}
 	m := newCluster(t)
 	for _, field := range reflect.VisibleFields(reflect.TypeFor[NewTask]()) {
 		if !field.IsExported() || field.Name == "RetryOf" { // no record has it: see TestRunRetries

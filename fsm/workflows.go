@@ -81,7 +81,7 @@ func validStep(s *NewStep, position int) bool {
 	}
 	n := s.Task
 	return n.CustomId == "" && n.DelayMs == 0 && n.EtaMs == 0 && n.NodeBoot == nil && validInput(n) && validNeeds(n) &&
-		len(n.After) == 0 && n.OnAbort == nil && !n.Latest && n.Run == ""
+		len(n.After) == 0 && n.OnAbort == nil && !n.Latest && n.Run == "" && n.Readers == 0
 }
 
 // makeReady makes the task of a step, or of a part, pending. If the leader has chosen a node for

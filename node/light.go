@@ -36,6 +36,7 @@ func (n *Node) newGuard() *confine.Guard {
 	perUser, _ := n.cfg.UploadQuota()
 	return confine.New(confine.Config{
 		State: n.state, Cluster: n.link, Catalog: n.catalog, Blobs: n.blobs, Source: n.link.source,
+		Values:       n.values,
 		OpenVariable: n.env.Open, MaxFile: n.cfg.MaxFile, MaxUnclaimed: perUser,
 	})
 }

@@ -45,6 +45,7 @@ import (
 	"pytasks/node/internal/confine"
 	"pytasks/node/internal/invite"
 	"pytasks/node/internal/pool"
+	"pytasks/node/internal/values"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/stats"
@@ -81,6 +82,7 @@ type Node struct {
 	registration *registration
 	planner      *httpapi.Planner // of schedules
 	blobs        *storage.Blobs
+	values       *values.Store
 	sched        *scheduler.Scheduler
 	leader       *leader
 	queue        *fsm.Queue       // sends commands to the leader

@@ -31,6 +31,7 @@ import (
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/light"
 	"pytasks/node/internal/pool"
+	"pytasks/node/internal/values"
 	"pytasks/node/packs"
 	"pytasks/node/security"
 	"pytasks/node/stats"
@@ -101,7 +102,7 @@ func (n *Node) openState() error {
 	return nil
 }
 
-// openBlobs opens the store for large arguments and results.
+// openBlobs opens the stores for large arguments and results, and for intermediate values.
 func (n *Node) openBlobs() error {
 	dir, err := n.dir.Sub("blobs")
 	if err != nil {
@@ -123,7 +124,18 @@ func (n *Node) openBlobs() error {
 		},
 	})
 	n.disk.Reclaimable = n.blobs.Reclaimable
-	return nil
+	dir = filepath.Join(n.cfg.DataDir, "values")
+	if err := os.RemoveAll(dir); err != nil {
+		return fmt.Errorf("remove old intermediate values: %w", err)
+	}
+	if dir, err = n.dir.Sub("values"); err != nil {
+		return err
+	}
+	n.values, err = values.Open(values.Config{
+		Dir: dir, NodeID: n.dir.ID, MaxFile: n.cfg.MaxFile, CheckSpace: n.blobs.CheckSpare, IsInvited: n.isInvited,
+		State: n.state, Cluster: n.link, Logger: n.log,
+	})
+	return err
 }
 
 // openScheduler creates the scheduler, which runs only while this node leads, and the queue, which
@@ -341,7 +353,7 @@ func (n *Node) openExecutor() error {
 		MaxResult: n.cfg.MaxResult, MaxInline: storage.MaxInline, Now: n.leader.now,
 		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: taskFiles{n.files, n.link},
 		Reporter: n.tasks, FinishAll: n.tasks.FinishAll, Applied: n.state.Applied,
-		Results: &stepResults{n.link, stepReader}, MaxArgs: n.cfg.MaxArgs,
+		Results: &stepResults{n.link, stepReader}, Values: n.values, MaxArgs: n.cfg.MaxArgs,
 		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})
@@ -411,8 +423,10 @@ func (n *Node) openCluster(ctx context.Context) error {
 		return err
 	}
 	handlers := n.leader.handlers(n.acceptNotice)
-	for method, h := range n.blobs.Handlers() { // maps.Copy needs values of the same type
-		handlers[method] = h
+	for _, some := range []map[string]blob.Handler{n.blobs.Handlers(), n.values.Handlers()} {
+		for method, h := range some { // maps.Copy needs values of the same type
+			handlers[method] = h
+		}
 	}
 	maps.Copy(handlers, n.taskAPI.Handlers())
 	maps.Copy(handlers, n.nodeAPI.Handlers())
@@ -538,6 +552,8 @@ func (n *Node) openMetrics() error {
 		func() float64 { return float64(n.state.Size()) })
 	gauge("pytasks_state_applied_index", "Log index that this node's state has applied.",
 		func() float64 { return float64(n.state.Applied()) })
+	gauge("pytasks_intermediate_bytes", "Size of the intermediate values of graphs on this node.",
+		func() float64 { return float64(n.values.Bytes()) })
 	gauge("pytasks_disk_free_bytes", "Space that this node may still use on the disk of its data directory.",
 		func() float64 { return float64(n.disk.Free()) })
 	gauge("pytasks_disk_total_bytes", "Size of the disk of this node's data directory; 0 means unknown.",

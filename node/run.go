@@ -122,6 +122,7 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 	start("packs", n.packs.Run)
 	start("shipments", n.shipments.Run)
 	start("blobs", n.blobs.Run)
+	start("values", n.values.Run)
 	start("install", n.installer.Run)
 	if n.backups != nil {
 		start("backups", func(ctx context.Context) error { return n.backups.Run(ctx, n.registration.registered) })

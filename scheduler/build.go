@@ -36,6 +36,7 @@ type entry struct {
 	ticks       []schedules.Tick // ticks of schedules that it ends
 	firstTick   int              // index of their first command
 	hasTick     bool
+	hasReaders  bool // it queues tasks with inputs
 	bytes       int
 }
 
@@ -87,6 +88,11 @@ func (e *entry) add(c *fsm.Command, o origin) {
 	e.bytes += c.ApproxSize()
 }
 
+func (e *entry) addTick() {
+	e.hasTick = true
+	e.add(&fsm.Command{Kind: &fsm.Command_Tick{Tick: &fsm.Tick{Limit: tickLimit}}}, origin{})
+}
+
 func (e *entry) isFull() bool { return len(e.cmds) >= maxEntryCommands || e.bytes >= maxEntryBytes }
 
 // build builds the next entry. It has the requested commands, completed with what only the leader
@@ -103,8 +109,7 @@ func (t *term) build(rs []*request) *entry {
 	}
 	e.clock = e.now - offset
 	if ms, ok := t.state.NextDue(); ok && ms <= e.now && !t.flight.has(func(e *entry) bool { return e.hasTick }) {
-		e.hasTick = true
-		e.add(&fsm.Command{Kind: &fsm.Command_Tick{Tick: &fsm.Tick{Limit: tickLimit}}}, origin{})
+		e.addTick()
 	}
 	t.endTicks(e)
 	defer t.flight.add(e)
@@ -121,6 +126,13 @@ func (t *term) build(rs []*request) *entry {
 		}
 	}
 	add := func(a *fsm.Assign) { e.add(&fsm.Command{Kind: &fsm.Command_Assign{Assign: a}}, origin{}) }
+	// A chain of tasks costs one entry for each, because the Tick makes readers pending right after their inputs.
+	if assigns, isAwaited := round.AssignReaders(); isAwaited || e.hasReaders {
+		e.addTick()
+		for _, a := range assigns {
+			add(a)
+		}
+	}
 	if searchMore := round.AssignPending(e.isFull, add); searchMore {
 		t.notify()
 	}
@@ -167,6 +179,7 @@ func (t *term) addRequested(e *entry, round *placement.Round, c *fsm.Command, o 
 	case *fsm.Command_Submit:
 		for _, n := range k.Submit.Tasks {
 			round.AssignNew(n, c.Actor.GetUser())
+			e.hasReaders = e.hasReaders || n.Inputs > 0
 		}
 	case *fsm.Command_WorkflowStart:
 		e.add(c, o)

@@ -377,6 +377,7 @@ type fullState interface {
 	schedules.State
 	explanations.State
 	UnusedEnvironment(sinceMs int64) (pack, release string)
+	WithInputs(t *fsm.Task) *fsm.Task
 }
 
 func fullStateOf(s State) fullState {
@@ -410,3 +411,6 @@ func (basicState) LoadByPriority() map[uint32]fsm.Load     { return nil }
 func (basicState) StartableLines() map[*fsm.Line]int       { return nil }
 func (basicState) ExplainAfter(*fsm.Task) *fsm.Explanation { return nil }
 func (basicState) EqualTask(*fsm.Task) (*fsm.Task, error)  { return nil, nil }
+
+func (basicState) ReadiedBy([]*fsm.Task) ([]*fsm.Task, bool) { return nil, false }
+func (basicState) WithInputs(t *fsm.Task) *fsm.Task          { return t }

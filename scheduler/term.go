@@ -402,7 +402,7 @@ func (t *term) notifyNodes(ctx context.Context, index uint64, e *entry) {
 			n = &fsm.AssignmentNotice{Index: index}
 			notices[a.NodeID] = n
 		}
-		task = forNode(task)
+		task = forNode(t.state.WithInputs(task))
 		if task.Step != nil {
 			t.addResults(ctx, task)
 		}
@@ -446,6 +446,7 @@ func forNode(t *fsm.Task) *fsm.Task {
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort, Unconfirmed: t.Unconfirmed,
 		RunsCode: t.RunsCode, Protected: t.Protected, Saved: t.Saved, LostAfterMs: t.LostAfterMs, Limit: t.Limit,
 		GivenBack: t.GivenBack, Run: t.Run, CreatedMs: t.CreatedMs, AssignedMs: t.AssignedMs,
+		Graph: t.Graph,
 	}
 }
 

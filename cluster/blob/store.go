@@ -46,9 +46,10 @@ func ParseDigest(text string) (Digest, error) {
 
 // Store holds the blobs on one node's disk. It is safe for concurrent use.
 type Store struct {
-	dir   string
-	temp  atomic.Uint64 // number of the last unfinished file
-	bytes atomic.Int64  // size of all blobs
+	dir      string
+	unsynced bool          // see OpenUnsynced
+	temp     atomic.Uint64 // number of the last unfinished file
+	bytes    atomic.Int64  // size of all blobs
 
 	buffers buffers
 	hashing singleflight.Group // by digest
@@ -83,6 +84,15 @@ func Open(dir string) (*Store, error) {
 	list, err := s.List()
 	for _, size := range list {
 		s.bytes.Add(size)
+	}
+	return s, err
+}
+
+// OpenUnsynced is Open for a store that never waits for the disk. If the machine goes down, its blobs may be lost.
+func OpenUnsynced(dir string) (*Store, error) {
+	s, err := Open(dir)
+	if err == nil {
+		s.unsynced = true
 	}
 	return s, err
 }
@@ -320,7 +330,10 @@ func (w *writer) commit(d Digest) error {
 	past := time.Now().Add(-timestampSlack)
 	_ = os.Chtimes(name, past, past) // if that fails, Open hashes the blob once more
 	info, err := f.Stat()
-	if err = errors.Join(err, f.Sync(), f.Close()); err == nil {
+	if !w.store.unsynced {
+		err = errors.Join(err, f.Sync())
+	}
+	if err = errors.Join(err, f.Close()); err == nil {
 		err = w.store.rename(name, d, w.size)
 	}
 	if err != nil {
@@ -356,6 +369,9 @@ func (w *writer) discard() {
 
 // sync makes the names of new blobs durable. Callers that wait for their turn share the next sync.
 func (s *Store) sync() error {
+	if s.unsynced {
+		return nil
+	}
 	before := s.syncs.Load()
 	s.syncing.Lock()
 	defer s.syncing.Unlock()

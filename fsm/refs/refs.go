@@ -9,6 +9,8 @@
 //
 // The node that receives a workflow checks the references, the leader replaces items, and the node
 // that runs a task replaces results.
+//
+// The args of a task with inputs have the same references, with a position in place of a name: {"$from": 0}.
 package refs
 
 import (

@@ -103,9 +103,14 @@ func (r *Reader) Args(ctx context.Context, t *fsm.Task, args []byte, limit int) 
 // them. The error is ErrTooLarge if it would have more than limit bytes, and an *InputError if a
 // reference leads nowhere.
 func (r *Reader) Fill(ctx context.Context, w *fsm.Workflow, text *refs.Template, limit int) (*Filled, error) {
-	filled, err := r.fill(ctx, w, text, limit, false)
+	return r.fillWith(text, limit, func(f *filler, ref refs.Ref) error { return f.addResult(ctx, w, ref) })
+}
+
+// fillWith is Fill with the function that appends the value of a reference.
+func (r *Reader) fillWith(text *refs.Template, limit int, add func(*filler, refs.Ref) error) (*Filled, error) {
+	filled, err := r.fill(text, limit, false, add)
 	if errors.Is(err, ErrTooLarge) && limit > firstTry { // results that fit as plain JSON must fit with tags, too
-		return r.fill(ctx, w, text, limit, true)
+		return r.fill(text, limit, true, add)
 	}
 	return filled, err
 }
@@ -114,12 +119,12 @@ func (r *Reader) Fill(ctx context.Context, w *fsm.Workflow, text *refs.Template,
 const firstTry = 1 << 20
 
 // fill is one try of Fill. For lean, see filler.
-func (r *Reader) fill(ctx context.Context, w *fsm.Workflow, text *refs.Template, limit int, lean bool) (*Filled, error) {
+func (r *Reader) fill(text *refs.Template, limit int, lean bool, add func(*filler, refs.Ref) error) (*Filled, error) {
 	f := &filler{Reader: r, limit: limit, lean: lean, hasFile: map[string]bool{}}
 	var err error
 	f.JSON, err = text.Fill(nil, func(dst []byte, ref refs.Ref) ([]byte, error) {
 		f.JSON = dst
-		err := f.addResult(ctx, w, ref)
+		err := add(f, ref)
 		return f.JSON, err
 	})
 	if err != nil {

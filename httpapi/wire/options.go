@@ -236,7 +236,8 @@ const (
 	MaxRetryOn  = 32
 	MaxLimitKey = 128 // characters
 	MaxRunning  = 1_000_000
-	MaxAfter    = 100_000 // ids
+	MaxAfter    = 100_000 // ids, together with inputs
+	MaxReaders  = 1_000_000
 
 	// MaxDuration limits the options that are durations to ten years.
 	MaxDuration = 87_600 * time.Hour
@@ -286,6 +287,8 @@ const (
 	OptionRun
 	OptionCalls
 	OptionResumeKeys
+	OptionInputs
+	OptionReaders
 )
 
 // OptionTable declares every option of a task. Nodes and the command line read it when they run. The
@@ -531,6 +534,22 @@ var OptionTable = []Option{
 		Doc:     "With `run`: 16 bytes in base64url for each call, which `GET /runs/{name}/resume` returns with the task.",
 		Without: "none",
 	},
+	OptionInputs: {
+		Name: "inputs", Kind: KindList, In: InBody | InGo | InRetry, Example: `["order-39"]`,
+		Rules: fmt.Sprintf(`"items":{"anyOf":[{"type":"string",%s},{"type":"integer","minimum":0}]},"maxItems":%d`,
+			idRule, MaxAfter),
+		Doc: "Your tasks whose results this one takes: ids, or positions of earlier tasks in the same batch. " +
+			"In the args, `{\"$from\": 0}` stands for the result of the first. The task starts when all have " +
+			"succeeded, and ends with the reason `input_failed` as soon as one has not.",
+		Without: "none",
+	},
+	OptionReaders: {
+		Name: "readers", Kind: KindInt, In: InBody | InGo | InPython, Example: `2`,
+		Rules: fmt.Sprintf(`"minimum":1,"maximum":%d`, MaxReaders),
+		Doc: "The result is an intermediate value for this many tasks, and you cannot ask for it. If it is large, it " +
+			"stays on its node until they have finished, and is computed again if that node is lost.",
+		Without: "the result is stored on a majority of the nodes",
+	},
 }
 
 // TaskOptions has the options up to OptionConcurrency. Its length is part of its type, so it cannot grow.
@@ -590,6 +609,9 @@ type Submission struct {
 	Run        string   `json:"run,omitempty"`
 	Calls      *int     `json:"calls,omitempty"`
 	ResumeKeys []string `json:"resume_keys,omitempty"`
+
+	Inputs  []any `json:"inputs,omitempty"` // ids of tasks, or positions in the batch
+	Readers *int  `json:"readers,omitempty"`
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

@@ -68,7 +68,7 @@ type Task struct {
 	Timeout    float64           `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
 	Retry      *TaskRetry        `json:"retry,omitempty"`
 	RetriedAs  string            `json:"retried_as,omitempty" doc:"The id of the task that retries this one. In lists, only with ?fields=retried_as."`
-	Reason     string            `json:"reason" optional:"true" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost or pack_removed. Or why it was revoked: cancelled, run_cancelled or expired."`
+	Reason     string            `json:"reason" optional:"true" doc:"Why the task failed: error, panic, timeout, deadline, crash, memory, worker_lost, input_failed or pack_removed. Or why it was revoked: cancelled, run_cancelled, input_failed or expired."`
 	Pending    string            `json:"pending_reason" optional:"true" doc:"Why a PENDING task has not started yet, or which tasks of after it waits for. For a STARTED task, that its node does not answer."`
 	Progress   *Progress         `json:"progress" optional:"true" doc:"What a running task has reported."`
 	Error      *TaskError        `json:"error" optional:"true"`
@@ -82,6 +82,12 @@ type Task struct {
 	Parent       string   `json:"parent,omitempty" doc:"The task that submitted this one, or whose on_abort it is."`
 	After        []string `json:"after,omitempty" doc:"The first 100 ids of the tasks that must finish before this one starts. Not in lists."`
 	AfterCount   int      `json:"after_count,omitempty" doc:"How many ids after has in all."`
+	Inputs       []string `json:"inputs,omitempty" doc:"The first 100 ids of the tasks whose results it takes. Not in lists."`
+	InputCount   int      `json:"input_count,omitempty" doc:"How many inputs it has in all."`
+	FailedInput  string   `json:"failed_input,omitempty" doc:"With the reason input_failed: the task where the failure began."`
+	Readers      int      `json:"readers,omitempty" doc:"The result is an intermediate value for this many tasks."`
+	Held         bool     `json:"held,omitempty" doc:"The result was too large for the log, and only tasks can read it: it is null here, or refers to files that you cannot download."`
+	Recomputes   string   `json:"recomputes,omitempty" doc:"The task whose lost intermediate value this one computes again."`
 	OnAbort      string   `json:"on_abort,omitempty" doc:"The task type that runs if this task is aborted."`
 	Traceparent  string   `json:"traceparent,omitempty" doc:"The W3C trace context of the submission."`
 	Tracestate   string   `json:"tracestate,omitempty" doc:"The header that came with traceparent. Not in lists."`

@@ -155,7 +155,10 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"owner", t.Owner},
 		{"run", t.Run},
 		{"parent", t.Parent},
-		{"after", afterOf(t)},
+		{"inputs", someIDs(t.Inputs, t.InputCount)},
+		{"failed input", t.FailedInput},
+		{"recomputes", t.Recomputes},
+		{"after", someIDs(t.After, t.AfterCount)},
 		{"on abort", t.OnAbort},
 		{"traceparent", t.Traceparent},
 		{"cached from", t.CachedFrom},
@@ -349,13 +352,13 @@ func needsOf(t *client.Task) string {
 	return strings.Join(parts, ", ")
 }
 
-// afterOf returns the first of the tasks that must finish before a task starts.
-func afterOf(t *client.Task) string {
+// someIDs returns the first of so many ids of tasks.
+func someIDs(ids []string, count int) string {
 	const most = 3
-	if t.AfterCount <= most {
-		return strings.Join(t.After, ", ")
+	if count <= most {
+		return strings.Join(ids, ", ")
 	}
-	return fmt.Sprintf("%s and %d more", strings.Join(t.After[:min(most, len(t.After))], ", "), t.AfterCount-most)
+	return fmt.Sprintf("%s and %d more", strings.Join(ids[:min(most, len(ids))], ", "), count-most)
 }
 
 func (c *cli) taskExplainCommand() *cobra.Command {

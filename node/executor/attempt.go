@@ -31,6 +31,7 @@ type attempt struct {
 	args        []byte      // of the task; nil until loaded if they are a blob
 	files       []*fsm.File // that args refer to
 	saved       []byte      // the checkpoint of an earlier attempt; nil until loaded if it is a blob
+	inputs      inputs      // empty until loaded
 	wrongInput  error       // what is wrong with the results that args refer to; set before the code starts
 	group       groupKey
 	callsReady  bool // see taskpacks.Func.CallsReady
@@ -179,6 +180,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	e.mu.Unlock()
 	log := &maskedLog{mask: mask, log: &a.log}
 	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
+	files.values, files.held, files.holds = e.cfg.Values, &a.inputs, e.holdsResult(a)
 	defer files.release()
 	files.inherit(a.task.Saved.GetFiles())
 	saver := &saver{e: e, a: a, files: files}
@@ -191,7 +193,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempts()), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
-		PassedOn: a.task.Step != nil || a.task.Cache != nil,
+		PassedOn: a.task.Step != nil || a.task.Cache != nil || a.isIntermediate(),
 		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(),
 		Repeatable: a.isRepeatable(), Concurrency: held.group.Size, Reservation: held.number,
 		CPU: float64(held.group.needs.CPU) / 1000, Memory: held.group.needs.Memory, GPUs: held.gpus,
@@ -240,7 +242,10 @@ func (a *attempt) failed(ctx context.Context, err error, files *attemptFiles) *f
 func (e *Executor) succeeded(
 	ctx context.Context, a *attempt, code *taskpacks.Func, result []byte, files *attemptFiles,
 ) *fsm.Finish {
-	returned, err := files.inResult(result)
+	returned, err := files.find("result", result)
+	if err == nil && !files.holds {
+		err = files.makeDurable(returned)
+	}
 	if err != nil {
 		return a.failed(ctx, err, files)
 	}
@@ -250,6 +255,9 @@ func (e *Executor) succeeded(
 	}
 	if a.task.Tagged && !code.Tags {
 		result = rawjson.Escape(result)
+	}
+	if files.holds {
+		return e.holdResult(a, result, returned, files)
 	}
 	if len(result) > e.cfg.MaxInline {
 		f := e.storeResult(a, result)
@@ -266,7 +274,7 @@ func (a *attempt) argsFor(code *taskpacks.Func) ([]byte, error) {
 	if !a.task.Tagged || a.wrongInput != nil {
 		return a.args, a.checkInput(code)
 	}
-	if a.task.Step != nil { // the API could check them only without the results and items in them
+	if a.task.Step != nil || a.hasInputs() { // the API could check them only without the results and items in them
 		if err := code.CheckTagged(a.args, nil); err != nil {
 			return nil, err
 		}

@@ -23,7 +23,7 @@ const (
 	checkEvery = 250 * time.Millisecond
 )
 
-// Config configures an Executor. All fields are required, except EndsAt, FinishAll, Checkpoint, Level and Fault.
+// Config configures an Executor. All fields are required, except EndsAt, FinishAll, Checkpoint, Values, Level and Fault.
 type Config struct {
 	Node      string        // name of this node
 	URL       string        // of this node's API, for tasks that call it
@@ -41,6 +41,7 @@ type Config struct {
 	Files    Files
 	Results  Results
 	Reporter Reporter
+	Values   Values // without it, tasks with inputs fail, and all results are stored durably
 	// FinishAll reports small results together; see fsm.Queue.FinishAll. If it is nil, Reporter gets each one.
 	FinishAll func(context.Context, []*fsm.Finish) error
 	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.

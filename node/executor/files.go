@@ -36,6 +36,10 @@ type attemptFiles struct {
 	args  []*fsm.File // that the arguments refer to
 	owner string      // of the task
 
+	values Values
+	held   *inputs // says which files in args are among the values
+	holds  bool    // new files go to the values
+
 	mu   sync.Mutex
 	kept []keptFile // one for each call of keep; guarded by mu
 }
@@ -45,6 +49,7 @@ type keptFile struct {
 	blob    *fsm.Blob
 	use     fileUse
 	release func()
+	isHeld  bool // it is among the values
 }
 
 // fileUse says why a file is kept.
@@ -83,10 +88,10 @@ func (f *attemptFiles) replaceCheckpoint(files []*fsm.File) {
 	for _, file := range files {
 		for _, use := range []fileUse{forResult, forCheckpoint} {
 			i := slices.IndexFunc(f.kept, func(k keptFile) bool {
-				return k.use == use && bytes.Equal(k.blob.Digest, file.Blob.Digest)
+				return k.use == use && !k.isHeld && bytes.Equal(k.blob.Digest, file.Blob.Digest)
 			})
 			if i >= 0 {
-				next = append(next, keptFile{file.Blob, forCheckpoint, f.kept[i].release})
+				next = append(next, keptFile{blob: file.Blob, use: forCheckpoint, release: f.kept[i].release})
 				f.kept = slices.Delete(f.kept, i, i+1)
 				break
 			}
@@ -119,7 +124,7 @@ func (f *attemptFiles) Open(ref taskpacks.File) (io.ReadCloser, error) {
 	if file == nil {
 		return nil, fmt.Errorf("the file %.80q is not in the arguments of this task", ref.Digest)
 	}
-	return f.files.OpenFile(f.ctx, file.Blob)
+	return f.open(file.Blob)
 }
 
 func findFile(files []*fsm.File, ref taskpacks.File) *fsm.File {
@@ -133,7 +138,7 @@ func findFile(files []*fsm.File, ref taskpacks.File) *fsm.File {
 
 // Save stores a file for the result or a checkpoint.
 func (f *attemptFiles) Save(content io.Reader, name, typ string) (taskpacks.File, error) {
-	b, err := f.files.Save(content)
+	b, err := f.save(content, f.holds)
 	if err != nil {
 		var coded interface{ Code() string }
 		if errors.As(err, &coded) && coded.Code() == "too_large" {
@@ -142,7 +147,6 @@ func (f *attemptFiles) Save(content io.Reader, name, typ string) (taskpacks.File
 		return taskpacks.File{}, err
 	}
 	file := newFile(b, name, typ)
-	f.keep(b, forResult)
 	return taskpacks.File{Digest: hex.EncodeToString(b.Digest), Name: file.Name, Size: b.Size, Type: file.Type}, nil
 }
 
@@ -156,8 +160,21 @@ func (f *attemptFiles) inResult(result json.RawMessage) ([]*fsm.File, error) {
 	return f.referredBy("result", result)
 }
 
-// referredBy returns the files that a value refers to, each once. what names the value in errors.
-func (f *attemptFiles) referredBy(what string, value json.RawMessage) (files []*fsm.File, err error) {
+// referredBy returns the files that a value refers to, each once, so that a majority can copy them. what names the
+// value in errors.
+func (f *attemptFiles) referredBy(what string, value json.RawMessage) ([]*fsm.File, error) {
+	files, err := f.find(what, value)
+	if err == nil {
+		err = f.makeDurable(files)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return files, nil
+}
+
+// find is referredBy, but the files may be among the values.
+func (f *attemptFiles) find(what string, value json.RawMessage) (files []*fsm.File, err error) {
 	if !taskpacks.HasFiles(value) {
 		return nil, nil
 	}
@@ -216,5 +233,5 @@ func (f *attemptFiles) findOwned(what string, digest [32]byte) (*fsm.Blob, error
 func (f *attemptFiles) keep(b *fsm.Blob, use fileUse) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.kept = append(f.kept, keptFile{b, use, f.files.Keep(b)})
+	f.kept = append(f.kept, keptFile{blob: b, use: use, release: f.files.Keep(b)})
 }

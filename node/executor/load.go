@@ -42,9 +42,9 @@ func (a *attempt) mustLoad() bool {
 		a.task.Saved.GetValueBlob() != nil || len(a.task.Saved.GetFiles()) > 0
 }
 
-// refersToResults reports whether the arguments may refer to the results of other steps.
+// refersToResults reports whether the arguments may refer to the results of other tasks.
 func (a *attempt) refersToResults() bool {
-	return a.task.Step != nil && bytes.Contains(a.args, []byte(`"$from"`))
+	return a.hasInputs() || a.task.Step != nil && bytes.Contains(a.args, []byte(`"$from"`))
 }
 
 // beginLoading returns the context for loading the arguments of an attempt. mu is held.
@@ -58,6 +58,10 @@ func (e *Executor) beginLoading(a *attempt) context.Context {
 		size += e.cfg.MaxArgs
 	}
 	var ctx context.Context
+	if a.hasInputs() { // their size is not known yet, and each transfer has a time limit of its own
+		ctx, a.cancel = context.WithCancel(e.base)
+		return ctx
+	}
 	ctx, a.cancel = context.WithTimeout(e.base, loadTimeout+blob.TransferTime(size))
 	return ctx
 }
@@ -66,12 +70,15 @@ func (e *Executor) beginLoading(a *attempt) context.Context {
 func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 	memory := &memory{e: e}
 	defer memory.release()
-	err := e.loadArgs(ctx, a, memory)
+	err := e.loadInputs(ctx, a)
+	if err == nil {
+		err = e.loadArgs(ctx, a, memory)
+	}
 	if err == nil {
 		err = e.loadSaved(ctx, a)
 	}
 	for _, f := range slices.Concat(a.files, a.task.Saved.GetFiles()) {
-		if err == nil {
+		if err == nil && !a.inputs.isHeld(f.Blob) {
 			err = retryLoading(ctx, func() error { return e.cfg.Files.Fetch(ctx, f.Blob) })
 		}
 	}
@@ -82,6 +89,7 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 		a.loading = time.Since(a.taken)
 		e.run(ctx, a)
 	}
+	a.inputs.release()
 	a.args, a.saved = nil, nil // the executor may keep the attempt for a long time
 }
 
@@ -121,7 +129,7 @@ func (e *Executor) loadArgs(ctx context.Context, a *attempt, m *memory) error {
 			return err
 		}
 	}
-	if !a.refersToResults() {
+	if !a.refersToResults() || a.wrongInput != nil {
 		return nil
 	}
 	err := e.fillArgs(ctx, a, smallArgs)
@@ -132,7 +140,7 @@ func (e *Executor) loadArgs(ctx context.Context, a *attempt, m *memory) error {
 		err = e.fillArgs(ctx, a, int(e.cfg.MaxArgs))
 	}
 	if errors.Is(err, results.ErrTooLarge) {
-		a.wrongInput = fmt.Errorf("with the results of other steps, the arguments have more than %d bytes (--max-args); "+
+		a.wrongInput = fmt.Errorf("with the results of other tasks, the arguments have more than %d bytes (--max-args); "+
 			`use "path" to take only a part of a result, or return the data as a file`, e.cfg.MaxArgs)
 		return nil
 	}
@@ -144,7 +152,7 @@ func (e *Executor) fillArgs(ctx context.Context, a *attempt, limit int) error {
 	var wrong *results.InputError
 	var tooLarge error
 	err := retryLoading(ctx, func() error {
-		filled, err := e.cfg.Results.Args(ctx, a.noticeIndex, a.task, a.args, limit)
+		filled, err := e.filledArgs(ctx, a, limit)
 		switch {
 		case errors.As(err, &wrong):
 			a.wrongInput = wrong
@@ -190,6 +198,11 @@ func (e *Executor) endLoading(a *attempt, err error) context.Context {
 	}
 	e.room.giveBack(a)
 	defer e.startAttempts()
+	if lost, ok := errors.AsType[*lostError](err); ok && wanted {
+		r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: fsm.ReasonNotStarted, Lost: lost.inputs}
+		e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Requeue(ctx, r) })
+		return nil
+	}
 	if wanted && !errors.Is(err, fsm.ErrStale) {
 		e.log.Warn("could not prepare an attempt", "task", a.task.ID(), "attempt", a.task.Attempts(), "err", err)
 	}
@@ -199,9 +212,10 @@ func (e *Executor) endLoading(a *attempt, err error) context.Context {
 	return nil
 }
 
-// checkInput checks the arguments of a step. The API could check them only without the results and items in them.
+// checkInput checks the arguments of a step, or of a task with inputs. The API could check them only without the results
+// and items in them.
 func (a *attempt) checkInput(code *taskpacks.Func) error {
-	if a.wrongInput != nil || a.task.Step == nil {
+	if a.wrongInput != nil || a.task.Step == nil && !a.hasInputs() {
 		return a.wrongInput
 	}
 	return code.Check(a.args)

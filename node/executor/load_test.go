@@ -42,7 +42,7 @@ func TestStepInput(t *testing.T) {
 		},
 		"too large": {
 			results: func(uint64, string, int) (*results.Filled, error) { return nil, results.ErrTooLarge },
-			message: "with the results of other steps, the arguments have more than 67108864 bytes",
+			message: "with the results of other tasks, the arguments have more than 67108864 bytes",
 		},
 		"nowhere": {
 			results: func(uint64, string, int) (*results.Filled, error) { return nil, results.Wrong("the list is empty") },

@@ -67,6 +67,19 @@ func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
 	return f.save(r, f.blobs.CheckSpace)
 }
 
+// SaveFile is Files.Save for another store. limit is the node's limit for a file, in bytes. SaveFile calls check before
+// it takes more space, and stops if that returns an error.
+func SaveFile(store *blob.Store, r io.Reader, limit int64, check func(size int64) error) (*fsm.Blob, error) {
+	explain := (&Files{max: limit}).explainSize
+	if file, ok := r.(movable); ok && check(0) == nil {
+		if b, err := refOf(store.Adopt(file.MoveTo, limit)); !errors.Is(err, blob.ErrNotMoved) {
+			return b, explain(err)
+		}
+	}
+	b, err := refOf(store.Put(&spaceReader{r: r, check: check}, limit))
+	return b, explain(err)
+}
+
 // movable is a file that the node may take instead of copying it.
 type movable interface {
 	// MoveTo gives the file a new name, and makes sure that its writer can no longer change it. If that
@@ -162,6 +175,9 @@ func (f *Files) OpenFile(ctx context.Context, b *fsm.Blob) (io.ReadSeekCloser, e
 	}
 	return storedFile{file}, nil
 }
+
+// Linkable returns an open blob that a worker can get without a copy.
+func Linkable(f *os.File) io.ReadSeekCloser { return storedFile{f} }
 
 // storedFile is an open blob.
 type storedFile struct{ *os.File }

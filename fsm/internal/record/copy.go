@@ -63,6 +63,7 @@ func CopyTask(r *Task) *Task {
 		Resume:        r.Resume,
 		Calls:         r.Calls,
 		RunStart:      r.RunStart,
+		Graph:         r.Graph,
 		Tagged:        r.Tagged,
 		Latest:        r.Latest,
 		RunsCode:      r.RunsCode,
@@ -70,6 +71,24 @@ func CopyTask(r *Task) *Task {
 		Unconfirmed:   r.Unconfirmed,
 		Cancelled:     r.Cancelled,
 		FilesDeleted:  r.FilesDeleted,
+	}
+}
+
+// CopyGraph returns a copy of r to change. Both share their slices and messages, so a change must
+// replace these, never write into them.
+func CopyGraph(r *Graph) *Graph {
+	return &Graph{
+		Inputs:      r.Inputs,
+		FailedInput: r.FailedInput,
+		Readers:     r.Readers,
+		ReadBy:      r.ReadBy,
+		Held:        r.Held,
+		Remade:      r.Remade,
+		Remaking:    r.Remaking,
+		Changed:     r.Changed,
+		Lost:        r.Lost,
+		Remakes:     r.Remakes,
+		Values:      r.Values,
 	}
 }
 

@@ -1390,6 +1390,8 @@ type NewTask struct {
 	Calls         uint32  `protobuf:"varint,41,opt,name=calls,proto3" json:"calls,omitempty"` // how many calls of the run it contains; 0 for a subtask
 	Resume        *Resume `protobuf:"bytes,42,opt,name=resume,proto3" json:"resume,omitempty"`
 	RetryOf       []byte  `protobuf:"bytes,43,opt,name=retry_of,json=retryOf,proto3" json:"retry_of,omitempty"` // key of a finished task whose place it takes in the counts of the run
+	Inputs        uint32  `protobuf:"varint,44,opt,name=inputs,proto3" json:"inputs,omitempty"`                 // this and the next are as in Graph
+	Readers       uint32  `protobuf:"varint,45,opt,name=readers,proto3" json:"readers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1660,6 +1662,20 @@ func (x *NewTask) GetRetryOf() []byte {
 		return x.RetryOf
 	}
 	return nil
+}
+
+func (x *NewTask) GetInputs() uint32 {
+	if x != nil {
+		return x.Inputs
+	}
+	return 0
+}
+
+func (x *NewTask) GetReaders() uint32 {
+	if x != nil {
+		return x.Readers
+	}
+	return 0
 }
 
 // Resume lets a program that starts again find the results of its calls. Apply does not read it.
@@ -3097,6 +3113,7 @@ type Finish struct {
 	Again         *Again                 `protobuf:"bytes,14,opt,name=again,proto3" json:"again,omitempty"`                                      // only with error: run the task again, without counting a failure
 	Aborted       bool                   `protobuf:"varint,15,opt,name=aborted,proto3" json:"aborted,omitempty"`                                 // the error is not from the task's code, whatever the reason says
 	Usage         *Measured              `protobuf:"bytes,16,opt,name=usage,proto3" json:"usage,omitempty"`
+	Held          *Held                  `protobuf:"bytes,17,opt,name=held,proto3" json:"held,omitempty"` // replaces result_blob and files, for a task with Graph.readers
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3243,6 +3260,82 @@ func (x *Finish) GetUsage() *Measured {
 	return nil
 }
 
+func (x *Finish) GetHeld() *Held {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+// Held has the large parts of an intermediate value. Only the node that made them has them, and not durably.
+type Held struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Value         *Blob                  `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"` // as Finish.result_blob
+	Files         []*File                `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
+	NodeBoot      *NodeBoot              `protobuf:"bytes,3,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // set by Apply
+	Depth         uint32                 `protobuf:"varint,4,opt,name=depth,proto3" json:"depth,omitempty"`                      // the longest chain of held values that ends with this one
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Held) Reset() {
+	*x = Held{}
+	mi := &file_fsm_fsm_proto_msgTypes[28]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Held) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Held) ProtoMessage() {}
+
+func (x *Held) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[28]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Held.ProtoReflect.Descriptor instead.
+func (*Held) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+}
+
+func (x *Held) GetValue() *Blob {
+	if x != nil {
+		return x.Value
+	}
+	return nil
+}
+
+func (x *Held) GetFiles() []*File {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *Held) GetNodeBoot() *NodeBoot {
+	if x != nil {
+		return x.NodeBoot
+	}
+	return nil
+}
+
+func (x *Held) GetDepth() uint32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
 // Measured is what a node has measured about an attempt. Fields that end in _us are in microseconds.
 type Measured struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3264,7 +3357,7 @@ type Measured struct {
 
 func (x *Measured) Reset() {
 	*x = Measured{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3276,7 +3369,7 @@ func (x *Measured) String() string {
 func (*Measured) ProtoMessage() {}
 
 func (x *Measured) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3289,7 +3382,7 @@ func (x *Measured) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Measured.ProtoReflect.Descriptor instead.
 func (*Measured) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Measured) GetWorker() uint32 {
@@ -3387,7 +3480,7 @@ type Again struct {
 
 func (x *Again) Reset() {
 	*x = Again{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3399,7 +3492,7 @@ func (x *Again) String() string {
 func (*Again) ProtoMessage() {}
 
 func (x *Again) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3412,7 +3505,7 @@ func (x *Again) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Again.ProtoReflect.Descriptor instead.
 func (*Again) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Again) GetDelayMs() int64 {
@@ -3491,7 +3584,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3503,7 +3596,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3516,7 +3609,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Failure) GetType() string {
@@ -3553,13 +3646,14 @@ type Requeue struct {
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
+	Lost          []*LostInput           `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"` // the task waits until these are made again
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3571,7 +3665,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3584,7 +3678,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -3608,6 +3702,66 @@ func (x *Requeue) GetReason() string {
 	return ""
 }
 
+func (x *Requeue) GetLost() []*LostInput {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+// LostInput is an intermediate value that a node could not get.
+type LostInput struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`        // of the task that made it
+	Remade        uint32                 `protobuf:"varint,2,opt,name=remade,proto3" json:"remade,omitempty"` // its Graph.remade; if that has grown since, the value may be there again
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LostInput) Reset() {
+	*x = LostInput{}
+	mi := &file_fsm_fsm_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LostInput) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LostInput) ProtoMessage() {}
+
+func (x *LostInput) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LostInput.ProtoReflect.Descriptor instead.
+func (*LostInput) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *LostInput) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *LostInput) GetRemade() uint32 {
+	if x != nil {
+		return x.Remade
+	}
+	return 0
+}
+
 // Cancel revokes an unfinished task.
 type Cancel struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -3620,7 +3774,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3632,7 +3786,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3645,7 +3799,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Cancel) GetId() string {
@@ -3673,7 +3827,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3685,7 +3839,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3698,7 +3852,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -3718,7 +3872,7 @@ type FilesDelete struct {
 
 func (x *FilesDelete) Reset() {
 	*x = FilesDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3730,7 +3884,7 @@ func (x *FilesDelete) String() string {
 func (*FilesDelete) ProtoMessage() {}
 
 func (x *FilesDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3743,7 +3897,7 @@ func (x *FilesDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesDelete.ProtoReflect.Descriptor instead.
 func (*FilesDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *FilesDelete) GetTasks() []*TaskRest {
@@ -3765,7 +3919,7 @@ type TaskRest struct {
 
 func (x *TaskRest) Reset() {
 	*x = TaskRest{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3777,7 +3931,7 @@ func (x *TaskRest) String() string {
 func (*TaskRest) ProtoMessage() {}
 
 func (x *TaskRest) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3790,7 +3944,7 @@ func (x *TaskRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRest.ProtoReflect.Descriptor instead.
 func (*TaskRest) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *TaskRest) GetId() string {
@@ -3824,7 +3978,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3836,7 +3990,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3849,7 +4003,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -3887,7 +4041,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3899,7 +4053,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3912,7 +4066,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -4020,7 +4174,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4032,7 +4186,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4045,7 +4199,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *NodeUp) GetId() string {
@@ -4143,7 +4297,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4155,7 +4309,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4168,7 +4322,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -4197,7 +4351,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4209,7 +4363,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4222,7 +4376,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Label) GetKey() string {
@@ -4258,7 +4412,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4270,7 +4424,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4283,7 +4437,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -4322,7 +4476,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4334,7 +4488,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4347,7 +4501,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -4398,7 +4552,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4410,7 +4564,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4423,7 +4577,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -4467,7 +4621,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4479,7 +4633,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4492,7 +4646,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *PackPut) GetName() string {
@@ -4578,7 +4732,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4590,7 +4744,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4603,7 +4757,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *PackUse) GetName() string {
@@ -4636,7 +4790,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4648,7 +4802,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4661,7 +4815,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *PackRemove) GetName() string {
@@ -4710,7 +4864,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4722,7 +4876,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4735,7 +4889,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -4769,7 +4923,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4781,7 +4935,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4794,7 +4948,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *UserPut) GetName() string {
@@ -4856,7 +5010,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4868,7 +5022,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4881,7 +5035,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *UserRemove) GetName() string {
@@ -4902,7 +5056,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4914,7 +5068,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4927,7 +5081,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -4956,7 +5110,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5122,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5135,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -5017,7 +5171,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5029,7 +5183,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5042,7 +5196,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -5083,7 +5237,7 @@ type ApiKey struct {
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5095,7 +5249,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5108,7 +5262,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *ApiKey) GetName() string {
@@ -5178,7 +5332,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5190,7 +5344,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5203,7 +5357,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -5231,7 +5385,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5243,7 +5397,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5256,7 +5410,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -5286,7 +5440,7 @@ type AuthorityPut struct {
 
 func (x *AuthorityPut) Reset() {
 	*x = AuthorityPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5298,7 +5452,7 @@ func (x *AuthorityPut) String() string {
 func (*AuthorityPut) ProtoMessage() {}
 
 func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5311,7 +5465,7 @@ func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityPut.ProtoReflect.Descriptor instead.
 func (*AuthorityPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *AuthorityPut) GetCertificate() []byte {
@@ -5353,7 +5507,7 @@ type InvitationPut struct {
 
 func (x *InvitationPut) Reset() {
 	*x = InvitationPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5365,7 +5519,7 @@ func (x *InvitationPut) String() string {
 func (*InvitationPut) ProtoMessage() {}
 
 func (x *InvitationPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5378,7 +5532,7 @@ func (x *InvitationPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationPut.ProtoReflect.Descriptor instead.
 func (*InvitationPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *InvitationPut) GetInvitation() *Invitation {
@@ -5398,7 +5552,7 @@ type InvitationRemove struct {
 
 func (x *InvitationRemove) Reset() {
 	*x = InvitationRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5410,7 +5564,7 @@ func (x *InvitationRemove) String() string {
 func (*InvitationRemove) ProtoMessage() {}
 
 func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5423,7 +5577,7 @@ func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRemove.ProtoReflect.Descriptor instead.
 func (*InvitationRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *InvitationRemove) GetId() string {
@@ -5448,7 +5602,7 @@ type InvitationRedeem struct {
 
 func (x *InvitationRedeem) Reset() {
 	*x = InvitationRedeem{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5460,7 +5614,7 @@ func (x *InvitationRedeem) String() string {
 func (*InvitationRedeem) ProtoMessage() {}
 
 func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5473,7 +5627,7 @@ func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRedeem.ProtoReflect.Descriptor instead.
 func (*InvitationRedeem) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *InvitationRedeem) GetId() string {
@@ -5522,7 +5676,7 @@ type CredentialRemove struct {
 
 func (x *CredentialRemove) Reset() {
 	*x = CredentialRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5534,7 +5688,7 @@ func (x *CredentialRemove) String() string {
 func (*CredentialRemove) ProtoMessage() {}
 
 func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5547,7 +5701,7 @@ func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialRemove.ProtoReflect.Descriptor instead.
 func (*CredentialRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *CredentialRemove) GetNodeId() string {
@@ -5575,7 +5729,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5587,7 +5741,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5600,7 +5754,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -5627,7 +5781,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5639,7 +5793,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5652,7 +5806,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *EnvPut) GetName() string {
@@ -5701,7 +5855,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5713,7 +5867,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5726,7 +5880,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -5760,7 +5914,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5772,7 +5926,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5785,7 +5939,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -5847,7 +6001,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5859,7 +6013,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5872,7 +6026,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -5894,7 +6048,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5906,7 +6060,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5919,7 +6073,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -5964,7 +6118,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5976,7 +6130,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5989,7 +6143,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -6081,7 +6235,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6093,7 +6247,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6106,7 +6260,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -6179,7 +6333,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6191,7 +6345,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6204,7 +6358,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -6253,7 +6407,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6265,7 +6419,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6278,7 +6432,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -6360,7 +6514,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6372,7 +6526,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6385,7 +6539,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -6441,7 +6595,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6453,7 +6607,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6466,7 +6620,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -6502,7 +6656,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6514,7 +6668,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6527,7 +6681,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -6610,7 +6764,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6622,7 +6776,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6635,7 +6789,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *LimitPut) GetType() string {
@@ -6697,7 +6851,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6709,7 +6863,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6722,7 +6876,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -6743,7 +6897,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6755,7 +6909,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6768,7 +6922,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -6794,7 +6948,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6806,7 +6960,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6819,7 +6973,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -6875,7 +7029,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6887,7 +7041,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6900,7 +7054,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -6939,7 +7093,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6951,7 +7105,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6964,7 +7118,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -7046,7 +7200,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7058,7 +7212,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7071,7 +7225,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -7135,7 +7289,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7147,7 +7301,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7160,7 +7314,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -7194,7 +7348,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7206,7 +7360,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7219,7 +7373,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -7241,7 +7395,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7253,7 +7407,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7266,7 +7420,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -7305,7 +7459,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7317,7 +7471,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7330,7 +7484,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -7388,7 +7542,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7400,7 +7554,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7413,7 +7567,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -7457,7 +7611,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7469,7 +7623,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7482,7 +7636,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -7544,7 +7698,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7556,7 +7710,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7569,7 +7723,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -7589,7 +7743,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7601,7 +7755,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7614,7 +7768,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -7684,6 +7838,7 @@ type Task struct {
 	Resume        *Resume                `protobuf:"bytes,78,opt,name=resume,proto3" json:"resume,omitempty"`
 	Calls         uint32                 `protobuf:"varint,77,opt,name=calls,proto3" json:"calls,omitempty"`
 	RunStart      uint32                 `protobuf:"varint,79,opt,name=run_start,json=runStart,proto3" json:"run_start,omitempty"` // Run.starts when it was queued
+	Graph         *Graph                 `protobuf:"bytes,81,opt,name=graph,proto3" json:"graph,omitempty"`                        // absent unless it has inputs or readers, or makes a value again
 	// Small fields stand together, because Go pads each group, and every change of a task copies the struct.
 	Tagged        bool `protobuf:"varint,60,opt,name=tagged,proto3" json:"tagged,omitempty"` // this and the next three are as in NewTask
 	Latest        bool `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
@@ -7698,7 +7853,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7710,7 +7865,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7723,7 +7878,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *Task) GetKey() []byte {
@@ -8125,6 +8280,13 @@ func (x *Task) GetRunStart() uint32 {
 	return 0
 }
 
+func (x *Task) GetGraph() *Graph {
+	if x != nil {
+		return x.Graph
+	}
+	return nil
+}
+
 func (x *Task) GetTagged() bool {
 	if x != nil {
 		return x.Tagged
@@ -8174,6 +8336,270 @@ func (x *Task) GetFilesDeleted() bool {
 	return false
 }
 
+// Graph says how values flow to and from a task. See inputs.go and lineage.go.
+type Graph struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Inputs        uint32                 `protobuf:"varint,1,opt,name=inputs,proto3" json:"inputs,omitempty"`                             // the task takes the results of so many tasks: the first ones in its after
+	FailedInput   string                 `protobuf:"bytes,2,opt,name=failed_input,json=failedInput,proto3" json:"failed_input,omitempty"` // with ReasonInputFailed: id of the task where the failure began
+	Readers       uint32                 `protobuf:"varint,3,opt,name=readers,proto3" json:"readers,omitempty"`                           // if not 0, the result is an intermediate value for about so many tasks
+	ReadBy        uint32                 `protobuf:"varint,4,opt,name=read_by,json=readBy,proto3" json:"read_by,omitempty"`               // how many tasks have named it as an input
+	Held          *Held                  `protobuf:"bytes,5,opt,name=held,proto3" json:"held,omitempty"`                                  // absent if the record has the whole result
+	Remade        uint32                 `protobuf:"varint,6,opt,name=remade,proto3" json:"remade,omitempty"`                             // how often the value was made again
+	Remaking      bool                   `protobuf:"varint,7,opt,name=remaking,proto3" json:"remaking,omitempty"`                         // a task that makes it again is unfinished
+	Changed       bool                   `protobuf:"varint,8,opt,name=changed,proto3" json:"changed,omitempty"`                           // it has come out differently, so it gets no more readers
+	Lost          *Failure               `protobuf:"bytes,9,opt,name=lost,proto3" json:"lost,omitempty"`                                  // why it cannot be made again
+	Remakes       []byte                 `protobuf:"bytes,10,opt,name=remakes,proto3" json:"remakes,omitempty"`                           // key of the task whose value this one makes again
+	Values        []*Input               `protobuf:"bytes,11,rep,name=values,proto3" json:"values,omitempty"`                             // of the inputs, if they are small; set in the leader's messages, never in the state
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Graph) Reset() {
+	*x = Graph{}
+	mi := &file_fsm_fsm_proto_msgTypes[92]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Graph) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Graph) ProtoMessage() {}
+
+func (x *Graph) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[92]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Graph.ProtoReflect.Descriptor instead.
+func (*Graph) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+}
+
+func (x *Graph) GetInputs() uint32 {
+	if x != nil {
+		return x.Inputs
+	}
+	return 0
+}
+
+func (x *Graph) GetFailedInput() string {
+	if x != nil {
+		return x.FailedInput
+	}
+	return ""
+}
+
+func (x *Graph) GetReaders() uint32 {
+	if x != nil {
+		return x.Readers
+	}
+	return 0
+}
+
+func (x *Graph) GetReadBy() uint32 {
+	if x != nil {
+		return x.ReadBy
+	}
+	return 0
+}
+
+func (x *Graph) GetHeld() *Held {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+func (x *Graph) GetRemade() uint32 {
+	if x != nil {
+		return x.Remade
+	}
+	return 0
+}
+
+func (x *Graph) GetRemaking() bool {
+	if x != nil {
+		return x.Remaking
+	}
+	return false
+}
+
+func (x *Graph) GetChanged() bool {
+	if x != nil {
+		return x.Changed
+	}
+	return false
+}
+
+func (x *Graph) GetLost() *Failure {
+	if x != nil {
+		return x.Lost
+	}
+	return nil
+}
+
+func (x *Graph) GetRemakes() []byte {
+	if x != nil {
+		return x.Remakes
+	}
+	return nil
+}
+
+func (x *Graph) GetValues() []*Input {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
+// Input is what a node needs to know about one input of its task.
+type Input struct {
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Key        []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Result     []byte                 `protobuf:"bytes,2,opt,name=result,proto3" json:"result,omitempty"`                           // JSON with tags
+	ResultBlob *Blob                  `protobuf:"bytes,3,opt,name=result_blob,json=resultBlob,proto3" json:"result_blob,omitempty"` // replaces result
+	Files      []*File                `protobuf:"bytes,4,rep,name=files,proto3" json:"files,omitempty"`
+	// The rest is for a value that a node holds.
+	Depth         uint32 `protobuf:"varint,5,opt,name=depth,proto3" json:"depth,omitempty"`   // as in Held; 0 if a majority has the blob and the files
+	Holder        string `protobuf:"bytes,6,opt,name=holder,proto3" json:"holder,omitempty"`  // id of that node; "" if it is gone
+	Remade        uint32 `protobuf:"varint,7,opt,name=remade,proto3" json:"remade,omitempty"` // as in Graph
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Input) Reset() {
+	*x = Input{}
+	mi := &file_fsm_fsm_proto_msgTypes[93]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Input) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Input) ProtoMessage() {}
+
+func (x *Input) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[93]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Input.ProtoReflect.Descriptor instead.
+func (*Input) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+}
+
+func (x *Input) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *Input) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
+func (x *Input) GetResultBlob() *Blob {
+	if x != nil {
+		return x.ResultBlob
+	}
+	return nil
+}
+
+func (x *Input) GetFiles() []*File {
+	if x != nil {
+		return x.Files
+	}
+	return nil
+}
+
+func (x *Input) GetDepth() uint32 {
+	if x != nil {
+		return x.Depth
+	}
+	return 0
+}
+
+func (x *Input) GetHolder() string {
+	if x != nil {
+		return x.Holder
+	}
+	return ""
+}
+
+func (x *Input) GetRemade() uint32 {
+	if x != nil {
+		return x.Remade
+	}
+	return 0
+}
+
+// Inputs is the leader's answer to a node that asks for some inputs of its task.
+type Inputs struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Inputs        []*Input               `protobuf:"bytes,1,rep,name=inputs,proto3" json:"inputs,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Inputs) Reset() {
+	*x = Inputs{}
+	mi := &file_fsm_fsm_proto_msgTypes[94]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Inputs) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Inputs) ProtoMessage() {}
+
+func (x *Inputs) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[94]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Inputs.ProtoReflect.Descriptor instead.
+func (*Inputs) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+}
+
+func (x *Inputs) GetInputs() []*Input {
+	if x != nil {
+		return x.Inputs
+	}
+	return nil
+}
+
 // Run is the record of the tasks that have the same owner and the same Task.run.
 type Run struct {
 	state     protoimpl.MessageState `protogen:"open.v1"`
@@ -8199,7 +8625,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8211,7 +8637,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8224,7 +8650,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Run) GetOwner() string {
@@ -8344,7 +8770,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8356,7 +8782,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8369,7 +8795,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Ended) GetDone() int64 {
@@ -8410,7 +8836,7 @@ type Used struct {
 
 func (x *Used) Reset() {
 	*x = Used{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8422,7 +8848,7 @@ func (x *Used) String() string {
 func (*Used) ProtoMessage() {}
 
 func (x *Used) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8435,7 +8861,7 @@ func (x *Used) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Used.ProtoReflect.Descriptor instead.
 func (*Used) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Used) GetTasks() int64 {
@@ -8507,7 +8933,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8519,7 +8945,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8532,7 +8958,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -8574,7 +9000,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8586,7 +9012,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8599,7 +9025,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -8635,7 +9061,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8647,7 +9073,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8660,7 +9086,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -8752,7 +9178,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8764,7 +9190,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8777,7 +9203,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Step) GetName() string {
@@ -8849,7 +9275,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8861,7 +9287,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8874,7 +9300,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -8919,7 +9345,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8931,7 +9357,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8944,7 +9370,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -8994,7 +9420,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9006,7 +9432,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9019,7 +9445,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -9055,7 +9481,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9067,7 +9493,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9080,7 +9506,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Explanation) GetReason() string {
@@ -9115,7 +9541,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9127,7 +9553,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9140,7 +9566,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -9174,7 +9600,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9186,7 +9612,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9199,7 +9625,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -9287,7 +9713,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9299,7 +9725,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9312,7 +9738,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -9460,7 +9886,7 @@ type Invited struct {
 
 func (x *Invited) Reset() {
 	*x = Invited{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9472,7 +9898,7 @@ func (x *Invited) String() string {
 func (*Invited) ProtoMessage() {}
 
 func (x *Invited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9485,7 +9911,7 @@ func (x *Invited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invited.ProtoReflect.Descriptor instead.
 func (*Invited) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Invited) GetUsers() []string {
@@ -9520,7 +9946,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9532,7 +9958,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9545,7 +9971,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -9578,7 +10004,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9590,7 +10016,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9603,7 +10029,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Pack) GetName() string {
@@ -9659,7 +10085,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9671,7 +10097,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9684,7 +10110,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -9726,7 +10152,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9738,7 +10164,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9751,7 +10177,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -9872,7 +10298,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9884,7 +10310,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9897,7 +10323,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Schedule) GetName() string {
@@ -9992,7 +10418,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10004,7 +10430,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10017,7 +10443,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -10084,7 +10510,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10096,7 +10522,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10109,7 +10535,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *User) GetName() string {
@@ -10200,7 +10626,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10212,7 +10638,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10225,7 +10651,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -10258,7 +10684,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10270,7 +10696,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10283,7 +10709,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *SigningKey) GetId() string {
@@ -10350,7 +10776,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10362,7 +10788,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10375,7 +10801,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -10433,7 +10859,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10445,7 +10871,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10458,7 +10884,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *Authority) GetCertificate() []byte {
@@ -10513,7 +10939,7 @@ type Invitation struct {
 
 func (x *Invitation) Reset() {
 	*x = Invitation{}
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10525,7 +10951,7 @@ func (x *Invitation) String() string {
 func (*Invitation) ProtoMessage() {}
 
 func (x *Invitation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10538,7 +10964,7 @@ func (x *Invitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invitation.ProtoReflect.Descriptor instead.
 func (*Invitation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Invitation) GetId() string {
@@ -10665,7 +11091,7 @@ type NodeCredential struct {
 
 func (x *NodeCredential) Reset() {
 	*x = NodeCredential{}
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10677,7 +11103,7 @@ func (x *NodeCredential) String() string {
 func (*NodeCredential) ProtoMessage() {}
 
 func (x *NodeCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10690,7 +11116,7 @@ func (x *NodeCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeCredential.ProtoReflect.Descriptor instead.
 func (*NodeCredential) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *NodeCredential) GetNodeId() string {
@@ -10779,7 +11205,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10791,7 +11217,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10804,7 +11230,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -10875,7 +11301,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10887,7 +11313,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10900,7 +11326,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *Webhook) GetName() string {
@@ -10988,7 +11414,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11000,7 +11426,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11013,7 +11439,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -11069,7 +11495,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11081,7 +11507,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11094,7 +11520,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -11128,7 +11554,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11140,7 +11566,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11153,7 +11579,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Audit) GetUser() string {
@@ -11224,7 +11650,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11236,7 +11662,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11249,7 +11675,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -11286,7 +11712,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11298,7 +11724,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11311,7 +11737,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -11362,7 +11788,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11374,7 +11800,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11387,7 +11813,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -11500,7 +11926,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11512,7 +11938,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11525,7 +11951,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -11562,7 +11988,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11574,7 +12000,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11587,7 +12013,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -11733,7 +12159,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xd4\t\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\x92\n" +
+	"\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -11770,7 +12197,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x03run\x18( \x01(\tB\x04\xc0\x8b$\x04R\x03run\x12\x1a\n" +
 	"\x05calls\x18) \x01(\rB\x04\xc0\x8b$\x04R\x05calls\x121\n" +
 	"\x06resume\x18* \x01(\v2\x13.pytasks.fsm.ResumeB\x04\xc0\x8b$\x04R\x06resume\x12\x1f\n" +
-	"\bretry_of\x18+ \x01(\fB\x04\xc0\x8b$\x04R\aretryOf\"<\n" +
+	"\bretry_of\x18+ \x01(\fB\x04\xc0\x8b$\x04R\aretryOf\x12\x1c\n" +
+	"\x06inputs\x18, \x01(\rB\x04\xc0\x8b$\x04R\x06inputs\x12\x1e\n" +
+	"\areaders\x18- \x01(\rB\x04\xc0\x8b$\x04R\areaders\"<\n" +
 	"\x06Resume\x12\x18\n" +
 	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
 	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\x84\x01\n" +
@@ -11877,7 +12306,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"value_blob\x18\x05 \x01(\v2\x11.pytasks.fsm.BlobR\tvalueBlob\x12'\n" +
 	"\x05files\x18\x06 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12\x18\n" +
-	"\arelease\x18\a \x01(\tR\arelease\"\xb0\x04\n" +
+	"\arelease\x18\a \x01(\tR\arelease\"\xdd\x04\n" +
 	"\x06Finish\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -11897,7 +12326,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05files\x18\r \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x02R\x05files\x12.\n" +
 	"\x05again\x18\x0e \x01(\v2\x12.pytasks.fsm.AgainB\x04\xc0\x8b$\x03R\x05again\x12\x1e\n" +
 	"\aaborted\x18\x0f \x01(\bB\x04\xc0\x8b$\x03R\aaborted\x121\n" +
-	"\x05usage\x18\x10 \x01(\v2\x15.pytasks.fsm.MeasuredB\x04\xc0\x8b$\x04R\x05usage\"\x84\x03\n" +
+	"\x05usage\x18\x10 \x01(\v2\x15.pytasks.fsm.MeasuredB\x04\xc0\x8b$\x04R\x05usage\x12+\n" +
+	"\x04held\x18\x11 \x01(\v2\x11.pytasks.fsm.HeldB\x04\xc0\x8b$\x04R\x04held\"\xba\x01\n" +
+	"\x04Held\x12-\n" +
+	"\x05value\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x04R\x05value\x12-\n" +
+	"\x05files\x18\x02 \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x04R\x05files\x128\n" +
+	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootB\x04\xc0\x8b$\x04R\bnodeBoot\x12\x1a\n" +
+	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\x84\x03\n" +
 	"\bMeasured\x12\x1c\n" +
 	"\x06worker\x18\x01 \x01(\rB\x04\xc0\x8b$\x04R\x06worker\x12!\n" +
 	"\tqueued_us\x18\x02 \x01(\x03B\x04\xc0\x8b$\x04R\bqueuedUs\x12+\n" +
@@ -11928,11 +12363,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
 	"\ttraceback\x18\x03 \x01(\tR\ttraceback\x12\"\n" +
-	"\texception\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\texception\"M\n" +
+	"\texception\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\texception\"\x7f\n" +
 	"\aRequeue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
-	"\x06reason\x18\x03 \x01(\tR\x06reason\"=\n" +
+	"\x06reason\x18\x03 \x01(\tR\x06reason\x120\n" +
+	"\x04lost\x18\x04 \x03(\v2\x16.pytasks.fsm.LostInputB\x04\xc0\x8b$\x04R\x04lost\"A\n" +
+	"\tLostInput\x12\x16\n" +
+	"\x03key\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x03key\x12\x1c\n" +
+	"\x06remade\x18\x02 \x01(\rB\x04\xc0\x8b$\x04R\x06remade\"=\n" +
 	"\x06Cancel\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12#\n" +
 	"\n" +
@@ -12244,7 +12683,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb8\x11\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xe2\x11\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -12312,14 +12751,39 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x03run\x18L \x01(\tR\x03run\x12+\n" +
 	"\x06resume\x18N \x01(\v2\x13.pytasks.fsm.ResumeR\x06resume\x12\x14\n" +
 	"\x05calls\x18M \x01(\rR\x05calls\x12\x1b\n" +
-	"\trun_start\x18O \x01(\rR\brunStart\x12\x16\n" +
+	"\trun_start\x18O \x01(\rR\brunStart\x12(\n" +
+	"\x05graph\x18Q \x01(\v2\x12.pytasks.fsm.GraphR\x05graph\x12\x16\n" +
 	"\x06tagged\x18< \x01(\bR\x06tagged\x12\x16\n" +
 	"\x06latest\x18? \x01(\bR\x06latest\x12\x1b\n" +
 	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +
 	"\tprotected\x18F \x01(\bR\tprotected\x12 \n" +
 	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
 	"\tcancelled\x18D \x01(\bR\tcancelled\x12#\n" +
-	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\"\xdb\x03\n" +
+	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\"\xda\x02\n" +
+	"\x05Graph\x12\x16\n" +
+	"\x06inputs\x18\x01 \x01(\rR\x06inputs\x12!\n" +
+	"\ffailed_input\x18\x02 \x01(\tR\vfailedInput\x12\x18\n" +
+	"\areaders\x18\x03 \x01(\rR\areaders\x12\x17\n" +
+	"\aread_by\x18\x04 \x01(\rR\x06readBy\x12%\n" +
+	"\x04held\x18\x05 \x01(\v2\x11.pytasks.fsm.HeldR\x04held\x12\x16\n" +
+	"\x06remade\x18\x06 \x01(\rR\x06remade\x12\x1a\n" +
+	"\bremaking\x18\a \x01(\bR\bremaking\x12\x18\n" +
+	"\achanged\x18\b \x01(\bR\achanged\x12(\n" +
+	"\x04lost\x18\t \x01(\v2\x14.pytasks.fsm.FailureR\x04lost\x12\x18\n" +
+	"\aremakes\x18\n" +
+	" \x01(\fR\aremakes\x12*\n" +
+	"\x06values\x18\v \x03(\v2\x12.pytasks.fsm.InputR\x06values\"\xd4\x01\n" +
+	"\x05Input\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
+	"\x06result\x18\x02 \x01(\fR\x06result\x122\n" +
+	"\vresult_blob\x18\x03 \x01(\v2\x11.pytasks.fsm.BlobR\n" +
+	"resultBlob\x12'\n" +
+	"\x05files\x18\x04 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12\x14\n" +
+	"\x05depth\x18\x05 \x01(\rR\x05depth\x12\x16\n" +
+	"\x06holder\x18\x06 \x01(\tR\x06holder\x12\x16\n" +
+	"\x06remade\x18\a \x01(\rR\x06remade\"4\n" +
+	"\x06Inputs\x12*\n" +
+	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xdb\x03\n" +
 	"\x03Run\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -12710,7 +13174,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 128)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 133)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -12742,160 +13206,165 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Checkpoint)(nil),                // 27: pytasks.fsm.Checkpoint
 	(*Saved)(nil),                     // 28: pytasks.fsm.Saved
 	(*Finish)(nil),                    // 29: pytasks.fsm.Finish
-	(*Measured)(nil),                  // 30: pytasks.fsm.Measured
-	(*Again)(nil),                     // 31: pytasks.fsm.Again
-	(*Failure)(nil),                   // 32: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 33: pytasks.fsm.Requeue
-	(*Cancel)(nil),                    // 34: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 35: pytasks.fsm.TaskDelete
-	(*FilesDelete)(nil),               // 36: pytasks.fsm.FilesDelete
-	(*TaskRest)(nil),                  // 37: pytasks.fsm.TaskRest
-	(*Tick)(nil),                      // 38: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 39: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 40: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 41: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 42: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 43: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 44: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 45: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 46: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 47: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 48: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 49: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 50: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 51: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 52: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 53: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 54: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 55: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 56: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 57: pytasks.fsm.SecretRotate
-	(*AuthorityPut)(nil),              // 58: pytasks.fsm.AuthorityPut
-	(*InvitationPut)(nil),             // 59: pytasks.fsm.InvitationPut
-	(*InvitationRemove)(nil),          // 60: pytasks.fsm.InvitationRemove
-	(*InvitationRedeem)(nil),          // 61: pytasks.fsm.InvitationRedeem
-	(*CredentialRemove)(nil),          // 62: pytasks.fsm.CredentialRemove
-	(*ClockStep)(nil),                 // 63: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 64: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 65: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 66: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 67: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 68: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 69: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 70: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 71: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 72: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 73: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 74: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 75: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 76: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 77: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 78: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 79: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 80: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 81: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 82: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 83: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 84: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 85: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 86: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 87: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 88: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 89: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 90: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 91: pytasks.fsm.Task
-	(*Run)(nil),                       // 92: pytasks.fsm.Run
-	(*Ended)(nil),                     // 93: pytasks.fsm.Ended
-	(*Used)(nil),                      // 94: pytasks.fsm.Used
-	(*TaskCache)(nil),                 // 95: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 96: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 97: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 98: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 99: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 100: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 101: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 102: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 103: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 104: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 105: pytasks.fsm.Node
-	(*Invited)(nil),                   // 106: pytasks.fsm.Invited
-	(*Drain)(nil),                     // 107: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 108: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 109: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 110: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 111: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 112: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 113: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 114: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 115: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 116: pytasks.fsm.SecretRotation
-	(*Authority)(nil),                 // 117: pytasks.fsm.Authority
-	(*Invitation)(nil),                // 118: pytasks.fsm.Invitation
-	(*NodeCredential)(nil),            // 119: pytasks.fsm.NodeCredential
-	(*EnvVariable)(nil),               // 120: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 121: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 122: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 123: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 124: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 125: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 126: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 127: pytasks.fsm.Heartbeat
-	(*HeldGroup)(nil),                 // 128: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 129: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 130: google.protobuf.FieldOptions
+	(*Held)(nil),                      // 30: pytasks.fsm.Held
+	(*Measured)(nil),                  // 31: pytasks.fsm.Measured
+	(*Again)(nil),                     // 32: pytasks.fsm.Again
+	(*Failure)(nil),                   // 33: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 34: pytasks.fsm.Requeue
+	(*LostInput)(nil),                 // 35: pytasks.fsm.LostInput
+	(*Cancel)(nil),                    // 36: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 37: pytasks.fsm.TaskDelete
+	(*FilesDelete)(nil),               // 38: pytasks.fsm.FilesDelete
+	(*TaskRest)(nil),                  // 39: pytasks.fsm.TaskRest
+	(*Tick)(nil),                      // 40: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 41: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 42: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 43: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 44: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 45: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 46: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 47: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 48: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 49: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 50: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 51: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 52: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 53: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 54: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 55: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 56: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 57: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 58: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 59: pytasks.fsm.SecretRotate
+	(*AuthorityPut)(nil),              // 60: pytasks.fsm.AuthorityPut
+	(*InvitationPut)(nil),             // 61: pytasks.fsm.InvitationPut
+	(*InvitationRemove)(nil),          // 62: pytasks.fsm.InvitationRemove
+	(*InvitationRedeem)(nil),          // 63: pytasks.fsm.InvitationRedeem
+	(*CredentialRemove)(nil),          // 64: pytasks.fsm.CredentialRemove
+	(*ClockStep)(nil),                 // 65: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 66: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 67: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 68: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 69: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 70: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 71: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 72: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 73: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 74: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 75: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 76: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 77: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 78: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 79: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 80: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 81: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 82: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 83: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 84: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 85: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 86: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 87: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 88: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 89: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 90: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 91: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 92: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 93: pytasks.fsm.Task
+	(*Graph)(nil),                     // 94: pytasks.fsm.Graph
+	(*Input)(nil),                     // 95: pytasks.fsm.Input
+	(*Inputs)(nil),                    // 96: pytasks.fsm.Inputs
+	(*Run)(nil),                       // 97: pytasks.fsm.Run
+	(*Ended)(nil),                     // 98: pytasks.fsm.Ended
+	(*Used)(nil),                      // 99: pytasks.fsm.Used
+	(*TaskCache)(nil),                 // 100: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 101: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 102: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 103: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 104: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 105: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 106: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 107: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 108: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 109: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 110: pytasks.fsm.Node
+	(*Invited)(nil),                   // 111: pytasks.fsm.Invited
+	(*Drain)(nil),                     // 112: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 113: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 114: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 115: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 116: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 117: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 118: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 119: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 120: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 121: pytasks.fsm.SecretRotation
+	(*Authority)(nil),                 // 122: pytasks.fsm.Authority
+	(*Invitation)(nil),                // 123: pytasks.fsm.Invitation
+	(*NodeCredential)(nil),            // 124: pytasks.fsm.NodeCredential
+	(*EnvVariable)(nil),               // 125: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 126: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 127: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 128: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 129: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 130: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 131: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 132: pytasks.fsm.Heartbeat
+	(*HeldGroup)(nil),                 // 133: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 134: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 135: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	6,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
 	25,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
 	29,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	33,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	34,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	38,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	39,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	40,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	43,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	44,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	46,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	47,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	48,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	49,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	50,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	51,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	56,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	57,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	45,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	78,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	63,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	64,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	65,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	71,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	79,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	81,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	83,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	84,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	85,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	73,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	74,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	75,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	76,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	77,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	35,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	66,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	67,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	68,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	87,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	52,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	53,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	54,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	34,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	36,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	40,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	41,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	42,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	45,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	46,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	48,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	49,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	50,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	51,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	52,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	53,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	58,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	59,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	47,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	80,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	65,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	66,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	67,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	73,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	81,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	83,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	85,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	86,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	87,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	75,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	76,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	77,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	78,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	79,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	37,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	68,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	69,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	70,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	89,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	54,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	55,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	56,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
 	26,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
 	27,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
-	36,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
-	58,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
-	59,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
-	60,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
-	61,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
-	62,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
+	38,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
+	60,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
+	61,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
+	62,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
+	63,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
+	64,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
 	9,   // 51: pytasks.fsm.Command.run_report:type_name -> pytasks.fsm.RunReport
 	11,  // 52: pytasks.fsm.Command.run_cancel:type_name -> pytasks.fsm.RunCancel
 	4,   // 53: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
@@ -12923,114 +13392,126 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	28,  // 75: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
 	20,  // 76: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
 	21,  // 77: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
-	32,  // 78: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	33,  // 78: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
 	20,  // 79: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
 	21,  // 80: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	31,  // 81: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	30,  // 82: pytasks.fsm.Finish.usage:type_name -> pytasks.fsm.Measured
-	20,  // 83: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	37,  // 84: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
-	42,  // 85: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	41,  // 86: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	19,  // 87: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	24,  // 88: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 89: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 90: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	42,  // 91: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	20,  // 92: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
-	24,  // 93: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	55,  // 94: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	115, // 95: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	116, // 96: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	118, // 97: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
-	69,  // 98: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	70,  // 99: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	20,  // 100: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	72,  // 101: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	7,   // 102: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	79,  // 103: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	18,  // 104: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	80,  // 105: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	98,  // 106: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	7,   // 107: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	82,  // 108: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	24,  // 109: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	14,  // 110: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	24,  // 111: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	20,  // 112: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	21,  // 113: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	14,  // 114: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	32,  // 115: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	86,  // 116: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	15,  // 117: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 118: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 119: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 120: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	88,  // 121: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 122: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	22,  // 123: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	24,  // 124: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	32,  // 125: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	104, // 126: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	101, // 127: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	20,  // 128: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	20,  // 129: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	19,  // 130: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	21,  // 131: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	21,  // 132: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	17,  // 133: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	16,  // 134: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	16,  // 135: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	95,  // 136: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	102, // 137: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	96,  // 138: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	99,  // 139: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	100, // 140: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	12,  // 141: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	13,  // 142: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	28,  // 143: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	30,  // 144: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
-	8,   // 145: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
-	93,  // 146: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
-	93,  // 147: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
-	94,  // 148: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
-	10,  // 149: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
-	14,  // 150: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	98,  // 151: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 152: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	15,  // 153: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	103, // 154: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	107, // 155: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	42,  // 156: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	42,  // 157: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	41,  // 158: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	19,  // 159: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	106, // 160: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
-	110, // 161: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	109, // 162: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	20,  // 163: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
-	72,  // 164: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	112, // 165: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	5,   // 166: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	55,  // 167: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	115, // 168: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	69,  // 169: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 170: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	18,  // 171: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	124, // 172: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 173: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	91,  // 174: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	24,  // 175: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	129, // 176: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	19,  // 177: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	128, // 178: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	19,  // 179: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	130, // 180: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	181, // [181:181] is the sub-list for method output_type
-	181, // [181:181] is the sub-list for method input_type
-	181, // [181:181] is the sub-list for extension type_name
-	180, // [180:181] is the sub-list for extension extendee
-	0,   // [0:180] is the sub-list for field type_name
+	32,  // 81: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	31,  // 82: pytasks.fsm.Finish.usage:type_name -> pytasks.fsm.Measured
+	30,  // 83: pytasks.fsm.Finish.held:type_name -> pytasks.fsm.Held
+	20,  // 84: pytasks.fsm.Held.value:type_name -> pytasks.fsm.Blob
+	21,  // 85: pytasks.fsm.Held.files:type_name -> pytasks.fsm.File
+	24,  // 86: pytasks.fsm.Held.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 87: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	35,  // 88: pytasks.fsm.Requeue.lost:type_name -> pytasks.fsm.LostInput
+	39,  // 89: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
+	44,  // 90: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	43,  // 91: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	19,  // 92: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	24,  // 93: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 94: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 95: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	44,  // 96: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	20,  // 97: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
+	24,  // 98: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	57,  // 99: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	120, // 100: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	121, // 101: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	123, // 102: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
+	71,  // 103: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	72,  // 104: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	20,  // 105: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	74,  // 106: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	7,   // 107: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	81,  // 108: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	18,  // 109: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	82,  // 110: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	103, // 111: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	7,   // 112: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	84,  // 113: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	24,  // 114: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	14,  // 115: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	24,  // 116: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	20,  // 117: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	21,  // 118: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	14,  // 119: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	33,  // 120: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	88,  // 121: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	15,  // 122: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 123: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 124: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 125: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	90,  // 126: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 127: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	22,  // 128: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	24,  // 129: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	33,  // 130: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	109, // 131: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	106, // 132: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	20,  // 133: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	20,  // 134: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	19,  // 135: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	21,  // 136: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	21,  // 137: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	17,  // 138: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	16,  // 139: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	16,  // 140: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	100, // 141: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	107, // 142: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	101, // 143: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	104, // 144: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	105, // 145: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	12,  // 146: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	13,  // 147: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	28,  // 148: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	31,  // 149: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
+	8,   // 150: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
+	94,  // 151: pytasks.fsm.Task.graph:type_name -> pytasks.fsm.Graph
+	30,  // 152: pytasks.fsm.Graph.held:type_name -> pytasks.fsm.Held
+	33,  // 153: pytasks.fsm.Graph.lost:type_name -> pytasks.fsm.Failure
+	95,  // 154: pytasks.fsm.Graph.values:type_name -> pytasks.fsm.Input
+	20,  // 155: pytasks.fsm.Input.result_blob:type_name -> pytasks.fsm.Blob
+	21,  // 156: pytasks.fsm.Input.files:type_name -> pytasks.fsm.File
+	95,  // 157: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
+	98,  // 158: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
+	98,  // 159: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
+	99,  // 160: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
+	10,  // 161: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
+	14,  // 162: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	103, // 163: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 164: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	15,  // 165: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	108, // 166: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	112, // 167: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	44,  // 168: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	44,  // 169: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	43,  // 170: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	19,  // 171: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	111, // 172: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
+	115, // 173: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	114, // 174: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	20,  // 175: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
+	74,  // 176: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	117, // 177: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 178: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	57,  // 179: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	120, // 180: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	71,  // 181: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 182: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	18,  // 183: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	129, // 184: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 185: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	93,  // 186: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	24,  // 187: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	134, // 188: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	19,  // 189: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	133, // 190: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	19,  // 191: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	135, // 192: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	193, // [193:193] is the sub-list for method output_type
+	193, // [193:193] is the sub-list for method input_type
+	193, // [193:193] is the sub-list for extension type_name
+	192, // [192:193] is the sub-list for extension extendee
+	0,   // [0:192] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -13092,14 +13573,14 @@ func file_fsm_fsm_proto_init() {
 		(*Command_RunReport)(nil),
 		(*Command_RunCancel)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[125].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[130].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   128,
+			NumMessages:   133,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -40,6 +40,33 @@ func (t *Task) WaitsForSteps() bool {
 	return t.Step != nil && t.Status == Status_SCHEDULED && !t.Cache.GetWaiting()
 }
 
+// Inputs returns the ids of the tasks whose results a task takes. A notice for a node leaves them out.
+func (t *Task) Inputs() []string { return t.After[:min(len(t.After), int(t.Graph.GetInputs()))] }
+
+// ValueKey returns the key under which nodes hold the result of a task.
+func (t *Task) ValueKey() Key {
+	if key := t.Graph.GetRemakes(); key != nil {
+		return Key(key)
+	}
+	return Key(t.Key)
+}
+
+// Blobs returns the large value and the files of an input.
+func (in *Input) Blobs() []*Blob { return blobsOf(in.ResultBlob, in.Files) }
+
+// Blobs returns the large value and the files that a node holds.
+func (h *Held) Blobs() []*Blob { return blobsOf(h.GetValue(), h.GetFiles()) }
+
+func blobsOf(value *Blob, files []*File) (blobs []*Blob) {
+	if value != nil {
+		blobs = append(blobs, value)
+	}
+	for _, f := range files {
+		blobs = append(blobs, f.Blob)
+	}
+	return blobs
+}
+
 // Task.Attempt counts assignments. Each needs a number of its own, so that a late report about one cannot end
 // the next. Users count only the attempts that a node did not give back unstarted. These methods convert.
 
@@ -98,6 +125,7 @@ const (
 	ReasonAgain       = "again"        // the code asked to run again; only in a PastAttempt
 
 	ReasonRunCancelled = "run_cancelled" // it was cancelled with its run
+	ReasonInputFailed  = "input_failed"  // a task whose result it takes has failed, or was revoked
 )
 
 // Reasons why a tick of a schedule queued no task, apart from ReasonError.

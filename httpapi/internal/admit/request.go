@@ -28,12 +28,13 @@ const MaxDepth = 100
 // checks them.
 type Request struct {
 	TaskType, Args []byte
-	Options        [wire.OptionResumeKeys + 1][]byte // one for each row of wire.OptionTable
+	Options        [wire.OptionReaders + 1][]byte // one for each row of wire.OptionTable
 
 	// Repeats is the task whose stored args these are, for a retry; otherwise nil.
 	Repeats *fsm.Task
 
 	unknown []unknownField // at most maxUnknown
+	earlier []*fsm.NewTask // the tasks before it in its batch
 
 	// isOpen reports whether a value in args is only a placeholder, such as a reference to the
 	// result of another step. nil means that there are none.
@@ -206,6 +207,9 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 		return p
 	}
 	if p := s.rules.checkLevel(r, n); p != nil {
+		return p
+	}
+	if p := s.setGraph(r, n); p != nil {
 		return p
 	}
 	if p := s.setCache(ctx, r, n, spec); p != nil {
@@ -431,6 +435,7 @@ func (s *Submitter) NewBatch(
 	for value := range rawjson.Elements(list) {
 		i := len(tasks)
 		request := ReadTask(value)
+		request.earlier = tasks
 		if p := s.NewTask(ctx, &request, &records[i]); p != nil {
 			if p.Err != nil { // no fault of this task: the others would wait for the cluster in vain, too
 				refused = []batchProblem{{i, p}}

@@ -225,7 +225,7 @@ func (s *Submitter) checkValues(r *Request, spec *taskpacks.Spec, release string
 	if !s.rules.hasLevel3() { // nothing in them is a tag
 		args = rawjson.EscapeMembers(args)
 	}
-	err := spec.CheckTagged(args, r.isOpen)
+	err := spec.CheckTagged(args, r.placeholders())
 	if err == nil && rawjson.HasTags(args) && s.rules.kindOf(spec, release) != taskpacks.PackPython {
 		err = taskpacks.CheckPlain(spec.Name, args)
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"pytasks/fsm"
@@ -81,6 +82,9 @@ func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.Ne
 	if release != "" {
 		request.Options[wire.OptionRelease] = jsonbuf.Quoted(release)
 	}
+	if inputs := old.Inputs(); len(inputs) > 0 {
+		request.Options[wire.OptionInputs] = jsonbuf.Strings(nil, a.retriedInputs(c, inputs))
+	}
 	by.RememberFiles(old)
 	n := new(fsm.NewTask)
 	if p := by.NewTask(c.Request.Context(), &request, n); p != nil {
@@ -94,6 +98,20 @@ func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.Ne
 	n.Key, n.CustomId = key[:], fsm.RetryID(old.ID())
 	admit.KeepOptions(n, old, c.Server.Now().UnixMilli())
 	return n, nil, nil
+}
+
+// retriedInputs returns the inputs for the retry of a task. One that has failed and was retried gives way to its retry.
+func (a *API) retriedInputs(c *rest.Call, ids []string) []string {
+	ids = slices.Clone(ids)
+	for i := range ids {
+		t, _ := a.Tasks.Task(c.Context(), ids[i], rest.Stale) // Apply refuses an input that is gone
+		for t.Failed() {
+			if t, _ = a.Tasks.Task(c.Context(), fsm.RetryID(t.ID()), rest.Default); t != nil {
+				ids[i] = t.ID()
+			}
+		}
+	}
+	return ids
 }
 
 // releaseFor returns the release for the retry of a task, or "" for the current release of its

@@ -272,10 +272,31 @@ func (e *encoder) appendLinks(b []byte, t *fsm.Task) []byte {
 	if t.OnAbort != nil {
 		b = jsonbuf.Text(b, "on_abort", t.OnAbort.Type)
 	}
+	if t.Graph != nil {
+		b = e.appendGraph(b, t)
+	}
 	return b
 }
 
-// shownAfter is how many ids of the option after an answer has.
+// appendGraph writes how values flow to and from a task.
+func (e *encoder) appendGraph(b []byte, t *fsm.Task) []byte {
+	g := t.Graph
+	if g.Readers > 0 {
+		b = jsonbuf.Int(append(b, `,"readers":`...), int64(g.Readers))
+	}
+	if g.Held != nil {
+		b = append(b, `,"held":true`...)
+	}
+	if g.FailedInput != "" && seesLinks(e.Call, t) {
+		b = jsonbuf.Text(b, "failed_input", g.FailedInput)
+	}
+	if g.Remakes != nil && seesLinks(e.Call, t) {
+		b = jsonbuf.Text(b, "recomputes", t.ValueKey().String())
+	}
+	return b
+}
+
+// shownAfter is how many ids of the options after and inputs an answer has.
 const shownAfter = 100
 
 // appendContext writes the links that are too long for lists.
@@ -283,9 +304,14 @@ func (e *encoder) appendContext(b []byte, t *fsm.Task) []byte {
 	if len(t.After) == 0 && t.Trace == nil || !seesLinks(e.Call, t) {
 		return b
 	}
-	if len(t.After) > 0 {
-		b = jsonbuf.Strings(append(b, `,"after":`...), t.After[:min(len(t.After), shownAfter)])
-		b = jsonbuf.Int(append(b, `,"after_count":`...), int64(len(t.After)))
+	inputs := t.Inputs()
+	if after := t.After[len(inputs):]; len(after) > 0 {
+		b = jsonbuf.Strings(append(b, `,"after":`...), after[:min(len(after), shownAfter)])
+		b = jsonbuf.Int(append(b, `,"after_count":`...), int64(len(after)))
+	}
+	if len(inputs) > 0 {
+		b = jsonbuf.Strings(append(b, `,"inputs":`...), inputs[:min(len(inputs), shownAfter)])
+		b = jsonbuf.Int(append(b, `,"input_count":`...), int64(len(inputs)))
 	}
 	if state := t.Trace.GetTracestate(); state != "" {
 		b = jsonbuf.Text(b, "tracestate", state)

@@ -304,6 +304,9 @@ func (g *Guard) finish(ctx context.Context, from string, c *fsm.Command) error {
 		}
 	}
 	err := g.checkValue(ctx, from, f.Result, f.ResultBlob, f.Files)
+	if f.Held != nil {
+		err = invalid("hold an intermediate value")
+	}
 	if a := f.Again; a != nil && err == nil {
 		a.TimeoutMs, a.Where = min(a.TimeoutMs, longest.Milliseconds()), clip(a.Where, maxText)
 		err = g.checkValue(ctx, from, a.Args, a.ArgsBlob, nil)

@@ -13,6 +13,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/values"
 	"pytasks/node/packs"
 	"pytasks/node/storage"
 )
@@ -32,7 +33,8 @@ var methods = map[string]methodCheck{
 	"do": (*Guard).do, "heartbeat": (*Guard).heartbeat,
 	"light.follow": (*Guard).follow, "light.read": (*Guard).readRecords, "light.hurry": (*Guard).allow,
 	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.keep_crc": (*Guard).keepByCRC,
-	"blob.put": (*Guard).putBlob,
+	"blob.put":        (*Guard).putBlob,
+	values.MethodRead: (*Guard).readValue, values.MethodInputs: (*Guard).readInputs, values.MethodUnwanted: nil,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
 	"cluster.read": (*Guard).allow, "cluster.roster": (*Guard).allow,
 
@@ -67,6 +69,7 @@ type Config struct {
 	Catalog *packs.Catalog
 	Blobs   *storage.Blobs
 	Source  *light.Source
+	Values  *values.Store
 	// OpenVariable returns a variable in clear text; see security.Env.Open.
 	OpenVariable func(*fsm.EnvVariable) *fsm.EnvVariable
 	// MaxFile limits a file from an invited node, and MaxUnclaimed all blobs that it has sent and that no task

@@ -5,8 +5,10 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 
 	"pytasks/cluster/blob"
@@ -89,6 +91,13 @@ func (s *scope) isSubTask(t *fsm.Task) bool {
 	})
 }
 
+// takes reports whether t is an input of one of the node's tasks.
+func (s *scope) takes(t *fsm.Task) bool {
+	return slices.ContainsFunc(s.tasks, func(own *fsm.Task) bool {
+		return own.Owner == t.Owner && slices.Contains(own.Inputs(), t.ID())
+	})
+}
+
 // blobOf returns the blob with a digest if the tasks in a node's scope may use it, and otherwise nil.
 func (g *Guard) blobOf(id string, owner *string, d blob.Digest) (*fsm.Blob, error) {
 	s, err := g.scopeOf(id, owner)
@@ -106,7 +115,7 @@ func (g *Guard) blobOf(id string, owner *string, d blob.Digest) (*fsm.Blob, erro
 		var b *fsm.Blob
 		switch t, err = g.state.TaskByKey(key); {
 		case t == nil:
-		case s.inputs[stepOf(t)]:
+		case s.inputs[stepOf(t)], s.takes(t):
 			b = blobIn(d, t.ResultBlob, t.ResultFiles)
 		case s.isSubTask(t):
 			b = blobIn(d, nil, slices.Concat(t.Files, t.ResultFiles))
@@ -159,6 +168,58 @@ func (g *Guard) readBlob(ctx context.Context, c call) ([]byte, error) {
 		return nil, err
 	}
 	return c.next(c.body)
+}
+
+// readInputs serves the inputs of a task that the node runs.
+func (g *Guard) readInputs(ctx context.Context, c call) ([]byte, error) {
+	if len(c.body) < len(fsm.Key{}) {
+		return nil, fsm.ErrStale
+	}
+	err := g.require(ctx, fsm.ErrStale, func() (bool, error) {
+		a, status, _ := g.state.CurrentAttempt(fsm.Key(c.body))
+		return status == fsm.Status_STARTED && g.state.Node(a.NodeBoot.GetNode()).GetId() == c.from, nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c.next(c.body)
+}
+
+// readValue serves an intermediate value that the node's tasks take. This node fetches it first, because the one that
+// holds it may lack the log, and then cannot tell who may read it.
+func (g *Guard) readValue(ctx context.Context, c call) ([]byte, error) {
+	var input *fsm.Input
+	err := g.require(ctx, forbidden("no task of this node needs this value"), func() (ok bool, err error) {
+		if len(c.body) >= len(blob.Digest{}) {
+			input, err = g.inputWith(c.from, blob.Digest(c.body))
+		}
+		return input != nil, err
+	})
+	if err != nil {
+		return nil, err
+	}
+	release, err := g.cfg.Values.Fetch(ctx, input)
+	if err != nil {
+		return nil, err
+	}
+	defer release()
+	return c.next(c.body)
+}
+
+// inputWith returns an input of a node's tasks that is held and has a blob, or nil.
+func (g *Guard) inputWith(id string, d blob.Digest) (*fsm.Input, error) {
+	for _, a := range g.state.Assigned(g.state.NodeByID(id).GetNumber()) {
+		inputs, err := g.state.Inputs(a.Key, 0, math.MaxInt)
+		if err != nil && !errors.Is(err, fsm.ErrStale) {
+			return nil, err
+		}
+		for _, in := range inputs {
+			if in.Depth > 0 && blobIn(d, in.ResultBlob, in.Files) != nil {
+				return in, nil
+			}
+		}
+	}
+	return nil, nil
 }
 
 // readRecords answers a light.Query about the steps before the node's tasks, or about their files.

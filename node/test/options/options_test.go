@@ -91,6 +91,9 @@ func startNode(t *testing.T) *node {
 			n.oldRelease = n.get(t, "/packs/commands")["release"].(string)
 		}
 	}
+	input := taskOf(plain)
+	input["id"] = "order-39" // the example of inputs
+	n.submit(input)
 	return n
 }
 

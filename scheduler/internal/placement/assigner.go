@@ -50,6 +50,7 @@ type Worker struct {
 	leastUrgent uint8 // the lowest priority of its tasks
 	paceOf      func(taskType string) pace
 
+	isReplaced bool    // the tasks that this entry finishes no longer count in Used
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
 	fetchCost  float64 // added to its score while a task with large files is assigned; see locality.go
 }
@@ -284,8 +285,8 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 	p := a.paceOf(taskType).withPriority(uint8(want.priority))
 	suitable := a.suitable(queue, p, want)
 	var w *Worker
-	if slices.ContainsFunc(want.files, isLarge) {
-		w = a.locality.pickNear(suitable, queue, p, want.avoid, want.files)
+	if len(want.inputs) > 0 || slices.ContainsFunc(want.files, isLarge) {
+		w = a.locality.pickNear(suitable, queue, p, want)
 	} else if w = pickForBunch(suitable, queue, p, want.avoid); w == nil {
 		w = pick(suitable, queue, p, want.avoid)
 	}

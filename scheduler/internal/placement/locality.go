@@ -27,6 +27,7 @@ type locality struct {
 	isVoter func(id string) bool
 	holders recent[[32]byte, []uint32]              // numbers of nodes, by digest
 	results recent[fsm.Key, map[uint32][]*fsm.File] // large files in the results of steps, by workflow and step
+	outputs recent[string, output]                  // by the id of the task
 }
 
 func isLarge(f *fsm.File) bool {
@@ -77,17 +78,17 @@ func (r *Round) NoteUpload(put *fsm.FilePut) {
 	}
 }
 
-// pickNear is pick for a task that takes large files.
-func (l *locality) pickNear(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32, files []*fsm.File) *Worker {
+// pickNear is pick for a task that takes large files, or has inputs.
+func (l *locality) pickNear(workers []*Worker, queue fsm.QueueKey, p pace, want wishes) *Worker {
 	for _, w := range workers {
-		w.fetchCost = l.fetchCost(w, queue.Needs, files)
+		w.fetchCost = l.fetchCost(w, queue.Needs, want.files) + inputCost(w, want.inputs)
 	}
-	best := pick(workers, queue, p, avoid)
+	best := pick(workers, queue, p, want.avoid)
 	for _, w := range workers {
 		w.fetchCost = 0
 	}
 	if best != nil {
-		l.add(best.Number, files)
+		l.add(best.Number, want.files)
 	}
 	return best
 }

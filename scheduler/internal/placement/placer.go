@@ -31,6 +31,7 @@ type State interface {
 	TypeLimits() []fsm.LimitUse
 	TaskByKey(k fsm.Key) (*fsm.Task, error)
 	Workflow(id string) (*fsm.Workflow, error)
+	ReadiedBy(running []*fsm.Task) (ready []*fsm.Task, isAwaited bool)
 }
 
 // Config configures a Placer. The fields mean the same as in scheduler.Config and scheduler.Cluster.

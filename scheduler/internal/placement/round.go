@@ -30,6 +30,8 @@ type Round struct {
 	entry   Entry
 	waiting map[fsm.QueueKey]int // number of pending tasks before the entry
 
+	succeeding []*fsm.Task // the tasks that the entry finishes without an error
+
 	places     uint64 // the last Place that read gave to a task
 	passedOver int    // tasks that passOver has read and passed over
 }
@@ -37,7 +39,7 @@ type Round struct {
 // Begin begins a round, and takes over the workers. It learns from the Finishes among the requested commands
 // how long tasks take.
 func (p *Placer) Begin(workers []Worker, e Entry, requested iter.Seq[*fsm.Command]) *Round {
-	ended := p.readFinishes(requested, e.Now)
+	ended, succeeding := p.readFinishes(requested, e.Now)
 	a := p.newAssigner(workers, e.Now)
 	a.replace(ended)
 	for _, w := range a.workers {
@@ -49,7 +51,7 @@ func (p *Placer) Begin(workers []Worker, e Entry, requested iter.Seq[*fsm.Comman
 			p.lastPicked[w.Number] = w.lastPicked
 		}
 	}
-	return &Round{assigner: a, entry: e, waiting: maps.Clone(a.pending), places: math.MaxUint64 / 2}
+	return &Round{assigner: a, entry: e, waiting: maps.Clone(a.pending), succeeding: succeeding, places: math.MaxUint64 / 2}
 }
 
 // Skip replaces a round while no task is pending.
@@ -62,8 +64,8 @@ type endedWork struct {
 	runs
 }
 
-// readFinishes returns the attempts that commands end, and records how long they took.
-func (p *Placer) readFinishes(cmds iter.Seq[*fsm.Command], now time.Time) (ended []endedWork) {
+// readFinishes returns the attempts that commands end, and the tasks that succeed. It records how long they took.
+func (p *Placer) readFinishes(cmds iter.Seq[*fsm.Command], now time.Time) (ended []endedWork, succeeding []*fsm.Task) {
 	for c := range cmds {
 		f := c.GetFinish()
 		if f.GetRunUs() <= 0 {
@@ -72,6 +74,10 @@ func (p *Placer) readFinishes(cmds iter.Seq[*fsm.Command], now time.Time) (ended
 		task := p.endedBy(f)
 		if task == nil {
 			continue
+		}
+		if f.Error == nil {
+			succeeding = append(succeeding, task)
+			p.locality.noteOutput(task, f)
 		}
 		node, needs := task.NodeBoot.GetNode(), task.Resources
 		work := fsm.Work{Type: task.Type, Needs: needs.Needs(), Group: needs.GroupFor(task.Type, task.Release)}
@@ -83,7 +89,7 @@ func (p *Placer) readFinishes(cmds iter.Seq[*fsm.Command], now time.Time) (ended
 	for _, e := range ended {
 		p.durations.recordRuns(e.Type, e.runs, now)
 	}
-	return ended
+	return ended, succeeding
 }
 
 // endedBy returns the task whose running attempt a Finish ends, nil if there is none.
@@ -108,6 +114,7 @@ func (a *assigner) replace(ended []endedWork) {
 		for _, w := range a.workers {
 			if w.Number == e.node && w.Used.CPU > w.total().CPU {
 				w.Used.CPU = max(w.total().CPU, w.Used.CPU-e.Needs.Times(e.count).CPU)
+				w.isReplaced = true
 			}
 		}
 	}
@@ -273,6 +280,7 @@ type wishes struct {
 	timeoutMs int64       // the node must have that much time left; 0 if the task declares no timeout
 	avoid     uint32      // the node of its last attempt
 	files     []*fsm.File // nodes that have them are preferred
+	inputs    []output    // the same for the nodes that have made them
 	upSinceMs int64       // nodes that have started since then are preferred; 0 means no preference
 	priority  uint32      // it overtakes the tasks with a lower one that wait at a node
 }
@@ -280,7 +288,7 @@ type wishes struct {
 // wishesOf returns the wishes of a task's next attempt.
 func (r *Round) wishesOf(task *fsm.Task) wishes {
 	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
-	w.avoid = task.NodeBoot.GetNode()
+	w.avoid, w.inputs = task.NodeBoot.GetNode(), r.locality.inputsOf(task)
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {
 		if past.Reason != fsm.ReasonDrain {

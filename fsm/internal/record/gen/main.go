@@ -19,6 +19,7 @@ import (
 // copied lists the records that get a function in copy.go.
 var copied = []string{
 	"Task", "Node", "Schedule", "PackRelease", "Webhook", "Pack", "Workflow", "StepParts", "Invitation", "NodeCredential",
+	"Graph",
 }
 
 func main() {

@@ -52,6 +52,9 @@ func Find(ctx context.Context, api *client.Client, id string) (*Task, error) {
 			auth.PacksWrite)
 	case record.FilesDeleted:
 		return nil, fmt.Errorf("the files in the arguments of task %s were deleted, so it cannot run again", id)
+	case record.InputCount > 0:
+		return nil, errors.New("this task takes results of other tasks, which only the cluster fills in; " +
+			"submit a task with those values, and debug that one")
 	}
 	if template, err := refs.Parse(record.Args); record.Workflow != "" && err == nil && template.Len() > 0 {
 		return nil, errors.New("this step refers to items or to results of other steps, which only the cluster fills in; " +

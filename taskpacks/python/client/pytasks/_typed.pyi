@@ -76,6 +76,7 @@ class Remote(Generic[R]):
         traceparent: str = ...,
         lost_after: Time = ...,
         run: str = ...,
+        readers: int = ...,
         ordered: bool = ..., errors: Literal["raise", "return", "skip"] = ..., unpack: bool = ..., window: int = ..., progress: bool = ...,
         name: str = ..., after: Any = ..., when: Any = ..., on_failure: Literal["stop", "continue"] = ...
     ) -> T:

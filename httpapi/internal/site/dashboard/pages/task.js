@@ -14,7 +14,7 @@ import {
 } from "../lib/ui.js";
 import { copyValue, filesOf } from "../lib/value.js";
 import { items, log } from "./task/output.js";
-import { awaited, children, findChildren, taskLink, trace } from "./task/relatives.js";
+import { children, findChildren, taskLink, taskLinks, trace } from "./task/relatives.js";
 import { search } from "./task/search.js";
 import { endInWords, timeline } from "./task/timeline.js";
 import { failure, stack } from "./task/traceback.js";
@@ -22,10 +22,10 @@ import { failure, stack } from "./task/traceback.js";
 const isWaiting = ({ status }) => ["PENDING", "RETRY", "SCHEDULED"].includes(status);
 
 // waitsForOthers reports whether a task waits for other tasks: steps before it, its parts, an equal task, or
-// those in its option after.
-const waitsForOthers = ({ status, due_at: due, node, after, pending_reason: reason }) =>
+// those in its options after and inputs.
+const waitsForOthers = ({ status, due_at: due, node, after, inputs, pending_reason: reason }) =>
   (status === "SCHEDULED" && !due) || (status === "STARTED" && !node) ||
-  Boolean(after && reason && status !== "PENDING" && status !== "STARTED");
+  Boolean((after || inputs) && reason && status !== "PENDING" && status !== "STARTED");
 
 export async function show(page) {
   const id = page.path[0] || "";
@@ -141,6 +141,7 @@ const revokedBecause = {
   replaced: "The next run of its schedule replaced this task.",
   skipped: "This step was skipped.",
   run_cancelled: "This task was cancelled with its run.",
+  input_failed: "This task needs the result of another one, which was revoked.",
 };
 
 const stepAddress = ({ workflow, step }) => `#workflow/${workflow}` + queryText({ step });
@@ -281,7 +282,11 @@ function details({ page, task, pack: release }) {
     ["Step", task.workflow && h("a", { href: stepAddress(task) }, task.step, task.part !== undefined && `, part ${task.part}`)],
     ["Schedule", task.schedule && h("a", { href: "#schedules/" + encodeURIComponent(task.schedule) }, task.schedule)],
     ["Parent", task.parent && taskLink(task.parent)],
-    ["After", awaited(task)],
+    ["Inputs", taskLinks(task.inputs, task.input_count)],
+    ["Failed input", task.failed_input && taskLink(task.failed_input)],
+    ["Recomputes", task.recomputes && taskLink(task.recomputes)],
+    ["Readers", task.readers && plural(task.readers, "task") + (task.held ? "; only they can read the result" : "")],
+    ["After", taskLinks(task.after, task.after_count)],
     ["Trace", trace(task)],
     ["Node", task.node && filter("node", task.node)],
     ["Submitted by", task.owner && filter("owner", task.owner)],

@@ -25,6 +25,7 @@ KINDS = {
     "traceparent": "text",
     "lost_after": "duration",
     "run": "text",
+    "readers": "int",
 }
 PATHS = {  # the options that are sent as a part of another one
     "max_attempts": "retry.max_attempts",
@@ -42,6 +43,7 @@ RANGES = {  # the kind, the least value and the greatest; durations are in secon
     "limit.running": ("int", 1, 1000000),
     "lost_after": ("duration", 15, 86400),
     "calls": ("int", 0, 1000000),
+    "readers": ("int", 1, 1000000),
 }
 LENGTHS = {  # the most characters, items or labels
     "retry.on": 32,
@@ -52,6 +54,7 @@ LENGTHS = {  # the most characters, items or labels
     "after": 100000,
     "run": 128,
     "resume_keys": 1000,
+    "inputs": 100000,
 }
 PATTERNS = {
     "id": "^[A-Za-z0-9._:-]{1,128}$",

@@ -36,8 +36,8 @@ export function children(task, { tasks, hasMore }) {
       h("span", { class: "muted mono" }, t.type === task.on_abort ? "on abort" : argsInWords(t))))));
 }
 
-// awaited lists the tasks in the option after.
-export function awaited({ after: ids, after_count: total }) {
+// taskLinks lists the first of so many tasks.
+export function taskLinks(ids, total) {
   if (!ids || ids.length === 1) return ids && taskLink(ids[0]);
   return h("details", {}, h("summary", {}, plural(total, "task")),
     h("ul", { class: "entries" }, ids.map((id) => h("li", { key: id }, taskLink(id))),

@@ -1,0 +1,241 @@
+package executor
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"sync"
+
+	"golang.org/x/sync/errgroup"
+
+	"pytasks/fsm"
+	"pytasks/fsm/results"
+)
+
+// This file gets the inputs of a task, and keeps its result on this node if that is an intermediate value.
+
+// parallelInputs is how many inputs of a task are fetched at once.
+const parallelInputs = 8
+
+// Values has the intermediate values on this node, and gets those of other nodes.
+type Values interface {
+	// Inputs returns the inputs of a task that was assigned at a log index. The error is fsm.ErrStale if it no longer runs.
+	Inputs(ctx context.Context, index uint64, t *fsm.Task) ([]*fsm.Input, error)
+	// Fetch makes sure that this node has the blobs of a held input until release is called. The error is
+	// fsm.ErrNoBlob if the input has to be made again.
+	Fetch(ctx context.Context, in *fsm.Input) (release func(), err error)
+	// MayHold reports whether other nodes can get values from this one.
+	MayHold() bool
+	// Save stores a blob until release is called.
+	Save(r io.Reader) (b *fsm.Blob, release func(), err error)
+	// Hold keeps stored blobs as the value of a task, until no other task wants it.
+	Hold(task fsm.Key, blobs []*fsm.Blob)
+	// Open opens a stored blob.
+	Open(b *fsm.Blob) (io.ReadSeekCloser, error)
+}
+
+// inputs are those of one attempt. The zero value has none.
+type inputs struct {
+	list     []*fsm.Input
+	held     map[string]bool // digests of their blobs that are among the values
+	depth    uint32          // the highest of the list
+	releases []func()
+}
+
+func (in *inputs) isHeld(b *fsm.Blob) bool { return in.held[string(b.Digest)] }
+
+func (in *inputs) release() {
+	for _, release := range in.releases {
+		release()
+	}
+	*in = inputs{}
+}
+
+// lostError means that inputs have to be made again.
+type lostError struct{ inputs []*fsm.LostInput }
+
+func (e *lostError) Error() string { return fmt.Sprintf("%d inputs are lost", len(e.inputs)) }
+
+func (a *attempt) hasInputs() bool { return a.task.Graph.GetInputs() > 0 }
+
+// isIntermediate reports whether only other tasks read the result.
+func (a *attempt) isIntermediate() bool {
+	return a.task.Graph.GetReaders() > 0 || a.task.Graph.GetRemakes() != nil
+}
+
+// loadInputs sets a.inputs, and fetches those that other nodes hold. It reports all lost ones together, so that they
+// are made again at the same time.
+func (e *Executor) loadInputs(ctx context.Context, a *attempt) error {
+	if !a.hasInputs() {
+		return nil
+	}
+	if e.cfg.Values == nil {
+		a.wrongInput = errors.New("this node cannot run tasks with inputs")
+		return nil
+	}
+	loaded := &a.inputs
+	var stale error
+	err := retryLoading(ctx, func() (err error) {
+		if loaded.list, err = e.cfg.Values.Inputs(ctx, a.noticeIndex, a.task); errors.Is(err, fsm.ErrStale) {
+			stale, err = err, nil
+		}
+		return err
+	})
+	if err != nil || stale != nil {
+		return errors.Join(err, stale)
+	}
+	var (
+		fetches errgroup.Group
+		mu      sync.Mutex // guards lost and loaded
+		lost    lostError
+	)
+	fetches.SetLimit(parallelInputs)
+	for _, in := range loaded.list {
+		if in.Depth == 0 {
+			continue
+		}
+		fetches.Go(func() error {
+			release, err := e.cfg.Values.Fetch(ctx, in)
+			mu.Lock()
+			defer mu.Unlock()
+			switch {
+			case errors.Is(err, fsm.ErrNoBlob):
+				lost.inputs = append(lost.inputs, &fsm.LostInput{Key: in.Key, Remade: in.Remade})
+			case err != nil:
+				return err
+			default:
+				loaded.add(in, release)
+			}
+			return nil
+		})
+	}
+	if err := fetches.Wait(); err != nil || lost.inputs == nil {
+		return err
+	}
+	return &lost
+}
+
+func (in *inputs) add(fetched *fsm.Input, release func()) {
+	if in.held == nil {
+		in.held = map[string]bool{}
+	}
+	for _, b := range fetched.Blobs() {
+		in.held[string(b.Digest)] = true
+	}
+	in.depth, in.releases = max(in.depth, fetched.Depth), append(in.releases, release)
+}
+
+// filledArgs returns the arguments of an attempt with results in place of the references to them; see Results.Args.
+func (e *Executor) filledArgs(ctx context.Context, a *attempt, limit int) (*results.Filled, error) {
+	if !a.hasInputs() {
+		return e.cfg.Results.Args(ctx, a.noticeIndex, a.task, a.args, limit)
+	}
+	reader := results.Reader{Blobs: inputBlobs{e, &a.inputs}}
+	return reader.FillInputs(ctx, a.inputs.list, a.args, limit)
+}
+
+// inputBlobs implements results.Blobs.
+type inputBlobs struct {
+	e      *Executor
+	inputs *inputs
+}
+
+func (b inputBlobs) Load(ctx context.Context, ref *fsm.Blob) ([]byte, error) {
+	if !b.inputs.isHeld(ref) {
+		return b.e.cfg.Blobs.Load(ctx, ref)
+	}
+	f, err := b.e.cfg.Values.Open(ref)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	content := make([]byte, ref.Size)
+	_, err = io.ReadFull(f, content)
+	return content, err
+}
+
+// holdsResult reports whether the result of an attempt stays on this node.
+func (e *Executor) holdsResult(a *attempt) bool {
+	return a.task.Graph.GetReaders() > 0 && a.inputs.depth < fsm.MaxDepth && e.cfg.Values != nil && e.cfg.Values.MayHold()
+}
+
+// holdResult returns the outcome of an attempt whose result stays on this node, apart from its small part.
+func (e *Executor) holdResult(a *attempt, result []byte, returned []*fsm.File, files *attemptFiles) *fsm.Finish {
+	held := &fsm.Held{Files: returned, Depth: a.inputs.depth + 1}
+	err := files.move(returned, true)
+	if err == nil && len(result) > e.cfg.MaxInline {
+		held.Value, err = files.save(bytes.NewReader(result), true)
+		result = nil
+	}
+	switch {
+	case err != nil:
+		return failure(fmt.Errorf("could not store the result on the disk of node %s: %w", e.cfg.Node, err), nil)
+	case held.Value == nil && len(held.Files) == 0:
+		return &fsm.Finish{Result: result}
+	}
+	e.cfg.Values.Hold(a.task.ValueKey(), held.Blobs())
+	return &fsm.Finish{Result: result, Held: held}
+}
+
+// The files of an attempt are in two stores: among the values, or where a majority can copy them.
+
+// where reports in which of the stores a file is.
+func (f *attemptFiles) where(b *fsm.Blob) (isHeld, isDurable bool) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	isHeld = f.held != nil && f.held.isHeld(b)
+	for _, k := range f.kept {
+		if slices.Equal(k.blob.Digest, b.Digest) {
+			isHeld, isDurable = isHeld || k.isHeld, isDurable || !k.isHeld
+		}
+	}
+	return isHeld, isDurable || !isHeld
+}
+
+func (f *attemptFiles) open(b *fsm.Blob) (io.ReadCloser, error) {
+	if isHeld, _ := f.where(b); isHeld {
+		return f.values.Open(b)
+	}
+	return f.files.OpenFile(f.ctx, b)
+}
+
+// save stores a file in one of the stores, until the attempt ends.
+func (f *attemptFiles) save(content io.Reader, holds bool) (*fsm.Blob, error) {
+	if !holds {
+		b, err := f.files.Save(content)
+		if err == nil {
+			f.keep(b, forResult)
+		}
+		return b, err
+	}
+	b, release, err := f.values.Save(content)
+	if err == nil {
+		f.mu.Lock()
+		defer f.mu.Unlock()
+		f.kept = append(f.kept, keptFile{blob: b, use: forResult, release: release, isHeld: true})
+	}
+	return b, err
+}
+
+func (f *attemptFiles) makeDurable(files []*fsm.File) error { return f.move(files, false) }
+
+// move copies the files that are not in a store yet from the other one.
+func (f *attemptFiles) move(files []*fsm.File, holds bool) error {
+	for _, file := range files {
+		if isHeld, isDurable := f.where(file.Blob); holds && isHeld || !holds && isDurable {
+			continue
+		}
+		content, err := f.open(file.Blob)
+		if err == nil {
+			_, err = f.save(content, holds)
+			err = errors.Join(err, content.Close())
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,158 @@
+package values
+
+import (
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"time"
+
+	"pytasks/cluster/blob"
+	"pytasks/fsm"
+)
+
+// The methods between nodes.
+const (
+	MethodRead     = "values.read"     // as blob.read
+	MethodInputs   = "values.inputs"   // key of a running task, position -> fsm.Inputs from there
+	MethodUnwanted = "values.unwanted" // keys of tasks -> those whose values can go
+)
+
+const (
+	keyLen = len(fsm.Key{})
+	// maxKeys limits a call of MethodUnwanted, and maxInputBytes about the answer of MethodInputs.
+	maxKeys, maxInputBytes = 2000, 4 << 20
+	// callTimeout limits a call to the leader, and a transfer in addition to its blob.TransferTime.
+	callTimeout = 10 * time.Second
+)
+
+// Cluster is what a Store needs of the other nodes. Methods without a comment are those of cluster.Cluster.
+type Cluster interface {
+	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
+	Leader() (id string, known bool)
+	IsLeader() bool
+	CatchUp(context.Context) error // waits until the state has everything committed so far
+}
+
+// Handlers returns the methods that other nodes call.
+func (s *Store) Handlers() map[string]blob.Handler {
+	return map[string]blob.Handler{
+		MethodRead: s.replicator.Handlers()["blob.read"], MethodInputs: s.handleInputs, MethodUnwanted: s.handleUnwanted,
+	}
+}
+
+// callRead is Replicator.Call, which only reads.
+func (s *Store) callRead(ctx context.Context, id, _ string, body []byte) ([]byte, error) {
+	return s.cfg.Cluster.Call(ctx, id, MethodRead, body)
+}
+
+// fetch makes sure that this node has an undamaged copy of one blob of an input.
+func (s *Store) fetch(ctx context.Context, in *fsm.Input, b *fsm.Blob) error {
+	d := blob.Digest(b.Digest)
+	if f, err := s.blobs.Open(d); err == nil {
+		return f.Close()
+	}
+	from := in.Holder
+	switch {
+	case from == "" || from == s.cfg.NodeID:
+		return blob.ErrMissing
+	case s.cfg.IsInvited():
+		var known bool
+		if from, known = s.cfg.Cluster.Leader(); !known {
+			return fsm.ErrNoLeader
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout+blob.TransferTime(b.Size))
+	defer cancel()
+	return s.replicator.FetchFrom(ctx, d, b.Size, func() []string { return []string{from} })
+}
+
+func (s *Store) callLeader(ctx context.Context, method string, body []byte) ([]byte, error) {
+	leader, known := s.cfg.Cluster.Leader()
+	if !known {
+		return nil, fsm.ErrNoLeader
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout+blob.TransferTime(maxInputBytes))
+	defer cancel()
+	return s.cfg.Cluster.Call(ctx, leader, method, body)
+}
+
+// Inputs implements executor.Values. The node's own state may lag by 200 ms, so it asks the leader rather than wait.
+func (s *Store) Inputs(ctx context.Context, index uint64, t *fsm.Task) ([]*fsm.Input, error) {
+	inputs := t.Graph.Values
+	isKnown := !s.cfg.State.IsExcerpt() && s.cfg.State.Applied() >= index
+	for len(inputs) < int(t.Graph.Inputs) {
+		more := new(fsm.Inputs)
+		var err error
+		if isKnown {
+			more.Inputs, err = s.cfg.State.Inputs(fsm.Key(t.Key), len(inputs), maxInputBytes)
+		} else if answer, failed := s.callLeader(
+			ctx, MethodInputs, binary.BigEndian.AppendUint32(slices.Clone(t.Key), uint32(len(inputs))),
+		); failed != nil {
+			err = failed
+		} else {
+			err = more.UnmarshalVT(answer)
+		}
+		if err != nil {
+			return nil, err
+		}
+		inputs = append(inputs, more.Inputs...)
+	}
+	return inputs, nil
+}
+
+func (s *Store) handleInputs(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	if len(body) != keyLen+4 {
+		return nil, fmt.Errorf("a request for inputs has %d bytes", len(body))
+	}
+	key, from := fsm.Key(body), int(binary.BigEndian.Uint32(body[keyLen:]))
+	inputs, err := s.cfg.State.Inputs(key, from, maxInputBytes)
+	if err != nil && s.cfg.Cluster.CatchUp(ctx) == nil { // a new leader may not have applied the assignment
+		inputs, err = s.cfg.State.Inputs(key, from, maxInputBytes)
+	} else if err != nil {
+		err = fsm.ErrNoLeader
+	}
+	if err != nil {
+		return nil, err
+	}
+	return (&fsm.Inputs{Inputs: inputs}).MarshalVT()
+}
+
+// askUnwanted returns those of some keys whose values can go, as far as the leader has answered. An invited node keeps
+// only what its attempts use.
+func (s *Store) askUnwanted(ctx context.Context, keys []fsm.Key) (unwanted []fsm.Key, err error) {
+	if s.cfg.IsInvited() {
+		return keys, nil
+	}
+	for some := range slices.Chunk(keys, maxKeys) {
+		answer, err := s.callLeader(ctx, MethodUnwanted, joinKeys(some))
+		if err != nil {
+			return unwanted, err
+		}
+		unwanted = append(unwanted, splitKeys(answer)...)
+	}
+	return unwanted, nil
+}
+
+// handleUnwanted needs the newest state: in an older one, a value may have no task or no reader yet.
+func (s *Store) handleUnwanted(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	if !s.cfg.Cluster.IsLeader() || s.cfg.Cluster.CatchUp(ctx) != nil {
+		return nil, fsm.ErrNoLeader
+	}
+	unwanted, err := s.cfg.State.Unwanted(splitKeys(body))
+	return joinKeys(unwanted), err
+}
+
+func joinKeys(keys []fsm.Key) (joined []byte) {
+	for _, key := range keys {
+		joined = append(joined, key[:]...)
+	}
+	return joined
+}
+
+func splitKeys(joined []byte) (keys []fsm.Key) {
+	for ; len(joined) >= keyLen; joined = joined[keyLen:] {
+		keys = append(keys, fsm.Key(joined))
+	}
+	return keys
+}

@@ -1,0 +1,256 @@
+// Package values keeps the intermediate values of graphs on the node that made them, and copies them to the nodes that
+// read them. Nothing here waits for a disk or survives a restart: the cluster makes a lost value again, see
+// fsm/lineage.go.
+//
+// values.go has the store, and calls.go what nodes ask each other.
+package values
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"math"
+	"slices"
+	"sync"
+	"time"
+
+	"pytasks/cluster/blob"
+	"pytasks/fsm"
+	"pytasks/node/storage"
+)
+
+const (
+	// sweepEvery is how often a node with values asks which of them are still wanted. It waits sweepCost longer for each.
+	sweepEvery, sweepCost = 100 * time.Millisecond, 20 * time.Microsecond
+	// spaceTimeout is how long a new value waits for others to go if the disk is full.
+	spaceTimeout = 10 * time.Second
+)
+
+// Config is what Open needs. All fields are required.
+type Config struct {
+	Dir     string // an empty folder on the disk of the workers' files
+	NodeID  string
+	MaxFile int64 // limits a blob, in bytes
+	// CheckSpace returns fsm.ErrDiskFull if so many more bytes would leave too little for the rest of the cluster.
+	CheckSpace func(size int64) error
+	// IsInvited reports whether this node is an invited one. Other nodes do not ask those for data, and they ask only
+	// the leader.
+	IsInvited func() bool
+	State     *fsm.State
+	Cluster   Cluster
+	Logger    *slog.Logger
+}
+
+// Store implements executor.Values. It is safe for concurrent use.
+type Store struct {
+	cfg        Config
+	log        *slog.Logger
+	blobs      *blob.Store
+	replicator *blob.Replicator
+	wake       chan struct{} // capacity 1: there may be something to sweep
+
+	mu     sync.Mutex
+	values map[fsm.Key]*value     // by the key of the task; guarded by mu
+	uses   map[blob.Digest]int    // by values and attempts; guarded by mu
+	unused map[blob.Digest]uint64 // blobs to remove, with the tick at which their last use ended; guarded by mu
+	saving map[uint64]bool        // the ticks at which the running calls of Save began; guarded by mu
+	ticks  uint64                 // orders these events; guarded by mu
+}
+
+// value is the blobs of one task.
+type value struct {
+	blobs map[blob.Digest]bool
+	tick  uint64 // when it was last stored or read
+}
+
+// Open returns an empty store. Run removes the values that are no longer wanted.
+func Open(cfg Config) (*Store, error) {
+	blobs, err := blob.OpenUnsynced(cfg.Dir)
+	if err != nil {
+		return nil, err
+	}
+	s := &Store{
+		cfg: cfg, log: cfg.Logger.With("component", "values"), blobs: blobs, wake: make(chan struct{}, 1),
+		values: map[fsm.Key]*value{}, uses: map[blob.Digest]int{}, unused: map[blob.Digest]uint64{}, saving: map[uint64]bool{},
+	}
+	s.replicator = &blob.Replicator{Store: blobs, Call: s.callRead, CheckSpace: s.awaitSpace}
+	return s, nil
+}
+
+// Bytes returns the size of all values on this node.
+func (s *Store) Bytes() int64 { return s.blobs.Bytes() }
+
+// MayHold implements executor.Values.
+func (s *Store) MayHold() bool { return !s.cfg.IsInvited() }
+
+// Save implements executor.Values.
+func (s *Store) Save(r io.Reader) (b *fsm.Blob, release func(), err error) {
+	s.mu.Lock()
+	s.ticks++
+	began := s.ticks
+	s.saving[began] = true
+	s.mu.Unlock()
+
+	b, err = storage.SaveFile(s.blobs, r, s.cfg.MaxFile, s.awaitSpace)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.saving, began)
+	if err != nil {
+		return nil, nil, err
+	}
+	return b, s.use([]*fsm.Blob{b}), nil
+}
+
+// awaitSpace is Config.CheckSpace, but first gives the values that are no longer wanted time to go.
+func (s *Store) awaitSpace(size int64) error {
+	for end := time.Now().Add(spaceTimeout); ; time.Sleep(sweepEvery) {
+		if err := s.cfg.CheckSpace(size); err == nil || s.Bytes() == 0 || time.Now().After(end) {
+			return err
+		}
+	}
+}
+
+// Open implements executor.Values.
+func (s *Store) Open(b *fsm.Blob) (io.ReadSeekCloser, error) {
+	f, err := s.blobs.Open(blob.Digest(b.Digest))
+	if err != nil {
+		return nil, fmt.Errorf("read an intermediate value: %w", err)
+	}
+	return storage.Linkable(f), nil
+}
+
+// Fetch implements executor.Values. The copy stays for other readers on this node.
+func (s *Store) Fetch(ctx context.Context, in *fsm.Input) (release func(), err error) {
+	blobs := in.Blobs()
+	s.mu.Lock()
+	release = s.use(blobs)
+	s.mu.Unlock()
+	for _, b := range blobs {
+		if err := s.fetch(ctx, in, b); err != nil {
+			release()
+			if ctx.Err() != nil || errors.Is(err, fsm.ErrDiskFull) || errors.Is(err, fsm.ErrNoLeader) {
+				return nil, err
+			}
+			s.log.Debug("intermediate value not found", "task", fsm.Key(in.Key).String(), "err", err)
+			return nil, fsm.ErrNoBlob
+		}
+	}
+	s.Hold(fsm.Key(in.Key), blobs)
+	return release, nil
+}
+
+// Hold implements executor.Values.
+func (s *Store) Hold(task fsm.Key, blobs []*fsm.Blob) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v := s.values[task]
+	if v == nil {
+		v = &value{blobs: map[blob.Digest]bool{}}
+		s.values[task] = v
+	}
+	s.ticks++
+	v.tick = s.ticks
+	for _, b := range blobs {
+		if d := blob.Digest(b.Digest); !v.blobs[d] {
+			v.blobs[d] = true
+			s.count(d, 1)
+		}
+	}
+}
+
+// use keeps blobs until release is called. mu is held.
+func (s *Store) use(blobs []*fsm.Blob) (release func()) {
+	for _, b := range blobs {
+		s.count(blob.Digest(b.Digest), 1)
+	}
+	return func() {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		for _, b := range blobs {
+			s.count(blob.Digest(b.Digest), -1)
+		}
+	}
+}
+
+// count changes the number of uses of a blob. mu is held.
+func (s *Store) count(d blob.Digest, by int) {
+	delete(s.unused, d)
+	if s.uses[d] += by; s.uses[d] == 0 {
+		delete(s.uses, d)
+		s.ticks++
+		s.unused[d] = s.ticks
+		s.blobs.Age(d, 1) // storing it again undoes that
+	}
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run removes the values that no task wants any more, until ctx ends. It sleeps while the store is empty.
+func (s *Store) Run(ctx context.Context) error {
+	for {
+		s.mu.Lock()
+		count := len(s.values) + len(s.unused)
+		s.mu.Unlock()
+		var due <-chan time.Time
+		wake := s.wake
+		if count > 0 {
+			due, wake = time.After(sweepEvery+time.Duration(count)*sweepCost), nil
+		}
+		select {
+		case <-wake:
+		case <-due:
+			s.sweep(ctx)
+		case <-ctx.Done():
+			return nil
+		}
+	}
+}
+
+func (s *Store) sweep(ctx context.Context) {
+	s.mu.Lock()
+	keys, asked := slices.Collect(maps.Keys(s.values)), s.ticks
+	s.mu.Unlock()
+	unwanted, err := s.askUnwanted(ctx, keys)
+	if err != nil {
+		s.log.Debug("could not ask which values are wanted", "err", err)
+	}
+	s.mu.Lock()
+	for _, key := range unwanted {
+		if v := s.values[key]; v != nil && v.tick <= asked { // otherwise it may have been made again since
+			delete(s.values, key)
+			for d := range v.blobs {
+				s.count(d, -1)
+			}
+		}
+	}
+	unused := slices.Collect(maps.Keys(s.unused))
+	s.mu.Unlock()
+	for _, d := range unused {
+		if err := s.remove(d); err != nil {
+			s.log.Warn("could not remove an intermediate value", "err", err)
+		}
+	}
+}
+
+// remove removes a blob that is still unused. A Save that began before its last use ended may have stored the same
+// bytes, and not yet have said so. Then the blob waits for the next sweep.
+func (s *Store) remove(d blob.Digest) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	oldest := uint64(math.MaxUint64)
+	for began := range s.saving {
+		oldest = min(oldest, began)
+	}
+	if since, ok := s.unused[d]; !ok || oldest < since {
+		return nil
+	}
+	delete(s.unused, d)
+	_, err := s.blobs.RemoveUnused(d)
+	return err
+}
