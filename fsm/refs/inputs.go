@@ -11,7 +11,7 @@ import (
 // which Ref.Input returns, and "$item" means nothing.
 func ParseInputs(text []byte, count int) (*Template, error) {
 	t := &Template{text: text}
-	for start, end := range rawjson.ObjectsWith(text, fromKey) {
+	for start, end := range rawjson.ObjectsWithAny(text, fromKey) {
 		var r Ref
 		for key, value := range rawjson.Members(text[start:end]) {
 			switch path, isText := rawjson.Text(value); {
