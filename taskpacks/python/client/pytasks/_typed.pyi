@@ -41,7 +41,7 @@ class Results(TaskMap, Generic[R]):
     def result(self, timeout: Optional[float] = None) -> List[R]: ...
     def __getitem__(self, key: Union[str, int]) -> Any: ...
 
-Later = Union[Future[Any], Results[Any]]  # the result of another step, in a workflow
+Later = Union[Future[Any], Results[Any]]  # the result of another task
 
 class Remote(Generic[R]):
     def stream(self, *args: Any, **kwargs: Any) -> TaskItems:
@@ -89,7 +89,7 @@ class Function(Remote[R], Generic[P, Here, R]):
     def __call__(self, *args: P.args, **kwargs: P.kwargs) -> Here: ...
     def remote(self, *args: P.args, **kwargs: P.kwargs) -> R:
         """Runs the function on the cluster and returns its result."""
-    # In a workflow, other steps can be arguments. If the first argument is none, and not all have names, only the first
+    # Futures and steps can be arguments. If the first argument is none, and not all have names, only the first
     # overload fits: then checkers accept parts of steps, but not whole ones.
     @overload
     def submit(self, *args: P.args, **kwargs: P.kwargs) -> Future[R]:

@@ -24,6 +24,7 @@ from .kinds import fits
 from .types import TypeReader
 
 LOSSLESS = {"converted", "document", "escaped", "float", "int", "note", "numbers", "scalar", "scope", "shared", "str"}
+MAX_MESSAGES = 20  # that a task passes on
 LOST = "$lost"  # among the kinds of a tree if a step has converted a part, and the original is not there
 
 
@@ -57,6 +58,8 @@ class TaggedParameter:
         kinds = kinds_in(tree, set())
         if not kinds:
             return self.from_json(tree) if self.from_json else tree
+        if "note" in kinds:
+            pass_on_messages(tree, messages)
         if self.is_declared or self.is_exact:
             if LOST in kinds:
                 messages.append(
@@ -112,6 +115,19 @@ def kinds_in(tree: Any, found: Set[str]) -> Set[str]:
         if type(inner) not in SCALARS:
             kinds_in(inner, found)
     return found
+
+
+def pass_on_messages(tree: Any, messages: List[Any]) -> None:
+    """Adds the warnings in the results of other tasks to those of this one, because no program may read those."""
+    if kind_of(tree) == "note":
+        messages += [one for one in tree.get("messages", ()) if one not in messages][:max(0, MAX_MESSAGES - len(messages))]
+    if kind_of(tree) == "escaped":
+        tree = tree["value"]
+    elif kind_of(tree) is not None and is_plain(tree):
+        return
+    for inner in tree.values() if type(tree) is dict else tree if type(tree) is list else ():
+        if type(inner) not in SCALARS:
+            pass_on_messages(inner, messages)
 
 
 def items_in(tree: Any) -> List[Any]:

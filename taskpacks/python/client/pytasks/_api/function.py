@@ -160,7 +160,7 @@ class RemoteTask:
         settings = self.current_settings() if self.settings is None else self.settings
         if settings:
             members[SETTINGS] = settings
-        return Submission(self.type, members, self._written)
+        return Submission(self.type, members, self._written, () if type(members) is dict else members.inputs)
 
     def encode(self, arguments, name="arguments"):
         """Returns arguments as JSON. If they contain files, it sends those to the cluster first. name is what errors

@@ -108,7 +108,8 @@ class InstalledTask(RemoteTask):
 
         def look_again(refused, err):
             if isinstance(err, TypeError):  # the options stay, because this runs in a thread with another trace
-                return refused._replace(args=self.request(self.description(known), args, kwargs).args)
+                again = self.request(self.description(known), args, kwargs)
+                return refused._replace(args=again.args, inputs=again.inputs)
             return self.look_again(refused, err) if known.parameters.reads_tags else refused
 
         if self.run or names.blocks or "run" in self._options:

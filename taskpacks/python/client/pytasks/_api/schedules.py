@@ -7,6 +7,7 @@ from urllib.parse import quote
 
 from .._calls.future import TaskFuture
 from .._calls.received import readable
+from .._calls.inputs import refuse_in
 from .._calls.submission import write_object
 from .._values.plain import Tagged
 from .installed import InstalledTask
@@ -45,7 +46,9 @@ class Schedules:
             raise TypeError("the task of a schedule cannot have the option %s" % option)
         body = {"name": name, "cron": cron, "timezone": timezone, "missed": missed, "overlap": overlap}
         members = {key: json.dumps(value) for key, value in body.items()}
-        return self._request("POST", "", write_object({**members, "task": task.describe((), args or {}).as_json()}))
+        request = task.describe((), args or {})
+        refuse_in("a schedule", request)
+        return self._request("POST", "", write_object({**members, "task": request.as_json()}))
 
     def __iter__(self) -> Iterator[Dict[str, Any]]:
         return iter(self._request("GET", "")["schedules"])

@@ -18,6 +18,7 @@ from .._calls.arguments import STEP_TEXT, has_item, share
 from .._calls.future import FINAL, SKIPPED
 from .._calls.locate import locate, script_in, send_script
 from .._calls.options import MAP_OPTIONS
+from .._calls.inputs import refuse_in
 from .._calls.received import readable, without_tags
 from .._calls.submission import post, write_object
 from .._calls.submitter import use_installed
@@ -124,6 +125,7 @@ class Workflow:
         self._cluster = chosen
         options = task.step_options
         request = task.describe(args, kwargs)
+        refuse_in("a workflow", request)
         refuse_texts(write_object(request.args), [item, *self.steps.values()])
         wrong = {"id", "delay", "eta"} & request.options.keys()
         if wrong:

@@ -21,7 +21,8 @@ from .._values.annotations import NOT_ARRAYS, Annotation, read_annotation
 from .._values.converted import (
     SCALARS, SMALL_TEXT, convert, escape, has_floats, is_huge, not_json, null_floats, tag_floats, wrap,
 )
-from .._values.plain import dump, encode
+from .._values.plain import dump, encode, writing
+from . import inputs
 from .submission import Members, Submission
 
 Call = Tuple[Tuple[Any, ...], Dict[str, Any]]  # positional and named arguments
@@ -92,6 +93,12 @@ def write_small(arguments: dict[str, Any]) -> Members | None:
     return members
 
 
+class WithInputs(Dict[str, str]):
+    """Written arguments, and the futures that they refer to."""
+
+    inputs: Tuple[Any, ...] = ()
+
+
 IMMUTABLE = SCALARS | {bytes, tuple, Shared}
 
 
@@ -146,6 +153,15 @@ class Parameters:
         members = write_small(arguments) if self.is_simple and converted.is_small_json(arguments) else None
         if members is not None:
             return members
+        outer, writing.takes_futures = getattr(writing, "takes_futures", False), True
+        try:
+            written = WithInputs(self.write_any(arguments, cluster))
+        finally:
+            writing.takes_futures = outer
+        written.inputs = inputs.take(written)
+        return written
+
+    def write_any(self, arguments: dict[str, Any], cluster: Any) -> Members:
         writer = Writer(self, cluster._queue.nodes)
         if self.is_exact:
             values = [value for name, value in arguments.items() if name != self.rest]

@@ -13,11 +13,13 @@ from .._base import interruptible, runtime
 from .._base.unread_calls import Loss, Reporter, log
 from .._values.failures import ClusterError, RunCancelled, explain_type, failure_of
 from .._values.plain import Tagged
+from . import inputs
 from .received import Received, readable, without_tags
 from .watcher import before_blocking
 
 FINAL = ("SUCCESS", "FAILURE", "REVOKED")
 SKIPPED = "SKIPPED"
+INTERMEDIATE = "Task %s has the option readers, so only other tasks can take its result. To read it, leave the option out."
 
 
 def status_of(task):
@@ -41,7 +43,7 @@ class TaskFuture(concurrent.futures.Future):
     """A task on the cluster.
 
     It works like the futures of concurrent.futures, for example with as_completed and wait, and you can
-    await it. If the task fails, result() raises a TaskFailed.
+    await it. If the task fails, result() raises a TaskFailed. As an argument of another call, it stands for its result.
 
     If an await is cancelled, for example by a timeout or because a browser has disconnected, the task
     continues. To stop it, call cancel().
@@ -52,6 +54,9 @@ class TaskFuture(concurrent.futures.Future):
     _run = None  # the Run that counts it, unless its map does
     _is_earlier = False  # its task is from an earlier start of the run
     _has_printed = False  # it has finished with a log
+    _number = 0  # see inputs.py
+    _is_input = False  # another call takes its result, so the program may never ask for it
+    _resume_key = ""  # in a run that can be resumed
 
     def __init__(self, queue, request=None, id=None, look_again=None):
         """Takes the task's Submission if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
@@ -106,7 +111,9 @@ class TaskFuture(concurrent.futures.Future):
         if "printed" in task:
             self._has_printed = True
         try:
-            if self._status in ("SUCCESS", SKIPPED):
+            if self._status == "SUCCESS" and "readers" in task:
+                self.set_result(Received(ClusterError(INTERMEDIATE % task["id"], "intermediate", 409)))
+            elif self._status in ("SUCCESS", SKIPPED):
                 self.set_result(None if self._status == SKIPPED else part_of(task, "result"))
                 self._has_result = True
             elif task.get("reason") == "run_cancelled":
@@ -153,6 +160,9 @@ class TaskFuture(concurrent.futures.Future):
         self._acknowledged = True
         if self._unread is not None:
             self._unread.loss.acknowledge()
+
+    def _reference(self):
+        return inputs.reference(self)
 
     def _path(self, rest=""):
         return "/task/" + quote(self.id, safe=":") + rest

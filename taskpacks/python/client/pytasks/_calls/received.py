@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 import os
 import sys
 import threading
@@ -102,7 +103,8 @@ def exact_tree(tree: Any) -> Any:
 
 
 class Received:
-    """A result, an item or the arguments of a task, which is read when the program first asks for it."""
+    """A result, an item or the arguments of a task, which is read when the program first asks for it. In place of
+    the tree, it may have the reason why there is none."""
 
     def __init__(self, tree: Any) -> None:
         self.lock = threading.Lock()
@@ -114,6 +116,8 @@ class Received:
         """Reads the tree, and downloads its large parts."""
         with self.lock:
             if not self.is_read:
+                if isinstance(self.value, Exception):
+                    raise copy.copy(self.value)
                 self.value, self.is_read = self.read(self.value), True
 
     def get(self) -> Any:

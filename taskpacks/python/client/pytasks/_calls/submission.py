@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import re
 from json.encoder import encode_basestring_ascii as quote  # type: ignore[attr-defined]
-from typing import Any, Callable, Dict, Mapping, NamedTuple
+from typing import Any, Callable, Dict, Mapping, NamedTuple, Tuple
 
 from .._base.json_text import loads
 from .._base.notices import tell
@@ -14,6 +14,7 @@ from .._values.failures import ClusterError
 from .._values.plain import dump
 
 SETTINGS = "$settings"  # the argument that settings.py describes
+ID_SIZE = 40  # about that of an id in a list, in bytes
 
 Members = Dict[str, str]  # of a JSON object: the JSON of each value, by its name
 
@@ -29,14 +30,21 @@ class Submission(NamedTuple):
     type: str
     args: Members
     options: Members
+    inputs: Tuple[Any, ...] = ()  # the TaskFutures whose results it takes
 
     @classmethod
     def of(cls, task: Mapping[str, Any], write: Callable[[Any], str] = dump) -> Submission:
-        options = {name: write(value) for name, value in task.items() if name not in ("type", "args")}
-        return cls(task["type"], {name: write(value) for name, value in task["args"].items()}, options)
+        options = {name: write(value) for name, value in task.items() if name not in ("type", "args", "inputs")}
+        args = {name: write(value) for name, value in task["args"].items()}
+        return cls(task["type"], args, options, tuple(task.get("inputs", ())))
 
     def with_options(self, more: Members) -> Submission:
         return self._replace(options={**self.options, **more})
+
+    def with_ids(self, positions: Mapping[int, int]) -> Submission:
+        """Returns the call with the option inputs. positions has the places of futures in its batch, by their id()."""
+        inputs = [positions[id(future)] if future._id is None else future._id for future in self.inputs]
+        return self.with_options({"inputs": dump(inputs)}) if inputs else self
 
     @property
     def release(self) -> Any:
@@ -46,9 +54,10 @@ class Submission(NamedTuple):
     def size(self) -> int:
         """About the length of its JSON."""
         texts = (self.type, *self.args, *self.args.values(), *self.options, *self.options.values())
-        return sum(map(len, texts)) + 2 * len(texts) + len('{"type":,"args":{}}')
+        return sum(map(len, texts)) + 2 * len(texts) + ID_SIZE * len(self.inputs) + len('{"type":,"args":{}}')
 
     def as_json(self) -> str:
+        """Leaves out the inputs: see with_ids."""
         options = "".join([f",{quote(name)}:{text}" for name, text in self.options.items()]) if self.options else ""
         return f'{{"type":{quote(self.type)},"args":{write_object(self.args)}{options}}}'
 

@@ -22,6 +22,7 @@ from .._transport import shortcut
 from .._transport.connection import is_temporary
 from .._transport.nodes import VALUES, CallNodes
 from .._values.failures import ClusterError
+from . import inputs
 from .future import TaskFuture
 from .locate import script_in, send_script
 from .submission import Submission, new_key, post
@@ -227,6 +228,8 @@ class Submitter:
         while parts:
             batch = parts[0]
             try:
+                if any([future.request.inputs for future in batch]):
+                    batch = parts[0] = inputs.without_orphans(batch, self.queue.nodes)
                 if batch:
                     self.post(batch)
                 parts.popleft()
@@ -258,11 +261,17 @@ class Submitter:
         direct, batch[0].direct = batch[0].direct, None
         answer = direct and direct.confirm()
         if answer is None:
-            answer = post(self.queue.nodes, [future.request for future in batch])
+            calls = [future.request for future in batch]
+            if any([call.inputs for call in calls]):
+                positions = {id(future): position for position, future in enumerate(batch)}
+                calls = [call.with_ids(positions) for call in calls]
+            answer = post(self.queue.nodes, calls)
+            if "ignored the unknown field inputs" in answer.get("warnings", ()):  # it could not ask for the level
+                raise inputs.too_old()
         if len(answer.get("ids", ())) != len(batch):
             raise ClusterError("The answer to POST /tasks/batch is not from a pytasks node.")
-        for future, id in zip(batch, answer["ids"]):
-            future.queued(id)
+        for future, name in zip(batch, answer["ids"]):
+            future.queued(name)
         for warning in answer.get("warnings", ()):
             print("pytasks: %s" % warning, file=sys.stderr)
         self.queue.watcher.add(batch)
@@ -308,7 +317,7 @@ class Submitter:
 
 def can_be_direct(request: Submission, nodes: Any) -> bool:
     """Reports whether a call needs nothing but one small request."""
-    if request.size > MAX_DIRECT or not shortcut.is_possible(nodes):
+    if request.size > MAX_DIRECT or request.inputs or not shortcut.is_possible(nodes):
         return False
     # A task tells its node when it waits. The node would lend the task's CPUs for ?wait=, too.
     if runtime.runtime.current() is not None or (nodes.token or "").startswith("task-"):

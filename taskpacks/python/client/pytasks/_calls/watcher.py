@@ -232,7 +232,8 @@ class Stream:
     def deliver(self, task: Any, line: bytes) -> None:
         """Passes a task to its futures. line is its JSON."""
         futures = self.take(task["id"])
-        if futures and type(task) is Tagged and task.get("status") == "SUCCESS" and b'"preview"' in line:
+        has_files = type(task) is Tagged and task.get("status") == "SUCCESS" and b'"preview"' in line
+        if has_files and "readers" not in task and not all(future._is_input for future in futures):
             task.pop("args", None)
             self.watcher.fetcher.add(futures, task)
             return

@@ -18,19 +18,23 @@ def submit_in(run: Run, remote: Any, request: Submission, look_again: Any, queue
     """Starts a call of a RemoteTask, or finds its task of an earlier start. Returns the future."""
     more = {"run": json.dumps(run.name)} if run.is_remote else {}
     future: Any = None
+    key = ""
     if run.earlier is not None:
         release = request.release if str(request.release).startswith("script+") else None
         run.earlier.cancel_outdated(queue, request.type, release)
         described = "%s %s %s" % (request.type, request.release, write_object(request.args))
+        described += "".join(" " + (one._resume_key or one.id) for one in request.inputs)
         key = run.earlier.key_for(described.encode(errors="surrogatepass"))
         more["resume_keys"] = '["%s"]' % key
         place = run.earlier.find(key, request.type, release)
-        if place is not None and place[0].status != "FAILURE":
+        has_same_inputs = all(one._is_earlier or not one._resume_key for one in request.inputs)
+        if place is not None and place[0].status != "FAILURE" and has_same_inputs:
             future = TaskFuture(queue, id=place[0].id)
             future._is_earlier = True
             queue.watcher.add([future])
     if future is None:
         future = remote.cluster._submit(request.with_options(more), look_again, queue)
+    future._resume_key = key
     if remote.run is None:  # a map follows its own futures
         future._run = run
         run.add(1)

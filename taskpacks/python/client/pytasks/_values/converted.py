@@ -35,8 +35,8 @@ NUMPY_SCALARS = "biufU"
 
 
 def passes_through(cls: type) -> bool:
-    """Reports whether a class is File or a placeholder of a workflow, which the cluster understands."""
-    names = ("File", "Placeholder")
+    """Reports whether a class is File, a future or a placeholder of a workflow, which the cluster understands."""
+    names = ("File", "Placeholder", "TaskFuture")
     return any(base.__name__ in names and base.__module__.partition(".")[0] == "pytasks" for base in cls.__mro__)
 
 

@@ -20,7 +20,7 @@ from .._base.errors import REASONS
 from .._base.json_text import loads
 from .._base.option_table import FIELDS, LENGTHS, PATTERNS, RANGES
 from .._calls.future import FINAL, TaskFuture
-from .._calls.submission import Submission
+from .._calls.submission import Submission, write_object
 from .._program import hooks
 from .._transport.nodes import Nodes
 from .._transport.tracing import TRACEPARENT
@@ -233,10 +233,13 @@ class Node:
         type, args = options.pop("type"), options.pop("args")
         release = options.pop("release") if str(options.get("release")).startswith((RELEASE, "script+")) else ""
         code = self.tasks.find(type, release)
-        faults = faults_of(code.params, args) or option_faults(options, code.spec)
+        faults = [] if request.inputs else faults_of(code.params, args)
+        faults = faults or option_faults(options, code.spec)
         if faults:
             raise InvalidCall(faults[0]["message"], "invalid_task", 422, faults)
         record = RecordedCall(self.api, options.get("id") or os.urandom(16).hex(), type, dump(args), options, code)
+        if request.inputs:
+            record._args, options["inputs"] = write_object(request.args), [future.id for future in request.inputs]
         record._trace = options.get("traceparent") or (parent._trace if parent else "")
         if parent is not None:
             record.parent, record._generation = parent.id, parent._generation + 1
@@ -270,8 +273,8 @@ class Node:
     # ---- Running them ----
 
     def awaited(self, record: RecordedCall) -> list[str]:
-        """Returns the ids in the option after whose tasks have not finished."""
-        ids = record.options.get("after", ())
+        """Returns the ids in the options inputs and after whose tasks have not finished."""
+        ids = [*record.options.get("inputs", ()), *record.options.get("after", ())]
         return [id for id in ids if getattr(self.records.get(id), "status", "") not in FINAL]
 
     def run_ready(self, only: RecordedCall | None = None) -> None:
@@ -292,7 +295,19 @@ class Node:
                 self.finish(record, "REVOKED", "cancelled")
                 raise
 
+    def fill_inputs(self, record: Any) -> None:
+        """Puts the results of a call's inputs into its arguments, or ends the call."""
+        inputs = [self.records[id] for id in record.options["inputs"]]
+        for one in inputs:
+            if one.status != "SUCCESS":
+                return self.finish(record, one.status, "input_failed", error=one._error)
+        record._args = re.sub(r'\{"\$from":(\d+)\}', lambda found: inputs[int(found[1])]._result, record._args)
+        for fault in faults_of(record._code.params, loads(record._args))[:1]:
+            self.finish(record, "FAILURE", "input", error={"type": "InputError", "message": fault["message"]})
+
     def run(self, record: Any) -> None:
+        if "inputs" in record.options:
+            self.fill_inputs(record)
         if self.hooks and hooks.started is None:
             self.context.run(hooks.worker_started)
             self.has_started_worker = True

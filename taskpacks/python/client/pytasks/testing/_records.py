@@ -67,7 +67,7 @@ class RecordedCall:
         known = {
             "id": self.id, "type": self.type, "status": self.status, "attempt": self.attempts, "parent": self.parent,
             "reason": self._reason, "error": self._error, "progress": self._progress, "traceparent": self._trace,
-            "tags": self.options.get("tags"),
+            "tags": self.options.get("tags"), "readers": self.options.get("readers"),
         }
         text = json.dumps({key: value for key, value in known.items() if value or key == "attempt"})
         return ('%s,"args":%s,"result":%s}' % (text[:-1], self._args, self._result)).encode()
