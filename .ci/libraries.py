@@ -19,15 +19,15 @@ ROOT = Path(__file__).resolve().parent.parent
 STABLE = "/usr/bin/python3"
 IS_CI = os.environ.get("CI") == "true"
 PACKAGES = "attr celery cloudpickle django joblib matplotlib msgpack numpy pandas psycopg2 pyarrow pydantic pytest"
-PACKAGES += " scipy sentry-sdk sklearn tz"
+PACKAGES += " scipy sentry-sdk sklearn tz dask xarray"
 EXTRAS = "numba"  # it often lags behind NumPy and Python
-MODULES = "numpy pandas pyarrow scipy pydantic joblib sklearn matplotlib celery django".split()
+MODULES = "numpy pandas pyarrow scipy pydantic joblib sklearn matplotlib celery django dask xarray".split()
 
 # The tests of each package; none stands for all.
 Tests = Dict[str, List[str]]
 ADAPTERS: Tests = {"node/test/" + name: [] for name in ("celery", "celerycore", "djangotasks")}
 SCIENCE: Tests = {
-    "node/test/executor": ["TestExecutor"],
+    "node/test/executor": ["TestExecutor", "TestDask"],
     "node/test/pools": ["TestEstimators", "TestJoblib"],
     "node/test/values": ["TestEverydayValues", "TestThreeNodes"],
     "taskpacks/python/client": ["TestExactLibraries", "TestExactResultsOfSciPy"],

@@ -14,7 +14,7 @@ from pytasks.testing._records import RecordedCall
 SECTIONS = {
     "Tasks": ["task"],
     "Calls": ["TaskFuture", "TaskMap", "TaskItems", "File"],
-    "Pools": ["Executor", "Pool", "joblib_backend"],
+    "Pools": ["Executor", "Pool", "joblib_backend", "dask_get"],
     "Runs": ["run"],
     "Clusters": ["connect", "cluster", "Cluster", "local", "LocalCluster"],
     "Workflows": ["workflow", "Workflow", "Step", "item"],

@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from ._api.workflow import Workflow as Workflow, workflow as workflow
     from ._calls.future import TaskFuture as TaskFuture
     from ._calls.items import TaskItems as TaskItems
+    from ._dask.get import dask_get as dask_get
     from ._executor.executor import Executor as Executor
     from ._executor.joblib_backend import joblib_backend as joblib_backend
     from ._executor.pool import Pool as Pool
@@ -56,6 +57,7 @@ _LATER = {  # what __getattr__ loads, and from which module
     "Executor": "_executor.executor",  # these two are not in __all__, where they would hide the standard ones
     "Pool": "_executor.pool",
     "joblib_backend": "_executor.joblib_backend",
+    "dask_get": "_dask.get",  # not in __all__, because it needs Dask
     "ClusterError": "_values.failures",
     "TaskFailed": "_values.failures",
     "RunCancelled": "_values.failures",

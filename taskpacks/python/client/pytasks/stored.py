@@ -18,6 +18,7 @@ OPTIONS = {OLD: "pytasks._program.options", STABLE: "<libraries>"}  # the module
 # By the module in 0.3.0: the module that has these names today, and the names. Never remove a name. Those that are
 # newer than 0.3.0 are listed under their first module, and only work from STABLE_LEVEL on.
 NAMES = {
+    "_dask.steps": ("_dask.steps", "run_steps"),
     "_executor.by_value": ("_executor.pickling", "new_function set_state"),
     "_executor.envelope": ("_executor.envelope", "Answer Failure Part Request Setup"),
     "_executor.joblib_backend": ("_executor.joblib_backend", "SharedArrayError Unset new_backend"),

@@ -11,7 +11,7 @@ LAYERS = {
     "pytasks": [
         "_version stored", "_binary", "_base", "_display", "_source", "_values _failures", "_transport", "_environment",
         "_program", "_checks", "_calls", "_runs", "_api _typed _tasks", "_adapter _executor celery django",
-        "testing _runner", "__init__ __main__",
+        "_dask", "testing _runner", "__init__ __main__",
     ],
     "_pytasks_runner": [
         "__init__", "base", "checks", "values", "adapters", "packs", "calls", "shared", "worker", "debug",

@@ -236,7 +236,10 @@ NAME = "PytasksWorker-%d"
 ENOUGH_BYTES = 8 << 20
 MAX_BYTES = 32 << 20  # the same within a chunk whose size the program has chosen
 MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
-BATCHES = ("pytasks._executor.pool", "pytasks._executor.joblib_worker")  # modules whose functions make several calls
+# The modules whose functions make several calls.
+BATCHES = ("pytasks._executor.pool", "pytasks._executor.joblib_worker", "pytasks._dask.steps")
+# With both, the JSON of an intermediate value stays below the 64 KiB that the log takes. In bytes.
+MAX_INTERMEDIATE, MAX_INTERMEDIATE_OUTPUT = 8 << 10, 32 << 10
 
 
 class CallsFailed(Exception):
@@ -395,6 +398,7 @@ class Batch:
         self.process, self.worker, self.envelope = process, process.worker, envelope
         self.request: Request = unseal(envelope)
         self.format: int = envelope["format"]
+        self.is_intermediate = "intermediate" in envelope
         self.values: List[Any] = []
         self.notes: Dict[str, Any] = {}
         self.function: Any = None  # the copy that the latest call has used
@@ -419,6 +423,9 @@ class Batch:
         answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})
         if self.error is not None:
             raise CallsFailed(with_answer(self.worker, self.error, answer, self.format))
+        if self.is_intermediate:
+            answer = answer._replace(output=first_output(output, self.worker.call.id))
+            return {"value": self.preview, "data": seal(answer, self.format, File, b"".join)}
         more = " (the first of %d results)" % len(self.values) if len(self.values) > 1 else ""
         return {"value": self.preview + more, "data": seal(answer, self.format, File, place)}
 
@@ -547,7 +554,8 @@ class Batch:
         self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
         # The next call may change the memory of this result, so it gets copied. All copies become one file.
         is_last = len(self.values) + 1 == len(self.request.calls) or self.is_full(len(self.values) + 1)
-        parcel = pickled.parcel(place if is_last else b"".join, apart=0)
+        limit = MAX_INTERMEDIATE if self.is_intermediate and self.error is None else MAX_INLINE
+        parcel = pickled.parcel(lambda parts: place(parts, limit if is_last else sys.maxsize), apart=0)
         for file in parcel.files:
             if file._path is not None:
                 self.worker.process.written.returned(file._path)
@@ -594,8 +602,19 @@ def without_unpicklable(err: BaseException) -> BaseException:
     return copy
 
 
-def place(parts: Sequence[Any]) -> Any:
-    return b"".join(parts) if sum(map(len, parts)) <= MAX_INLINE else File._of_buffers(parts, "result")
+def place(parts: Sequence[Any], limit: int = MAX_INLINE) -> Any:
+    return b"".join(parts) if sum(map(len, parts)) <= limit else File._of_buffers(parts, "result")
+
+
+def first_output(output: List[Tuple[int, bytes]], id: str) -> List[Tuple[int, bytes]]:
+    """Returns as much output as the answer with an intermediate value has room for. id is that of the task."""
+    room = MAX_INTERMEDIATE_OUTPUT
+    for index, (fd, data) in enumerate(output):
+        if len(data) > room:
+            notice = b"\npytasks: the rest of this output is in the log of the task %s\n" % id.encode()
+            return [*output[:index], *([] if fd == RECORD else [(fd, data[:max(room, 0)])]), (2, notice)]
+        room -= len(data) + 16  # with its pickle
+    return output
 
 
 def with_answer(worker: Any, error: Dict[str, Any], answer: Answer, format: int) -> Dict[str, Any]:

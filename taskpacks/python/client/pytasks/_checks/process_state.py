@@ -171,6 +171,8 @@ class Setters:
             calls = [call for call in calls if BLOCK.fullmatch(called(call))]
         else:
             calls = [node.value] if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) else []
+        # Dask's scheduler is a setting of the caller alone.
+        calls = [call for call in calls if call.args or [keyword.arg for keyword in call.keywords] != ["scheduler"]]
         return [
             name for call in calls for name in [self.name_of(call.func, scope)]
             if name and not ELSEWHERE.fullmatch(name + "()") and (isinstance(node, ast.With) or is_setter(name, call))

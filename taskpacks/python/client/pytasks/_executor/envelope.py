@@ -7,7 +7,10 @@ the formats; an answer has that of its request.
 
 From cluster level 4 on, a request may have "inputs", a list of the envelopes of Answers. The caller writes
 {"$from": 0, "path": "/data"} for the task's first input, and the node puts that task's envelope there. The worker
-replaces pickling.Input(n) with the first value of the Answer at position n, in the arguments and in the function."""
+replaces pickling.Input(n) with the first value of the Answer at position n, in the arguments and in the function.
+
+A request with "intermediate" is for a task with the option readers. The files of its answer hold only the value, so
+that the cluster can compare them when it repeats the task, and the rest is small enough for the log."""
 
 from __future__ import annotations
 
