@@ -152,7 +152,7 @@ type frameWriter struct {
 	writing bool      // guarded by mu: drain is running
 	err     error     // guarded by mu: why the connection is broken
 
-	// chunks counts the chunks that have asked for their turn, and turn those that have had it. Guarded by mu.
+	// chunks counts the large frames that have asked for their turn, and turn those that have had it. Guarded by mu.
 	chunks, turn uint64
 }
 
@@ -166,29 +166,29 @@ func newFrameWriter(conn net.Conn, timeout time.Duration) *frameWriter {
 // send queues a frame and makes sure that it gets written. An error means that no byte of it was
 // sent.
 func (w *frameWriter) send(kind byte, id uint32, body []byte) error {
-	return w.add(len(body) == ChunkSize, func(b []byte) []byte {
-		if need := len(b) + headerSize + len(body); len(body) == ChunkSize && need > cap(b) && need <= len(chunkBuffer{}) {
-			b = append(newChunk()[:0], b...)
-		}
-		return appendFrame(b, kind, id, body)
-	})
+	return w.add(len(body), func(b []byte) []byte { return appendFrame(b, kind, id, body) })
 }
 
 // sendPair sends a frame with a payload of two parts.
 func (w *frameWriter) sendPair(kind byte, id uint32, first string, body []byte) error {
-	return w.add(false, func(b []byte) []byte { return appendPair(b, kind, id, first, body) })
+	return w.add(len(body), func(b []byte) []byte { return appendPair(b, kind, id, first, body) })
 }
 
-// add queues a frame. Chunks enter the queue in order and one at a time, so small frames pass those that wait.
-func (w *frameWriter) add(isChunk bool, appendTo func([]byte) []byte) error {
+// add queues a frame with a body of size bytes. Those of blobs enter the queue in order, and only while it fits into a
+// buffer that is used again. So small frames pass those that wait.
+func (w *frameWriter) add(size int, appendTo func([]byte) []byte) error {
 	w.mu.Lock()
-	if isChunk {
+	if size >= minGathered && size <= ChunkSize {
 		mine := w.chunks
 		w.chunks++
-		for (w.turn != mine || len(w.unsent) >= ChunkSize) && w.err == nil {
+		for (w.turn != mine || len(w.unsent)+size > ChunkSize+minGathered/2) && w.err == nil {
 			w.room.Wait()
 		}
 		w.turn++
+		w.room.Broadcast()
+		if len(w.unsent)+size+headerSize > cap(w.unsent) {
+			w.unsent = append(newChunk()[:0], w.unsent...)
+		}
 	}
 	for len(w.unsent) > maxUnsent && w.err == nil {
 		w.room.Wait()
