@@ -342,6 +342,22 @@ type DeletedMany struct {
 	NextCursor string        `json:"next_cursor,omitempty" doc:"Repeat the request with this ?cursor=; absent when all are done."`
 }
 
+// FileBatch is the answer to POST /files/batch.
+type FileBatch struct {
+	Files []File `json:"files" doc:"In the order of the request. You can change their names and types."`
+}
+
+// FilesToRead is the body of POST /files/read.
+type FilesToRead struct {
+	Files []string `json:"files" doc:"The SHA-256 of each file."`
+}
+
+// Upload is the answer to GET /uploads/:id.
+type Upload struct {
+	Received int64 `json:"received" doc:"How many bytes the node has."`
+	Size     int64 `json:"size" doc:"How many bytes the file has."`
+}
+
 // FilesToDelete is the body of POST /tasks/files/delete.
 type FilesToDelete struct {
 	IDs []string `json:"ids" doc:"The ids of up to 1,000 tasks."`

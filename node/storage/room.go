@@ -22,6 +22,8 @@ const (
 	betweenTasks = 10 * time.Second
 	// sameWait is the longest pause between the tries of a program that waits for room.
 	sameWait = time.Minute
+	// plenty is twice what a program has on its way at a time, in bytes.
+	plenty = 128 << 20
 )
 
 // usedValues has the values that tasks have taken and finished with during the last keepUpload. It is not
@@ -135,6 +137,14 @@ func (*quotaBusyError) Code() string { return "too_many_requests" }
 func (e *quotaBusyError) Error() string {
 	return "The large arguments of unfinished tasks fill " + e.what + ". " +
 		"There is room again when some of them have finished."
+}
+
+// HasPlenty reports whether size bytes leave plenty of room in the quota of the actor in ctx, and on the disk. Only then
+// may a program send values out of order. Otherwise, those of later tasks could take the room that the next task needs.
+func (f *Files) HasPlenty(ctx context.Context, size int64) bool {
+	size += plenty
+	return (f.Quota == nil || f.Quota.check(fsm.ActorFrom(ctx).GetUser(), size) == nil) &&
+		f.blobs.cfg.Disk.Budget() > size && !f.blobs.isCrowded(size)
 }
 
 // MakeRoom makes sure that a file of this size fits into the quota of the actor in ctx. If necessary, it ends

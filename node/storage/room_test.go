@@ -82,3 +82,16 @@ func TestUploadedAgainMakesNoRoom(t *testing.T) {
 		t.Error("the new upload was ended to make room")
 	}
 }
+
+// TestHasPlenty: values may come out of order only while the quota is far from full.
+func TestHasPlenty(t *testing.T) {
+	c := newTestCluster(t)
+	files := NewFiles(c.nodes["a"], nil, fileState{fsm.Level3}, 1<<20)
+	c.nodes["a"].cfg.Disk.budget.Store(1 << 40)
+	for has, want := range map[int64]bool{0: true, plenty: false} {
+		files.Quota = NewQuota(2*plenty, 1<<40, func(string) (int64, int64) { return has, has })
+		if got := files.HasPlenty(t.Context(), 1); got != want {
+			t.Errorf("with %d bytes: got %v, want %v", has, got, want)
+		}
+	}
+}

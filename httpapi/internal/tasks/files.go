@@ -71,14 +71,19 @@ func (a *API) upload(c *rest.Call) (any, error) {
 		}
 	}
 
-	b, err := a.Files.Upload(c.WithActor(c.Request.Context()), c.BeginUpload())
+	b, err := a.store(c, name, mediaType)
+	return uploaded(&fsm.File{Blob: b, Name: name, Type: mediaType}, err, mayWait)
+}
+
+// uploaded returns the answer to an upload that has ended with err.
+func uploaded(f *fsm.File, err error, mayWait bool) (any, error) {
 	if mayWait && problem.CodeOf(err) == wire.CodeUploadQuota {
 		return nil, problem.New(wire.CodeTooMany, "Another upload has taken the room in the quota. "+sendAgain)
 	}
 	if err != nil {
 		return nil, problem.OfChange(err, sendAgain)
 	}
-	return newFileView(&fsm.File{Blob: b, Name: name, Type: mediaType}), nil
+	return newFileView(f), nil
 }
 
 // passUpload passes a file on. If its size is not known yet, it applies this node's limit on the way.

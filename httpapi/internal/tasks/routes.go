@@ -33,6 +33,7 @@ type API struct {
 	Streams prometheus.Gauge                                                // open requests for POST /tasks/wait
 
 	watched atomic.Int64 // how many tasks these requests wait for
+	uploads openUploads
 }
 
 // Routes returns the operations of this package. Actions on one task are below /task/:id/, and those
@@ -140,8 +141,37 @@ func (a *API) Routes() []rest.Route {
 			ID: "uploadFile", Summary: "Upload a file for the args of tasks",
 			Doc: "Send the content as the body, and put the answer into the args of a task. A file that no task uses is " +
 				"deleted after an hour. Otherwise, it is kept as long as the task.",
-			Params: []openapi.Param{fileNameParam}, Body: rest.AnyFile, Answer: wire.File{},
+			Params: []openapi.Param{fileNameParam, uploadParam}, Body: rest.AnyFile, Answer: wire.File{},
 			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeUploadQuota, wire.CodeDiskFull, "upgrade_needed"),
+		},
+		{
+			Method: "GET", Pattern: "/uploads/:id", Needs: rest.TokenOrSubmit, Handle: a.uploadState,
+			ID: "getUpload", Summary: "Find out how much of an interrupted upload has arrived",
+			Doc:    "Ask the node that got the upload, within two minutes. The id is that of the header `Pytasks-Upload`.",
+			Answer: wire.Upload{}, Errors: []string{wire.CodeNotFound},
+		},
+		{
+			Method: "POST", Pattern: "/uploads/:id", Needs: rest.TokenOrSubmit, Handle: a.continueUpload,
+			ID: "continueUpload", Summary: "Send the rest of an interrupted upload",
+			Doc:  "The body is the end of the file, from `received` or earlier. The answer is that of `POST /files`.",
+			Body: rest.AnyFile, Answer: wire.File{},
+			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeNotFound, wire.CodeUploadQuota, wire.CodeDiskFull),
+		},
+		{
+			Method: "POST", Pattern: "/files/batch", Needs: rest.TokenOrSubmit, Handle: a.uploadBatch,
+			ID: "uploadFiles", Summary: "Upload up to 256 files with 16 MiB in one request",
+			Doc: "The body has each file after its size, a big-endian number of 8 bytes. After an error, some files may " +
+				"be stored. If less than 128 MiB of the quota or the disk would stay free, the error is `upload_quota`: " +
+				"use `POST /files` then.",
+			Body: rest.AnyFile, Answer: wire.FileBatch{},
+			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeUploadQuota, wire.CodeDiskFull, "upgrade_needed"),
+		},
+		{
+			Method: "POST", Pattern: "/files/read", Needs: rest.TokenOrSubmit, Handle: a.readBatch, Reads: true,
+			ID: "getFiles", Summary: "Download up to 256 files with 16 MiB in one request",
+			Doc: "The answer has each file after its size, a big-endian number of 8 bytes. The size is -1 for a file that " +
+				"does not fit, or for which `GET /files/{sha256}` has an error.",
+			Body: wire.FilesToRead{}, Answer: rest.AnyFile, Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors),
 		},
 		{
 			Method: "GET", Pattern: "/files/:sha256", Needs: rest.TokenOrSubmit, Handle: a.file,
@@ -313,6 +343,11 @@ var (
 	)
 	fileNameParam = rest.Text("name", "The name of the file. Without a Content-Type header, the type follows from its "+
 		"extension.")
+	uploadParam = openapi.Param{
+		Name: uploadHeader, In: openapi.InHeader,
+		Doc:    "A new, random id. If the connection breaks, `POST /uploads/{id}` can send the rest. It needs a Content-Length.",
+		Schema: openapi.MustParse(fmt.Sprintf(`{"type":"string","minLength":1,"maxLength":%d}`, maxUploadID)),
+	}
 	omitArgsParam = rest.Flag("omit_args", "Leave out the `args`, which may be large.")
 	followParam   = rest.InQuery("follow", "Continue until the task is finished.",
 		`{"type":"string","enum":["1","0","true","false"]}`)

@@ -9,6 +9,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"pytasks/fsm"
@@ -91,6 +92,8 @@ type FakeFiles struct {
 	Content map[[32]byte]string
 	owners  map[[32]byte]string
 	Err     error // returned by every upload
+
+	uploading sync.Mutex // the files of a batch arrive together
 }
 
 func NewFiles() *FakeFiles {
@@ -102,6 +105,8 @@ func (f *FakeFiles) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) 
 	if err = cmp.Or(err, f.Err); err != nil {
 		return nil, err
 	}
+	f.uploading.Lock()
+	defer f.uploading.Unlock()
 	digest := sha256.Sum256(text)
 	f.Content[digest], f.owners[digest] = string(text), fsm.ActorFrom(ctx).GetUser()
 	return &fsm.Blob{Digest: digest[:], Size: int64(len(text))}, nil
