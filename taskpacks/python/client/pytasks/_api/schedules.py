@@ -48,6 +48,7 @@ class Schedules:
         members = {key: json.dumps(value) for key, value in body.items()}
         request = task.describe((), args or {})
         refuse_in("a schedule", request)
+        request.wait_for_values(task.cluster._queue.nodes)
         return self._request("POST", "", write_object({**members, "task": request.as_json()}))
 
     def __iter__(self) -> Iterator[Dict[str, Any]]:

@@ -143,7 +143,7 @@ class Parameters:
         return arguments
 
     def write(self, arguments: dict[str, Any], cluster: Any) -> Members:
-        """Returns the JSON of each bound argument. It sends their files to the cluster first."""
+        """Returns the JSON of each bound argument. Their values may still be on their way: see Nodes.upload_soon."""
         if self.keywords in arguments:
             for name, value in arguments.pop(str(self.keywords)).items():
                 # The node must not take the name for that of *args, of a positional-only parameter, or for its own.
@@ -212,6 +212,7 @@ class Writer:
         self.name = self.where = ""  # of the current argument: its parameter, and what errors call it
         self.noun = "arguments"
         self.files: list[Any] = []  # those that it has sent
+        self.is_shared = False  # many calls get the JSON of the current argument, so a failed upload must show now
         self.objects: dict[int, int] = {}  # a number for each object that is several arguments, by its id
         self.seen: list[dict[int, object]] = []  # the mutable parts of the latest exact value, by id
         self.parts: dict[int, dict[int, object]] = {}  # those of each argument, by its id
@@ -251,7 +252,7 @@ class Writer:
 
     def upload(self, file: Any) -> Any:
         self.files.append(file)
-        return self.nodes.upload(file)
+        return self.nodes.upload(file) if self.is_shared else self.nodes.upload_soon(file)
 
     def takes_tags(self) -> bool:
         return self.parameters.reads_tags and bool(self.nodes.takes_tags())
@@ -276,8 +277,9 @@ class Writer:
             return self.choose(value, annotation, MAX_TEXT)
         key = self.nodes, annotation, self.parameters.is_exact, self.nodes.has_tags
         if key not in value.written or time.monotonic() - value.written[key][1] > ENCODE_AGAIN:
-            self.files = []
+            self.files, self.is_shared = [], True
             text = self.choose(value.value, annotation, value.max_text)
+            self.is_shared = False
             key = *key[:-1], self.nodes.has_tags  # choose may have asked the cluster
             value.written[key] = text, time.monotonic()
             if self.files:

@@ -56,6 +56,12 @@ class Submission(NamedTuple):
         texts = (self.type, *self.args, *self.args.values(), *self.options, *self.options.values())
         return sum(map(len, texts)) + 2 * len(texts) + ID_SIZE * len(self.inputs) + len('{"type":,"args":{}}')
 
+    def wait_for_values(self, nodes: Any) -> None:
+        """Waits until the cluster has the values in the arguments, or raises the error of an upload."""
+        error = nodes.wait_for_values(self.args.values())
+        if error is not None:
+            raise error
+
     def as_json(self) -> str:
         """Leaves out the inputs: see with_ids."""
         options = "".join([f",{quote(name)}:{text}" for name, text in self.options.items()]) if self.options else ""
@@ -71,6 +77,8 @@ def post(nodes: Any, calls: list[Submission], workflow: str | None = None) -> An
     """Queues calls as a batch, or as the steps of the workflow with a name, and returns the answer. If the caller may
     not send settings, the calls run without them, as they did in the first releases."""
     stripped: list[Submission] = []
+    for call in calls if workflow is not None else ():  # the Submitter has done that for a batch
+        call.wait_for_values(nodes)
     while True:
         path, headers = "/tasks/batch", {"Idempotency-Key": new_key()}
         body = {"tasks": "[%s]" % ",".join([call.as_json() for call in calls])}

@@ -172,7 +172,11 @@ class Submitter:
                 if not self.wait_for_work():
                     self.thread = None
                     return
-                batch = self.sending = self.take()
+                texts = self.gathered[0].request.args.values()
+                batch = self.sending = self.take() if self.queue.nodes.has_values(texts) else []
+            if not batch:  # the next calls may become ready at the same time
+                self.queue.nodes.wait_for_values(texts)
+                continue
             self.send(batch)
             del batch  # so that futures which the program has not kept can log their errors
 
@@ -199,11 +203,13 @@ class Submitter:
 
     def take(self):
         """Returns the next futures that fit into one request."""
-        batch, size = [], 0
+        batch, size, nodes = [], 0, self.queue.nodes
         while self.gathered and len(batch) < MAX_BATCH:
             size += self.gathered[0].request.size
             if batch and size > self.max_bytes:
                 break
+            if batch and nodes.outbox is not None and not nodes.has_values(self.gathered[0].request.args.values()):
+                break  # its values may be waiting for the room that the earlier tasks will leave in the quota
             future = self.gathered.popleft()
             batch.append(future)
             if future.direct is not None:  # it is the first one, and has a request of its own
@@ -226,7 +232,7 @@ class Submitter:
         none. So if it refuses some, this sends the others again, and if it does not say which, it sends halves."""
         uploads = resent = 0
         while parts:
-            batch = parts[0]
+            batch = parts[0] = self.with_values(parts[0])
             try:
                 if any([future.request.inputs for future in batch]):
                     batch = parts[0] = inputs.without_orphans(batch, self.queue.nodes)
@@ -255,6 +261,17 @@ class Submitter:
                 again = self.send_scripts(batch, err) if uploads < MAX_SCRIPT_UPLOADS else None
                 uploads += again is not None
                 parts[0] = refuse(batch, err, faults) if again is None else again
+
+    def with_values(self, batch: list[Any]) -> list[Any]:
+        """Waits for the values of futures. Returns those whose values have arrived, and fails the others."""
+        nodes = self.queue.nodes
+        if nodes.outbox is None:
+            return batch
+        errors = [nodes.wait_for_values(future.request.args.values()) for future in batch]
+        for future, error in zip(batch, errors):
+            if error is not None:
+                future.fail(error)
+        return [future for future, error in zip(batch, errors) if error is None]
 
     def post(self, batch):
         """Queues the tasks of futures with one request."""
@@ -319,6 +336,10 @@ def can_be_direct(request: Submission, nodes: Any) -> bool:
     """Reports whether a call needs nothing but one small request."""
     if request.size > MAX_DIRECT or request.inputs or not shortcut.is_possible(nodes):
         return False
+    if nodes.outbox is not None:
+        texts = request.args.values()
+        if not nodes.has_values(texts) or nodes.wait_for_values(texts) is not None:
+            return False
     # A task tells its node when it waits. The node would lend the task's CPUs for ?wait=, too.
     if runtime.runtime.current() is not None or (nodes.token or "").startswith("task-"):
         return False

@@ -10,23 +10,28 @@ import itertools
 import threading
 import time
 import weakref
-from typing import Any, Iterable
+from typing import Any, Iterable, Iterator
 
 from .._transport.backoff import Backoff
+from .._transport.connection import is_temporary
 from .._transport.finished import MAX_IDS, FinishedTasks
 from .._values.failures import ClusterError
+from .._values.files import VALUE_TYPE, File
 from .._values.plain import Tagged
 from .received import Received
 
 MAX_STREAMS = 4
 MAX_LARGE_STREAMS = 16  # the limit instead if many new tasks would mean asking again for many others
-MAX_DOWNLOADS = 4  # threads
+MAX_DOWNLOADS = 8  # threads
+TOGETHER = 2 << 20  # how many bytes of values share a download
+MAX_AHEAD = 64 << 20  # a larger value of an Executor is downloaded when it is unpickled, in bytes
 FEW_IDS = 100  # asking again for so many costs little
 IDLE = 60.0  # how long a thread waits for work, in seconds
 TURN = 5.0  # how long one request waits if other ids need their turn, in seconds
 MIN_GATHER, MAX_GATHER = 0.001, 0.025  # see Stream.gather; in seconds
 GATHER_SHARE = 0.05  # of the time that the other tasks of a request will probably take
 SHORT_LINE = 4 << 10  # longer results would fill the connection's buffer while they gather, in bytes
+VALUE = VALUE_TYPE.encode()
 
 # In the threads that run done-callbacks, here.hand_over lets the thread's work go on while a callback waits.
 here = threading.local()
@@ -54,7 +59,7 @@ class Watcher:
         self.streams: list[Stream] = []  # guarded by lock
         self.dropped: collections.deque[Any] = collections.deque()  # the garbage collector appends each dead Watch
         self.held: dict[object, Any] = {}  # futures that must finish even if the program drops them
-        self.fetcher = Fetcher()
+        self.fetcher = Fetcher(self.nodes)
 
     def add(self, futures: Iterable[Any]) -> None:
         """Waits for the results of futures whose tasks are queued."""
@@ -232,7 +237,7 @@ class Stream:
     def deliver(self, task: Any, line: bytes) -> None:
         """Passes a task to its futures. line is its JSON."""
         futures = self.take(task["id"])
-        has_files = type(task) is Tagged and task.get("status") == "SUCCESS" and b'"preview"' in line
+        has_files = task.get("status") == "SUCCESS" and (type(task) is Tagged and b'"preview"' in line or VALUE in line)
         if has_files and "readers" not in task and not all(future._is_input for future in futures):
             task.pop("args", None)
             self.watcher.fetcher.add(futures, task)
@@ -261,15 +266,19 @@ class Fetcher:
     """Finishes futures whose results are in files, which it downloads as soon as their tasks have finished. A Stream
     has other futures to serve. And the program may ask much later, when the cluster has deleted the task."""
 
-    def __init__(self) -> None:
+    def __init__(self, nodes: Any) -> None:
+        self.nodes = nodes
+        self.has_batches = True  # until the cluster has refused one
         self.lock = threading.Lock()
-        self.waiting: collections.deque[tuple[list[Any], Any]] = collections.deque()  # guarded by lock
+        # The futures of each task, the task, and its small values unless they are fetched. Guarded by lock.
+        self.waiting: collections.deque[tuple[list[Any], Any, list[Any]]] = collections.deque()
         self.threads: set[threading.Thread] = set()  # those that count toward MAX_DOWNLOADS; guarded by lock
 
     def add(self, futures: list[Any], task: Any) -> None:
         """Takes the futures of a task that has succeeded, and the task as the API describes it."""
+        small = [file for file in values_in(task.get("result")) if file.size <= TOGETHER // 2]
         with self.lock:
-            self.waiting.append((futures, task))
+            self.waiting.append((futures, task, small))
         self.start()
 
     def start(self) -> None:
@@ -303,16 +312,53 @@ class Fetcher:
             if not self.waiting:
                 self.threads.discard(threading.current_thread())
                 return False
-            futures, task = self.waiting.popleft()
+            futures, task, small = self.waiting.popleft()
+            others, size = [], sum(file.size for file in small)
+            while small and self.has_batches and self.waiting and self.waiting[0][2] and size < TOGETHER:
+                others.append(self.waiting.popleft())
+                small += others[-1][2]
+                size += sum(file.size for file in others[-1][2])
         try:
-            task["result"] = Received(task["result"])
-            task["result"].load()
+            self.fetch_together(small, others)
+            if type(task) is Tagged:
+                task["result"] = Received(task["result"])
+                task["result"].load()
+            else:  # an Executor unpickles it in its own thread
+                for file in values_in(task["result"]):
+                    if file.size <= MAX_AHEAD:
+                        file._fetched = file._buffer()
             for future in futures:
                 future.finish(task)
         except BaseException as err:  # nobody else would notice
             for future in futures:
                 future.fail(explain(err, task["id"]))
         return True
+
+    def fetch_together(self, files: list[Any], others: list[tuple[list[Any], Any, list[Any]]]) -> None:
+        """Downloads small values. The other tasks that they are from wait again, because a callback may block."""
+        from .._transport.transfer import BATCH_FILES, fetch_together
+
+        try:
+            for start in range(0, len(files), BATCH_FILES) if len(files) > 1 and self.has_batches else ():
+                fetch_together(self.nodes, files[start:start + BATCH_FILES])
+        except ClusterError as err:  # each file is asked for again
+            self.has_batches = is_temporary(err)
+        finally:
+            with self.lock:
+                self.waiting.extendleft((futures, task, []) for futures, task, _ in reversed(others))
+            if others:
+                self.start()
+
+
+def values_in(tree: Any) -> Iterator[Any]:
+    """Yields the Files in a result that hold its values. The program decides when to fetch other Files."""
+    if type(tree) is File:
+        if tree.type == VALUE_TYPE and type(tree.size) is int:
+            yield tree
+    elif type(tree) in (list, dict):
+        for part in tree.values() if type(tree) is dict else tree:
+            if type(part) in (list, dict, File):
+                yield from values_in(part)
 
 
 def explain(err: BaseException, id: str) -> BaseException:

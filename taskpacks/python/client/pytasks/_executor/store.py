@@ -33,9 +33,11 @@ Dump = Callable[[Sequence[Any], Sequence[Any]], Pickled]
 class Upload:
     """A File, as it was when it was sent."""
 
-    def __init__(self, nodes: Any, file: File) -> None:
+    def __init__(self, nodes: Any, file: File, is_shared: bool = False) -> None:
+        """is_shared says that many calls will have it. Then it is sent at once, so that a failure shows."""
         self.nodes, self.file, self.sent_at = nodes, file, time.monotonic()
-        self.json: Dict[str, Any] = file._as_json() if file._source is not None else nodes.upload(file)
+        send = nodes.upload if is_shared else nodes.upload_soon
+        self.json: Dict[str, Any] = file._as_json() if file._source is not None else send(file)
 
     def reference(self) -> Dict[str, Any]:
         """Returns the JSON for a task. A call may have waited here for so long that the file must be sent again."""
@@ -184,8 +186,8 @@ class Store:
             unchanged.large.update(zip(map(id, common), common))
 
     def parcel(self, pickled: Pickled, shared: bool = False, unchanged: Optional[Unchanged] = None) -> Parcel:
-        """Sends the large parts now, because the program may change them. shared says that many tasks will have the
-        parcel."""
+        """Sends or copies the large parts now, because the program may change them. shared says that many tasks will
+        have the parcel."""
 
         def place(parts: List[Any]) -> Any:
             placed = unchanged.buffers if unchanged else None
@@ -215,9 +217,9 @@ class Store:
         if seen.count == 1 and size <= MAX_INLINE and not shared:
             return b"".join(parts)
         if seen.count < (2 if size <= MAX_COPIES else 3):
-            return Upload(self.nodes, File._of_buffers(parts, "argument"))
+            return Upload(self.nodes, File._of_buffers(parts, "argument"), shared)
         content = b"".join(parts)
-        upload = Upload(self.nodes, File._of_buffers([content], "argument"))
+        upload = Upload(self.nodes, File._of_buffers([content], "argument"), is_shared=True)
         seen.copy = content, upload
         self.drop_old_copies()
         return upload

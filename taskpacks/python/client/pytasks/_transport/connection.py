@@ -130,12 +130,14 @@ def tls_context():
 
 
 def exchange(
-    connection: http.client.HTTPConnection, method: str, path: str, body: Any, headers: Mapping[str, str], size: int
+    connection: http.client.HTTPConnection, method: str, path: str, body: Any, headers: Mapping[str, str], size: int,
+    stall: float | None = None,
 ) -> http.client.HTTPResponse:
     """Sends a request whose body has size bytes. Returns the answer, also if the node does not take the whole body.
 
     A node refuses a body that is too large by its headers, and closes the connection. A client that is still sending
-    only sees a broken connection. So large requests ask first, with Expect: 100-continue."""
+    only sees a broken connection. So large requests ask first, with Expect: 100-continue.
+    stall limits how long a part of a large body may take, in seconds."""
     sock = connection.sock
     try:
         if size < LARGE:
@@ -145,7 +147,10 @@ def exchange(
         refusal = early_answer(sock, method)
         if refusal is not None:
             return refusal
+        timeout = sock.gettimeout()
+        sock.settimeout(stall or timeout)
         connection.send(body)
+        sock.settimeout(timeout)
     except OSError as broken:
         if size == 0 or isinstance(broken, socket.timeout) or connection.sock is None:
             raise

@@ -10,7 +10,7 @@ import socket
 import ssl
 import threading
 import time
-from typing import Any
+from typing import Any, Iterable
 from urllib.parse import urlsplit
 
 from .._base.interruptible import holding
@@ -143,6 +143,7 @@ class Nodes:
     turn. All requests here can be repeated without harm."""
 
     eager: Any = None  # while pytasks.testing runs tasks in this process: what takes the place of every cluster
+    outbox: Any = None  # a pytasks._transport.outbox.Outbox, from the first upload_soon on
 
     def __init__(self, addresses, wait=None, dialer=None):
         """addresses are from read_addresses. wait is how long to try again if no node can accept a request, in
@@ -250,13 +251,32 @@ class Nodes:
             raise
         return file._as_json()
 
+    def upload_soon(self, file: Any) -> Any:
+        """Is like upload, but may leave a value to the outbox. Call wait_for_values before a request refers to it."""
+        from .outbox import Outbox
+
+        if self.process != os.getpid():
+            self.reset()
+        with self.lock:
+            if self.outbox is None or self.outbox.process != os.getpid():
+                self.outbox = Outbox()
+        return self.upload(file) if Nodes.eager is not None else self.outbox.upload(self, file)
+
+    def has_values(self, texts: Iterable[str]) -> bool:
+        """Reports whether wait_for_values would return at once."""
+        return self.outbox is None or self.outbox.process != os.getpid() or self.outbox.is_ready(texts)
+
+    def wait_for_values(self, texts: Iterable[str]) -> Any:
+        """Waits for the uploads of the values in some JSON. Returns the error of one that has failed, or None."""
+        return None if self.outbox is None or self.outbox.process != os.getpid() else self.outbox.wait(texts)
+
     def download(self, file, task, to):
         """Writes a File of the cluster to a path. task is the id of the task that refers to it, or None."""
         from .transfer import download
 
         download(self, file, task, to)
 
-    def open(self, method, path, body=None, headers=None, wait=0, patience=None, read=None, divisible=False):
+    def open(self, method, path, body=None, headers=None, wait=0, patience=None, read=None, divisible=False, send=None):
         """Sends a request and returns the Response as soon as its headers have arrived. If read is set, it
         returns read(response) instead, and sends the request again if the connection breaks in read.
 
@@ -265,7 +285,7 @@ class Nodes:
         errors, it raises a ClusterError. If a proxy cuts off a request that takes long, patience begins after wait.
 
         divisible says that the caller can send the request in parts. Then a full queue is an error, because the whole
-        may never fit."""
+        may never fit. send replaces the method of that name."""
         if Nodes.eager is not None:
             Nodes.eager.refuse(method, path)
         patience = self.patience if patience is None else patience
@@ -281,7 +301,7 @@ class Nodes:
             for address in () if problem else self.in_turn():
                 attempt, response = Stopwatch(), None
                 try:
-                    response = self.send(address, method, path, body, headers, wait)
+                    response = (send or self.send)(address, method, path, body, headers, wait)
                     if response.status < 300 and response.is_page and "/files/" not in path:
                         raise error_of(response, address)
                     answer = read(response) if read and response.status < 300 else response
@@ -363,8 +383,9 @@ class Nodes:
         if self.login is None and self.token:
             self.renewal.keep_valid(self.token, self)
 
-    def send(self, address, method, path, body, headers, wait):
-        """Sends a request to one node."""
+    def send(self, address, method, path, body, headers, wait, stall=None):
+        """Sends a request to one node. stall is for a caller that continues a broken upload itself: see exchange.
+        Without it, this repeats the request if an old connection turns out to be closed."""
         all_headers = {"Content-Type": "application/json", VALUES: "exact"}
         token = self.renewal.newest(self.token) or local_token(address)
         if token:
@@ -389,13 +410,13 @@ class Nodes:
                     self.check_clear_text(address, sock)
                 upload_time = size // SLOWEST_UPLOAD if isinstance(body, bytes) else 0  # it is sent in one piece
                 sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
-                answer = exchange(connection, method, target, body, all_headers, size)
+                answer = exchange(connection, method, target, body, all_headers, size, stall)
                 self.has_tags = self.has_tags or answer.getheader(VALUES) == "exact"
                 return Response(self, address, connection, sock, answer)
             except BaseException as err:
                 connection.close()
                 # The node may have closed the connection because it was idle for long.
-                if not used or not isinstance(err, (ConnectionError, http.client.BadStatusLine)):
+                if stall or not used or not isinstance(err, (ConnectionError, http.client.BadStatusLine)):
                     raise
                 connection = None
 
@@ -455,7 +476,7 @@ class CallNodes(Nodes):
     """A Nodes with the token of one call in a shared process. Connections, and all that is known about the cluster,
     belong to another one, so a short call does not pay for them."""
 
-    OWN = frozenset(("shared", "token", "renewal"))
+    OWN = frozenset(("shared", "token", "renewal", "outbox"))
 
     def __init__(self, shared: Nodes) -> None:
         self.shared, self.token, self.renewal = shared, None, Renewal()

@@ -1,17 +1,21 @@
 """Sends files to the cluster and fetches them, in pieces, so that large files need little memory."""
 
 import array
+import functools
 import hashlib
 import http.client
 import json
 import os
 import re
+import struct
 import threading
 import time
 import weakref
+from typing import Any, Callable, Iterable, Iterator, List, Optional
 from urllib.parse import quote
 
 from .._display.screens import upload_of
+from .._values.buffers import allocate
 from .._values.failures import ClusterError
 from .._values.files import File
 from .backoff import Backoff
@@ -21,7 +25,11 @@ CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
 USE_AGAIN = 1800  # the cluster keeps an upload this long unless it needs the room, in seconds; see send_again
 CLOCK_TICK = 0.02  # files that are written within this time may have the same time stamp, in seconds
-ATTEMPTS = 5  # to fetch a file
+ATTEMPTS = 5  # to fetch a file, not counting those that make progress
+RESUMABLE = 4 << 20  # a smaller upload starts again if its connection breaks, in bytes
+STALL = 70  # when it counts as interrupted, in seconds; a node may wait a minute for space, and two for the rest
+RECONNECT = 20  # how long an interrupted upload tries to reach its node before it goes to another one, in seconds
+BATCH_FILES = 256  # the most that nodes take in one request
 
 sent: "weakref.WeakValueDictionary[int, File]" = weakref.WeakValueDictionary()  # by id
 
@@ -46,11 +54,66 @@ class Content:
             raise ValueError("cannot send the file %s: %s" % (self.path, err.strerror or err)) from None
 
 
+class Rest:
+    """A body without its first bytes."""
+
+    def __init__(self, body: Iterable[Any], offset: int) -> None:
+        self.body, self.offset = body, offset
+
+    def __iter__(self) -> Iterator[Any]:
+        skip = self.offset
+        for part in self.body:
+            if skip < len(part):
+                yield part[skip:]
+            skip = max(0, skip - len(part))
+
+
+def in_chunks(parts: Iterable[memoryview]) -> List[memoryview]:
+    """Cuts buffers into pieces, because the timeout of a socket is for a whole write."""
+    return [part[start:start + CHUNK] for part in parts for start in range(0, len(part), CHUNK)]
+
+
+def send_resumably(nodes: Any, address: str, method: str, path: str, body: Any, headers: Any, wait: float) -> Any:
+    """Is Nodes.send for POST /files. If the connection breaks, it sends only what the node lacks."""
+    id, size, offset = os.urandom(16).hex(), int(headers["Content-Length"]), 0
+    may_be_stale = True  # the node may have closed an idle connection
+    while True:
+        more = {"Content-Length": str(size - offset), "Pytasks-Upload": id}
+        try:
+            target = "/uploads/" + id if offset else path
+            response = nodes.send(address, method, target, Rest(body, offset), {**headers, **more}, wait, STALL)
+        except (OSError, http.client.HTTPException) as err:
+            # A node that has got nothing may be down, and the next one is waiting.
+            received = received_by(nodes, address, id) if body.sent else 0
+            if received <= offset and not (may_be_stale and isinstance(err, ConnectionError)):
+                raise
+            offset, may_be_stale = received, False
+            continue
+        if not offset or response.status != 404:
+            return response
+        response.close()  # the upload has ended in the meantime
+        offset = 0
+
+
+def received_by(nodes: Any, address: str, id: str) -> int:
+    """Returns how many bytes of an interrupted upload a node has. It is 0 if the node is old, or has gone."""
+    backoff = Backoff()
+    while True:
+        try:
+            response = nodes.send(address, "GET", "/uploads/" + id, None, None, 0)
+            return int(json.loads(response.finish())["received"])
+        except (ConnectionRefusedError, ValueError, KeyError, TypeError):
+            return 0
+        except (OSError, http.client.HTTPException):
+            if backoff.elapsed >= min(RECONNECT, nodes.patience):
+                return 0
+            backoff.pause()
+
+
 def upload(nodes, file, only=None):
     """Makes sure that the cluster has a File, and sets its sha256. only is the SHA-256 that it must have."""
     if file._parts is not None:
-        content, size = None, file.size  # in pieces, because the timeout of a socket is for a whole write
-        body = [part[start:start + CHUNK] for part in file._parts for start in range(0, len(part), CHUNK)]
+        content, size, body = None, file.size, in_chunks(file._parts)
     else:
         info = os.stat(file._path)
         content, size, body = (info.st_mtime_ns, info.st_size), info.st_size, Content(file._path, info.st_size)
@@ -68,8 +131,11 @@ def upload(nodes, file, only=None):
         headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
         wait = size // SLOWEST
         path = "/files?name=" + quote(file.name)
+        send = functools.partial(send_resumably, nodes) if size >= RESUMABLE else None
         with upload_of(body, size) as counted:
-            stored = json.loads(nodes.read("POST", path, counted, headers, wait))["$file"]
+            stored = json.loads(nodes.read("POST", path, counted, headers, wait, send=send))["$file"]
+            if stored != digest and send and file._parts is None:  # it must not be a mix of two versions
+                stored = json.loads(nodes.read("POST", path, counted, headers, wait))["$file"]
         if stored != digest and file._parts is not None:
             raise ValueError("a large argument changed while it was sent: pass a copy")
         digest = stored
@@ -122,65 +188,120 @@ def has(nodes, digest):
 def download(nodes, file, task, to):
     """Writes a File of the cluster to a path, or into a memoryview of its size, and checks its content."""
     if isinstance(to, memoryview):
-        return fetch(nodes, file, task, lambda response: fill(response, to))
+        return fetch(nodes, file, task, IntoMemory(to))
     part = "%s.%d.part" % (to, threading.get_ident())
     try:
-        fetch(nodes, file, task, lambda response: write(response, part))
+        with open(part, "wb") as out:
+            fetch(nodes, file, task, IntoFile(out))
         os.replace(part, to)
     finally:
         if os.path.exists(part):
             os.remove(part)
 
 
-def fetch(nodes, file, task, receive):
-    """Requests a File until it arrives intact. receive reads a response, and returns the SHA-256 of its body."""
+class Receiver:
+    """Takes the content of a file, which may come in several answers."""
+
+    def __init__(self) -> None:
+        self.size, self.sha256 = 0, hashlib.sha256()  # of what has arrived
+
+    def restart(self) -> None:
+        Receiver.__init__(self)
+
+    def read_part(self, body: Any) -> Any:
+        """Stores the next bytes of a body, and returns them. They are empty at its end, and None after an error."""
+        raise NotImplementedError
+
+    def receive(self, response: Any) -> bool:
+        """Reads an answer. Returns False if it breaks off."""
+        try:
+            while part := self.read_part(response.response):
+                self.sha256.update(part)
+                self.size += len(part)
+            return part is not None and not response.response.length and read_safely(response.finish) is not None
+        finally:
+            response.close()
+
+
+class IntoMemory(Receiver):
+    def __init__(self, buffer: memoryview) -> None:
+        super().__init__()
+        self.buffer = buffer
+
+    def read_part(self, body: Any) -> Any:
+        room = self.buffer[self.size:self.size + CHUNK]
+        if not room:
+            return read_safely(lambda: body.read(1))  # one byte too many spoils the digest
+        count = read_safely(lambda: body.readinto(room))
+        return None if count is None else room[:count]
+
+
+class IntoFile(Receiver):
+    def __init__(self, out: Any) -> None:
+        super().__init__()
+        self.out = out
+
+    def restart(self) -> None:
+        super().restart()
+        self.out.seek(0)
+        self.out.truncate()
+
+    def read_part(self, body: Any) -> Any:
+        data = read_safely(lambda: body.read(CHUNK))
+        self.out.write(data or b"")
+        return data
+
+
+def read_safely(read: Callable[[], Any]) -> Any:
+    """Returns None if the connection breaks."""
+    try:
+        return read()
+    except (OSError, http.client.HTTPException):
+        return None
+
+
+def fetch(nodes: Any, file: Any, task: Optional[str], receiver: Receiver) -> None:
+    """Requests a File until it arrives intact. If an answer breaks off, any node can send the rest."""
     # Whoever may see a task may read its files.
     path = "/task/%s/files/%s" % (quote(task), file.sha256) if task else "/files/" + file.sha256
-    backoff = Backoff()
-    for attempt in range(ATTEMPTS):
-        if attempt:
-            backoff.pause()
-        response = nodes.open("GET", path, wait=(file.size or 0) // SLOWEST)
-        if receive(response) == file.sha256:
+    backoff, failures, most = Backoff(), 0, 0
+    while failures < ATTEMPTS:
+        headers = {"Range": "bytes=%d-" % receiver.size} if receiver.size else None
+        response = nodes.open("GET", path, headers=headers, wait=(file.size or 0) // SLOWEST)
+        if response.status != 206:
+            receiver.restart()
+        has_ended = receiver.receive(response)
+        if receiver.sha256.hexdigest() == file.sha256:
             return
+        if has_ended or receiver.size >= (file.size or 0):
+            receiver.restart()
+        if receiver.size >= most + CHUNK:
+            most = receiver.size
+            backoff.reset()
+        else:
+            failures += 1
         nodes.avoid(response.address)
+        backoff.pause()
     why = "the connection breaks every time, or the content is damaged"
     raise ClusterError("The file %s did not arrive: %s." % (file.name, why))
 
 
-def fill(response, buffer):
-    """Reads the body of a response into a memoryview, and returns the SHA-256 of what has arrived."""
-    sha256 = hashlib.sha256()
+def fetch_together(nodes: Any, files: List[Any]) -> None:
+    """Gets up to BATCH_FILES values with one request, for their next _buffer. It skips those that do not arrive intact:
+    _buffer then asks again, and says what is wrong."""
+    request = json.dumps({"files": [file.sha256 for file in files]}).encode()
+    response = nodes.open("POST", "/files/read", request, patience=0)
     try:
-        while buffer:
-            count = response.response.readinto(buffer[:CHUNK])
-            if not count:
-                break
-            sha256.update(buffer[:count])
-            buffer = buffer[count:]
-        if not buffer and not response.response.read(1):
-            response.finish()
-            return sha256.hexdigest()
-    except (OSError, http.client.HTTPException):
+        for file in files:
+            (size,) = struct.unpack(">q", response.response.read(8))
+            if size == file.size:
+                buffer = allocate(size)
+                if response.response.readinto(buffer) == size and hashlib.sha256(buffer).hexdigest() == file.sha256:
+                    file._fetched = buffer
+            elif size >= 0:
+                return
+        response.finish()
+    except (OSError, http.client.HTTPException, struct.error):
         pass
     finally:
         response.close()
-    return None
-
-
-def write(response, path):
-    """Writes the body of a response to a file, and returns the SHA-256 of what has arrived."""
-    sha256 = hashlib.sha256()
-    with open(path, "wb") as out:
-        while True:
-            try:
-                data = response.response.read(CHUNK)
-            except (OSError, http.client.HTTPException):
-                response.close()
-                return None
-            if not data:
-                break
-            sha256.update(data)
-            out.write(data)
-    response.finish()
-    return sha256.hexdigest()

@@ -126,6 +126,10 @@ def buffer_of(file: Any) -> memoryview:
         return memoryview(bytearray().join(file._parts))
     if file._source is None or file._source[0] is None:
         return map_file(file.path, is_argument=file._source is not None)
+    buffer: memoryview | None = getattr(file, "_fetched", None)
+    if buffer is not None:
+        file._fetched = None
+        return buffer
     nodes, task = file._source
     buffer = allocate(file.size)
     nodes.download(file, task, buffer)

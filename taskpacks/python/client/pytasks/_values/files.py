@@ -18,7 +18,7 @@ class File:
     In a program, File("data.csv") sends the file to the cluster when it is an argument. The file that a
     task returns is fetched only when you use it: with save, open, read_bytes, read_text or path."""
 
-    __slots__ = ("name", "type", "size", "sha256", "_path", "_source", "_sent", "_parts", "__weakref__")
+    __slots__ = ("name", "type", "size", "sha256", "_path", "_source", "_sent", "_parts", "_fetched", "__weakref__")
 
     def __init__(self, path, name=None, type=None):
         """Takes the path of an existing file. name replaces its name, and type is a media type such as
@@ -126,6 +126,7 @@ def from_json(value):
     file = File.__new__(File)
     file.sha256, file._path, file._source, file._sent = sha256, value.get("path"), (None, None), None
     file._parts = None
+    file._fetched = None  # the content of a value, between its download and the first _buffer
     file.name, file.type, file.size = value.get("name") or "file", value.get("type"), value.get("size")
     return file
 
