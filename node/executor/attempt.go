@@ -52,18 +52,19 @@ type attempt struct {
 
 	// The other fields are guarded by the executor's mu.
 
-	state    attemptState
-	lease    lease
-	held     *reservation       // the resources that it holds; nil before it starts and after its code has returned
-	waits    int                // how many threads of its code wait for other tasks
-	token    string             // with which the code calls the cluster; "" if it has none
-	cancel   context.CancelFunc // stops the code, or the loading of its arguments; nil while waiting
-	stack    *taskpacks.Stack   // reads the stack trace of the code; nil until it starts
-	mask     mask               // hides its secrets; set together with stack
-	returned bool               // the code has returned, and the executor is storing its large result
-	dropped  bool               // the cluster has taken the task away: report nothing
-	requeue  string             // if set, the code was told to stop: requeue the attempt for this reason
-	progress *fsm.TaskProgress  // the latest, never changed; nil if there is none
+	state      attemptState
+	lease      lease
+	prefetched bool               // prefetchInputs has dealt with it
+	held       *reservation       // the resources that it holds; nil before it starts and after its code has returned
+	waits      int                // how many threads of its code wait for other tasks
+	token      string             // with which the code calls the cluster; "" if it has none
+	cancel     context.CancelFunc // stops the code, or the loading of its arguments; nil while waiting
+	stack      *taskpacks.Stack   // reads the stack trace of the code; nil until it starts
+	mask       mask               // hides its secrets; set together with stack
+	returned   bool               // the code has returned, and the executor is storing its large result
+	dropped    bool               // the cluster has taken the task away: report nothing
+	requeue    string             // if set, the code was told to stop: requeue the attempt for this reason
+	progress   *fsm.TaskProgress  // the latest, never changed; nil if there is none
 
 	startTimer   *time.Timer     // ends the code's context; nil unless the code has yet to call Call.Ready
 	notBegun     bool            // Call.Ready has failed

@@ -108,6 +108,7 @@ type Executor struct {
 	boot              *fsm.NodeBoot        // the registered boot of this node; nil until Register
 	attempts          map[fsm.Key]*attempt // all attempts on this node
 	waiting           []*attempt           // the attempts that have not started, in order
+	prefetches        []prefetch           // of attempts that have not begun to run
 	overtakes         int                  // how many attempts have come with a higher priority than waiting ones
 	room              room                 // free resources of this node
 	gathered          gathered             // results that wait for more

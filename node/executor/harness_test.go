@@ -68,7 +68,7 @@ func testExecutorWith(t *testing.T, capacity fsm.Amounts, test func(t *testing.T
 		h := &harness{t: t, unblocked: make(chan struct{}), causes: map[string]error{}, blobs: map[string]string{}}
 		h.Executor = New(Config{
 			Node: "n", URL: "http://node", Capacity: capacity, GPUs: []string{"0", "1", "2"}[:capacity.GPUs], Timeout: time.Hour, MaxResult: testMaxResult, MaxInline: testMaxInline,
-			Funcs: h.funcs(), Secrets: h, Blobs: h, Results: h, MaxArgs: 64 << 20, Reporter: h, Applied: h.applied.Load,
+			Funcs: h.funcs(), Secrets: h, Blobs: h, Files: &slowFiles{}, Results: h, MaxArgs: 64 << 20, Reporter: h, Applied: h.applied.Load,
 			Now: func() int64 { return time.Now().UnixMilli() }, Logger: slog.New(slog.DiscardHandler),
 		})
 		h.begin()

@@ -308,6 +308,7 @@ func (e *Executor) startOrKeep(keep bool) (keptCtx context.Context, kept *attemp
 			e.wg.Go(func() { e.run(ctx, a) })
 		}
 	}
+	e.prefetchInputs()
 	if e.room.changed {
 		e.room.changed = false
 		select {

@@ -46,6 +46,7 @@ func (e *Executor) requeueWaiting() {
 		}
 	}
 	e.waiting = nil
+	e.prefetchInputs()
 }
 
 // StopRunning tells all running code to stop. It requeues each attempt for the given reason, but
