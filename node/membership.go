@@ -77,6 +77,8 @@ type membership struct {
 	proving   sync.WaitGroup
 	suspended time.Duration // the last result of scheduler.Suspended; used by Run only
 	left      atomic.Bool   // this boot has declared itself down, so it must not register again
+
+	roundTripUs atomic.Uint32 // of the last answered heartbeat
 }
 
 // Run registers the node and sends a heartbeat to the leader every second. The answers renew the
@@ -234,6 +236,7 @@ func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 		ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
 		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
 		LendingTypes: lendingTypes, Groups: m.exec.Groups(), TimeLeftMs: m.exec.TimeLeft().Milliseconds(),
+		RoundTripUs: m.roundTripUs.Load(),
 	}
 	if !m.link.IsLight() { // only the disks of voters count
 		h.DiskLow = m.disk.Low()
@@ -241,7 +244,11 @@ func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, heartbeatEvery)
 	defer cancel()
-	return m.leader.heartbeat(ctx, h)
+	sent := time.Now()
+	if index, err = m.leader.heartbeat(ctx, h); err == nil {
+		m.roundTripUs.Store(uint32(max(1, min(time.Since(sent), heartbeatEvery).Microseconds())))
+	}
+	return index, err
 }
 
 // leave tells the cluster to assign no more tasks to this boot, and waits for the running ones

@@ -278,6 +278,7 @@ func (t *term) propose(ctx context.Context, e *entry) bool {
 		return false
 	}
 	_ = t.cfg.Fault.At("scheduler.commit.after")
+	t.workers.noteCommit(time.Since(start))
 	t.metrics.commit.Observe(time.Since(start).Seconds())
 	t.metrics.batch.Observe(float64(len(e.cmds)))
 	if outs, _ = resp.([]*fsm.Outcome); len(outs) != len(e.cmds) {

@@ -31,6 +31,7 @@ type workers struct {
 	nodes    []*member          // guarded by mu, with all their fields
 	byNumber map[uint32]*member // the same, and those whose heartbeat came before refresh; guarded by mu
 	lowDisk  map[uint32]bool    // nodes that last reported too little free disk space; guarded by mu
+	commit   delay              // of log entries; guarded by mu
 }
 
 // member is what the leader knows about one node.
@@ -42,8 +43,32 @@ type member struct {
 	budget        diskBudget                  // according to the last heartbeat
 	endsAt        time.Time                   // its time limit, if worker.HasTimeLimit
 	progress      map[attemptID]*fsm.Progress // according to the last heartbeat
+	roundTrip     delay                       // of its heartbeats
 	isMoving      bool                        // see beginMove
 	isProbed      atomic.Bool                 // see suspect; needs no lock
+}
+
+// delay has the latest times that something took. The zero value has none.
+type delay struct {
+	times [8]time.Duration
+	count int
+}
+
+func (d *delay) add(took time.Duration) {
+	d.times[d.count%len(d.times)] = took
+	d.count++
+}
+
+// least returns the shortest of the times, 0 if there is none. The longer ones show load, not distance.
+func (d *delay) least() time.Duration {
+	return slices.Min(d.times[:max(1, min(d.count, len(d.times)))])
+}
+
+// noteCommit records how long a log entry took.
+func (w *workers) noteCommit(took time.Duration) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.commit.add(took)
 }
 
 func newWorkers(cfg *Config) *workers {
@@ -110,6 +135,9 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	more, m.worker.Unreachable = more || m.worker.Unreachable && !unreachable, unreachable
 	m.worker.HasTimeLimit, m.endsAt = h.TimeLeftMs > 0, now.Add(time.Duration(h.TimeLeftMs)*time.Millisecond)
 	m.lastHeartbeat, m.heardBoot, m.budget, m.progress = now, n.Boot, diskBudget{h.DiskBudget, h.DiskTight}, progress
+	if h.RoundTripUs > 0 {
+		m.roundTrip.add(time.Duration(h.RoundTripUs) * time.Microsecond)
+	}
 	if h.DiskLow {
 		w.lowDisk[n.Number] = true
 	} else {
@@ -179,7 +207,8 @@ func isSameAttempt(c fsm.Change) bool {
 
 // list returns the nodes without their load.
 func (w *workers) list() []Worker {
-	now := time.Now()
+	// Below level 4, a task that a node gives back skips the number of an attempt, so no more are sent ahead.
+	now, countsTrips := time.Now(), w.cfg.State.Level() >= fsm.Level4
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	out := make([]Worker, len(w.nodes))
@@ -188,6 +217,9 @@ func (w *workers) list() []Worker {
 		out[i].Alive = n.heardBoot == n.Boot && now.Sub(n.lastHeartbeat) < maxHeartbeatAge && n.AcceptsTasks() &&
 			!n.worker.Unreachable
 		out[i].Pressure, out[i].TimeLeft = w.cfg.Cluster.Pressure(n.Id), n.endsAt.Sub(now)
+		if countsTrips {
+			out[i].RoundTrip = n.roundTrip.least() + w.commit.least()
+		}
 	}
 	return out
 }

@@ -11780,8 +11780,9 @@ type Heartbeat struct {
 	TimeLeftMs int64        `protobuf:"varint,12,opt,name=time_left_ms,json=timeLeftMs,proto3" json:"time_left_ms,omitempty"` // until the node's time limit stops its tasks; 0 means no limit
 	// Bytes of its disk that finished work may take, including what it has. 0 if unknown, or if deleting all of that
 	// would not make enough room.
-	DiskBudget    int64 `protobuf:"varint,13,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
-	DiskTight     bool  `protobuf:"varint,14,opt,name=disk_tight,json=diskTight,proto3" json:"disk_tight,omitempty"` // finished work has to make room now
+	DiskBudget    int64  `protobuf:"varint,13,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
+	DiskTight     bool   `protobuf:"varint,14,opt,name=disk_tight,json=diskTight,proto3" json:"disk_tight,omitempty"`         // finished work has to make room now
+	RoundTripUs   uint32 `protobuf:"varint,15,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"` // how long the last answered heartbeat took; 0 if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11912,6 +11913,13 @@ func (x *Heartbeat) GetDiskTight() bool {
 		return x.DiskTight
 	}
 	return false
+}
+
+func (x *Heartbeat) GetRoundTripUs() uint32 {
+	if x != nil {
+		return x.RoundTripUs
+	}
+	return 0
 }
 
 // HeldGroup says how many reservations a group of attempts holds on a node, see Resources.concurrency.
@@ -13094,7 +13102,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x10AssignmentNotice\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12'\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\x12\x1b\n" +
-	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xfc\x03\n" +
+	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xa0\x04\n" +
 	"\tHeartbeat\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\rR\x04busy\x12\x16\n" +
@@ -13113,7 +13121,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vdisk_budget\x18\r \x01(\x03R\n" +
 	"diskBudget\x12\x1d\n" +
 	"\n" +
-	"disk_tight\x18\x0e \x01(\bR\tdiskTightB\a\n" +
+	"disk_tight\x18\x0e \x01(\bR\tdiskTight\x12\"\n" +
+	"\rround_trip_us\x18\x0f \x01(\rR\vroundTripUsB\a\n" +
 	"\x05_load\"y\n" +
 	"\tHeldGroup\x12\x12\n" +
 	"\x04pack\x18\x01 \x01(\tR\x04pack\x124\n" +

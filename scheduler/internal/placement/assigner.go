@@ -5,7 +5,6 @@ import (
 	"math"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"pytasks/fsm"
@@ -20,7 +19,7 @@ type Worker struct {
 	Capacity fsm.Amounts     // its resources for tasks
 	Lending  lending         // resources of its tasks that wait for other tasks
 	Used     fsm.Amounts     // needs of its unfinished tasks, including those of entries in flight
-	Slow     fsm.Amounts     // the part of Used for tasks that may run for longer than MaxShortTask
+	Slow     fsm.Amounts     // the part of Used for tasks that are not short on this node; see Worker.adjust
 	Pressure uint8           // load of its machine, 0 to 255
 	Alive    bool            // its heartbeats arrive, and it accepts tasks
 	Packs    map[string]bool // packs that it can run, by fsm.PackKey
@@ -37,6 +36,10 @@ type Worker struct {
 	// together with ReservedFor, or if the worker has groups.
 	Lasting fsm.Amounts
 
+	// RoundTrip is the time from a result on the node until the next task can arrive there: the way to the leader
+	// and back, and a commit. 0 means that only tasks below MaxShortTask wait there.
+	RoundTrip time.Duration
+
 	HasTimeLimit bool
 	TimeLeft     time.Duration // until its time limit, if it has one
 
@@ -49,6 +52,7 @@ type Worker struct {
 	hasBacklog  bool  // tasks wait at the node
 	leastUrgent uint8 // the lowest priority of its tasks
 	paceOf      func(taskType string) pace
+	farLimit    func(*Worker, fsm.QueueKey, time.Duration) int
 
 	isReplaced bool    // the tasks that this entry finishes no longer count in Used
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
@@ -80,7 +84,7 @@ func (w *Worker) free() fsm.Amounts { return w.total().Minus(w.Used) }
 func (w *Worker) usedBy(counts func(fsm.Work, pace) bool) fsm.Amounts {
 	some := fsm.Load{}
 	for work, n := range w.load {
-		if counts(work, w.paceOf(work.Type)) {
+		if counts(work, w.adjust(w.paceOf(work.Type), work.Group)) {
 			some[work] = n
 		}
 	}
@@ -94,7 +98,11 @@ func (w *Worker) hasRoom(queue fsm.QueueKey, p pace) bool {
 	if queue.Group.Size > 0 {
 		return w.hasRoomForCall(queue, p)
 	}
-	return w.hasRoomForProcess(queue, p)
+	here := w.adjust(p, queue.Group)
+	if p.ahead == 0 && here.ahead > 0 {
+		here.ahead = min(here.ahead, w.farLimit(w, queue, p.mean))
+	}
+	return w.hasRoomForProcess(queue, here)
 }
 
 // hasRoomForProcess is hasRoom for a task that needs resources of its own.
@@ -186,6 +194,8 @@ type assigner struct {
 	workers []*Worker
 	able    map[fsm.QueueKey][]*Worker // live workers that can run the tasks of a queue
 	paces   map[string]pace            // results of taskDurations.pace, by type
+	rounds  map[queuePace]int          // results of roundsLeft
+	fairs   map[*Worker]int            // results of fairAhead
 	pending map[fsm.QueueKey]int       // number of waiting tasks
 	limits  []fsm.LimitUse             // of task types
 	taken   map[limitID]int            // number of tasks that this entry and those in flight start under each limit
@@ -224,7 +234,7 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 	if !hasPriorities {
 		assigned = p.state.Load()
 	}
-	paceOf := a.paceOf
+	paceOf, farLimit := a.paceOf, a.farLimit
 	for _, w := range a.workers {
 		if tasks := assigned[w.Number]; tasks != nil {
 			for work, n := range w.load {
@@ -232,7 +242,7 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 			}
 			w.load = tasks
 		}
-		w.Used, w.paceOf = w.load.Used(), paceOf
+		w.Used, w.paceOf, w.farLimit = w.load.Used(), paceOf, farLimit
 		w.countGroups()
 		if hasPriorities {
 			w.findBacklog()
@@ -314,7 +324,7 @@ func (w *Worker) add(queue fsm.QueueKey, p pace) {
 		return
 	}
 	w.Used = w.Used.Plus(queue.Needs)
-	if p.ahead == 0 {
+	if w.adjust(p, queue.Group).ahead == 0 {
 		w.Slow = w.Slow.Plus(queue.Needs)
 	}
 	if !p.brief {
@@ -506,96 +516,4 @@ func (a *assigner) narrowTo(task fsm.PendingTask) {
 func (a *assigner) timeoutOf(p fsm.PendingTask) int64 {
 	task, _ := a.state.TaskByKey(p.Key) // AssignPending skips a task that it cannot read
 	return task.GetTimeoutMs()
-}
-
-const (
-	// MaxShortTask is the duration below which tasks are short: they may wait at a node until a CPU
-	// is free there.
-	MaxShortTask = 20 * time.Millisecond
-	// maxWaitingWork is how long the tasks that wait behind each running task of a node may take,
-	// all together.
-	maxWaitingWork = 150 * time.Millisecond
-	// maxAhead limits the number of tasks that wait behind each running one.
-	maxAhead = 512
-	// backlogLasts is how long tasks that were assigned ahead may still wait at nodes after their type has turned
-	// slow. Nodes give them back after 2 s.
-	backlogLasts = 3 * time.Second
-	// newDurationWeight is the weight of a new duration in the moving average.
-	newDurationWeight = 0.1
-	// maxTaskTypes limits the number of averages. Callers can choose the names of some types.
-	maxTaskTypes = 10_000
-)
-
-// pace is how long tasks of a type take.
-type pace struct {
-	ahead    int   // how many of them may wait at a node for each that runs there; 0 unless they are short
-	brief    bool  // they take less than maxBrief
-	wasShort bool  // they were short within backlogLasts, and no longer are
-	bunch    int64 // how many of them go to one CPU before the next node gets any; 0 unless they are tiny
-
-	priority uint8 // of the task that is being assigned; see Worker.mayOvertake
-}
-
-func (p pace) withPriority(priority uint8) pace {
-	p.priority = priority
-	return p
-}
-
-// taskDurations has the moving average of how long tasks of each type took in this term. Types
-// without an average count as long. The zero value is empty.
-type taskDurations struct {
-	mu     sync.Mutex
-	byType map[string]average // guarded by mu
-}
-
-type average struct {
-	mean float64 // seconds
-	// usual is the same, with each duration cut to bunchWork. One call that had to wait for a CPU does not
-	// change it much.
-	usual    float64
-	slowedAt time.Time // when the type last stopped being short
-}
-
-// runs adds up the durations of attempts.
-type runs struct {
-	count int
-	total time.Duration
-	cut   time.Duration // total, with each duration cut to bunchWork
-}
-
-func (r *runs) add(d time.Duration) {
-	r.count, r.total, r.cut = r.count+1, r.total+d, r.cut+min(d, bunchWork)
-}
-
-// recordRuns adds attempts that have ended together. Their order does not count.
-func (t *taskDurations) recordRuns(taskType string, r runs, now time.Time) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	count := float64(r.count)
-	weight := 1 - math.Pow(1-newDurationWeight, count)
-	a, known := t.byType[taskType]
-	if !known {
-		if weight = 1; t.byType == nil || len(t.byType) >= maxTaskTypes {
-			t.byType = map[string]average{} // the types in use are back after one task each
-		}
-	}
-	wasShort := known && a.mean <= MaxShortTask.Seconds()
-	a.mean += weight * (r.total.Seconds()/count - a.mean)
-	a.usual += weight * (r.cut.Seconds()/count - a.usual)
-	if wasShort && a.mean > MaxShortTask.Seconds() {
-		a.slowedAt = now
-	}
-	t.byType[taskType] = a
-}
-
-// pace returns how long tasks of a type take. Unknown types count as long.
-func (t *taskDurations) pace(taskType string, now time.Time) pace {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	a, known := t.byType[taskType]
-	if !known || a.mean > MaxShortTask.Seconds() {
-		return pace{brief: known && a.mean <= maxBrief.Seconds(), wasShort: now.Sub(a.slowedAt) < backlogLasts}
-	}
-	ahead := int(min(maxAhead, maxWaitingWork.Seconds()/max(a.mean, 1e-6)))
-	return pace{ahead: ahead, brief: true, bunch: bunchOf(a.usual)}
 }

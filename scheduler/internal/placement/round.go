@@ -108,11 +108,11 @@ func (p *Placer) endedBy(f *fsm.Finish) *fsm.Task {
 // every second entry. The CPUs themselves are free only when the state says so.
 func (a *assigner) replace(ended []endedWork) {
 	for _, e := range ended {
-		if e.Group.Size > 0 || a.paceOf(e.Type).ahead == 0 {
+		if e.Group.Size > 0 {
 			continue
 		}
 		for _, w := range a.workers {
-			if w.Number == e.node && w.Used.CPU > w.total().CPU {
+			if w.Number == e.node && w.Used.CPU > w.total().CPU && w.adjust(a.paceOf(e.Type), e.Group).ahead > 0 {
 				w.Used.CPU = max(w.total().CPU, w.Used.CPU-e.Needs.Times(e.count).CPU)
 				w.isReplaced = true
 			}
