@@ -146,7 +146,7 @@ compare: build ## compare with NATS, a process pool, Celery, Dask and the previo
 	@.ci/install compare
 	$(BENCH_PYTHON) deploy/bench/compare.py --out $(BUILD) $(COMPARE_FLAGS)
 
-growth: build ## measure how cost grows with the number of tasks, users, schedules and streams
+growth: build ## measure how cost grows with the number of tasks, users, schedules and streams, and with graphs
 	$(BENCH_PYTHON) deploy/bench/growth.py --out $(BUILD) $(GROWTH_FLAGS)
 
 scale: scale-real scale-sim ## measure and plot how cost and latency grow with the number of nodes

@@ -1,5 +1,6 @@
 #!/usr/bin/python3
-"""Measures how the cost of a task changes with ten times as many tasks, users, schedules or streams. Linux only.
+"""Measures how the cost of a task changes with ten times as many tasks, users, schedules or streams, or in a graph
+of ten times the size. Linux only.
 
 Each subject gets a small and a large cluster on this machine, which take turns with the same load. Cost is the CPU time
 of all nodes over all turns, so it includes garbage collections and snapshots. Memory is the anonymous memory of a node.
@@ -290,7 +291,41 @@ class Streams(Case):
         self.note("idle CPU, % of a core", 100 * sum(self.idle_cores(5).values()))  # each stream sends one pulse
 
 
-SUBJECTS = {case.__name__.lower(): case for case in (Waiting, Finished, Users, Schedules, Streams)}
+class Graphs(Case):
+    """Each task takes the results of two in the row before it, and of the very first task. No task starts before the
+    whole graph is queued. The small case runs ten graphs in a turn, and the large case one."""
+
+    small = 5000
+    width = 100
+    batch = 1000
+
+    def prepare(self) -> None:
+        pass
+
+    def run_graph(self) -> None:
+        self.pause()
+        ids: list[str] = []
+        for first in range(0, self.size, self.batch):
+            tasks = []
+            for i in range(first, min(self.size, first + self.batch)):
+                inputs = [n - first if n >= first else ids[n] for n in (i - self.width, i - self.width + 1, 0)
+                          if i >= self.width]
+                args = {"x": {"$from": 0} if inputs else 0, "y": 1}
+                tasks.append({**ADDITION, "args": args, "inputs": inputs, "readers": 2})
+            ids += json.loads(self.post_all("/tasks/batch", [{"tasks": tasks}])[0])["ids"]
+        self.resume()
+        self.wait_for("the graph has finished", lambda: self.count("SCHEDULED", "PENDING", "STARTED") == 0)
+        if self.count("FAILURE"):
+            raise Failure("tasks of a graph have failed")
+
+    def turn(self) -> int:
+        count = max(1, self.tasks // self.size)
+        for _ in range(count):
+            self.run_graph()
+        return count * self.size
+
+
+SUBJECTS = {case.__name__.lower(): case for case in (Waiting, Finished, Users, Schedules, Streams, Graphs)}
 
 
 def measure(table: Table, options: argparse.Namespace) -> None:
