@@ -203,8 +203,10 @@ class WorkflowTest(unittest.TestCase):
             w.wait()
 
     def test_outside(self):
-        with self.assertRaisesRegex(TypeError, r'arguments\["x"\] is a TaskFuture: pass its result\(\).*with workflow\("name"\)'):
-            add.submit(add.submit(1))
+        future = add.submit(1)
+        with self.assertRaisesRegex(TypeError, r"a TaskFuture cannot be an argument in a workflow: pass its result"):
+            with workflow("w"):
+                add.submit(future)
         with self.assertRaisesRegex(TypeError, "the option when is only for the steps of a workflow"):
             add.options(when="always").submit(1)
         with workflow("w"):

@@ -120,7 +120,8 @@ def kinds_in(tree: Any, found: Set[str]) -> Set[str]:
 def pass_on_messages(tree: Any, messages: List[Any]) -> None:
     """Adds the warnings in the results of other tasks to those of this one, because no program may read those."""
     if kind_of(tree) == "note":
-        messages += [one for one in tree.get("messages", ()) if one not in messages][:max(0, MAX_MESSAGES - len(messages))]
+        new = [message for message in tree.get("messages", ()) if message not in messages]
+        messages += new[:max(0, MAX_MESSAGES - len(messages))]
     if kind_of(tree) == "escaped":
         tree = tree["value"]
     elif kind_of(tree) is not None and is_plain(tree):

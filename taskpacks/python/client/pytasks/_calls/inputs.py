@@ -58,8 +58,8 @@ def refuse_in(place: str, request: Any) -> None:
 
 
 def without_orphans(batch: List[Any], nodes: Any) -> List[Any]:
-    """Returns the futures of a batch that can be sent. The others need a task that the cluster has never got, and end as
-    that one has."""
+    """Returns the futures of a batch that can be sent. The others need a task that the cluster has never got, and end
+    as that one has."""
     if nodes not in capable:
         if has_nodes_below(nodes, LEVEL):
             for future in batch:
@@ -87,6 +87,5 @@ def reaches_cluster(input: Any, reader: Any) -> bool:
 
 
 def too_old() -> ClusterError:
-    return ClusterError(
-        "This cluster cannot take a future as an argument yet. %s, or pass its result()." % UPGRADE, "upgrade_needed", 409
-    )
+    text = "This cluster cannot take a future as an argument yet. %s, or pass its result()." % UPGRADE
+    return ClusterError(text, "upgrade_needed", 409)

@@ -214,6 +214,10 @@ class Node:
 
     def submit(self, request: Submission, look_again: Any) -> TaskFuture:
         future, caller = Future(self.cluster._queue, request, look_again=look_again), self.current()
+        for refused in [one for one in request.inputs if not one.is_queued()][:1]:
+            future.fail(refused.exception())
+            (caller.refused if caller else self.refused).append(future)
+            return future
         while True:
             try:
                 record = self.accept(future.request, caller.record if caller else None)

@@ -74,10 +74,10 @@ SAME = "use the same version of it on both sides"
 ADVICE = {
     "BytesIO": "use its getvalue()",
     "Figure": "save it, and use pytasks.File with its path",
+    "Future": "pass its result(). Only the future of a @task can stand for its result here",
     "SecretBytes": "tasks store their arguments, so use the option secrets",
     "SecretStr": "tasks store their arguments, so use the option secrets",
     "StringIO": "use its getvalue()",
-    "TaskFuture": 'pass its result(). To let the cluster pass it on, make both calls inside `with workflow("name"):`',
     "Tensor": "use its numpy()",
     "coroutine": "await it",
     "dict_items": "use list() of it",

@@ -1,0 +1,107 @@
+package futures
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/config"
+	"pytasks/node/test/harness"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// python returns the Python that has the libraries, by default Debian's.
+func python() string { return cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3") }
+
+func start(t *testing.T, size int, modules string) harness.Cluster {
+	t.Helper()
+	if exec.Command(python(), "-c", "import "+modules).Run() != nil {
+		t.Skipf("%s lacks one of the modules %s", python(), modules)
+	}
+	nodes := harness.StartCluster(t, size, "--cpus", fmt.Sprint(max(1, 2/size)), "--python", python())
+	token := nodes[0].Login(config.FirstUser, nodes.AdminPassword())
+	for _, p := range nodes {
+		p.Token = token
+	}
+	return nodes
+}
+
+// program returns the command that runs a program of testdata against some nodes.
+func program(t *testing.T, nodes harness.Cluster, args ...string) *exec.Cmd {
+	var addrs []string
+	for _, p := range nodes {
+		addrs = append(addrs, p.URL)
+	}
+	cmd := exec.CommandContext(t.Context(), python(), append([]string{"-B"}, args...)...)
+	cmd.Dir = "testdata"
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "PYTASKS_TOKEN="+nodes[0].Token,
+		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
+	return cmd
+}
+
+func TestFutures(t *testing.T) {
+	harness.SkipIfShort(t)
+	if out, err := program(t, start(t, 1, "numpy"), "check.py", "-v").CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
+
+// TestGraphAcrossKilledNodes kills the leader during a graph of 10,000 tasks, and later a node with intermediate values.
+// The program compares its result with the local one.
+func TestGraphAcrossKilledNodes(t *testing.T) {
+	harness.Nightly(t)
+	for _, way := range []string{"futures", "dask"} {
+		t.Run(way, func(t *testing.T) {
+			nodes := start(t, 3, "numpy, dask")
+			nodes.WaitVoters(3)
+			var out strings.Builder
+			cmd := program(t, nodes, "stencil.py", way)
+			cmd.Stdout, cmd.Stderr = &out, &out
+			if err := cmd.Start(); err != nil {
+				t.Fatal(err)
+			}
+			awaitCalls(t, nodes, 2500)
+			leader := nodes.Leader()
+			leader.Kill()
+			awaitCalls(t, nodes, 4000)
+			leader.Start()
+			leader.WaitReady()
+			awaitCalls(t, nodes, 6500)
+			holder := nodes.Without(nodes.Leader(), leader)[0]
+			harness.Eventually(t, time.Minute, "values on "+holder.Name, func() error {
+				if held, err := os.ReadDir(filepath.Join(holder.DataDir(), "values")); len(held) == 0 {
+					return fmt.Errorf("it has none: %v", err)
+				}
+				return nil
+			})
+			holder.Kill()
+			if err := cmd.Wait(); err != nil {
+				t.Fatalf("%v\n%s", err, &out)
+			}
+			run := awaitCalls(t, nodes, 10_000)
+			if t.Logf("%s%d values were computed again", &out, run.Subtasks.Done); run.Subtasks.Done == 0 {
+				t.Error("no value was lost, so the test proves nothing")
+			}
+		})
+	}
+}
+
+// awaitCalls returns the run of stencil.py once so many of its calls are done.
+func awaitCalls(t *testing.T, nodes harness.Cluster, done int64) (run wire.Run) {
+	t.Helper()
+	harness.Eventually(t, 2*time.Minute, fmt.Sprint(done, " calls"), func() error {
+		err := nodes.Running()[0].GetJSON("/runs/stencil", &run)
+		if err == nil && int64(run.Calls.Done) < done {
+			err = fmt.Errorf("got %+v", run.Calls)
+		}
+		return err
+	})
+	return run
+}
