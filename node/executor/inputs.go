@@ -17,9 +17,6 @@ import (
 
 // This file gets the inputs of a task, and keeps its result on this node if that is an intermediate value.
 
-// parallelInputs is how many inputs of a task are fetched at once.
-const parallelInputs = 8
-
 // Values has the intermediate values on this node, and gets those of other nodes.
 type Values interface {
 	// Inputs returns the inputs of a task that was assigned at a log index. The error is fsm.ErrStale if it no longer runs.
@@ -92,7 +89,7 @@ func (e *Executor) loadInputs(ctx context.Context, a *attempt) error {
 		mu      sync.Mutex // guards lost and loaded
 		lost    lostError
 	)
-	fetches.SetLimit(parallelInputs)
+	fetches.SetLimit(parallelTransfers)
 	for _, in := range loaded.list {
 		if in.Depth == 0 {
 			continue

@@ -77,10 +77,8 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 	if err == nil {
 		err = e.loadSaved(ctx, a)
 	}
-	for _, f := range slices.Concat(a.files, a.task.Saved.GetFiles()) {
-		if err == nil && !a.inputs.isHeld(f.Blob) {
-			err = retryLoading(ctx, func() error { return e.cfg.Files.Fetch(ctx, f.Blob) })
-		}
+	if err == nil {
+		err = e.loadFiles(ctx, a)
 	}
 	if err == nil && !a.callsReady {
 		err = e.confirm(ctx, a)
@@ -91,6 +89,19 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 	}
 	a.inputs.release()
 	a.args, a.saved = nil, nil // the executor may keep the attempt for a long time
+}
+
+// loadFiles fetches the files in the arguments and the checkpoint, except those that loadInputs has.
+func (e *Executor) loadFiles(ctx context.Context, a *attempt) error {
+	var transfers []transfer
+	for _, f := range slices.Concat(a.files, a.task.Saved.GetFiles()) {
+		if !a.inputs.isHeld(f.Blob) {
+			transfers = append(transfers, func(ctx context.Context) error {
+				return retryLoading(ctx, func() error { return e.cfg.Files.Fetch(ctx, f.Blob) })
+			})
+		}
+	}
+	return runTransfers(ctx, transfers)
 }
 
 // memory is what the large arguments of one attempt use.

@@ -17,8 +17,8 @@ const (
 	// their inputs. A node may have to give these attempts back.
 	maxPrefetched      = 32
 	maxPrefetchedBytes = 128 << 20
-	// transfersPerPrefetch is how many inputs of one attempt are fetched at once.
-	transfersPerPrefetch = 4
+	// parallelTransfers is how many inputs of one attempt are fetched at once.
+	parallelTransfers = 8
 )
 
 // prefetch fetches the inputs of one attempt, or has done so.
@@ -28,17 +28,44 @@ type prefetch struct {
 	cancel  context.CancelFunc
 }
 
-// blobs returns the large values that an attempt needs, as far as its record names them.
-func (a *attempt) blobs() (blobs []*fsm.Blob) {
-	for _, b := range []*fsm.Blob{a.task.ArgsBlob, a.task.Saved.GetValueBlob()} {
-		if b != nil {
-			blobs = append(blobs, b)
-		}
-	}
+// transfer copies something that an attempt needs to this node.
+type transfer func(context.Context) error
+
+// transfersFor returns the transfers for the large values of an attempt, as far as they are known, and their size.
+// mu is held.
+func (e *Executor) transfersFor(a *attempt) (transfers []transfer, bytes int64) {
+	blobs := []*fsm.Blob{a.task.ArgsBlob, a.task.Saved.GetValueBlob()}
 	for _, f := range slices.Concat(a.task.Files, a.task.Saved.GetFiles()) {
 		blobs = append(blobs, f.Blob)
 	}
-	return blobs
+	for _, in := range a.task.Graph.GetValues() {
+		if in.Depth == 0 {
+			blobs = append(blobs, in.Blobs()...)
+		} else if e.cfg.Values != nil && e.cfg.Values.MayHold() { // other nodes keep a value only while it is in use
+			transfers = append(transfers, e.transferOf(in))
+			for _, b := range in.Blobs() {
+				bytes += b.Size
+			}
+		}
+	}
+	for _, b := range blobs {
+		if b != nil {
+			transfers = append(transfers, func(ctx context.Context) error { return e.cfg.Files.Fetch(ctx, b) })
+			bytes += b.Size
+		}
+	}
+	return transfers, bytes
+}
+
+// transferOf returns the transfer of a held input.
+func (e *Executor) transferOf(in *fsm.Input) transfer {
+	return func(ctx context.Context) error {
+		release, err := e.cfg.Values.Fetch(ctx, in)
+		if err == nil {
+			release()
+		}
+		return err
+	}
 }
 
 // prefetchInputs starts to fetch the inputs of the first waiting attempts, in their order, and stops that for
@@ -57,30 +84,30 @@ func (e *Executor) prefetchInputs() {
 		if a.prefetched || a.dropped {
 			continue
 		}
-		blobs, bytes := a.blobs(), int64(0)
-		for _, b := range blobs {
-			bytes += b.Size
-		}
-		if len(blobs) > 0 && bytes <= maxPrefetchedBytes {
+		transfers, bytes := e.transfersFor(a)
+		if len(transfers) > 0 && bytes <= maxPrefetchedBytes {
 			if bytes > room || len(e.prefetches) == maxPrefetched || !e.canStart(a) {
 				return
 			}
 			ctx, cancel := context.WithCancel(e.base)
 			e.prefetches, room = append(e.prefetches, prefetch{a, bytes, cancel}), room-bytes
-			e.wg.Go(func() { e.fetchAll(ctx, blobs) })
+			e.wg.Go(func() { _ = runTransfers(ctx, transfers) }) // loadAndRun meets an error again, and handles it
 		}
 		a.prefetched = true
 	}
 }
 
-// fetchAll copies blobs to this node. It gives up after an error, which loadAndRun will meet again and handle.
-func (e *Executor) fetchAll(ctx context.Context, blobs []*fsm.Blob) {
-	transfers, ctx := errgroup.WithContext(ctx)
-	transfers.SetLimit(transfersPerPrefetch)
-	for _, b := range blobs {
-		if ctx.Err() == nil {
-			transfers.Go(func() error { return e.cfg.Files.Fetch(ctx, b) })
-		}
+// runTransfers runs several transfers at a time, until one fails.
+func runTransfers(ctx context.Context, transfers []transfer) error {
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelTransfers)
+	for _, run := range transfers {
+		group.Go(func() error {
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			return run(ctx)
+		})
 	}
-	_ = transfers.Wait()
+	return group.Wait()
 }
