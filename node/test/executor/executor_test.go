@@ -70,7 +70,7 @@ func TestExecutor(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
 	needModules(t, "cloudpickle, numpy")
-	for _, file := range []string{"differences.py", "interface.py", "large.py", "programs.py"} {
+	for _, file := range []string{"differences.py", "futures.py", "interface.py", "large.py", "programs.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
 			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", python())

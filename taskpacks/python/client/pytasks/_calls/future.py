@@ -75,6 +75,9 @@ class TaskFuture(concurrent.futures.Future):
     def __repr__(self):
         return "<TaskFuture %s %s>" % (self._id or "(not sent yet)", "done" if self.done() else "pending")
 
+    def __reduce__(self):
+        raise TypeError("the future of a @task cannot be pickled, or go to an Executor: pass its result() or its id")
+
     # ---- What the Submitter and the Watcher call ----
 
     def queued(self, id):

@@ -15,6 +15,7 @@ import os
 import sys
 import threading
 import time
+import weakref
 from concurrent.futures import CancelledError, Future
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Deque, Dict, List, Optional, Set, Tuple
@@ -32,9 +33,10 @@ from .._runs.run import Run
 from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError, RunCancelled
 from .._values.files import VALUE_TYPE
-from . import answers, display, resume
+from . import answers, display, graph, resume
 from .envelope import Answer, Failure, Request, configured_loggers, seal, unseal
-from .jobs import LONGEST, Call, Calls, Single, take_unsent, unsent
+from .futures import take_unsent, unsent
+from .jobs import LONGEST, Call, Calls, Single
 from .live import Printer, is_output_seen
 from .store import Store, Upload
 from .window import FIRST_WINDOW, Pace, ask, cluster_slots
@@ -50,7 +52,8 @@ class Chunk:
 
     def __init__(self, job: Calls, calls: List[Call], worker: int) -> None:
         self.job, self.calls = job, calls
-        self.worker = worker  # the number that its process has; no other running chunk has the same
+        self.worker = worker  # the number that its process has; only a successor in the cluster has the same
+        self.has_successor = False  # a chunk that waits for this one has taken over its number
         self.task: Any = None  # a TaskFuture
         self.sent_at = time.monotonic()
         self.printer: Optional[Printer] = None
@@ -84,6 +87,9 @@ class Dispatcher:
         self.changed = threading.Condition()  # guards the following
         self.jobs: Deque[Calls] = collections.deque()  # those with waiting calls
         self.running: Set[Chunk] = set()
+        self.users: Dict[int, int] = {}  # how many running chunks have each number
+        self.blocked: Set[int] = set()  # the numbers of those that were sent before their inputs had ended
+        self.graph = graph.Graph(self)
         self.free: List[int] = []  # a heap of the numbers that chunks have given back
         self.finished: Deque[Chunk] = collections.deque()
         self.thread: Optional[threading.Thread] = None  # None if there is no work
@@ -106,20 +112,43 @@ class Dispatcher:
                 self.shown.add(run)
                 run.tasks[self] = functools.partial(self.tasks_of, run)
             job.waiting.extend(calls)
-            if not job.is_listed:
+            if job.inputs:
+                self.graph.add(job)
+            elif not job.is_listed:
                 job.is_listed = True
                 self.jobs.append(job)
-            error = self.broken or (CancelledError() if job.is_cancelled else None)
+            error = self.broken or (CancelledError() if (job.parent or job).is_cancelled else None)
             if error is None and self.thread is None:
                 self.start()
-                if isinstance(job, Single) and run.earlier is None and not calls[0].code.reads_number:
+                if isinstance(job, Single) and not (run.earlier or job.inputs or calls[0].code.reads_number):
                     chunk = self.take(job)
-            if chunk is None and len(self.running) < self.window and not (job.paused_at and job.is_growing):
+            if job.inputs or chunk is None and self.has_room() and not (job.paused_at and job.is_growing):
                 self.changed.notify_all()
         if error is not None:  # it has happened while the caller prepared the calls
             self.drop(error, job)
         elif chunk is not None and isinstance(job, Single):
             self.send_alone(job, chunk)
+
+    def has_room(self) -> bool:
+        return len(self.users) - len(self.blocked) < self.window
+
+    def has_work(self) -> bool:
+        return bool(self.running or self.jobs or self.graph.held)
+
+    def line_up(self, job: Calls, is_first: bool) -> None:
+        with self.changed:
+            if not job.is_listed:
+                job.is_listed = True
+                (self.jobs.appendleft if is_first else self.jobs.append)(job)
+
+    def send_now(self, job: Calls, after: Optional[Chunk], is_blocked: bool) -> None:
+        """Sends a job with one call, even if the window is full. It takes over the worker of the chunk after."""
+        with self.changed:
+            chunk = self.take(job, after) if job.waiting and self.broken is None else None
+            if chunk is not None and is_blocked and after is None:
+                self.blocked.add(chunk.worker)
+        if chunk is not None:
+            self.send(chunk)
 
     def start(self) -> None:
         """Finds a thread for new work. The caller holds the lock."""
@@ -158,11 +187,13 @@ class Dispatcher:
     def drop(self, error: BaseException, only: Optional[Calls] = None) -> None:
         """Fails the waiting calls of one job, or of all."""
         with self.changed:
-            dropped = [(job, list(job.waiting)) for job in ([only] if only else self.jobs)]
-            for job, _ in dropped:
+            held = [] if only and only.inputs else [job for job in self.graph.held if only in (None, job.parent)]
+            dropped = {job: list(job.waiting) for job in (*([only] if only else self.jobs), *held)}
+            for job in dropped:
                 job.waiting.clear()
+                self.graph.held.discard(job)
             self.changed.notify_all()
-        for job, calls in dropped:
+        for job, calls in dropped.items():
             if calls:
                 job.run.ended(dropped=weight_of(calls))
                 guard(job.fail, calls, error)
@@ -173,6 +204,7 @@ class Dispatcher:
         with self.changed:
             self.broken = self.broken or error
             chunks, self.running = self.running, set()
+            self.graph.early.clear()
         tasks = [chunk.task for chunk in chunks if not chunk.job.run.keeps_tasks(by_key) and chunk.task is not None]
         if tasks:
             cancel.cancel(tasks)
@@ -230,34 +262,41 @@ class Dispatcher:
             while True:
                 while self.jobs and not self.jobs[0].waiting:
                     self.jobs.popleft().is_listed = False
-                can_send = bool(self.jobs) and len(self.running) < self.window and self.broken is None
+                can_send = bool(self.jobs) and self.has_room() and self.broken is None
                 pause = self.jobs[0].pause() if can_send else 0.0
                 can_send = can_send and not pause
-                if can_send or self.finished:
+                if can_send or self.finished or self.graph.due:
                     break
-                if self.running or self.jobs:
+                if self.has_work():
                     self.changed.wait(pause or None)
                 elif not self.rest():
                     return False
-            chunk = self.take(self.jobs[0]) if can_send else self.finished.popleft()
-            if chunk is None or chunk not in self.running:
-                return True
-        if can_send:
+            due = self.graph.due.popitem(last=False)[0] if self.graph.due else None
+            chunk = None if due else self.take(self.jobs[0]) if can_send else self.finished.popleft()
+        if due is not None:
+            self.graph.visit(due)
+        elif chunk is None or chunk not in self.running:
+            pass
+        elif can_send:
             self.send(chunk)
-            if self.pins_numbers or self.max_workers is None and self.jobs and len(self.running) >= self.window:
+            if self.pins_numbers or self.max_workers is None and self.jobs and not self.has_room():
                 self.resize()
         else:
             self.receive(chunk)
         return True
 
-    def take(self, job: Calls) -> Optional[Chunk]:
+    def take(self, job: Calls, after: Optional[Chunk] = None) -> Optional[Chunk]:
         """Returns the next chunk of a job, or None if nobody wants it any more. The caller holds the lock."""
         earlier, calls, positions = resume.take_sent(job) if job.run.earlier else (None, [], [])
         calls = calls or job.take(self.slots, self.max_bytes)
+        self.graph.held.discard(job)
         if not job.begin():
             job.run.ended(dropped=weight_of(calls))
             return None
-        chunk = Chunk(job, calls, heapq.heappop(self.free) if self.free else len(self.running) + 1)
+        if after is not None:
+            after.has_successor = True
+        number = after.worker if after else heapq.heappop(self.free) if self.free else len(self.users) + 1
+        chunk, self.users[number] = Chunk(job, calls, number), self.users.get(number, 0) + 1
         if earlier is not None:
             chunk.earlier, chunk.positions = earlier.id, positions
         self.running.add(chunk)
@@ -289,6 +328,12 @@ class Dispatcher:
             if not chunk.job.run.is_left:
                 cancel.cancel([task])
             return None
+        source = chunk.job.source
+        if source is not None:
+            source.chunk = None if chunk.earlier else chunk
+            if source.is_passed:
+                task._is_input = True
+            source.notify()
         when_done: Any = TaskFuture._when_done if is_urgent else Future.add_done_callback  # the first hurries it
         when_done(task, lambda _: self.finish(chunk))
         return task
@@ -307,7 +352,8 @@ class Dispatcher:
             first.code.setup, job.function, arguments, job.keywords, job.fresh, seconds, self.loggers, checks,
             job.chunksize if job.joins_chunks else None,
         )
-        data = {**seal(request, self.store.format, Upload, self.store.place_once), "worker": chunk.worker}
+        data = seal(request, self.store.format, Upload, self.store.place_once)
+        data["worker"] = chunk.worker
         self.pins_numbers = self.pins_numbers or first.code.reads_number
         workers = "%s-%d" % (self.workers, chunk.worker) if self.pins_numbers else self.workers
         preview = first.preview or display.preview_arguments(first.arguments if type(first.arguments) is tuple else ())
@@ -320,6 +366,9 @@ class Dispatcher:
             "type": job.type_for(first), "args": {"workers": workers, "call": preview, "data": data},
             **self.options, "release": first.code.release,
         }
+        if job.inputs:
+            task["inputs"] = graph.tasks_of(self.queue, job.inputs)
+            data["inputs"] = [{"$from": position, "path": "/data"} for position in range(len(job.inputs))]
         if job.run.is_remote:
             task.update(run=job.run.name, calls=min(weight, MAX_WEIGHT))
         if job.run.earlier is not None:
@@ -332,23 +381,35 @@ class Dispatcher:
             if chunk not in self.running:
                 return False
             self.running.remove(chunk)
-            heapq.heappush(self.free, chunk.worker)
+            self.users[chunk.worker] -= 1
+            if not self.users[chunk.worker]:
+                del self.users[chunk.worker]
+                self.blocked.discard(chunk.worker)
+                heapq.heappush(self.free, chunk.worker)
             if self.thread is not threading.current_thread():
                 self.changed.notify_all()
             if rest:
                 chunk.job.waiting.extendleft(reversed(rest))
-                if not chunk.job.is_listed:
-                    chunk.job.is_listed = True
-                    self.jobs.appendleft(chunk.job)
+                self.line_up(chunk.job, is_first=True)
         if rest and chunk.job.is_cancelled:
             self.drop(CancelledError(), chunk.job)
         return True
 
     def receive(self, chunk: Chunk) -> None:
-        job, task = chunk.job, chunk.task
-        answer, error = self.outcome_of(task)
+        job, task, source = chunk.job, chunk.task, chunk.job.source
+        if job.inputs and self.graph.must_wait(chunk):
+            return
+        inherited = graph.error_in(job.inputs)
+        answer, error = (None, inherited) if inherited is not None else self.outcome_of(task)
+        if source is not None and task.is_queued() and not chunk.earlier:
+            source.id = task.id
         with self.changed:
             chunk.task = None  # the task's callback refers to the chunk
+        if inherited is not None:
+            if self.claim(chunk):
+                self.count_failed(chunk, inherited, task.is_queued())
+                guard(job.fail, chunk.calls, inherited)
+            return
         if chunk.earlier and job.run.earlier and (answer or task._status or getattr(error, "status", 0) == 404):
             answer = resume.usable_part(job.run.earlier, answer, chunk.calls, chunk.positions)
         if chunk.printer is not None:
@@ -371,9 +432,13 @@ class Dispatcher:
             self.resize()
         if self.claim(chunk, chunk.calls[count:]) and count:
             count_outcomes(chunk, answer.values if has_failed else [], count)
+            if source is not None:
+                source.id = task.id
+                if source.is_passed:
+                    graph.leave_in_cluster(answer, self.reader, job.name, task)
             values, errors, fatal = self.reader.read(answer, job.name, task.id, task.url)
             if not errors and not has_failed and job.run.earlier is None:
-                self.cleaner.add(self.store.nodes, task.id, task.result()["data"], chunk.calls)
+                self.cleaner.add(self.store.nodes, task.id, task.result()["data"], chunk.calls, source)
             if fatal is not None and self.breaks:
                 self.abort(fatal)
             guard(job.deliver, chunk.calls[0].number, values, errors)
@@ -477,21 +542,28 @@ class Cleaner:
     """Its thread exists only while there is work. Whatever it fails to delete goes with its task."""
 
     def __init__(self) -> None:
-        self.lock = threading.Lock()  # guards the following
+        self.lock = threading.RLock()  # guards the following; the garbage collector may call delete
         self.ids: List[str] = []
         self.thread: Optional[threading.Thread] = None
+        self.process = os.getpid()
         self.is_refused = False  # the cluster is too old, or the token may not delete
 
-    def add(self, nodes: Any, id: str, envelope: Dict[str, Any], calls: List[Call]) -> None:
-        """Takes a task whose calls have succeeded, after its answer has been loaded from the envelope."""
+    def add(self, nodes: Any, id: str, envelope: Dict[str, Any], calls: List[Call], user: object = None) -> None:
+        """Takes a task whose calls have succeeded. Its values are no longer needed, or only while user exists."""
         files = [file for file in (envelope["pickle"], *envelope["files"]) if not isinstance(file, str)]
         has_files = files or any(call.files for call in calls)
         if not has_files and len(envelope["pickle"]) + sum(call.size for call in calls) < MIN_BYTES:
             return
         if any(file.type != VALUE_TYPE for file in files):
             return  # a File that a call returns is fetched when the program uses it
+        if user is None:
+            self.delete(nodes, id)
+        else:
+            weakref.finalize(user, self.delete, nodes, id).atexit = False
+
+    def delete(self, nodes: Any, id: str) -> None:
         with self.lock:
-            if self.is_refused:
+            if self.is_refused or self.process != os.getpid():
                 return
             self.ids.append(id)
             if self.thread is None:
@@ -501,7 +573,8 @@ class Cleaner:
     def run(self, nodes: Any) -> None:
         while True:
             with self.lock:
-                ids, self.ids = self.ids[:MAX_DELETED], self.ids[MAX_DELETED:]
+                ids = self.ids[:MAX_DELETED]
+                del self.ids[:len(ids)]
                 if not ids:
                     self.thread = None
                     return

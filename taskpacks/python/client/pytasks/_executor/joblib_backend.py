@@ -19,8 +19,8 @@ from typing import Any, Callable, Dict, List, Optional, Set
 from .._calls.submitter import is_too_large
 from .._checks.process_state import is_generator
 from .display import name_of, preview_arguments
+from .futures import Future
 from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
-from .jobs import Future
 from .session import Batched, Session
 from .store import Presumed
 

@@ -6,13 +6,13 @@ import collections
 import concurrent.futures
 import math
 import time
-from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Tuple
+from typing import Any, Callable, Deque, Dict, List, NamedTuple, Optional, Sequence, Tuple
 
-from .._base.runtime import Scope, scope
 from .._runs.earlier import MAX_KEYS
 from .._runs.run import Run
 from .display import type_name
 from .envelope import MAX_FILES, Setup
+from .futures import Future, Remote, Source
 from .pickling import Parcel
 
 TARGET = 0.2  # how long an automatic chunk should take, in seconds
@@ -25,16 +25,6 @@ MAX_CALLS = 50_000  # in an automatic chunk
 MAX_BYTES = 4 << 20  # no more calls join a task after so many
 
 Deliver = Callable[[int, List[Any], Dict[int, BaseException]], None]
-
-# Why tasks were not submitted, with the function's name and the Scope, by the id of the error. One that was raised has
-# a traceback.
-Unsent = Tuple[BaseException, str, Optional[Scope]]
-unsent: Dict[int, Unsent] = {}
-
-
-def take_unsent() -> List[Unsent]:
-    """Removes the entries of the running code from unsent, and returns them."""
-    return [unsent.pop(key, entry) for key, entry in unsent.copy().items() if entry[2] is scope()]
 
 
 class Code(NamedTuple):
@@ -81,6 +71,11 @@ class Calls:
     is_cut = False  # a chunk was too large to be sent in one piece
     joins_chunks = False  # short chunks may share a task, in which each gets its own copy of the function
     fails_as_one = False  # the program gets no result if one call has none
+    # See graph.py for these.
+    inputs: Sequence[Source] = ()  # then it has only one call
+    parent: Optional[Calls] = None  # the map that this call is from
+    is_wanted = False  # another call waits for it to be sent
+    is_keyed = False  # its key covers the inputs
 
     def __init__(self, name: str, run: Run, deliver: Deliver, chunksize: Optional[int]) -> None:
         """deliver(start, values, errors) gets the outcome of each call once. values[i] belongs to the call number
@@ -94,6 +89,18 @@ class Calls:
         self.cost = Cost()
         self.is_growing = False  # a thread is adding calls
         self.paused_at = 0.0
+
+    @property
+    def source(self) -> Optional[Source]:
+        """Is None unless it has a future."""
+        return None
+
+    def apart(self, inputs: Sequence[Source]) -> Calls:
+        """Returns a job for one of its calls, which has inputs."""
+        job = Calls(self.name, self.run, self.deliver, 1)
+        job.function, job.keywords, job.fresh = self.function, self.keywords, self.fresh
+        job.inputs, job.parent = inputs, self
+        return job
 
     def type_for(self, call: Call) -> str:
         return "%s.call.%s" % (call.code.pack, self.type_name)
@@ -162,49 +169,31 @@ class Calls:
                 start = end
 
 
-class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
-    seconds = 0.0  # how long the call took on the worker
-    _send: Optional[Callable[[Optional[float]], None]] = None  # lets the thread that waits for it send its task
-
-    def result(self, timeout: Optional[float] = None) -> Any:
-        try:
-            self._hurry(timeout)
-            return super().result(timeout)
-        finally:
-            self._acknowledge()
-            del self  # the traceback of its exception would keep it alive
-
-    def exception(self, timeout: Optional[float] = None) -> Optional[BaseException]:
-        self._hurry(timeout)
-        error = super().exception(timeout)
-        self._acknowledge()
-        return error
-
-    def _hurry(self, timeout: Optional[float]) -> None:
-        send, self._send = self._send, None
-        if send is not None:
-            send(timeout)
-
-    def _acknowledge(self) -> None:
-        if unsent and self.done() and not self.cancelled() and id(super().exception()) in unsent:
-            take_unsent()
-
-
 class Single(Calls):
     """One call with a future."""
 
-    def __init__(self, name: str, run: Run) -> None:
+    def __init__(self, name: str, run: Run, session: Any) -> None:
         future = self.future = Future()
+        future._source = Source(session, self)
         self.has_begun = False
 
         def deliver(start: int, values: List[Any], errors: Dict[int, BaseException]) -> None:
             future._send = None
+            if future._source is not None:
+                future._source.end(errors.get(0))
             if errors:
                 future.set_exception(errors[0])
-            else:
-                future.set_result(values[0])
+                return
+            future.set_result(values[0])
+            # In a named run, the keys of later calls must not depend on how fast this one was.
+            if type(values[0]) is not Remote and run.earlier is None:
+                future._source = None
 
         super().__init__(name, run, deliver, 1)
+
+    @property
+    def source(self) -> Optional[Source]:
+        return self.future._source
 
     def begin(self) -> bool:
         if not self.has_begun:

@@ -19,11 +19,12 @@ from .._environment import setting
 from .._runs import names
 from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
-from . import dispatch, display
+from . import dispatch, display, graph
 from .answers import Reader, Wrap
 from .dispatch import format_of
 from .envelope import MAX_FILES, Part, weigh
-from .jobs import Call, Calls, Code, Cost, Deliver, Future, Single
+from .futures import Future, HasFuture, Source
+from .jobs import Call, Calls, Code, Cost, Deliver, Single
 from .pickling import Inspect, Pickled, is_atom
 from .program import CodeTracker
 from .store import Store, Unchanged, shared_by
@@ -37,7 +38,7 @@ REFUSED = {  # the options of tasks that make no sense here
     "id": "each task needs an id of its own. Use tags",
     "release": "the release is the code of this program",
     **dict.fromkeys(STEP_OPTIONS, "it is only for the steps of a workflow"),
-    "after": "it is only for the calls of a @task. Wait for the earlier calls before you submit",
+    "after": "it is only for the calls of a @task. Pass the futures of the earlier calls as arguments",
     **dict.fromkeys(MAP_OPTIONS, "it is only for the method map of a @task"),
 }
 
@@ -167,12 +168,12 @@ class Session:
         """Starts one call. If it cannot be sent, the future has the error. part_of is for a batch of calls."""
         self.check_open()
         run, plan, weight, preview = part_of or (self.runs.get(self.store.nodes), None, 1, "")
-        job = Single(name or display.name_of(fn), run)
+        job = Single(name or display.name_of(fn), run, self)
         job.keywords = tuple(kwargs)
         run.add(weight, plan)
         try:
             values = [*args, *kwargs.values()]
-            pickled = self.dump([fn, *values], unchanged)
+            pickled, job.inputs = self.dump_call([fn, *values], unchanged)
             code = self.code_for(pickled.named)
             call = self.call(0, code, pickled, preview or display.preview_arguments(values, job.keywords))
         except Exception as err:
@@ -195,14 +196,27 @@ class Session:
     def dump(self, values: Sequence[Any], unchanged: Optional[Unchanged] = None) -> Pickled:
         try:
             return self.store.dump(values, unchanged)
+        except HasFuture:
+            raise
         except Exception as err:
             wrapped = self.wrap(err, "arguments", display.preview_arguments(values))
             if wrapped is err:
                 raise
             raise wrapped from err
 
+    def dump_call(
+        self, values: Sequence[Any], unchanged: Optional[Unchanged] = None, inputs: Sequence[Source] = ()
+    ) -> Tuple[Pickled, Sequence[Source]]:
+        """Is like dump, but takes futures, and adds them to the inputs that the call has so far."""
+        try:
+            if Future not in map(type, values):
+                return self.dump(values, unchanged), inputs
+        except HasFuture:
+            pass
+        return graph.collect(self, values, inputs)  # without unchanged: each call has its own positions for inputs
+
     def code_for(self, named: Iterable[Any]) -> Code:
-        return self.tracker.current(named, is_busy=bool(self.dispatcher.running or self.dispatcher.jobs))
+        return self.tracker.current(named, is_busy=self.dispatcher.has_work())
 
     def call(
         self, number: int, code: Code, pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None
@@ -251,9 +265,10 @@ class Job(Calls):
         self.code: Any = None
         self.shared: List[Any] = []  # objects that several calls have, if a chunk does not show them
         self.piece = chunksize or 1  # how many calls are pickled together; fewer after a chunk was too large
+        self.common: Sequence[Source] = ()  # the inputs in the function
         self.error: Optional[Exception] = None  # why the function cannot be sent
         try:
-            pickled = session.dump([fn])
+            pickled, self.common = session.dump_call([fn])
             self.code = session.tracker.current(pickled.named, is_busy=False)
             self.function = session.store.parcel(pickled, shared=True)
             self.fresh = fresh and not any(fn is obj for obj in pickled.named if "<" not in obj.__qualname__)
@@ -276,12 +291,18 @@ class Job(Calls):
                 for item in () if calls else group:
                     self.count += 1
                     try:
-                        call = self.prepare(self.count - 1, item, unchanged)
-                        ready.append(as_chunk(call, item) if self.holds_chunks else call)
+                        call, inputs = self.prepare(self.count - 1, item, unchanged)
+                        call = as_chunk(call, item) if self.holds_chunks else call
                     except Exception as err:
                         self.run.add(len(item) - 1 if self.holds_chunks else 1, self.plan)
                         self.run.ended(failed=len(item) - 1 if self.holds_chunks else 1, has_task=False)
                         self.deliver(self.count - 1, [None], {0: err})
+                        continue
+                    if inputs:
+                        self.run.add(call.weight, self.plan)
+                        self.session.dispatcher.add(self.apart(inputs), [call])
+                    else:
+                        ready.append(call)
                 # The next item of a generator may take any time, and this one must not wait for it.
                 if not stable or len(ready) >= BATCH or time.monotonic() - began > SLOW_ITEMS:
                     ready, calls, began = [], ready, time.monotonic()
@@ -307,7 +328,7 @@ class Job(Calls):
 
     def prepare_chunk(self, items: Sequence[Tuple[Any, ...]], unchanged: Optional[Unchanged]) -> List[Call]:
         """Pickles the calls of a chunk in one piece, as a local pool does. Returns none if each must go by itself."""
-        if self.error is not None or all(map(is_atom, itertools.chain.from_iterable(items))):
+        if self.error is not None or self.common or all(map(is_atom, itertools.chain.from_iterable(items))):
             return []
         calls: List[Call] = []
         while len(calls) < len(items):
@@ -334,16 +355,18 @@ class Job(Calls):
         first = Call(start, self.code, Part(parcel, 0), preview, *weigh(parcel))
         return [first, *(Call(start + at, self.code, Part(parcel, at), preview) for at in range(1, len(items)))]
 
-    def prepare(self, number: int, item: Tuple[Any, ...], unchanged: Optional[Unchanged]) -> Call:
+    def prepare(
+        self, number: int, item: Tuple[Any, ...], unchanged: Optional[Unchanged]
+    ) -> Tuple[Call, Sequence[Source]]:
         if self.error is not None:
             raise self.error.with_traceback(None)
         if all(map(is_atom, item)):
-            return Call(number, self.code, tuple(item))
+            return Call(number, self.code, tuple(item)), self.common
         try:
-            pickled = self.session.dump(item, unchanged)
+            pickled, inputs = self.session.dump_call(item, unchanged, self.common)
             if not self.session.tracker.knows(pickled.named):
                 self.code = self.session.code_for(pickled.named)
-            return self.session.call(number, self.code, pickled, display.preview_arguments(item), unchanged)
+            return self.session.call(number, self.code, pickled, display.preview_arguments(item), unchanged), inputs
         except ClusterError as err:
             if err.status in dispatch.REFUSES_ALL:  # do not wait again for each item
                 self.error = err
