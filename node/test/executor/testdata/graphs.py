@@ -29,6 +29,11 @@ class Odd(Exception):
     pass
 
 
+class Printed:
+    def __setitem__(self, index, chunk):
+        print("node" if pytasks.current().id else "program")
+
+
 def inc(x):
     return x + 1
 
@@ -136,11 +141,21 @@ class CollectionTest(unittest.TestCase):
 
     def test_store_writes_here(self):
         target = np.zeros((4, 4))
-        source = da.ones((4, 4), chunks=2).map_blocks(double_on_node, dtype=float)
+        ones = da.ones((4, 4), chunks=2)
+        source = (ones * ones.max()).map_blocks(double_on_node, dtype=float)
         da.store(source, target, lock=threading.Lock())
         self.assertEqual(target.sum(), 32)
         dask.delayed(id)(da.store(source + 1, target, compute=False)).compute()
         self.assertEqual(target.sum(), 48)
+        da.store(source.max(keepdims=True).map_blocks(double_on_node, dtype=float), target[:1, :1])  # a fused chain
+        self.assertEqual(target[0, 0], 4)
+
+    def test_shared_targets(self):
+        source, here = da.ones(4, chunks=2) + 1, np.zeros(4)
+        with contextlib.redirect_stdout(io.StringIO()) as out:
+            da.store([source, source], [Printed(), here], lock=False, shared_targets=True)
+            da.store(source, Printed(), lock=True, shared_targets=True)
+        self.assertEqual((out.getvalue().split(), here.sum()), (["node", "node", "program", "program"], 8))
 
     def test_shuffles(self):
         frame = pd.DataFrame({"key": np.arange(60) * 7 % 60, "value": np.arange(60)})

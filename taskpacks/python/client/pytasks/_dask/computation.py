@@ -201,6 +201,8 @@ class Computation:
         needs = tuple(self.futures[other] for other in chain.inputs)
         future: Any = ChainFuture(self.queue, Submission(shared.type + prefix_of(chain.name), args, options, needs))
         future._printer = Printer() if is_live else None
+        # Values are downloaded ahead, unless nobody needs them here, or they are written and may not fit into memory.
+        future._is_input = not chain.is_wanted or bool(self.graph.writes)
         future._acknowledge()  # if it cannot be submitted, compute raises an error
         self.futures[chain] = future
         return future

@@ -37,7 +37,7 @@ def dask_get(
     queue = cluster._queue
     session = session_for(queue, {name: value for name, value in options.items() if is_ours(name)})
     wanted = list(core.flatten(keys)) if isinstance(keys, list) else [keys]
-    plan = Graph(graph, wanted, fuses=not durable and not session.never_chunks, stores_here=not shared_targets)
+    plan = Graph(graph, wanted, not durable and not session.never_chunks, shared_targets)
     with importlib.import_module("dask.callbacks").local_callbacks(callbacks) as active:
         values = Computation(plan, session, queue, durable, Callbacks(plan, active)).compute()
     return nested(keys, {key: values[plan.source(key)] for key in wanted})

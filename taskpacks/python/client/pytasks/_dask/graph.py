@@ -19,6 +19,7 @@ spec: Any = importlib.import_module("dask._task_spec") if HAS_NODES else None
 MAX_TASKS = 100_000
 MAX_KEYS = 10 * MAX_TASKS  # a larger graph is refused before Dask builds its tasks
 MAX_CHAIN = 100  # so many tasks of Dask can become one of the cluster
+FINALIZE = "finalize-hlgfinalizecompute-"
 PARTD = re.compile(r"z?partd-[0-9a-f]{32}")  # the name of the task that opens the folder of a shuffle
 
 
@@ -54,8 +55,13 @@ def take_apart(key: Any, task: Any, functions: List[Any]) -> Dict[Any, Any]:
         return parts and {**parts, key: tuple(keys.get(at, term) for at, term in enumerate(terms))}
     if type(task) is not spec.Task:
         return {}
-    if task.func is getattr(spec, "_execute_subgraph", None) and len(task.args) == 3 + len(task.args[2]):
+    if task.func is getattr(spec, "_execute_subgraph", None):
         inner, result, names, *values = task.args
+        if not isinstance(names, tuple):  # Dask 2024 has two Dicts, each with a Tuple for each name and value
+            pairs = [pair for mapping in task.args[2:] if mapping for pair in getattr(mapping, "args", [None])]
+            if not all(isinstance(pair, spec.Task) and len(pair.args) == 2 for pair in pairs):
+                return {}
+            names, values = [pair.args[0] for pair in pairs], [pair.args[1] for pair in pairs]
         keys = {name: (name_of(name), at, key) for at, name in enumerate([*inner, *names])}
         parts = {keys[name]: part.substitute(keys, keys[name]) for name, part in inner.items()}
         for name, value in zip(names, values):
@@ -87,7 +93,7 @@ class Chain:
 class Graph:
     """The part of a graph that some keys need. chains is in Dask's order, and each comes after its inputs."""
 
-    def __init__(self, graph: Any, wanted: List[Any], fuses: bool, stores_here: bool) -> None:
+    def __init__(self, graph: Any, wanted: List[Any], fuses: bool, shared_targets: bool) -> None:
         self.tasks: Dict[Any, Any] = {}
         self.dependencies: Dict[Any, Any] = {}
         self.literals: Dict[Any, Any] = {}  # the keys that have a value already
@@ -95,8 +101,8 @@ class Graph:
         self.readers: Counter[Any] = collections.Counter()  # how many tasks need each key
         self.chains: List[Chain] = []
         self.chain_of: Dict[Any, Chain] = {}
-        self.local: Set[Any] = set()  # the keys of tasks that use the memory, files or locks of the program
-        arrays = vars(sys.modules["dask.array.core"]) if stores_here and "dask.array.core" in sys.modules else {}
+        self.writes: Set[Any] = set()  # the keys of the tasks of dask.array.store that run in the program
+        arrays = getattr(sys.modules.get("dask.array.core"), "__dict__", {})
         self.stores = [arrays[name] for name in ("store_chunk", "load_store_chunk") if name in arrays]
         self.cull(graph if isinstance(graph, Mapping) else graph.__dask_graph__(), wanted)
         count = len(self.tasks) - len(self.literals) - len(self.aliases)
@@ -108,6 +114,8 @@ class Graph:
                 self.aliases[key] = self.source(self.aliases[key])
             elif key not in self.literals:
                 keys.append(key)
+        if shared_targets:
+            self.writes = set(filter(self.has_local_target, self.writes))
         self.wanted = set(map(self.source, wanted))
         self.link(keys, MAX_CHAIN if fuses else 1)
 
@@ -131,7 +139,7 @@ class Graph:
                     graph.update(parts)
                     left.append(key)
                     continue
-                self.local.add(key)
+                self.writes.add(key)
             task = self.tasks[key] = graph[key]
             needs = self.dependencies[key] = task.dependencies if HAS_NODES else core.get_dependencies(graph, key)
             left.extend(needs)
@@ -154,12 +162,21 @@ class Graph:
                 done.add(key)
                 yield key
 
+    def has_local_target(self, key: Any) -> bool:
+        """Reports whether a write needs a lock, or goes to the memory of the program."""
+        task = self.tasks[key]
+        terms = [*task.args[1:], *task.kwargs.values()] if HAS_NODES else list(task[2:])
+        values = [term() if HAS_NODES and isinstance(term, spec.DataNode) else term for term in terms]
+        chunk = getattr(task.args[0], "key", None) if HAS_NODES else task[1]
+        values += [self.literals.get(self.source(need)) for need in self.dependencies[key] if need != chunk]
+        return any(isinstance(value, sys.modules["numpy"].ndarray) or hasattr(value, "acquire") for value in values)
+
     def link(self, keys: List[Any], max_length: int) -> None:
         needs = {key: {self.source(need) for need in self.dependencies[key]} for key in keys}
         self.readers.update(need for key in keys for need in needs[key])
         for key in keys:
             inputs = [self.chain_of[need] for need in needs[key] if need not in self.literals]
-            is_local = any(chain.is_local for chain in inputs) or self.starts_here(key)
+            is_local = any(chain.is_local for chain in inputs) or self.starts_here(key, len(inputs))
             if len(inputs) == 1 and not is_local and len(inputs[0].keys) < max_length:
                 last = inputs[0].keys[-1]
                 if self.readers[last] == 1 and last not in self.wanted:
@@ -174,12 +191,13 @@ class Graph:
         for key in self.wanted - self.literals.keys():
             self.chain_of[key].is_wanted = True
 
-    def starts_here(self, key: Any) -> bool:
+    def starts_here(self, key: Any, inputs: int) -> bool:
         if PARTD.fullmatch(name_of(key)):
             tell("this graph shuffles through a folder, so the shuffle and all that follows it run in this program:"
                  ' choose the shuffle method "tasks", or set the scheduler before you build the graph')
             return True
-        return key in self.local
+        # A newer Dask joins the chunks of a result in a task. A node would need the memory for all, and copy them.
+        return key in self.writes or inputs > 1 and key in self.wanted and name_of(key).startswith(FINALIZE)
 
     def steps(self, chain: Chain, value_of: Callable[[Any], Any]) -> List[Step]:
         """Returns the argument of run_steps. value_of gets the keys of literals and inputs."""
