@@ -108,7 +108,11 @@ func (n *Node) openBlobs() error {
 	if err != nil {
 		return err
 	}
-	store, err := blob.Open(dir)
+	open := blob.Open
+	if n.dir.IsTemporary() { // the node never votes, so no promise rests on its copies
+		open = blob.OpenUnsynced
+	}
+	store, err := open(dir)
 	if err != nil {
 		return err
 	}

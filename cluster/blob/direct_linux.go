@@ -35,3 +35,6 @@ func setFlags(f *os.File, flags int) error {
 	_, err := unix.FcntlInt(f.Fd(), unix.F_SETFL, flags)
 	return err
 }
+
+// startWriting makes the kernel begin to write the new part of f to the disk. The final sync reports any error.
+func startWriting(f *os.File) { _ = unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) }

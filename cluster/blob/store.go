@@ -305,6 +305,9 @@ func (s *Store) create(limit int64) (*writer, error) {
 	return &writer{store: s, file: f, out: f, sum: sha256.New(), limit: limit}, nil
 }
 
+// writeEvery is after how many bytes the disk gets work. So it writes while the rest arrives, and not only at the end.
+const writeEvery = 4 << 20
+
 func (w *writer) Write(p []byte) (int, error) {
 	if w.size+int64(len(p)) > w.limit {
 		return 0, fmt.Errorf("%w: the limit is %d bytes", ErrTooLarge, w.limit)
@@ -314,6 +317,9 @@ func (w *writer) Write(p []byte) (int, error) {
 		w.sum.Write(p[:n])
 	}
 	w.crc = crc32.Update(w.crc, crc32.MakeTable(crc32.Castagnoli), p[:n])
+	if w.size/writeEvery < (w.size+int64(n))/writeEvery && !w.store.unsynced {
+		startWriting(w.file)
+	}
 	w.size += int64(n)
 	return n, err
 }

@@ -50,6 +50,9 @@ type Dir struct {
 	temporary bool // Close removes the directory
 }
 
+// IsTemporary reports whether Close removes the directory.
+func (d *Dir) IsTemporary() bool { return d.temporary }
+
 // Open creates the directory if it does not exist, locks it and begins a new boot. fault is nil
 // except in tests, which use it to make a node fail while it writes its identity.
 func Open(path string, fault fsm.Fault) (*Dir, error) {
