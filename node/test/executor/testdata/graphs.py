@@ -113,6 +113,16 @@ class GraphTest(unittest.TestCase):
         self.assertRegex(out.getvalue(), r"(?s)first\n.*100005\n$")
         self.assertIn("the rest of this output is in the log", err.getvalue())
 
+    def test_display_has_seen_a_task_first(self):
+        finish = pytasks.TaskFuture.finish
+
+        def look_and_finish(future, task):
+            future.progress
+            finish(future, task)
+
+        with mock.patch.object(pytasks.TaskFuture, "finish", look_and_finish):
+            self.assertEqual(pytasks.dask_get({"a": (inc, 1), "b": (inc, 2), "c": (max, "a", "b")}, "c"), 3)
+
     def test_callbacks(self):
         with ProgressBar(out=io.StringIO()) as bar, Profiler() as profiler:
             pytasks.dask_get({"a": (inc, 1), "b": (inc, "a")}, "b")

@@ -56,6 +56,7 @@ class TaskFuture(concurrent.futures.Future):
     _has_printed = False  # it has finished with a log
     _number = 0  # see inputs.py
     _is_input = False  # another call takes its result, so the program may never ask for it
+    _has_output = False  # its result also has what the task has printed, so it is kept even if the task has readers
     _resume_key = ""  # in a run that can be resumed
 
     def __init__(self, queue, request=None, id=None, look_again=None):
@@ -114,7 +115,7 @@ class TaskFuture(concurrent.futures.Future):
         if "printed" in task:
             self._has_printed = True
         try:
-            if self._status == "SUCCESS" and "readers" in task:
+            if self._status == "SUCCESS" and "readers" in task and not self._has_output:
                 self.set_result(Received(ClusterError(INTERMEDIATE % task["id"], "intermediate", 409)))
             elif self._status in ("SUCCESS", SKIPPED):
                 self.set_result(None if self._status == SKIPPED else part_of(task, "result"))

@@ -8,7 +8,7 @@ import functools
 import json
 import os
 import threading
-from typing import Any, Deque, Dict, List, Optional, Tuple
+from typing import Any, Deque, Dict, List, Tuple
 from urllib.parse import quote
 
 from .. import stored
@@ -71,15 +71,6 @@ class Callbacks:
         self.call(4, self.tasks, self.state, has_failed)
 
 
-class ChainFuture(TaskFuture):
-    """Also keeps the result of a task with readers. Its files cannot be read, but it has the output and the notes."""
-
-    def finish(self, task: Any) -> None:
-        if task.pop("readers", None) and task.get("result") is None:  # it was too large for the log
-            task["result"] = {"data": seal(Answer([None], 0.0, [], {}), stored.STABLE, Upload, b"".join)}
-        super().finish(task)
-
-
 class Computation:
     """One graph on its way through the cluster. The caller's thread does all the work."""
 
@@ -88,7 +79,8 @@ class Computation:
         self.remote = [chain for chain in graph.chains if not chain.is_local]
         self.values = dict(graph.literals)  # and the results that the program has, by key
         self.futures: Dict[Chain, Any] = {}
-        self.last: Any = None  # the latest of them that the submitter has got
+        self.printers: Dict[Chain, Printer] = {}
+        self.last: Any = None  # the latest future that the submitter has got
         self.calls: Dict[Chain, Tuple[Call, List[Any]]] = {}  # each with its data["inputs"]
         self.constants: Dict[Any, Dict[str, Any]] = {}  # the envelopes of literals, by key
         self.unchanged, self.named = Unchanged(), {}  # type: (Unchanged, Dict[int, Any])
@@ -199,8 +191,10 @@ class Computation:
             data["intermediate"], options["readers"] = True, str(len(chain.readers))
         args = {**shared.args, "call": encode(call.preview), "data": encode(data)}
         needs = tuple(self.futures[other] for other in chain.inputs)
-        future: Any = ChainFuture(self.queue, Submission(shared.type + prefix_of(chain.name), args, options, needs))
-        future._printer = Printer() if is_live else None
+        future: Any = TaskFuture(self.queue, Submission(shared.type + prefix_of(chain.name), args, options, needs))
+        future._has_output = True
+        if is_live:
+            future._printer = self.printers[chain] = Printer()  # the run takes it from the future
         # Values are downloaded ahead, unless nobody needs them here, or they are written and may not fit into memory.
         future._is_input = not chain.is_wanted or bool(self.graph.writes)
         future._acknowledge()  # if it cannot be submitted, compute raises an error
@@ -245,10 +239,13 @@ class Computation:
     def receive(self, chain: Chain) -> Any:
         """Returns the value of a finished task if the program needs it, or raises its error."""
         task, dispatcher = self.futures[chain], self.session.dispatcher
-        answer: Optional[Answer]
+        if not task._has_failed() and task.result() is None:  # an intermediate answer was too large for the log
+            self.count(len(chain.keys), 0)
+            del self.calls[chain]
+            return None
         answer, error = dispatcher.outcome_of(task)
-        if task._printer is not None:
-            answer = task._printer.finish(answer)
+        if chain in self.printers:
+            answer = self.printers.pop(chain).finish(answer)
         if answer is None:
             if getattr(error, "code", "") not in ("revoked", "run_cancelled"):
                 self.count(0, len(chain.keys), task.is_queued())
