@@ -31,7 +31,7 @@ func (a *applier) requeue(c *Requeue) (*Outcome, error) {
 	if old == nil {
 		return out, err
 	}
-	if len(c.Lost) > 0 {
+	if len(c.Lost) > 0 && len(old.Inputs()) > 0 {
 		return a.awaitLost(old, c.Lost)
 	}
 	t := a.requeueTask(old, c.Reason)

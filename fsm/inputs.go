@@ -99,7 +99,7 @@ func inheritFailure(t, input *Task, now int64) {
 	status, id := input.Status, input.ID()
 	t.Graph.FailedInput, t.Error, t.ResultFiles = id, record.Detach(input.Error), input.ResultFiles
 	switch {
-	case input.Reason == ReasonInputFailed:
+	case input.Graph.GetFailedInput() != "":
 		t.Graph.FailedInput = input.Graph.FailedInput
 	case status == Status_SUCCESS:
 		status, t.Error, t.ResultFiles = Status_FAILURE, record.Detach(input.Graph.GetLost()), nil

@@ -106,14 +106,19 @@ func withOwnGraph(old *Task) *Task {
 // countReaders counts new tasks in the records of the intermediate values that they read.
 func (a *applier) countReaders(tasks []*Task) error {
 	var ids []string
-	var counts map[string]uint32
+	type count struct {
+		readers uint32
+		last    *Task // a task that takes a value twice is one reader
+	}
+	counts := map[string]count{}
 	for _, t := range tasks {
 		for _, id := range t.Inputs() {
-			if counts == nil {
-				counts = map[string]uint32{}
-			}
-			if counts[id]++; counts[id] == 1 {
+			c := counts[id]
+			if c.last == nil {
 				ids = append(ids, id)
+			}
+			if c.last != t {
+				counts[id] = count{c.readers + 1, t}
 			}
 		}
 	}
@@ -121,7 +126,7 @@ func (a *applier) countReaders(tasks []*Task) error {
 		old, err := a.taskByID(id)
 		if g := old.GetGraph(); g.GetReaders() > 0 && g.ReadBy < max(2, g.Readers) { // more make no difference
 			t := withOwnGraph(old)
-			t.Graph.ReadBy += counts[id]
+			t.Graph.ReadBy += counts[id].readers
 			err = a.putGraph(old, t)
 		}
 		if err != nil {
@@ -199,12 +204,18 @@ func (a *applier) problemOfRemake(t *Task) (string, error) {
 	}
 	for _, id := range t.Inputs() {
 		input, err := a.taskByID(id)
-		isOther := input.GetCustomId() != "" && input.CreatedMs > t.CreatedMs
-		if err != nil || input.GetStatus() != Status_SUCCESS || input.Owner != t.Owner || input.FilesDeleted || isOther {
+		if err != nil || input.GetStatus() != Status_SUCCESS || input.Owner != t.Owner || input.FilesDeleted ||
+			hasTakenID(input, t) {
 			return "its input " + id + " is no longer kept", err
 		}
 	}
 	return "", nil
+}
+
+// hasTakenID reports whether a task only has the custom id of one of the inputs of t, which was deleted. A real input
+// was either queued before t, or was unfinished when t was submitted. Times alone would not do: clocks can be set back.
+func hasTakenID(input, t *Task) bool {
+	return input.CustomId != "" && input.Order > t.Order && (input.CreatedMs > t.CreatedMs || input.FinishedMs < t.CreatedMs)
 }
 
 // lostValue returns the error for the readers of a task. These texts are part of the replicated state, so changing one
