@@ -33,7 +33,7 @@ func (a *applier) checkInputs(tasks []*Task) (*Outcome, error) {
 			if err != nil {
 				return nil, err
 			}
-			if problem := problemOfInput(input, t.Owner); problem != "" {
+			if problem := ProblemOfInput(input, t.Owner); problem != "" {
 				return &Outcome{Code: Code_CONFLICT, Ids: []string{id}, Message: fmt.Sprintf(
 					"The task %s cannot be an input: %s. Nothing was queued.", id, problem)}, nil
 			}
@@ -44,8 +44,8 @@ func (a *applier) checkInputs(tasks []*Task) (*Outcome, error) {
 	return nil, nil
 }
 
-// problemOfInput says why a task of owner cannot take the result of input, which may be nil. It returns "" if it can.
-func problemOfInput(input *Task, owner string) string {
+// ProblemOfInput says why a task of owner cannot take the result of input, which may be nil. It returns "" if it can.
+func ProblemOfInput(input *Task, owner string) string {
 	switch {
 	case input == nil || input.Owner != owner:
 		return "you have no task with this id, or it is no longer kept"

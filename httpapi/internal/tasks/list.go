@@ -250,6 +250,7 @@ func (a *API) RetryPage(c *rest.Call, wanted func(*fsm.Task) bool) (*wire.Retrie
 	slices.Reverse(page.Tasks) // so that they run in the same order as before
 	answer := &wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}, NextCursor: page.Next}
 	s, by, steps := new(fsm.Submit), a.Submitter(c), a.steps()
+	planned := map[string]bool{}
 	for _, old := range page.Tasks {
 		if p := steps.refuse(old); p != nil {
 			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.Message})
@@ -264,7 +265,7 @@ func (a *API) RetryPage(c *rest.Call, wanted func(*fsm.Task) bool) (*wire.Retrie
 			}
 			continue
 		}
-		n, p, err := a.retryOf(c, by, old)
+		n, p, err := a.retryOf(c, by, old, planned)
 		switch {
 		case problem.CodeOf(err) == "no_blob":
 			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: problem.TextOf(err)})
@@ -275,7 +276,7 @@ func (a *API) RetryPage(c *rest.Call, wanted func(*fsm.Task) bool) (*wire.Retrie
 		case p != nil:
 			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.Message})
 		default:
-			s.Tasks = append(s.Tasks, n)
+			s.Tasks, planned[n.CustomId] = append(s.Tasks, n), true
 		}
 	}
 	if len(s.Tasks) > 0 {

@@ -42,7 +42,7 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, p, err := a.retryOf(c, a.Submitter(c), old)
+	n, p, err := a.retryOf(c, a.Submitter(c), old, nil)
 	switch {
 	case err != nil:
 		return nil, err
@@ -67,8 +67,14 @@ func (a *API) retry(c *rest.Call) (any, error) {
 }
 
 // retryOf returns a new task that runs an old one again, or the reason why the caller may not
-// submit it. The error is set if the args cannot be read.
-func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.NewTask, *problem.Problem, error) {
+// submit it. The error is set if the args cannot be read. planned has the ids of the request's earlier retries.
+func (a *API) retryOf(
+	c *rest.Call, by *admit.Submitter, old *fsm.Task, planned map[string]bool,
+) (*fsm.NewTask, *problem.Problem, error) {
+	if old.Graph.GetRemakes() != nil {
+		return nil, problem.Newf("conflict", "This task only computed the value of task %s again, and no task would "+
+			"read the result of its retry.", old.ValueKey()), nil
+	}
 	if old.FilesDeleted {
 		return nil, problem.New("conflict", "The files of this task were deleted, so it cannot run again. "+
 			"An Executor deletes them when it has the result."), nil
@@ -82,8 +88,12 @@ func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.Ne
 	if release != "" {
 		request.Options[wire.OptionRelease] = jsonbuf.Quoted(release)
 	}
-	if inputs := old.Inputs(); len(inputs) > 0 {
-		request.Options[wire.OptionInputs] = jsonbuf.Strings(nil, a.retriedInputs(c, inputs))
+	if len(old.Inputs()) > 0 {
+		inputs, p, err := a.retriedInputs(c, old, planned)
+		if p != nil || err != nil {
+			return nil, p, err
+		}
+		request.Options[wire.OptionInputs] = jsonbuf.Strings(nil, inputs)
 	}
 	by.RememberFiles(old)
 	n := new(fsm.NewTask)
@@ -100,18 +110,30 @@ func (a *API) retryOf(c *rest.Call, by *admit.Submitter, old *fsm.Task) (*fsm.Ne
 	return n, nil, nil
 }
 
-// retriedInputs returns the inputs for the retry of a task. One that has failed and was retried gives way to its retry.
-func (a *API) retriedInputs(c *rest.Call, ids []string) []string {
-	ids = slices.Clone(ids)
-	for i := range ids {
-		t, _ := a.Tasks.Task(c.Context(), ids[i], rest.Stale) // Apply refuses an input that is gone
-		for t.Failed() {
-			if t, _ = a.Tasks.Task(c.Context(), fsm.RetryID(t.ID()), rest.Default); t != nil {
-				ids[i] = t.ID()
+// retriedInputs returns the inputs for the retry of a task, or why that could not succeed. An input that has failed gives
+// way to its retry, which may be in planned.
+func (a *API) retriedInputs(c *rest.Call, old *fsm.Task, planned map[string]bool) ([]string, *problem.Problem, error) {
+	ids := slices.Clone(old.Inputs())
+	for i, id := range ids {
+		t, err := a.Tasks.Task(c.Context(), id, rest.Default)
+		for err == nil && t.Failed() && t.Owner == c.Caller.Sub && !planned[fsm.RetryID(t.ID())] {
+			id = t.ID()
+			if t, err = a.Tasks.Task(c.Context(), fsm.RetryID(id), rest.Default); problem.CodeOf(err) == wire.CodeNotFound {
+				return nil, problem.Newf("conflict", "Its input %s has not succeeded. Retry that task first.", id), nil
 			}
 		}
+		if err != nil && problem.CodeOf(err) != wire.CodeNotFound {
+			return nil, nil, err
+		}
+		// Apply checks this, too, but would refuse all other retries of the request with this one.
+		if why := fsm.ProblemOfInput(t, c.Caller.Sub); why != "" {
+			return nil, problem.Newf("conflict", "The task %s cannot be an input: %s.", id, why), nil
+		}
+		if ids[i] = t.ID(); t.Failed() {
+			ids[i] = fsm.RetryID(t.ID())
+		}
 	}
-	return ids
+	return ids, nil, nil
 }
 
 // releaseFor returns the release for the retry of a task, or "" for the current release of its
