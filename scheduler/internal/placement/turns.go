@@ -39,7 +39,8 @@ type queueTurns struct {
 	users map[string]*lastTurn
 	// byLine caches users by the position of their lines in the queue, which rarely changes.
 	byLine  []lineTurn
-	hasRoom bool // in this round
+	hasRoom bool   // in this round
+	last    uint64 // number of the last turn here
 }
 
 type lineTurn struct {
@@ -132,16 +133,17 @@ func (t *turns) remember() {
 	for _, u := range t.served {
 		for _, last := range u.queues {
 			if last.queue.hasRoom {
-				last.number = u.turn
+				last.number, last.queue.last = u.turn, max(last.queue.last, u.turn)
 			}
 		}
 	}
 }
 
-// forget removes the turns of queues that have no pending tasks.
+// forget removes the turns of queues that have no pending tasks. The last turn of all stays while others wait:
+// the queue of a chain is empty after each step, so its user would always be new, and first.
 func (t *turns) forget(pending map[fsm.QueueKey]int) {
 	for key, q := range t.queues {
-		if pending[key] > 0 {
+		if pending[key] > 0 || q.last == t.last && len(pending) > 0 {
 			continue
 		}
 		delete(t.queues, key)
