@@ -52,6 +52,8 @@ type keptFile struct {
 	isHeld  bool // it is among the values
 }
 
+func (k *keptFile) is(file *fsm.File) bool { return bytes.Equal(k.blob.Digest, file.Blob.Digest) }
+
 // fileUse says why a file is kept.
 type fileUse int
 
@@ -86,10 +88,13 @@ func (f *attemptFiles) replaceCheckpoint(files []*fsm.File) {
 	defer f.mu.Unlock()
 	var next []keptFile
 	for _, file := range files {
+		// The checkpoint has a durable copy of a file that was saved among the values.
+		if i := slices.IndexFunc(f.kept, func(k keptFile) bool { return k.isHeld && k.is(file) }); i >= 0 {
+			f.kept[i].release()
+			f.kept = slices.Delete(f.kept, i, i+1)
+		}
 		for _, use := range []fileUse{forResult, forCheckpoint} {
-			i := slices.IndexFunc(f.kept, func(k keptFile) bool {
-				return k.use == use && !k.isHeld && bytes.Equal(k.blob.Digest, file.Blob.Digest)
-			})
+			i := slices.IndexFunc(f.kept, func(k keptFile) bool { return k.use == use && !k.isHeld && k.is(file) })
 			if i >= 0 {
 				next = append(next, keptFile{blob: file.Blob, use: forCheckpoint, release: f.kept[i].release})
 				f.kept = slices.Delete(f.kept, i, i+1)

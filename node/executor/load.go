@@ -91,11 +91,12 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 	a.args, a.saved = nil, nil // the executor may keep the attempt for a long time
 }
 
-// loadFiles fetches the files in the arguments and the checkpoint, except those that loadInputs has.
+// loadFiles fetches the files in the arguments, except those that loadInputs has, and all in the checkpoint: the result
+// may refer to those, and this node then copies them to a majority.
 func (e *Executor) loadFiles(ctx context.Context, a *attempt) error {
 	var transfers []transfer
-	for _, f := range slices.Concat(a.files, a.task.Saved.GetFiles()) {
-		if !a.inputs.isHeld(f.Blob) {
+	for i, f := range slices.Concat(a.files, a.task.Saved.GetFiles()) {
+		if i >= len(a.files) || !a.inputs.isHeld(f.Blob) {
 			transfers = append(transfers, func(ctx context.Context) error {
 				return retryLoading(ctx, func() error { return e.cfg.Files.Fetch(ctx, f.Blob) })
 			})
