@@ -34,7 +34,8 @@ var methods = map[string]methodCheck{
 	"light.follow": (*Guard).follow, "light.read": (*Guard).readRecords, "light.hurry": (*Guard).allow,
 	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.keep_crc": (*Guard).keepByCRC,
 	"blob.put":        (*Guard).putBlob,
-	values.MethodRead: (*Guard).readValue, values.MethodInputs: (*Guard).readInputs, values.MethodUnwanted: nil,
+	values.MethodRead: (*Guard).readValue, values.MethodInputs: (*Guard).readInputs,
+	values.MethodUnwanted: nil, values.MethodFetch: nil,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
 	"cluster.read": (*Guard).allow, "cluster.roster": (*Guard).allow,
 

@@ -3,6 +3,7 @@ package values
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
@@ -14,6 +15,7 @@ import (
 // The methods between nodes.
 const (
 	MethodRead     = "values.read"     // as blob.read
+	MethodFetch    = "values.fetch"    // fsm.Input -> nothing, once the called node has a copy
 	MethodInputs   = "values.inputs"   // key of a running task, position -> fsm.Inputs from there
 	MethodUnwanted = "values.unwanted" // keys of tasks -> those whose values can go
 )
@@ -37,7 +39,8 @@ type Cluster interface {
 // Handlers returns the methods that other nodes call.
 func (s *Store) Handlers() map[string]blob.Handler {
 	return map[string]blob.Handler{
-		MethodRead: s.replicator.Handlers()["blob.read"], MethodInputs: s.handleInputs, MethodUnwanted: s.handleUnwanted,
+		MethodRead: s.replicator.Handlers()["blob.read"], MethodFetch: s.handleFetch,
+		MethodInputs: s.handleInputs, MethodUnwanted: s.handleUnwanted,
 	}
 }
 
@@ -46,25 +49,68 @@ func (s *Store) callRead(ctx context.Context, id, _ string, body []byte) ([]byte
 	return s.cfg.Cluster.Call(ctx, id, MethodRead, body)
 }
 
-// fetch makes sure that this node has an undamaged copy of one blob of an input.
-func (s *Store) fetch(ctx context.Context, in *fsm.Input, b *fsm.Blob) error {
-	d := blob.Digest(b.Digest)
-	if f, err := s.blobs.Open(d); err == nil {
+// fetch makes sure that this node has an undamaged copy of one blob of an input. If it cannot reach the holder, it asks
+// the leader to try: an attached node and another light node never reach each other.
+func (s *Store) fetch(ctx context.Context, in *fsm.Input, b *fsm.Blob, mayRelay bool) error {
+	if f, err := s.blobs.Open(blob.Digest(b.Digest)); err == nil {
 		return f.Close()
 	}
-	from := in.Holder
-	switch {
-	case from == "" || from == s.cfg.NodeID:
+	if in.Holder == "" || in.Holder == s.cfg.NodeID {
 		return blob.ErrMissing
-	case s.cfg.IsInvited():
-		var known bool
-		if from, known = s.cfg.Cluster.Leader(); !known {
-			return fsm.ErrNoLeader
+	}
+	var err error
+	if !s.cfg.IsInvited() {
+		err = s.fetchFrom(ctx, in.Holder, b)
+		if err == nil || !mayRelay || errors.Is(err, blob.ErrMissing) || errors.Is(err, fsm.ErrDiskFull) {
+			return err
 		}
 	}
+	leader, known := s.cfg.Cluster.Leader()
+	switch {
+	case !known:
+		return fsm.ErrNoLeader
+	case s.cfg.IsInvited(): // the leader fetches the value when it checks the call
+	case leader == in.Holder || leader == s.cfg.NodeID:
+		return err
+	default:
+		if err := s.askToFetch(ctx, leader, &fsm.Input{Key: in.Key, Holder: in.Holder, ResultBlob: b}); err != nil {
+			return err
+		}
+	}
+	return s.fetchFrom(ctx, leader, b)
+}
+
+func (s *Store) fetchFrom(ctx context.Context, id string, b *fsm.Blob) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout+blob.TransferTime(b.Size))
 	defer cancel()
-	return s.replicator.FetchFrom(ctx, d, b.Size, func() []string { return []string{from} })
+	return s.replicator.FetchFrom(ctx, blob.Digest(b.Digest), b.Size, func() []string { return []string{id} })
+}
+
+func (s *Store) askToFetch(ctx context.Context, id string, in *fsm.Input) error {
+	body, err := in.MarshalVT()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout+blob.TransferTime(in.ResultBlob.Size))
+	defer cancel()
+	if _, err = s.cfg.Cluster.Call(ctx, id, MethodFetch, body); err != nil {
+		return fmt.Errorf("node %s could not get the value either: %v", id, err) // its full disk must not look like ours
+	}
+	return nil
+}
+
+// handleFetch gets one blob of a value. The copy stays until the value is unwanted.
+func (s *Store) handleFetch(ctx context.Context, _ string, body []byte) ([]byte, error) {
+	in := new(fsm.Input)
+	err := in.UnmarshalVT(body)
+	if err != nil || len(in.Key) != keyLen || len(in.ResultBlob.GetDigest()) != len(blob.Digest{}) || in.Files != nil {
+		return nil, fsm.ErrInvalid
+	}
+	release, err := s.fetchInput(ctx, in, false)
+	if err == nil {
+		release()
+	}
+	return nil, err
 }
 
 func (s *Store) callLeader(ctx context.Context, method string, body []byte) ([]byte, error) {

@@ -88,13 +88,20 @@ func (s *Store) MayHold() bool { return !s.cfg.IsInvited() }
 
 // Save implements executor.Values.
 func (s *Store) Save(r io.Reader) (b *fsm.Blob, release func(), err error) {
-	s.mu.Lock()
-	s.ticks++
-	began := s.ticks
-	s.saving[began] = true
-	s.mu.Unlock()
-
-	b, err = storage.SaveFile(s.blobs, r, s.cfg.MaxFile, s.awaitSpace)
+	var began uint64
+	// Space is checked first of all, and never after the blob is stored. So each check counts as a new beginning.
+	// Otherwise this call would keep the very blobs whose space it waits for: see remove.
+	b, err = storage.SaveFile(s.blobs, r, s.cfg.MaxFile, func(size int64) error {
+		s.mu.Lock()
+		delete(s.saving, began)
+		s.mu.Unlock()
+		err := s.awaitSpace(size)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		s.ticks++
+		began, s.saving[s.ticks] = s.ticks, true
+		return err
+	})
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -125,12 +132,16 @@ func (s *Store) Open(b *fsm.Blob) (io.ReadSeekCloser, error) {
 
 // Fetch implements executor.Values. The copy stays for other readers on this node.
 func (s *Store) Fetch(ctx context.Context, in *fsm.Input) (release func(), err error) {
+	return s.fetchInput(ctx, in, true)
+}
+
+func (s *Store) fetchInput(ctx context.Context, in *fsm.Input, mayRelay bool) (release func(), err error) {
 	blobs := in.Blobs()
 	s.mu.Lock()
 	release = s.use(blobs)
 	s.mu.Unlock()
 	for _, b := range blobs {
-		if err := s.fetch(ctx, in, b); err != nil {
+		if err := s.fetch(ctx, in, b, mayRelay); err != nil {
 			release()
 			if ctx.Err() != nil || errors.Is(err, fsm.ErrDiskFull) || errors.Is(err, fsm.ErrNoLeader) {
 				return nil, err

@@ -189,6 +189,7 @@ func TestRefusals(t *testing.T) {
 	s.run(t, "packs and heartbeats", r.packs)
 	s.run(t, "attempts of others", r.attemptsOfOthers)
 	s.run(t, "reading blobs", r.readingBlobs)
+	s.run(t, "reading values", r.readingValues)
 	s.run(t, "storing blobs", r.storingBlobs)
 	s.run(t, "slow line", r.slowLine)
 	s.run(t, "results", r.results)
@@ -202,7 +203,7 @@ func (r *rogue) methods(t *testing.T) {
 		strings.Join(confine.Methods(), " "), strings.Join(r.witness.Cluster.Methods(), " "))
 	needed := strings.Fields(
 		"blob.keep blob.keep_crc blob.put blob.read cluster.read cluster.roster do heartbeat " +
-			"light.follow light.hurry light.read")
+			"light.follow light.hurry light.read values.inputs values.read")
 	for _, name := range r.witness.Cluster.Methods() {
 		if !slices.Contains(needed, name) {
 			r.refused(t, name, name, nil, cluster.ErrForbidden)
@@ -291,6 +292,36 @@ func (r *rogue) readingBlobs(t *testing.T) {
 		got, err := r.call(t, "", "blob.read", blobRequest(blobOf(ownArgs), 0))
 		return errors.Join(err, unless(string(got) == ownArgs, len(got)))
 	})
+}
+
+// readingValues checks that the node gets the inputs of its own task, and no other intermediate value.
+func (r *rogue) readingValues(t *testing.T) {
+	hold := func(seed uint64) (id string, value *fsm.Blob) {
+		text := harness.LargeText(seed, 100<<10)
+		return r.api.SubmitEcho(`{"value":`+text+`}`, `,"where":{"at":"home"},"readers":2`), blobOf(text)
+	}
+	own, ownValue := hold(3)
+	other, otherValue := hold(4)
+	otherReader := r.api.Submit(harness.SleepTask(time.Hour, `"where":{"at":"home"},"inputs":["`+other+`"]`))
+	r.api.WaitStarted(otherReader)
+	reader := r.take(t, `{"value":1},"inputs":["`+own+`"]`)
+	firstInputs := func(id string) []byte { return append(keyOf(id), 0, 0, 0, 0) }
+
+	r.refused(t, "another value", "values.read", blobRequest(otherValue, 0), cluster.ErrForbidden)
+	r.refused(t, "another value as a blob", "blob.read", blobRequest(otherValue, 0), cluster.ErrForbidden)
+	r.refused(t, "no value", "values.read", nil, cluster.ErrForbidden)
+	r.refused(t, "other inputs", "values.inputs", firstInputs(otherReader), fsm.ErrStale)
+	r.refused(t, "no task", "values.inputs", nil, fsm.ErrStale)
+	_, err := r.call(t, "", "values.inputs", firstInputs(reader))
+	must(t, err)
+	got, err := r.call(t, "", "values.read", blobRequest(ownValue, 0))
+	must(t, err)
+	check(t, "its own input", bytes.Equal(blobOf(string(got)).Digest, ownValue.Digest), true)
+	r.post("/task/"+otherReader+"/cancel", "")
+
+	maker := r.take(t, `{"value":1},"readers":1`)
+	must(t, r.do(t, finish(&fsm.Finish{Key: keyOf(maker), Attempt: 1, Held: &fsm.Held{Value: otherValue, Depth: 1}})).Err())
+	check(t, "a task whose value it claims to hold", r.api.WaitFinished(maker, time.Minute).Status, "FAILURE")
 }
 
 func (r *rogue) storingBlobs(t *testing.T) {
