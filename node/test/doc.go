@@ -13,6 +13,7 @@
 //	packs      installing, updating and running packs of every kind
 //	programs   which code and which variables of a Python program reach the workers
 //	values     arguments and results of Python tasks
+//	graphs     tasks that take the results of others, and the values that nodes hold for them
 //	executor   Executor, also with the tests of CPython
 //	pools      Pool and joblib, also with the tests of CPython and joblib
 //	environments  the packages and the Python of a caller, on nodes that lack them

@@ -40,7 +40,7 @@ func Check(h *History, journal []Entry, o Options) *Report {
 	r := v.count()
 	for _, check := range []func(*view, Options) []string{
 		checkLoad, checkAcked, checkEnds, checkFinal, checkOwnState, checkDenied, checkKeys, checkLists,
-		checkRuns, checkLimits, checkCommitted, checkStopped, checkLeases, checkCheckpoints, checkOrder,
+		checkRuns, checkLimits, checkCommitted, checkStopped, checkLeases, checkCheckpoints, checkOrder, checkGraphs,
 	} {
 		r.Violations = append(r.Violations, check(v, o)...)
 	}

@@ -33,6 +33,7 @@ func (v *view) count() *Report {
 		}
 		r.Ops[op.Kind][op.Outcome]++
 	}
+	v.countGraphs(r)
 	for _, t := range v.tasks {
 		if len(t.submits) > 0 {
 			r.Tasks++

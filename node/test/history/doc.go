@@ -33,6 +33,7 @@
 //	         checkStopped    code does not run for long after its task is final
 //	         checkLeases     an attempt with lost_after is not given up early while its process lives
 //	         checkCheckpoints  each attempt continues from the last acknowledged checkpoint
+//	         checkGraphs     graphs give the local result, and never mix two versions of a value
 //	         checkLoad       enough happened to prove something
 //
 // A final record is final in every read. But a default or stale read may show an unfinished record

@@ -14,6 +14,7 @@ type History struct {
 	Start  int64 // ns since 1970, when the recorder started
 	Ops    []Op
 	Events []Event
+	Graphs []*Graph
 }
 
 // line is one line of a history file.
@@ -21,6 +22,7 @@ type line struct {
 	Start int64  `json:"start,omitempty"`
 	Op    *Op    `json:"op,omitempty"`
 	Event *Event `json:"event,omitempty"`
+	Graph *Graph `json:"graph,omitempty"`
 }
 
 // Write writes the history as lines of JSON.
@@ -34,6 +36,9 @@ func (h *History) Write(w io.Writer) error {
 	}
 	for i := range h.Events {
 		lines = append(lines, line{Event: &h.Events[i]})
+	}
+	for _, g := range h.Graphs {
+		lines = append(lines, line{Graph: g})
 	}
 	for _, l := range lines {
 		if err := enc.Encode(l); err != nil {
@@ -62,6 +67,8 @@ func ReadHistory(r io.Reader) (*History, error) {
 			h.Ops = append(h.Ops, *l.Op)
 		case l.Event != nil:
 			h.Events = append(h.Events, *l.Event)
+		case l.Graph != nil:
+			h.Graphs = append(h.Graphs, l.Graph)
 		default:
 			h.Start = l.Start
 		}

@@ -64,6 +64,9 @@ func (w *Workload) WaitFinal(ctx context.Context) error {
 			}
 		})
 	}
+	if w.cfg.GraphRate > 0 {
+		w.newWorker().waitGraphs(ctx)
+	}
 	wg.Wait()
 	if len(missed) > 0 {
 		return fmt.Errorf("%d tasks or lists could not be read in their final state within %s, such as %s",

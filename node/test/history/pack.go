@@ -29,6 +29,7 @@ func Pack(j Journal, process Process) taskpacks.Pack {
 		taskpacks.Define(ignoreCancelFunc, c.ignoreCancel,
 			taskpacks.Doc("Takes ms milliseconds and ignores cancellation.")),
 		taskpacks.Define(stepsFunc, c.steps, taskpacks.Doc("Takes ms milliseconds, and saves a checkpoint after each step.")),
+		taskpacks.Define(mixFunc, mix, taskpacks.Doc("Takes ms milliseconds, and returns a hash of its inputs.")),
 	}
 	if process != nil {
 		funcs = append(funcs, taskpacks.Define(ignoreSignalsFunc, c.ignoreSignals,

@@ -12,8 +12,9 @@ type Recorder struct {
 	start time.Time
 
 	mu     sync.Mutex
-	ops    []Op    // guarded by mu
-	events []Event // guarded by mu
+	ops    []Op     // guarded by mu
+	events []Event  // guarded by mu
+	graphs []*Graph // guarded by mu
 }
 
 // NewRecorder returns a recorder that starts now. The journals must use the same clock.
@@ -31,6 +32,12 @@ func (r *Recorder) Add(op Op) {
 	r.ops = append(r.ops, op)
 }
 
+func (r *Recorder) addGraph(g *Graph) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.graphs = append(r.graphs, g)
+}
+
 // Note records something that the test does to the cluster, or to one node. A test that ends the
 // process of a node must note Down after the process has ended and before it starts again.
 func (r *Recorder) Note(kind, node string) {
@@ -44,5 +51,7 @@ func (r *Recorder) Note(kind, node string) {
 func (r *Recorder) History() *History {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return &History{Start: r.start.UnixNano(), Ops: slices.Clone(r.ops), Events: slices.Clone(r.events)}
+	return &History{
+		Start: r.start.UnixNano(), Ops: slices.Clone(r.ops), Events: slices.Clone(r.events), Graphs: slices.Clone(r.graphs),
+	}
 }

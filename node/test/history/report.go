@@ -27,6 +27,10 @@ type Report struct {
 	Late    int            // runs that started after one with a higher attempt number
 	Open    int            // runs without an end in the journal
 
+	Graphs       int // acknowledged graphs; their tasks are not among the others
+	FailedGraphs int // those with a step that has not succeeded
+	Remakes      int // tasks that have computed a lost value again
+
 	// Violations describe what is wrong, with the ids and operations.
 	Violations []string
 }
@@ -49,6 +53,9 @@ func (r *Report) String() string {
 	fmt.Fprintf(&b, "; %d failed because of lost nodes\n", r.Lost)
 	fmt.Fprintf(&b, "%d runs, %d reruns, %d overlapping, %d out of order, %d without an end\n", r.Runs, r.Reruns,
 		r.Overlap, r.Late, r.Open)
+	if r.Graphs > 0 {
+		fmt.Fprintf(&b, "%d graphs, %d failed, %d values computed again\n", r.Graphs, r.FailedGraphs, r.Remakes)
+	}
 	if len(r.Violations) == 0 {
 		b.WriteString("no violations\n")
 		return b.String()

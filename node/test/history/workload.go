@@ -30,6 +30,10 @@ type Config struct {
 	// LongShare is the share of tasks that take 20 to 80 s, from 0 to 1. Some have checkpoints or a
 	// lost_after, so the cluster must be at level 3.
 	LongShare float64
+	// GraphRate is how many graphs a further client submits per second. They need level 4. 0 means none.
+	GraphRate float64
+	// GraphStepTime is how long a task of a graph takes on average. The longer, the more values a fault destroys.
+	GraphStepTime time.Duration
 	// Duration is how long Run takes. 0 means 10 s.
 	Duration time.Duration
 	// Timeout is the timeout of one request. 0 means 10 s.
@@ -89,6 +93,9 @@ func (w *Workload) Run(ctx context.Context) {
 	drive(w.cfg.Writers, w.cfg.Rate, func(ctx context.Context, k *worker) { k.submitRandom(ctx) })
 	drive(w.cfg.Readers, w.cfg.Rate, func(ctx context.Context, k *worker) { k.readRandom(ctx) })
 	drive(w.cfg.Cancellers, w.cfg.Rate/10, func(ctx context.Context, k *worker) { k.cancelRandom(ctx) })
+	if w.cfg.GraphRate > 0 {
+		drive(1, w.cfg.GraphRate, func(ctx context.Context, k *worker) { k.submitGraph(ctx) })
+	}
 	wg.Wait()
 }
 

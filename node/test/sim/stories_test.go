@@ -59,7 +59,7 @@ func (w *world) playStories() {
 // waitLevel waits until a new cluster has all features.
 func (w *world) waitLevel() {
 	for _, m := range w.machines {
-		for m.node().Parts().State.Level() < fsm.Level3 {
+		for m.node().Parts().State.Level() < fsm.Level4 {
 			time.Sleep(100 * time.Millisecond)
 		}
 	}

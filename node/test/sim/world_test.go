@@ -310,6 +310,8 @@ func (w *world) report(t *testing.T) {
 		found = append(found, r.Violations...)
 		if *seedCount == 1 {
 			t.Logf("%d faults\n%v", w.faults, r)
+		} else {
+			t.Logf("%d graphs, %d failed, %d values computed again", r.Graphs, r.FailedGraphs, r.Remakes)
 		}
 	}
 	if w.stories != nil {

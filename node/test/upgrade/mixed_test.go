@@ -43,6 +43,8 @@ var requests = []struct {
 	{2, "POST", "/files?name=a.csv", "x,y"},
 	{2, "GET", "/events?wait=0s", ""},
 	{4, "POST", "/apikeys", `{"name":"reader","read_only":true}`},
+	{4, "POST", "/task", harness.SleepTask(0, `"readers":1`)},
+	{4, "POST", "/task", harness.SleepTask(0, `"inputs":["a"]`)},
 }
 
 // TestMixedReleases: while a release and this program run together, an upgraded node accepts what
