@@ -16,10 +16,7 @@ from unittest import mock
 import dask
 import dask.array as da
 import dask.bag
-import dask.dataframe
 import numpy as np
-import pandas as pd
-import xarray
 from dask.diagnostics import Profiler, ProgressBar
 
 import pytasks
@@ -67,8 +64,6 @@ def unfinished(tag):
 
 
 class GraphTest(unittest.TestCase):
-    """These need neither NumPy nor Dask on the worker, unless Dask is new."""
-
     def test_literals_aliases_and_chains_cost_no_tasks(self):
         graph = {
             "one": 1, "table": list(range(100, 20_000)), "alias": "one", "a": (inc, "alias"), "b": (inc, "a"),
@@ -168,6 +163,9 @@ class CollectionTest(unittest.TestCase):
         self.assertEqual((out.getvalue().split(), here.sum()), (["node", "node", "program", "program"], 8))
 
     def test_shuffles(self):
+        import dask.dataframe  # here, so that workers start sooner
+        import pandas as pd
+
         frame = pd.DataFrame({"key": np.arange(60) * 7 % 60, "value": np.arange(60)})
         indexed = dask.dataframe.from_pandas(frame, 3).set_index("key")
         pd.testing.assert_frame_equal(indexed.compute(), frame.set_index("key").sort_index())
@@ -179,6 +177,8 @@ class CollectionTest(unittest.TestCase):
             self.assertEqual("run in this program" in err.getvalue(), method == "disk")
 
     def test_xarray(self):
+        import xarray
+
         data = xarray.Dataset({"t": (("day", "x"), np.arange(24.0).reshape(6, 4))})
         lazy = data.chunk({"day": 2})
         with tempfile.TemporaryDirectory() as folder:
