@@ -36,6 +36,7 @@ SLOW_ITEMS = 0.01  # if the items of a map take longer than this, they are hande
 REFUSED = {  # the options of tasks that make no sense here
     "cache": "a result is a pickle, which only the program that made the call may read. Use @task(cache=True)",
     "id": "each task needs an id of its own. Use tags",
+    "readers": "each future has a result. Use @task, or pytasks.dask_get",
     "release": "the release is the code of this program",
     **dict.fromkeys(STEP_OPTIONS, "it is only for the steps of a workflow"),
     "after": "it is only for the calls of a @task. Pass the futures of the earlier calls as arguments",
