@@ -69,7 +69,7 @@ func newRun(t testing.TB, row row, size, number int) *run {
 	r.recorder = history.NewRecorder(time.Now)
 	cfg := history.Config{
 		Recorder: r.recorder, Rate: row.rate, Duration: time.Hour, FinalTimeout: 3 * time.Minute, Timeout: 4 * time.Second, Writers: row.writers, Seed: seed(row.name, size, number),
-		GraphRate: 1, GraphStepTime: 200 * time.Millisecond,
+		GraphRate: 3, GraphStepTime: 20 * time.Millisecond, GraphHold: 10 * time.Second,
 		Transport: func(int) http.RoundTripper {
 			return loopbackHost{&http.Transport{DialContext: r.dial, DisableCompression: true}}
 		},

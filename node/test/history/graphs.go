@@ -41,6 +41,7 @@ type GraphStep struct {
 	N      uint32 `json:"n"`
 	Inputs []int  `json:"inputs,omitempty"`
 	Ms     int    `json:"ms,omitempty"`
+	Delay  int    `json:"delay,omitempty"`  // in ms
 	Form   string `json:"form,omitempty"`   // of its result: "text" or "file" if it is large
 	Random bool   `json:"random,omitempty"` // its value differs in each run; it has no inputs
 	// End is the final record of a step without readers, or nil if it could not be read.
@@ -129,7 +130,8 @@ func readMixed(ctx context.Context, text []byte) (in mixed, err error) {
 }
 
 // randomGraph returns a graph of 4 to 12 steps, which take about stepTime each. Every fourth has a random step.
-func randomGraph(rng *rand.Rand, stepTime time.Duration) *Graph {
+// The last step waits for up to hold, so that nodes hold its inputs while they have no other work.
+func randomGraph(rng *rand.Rand, stepTime, hold time.Duration) *Graph {
 	g := &Graph{Steps: make([]GraphStep, 4+rng.IntN(9))}
 	for i := range g.Steps {
 		s := &g.Steps[i]
@@ -139,6 +141,7 @@ func randomGraph(rng *rand.Rand, stepTime time.Duration) *Graph {
 			s.Inputs = append(s.Inputs, i-1-rng.IntN(min(i, 3)))
 		}
 	}
+	g.Steps[len(g.Steps)-1].Delay = rng.IntN(1 + int(hold.Milliseconds()))
 	g.Steps[0].Random = rng.IntN(4) == 0
 	for i := range g.Steps {
 		if g.readers(i) == 0 {
@@ -169,6 +172,9 @@ func (g *Graph) body() []byte {
 		if n := g.readers(i); n > 0 {
 			task["readers"] = n
 		}
+		if s.Delay > 0 {
+			task["delay"] = float64(s.Delay) / 1000
+		}
 		tasks = append(tasks, task)
 	}
 	body, _ := json.Marshal(map[string]any{"tasks": tasks}) // cannot fail for these types
@@ -177,7 +183,7 @@ func (g *Graph) body() []byte {
 
 // submitGraph submits a new graph. The Idempotency-Key lets it try again whatever has happened.
 func (k *worker) submitGraph(ctx context.Context) {
-	g := randomGraph(k.rng, k.load.cfg.GraphStepTime)
+	g := randomGraph(k.rng, k.load.cfg.GraphStepTime, k.load.cfg.GraphHold)
 	body := g.body()
 	for try := 0; try < maxTries && ctx.Err() == nil && !g.Acked; try++ {
 		a := k.do(ctx, http.MethodPost, k.node().URL+"/tasks/batch", body, k.load.cfg.Name+"-graph-"+checksum(body))

@@ -32,8 +32,9 @@ type Config struct {
 	LongShare float64
 	// GraphRate is how many graphs a further client submits per second. They need level 4. 0 means none.
 	GraphRate float64
-	// GraphStepTime is how long a task of a graph takes on average. The longer, the more values a fault destroys.
-	GraphStepTime time.Duration
+	// GraphStepTime is how long a task of a graph takes on average. GraphHold is the longest delay of a graph's last
+	// task. The longer they are, the more values a fault destroys.
+	GraphStepTime, GraphHold time.Duration
 	// Duration is how long Run takes. 0 means 10 s.
 	Duration time.Duration
 	// Timeout is the timeout of one request. 0 means 10 s.

@@ -147,7 +147,7 @@ func (w *world) sendTasks() {
 	w.waitLevel()
 	load, hangUp := w.newWorkload(history.Config{
 		Writers: 3, Readers: 3, Rate: clientRate, LongShare: 0.03, Duration: faultTime, FinalTimeout: 4 * time.Minute,
-		GraphRate: 0.05, GraphStepTime: 3 * time.Second,
+		GraphRate: 0.05, GraphStepTime: 3 * time.Second, GraphHold: time.Minute,
 	})
 	defer hangUp()
 	if !w.injectFaults(load.Run) {
