@@ -264,7 +264,7 @@ func takeResult(t, remake *Task) {
 		}
 	case !isSame && g.ReadBy > 1:
 		g.Lost = lostValue(t, "it came out differently the second time, although other tasks may have read the first "+
-			"version; make the task deterministic, for example with a seed, or let the cluster store its result")
+			"version; make the task deterministic, for example with a seed, or submit it without the option readers")
 	default:
 		if !isSame { // otherwise the small part stays, too, so that all readers get the same
 			t.Result, g.Changed = remake.Result, true

@@ -322,7 +322,7 @@ class Graphs(Case):
         count = max(1, self.tasks // self.size)
         for _ in range(count):
             self.run_graph()
-        return count * self.size
+        return int(count * self.size)
 
 
 SUBJECTS = {case.__name__.lower(): case for case in (Waiting, Finished, Users, Schedules, Streams, Graphs)}

@@ -158,6 +158,7 @@ func (c *cli) showTask(t *client.Task, page string) error {
 		{"inputs", someIDs(t.Inputs, t.InputCount)},
 		{"failed input", t.FailedInput},
 		{"recomputes", t.Recomputes},
+		{"readers", readersOf(t)},
 		{"after", someIDs(t.After, t.AfterCount)},
 		{"on abort", t.OnAbort},
 		{"traceparent", t.Traceparent},
@@ -350,6 +351,14 @@ func needsOf(t *client.Task) string {
 		parts = append(parts, "shared by up to "+strconv.Itoa(t.Concurrency)+" calls")
 	}
 	return strings.Join(parts, ", ")
+}
+
+// readersOf says for how many tasks the result is an intermediate value.
+func readersOf(t *client.Task) string {
+	if t.Readers == 0 {
+		return ""
+	}
+	return fmt.Sprintf("%d; the result is an intermediate value, only for other tasks", t.Readers)
 }
 
 // someIDs returns the first of so many ids of tasks.

@@ -194,7 +194,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempts()), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
-		PassedOn: a.task.Step != nil || a.task.Cache != nil || a.isIntermediate(),
+		PassedOn: a.task.Step != nil || a.task.Cache != nil,
 		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(),
 		Repeatable: a.isRepeatable(), Concurrency: held.group.Size, Reservation: held.number,
 		CPU: float64(held.group.needs.CPU) / 1000, Memory: held.group.needs.Memory, GPUs: held.gpus,

@@ -58,11 +58,6 @@ func (e *lostError) Error() string { return fmt.Sprintf("%d inputs are lost", le
 
 func (a *attempt) hasInputs() bool { return a.task.Graph.GetInputs() > 0 }
 
-// isIntermediate reports whether only other tasks read the result.
-func (a *attempt) isIntermediate() bool {
-	return a.task.Graph.GetReaders() > 0 || a.task.Graph.GetRemakes() != nil
-}
-
 // loadInputs sets a.inputs, and fetches those that other nodes hold. It reports all lost ones together, so that they
 // are made again at the same time.
 func (e *Executor) loadInputs(ctx context.Context, a *attempt) error {

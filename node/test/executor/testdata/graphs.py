@@ -162,6 +162,11 @@ class CollectionTest(unittest.TestCase):
             da.store(source, Printed(), lock=True, shared_targets=True)
         self.assertEqual((out.getvalue().split(), here.sum()), (["node", "node", "program", "program"], 8))
 
+    def test_global_generator(self):
+        with contextlib.redirect_stderr(io.StringIO()) as err:
+            dask.compute([dask.delayed(np.random.rand)() for _ in range(2)])
+        self.assertIn("all draw the same numbers", err.getvalue())
+
     def test_shuffles(self):
         import dask.dataframe  # here, so that workers start sooner
         import pandas as pd

@@ -105,6 +105,12 @@ class Anywhere:
         with self.assertRaisesRegex(pytasks.ClusterError, "only other tasks can take its result"):
             held.result()
 
+    def test_readers_do_not_change_the_value(self):
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")
+            for source in pair, pair.options(readers=1):
+                self.assertEqual(exact_echo.remote(source.submit()), [1, 2])
+
     def test_warning_of_an_input(self):
         with warnings.catch_warnings(record=True) as caught, mock.patch("pytasks._calls.received.shown", set()):
             warnings.simplefilter("always")

@@ -247,6 +247,8 @@ class Computation:
         if chain in self.printers:
             answer = self.printers.pop(chain).finish(answer)
         if answer is None:
+            if type(error).__name__ == "TaskFailed" and "without the option readers" in str(error):
+                vars(error).setdefault("__notes__", []).append("With durable=True, no task of Dask has that option.")
             if getattr(error, "code", "") not in ("revoked", "run_cancelled"):
                 self.count(0, len(chain.keys), task.is_queued())
             raise error

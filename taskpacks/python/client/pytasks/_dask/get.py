@@ -7,10 +7,12 @@ import difflib
 import importlib
 import os
 import re
+import sys
 from typing import Any, Dict, Mapping
 
 from .._api.cluster import cluster
 from .._base import runtime
+from .._base.notices import tell
 from .._base.option_table import KINDS
 from .._executor.session import Session
 
@@ -66,11 +68,23 @@ def session_for(queue: Any, options: Mapping[str, Any]) -> Session:
     owner = os.getpid(), runtime.current().id
     key = owner, queue, repr(sorted(options.items()))
     workers = next((known.workers for other, known in sessions.copy().items() if other[0] == owner), None)
-    session = sessions.pop(key, None) or Session(options=options, workers=workers, like_joblib=True)
+    session = sessions.pop(key, None) or Session(
+        options=options, workers=workers, like_joblib=True, inspect=check_generator
+    )
     sessions[key] = session
     for old in list(sessions)[:-MAX_SESSIONS]:
         sessions.pop(old, None)
     return session
+
+
+def check_generator(obj: Any) -> None:
+    """Functions such as numpy.random.rand are methods of a global generator, so each task would get a copy of that."""
+    for module, name in ("random", "_inst"), ("numpy.random.mtrand", "_rand"):
+        if obj is getattr(sys.modules.get(module), name, check_generator):
+            tell(
+                "each task of Dask gets a copy of the global generator of %s, so all draw the same numbers: call it"
+                " inside a function of your own, or give each task a seed" % module.replace(".mtrand", "")
+            )
 
 
 def prefer_task_shuffles() -> None:

@@ -23,6 +23,7 @@ def submit_in(run: Run, remote: Any, request: Submission, look_again: Any, queue
         release = request.release if str(request.release).startswith("script+") else None
         run.earlier.cancel_outdated(queue, request.type, release)
         described = "%s %s %s" % (request.type, request.release, write_object(request.args))
+        described += " intermediate" if "readers" in request.options else ""  # such a task has no result to reuse
         described += "".join(" " + (one._resume_key or one.id) for one in request.inputs)
         key = run.earlier.key_for(described.encode(errors="surrogatepass"))
         more["resume_keys"] = '["%s"]' % key

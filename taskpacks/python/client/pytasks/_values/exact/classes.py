@@ -425,7 +425,7 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
         return write_url
     if sort is not None:
         return lambda writer, value: writer.mutable(value, write_result if sort == "result" else write_instance)
-    return write_placeholder if {"pytasks.Placeholder", "pytasks.TaskFuture"}.intersection(lineage(cls)) else refuse_other
+    return write_placeholder if {"pytasks.Placeholder", "pytasks.TaskFuture"} & set(lineage(cls)) else refuse_other
 
 
 def is_simple(cls: type) -> bool:
