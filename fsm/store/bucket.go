@@ -134,6 +134,8 @@ type Writer struct {
 	Bucket
 	tally tally
 	last  []byte // no key of the bucket is higher
+
+	cursor *bolt.Cursor // see find
 }
 
 // Writer returns a writer for a bucket.
@@ -153,7 +155,7 @@ func (w *Writer) FillPages() { w.bolt.FillPercent = 0.95 }
 func (w *Writer) Put(key, val []byte) error {
 	if bytes.Compare(key, w.last) > 0 { // most records are new and have the highest key
 		w.last = key
-	} else if old := w.bolt.Get(key); old != nil {
+	} else if old := w.find(key); old != nil {
 		_, sum := checkRecord(key, old)
 		w.tally.remove(sum)
 	}
@@ -164,13 +166,25 @@ func (w *Writer) Put(key, val []byte) error {
 
 // Delete deletes a record if there is one.
 func (w *Writer) Delete(key []byte) error {
-	old := w.bolt.Get(key)
+	old := w.find(key)
 	if old == nil {
 		return nil
 	}
 	_, sum := checkRecord(key, old)
 	w.tally.remove(sum)
-	return w.bolt.Delete(key)
+	return w.cursor.Delete()
+}
+
+// find returns a record as it is stored, or nil, and leaves w.cursor at it. bbolt's Get and Delete would each
+// allocate a cursor, and search again.
+func (w *Writer) find(key []byte) []byte {
+	if w.cursor == nil {
+		w.cursor = w.bolt.Cursor()
+	}
+	if found, stored := w.cursor.Seek(key); bytes.Equal(found, key) {
+		return stored
+	}
+	return nil
 }
 
 // Done stores the new tally of the bucket.

@@ -150,3 +150,33 @@ func TestVerifyManySmallBuckets(t *testing.T) {
 		t.Error("the list of buckets was never more than a page: this test shows nothing")
 	}
 }
+
+// TestWriter mixes writes with deletions that empty whole pages, in one transaction. Each checks the tally.
+func TestWriter(t *testing.T) {
+	db := mustOpen(t, filepath.Join(t.TempDir(), "state.db"), testBuckets)
+	key := func(i int) []byte { return fmt.Appendf(nil, "%04d", i) }
+	write := func(f func(w *Writer, i int) error) {
+		t.Helper()
+		err := db.Update(func(tx Tx) (err error) {
+			w := tx.Writer([]byte("a"))
+			for i := 0; i < 2000; i += 2 {
+				err = errors.Join(err, f(w, i))
+			}
+			return errors.Join(err, w.Done())
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	write(func(w *Writer, i int) error { return w.Put(key(i), make([]byte, 100)) })
+	write(func(w *Writer, i int) error {
+		if i%1000 == 500 {
+			return errors.Join(w.Put(key(i), []byte("again")), w.Put(key(i-101), []byte("new")), w.Delete(key(i-1)))
+		}
+		return errors.Join(w.Delete(key(i)), w.Delete(key(i)), w.Delete(key(i+1)))
+	})
+	got, err := records(db.View)
+	if want := []string{"0399=new", "0500=again", "1399=new", "1500=again"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v, want %q", got, err, want)
+	}
+}
