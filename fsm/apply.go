@@ -39,7 +39,8 @@ func (f *FSM) Apply(l *raft.Log) any {
 		return []*Outcome(nil)
 	}
 	var outs []*Outcome
-	e, err := DecodeEntry(l.Data)
+	defer f.state.decoder.Reset()
+	e, err := decodeEntry(l.Data, f.state.decoder.Decode)
 	if err == nil {
 		outs, err = f.state.apply(l.Index, e)
 	}
@@ -98,7 +99,11 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 		s.mu.Unlock()
 		return nil, err
 	}
-	a := &applier{State: s, changes: Changes{Index: index, Tasks: make([]Change, 0, len(e.Commands))}}
+	changes := len(e.Commands)
+	for _, c := range e.Commands {
+		changes += len(c.GetSubmit().GetTasks())
+	}
+	a := &applier{State: s, changes: Changes{Index: index, Tasks: make([]Change, 0, changes)}}
 	s.now, a.byHolder = max(s.now, e.NowMs), a.Level() >= Level3
 	s.index.ready.Advance(s.now)
 	outs := make([]*Outcome, len(e.Commands))
@@ -177,6 +182,8 @@ type applier struct {
 	aborted         []*Task          // see queueHandlers
 	remakes         []*Task          // see endRemakes
 	copied          int              // bytes of cached results that the entry has copied, see maxCopied
+
+	okOutcomes [Status_REVOKED + 1]*Outcome // see okOutcome
 }
 
 func (a *applier) applyCommand(c *Command) (*Outcome, error) {
@@ -328,8 +335,7 @@ func (a *applier) putTask(old, t *Task) {
 	if t.Status.Final() && t.Cache != nil {
 		a.keepError(a.cacheOutcome(t))
 	}
-	inStore := a.index.set(t)
-	a.mem.Tasks.Put(Key(t.Key), tables.TaskChange{Task: t, InStore: inStore})
+	size := a.storeTask(t)
 	a.mem.Bytes += len(t.Args) + len(t.Result) + len(t.Log) + record.AfterBytes(t.After) + t.Saved.SizeVT() +
 		t.Resume.SizeVT()
 	for _, past := range t.PastAttempts {
@@ -345,7 +351,7 @@ func (a *applier) putTask(old, t *Task) {
 	a.uploads.countTask(old, -1)
 	if t.Status.Final() {
 		a.markUploadsUsed(t)
-		r := resultOf(t)
+		r := resultWithSize(t, size)
 		if id := a.index.awaitedID(t); id != nil {
 			r.awaited = true
 			a.index.markFinished(id, t)
@@ -373,6 +379,30 @@ func (a *applier) putTask(old, t *Task) {
 		a.addEvent(t.Key, t.Status, t.Attempt, 0)
 	}
 	a.changes.Tasks = append(a.changes.Tasks, Change{old, t})
+}
+
+// storeTask puts a record into the index and the memtable. For a finished task, it returns the record's size.
+func (a *applier) storeTask(t *Task) (size int) {
+	l := a.index.set(t)
+	if !t.Status.Final() {
+		l.changeAt = a.mem.Tasks.Put(t, l.changeAt)
+		return 0
+	}
+	var last tables.Place
+	if l != nil {
+		last = l.changeAt
+	}
+	size = t.SizeVT()
+	a.keepError(a.mem.Tasks.PutFinished(t, size, l != nil && l.inStore, last))
+	return size
+}
+
+// okOutcome returns the outcome of a command that has given a task this status. The commands of an entry share it.
+func (a *applier) okOutcome(s Status) *Outcome {
+	if a.okOutcomes[s] == nil {
+		a.okOutcomes[s] = &Outcome{Status: s}
+	}
+	return a.okOutcomes[s]
 }
 
 // tick ends waiting tasks that have expired or missed their deadline, parts of steps that have ended,
@@ -476,6 +506,14 @@ func EncodeEntry(e *Entry) ([]byte, error) {
 
 // DecodeEntry decodes a log entry. The result shares memory with data.
 func DecodeEntry(data []byte) (*Entry, error) {
+	return decodeEntry(data, func(body []byte) (*Entry, error) {
+		e := new(Entry)
+		return e, e.UnmarshalVTUnsafe(body)
+	})
+}
+
+// decodeEntry is DecodeEntry with a function that decodes the protobuf message.
+func decodeEntry(data []byte, decode func(body []byte) (*Entry, error)) (*Entry, error) {
 	if len(data) < 2 {
 		return nil, errors.New("decode log entry: too short")
 	}
@@ -496,8 +534,8 @@ func DecodeEntry(data []byte) (*Entry, error) {
 	default:
 		return nil, fmt.Errorf("decode log entry: compression %d is unknown: %w", data[1], errNewer)
 	}
-	e := new(Entry)
-	if err := e.UnmarshalVTUnsafe(body); err != nil {
+	e, err := decode(body)
+	if err != nil {
 		return nil, fmt.Errorf("decode log entry: %w", err)
 	}
 	for i, c := range e.Commands {

@@ -308,7 +308,7 @@ func (a *applier) assign(c *Assign) (*Outcome, error) {
 	t.Unconfirmed = c.Unconfirmed
 	a.putTask(old, t)
 	a.index.ready.CountStart(&l.Task)
-	return &Outcome{Status: t.Status}, nil
+	return a.okOutcome(t.Status), nil
 }
 
 // findTask returns the record of a task. If there is none, it returns the outcome of the command.
@@ -389,7 +389,7 @@ func (a *applier) putOutcome(old, t *Task, u *Measured) *Outcome {
 	if u != nil {
 		a.runs.Use(a.input(), t, u)
 	}
-	return &Outcome{Status: t.Status}
+	return a.okOutcome(t.Status)
 }
 
 // withReason returns a copy of f whose message also says why there is no other attempt. These texts

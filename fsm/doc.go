@@ -54,6 +54,9 @@
 // The second time must change nothing. If the sender needs the first outcome, such as the ids of a
 // Submit, the second outcome must be the same.
 //
+// Apply must not keep a Command, NewTask, Assign or Finish, because the next entry uses their memory. It may keep
+// what their fields refer to. A record must not change after putTask, and several commands may share an Outcome.
+//
 // If a command cannot be applied, its Outcome says why. If an entry cannot be decoded, the node
 // stops.
 //

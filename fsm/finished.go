@@ -106,8 +106,11 @@ type fileRef struct {
 
 type packRelease struct{ pack, release string }
 
-func resultOf(t *Task) result {
-	r := result{holder: holderOf(t), status: t.Status, size: storedBytes(t), failed: failedOn(t)}
+func resultOf(t *Task) result { return resultWithSize(t, t.SizeVT()) }
+
+// resultWithSize is resultOf for a caller that knows the size of the record.
+func resultWithSize(t *Task, size int) result {
+	r := result{holder: holderOf(t), status: t.Status, size: int64(size) + blobBytes(t), failed: failedOn(t)}
 	if t.Files != nil || t.ResultFiles != nil {
 		r.files = fileRefs(t)
 	}

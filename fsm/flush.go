@@ -143,12 +143,12 @@ func (e *brokenError) Unwrap() error { return e.error }
 
 // swapMemtable hands the active changes to the flusher. mu is held.
 func (s *State) swapMemtable() {
-	for k, c := range s.mem.Tasks.Active {
+	for k, isUnfinished := range s.mem.Tasks.Active {
 		if k.Compare(s.newestKey) > 0 {
 			s.newestKey = k
 		}
-		if l := s.index.tasks[k]; l != nil && c.Task != nil {
-			l.inStore = true
+		if isUnfinished {
+			s.index.tasks[k].inStore = true
 		}
 	}
 	s.mem.Swap(tables.Meta{

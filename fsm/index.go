@@ -8,6 +8,7 @@ import (
 
 	"pytasks/fsm/internal/ready"
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/tables"
 )
 
 // Priorities range from 0 to MaxPriority. Tasks with a higher priority run first.
@@ -32,6 +33,7 @@ type unfinishedTask struct {
 	inStore  bool      // the store has a record of it
 	record   *Task     // nil if it is not cached, see cacheRecord
 
+	changeAt   tables.Place    // of its record in the memtable
 	prev, next *unfinishedTask // in the list of its node's tasks
 }
 
@@ -43,7 +45,35 @@ func (l *unfinishedTask) work() Work {
 type nodeTasks struct {
 	first *unfinishedTask
 	count int
-	load  Load // no entry is 0
+	load  map[Work]*int // no entry is 0
+
+	// The tasks of a batch are in one line, and hashing their Work for each takes long.
+	lastLine *ready.Line
+	lastLoad *int // its entry in load
+}
+
+// changeLoad counts a task that comes (by is 1) or goes (-1).
+func (g *nodeTasks) changeLoad(l *unfinishedTask, by int) {
+	if l.Line != g.lastLine {
+		work := l.work()
+		if g.load[work] == nil {
+			g.load[work] = new(int)
+		}
+		g.lastLine, g.lastLoad = l.Line, g.load[work]
+	}
+	if *g.lastLoad += by; *g.lastLoad == 0 {
+		delete(g.load, l.work())
+		g.lastLine = nil
+	}
+}
+
+// copyLoad returns the number of tasks for each Work.
+func (g *nodeTasks) copyLoad() Load {
+	out := make(Load, len(g.load))
+	for work, count := range g.load {
+		out[work] = *count
+	}
+	return out
 }
 
 func (g *nodeTasks) add(l *unfinishedTask) {
@@ -52,7 +82,7 @@ func (g *nodeTasks) add(l *unfinishedTask) {
 	}
 	g.first = l
 	g.count++
-	g.load[l.work()]++
+	g.changeLoad(l, 1)
 }
 
 func (g *nodeTasks) remove(l *unfinishedTask) {
@@ -66,10 +96,7 @@ func (g *nodeTasks) remove(l *unfinishedTask) {
 	}
 	l.prev, l.next = nil, nil
 	g.count--
-	work := l.work()
-	if g.load[work]--; g.load[work] == 0 {
-		delete(g.load, work)
-	}
+	g.changeLoad(l, -1)
 }
 
 // index finds unfinished tasks, for example by status, node and pack. It is derived from the records.
@@ -135,9 +162,10 @@ func dueBefore(a, b *unfinishedTask) bool {
 	return a.Order < b.Order
 }
 
-// set updates the index after a change of task t. It reports whether the store has a record of t as
-// an unfinished task. The line of a task changes only with an Again, or if it follows the latest release.
-func (x *index) set(t *Task) (inStore bool) {
+// set updates the index after a change of task t. It returns the task's entry, which a finished task has
+// just left, or nil if that had none. The line of a task changes only with an Again, or if it follows the
+// latest release.
+func (x *index) set(t *Task) *unfinishedTask {
 	key := Key(t.Key)
 	l := x.tasks[key]
 	if l != nil {
@@ -146,7 +174,6 @@ func (x *index) set(t *Task) (inStore bool) {
 		}
 		x.unlink(l)
 		x.cacheRecord(l, nil)
-		inStore = l.inStore
 	}
 	if t.Step != nil {
 		x.setStep(t, l == nil)
@@ -159,7 +186,7 @@ func (x *index) set(t *Task) (inStore bool) {
 		if l != nil {
 			x.ready.Remove(&l.Task)
 		}
-		return inStore
+		return l
 	}
 	if l == nil {
 		l = &unfinishedTask{Task: ready.Task{Key: key}}
@@ -185,7 +212,7 @@ func (x *index) set(t *Task) (inStore bool) {
 		x.joinCall(t, l)
 	}
 	x.cacheRecord(l, t)
-	return inStore
+	return l
 }
 
 func kindOf(t *Task) ready.Kind {
@@ -243,7 +270,7 @@ func (x *index) link(l *unfinishedTask) {
 	case ready.Running:
 		g := x.byNode[l.nodeBoot.GetNode()]
 		if g == nil {
-			g = &nodeTasks{load: Load{}}
+			g = &nodeTasks{load: map[Work]*int{}}
 			x.byNode[l.nodeBoot.GetNode()] = g
 		}
 		g.add(l)

@@ -220,8 +220,8 @@ func (c *contents) finishedTask(tx store.Tx, k Key) (*Task, error) {
 	if c.index.tasks[k] != nil {
 		return nil, nil
 	}
-	if change, ok := c.mem.Tasks.Changed(k); ok {
-		return change.Task, nil
+	if t, ok, err := c.mem.Tasks.Changed(k); ok {
+		return t, err
 	}
 	val, ok := tx.Bucket(tables.BucketDone).Get(k[:])
 	if !ok {

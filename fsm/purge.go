@@ -369,7 +369,7 @@ func (a *applier) replaceFinished(old, t *Task) error {
 	}
 	a.removeBlobs(old)
 	a.addBlobs(t)
-	a.mem.Tasks.Put(Key(t.Key), tables.TaskChange{Task: t, InStore: true})
+	a.keepError(a.mem.Tasks.PutFinished(t, t.SizeVT(), true, 0))
 	a.mem.Bytes += t.SizeVT()
 	a.finished.add(&r, a.workflows)
 	a.finished.change(&was, a.finished.owners[t.Owner], -1)

@@ -3,7 +3,6 @@ package fsm
 import (
 	"bytes"
 	"context"
-	"maps"
 	"slices"
 	"sync"
 
@@ -165,7 +164,7 @@ func (s *State) LoadByPriority() map[uint32]Load {
 	defer s.mu.RUnlock()
 	out := make(map[uint32]Load, len(s.index.byNode))
 	for node, g := range s.index.byNode {
-		out[node] = maps.Clone(g.load)
+		out[node] = g.copyLoad()
 	}
 	return out
 }
@@ -175,7 +174,7 @@ func (s *State) NodeLoad(number uint32) Load {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if g := s.index.byNode[number]; g != nil {
-		return g.load.withoutPriorities()
+		return g.copyLoad().withoutPriorities()
 	}
 	return nil
 }
@@ -456,8 +455,8 @@ func (s *State) task(k Key) (*Task, error) {
 	if l != nil && l.record != nil {
 		return l.record, nil
 	}
-	if c, ok := s.mem.Tasks.Changed(k); ok {
-		return c.Task, nil
+	if t, ok, err := s.mem.Tasks.Changed(k); ok {
+		return t, err
 	}
 	if bytes.Compare(k[:], s.newestKey[:]) > 0 {
 		return nil, nil // most new tasks: no key in the store is as high

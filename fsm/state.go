@@ -14,6 +14,7 @@ import (
 
 	"pytasks/cluster/disk"
 	"pytasks/fsm/internal/ready"
+	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/runs"
 	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
@@ -121,6 +122,7 @@ type State struct {
 	awaited    chan struct{}           // capacity 1; see Awaited
 	subscribed subscriptions           // guarded by mu
 
+	decoder record.Decoder // for FSM.Apply, which raft calls from one goroutine
 	waiters finishWaiters
 	wake    chan struct{} // to the flusher, capacity 1
 	stop    chan struct{}

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"encoding/binary"
 	"math"
-	"slices"
 	"strings"
 	"time"
 
@@ -60,7 +59,6 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 	if out, err := a.checkInputs(tasks); out != nil || err != nil {
 		return out, err
 	}
-	a.changes.Tasks = slices.Grow(a.changes.Tasks, len(tasks))
 	for i, t := range tasks {
 		if t.Run != "" {
 			a.keepError(a.joinRun(t, c.Tasks[i]))

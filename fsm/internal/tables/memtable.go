@@ -99,7 +99,7 @@ type Memtable struct {
 // snapshots, so only append to them. A new bucket also needs a new snapshot format: see formats.
 func NewMemtable() *Memtable {
 	m := &Memtable{buckets: [][]byte{BucketMeta}}
-	m.Tasks = addOverlay(m, newTaskTable(), BucketLive, BucketDone, BucketFinished, BucketFailed)
+	m.Tasks = addOverlay(m, new(TaskTable), BucketLive, BucketDone, BucketFinished, BucketFailed)
 	m.Finished = addJournal(m, BucketFinished)
 	m.Names = addTable(m, BucketNames, nameKey, taskKeyCodec)
 	m.Keys = addTable(m, BucketKeys, nameKey, messageCodec[record.IdempotencyRecord]())

@@ -1,6 +1,8 @@
 package tables
 
 import (
+	"cmp"
+	"encoding/binary"
 	"errors"
 	"slices"
 
@@ -8,71 +10,157 @@ import (
 	"pytasks/fsm/store"
 )
 
+// maxEncoded is the size in bytes up to which a TaskTable keeps the record of a finished task in its encoded form.
+// A larger one would be copied by each read.
+const maxEncoded = 2 << 10
+
 // TaskTable has the changes of tasks. Their status decides in which buckets they are.
+//
+// Under load, most of them are finished tasks that nobody reads before they are written. The table encodes these at
+// once, while they are in the CPU's cache. They then take a fifth of the memory, and the collector skips them.
 type TaskTable struct {
-	Table[record.Key, TaskChange] // only its maps are used
+	active, flushing taskChanges
+	spare            taskChanges // empty, with the memory of earlier changes
+}
+
+// taskChanges are the changes between two swaps.
+type taskChanges struct {
+	list    []taskChange // one for each task
+	places  map[record.Key]Place
+	encoded []byte // records, each followed by room for its checksum
 	// purged has the finished tasks to delete before the others are written. One that a user deletes may
 	// still be in BucketLive.
-	purged, flushingPurged []record.Key
+	purged []record.Key
 }
 
-// TaskChange is the latest record of a task. Task is nil if the task was purged.
-type TaskChange struct {
-	*record.Task
-	InStore bool // BucketLive has a record of the task
+// Place is the position of a change in a TaskTable. It only saves time: any value may be passed to Put.
+type Place uint32
+
+// taskChange is the latest record of a task. It has none if the task was purged.
+type taskChange struct {
+	key        record.Key
+	task       *record.Task // nil if it is encoded
+	start, end uint32       // in encoded; equal unless it is there
+	status     record.Status
+	inStore    bool // BucketLive has a record of the task
 }
 
-func newTaskTable() *TaskTable {
-	return &TaskTable{Table: Table[record.Key, TaskChange]{Active: map[record.Key]TaskChange{}}}
+// Put replaces the record of an unfinished task. last is what Put has returned for the task before.
+func (t *TaskTable) Put(task *record.Task, last Place) Place {
+	return t.active.put(taskChange{key: record.Key(task.Key), task: task, status: task.Status}, last)
+}
+
+// PutFinished is Put for a finished task, whose SizeVT is size. inStore says that BucketLive may have a record of it.
+func (t *TaskTable) PutFinished(task *record.Task, size int, inStore bool, last Place) (err error) {
+	a, c := &t.active, taskChange{key: record.Key(task.Key), task: task, status: task.Status, inStore: inStore}
+	if size <= maxEncoded {
+		start, room := len(a.encoded), size+store.ChecksumSize
+		a.encoded = slices.Grow(a.encoded, room)[:start+room]
+		c.task, c.start, c.end = nil, uint32(start), uint32(start+size)
+		_, err = task.MarshalToSizedBufferVT(a.encoded[c.start:c.end])
+	}
+	a.put(c, last)
+	return err
 }
 
 // Delete deletes the record of a finished task.
 func (t *TaskTable) Delete(k record.Key) {
-	t.Put(k, TaskChange{})
-	t.purged = append(t.purged, k)
+	t.active.put(taskChange{key: k}, 0)
+	t.active.purged = append(t.active.purged, k)
 }
 
-func (t *TaskTable) Size() int { return len(t.Active) + len(t.purged) }
-
-func (t *TaskTable) swap() {
-	t.flushing, t.Active = t.Active, make(map[record.Key]TaskChange, len(t.Active))
-	t.flushingPurged, t.purged = t.purged, nil
+func (a *taskChanges) put(c taskChange, at Place) Place {
+	ok := int(at) < len(a.list) && a.list[at].key == c.key
+	if !ok {
+		at, ok = a.places[c.key]
+	}
+	if ok {
+		a.list[at] = c
+		return at
+	}
+	if a.places == nil {
+		a.places = map[record.Key]Place{}
+	}
+	at = Place(len(a.list))
+	a.list, a.places[c.key] = append(a.list, c), at
+	return at
 }
 
-func (t *TaskTable) written() { t.flushing, t.flushingPurged = nil, nil }
+// Changed returns the record of a task if it has a change that may not be in the store yet. The record is nil if the
+// task was purged.
+func (t *TaskTable) Changed(k record.Key) (task *record.Task, ok bool, err error) {
+	a := &t.active
+	at, ok := a.places[k]
+	if !ok {
+		a = &t.flushing
+		if at, ok = a.places[k]; !ok {
+			return nil, false, nil
+		}
+	}
+	c := &a.list[at]
+	if c.start == c.end {
+		return c.task, true, nil
+	}
+	task, err = DecodeTask(a.encoded[c.start:c.end])
+	return task, true, err
+}
+
+// Active yields the key of each task that has changed since the last swap, and whether the task is unfinished.
+func (t *TaskTable) Active(yield func(k record.Key, isUnfinished bool) bool) {
+	for i := range t.active.list {
+		if c := &t.active.list[i]; !yield(c.key, c.task != nil && !c.status.Final()) {
+			return
+		}
+	}
+}
+
+func (t *TaskTable) Size() int { return len(t.active.list) + len(t.active.purged) }
+
+func (t *TaskTable) swap() { t.flushing, t.active, t.spare = t.active, t.spare, taskChanges{} }
+
+// written keeps the memory for later changes, unless the node has become idle.
+func (t *TaskTable) written() {
+	old := t.flushing
+	if t.flushing = (taskChanges{}); t.Size() == 0 {
+		t.active = taskChanges{}
+		return
+	}
+	if len(old.list) >= cap(old.list)/4 { // otherwise the load has fallen
+		clear(old.list)
+		clear(old.places)
+		t.spare = taskChanges{list: old.list[:0], places: old.places, encoded: old.encoded[:0]}
+	}
+}
 
 func (t *TaskTable) write(tx store.Tx) error {
 	live, done, failed := tx.Writer(BucketLive), tx.Writer(BucketDone), tx.Writer(BucketFailed)
 	done.FillPages()
-	for _, k := range t.flushingPurged {
+	a := &t.flushing
+	for _, k := range a.purged {
 		if err := errors.Join(live.Delete(k[:]), done.Delete(k[:]), failed.Delete(k[:])); err != nil {
 			return err
 		}
 	}
-	type keyed struct {
-		key record.Key
-		TaskChange
-	}
-	keys := make([]keyed, 0, len(t.flushing))
-	for k, c := range t.flushing {
-		keys = append(keys, keyed{k, c})
-	}
-	slices.SortFunc(keys, func(a, b keyed) int { return a.key.Compare(b.key) })
 	var arena []byte
-	for i := range keys {
-		k, c := keys[i].key[:], keys[i].TaskChange
-		if c.Task == nil {
+	for i, at := range a.sorted() {
+		c := &a.list[at.place]
+		var val []byte
+		var err error
+		switch {
+		case c.start < c.end:
+			val = a.encoded[c.start : c.end : c.end+store.ChecksumSize]
+		case c.task == nil:
 			continue // purged, deleted above
+		default:
+			if val, err = appendRecord(&arena, c.task, len(a.list)-i); err != nil {
+				return err
+			}
 		}
-		val, err := appendRecord(&arena, c.Task, len(keys)-i)
-		if err != nil {
-			return err
-		}
-		if c.Status.Final() {
-			if c.InStore {
+		if k := c.key[:]; c.status.Final() {
+			if c.inStore {
 				err = live.Delete(k)
 			}
-			if c.Status != record.Status_SUCCESS {
+			if c.status != record.Status_SUCCESS {
 				err = errors.Join(err, failed.Put(k, nil))
 			}
 			err = errors.Join(err, done.Put(k, val))
@@ -84,6 +172,27 @@ func (t *TaskTable) write(tx store.Tx) error {
 		}
 	}
 	return errors.Join(live.Done(), done.Done(), failed.Done())
+}
+
+// sortedChange stands for a change while they are sorted, because readers use the list meanwhile.
+type sortedChange struct {
+	prefix uint64 // of the key
+	place  Place
+}
+
+// sorted returns the changes in the order of their keys.
+func (a *taskChanges) sorted() []sortedChange {
+	out := make([]sortedChange, len(a.list))
+	for i := range a.list {
+		out[i] = sortedChange{binary.BigEndian.Uint64(a.list[i].key[:]), Place(i)}
+	}
+	slices.SortFunc(out, func(x, y sortedChange) int {
+		if x.prefix != y.prefix {
+			return cmp.Compare(x.prefix, y.prefix)
+		}
+		return a.list[x.place].key.Compare(a.list[y.place].key)
+	})
+	return out
 }
 
 // recordArena is the largest buffer that appendRecord allocates for several records, in bytes.
