@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"cmp"
+	"crypto/rand"
 	"encoding/binary"
 	"math"
 	"strings"
@@ -216,12 +217,28 @@ func (a *applier) canAssign(b *NodeBoot) bool {
 
 // NewKey returns a new key: a UUIDv7 whose 12 bits after the milliseconds are their fraction (RFC
 // 9562, section 6.2, method 3).
-func NewKey(now time.Time) Key {
-	u := uuid.New()
+func NewKey(now time.Time) Key { return withTime(Key(uuid.New()), now, 0) }
+
+// NewKeys returns keys for a batch, in ascending order. Their times are 244 ns apart, which is less than it takes to
+// queue a task. Each has 62 random bits of its own, like one from NewKey.
+func NewKeys(now time.Time, count int) []Key {
+	keys, random := make([]Key, count), make([]byte, 8*count)
+	rand.Read(random) // it never returns an error
+	for i := range keys {
+		k := &keys[i]
+		copy(k[8:], random[8*i:])
+		k[8] = 0x80 | k[8]&0x3f // the variant
+		*k = withTime(*k, now, int64(i))
+	}
+	return keys
+}
+
+// withTime sets the time and the version of a key. later is in 4096ths of a millisecond.
+func withTime(k Key, now time.Time, later int64) Key {
 	ns := now.UnixNano()
-	ms, fraction := ns/1e6, ns%1e6<<12/1e6
-	binary.BigEndian.PutUint64(u[:8], uint64(ms)<<16|7<<12|uint64(fraction))
-	return Key(u)
+	ticks := uint64(ns/1e6<<12 + ns%1e6<<12/1e6 + later)
+	binary.BigEndian.PutUint64(k[:8], ticks>>12<<16|7<<12|ticks&0xfff)
+	return k
 }
 
 // ParseKey parses the canonical text of a key.

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"cmp"
+	"encoding/binary"
 	"reflect"
 	"testing"
 	"time"
@@ -29,6 +30,32 @@ func TestNewKey(t *testing.T) {
 			t.Fatalf("key %d, %s, does not sort behind %s", i, k, last)
 		}
 		last, now = k, now.Add(time.Microsecond)
+	}
+}
+
+// TestNewKeys checks the order of a batch's keys, and that one says nothing about the random bits of the next: whoever
+// knows an id may read its task.
+func TestNewKeys(t *testing.T) {
+	now := time.Date(2026, 11, 24, 12, 0, 0, 999_999_000, time.UTC)
+	keys := NewKeys(now, 10_000)
+	if first, later := NewKey(now), NewKey(now.Add(3*time.Millisecond)); [8]byte(keys[0][:]) != [8]byte(first[:]) ||
+		keys[len(keys)-1].Compare(later) >= 0 {
+		t.Errorf("the keys go from %s to %s, want the times from %s to %s", keys[0], keys[len(keys)-1], first, later)
+	}
+	var flips [62]int // how often each bit differs from that of the key before
+	for i, k := range keys[1:] {
+		if u := uuid.UUID(k); u.Version() != 7 || u.Variant() != uuid.RFC4122 || k.Compare(keys[i]) <= 0 {
+			t.Fatalf("key %s follows %s, with version %d and variant %d", k, keys[i], u.Version(), u.Variant())
+		}
+		differs := binary.BigEndian.Uint64(k[8:]) ^ binary.BigEndian.Uint64(keys[i][8:])
+		for bit := range flips {
+			flips[bit] += int(differs >> bit & 1)
+		}
+	}
+	for bit, n := range flips {
+		if n < 4500 || n > 5500 { // ten standard deviations
+			t.Errorf("bit %d changes between %d of 10,000 keys, want about half", bit, n)
+		}
 	}
 }
 

@@ -428,7 +428,7 @@ func (s *Submitter) NewBatch(
 	// A batch may be large, so all records and all keys are one allocation each.
 	var (
 		records = make([]fsm.NewTask, count)
-		keys    = make([]fsm.Key, count)
+		keys    = fsm.NewKeys(now(), count)
 		tasks   = make([]*fsm.NewTask, 0, count)
 		refused []batchProblem
 	)
@@ -445,7 +445,6 @@ func (s *Submitter) NewBatch(
 				break
 			}
 		}
-		keys[i] = fsm.NewKey(now())
 		records[i].Key = keys[i][:]
 		tasks = append(tasks, &records[i])
 	}
