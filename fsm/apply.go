@@ -1,12 +1,12 @@
 package fsm
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"io"
 	"slices"
+	"sync"
 
 	"github.com/hashicorp/raft"
 	"github.com/klauspost/compress/s2"
@@ -99,11 +99,8 @@ func (s *State) apply(index uint64, e *Entry) ([]*Outcome, error) {
 		s.mu.Unlock()
 		return nil, err
 	}
-	changes := len(e.Commands)
-	for _, c := range e.Commands {
-		changes += len(c.GetSubmit().GetTasks())
-	}
-	a := &applier{State: s, changes: Changes{Index: index, Tasks: make([]Change, 0, changes)}}
+	a := &applier{State: s, changes: Changes{Index: index}}
+	a.reserve(e.Commands)
 	s.now, a.byHolder = max(s.now, e.NowMs), a.Level() >= Level3
 	s.index.ready.Advance(s.now)
 	outs := make([]*Outcome, len(e.Commands))
@@ -183,7 +180,57 @@ type applier struct {
 	remakes         []*Task          // see endRemakes
 	copied          int              // bytes of cached results that the entry has copied, see maxCopied
 
-	okOutcomes [Status_REVOKED + 1]*Outcome // see okOutcome
+	okOutcomes       [Status_REVOKED + 1]*Outcome // see okOutcome
+	starting, ending taskBlocks                   // for the records of attempts that start, and that succeed
+}
+
+// reserve prepares the memory for the changes of an entry.
+func (a *applier) reserve(cmds []*Command) {
+	changes := len(cmds)
+	for _, c := range cmds {
+		switch k := c.Kind.(type) {
+		case *Command_Submit:
+			changes += len(k.Submit.GetTasks())
+			for _, n := range k.Submit.GetTasks() {
+				if n.NodeBoot != nil {
+					a.starting.expected++
+				}
+			}
+		case *Command_Assign:
+			a.starting.expected++
+		case *Command_Finish:
+			a.ending.expected++
+		}
+	}
+	a.changes.Tasks = make([]Change, 0, changes)
+}
+
+const (
+	// taskBlock is how many records taskBlocks allocates at once. They take 28 KiB.
+	taskBlock = 40
+	// maxBlockData limits the arguments and the result of a record in a block, in bytes.
+	maxBlockData = 1 << 10
+)
+
+// taskBlocks allocates records together, which costs less than one by one. Each record keeps its whole block in
+// memory, so use it only for those that are soon replaced, and not for tasks that wait.
+type taskBlocks struct {
+	free     []Task
+	expected int // records that have no block yet
+}
+
+// next returns an empty record. data is the size in bytes of the values that it will refer to.
+func (b *taskBlocks) next(data int) *Task {
+	if data > maxBlockData {
+		return new(Task)
+	}
+	if len(b.free) == 0 {
+		b.free = make([]Task, min(max(1, b.expected), taskBlock))
+		b.expected -= len(b.free)
+	}
+	t := &b.free[0]
+	b.free = b.free[1:]
+	return t
 }
 
 func (a *applier) applyCommand(c *Command) (*Outcome, error) {
@@ -487,22 +534,34 @@ func EncodeEntry(e *Entry) ([]byte, error) {
 	if size > maxEntry {
 		return nil, fmt.Errorf("encode log entry: it has %d bytes, the limit is %d", size, maxEntry)
 	}
-	buf := make([]byte, 2+size)
-	buf[0], buf[1] = entryVersion, packedPlain
-	if _, err := e.MarshalToSizedBufferVT(buf[2:]); err != nil {
+	if size < packAbove {
+		buf := make([]byte, 2+size)
+		buf[0], buf[1] = entryVersion, packedPlain
+		if _, err := e.MarshalToSizedBufferVT(buf[2:]); err != nil {
+			return nil, fmt.Errorf("encode log entry: %w", err)
+		}
+		return buf, nil
+	}
+	scratch := encodeBuffers.Get().(*[]byte)
+	defer encodeBuffers.Put(scratch)
+	buf := slices.Grow(*scratch, size+s2.MaxEncodedLen(size))
+	if cap(buf) <= maxEncodeBuffer {
+		*scratch = buf
+	}
+	body, compression := buf[:size], byte(packedPlain)
+	if _, err := e.MarshalToSizedBufferVT(body); err != nil {
 		return nil, fmt.Errorf("encode log entry: %w", err)
 	}
-	if size < packAbove {
-		return buf, nil
+	if packed := s2.Encode(buf[size:cap(buf)], body); len(packed) <= size*9/10 {
+		body, compression = packed, packedS2
 	}
-	packed := make([]byte, 2+s2.MaxEncodedLen(size))
-	packed[0], packed[1] = entryVersion, packedS2
-	n := len(s2.Encode(packed[2:], buf[2:]))
-	if n > size*9/10 {
-		return buf, nil
-	}
-	return bytes.Clone(packed[:2+n]), nil // a copy, because a slice would keep the whole buffer in memory
+	return slices.Concat([]byte{entryVersion, compression}, body), nil
 }
+
+// encodeBuffers has the buffers in which EncodeEntry compresses entries, of at most maxEncodeBuffer bytes.
+var encodeBuffers = sync.Pool{New: func() any { return new([]byte) }}
+
+const maxEncodeBuffer = 2 << 20
 
 // DecodeEntry decodes a log entry. The result shares memory with data.
 func DecodeEntry(data []byte) (*Entry, error) {

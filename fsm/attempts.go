@@ -303,7 +303,7 @@ func (a *applier) assign(c *Assign) (*Outcome, error) {
 		!a.canAssign(c.NodeBoot) || !a.index.ready.MayStart(&l.Task) {
 		return &Outcome{Code: Code_INVALID, Status: old.Status}, nil
 	}
-	t := record.CopyTask(old)
+	t := record.CopyTaskTo(a.starting.next(len(old.Args)), old)
 	startAttempt(t, a.clock(), c.NodeBoot)
 	t.Unconfirmed = c.Unconfirmed
 	a.putTask(old, t)
@@ -347,7 +347,12 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 	if old == nil {
 		return out, err
 	}
-	t := record.CopyTask(old)
+	var t *Task
+	if c.Error == nil {
+		t = record.CopyTaskTo(a.ending.next(len(old.Args)+len(c.Result)), old)
+	} else {
+		t = record.CopyTask(old) // it may wait for a retry
+	}
 	t.StartedMs = max(min(old.AssignedMs, a.clock()), a.clock()-c.RunUs/1000)
 	t.Log = c.Log[max(0, len(c.Log)-maxLog):]
 	if c.Error == nil {

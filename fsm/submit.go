@@ -25,7 +25,6 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 	if out, err := a.storedAnswer(idempotencyKey, c.BodyHash); out != nil || err != nil {
 		return out, err
 	}
-	ids := make([]string, len(c.Tasks))
 	tasks := make([]*Task, len(c.Tasks))
 	var names map[string]bool
 	for i, n := range c.Tasks {
@@ -55,7 +54,6 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 			return &Outcome{Code: Code_NO_PACK}, nil
 		}
 		tasks[i] = a.newTask(n, owner)
-		ids[i] = tasks[i].ID()
 	}
 	if out, err := a.checkInputs(tasks); out != nil || err != nil {
 		return out, err
@@ -71,6 +69,7 @@ func (a *applier) submit(c *Submit) (*Outcome, error) {
 		}
 	}
 	a.keepError(a.countReaders(tasks))
+	ids := idsOf(c.Tasks)
 	out := &Outcome{Ids: ids}
 	if len(tasks) > 0 {
 		out.Status = tasks[0].Status
@@ -153,14 +152,24 @@ func (a *applier) storedAnswer(key string, hash []byte) (*Outcome, error) {
 }
 
 // alreadyApplied returns the outcome of a Submit that was applied before.
-func (a *applier) alreadyApplied(c *Submit) (*Outcome, error) {
-	ids := make([]string, len(c.Tasks))
-	for i, n := range c.Tasks {
-		if ids[i] = n.CustomId; n.CustomId == "" {
-			ids[i] = Key(n.Key).String()
+func (a *applier) alreadyApplied(c *Submit) (*Outcome, error) { return a.existing(idsOf(c.Tasks)) }
+
+// idsOf returns the ids of new tasks. They are parts of one string, which shares no memory with the log entry.
+func idsOf(tasks []*NewTask) []string {
+	const keyText = 36
+	var all strings.Builder
+	all.Grow(keyText * len(tasks))
+	ids := make([]string, len(tasks))
+	for i, n := range tasks {
+		start := all.Len()
+		if n.CustomId != "" {
+			all.WriteString(n.CustomId)
+		} else {
+			all.WriteString(Key(n.Key).String())
 		}
+		ids[i] = all.String()[start:]
 	}
-	return a.existing(ids)
+	return ids
 }
 
 // checkCustomID returns an outcome if a custom id is in use, or else nil. If the owner repeats the
@@ -304,7 +313,13 @@ func validScheduled(n *NewTask) bool {
 // otherwise the whole entry would stay in memory as long as the task.
 func (a *applier) newTask(n *NewTask, owner string) *Task {
 	ty := a.index.ready.Intern(n.Type, n.Release)
-	t := &Task{
+	var t *Task
+	if n.NodeBoot != nil {
+		t = a.starting.next(len(n.Args))
+	} else {
+		t = new(Task)
+	}
+	*t = Task{
 		Key: bytes.Clone(n.Key), CustomId: strings.Clone(n.CustomId),
 		Type: ty.Name, Release: ty.Release, Args: bytes.Clone(n.Args),
 		Priority: min(n.Priority, MaxPriority), Retry: n.Retry, TimeoutMs: n.TimeoutMs,

@@ -74,6 +74,76 @@ func CopyTask(r *Task) *Task {
 	}
 }
 
+// CopyTaskTo is CopyTask with the memory of to.
+func CopyTaskTo(to, r *Task) *Task {
+	to.Key = r.Key
+	to.CustomId = r.CustomId
+	to.Type = r.Type
+	to.Args = r.Args
+	to.Status = r.Status
+	to.Priority = r.Priority
+	to.Retry = r.Retry
+	to.Tags = r.Tags
+	to.TimeoutMs = r.TimeoutMs
+	to.CreatedMs = r.CreatedMs
+	to.DueMs = r.DueMs
+	to.Order = r.Order
+	to.Attempt = r.Attempt
+	to.Failures = r.Failures
+	to.Lost = r.Lost
+	to.GivenBack = r.GivenBack
+	to.NodeBoot = r.NodeBoot
+	to.AssignedMs = r.AssignedMs
+	to.StartedMs = r.StartedMs
+	to.FinishedMs = r.FinishedMs
+	to.Result = r.Result
+	to.Error = r.Error
+	to.Reason = r.Reason
+	to.PastAttempts = r.PastAttempts
+	to.Release = r.Release
+	to.Log = r.Log
+	to.Progress = r.Progress
+	to.ArgsBlob = r.ArgsBlob
+	to.ResultBlob = r.ResultBlob
+	to.Owner = r.Owner
+	to.Where = r.Where
+	to.ClockOffsetMs = r.ClockOffsetMs
+	to.OwnerEpoch = r.OwnerEpoch
+	to.Resources = r.Resources
+	to.Files = r.Files
+	to.ResultFiles = r.ResultFiles
+	to.Limit = r.Limit
+	to.Expires = r.Expires
+	to.Deadline = r.Deadline
+	to.Cache = r.Cache
+	to.Explanation = r.Explanation
+	to.Schedule = r.Schedule
+	to.Step = r.Step
+	to.Parts = r.Parts
+	to.Parent = r.Parent
+	to.Trace = r.Trace
+	to.After = r.After
+	to.OnAbort = r.OnAbort
+	to.FirstArgs = r.FirstArgs
+	to.LostAfterMs = r.LostAfterMs
+	to.Saved = r.Saved
+	to.LeaseMs = r.LeaseMs
+	to.Usage = r.Usage
+	to.Run = r.Run
+	to.Resume = r.Resume
+	to.Calls = r.Calls
+	to.RunStart = r.RunStart
+	to.Graph = r.Graph
+	to.Tagged = r.Tagged
+	to.Latest = r.Latest
+	to.RunsCode = r.RunsCode
+	to.Protected = r.Protected
+	to.Unconfirmed = r.Unconfirmed
+	to.Cancelled = r.Cancelled
+	to.FilesDeleted = r.FilesDeleted
+	return to
+}
+
 // CopyGraph returns a copy of r to change. Both share their slices and messages, so a change must
 // replace these, never write into them.
 func CopyGraph(r *Graph) *Graph {

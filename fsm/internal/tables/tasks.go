@@ -27,7 +27,8 @@ type TaskTable struct {
 type taskChanges struct {
 	list    []taskChange // one for each task
 	places  map[record.Key]Place
-	encoded []byte // records, each followed by room for its checksum
+	highest record.Key // of the keys in places
+	encoded []byte     // records, each followed by room for its checksum
 	// purged has the finished tasks to delete before the others are written. One that a user deletes may
 	// still be in BucketLive.
 	purged []record.Key
@@ -72,7 +73,7 @@ func (t *TaskTable) Delete(k record.Key) {
 func (a *taskChanges) put(c taskChange, at Place) Place {
 	ok := int(at) < len(a.list) && a.list[at].key == c.key
 	if !ok {
-		at, ok = a.places[c.key]
+		at, ok = a.find(c.key)
 	}
 	if ok {
 		a.list[at] = c
@@ -83,17 +84,27 @@ func (a *taskChanges) put(c taskChange, at Place) Place {
 	}
 	at = Place(len(a.list))
 	a.list, a.places[c.key] = append(a.list, c), at
+	if c.key.Compare(a.highest) > 0 {
+		a.highest = c.key
+	}
 	return at
+}
+
+func (a *taskChanges) find(k record.Key) (at Place, ok bool) {
+	if k.Compare(a.highest) <= 0 { // most new tasks have a higher key
+		at, ok = a.places[k]
+	}
+	return at, ok
 }
 
 // Changed returns the record of a task if it has a change that may not be in the store yet. The record is nil if the
 // task was purged.
 func (t *TaskTable) Changed(k record.Key) (task *record.Task, ok bool, err error) {
 	a := &t.active
-	at, ok := a.places[k]
+	at, ok := a.find(k)
 	if !ok {
 		a = &t.flushing
-		if at, ok = a.places[k]; !ok {
+		if at, ok = a.find(k); !ok {
 			return nil, false, nil
 		}
 	}

@@ -43,6 +43,7 @@ type Worker struct {
 	HasTimeLimit bool
 	TimeLeft     time.Duration // until its time limit, if it has one
 
+	nodeBoot *fsm.NodeBoot         // shared by its assignments; nil before the first
 	load     fsm.Load              // its tasks, including those of entries in flight
 	groups   map[groupKey]groupUse // see groups.go
 	held     map[groupKey]int      // processes of groups according to its last heartbeat, if they have several

@@ -192,7 +192,10 @@ func (r *Round) assign(queue fsm.QueueKey, a fsm.Assignment, want wishes) *fsm.N
 	if w == nil {
 		return nil
 	}
-	a.NodeBoot = &fsm.NodeBoot{Node: w.Number, Boot: w.Boot}
+	if w.nodeBoot == nil {
+		w.nodeBoot = &fsm.NodeBoot{Node: w.Number, Boot: w.Boot}
+	}
+	a.NodeBoot = w.nodeBoot
 	work := fsm.Work{Type: a.Type, Needs: queue.Needs, Group: queue.Group, Priority: uint8(want.priority)}
 	r.Assignments = append(r.Assignments, Assignment{a, w.ID, work})
 	return a.NodeBoot

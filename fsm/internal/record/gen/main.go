@@ -107,6 +107,16 @@ func Copy%[1]s(r *%[1]s) *%[1]s {
 		}
 	}
 	out.WriteString("}\n}\n")
+	if s.Name.Name != "Task" {
+		return
+	}
+	out.WriteString("\n// CopyTaskTo is CopyTask with the memory of to.\nfunc CopyTaskTo(to, r *Task) *Task {\n")
+	for _, field := range s.Type.(*ast.StructType).Fields.List {
+		if name := field.Names[0]; name.IsExported() {
+			fmt.Fprintf(out, "to.%s = r.%[1]s\n", name)
+		}
+	}
+	out.WriteString("return to\n}\n")
 }
 
 func comment(text string) (out string) {
