@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"pytasks/fsm"
-	"pytasks/node/internal/socket"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
@@ -177,7 +176,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	stack := new(taskpacks.Stack)
 	e.mu.Lock()
 	a.stack, a.mask = stack, mask
-	held, stopping := a.held, e.stopping
+	held, stopping, othersWait := a.held, e.stopping, len(e.waiting) > 0
 	e.mu.Unlock()
 	log := &maskedLog{mask: mask, log: &a.log}
 	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
@@ -189,7 +188,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		a.items.Escape()
 	}
 	if !code.InWorker {
-		socket.BeforeLongWork()
+		e.monitor.BeforeLongWork(othersWait)
 	}
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempts()), Node: e.cfg.Node, Env: env, Log: log,

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/socket"
 	"pytasks/taskpacks"
 )
 
@@ -103,6 +104,7 @@ type Executor struct {
 	lendingChanged  chan struct{}       // capacity 1
 	wake            chan struct{}       // capacity 1: Run has attempts to check again
 	wg              sync.WaitGroup      // attempts and reports
+	monitor         socket.Monitor
 
 	mu                sync.Mutex
 	boot              *fsm.NodeBoot        // the registered boot of this node; nil until Register

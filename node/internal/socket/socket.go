@@ -11,6 +11,8 @@ package socket
 import (
 	"context"
 	"net"
+	"sync/atomic"
+	"time"
 )
 
 // Listen binds a TCP port.
@@ -29,4 +31,23 @@ func (l listener) Accept() (net.Conn, error) { return wrap(l.Listener.Accept()) 
 // Dial connects to a TCP port.
 func Dial(ctx context.Context, addr string) (net.Conn, error) {
 	return wrap(new(net.Dialer).DialContext(ctx, "tcp", addr))
+}
+
+// awakeFor is how long one system call of a Monitor lasts. The runtime preempts a goroutine after 10 ms.
+const awakeFor = 5 * time.Millisecond
+
+// Monitor saves most calls of BeforeLongWork when many short pieces of work follow each other. The zero value is
+// ready to use.
+type Monitor struct{ hasTimer atomic.Bool }
+
+// BeforeLongWork is like the function of that name. If more work follows, it also sets a timer. The runtime's monitor
+// never sleeps beyond the next timer, so nothing has to wake it until then.
+func (m *Monitor) BeforeLongWork(moreFollows bool) {
+	if m.hasTimer.Load() {
+		return
+	}
+	if moreFollows && m.hasTimer.CompareAndSwap(false, true) {
+		time.AfterFunc(awakeFor, func() { m.hasTimer.Store(false) })
+	}
+	BeforeLongWork()
 }
