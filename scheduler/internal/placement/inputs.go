@@ -8,8 +8,8 @@ import (
 
 // This file starts a task in the log entry that finishes its last input, and near its inputs.
 
-// homeCost is how much it counts that a node lacks all inputs of a task, however small they are.
-const homeCost = 0.01
+// tieCost decides between equally loaded nodes, if the sizes of a task's inputs do not.
+const tieCost = 0.01
 
 // output is where the result of a task was made.
 type output struct {
@@ -46,15 +46,22 @@ func (l *locality) inputsOf(task *fsm.Task) (inputs []output) {
 	return inputs
 }
 
-// inputCost returns how much the inputs that a worker lacks add to its score, from 0 to about 1.
-func inputCost(w *Worker, inputs []output) float64 {
-	var missing, total, elsewhere int64
+// inputCost returns how much the inputs that a worker lacks add to its score, from 0 to about 1. Small inputs are in the
+// log. They are nearest to the leader, which also starts a task and commits its result without a call.
+func (l *locality) inputCost(w *Worker, inputs []output) float64 {
+	var missing, total int64
 	for _, in := range inputs {
 		if total += in.size; in.node != w.Number {
-			missing, elsewhere = missing+in.size, elsewhere+1
+			missing += in.size
 		}
 	}
-	return float64(missing)/float64(max(total, fullFetchCost)) + homeCost*float64(elsewhere)/float64(max(1, len(inputs)))
+	switch {
+	case total > 0:
+		return float64(missing)/float64(max(total, fullFetchCost)) + tieCost*float64(missing)/float64(total)
+	case len(inputs) > 0 && w.ID != l.leader:
+		return tieCost
+	}
+	return 0
 }
 
 // AssignReaders returns the assignments of tasks whose last inputs succeed in this entry. They belong after a Tick,

@@ -25,6 +25,7 @@ const (
 // files on their disks. A wrong guess only costs a transfer.
 type locality struct {
 	isVoter func(id string) bool
+	leader  string                                  // its id
 	holders recent[[32]byte, []uint32]              // numbers of nodes, by digest
 	results recent[fsm.Key, map[uint32][]*fsm.File] // large files in the results of steps, by workflow and step
 	outputs recent[string, output]                  // by the id of the task
@@ -81,7 +82,7 @@ func (r *Round) NoteUpload(put *fsm.FilePut) {
 // pickNear is pick for a task that takes large files, or has inputs.
 func (l *locality) pickNear(workers []*Worker, queue fsm.QueueKey, p pace, want wishes) *Worker {
 	for _, w := range workers {
-		w.fetchCost = l.fetchCost(w, queue.Needs, want.files) + inputCost(w, want.inputs)
+		w.fetchCost = l.fetchCost(w, queue.Needs, want.files) + l.inputCost(w, want.inputs)
 	}
 	best := pick(workers, queue, p, want.avoid)
 	for _, w := range workers {
