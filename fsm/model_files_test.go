@@ -88,9 +88,11 @@ func (m *model) filesDelete(c *FilesDelete) *Outcome {
 			t.Result, t.ResultBlob = rest.Result, nil
 		}
 		t.Files, t.ResultFiles, t.FilesDeleted = nil, nil, true
-		m.deleted = append(m.deleted, m.filed[Key(t.Key)])
+		if finishedSize(t) != finishedSize(m.tasks[Key(t.Key)]) {
+			m.deleted = append(m.deleted, m.filed[Key(t.Key)])
+			m.file(t, m.now, m.index)
+		}
 		m.tasks[Key(t.Key)] = t
-		m.file(t, m.now, m.index)
 		out.Count++
 	}
 	return out
