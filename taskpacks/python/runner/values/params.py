@@ -102,7 +102,7 @@ class Converters:
         converted, objects = {}, {}  # the objects that are several arguments, by their numbers
 
         def convert(parameter, name, value):
-            return self.convert(parameter, name, value, has_tags, results.messages, objects)
+            return self.convert(parameter, name, value, has_tags, results, objects)
 
         for name in self.named:  # in the order of the parameters, which the cache relies on
             if name in values:
@@ -142,7 +142,7 @@ class Converters:
             named.pop()
         return [values.pop(p.name, p.default) for p in named] + rest
 
-    def convert(self, parameter, name, value, has_tags, messages, objects):
+    def convert(self, parameter, name, value, has_tags, results, objects):
         convert = self.converters[parameter]
         try:
             if has_tags and type(value) in (list, dict):
@@ -152,7 +152,8 @@ class Converters:
                     p = self.parameters[parameter]
                     hint = object if p.annotation is p.empty else hint_in(self.task.fn, p.annotation)
                     self.tagged[parameter] = TaggedParameter(self.task.name, p, hint, self.is_exact, convert)
-                return self.tagged[parameter].read_once(value, messages, objects)
+                is_step = bool(results.request.get("step"))
+                return self.tagged[parameter].read_once(value, results.messages, objects, is_step)
             return convert(value) if convert else value
         except Exception as err:
             raise ArgumentError("the value of %s cannot be used: %s" % (name, message_of(err))) from err

@@ -44,21 +44,21 @@ class TaggedParameter:
         self.kind, self.adopt = reader.read(hint)
         self.classes = reader.classes
 
-    def read_once(self, tree: Any, messages: List[str], objects: Dict[Any, Any]) -> Any:
+    def read_once(self, tree: Any, messages: List[str], objects: Dict[Any, Any], is_step: bool) -> Any:
         """Is like read, but returns the value of an earlier argument if the caller has passed that object again."""
         is_joined = kind_of(tree) == "note" and "scope" in tree
-        value = self.read(tree, messages, objects.setdefault("scope", {}) if is_joined else None)
+        value = self.read(tree, messages, objects.setdefault("scope", {}) if is_joined else None, is_step)
         if kind_of(tree) != "note" or "object" not in tree:
             return value
         first = objects.setdefault(tree["object"], value)
         return first if type(first) is type(value) and self.adopt.matches(first) else value
 
-    def read(self, tree: Any, messages: List[str], shared: Optional[Dict[int, object]]) -> Any:
+    def read(self, tree: Any, messages: List[str], shared: Optional[Dict[int, object]], is_step: bool) -> Any:
         """Returns the value for the function. It adds a warning to messages if that lacks something."""
         kinds = kinds_in(tree, set())
         if not kinds:
             return self.from_json(tree) if self.from_json else tree
-        if "note" in kinds:
+        if "note" in kinds and not is_step:  # a step gets the originals, to which those warnings do not apply
             pass_on_messages(tree, messages)
         if self.is_declared or self.is_exact:
             if LOST in kinds:
