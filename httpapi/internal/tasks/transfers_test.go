@@ -66,12 +66,14 @@ func TestUploadContinues(t *testing.T) {
 		s := apitest.New(apitest.WithFiles(files))
 		ann := s.Accounts.Add(t, "ann", []string{"tasks:write"}, nil)
 		bob := s.Accounts.Add(t, "bob", []string{"tasks:write"}, nil)
+		head := strings.Repeat("-", 2_000_000) // a light node reads a small body whole before it passes that on
 		begin := func(id string) (cut func()) {
 			body, line := io.Pipe()
 			r := httptest.NewRequest("POST", "/files?name=a.txt", body)
-			r.ContentLength, r.Header["Authorization"], r.Header["Pytasks-Upload"] = 10, []string{ann}, []string{id}
+			r.ContentLength = int64(len(head)) + 10
+			r.Header["Authorization"], r.Header["Pytasks-Upload"] = []string{ann}, []string{id}
 			go s.ServeHTTP(httptest.NewRecorder(), r)
-			_, _ = io.WriteString(line, "012345")
+			_, _ = io.WriteString(line, head+"012345")
 			synctest.Wait()
 			return func() { line.CloseWithError(io.ErrUnexpectedEOF); synctest.Wait() }
 		}
@@ -86,17 +88,17 @@ func TestUploadContinues(t *testing.T) {
 		begin("broken")()
 		begin("late")()
 		for id, rest := range map[string]string{"hangs": "6789", "broken": "3456789"} {
-			check(ann, "GET", id, "", 200, `"received":6`)
+			check(ann, "GET", id, "", 200, `"received":2000006`)
 			check(bob, "GET", id, "", 404, "")
 			check(bob, "POST", id, rest, 404, "")
 			check(ann, "POST", id, "789", 400, "last 4 bytes")
-			check(ann, "POST", id, rest, 200, digestOf("0123456789")+`","name":"a.txt"`)
+			check(ann, "POST", id, rest, 200, digestOf(head+"0123456789")+`","name":"a.txt"`)
 			check(ann, "GET", id, "", 404, "")
 		}
 		time.Sleep(3 * time.Minute)
 		check(ann, "POST", "late", "6789", 404, "")
 		if len(files.Content) != 1 {
-			t.Errorf("got the files %q, want one", files.Content)
+			t.Errorf("got %d files, want one", len(files.Content))
 		}
 	})
 }
