@@ -45,8 +45,10 @@ type Session struct {
 	done      chan struct{} // closed by Close
 	workers   sync.WaitGroup
 
-	writing sync.Mutex
-	quiet   *time.Timer // fires when a ping is due
+	// turn is full while a frame is written. With a mutex, writers could not give up when the session ends, and
+	// would stop the virtual time of the simulation while a link is cut.
+	turn  chan struct{}
+	quiet *time.Timer // fires when a ping is due
 
 	mu      sync.Mutex
 	streams map[uint32]*stream // guarded by mu; nil after Close
@@ -58,7 +60,10 @@ type Session struct {
 // a period of keepalive without traffic, and ends if nothing arrives for five times that long. The caller must
 // call Run.
 func New(conn net.Conn, dialed bool, keepalive time.Duration) *Session {
-	s := &Session{conn: conn, keepalive: keepalive, done: make(chan struct{}), streams: map[uint32]*stream{}, next: 2}
+	s := &Session{
+		conn: conn, keepalive: keepalive, done: make(chan struct{}), turn: make(chan struct{}, 1),
+		streams: map[uint32]*stream{}, next: 2,
+	}
 	if dialed {
 		s.next = 1
 	}
@@ -212,13 +217,17 @@ func (s *Session) write(kind byte, id uint32, size int, frame []byte) {
 	frame[0] = kind
 	binary.BigEndian.PutUint32(frame[1:], id)
 	binary.BigEndian.PutUint32(frame[5:], uint32(size))
-	s.writing.Lock()
+	select {
+	case s.turn <- struct{}{}:
+	case <-s.done:
+		return
+	}
 	s.quiet.Reset(s.pingAfter())
 	err := s.conn.SetWriteDeadline(time.Now().Add(silentPeriods * s.keepalive))
 	if err == nil {
 		_, err = s.conn.Write(frame)
 	}
-	s.writing.Unlock()
+	<-s.turn
 	if err != nil {
 		s.Close(err)
 	}

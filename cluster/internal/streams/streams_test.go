@@ -116,6 +116,19 @@ func TestStreamsAreLimited(t *testing.T) {
 	})
 }
 
+// If a writer waited for a mutex, time would stand still here, and the session would never end.
+func TestTimePassesWhileWritersWait(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, _ := net.Pipe() // nobody reads
+		s, ended := run(t, near, true, echo)
+		open(t, s)
+		open(t, s)
+		if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) {
+			t.Errorf("err = %v, want a timeout", err)
+		}
+	})
+}
+
 func TestFaultyPeerEndsTheSession(t *testing.T) {
 	frame := func(kind byte, id, size uint32) []byte {
 		b := binary.BigEndian.AppendUint32(binary.BigEndian.AppendUint32([]byte{kind}, id), size)
