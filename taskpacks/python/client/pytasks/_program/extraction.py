@@ -24,7 +24,7 @@ from .._source.statements import (
     DEFINITIONS, FUNCTIONS, Chain, bound_by, called, chain_of, chains_in, changed_by, configures, first_line, run_now,
 )
 from . import hooks
-from .reach import Reach, attributes_of, closure_of
+from .reach import Reach, attributes_of, closure_of, is_builtin_of_shell
 from .values import SECRET_NAME, is_namespace, literal, reference_to, secret_in
 
 # What these calls return cannot be copied, but calling them again is harmless.
@@ -122,6 +122,8 @@ class Definitions:
         if name not in self.scope or name in self.given or name.startswith("__") and name.endswith("__"):
             return
         value = self.scope[name]
+        if is_builtin_of_shell(name, value):
+            return
         if name not in self.done:
             self.done.add(name)
             self.add_variable(name, value, user)

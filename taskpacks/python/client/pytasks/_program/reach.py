@@ -163,7 +163,7 @@ class Reach:
         name, *rest = chain
         if name.startswith("__") and name.endswith("__") or not name.isidentifier():
             return
-        if name not in scope:
+        if name not in scope or is_builtin_of_shell(name, scope[name]):
             self.undefined += [] if hasattr(builtins, name) else [(scope, name)]
             return
         is_new = (id(scope), (name,)) not in self.variables
@@ -544,3 +544,10 @@ def read_text(source: str) -> Text:
         frozenset(value for value in values if isinstance(value, str)), frozenset(bound_by(tree)),
         frozenset(name for node in statements(tree.body) for name in bound_by(node)),
     )
+
+
+def is_builtin_of_shell(name: str, value: object) -> bool:
+    """Reports whether IPython has put this into a session in place of a builtin, as it does with open. A worker has
+    the builtin itself."""
+    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)() if hasattr(builtins, name) else None
+    return shell is not None and name in shell.user_ns_hidden and shell.user_ns_hidden[name] is value
