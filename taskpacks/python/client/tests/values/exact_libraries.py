@@ -22,7 +22,6 @@ ZONES = [
     *exact_values.zones()[1:], pytz.utc, pytz.timezone("America/New_York"), pytz.FixedOffset(90), dateutil.tz.tzutc(),
     dateutil.tz.tzoffset("X", 3600), dateutil.tz.gettz("Europe/Paris"),
 ]
-PANDAS_ZONES = ZONES if pd.__version__ < "3" else ZONES[:-1]  # Debian's pandas 3 cannot use dateutil's files
 
 
 class Account(pydantic.BaseModel, extra="allow"):
@@ -95,7 +94,7 @@ def column(rng, count):
         lambda: pd.array([None if gap is None else gap > 2 for gap in gaps], "boolean"),
         lambda: pd.array([None if gap is None else str(gap) for gap in gaps], "string"),
         lambda: pd.Categorical.from_codes(numbers % 3 - 1, rng.choice([["b", "a", "z"], [3, 1]]), rng.random() < 0.5),
-        lambda: pd.date_range("2021-10-31", periods=count, freq="30min", tz=rng.choice(PANDAS_ZONES)).array,
+        lambda: pd.date_range("2021-10-31", periods=count, freq="30min", tz=rng.choice(ZONES)).array,
         lambda: pd.period_range("2020-01", periods=count, freq=rng.choice(["D", "2W-TUE"])).array,
         lambda: pd.interval_range(0, periods=count, closed="left").array,
     ])()
@@ -143,11 +142,12 @@ def table(rng):
 
 
 def scalar(rng):
-    zone, usual = rng.choice(ZONES), rng.choice(PANDAS_ZONES)
+    zone, usual = rng.choice(ZONES), rng.choice(ZONES)
     return rng.choice([
         pd.NA, pd.NaT, np.ma.masked, pd.Timestamp(1), pd.Timestamp("2021-10-31 01:30Z").tz_convert(usual),
         pd.Period("2020Q1"), pd.Interval(0, 1.5, "both"), pd.offsets.MonthEnd(2), np.dtype(rng.choice(DTYPES)),
-        np.str_("a\0"), np.bytes_(b"a\0"), np.str_(""), np.datetime64("NaT"), np.float64("nan"), pd.Timedelta(-1),
+        np.str_("a\0"), np.bytes_(b"a\0"), np.str_(""), np.datetime64("NaT", "s"), np.float64("nan"),
+        pd.Timedelta(-1),
         datetime.datetime(2021, 11, 7, 6, 30, tzinfo=datetime.timezone.utc).astimezone(zone),
         cells(rng, 6).reshape(2, 3).copy(rng.choice("CF")), cells(rng, 1).reshape(()),
         Account(owner=(1,)), Account(owner=Reading(b"x"), limit=5, more={2}), Reading(np.arange(2), 3),

@@ -86,9 +86,11 @@ class FormatTest(unittest.TestCase):
         got = subprocess.check_output([sys.executable, "-B", "-c", code], input=json.dumps(tree), text=True)
         self.assertEqual(got, "['Ulm', <NA>]\n")
 
-    def test_array_keeps_its_frequency(self):
-        for zone in None, "UTC":
-            self.assertEqual(trip(pd.date_range("2024", periods=3, freq="2D", tz=zone).array).freq, pd.offsets.Day(2))
+    def test_frequency_is_kept(self):
+        days = pd.date_range("2024-03-01", periods=40, freq="2D", tz="UTC")
+        for index in days.tz_localize(None), days, days.tz_convert("Europe/Paris"), days - days[0]:
+            self.assertEqual(trip(index).freq, index.freq)
+            self.assertEqual(getattr(trip(index.array), "freq", None), getattr(index.array, "freq", None))
 
     def test_wide_frame(self):
         sent = pd.DataFrame({n: [n, 1 / (n + 1), str(n)][n % 3:][:1] for n in range(300)})

@@ -56,7 +56,8 @@ def describe_column(writer: Writer, column: Any) -> Any:
             "categories": write_index(writer, dtype.categories, is_level=True),
         }
     if name in MASKED:
-        values, mask = arrays.write_data(writer, column._data), arrays.write_data(writer, column._mask)
+        filled = column.to_numpy(dtype.numpy_dtype, na_value=dtype.numpy_dtype.type(0))
+        values, mask = arrays.write_data(writer, filled), arrays.write_data(writer, column.isna())
         return {"sort": name, "values": values, "mask": mask}
     if name == "DatetimeArray" and column.tz is not None:
         values = arrays.write_data(writer, column.tz_convert(None).to_numpy())
@@ -117,16 +118,33 @@ def read_column(reader: Reader, layout: Any) -> Any:
 def write_lone_array(writer: Writer, column: Any) -> Any:
     """Writes a column that is not part of a table. Only then does its frequency count."""
     layout = write_column(writer, column)
-    if isinstance(column, (pandas.arrays.DatetimeArray, pandas.arrays.TimedeltaArray)) and column.freq is not None:
+    if has_freq(column) and column.freq is not None:
         layout["step"] = write_freq(writer, column.freq)
     return layout
 
 
 def read_lone_array(reader: Reader, layout: Any) -> Any:
     column = read_column(reader, layout)
-    if "step" in layout:
-        column._freq = read_freq(reader, layout["step"])
+    if "step" in layout and has_freq(column):
+        set_freq(column, read_freq(reader, layout["step"]))
     return column
+
+
+def has_freq(column: Any) -> bool:
+    """From pandas 3.1 on, only an index of times has a frequency."""
+    return isinstance(column, (pandas.arrays.DatetimeArray, pandas.arrays.TimedeltaArray)) and hasattr(column, "freq")
+
+
+def set_freq(holder: Any, freq: Any) -> None:
+    """Sets the frequency of an index or an array."""
+    try:
+        holder.freq = freq
+    except ValueError:
+        # pandas keeps frequencies that its setter refuses, such as days after tz_convert. That has no public way.
+        for part in holder, getattr(holder, "array", holder):
+            part._freq = freq
+        if holder.freq != freq:
+            raise
 
 
 def string_dtype(storage: str, has_nan: bool) -> Any:
@@ -200,8 +218,7 @@ def read_index(reader: Reader, layout: Any, is_level: bool = False) -> Any:
     column = read_column(reader, layout["column"])
     index = unchanged(pandas.Index(column, dtype=column.dtype, name=name, copy=False, tupleize_cols=False), column)
     if layout.get("freq") is not None:
-        # The public setter would compute all dates again, which is slow for business days.
-        index._data._freq = read_freq(reader, layout["freq"])
+        set_freq(index, read_freq(reader, layout["freq"]))
     return index
 
 
