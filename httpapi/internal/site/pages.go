@@ -63,7 +63,7 @@ var docsFiles = sync.OnceValue(func() map[string]*file {
 	for _, name := range []string{"swagger-ui.css", "swagger-ui-bundle.js"} {
 		zipped := must(static.FS.ReadFile(name + ".gz"))
 		plain := must(Unzip(zipped))
-		files[name] = &file{contentType: contentTypeOf(name), plain: plain, zipped: zipped, etag: etagOf(plain)}
+		files[name] = &file{contentType: contentTypeOf(name), plain: plain, zipped: func() []byte { return zipped }, etag: etagOf(plain)}
 	}
 	files["favicon.png"] = newFile(must(static.FS.ReadFile("favicon-32x32.png")), contentTypeOf("favicon.png"))
 	return files
@@ -97,16 +97,19 @@ func contentTypeOf(name string) []string {
 type file struct {
 	contentType []string
 	plain       []byte
-	zipped      []byte   // plain, compressed with gzip
-	etag        []string // a weak one, because plain and zipped share it
+	zipped      func() []byte // compresses plain with gzip, once. Most wheels are never downloaded.
+	etag        []string      // a weak one, because plain and zipped share it
 }
 
 func newFile(plain []byte, contentType []string) *file {
-	var b bytes.Buffer
-	w := gzip.NewWriter(&b)
-	w.Write(plain) // never fails, as b is in memory
-	w.Close()
-	return &file{contentType: contentType, plain: plain, zipped: b.Bytes(), etag: etagOf(plain)}
+	zipped := sync.OnceValue(func() []byte {
+		var b bytes.Buffer
+		w := gzip.NewWriter(&b)
+		w.Write(plain) // never fails, as b is in memory
+		w.Close()
+		return b.Bytes()
+	})
+	return &file{contentType: contentType, plain: plain, zipped: zipped, etag: etagOf(plain)}
 }
 
 func etagOf(plain []byte) []string {
@@ -158,7 +161,7 @@ func sendFile(c *rest.Call, f *file) (any, error) {
 	body := f.plain
 	if acceptsGzip(c.Request.Header.Get("Accept-Encoding")) {
 		h["Content-Encoding"] = typeGzip
-		body = f.zipped
+		body = f.zipped()
 	}
 	return c.Raw(http.StatusOK, f.contentType, body), nil
 }
