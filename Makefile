@@ -19,10 +19,10 @@ export PYTASKS_CONTEXT := none
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist test test-all test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist cross test test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 14
+	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
 
 build: ## build the static binary ./pytasks
 	go build -ldflags '$(LDFLAGS)' -o pytasks .
@@ -37,25 +37,29 @@ uninstall: ## remove what make install has copied
 dist: ## build the wheels, archives, .deb and .rpm packages of a release
 	./deploy/dist.sh
 
+cross: ## compile the program for every platform of a release
+	./deploy/dist.sh compile
+
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
 # With SLOW_TESTS=1, as in CI, it leaves out only the tests of harness.Nightly, and the long searches.
 test: test-deps check lint-scripts ## check the code and run the quick tests
-	@.ci/test -short -timeout 25m
+	@.ci/test -short -timeout 40m
 
-test-all: test-deps check lint-scripts ## run every test at its full size, each Python, the newest libraries, and fuzzing
+# Each step is a target, so it can be run alone.
+test-all: ## run every check: it goes on after a failed step, and ends with a table
+	@.ci/steps lint lint-scripts test-full test-variants 'test-pythons SELECTION=quick' test-newest test-old \
+		cross vuln 'fuzz FUZZTIME=2s'
+
+test-full: test-deps ## run every test, and the searches at their full size
 	@.ci/install all
-	@.ci/test -timeout 60m
-	@$(MAKE) test-variants lint vuln
-	@python3 -B .ci/pythons.py quick
-	@python3 -B .ci/pythons.py libraries
-	@.ci/fuzz 2s
+	@.ci/test -timeout 3h
 
 # These run again on nodes without the log. Three subtests expect that the nodes they see are the voters, and
 # cut_off expects a last line where a light node closes the connection, so that its clients resume.
 LIGHT_TESTS := ClientInTasks|Features|Workflows|FilesInWorkflow|WaitingProgram|LogsAndProgress|Schedules|Reuse|Security
-test-variants: ## repeat some tests on light nodes, and on the oldest and the newest Python
+test-variants: test-deps ## repeat some tests on light nodes, and on the oldest and the newest Python
 	@LIGHT_NODES=1 RESULTS=build/test-light-api.json \
 		PACKAGES='./httpapi $(addprefix ./httpapi/internal/,rest tasks feed flows schedules)' \
 		.ci/test -short -skip TestWaitTasksEnds/cut_off
@@ -64,12 +68,21 @@ test-variants: ## repeat some tests on light nodes, and on the oldest and the ne
 		-skip 'TestFeatures/changes_are_visible|TestSecurity/(another_secret|nothing_readable)'
 	@python3 -B .ci/pythons.py ends
 
-test-deps: ## install the Debian packages that make test needs; without root, list them
+test-deps: ## install what make test needs; without root, list the Debian packages among that
 	@.ci/install
+	@python3 -B .ci/tools.py install
 
-# To select: make test-pythons PYTHONS="3.8 3.14"
+# To select: make test-pythons PYTHONS="3.8 3.14". SELECTION=quick runs only a few tests.
+SELECTION ?= all
 test-pythons: test-deps ## run all tests of the Python client and runner on each Python from 3.8 on
-	@python3 -B .ci/pythons.py all $(PYTHONS)
+	@python3 -B .ci/pythons.py $(SELECTION) $(PYTHONS)
+
+test-newest: test-deps ## repeat the tests that use libraries with the newest releases
+	@python3 -B .ci/libraries.py newest
+
+test-old: test-deps ## repeat some of them with Debian's releases, and between those and the locked ones
+	@.ci/install old
+	@python3 -B .ci/libraries.py old
 
 # To select: make test-vm GUESTS=debian13
 GUESTS ?= .

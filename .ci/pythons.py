@@ -1,13 +1,10 @@
 """Runs the tests of the Python client and the runner on each Python from 3.8 on.
 
-    list       prints the Pythons
-    ends       runs a selection of the tests on the oldest and the newest release, and calls between the two
-    quick      also runs that selection on the others
-    all        runs all tests of the client and the runner on each
-    libraries  runs tests with the newest Celery, Django, pandas and other libraries that Debian has: see libraries.py
+    ends    runs a selection of the tests on the oldest and the newest release, and calls between the two
+    quick   runs that selection on the releases between them
+    all     runs all tests of the client and the runner on each
 
-Versions such as 3.8 3.14 after the command select some of them. The Pythons are those on the PATH, those of pyenv and
-uv, and the other versions that Debian has: see debian_pythons.py. The end of the output says what ran and what did not.
+Versions such as 3.8 3.14 after the command select some of them. tools.py installs those that the machine lacks.
 """
 
 import os
@@ -18,15 +15,13 @@ import sys
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
-from typing import Dict, Iterator, List, NamedTuple, Optional, Sequence
+from typing import List, Optional
 
-import debian_pythons
-import libraries
+import tools
+from tools import Python
 
-OLDEST = 8  # versions are given by their minor number
-ROOT = Path(__file__).resolve().parent.parent
-CACHE = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pytasks-pythons"
+OLDEST, NEWEST = 8, 15  # versions are given by their minor number
+ROOT = tools.CI.parent
 RUNNER, CLIENT = str(ROOT / "taskpacks/python"), str(ROOT / "taskpacks/python/client")
 GO_TEST = ["go", "test", "-vet", "off", "-count", "1", "-timeout", "20m"]
 UNITTEST = ["env", "PYTHONPATH=%s:%s/tests" % (CLIENT, CLIENT), "python3", "-B", "-m", "unittest"]
@@ -43,49 +38,9 @@ ALL = [[*GO_TEST, RUNNER, CLIENT]]
 MIXED = [*GO_TEST, "./node/test/packs", "./node/test/executor", "-run", "^TestCallerWithAnotherPython$"]
 
 
-class Python(NamedTuple):
-    minor: int
-    version: str  # such as 3.14.1 or 3.15.0a2
-    path: str
-
-    @property
-    def is_released(self) -> bool:
-        return not re.search("[a-z]", self.version)
-
-
-def probe(program: Path) -> Optional[Python]:
-    """Returns None if a program is no CPython 3. It may be a shim of pyenv for a version that is not selected."""
-    code = "import platform, sys; print(sys.implementation.name, platform.python_version(), sys.executable)"
-    try:
-        output = subprocess.run([str(program), "-I", "-c", code], capture_output=True, text=True, timeout=60).stdout
-    except (OSError, subprocess.TimeoutExpired):
-        return None
-    match = re.fullmatch(r"cpython (3\.(\d+)\S*) (.+)\n", output)
-    return Python(int(match[2]), match[1], match[3]) if match else None
-
-
-def installed() -> Iterator[Path]:
-    """Yields the programs that may be Pythons. The PATH comes last, because shims are slow."""
-    data = Path(os.environ.get("XDG_DATA_HOME") or Path.home() / ".local/share")
-    pyenv = Path(os.environ.get("PYENV_ROOT") or Path.home() / ".pyenv") / "versions"
-    uv = Path(os.environ.get("UV_PYTHON_INSTALL_DIR") or data / "uv/python")
-    for folder in [*sorted(pyenv.glob("*/bin")), *sorted(uv.glob("*/bin")), *map(Path, os.get_exec_path())]:
-        yield from sorted(folder.glob("python3.*"))
-
-
-def add(found: Dict[int, Python], programs: Sequence[Path]) -> None:
-    """Adds the versions that are still missing."""
-    for program in programs:
-        name = re.fullmatch(r"python3\.(\d+)", program.name)
-        if name and int(name[1]) >= OLDEST and int(name[1]) not in found:
-            python = probe(program)
-            if python:
-                found[python.minor] = python
-
-
 def passes(python: Python, command: List[str], caller: Optional[Python] = None) -> bool:
     """Runs tests with a Python as the python3 on the PATH. It prints their output only if they fail."""
-    folder = CACHE / "path" / python.version
+    folder = tools.CACHE / "path" / python.version
     folder.mkdir(parents=True, exist_ok=True)
     new = folder / ("%d-%d" % (os.getpid(), threading.get_ident()))
     new.write_text('#!/bin/sh\nexec %s "$@"\n' % shlex.quote(python.path))  # venv would take a link for the real one
@@ -103,50 +58,27 @@ def passes(python: Python, command: List[str], caller: Optional[Python] = None) 
 
 
 def run(title: str, python: Python, commands: List[List[str]], caller: Optional[Python] = None) -> bool:
-    """Runs tests and prints a line about them. Failures on a Python that is not released yet do not count."""
+    """Runs tests and prints a line about them."""
     began = time.monotonic()
     passed = all([passes(python, command, caller) for command in commands])
-    counts = python.is_released and (caller is None or caller.is_released)
-    outcome = "ok" if passed else "FAIL" if counts else "failed, but this Python is not released yet"
-    print("%-42s %s (%.0f s)" % (title, outcome, time.monotonic() - began), flush=True)
-    return passed or not counts
+    print("%-42s %s (%.0f s)" % (title, "ok" if passed else "FAIL", time.monotonic() - began), flush=True)
+    return passed
 
 
 def main(arguments: List[str]) -> int:
-    if arguments == ["libraries"]:
-        return libraries.run(CACHE)
     command, *versions = arguments or [""]
-    if command not in ("list", "ends", "quick", "all") or not all(re.fullmatch(r"3\.\d+", v) for v in versions):
+    minors = {"ends": [OLDEST, NEWEST], "quick": range(OLDEST + 1, NEWEST), "all": range(OLDEST, NEWEST + 1)}
+    if command not in minors or not all(re.fullmatch(r"3\.\d+", version) for version in versions):
         sys.exit(__doc__)
-    found: Dict[int, Python] = {}
-    add(found, list(installed()))
-    programs, problems = debian_pythons.get(CACHE, lambda minor: minor >= OLDEST and minor not in found)
-    add(found, programs)
-    wanted = sorted({int(version[2:]) for version in versions}) or range(OLDEST, max(found, default=OLDEST) + 1)
-    pythons = [found[minor] for minor in wanted if minor in found]
-    released = [python for python in pythons if python.is_released]
-    if command == "ends":
-        pythons = released[:1] + released[1:][-1:]
+    pythons = [tools.python(minor) for minor in sorted({int(version[2:]) for version in versions}) or minors[command]]
 
-    runs = []
     with ThreadPoolExecutor(1 if command == "all" else 2) as pool:  # the selection keeps only one CPU busy
-        for python in pythons:
-            if command == "list":
-                print(python.version, python.path)
-            else:
-                runs.append(pool.submit(run, "Python " + python.version, python, ALL if command == "all" else QUICK))
-        if command != "list" and len(released) > 1:
-            for caller, node in (released[0], released[-1]), (released[-1], released[0]):
+        runs = [pool.submit(run, "Python " + one.version, one, ALL if command == "all" else QUICK) for one in pythons]
+        if command != "quick" and len(pythons) > 1:
+            for caller, node in (pythons[0], pythons[-1]), (pythons[-1], pythons[0]):
                 title = "Python %s calls a node with %s" % (caller.version, node.version)
                 runs.append(pool.submit(run, title, node, [MIXED], caller))
-    results = [done.result() for done in runs]
-
-    for minor in wanted:
-        if minor not in found:
-            print("not run: Python 3.%d, which this machine lacks; pyenv or uv can install it" % minor)
-    for problem in problems:
-        print("not run:", problem)
-    return 0 if pythons and all(results) else 1
+    return 0 if all(done.result() for done in runs) else 1
 
 
 if __name__ == "__main__":

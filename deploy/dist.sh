@@ -5,8 +5,22 @@
 #
 #   deploy/dist.sh                          everything
 #   PLATFORMS=linux/arm64 deploy/dist.sh    only some platforms
+#   deploy/dist.sh compile                  only check that the program compiles and links
 set -euo pipefail
 cd "$(dirname "$0")/.."
+
+platforms=${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64}
+if [ "${1:-}" = compile ]; then
+	for platform in $platforms; do
+		# The tests have compiled this machine's packages. For the others, optimizing would take half of the time.
+		flags=(-gcflags 'all=-N -l -dwarf=false')
+		[ "$platform" != "$(go env GOHOSTOS)/$(go env GOHOSTARCH)" ] || flags=()
+		CGO_ENABLED=0 GOOS=${platform%/*} GOARCH=${platform#*/} go build -trimpath -buildvcs=false "${flags[@]}" \
+			-ldflags "-s -w" -o /dev/null .
+		echo "compiled for $platform"
+	done
+	exit
+fi
 
 nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 # makes the .deb and .rpm packages
 backend() { python3 -B deploy/python/pytasks_build.py "$@"; }
@@ -29,7 +43,7 @@ rm -rf "$out"
 mkdir -p "$out" build/bin
 GOBIN=$PWD/build/bin go install "$nfpm"
 
-for platform in ${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64}; do
+for platform in $platforms; do
 	os=${platform%/*} arch=${platform#*/}
 	name=pytasks_${version}_${os}_$arch
 	mkdir "$out/$name"
