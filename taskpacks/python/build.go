@@ -408,7 +408,7 @@ func gpuHint(message string) string {
 // long lines, and indents the rest.
 var causes = []*regexp.Regexp{
 	regexp.MustCompile(`(?m)^ERROR: (No matching distribution .*)$`),
-	regexp.MustCompile(`(?m)^ +╰─▶ (.*(?:\n {4,}.*)*)$`),
+	regexp.MustCompile(`(?m)^ +(?:╰─▶|cause:) (.*(?:\n {4,}.*)*)$`),
 	regexp.MustCompile(`(?m)^(?:ERROR|error): (.*)$`),
 	regexp.MustCompile(`(?m)^(.*\S.*)\s*\z`), // the last line
 }

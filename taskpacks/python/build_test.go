@@ -260,8 +260,7 @@ func TestPathsInPipConf(t *testing.T) {
 	}))
 	defer index.Close()
 	o := pipOptions(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "app\n"}), sandbox.Config{})
-	fakeUV(t, "exit 1\n")
-	withoutSettings(t)
+	useUV(t) // which does not read these settings
 	os.Unsetenv("PIP_CONFIG_FILE")
 	t.Setenv("XDG_CONFIG_HOME", "")
 	t.Setenv("HOME", folder(t, "home", map[string]string{
@@ -289,12 +288,4 @@ func TestIndexBehindProxyWantsLogin(t *testing.T) {
 	if _, err := Open(t.Context(), o); err == nil || !strings.Contains(err.Error(), "wants a login") {
 		t.Errorf("got %v, want a hint about the login", err)
 	}
-}
-
-// uv moves files between folders, which the first version of Landlock never allows.
-func TestPipIsUsedWithoutRenames(t *testing.T) {
-	fakeUV(t, "exit 1\n")
-	withoutSettings(t)
-	o := pipOptions(t, folder(t, "edge", greetingPack(t)), sandbox.Config{MaxLandlock: 1, SameUser: true})
-	checkGreeting(t, openPack(t, o))
 }

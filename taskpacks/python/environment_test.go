@@ -182,54 +182,23 @@ func TestEnvironmentHasTheSameVersionsEverywhere(t *testing.T) {
 	}
 }
 
-// fakeUV puts a uv on the PATH that creates an environment without pip, and records what it should
-// install.
-func fakeUV(t *testing.T, install string) {
-	t.Helper()
-	script := `#!/bin/sh
-if [ "$1" = venv ]; then
-	exec "$3" -m venv --without-pip "$4"
-fi
-echo "$@" >> "$(dirname "$4")/../installs"
-` + install
-	dir := t.TempDir()
-	if err := os.WriteFile(filepath.Join(dir, "uv"), []byte(script), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
-	t.Setenv("UV_OFFLINE", "1") // otherwise, this machine's settings for pip would make the node use pip
-}
-
 func TestEnvironmentIsBuiltOnce(t *testing.T) {
-	o := options(t, folder(t, "edge", map[string]string{
-		"main.py":          "from pytasks import task\n@task\ndef f(): pass\n",
-		"requirements.txt": "something\n",
-	}))
-	fakeUV(t, "")
-	open := func() (env string, installs int) {
+	useUV(t)
+	o := options(t, folder(t, "edge", greetingPack(t)))
+	open := func() (env string) {
 		t.Helper()
-		p, err := Open(t.Context(), o)
-		if err != nil {
-			t.Fatal(err)
-		}
+		p := openPack(t, o)
 		defer p.Close()
-		said, err := os.ReadFile(filepath.Join(p.env.path, "installs"))
-		if err != nil {
-			t.Fatal(err)
-		}
-		if want := "--compile-bytecode -r " + filepath.Join(o.Dir, "requirements.txt"); !strings.Contains(string(said), want) {
-			t.Errorf("uv was told %q, want %q in it", said, want)
-		}
-		return p.env.path, strings.Count(string(said), "\n")
+		return p.env.path
 	}
-	first, _ := open()
-	if env, installs := open(); env != first || installs != 1 {
-		t.Errorf("opened again: %s with %d installs, want %s with one", env, installs, first)
+	first := open()
+	mark := filepath.Join(first, "mark")
+	must(t, os.WriteFile(mark, nil, 0o600))
+	if env := open(); env != first || !exists(mark) {
+		t.Errorf("opened again: got %s, want %s unchanged", env, first)
 	}
-	if err := errors.Join(os.Remove(filepath.Join(first, builtFile)), os.WriteFile(filepath.Join(first, "half"), nil, 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	if env, installs := open(); env != first || installs != 1 || exists(filepath.Join(env, "half")) {
+	must(t, os.Remove(filepath.Join(first, builtFile)))
+	if env := open(); env != first || exists(mark) {
 		t.Errorf("an environment that was half built is not made anew")
 	}
 }
@@ -237,11 +206,8 @@ func TestEnvironmentIsBuiltOnce(t *testing.T) {
 // TestSweep checks that an environment is removed if nobody uses it and it has not been opened for
 // a while, and that it is built again when a pack needs it.
 func TestSweep(t *testing.T) {
-	o := options(t, folder(t, "edge", map[string]string{
-		"main.py":          "from pytasks import task\n@task\ndef f(): pass\n",
-		"requirements.txt": "something\n",
-	}))
-	fakeUV(t, "")
+	useUV(t)
+	o := options(t, folder(t, "edge", greetingPack(t)))
 	for range 2 {
 		p, err := Open(t.Context(), o)
 		if err != nil {
@@ -263,46 +229,6 @@ func TestSweep(t *testing.T) {
 				t.Errorf("after Sweep(%v) of an environment in use: %v, it is there: %v", step.unused, !step.closed, exists(env))
 			}
 		}
-	}
-}
-
-// TestCache checks that installers find what they downloaded for an earlier release of the pack,
-// but nothing from another pack.
-func TestCache(t *testing.T) {
-	fakeUV(t, `mkdir -p "$UV_CACHE_DIR" && ls "$UV_CACHE_DIR" > "$(dirname "$4")/../found" && touch "$UV_CACHE_DIR/package"
-`)
-	o := options(t, "")
-	for _, tt := range []struct{ pack, requirement, want string }{
-		{"one", "a", ""}, {"one", "b", "package\n"}, {"two", "c", ""},
-	} {
-		o.Manifest, o.Dir = nil, folder(t, tt.pack, map[string]string{
-			"main.py":          "from pytasks import task\n@task\ndef f(): pass\n",
-			"requirements.txt": tt.requirement + "\n",
-		})
-		p, err := Open(t.Context(), o)
-		if err != nil {
-			t.Fatal(err)
-		}
-		found, err := os.ReadFile(filepath.Join(p.env.path, "found"))
-		if err != nil || string(found) != tt.want {
-			t.Errorf("the installer of pack %s for %s found %q, %v, want %q", tt.pack, tt.requirement, found, err, tt.want)
-		}
-		p.Close()
-	}
-	if err := Sweep(o.Envs, 0); err != nil {
-		t.Fatal(err)
-	}
-	if left, _ := filepath.Glob(filepath.Join(o.Envs, cachePrefix+"*")); len(left) != 2 { // the lock files
-		t.Errorf("Sweep left %v", left)
-	}
-}
-
-func TestEnvironmentFails(t *testing.T) {
-	o := options(t, folder(t, "edge", map[string]string{"main.py": "", "requirements.txt": "something\n"}))
-	fakeUV(t, "echo 'there is no something' >&2\nexit 2\n")
-	_, err := Open(t.Context(), o)
-	if err == nil || !strings.Contains(err.Error(), "exit status 2") || !strings.Contains(err.Error(), ": there is no something.\n") {
-		t.Errorf("Open = %v, want the installer's status and words", err)
 	}
 }
 

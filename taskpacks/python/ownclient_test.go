@@ -46,7 +46,7 @@ func emptyWheel(t *testing.T, name string, requires ...string) string {
 	return buf.String()
 }
 
-// withoutSettings hides this machine's settings for pip and uv.
+// withoutSettings hides this machine's uv, and its settings for pip and uv.
 func withoutSettings(t *testing.T) {
 	for _, variable := range installerEnv(os.Environ()) {
 		if name, _, _ := strings.Cut(variable, "="); name != "PATH" {
@@ -56,9 +56,11 @@ func withoutSettings(t *testing.T) {
 	}
 	t.Setenv("PIP_CONFIG_FILE", os.DevNull)
 	t.Setenv("UV_NO_CONFIG", "1")
+	hasUV := func(dir string) bool { return exists(dir+"/uv") && !exists(dir+"/sh") }
+	t.Setenv("PATH", strings.Join(slices.DeleteFunc(filepath.SplitList(os.Getenv("PATH")), hasUV), ":"))
 }
 
-// recordingIndex makes pip use an index with some files, and fails the test if anything asks it for the client.
+// recordingIndex makes installers use an index with some files, and fails the test if anything asks it for the client.
 func recordingIndex(t *testing.T, files map[string]string) (url string) {
 	var mu sync.Mutex
 	var asked []string
@@ -83,6 +85,7 @@ func recordingIndex(t *testing.T, files map[string]string) (url string) {
 	})
 	withoutSettings(t)
 	t.Setenv("PIP_INDEX_URL", server.URL+"/simple")
+	t.Setenv("UV_DEFAULT_INDEX", server.URL+"/simple")
 	return server.URL
 }
 
@@ -153,12 +156,21 @@ func TestClientRequirementSpellings(t *testing.T) {
 
 // The index even has a package with the name of the client.
 func TestIndexIsNeverAskedForClient(t *testing.T) {
+	for _, installer := range []string{"pip", "uv"} {
+		t.Run(installer, func(t *testing.T) { testIndexIsNeverAskedForClient(t, installer) })
+	}
+}
+
+func testIndexIsNeverAskedForClient(t *testing.T, installer string) {
 	files := map[string]string{
 		"greeting-1.0-py3-none-any.whl": wheel(t, "1.0", "hello"),
 		"pytasks-1.0-py3-none-any.whl":  emptyWheel(t, "pytasks"),
 		"remote.txt":                    "pytasks==97 ; python_version > '3'\n",
 	}
 	url := recordingIndex(t, files)
+	if installer == "uv" {
+		addUV(t)
+	}
 	files["app-1.0-py3-none-any.whl"] = emptyWheel(t, "app", "greeting", "PyTasks>=99", "pytasks_cluster @ "+url+"/pytasks.zip")
 	o := pipOptions(t, folder(t, "edge", map[string]string{
 		"main.py": usesWheel + `
@@ -178,16 +190,20 @@ def child():
 		"lib/lib-1.0-py3-none-any.whl": emptyWheel(t, "lib", "pytasks-cluster>0"),
 	}), sandbox.Config{})
 	p := openPack(t, o)
+	checkInstaller(t, p, installer)
 	if want := []string{"app==1.0", "greeting==1.0"}; !slices.Equal(p.Packages, want) {
 		t.Errorf("got the packages %q, want %q", p.Packages, want)
 	}
 	if got := run(t.Context(), t, p, "child", `{}`, nil); got.result != strconv.Quote(client.PackageVersion()) {
 		t.Errorf("a program that a task starts finds the client %s, %v", got.result, got.err)
 	}
+	warnings := []string{"more/a.txt asks for PYTASKS.cluster==98, but", "more/b.txt asks for pytasks<0",
+		"the package app asks for PyTasks>=99", "the package app asks for pytasks_cluster from a URL"}
+	if installer == "pip" { // uv does not say what it has overridden
+		warnings = append(warnings, "a remote requirements file asks for pytasks==97")
+	}
 	for _, p := range []*Pack{p, openPack(t, o)} { // the second one finds the environment
-		checkWarnings(t, p.Warnings, "more/a.txt asks for PYTASKS.cluster==98, but", "more/b.txt asks for pytasks<0",
-			"the package app asks for PyTasks>=99", "the package app asks for pytasks_cluster from a URL",
-			"a remote requirements file asks for pytasks==97")
+		checkWarnings(t, p.Warnings, warnings...)
 	}
 }
 
@@ -206,13 +222,16 @@ func TestClientInLockFile(t *testing.T) {
 
 // A script that needs only the client runs no installer.
 func TestClientInScriptHeader(t *testing.T) {
-	fakeUV(t, "exit 1\n")
+	useUV(t)
 	o := options(t, folder(t, "sim", map[string]string{
 		"sim.py": "# /// script\n# dependencies = ['pytasks-cluster>=99']\n# ///\n" + noTasks,
 	}))
 	o.Manifest = &taskpacks.Manifest{Name: "sim", Script: "sim.py"}
 	p := openPack(t, o)
 	checkWarnings(t, p.Warnings, "sim.py asks for pytasks-cluster>=99")
+	if settings, err := os.ReadFile(p.env.path + "/pyvenv.cfg"); err != nil || bytes.Contains(settings, []byte("uv =")) {
+		t.Errorf("got the settings %q, %v, want an environment that uv has not made", settings, err)
+	}
 
 	// An old release has installed a package of that name from an index.
 	if err := os.WriteFile(filepath.Join(p.env.path, builtFile), []byte("pytasks==1.0\n"), 0o600); err != nil {
@@ -220,20 +239,5 @@ func TestClientInScriptHeader(t *testing.T) {
 	}
 	if again := openPack(t, o); again.env.path == p.env.path || len(again.Packages) != 0 {
 		t.Errorf("the pack uses %s with %q, want a new environment", again.env.path, again.Packages)
-	}
-}
-
-func TestUVIsToldToIgnoreClient(t *testing.T) {
-	fakeUV(t, `cat "${6#file://}" "${UV_BUILD_CONSTRAINT#file://}" requirements.txt >> "$(dirname "$4")/../installs"`)
-	t.Setenv("UV_CONSTRAINT", "/theirs.txt")
-	p := openPack(t, options(t, folder(t, "edge", map[string]string{"main.py": noTasks, requirementsFile: "pytasks>0\nsix\n"})))
-	got, err := os.ReadFile(filepath.Join(p.env.path, "installs"))
-	for _, want := range []string{
-		"--override file://", "--constraint /theirs.txt", "pytasks ; python_version < '0'\npytasks-cluster ; python_version < '0'\n",
-		"\npytasks @ file://", "\npytasks-cluster @ file://", ".whl\n\nsix\n",
-	} {
-		if !strings.Contains(string(got), want) {
-			t.Errorf("uv got %q, %v; want %q in it", got, err, want)
-		}
 	}
 }

@@ -1,10 +1,10 @@
 package python
 
 import (
-	"os/exec"
 	"strings"
 	"testing"
 
+	"pytasks/node/test/libraries"
 	"pytasks/taskpacks"
 )
 
@@ -74,7 +74,7 @@ func TestResultsOfModules(t *testing.T) {
 	} {
 		t.Run(module, func(t *testing.T) {
 			o := options(t, "testdata/results")
-			o.Python = pythonWith(t, module)
+			o.Python = libraries.Python()
 			p, err := Open(t.Context(), o)
 			if err != nil {
 				t.Fatal(err)
@@ -84,17 +84,6 @@ func TestResultsOfModules(t *testing.T) {
 			}
 		})
 	}
-}
-
-// pythonWith returns a Python that has a module.
-func pythonWith(t *testing.T, module string) string {
-	for _, name := range []string{"/usr/bin/python3", "python3"} {
-		if exec.Command(name, "-I", "-c", "import "+module).Run() == nil {
-			return name
-		}
-	}
-	t.Skipf("no python3 here has %s", module)
-	return ""
 }
 
 // TestArrayArguments calls tasks whose parameters are arrays of the real numpy.
@@ -126,7 +115,7 @@ def like(x: Optional[ArrayLike]): return show(x)
 @task
 def one(x: np.float64): return show(x)
 `}))
-	o.Python = pythonWith(t, "numpy")
+	o.Python = libraries.Python()
 	p, err := Open(t.Context(), o)
 	if err != nil {
 		t.Fatal(err)
