@@ -183,8 +183,8 @@ func TestWASM(t *testing.T) {
 	if _, err := open(t, dir); err == nil || !strings.Contains(err.Error(), "main.wasm does not exist: build it") {
 		t.Errorf("before the module is built: got %v, want an error that says so", err)
 	}
-	run(t, dir, []string{"GOFLAGS=", "GOWORK=off"}, "go", "test", "./...")
-	run(t, dir, []string{"GOFLAGS=", "GOWORK=off", "GOOS=wasip1", "GOARCH=wasm"}, "go", "build", "-o", "main.wasm", ".")
+	run(t, dir, []string{"GOWORK=off"}, "go", "test", "./...")
+	run(t, dir, []string{"GOWORK=off", "GOOS=wasip1", "GOARCH=wasm"}, "go", "build", "-o", "main.wasm", ".")
 	if underRace() {
 		t.Skip("the module was built; its compiler takes too long under the race detector")
 	}

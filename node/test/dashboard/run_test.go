@@ -15,6 +15,7 @@ import (
 	"pytasks/httpapi/wire"
 	"pytasks/node/config"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 // TestRun follows a run from the overview to its tasks, cancels it and retries it. Its name has markup,
@@ -23,7 +24,7 @@ func TestRun(t *testing.T) {
 	harness.NeedPython(t)
 	const name = `<img src=x> 50% a?b#c&d`
 	u := newUser(t)
-	ps := startCluster(t, nil, []string{"--cpus", "1", "--python", harness.LibraryPython()})
+	ps := startCluster(t, nil, []string{"--cpus", "1", "--python", libraries.Python()})
 	p, inRun := ps[0], `"run":`+quote(name)
 	u.Goto(p.URL + "/#runs")
 	u.signIn(config.FirstUser, ps.AdminPassword())
@@ -141,7 +142,7 @@ func TestRunWithLostNodes(t *testing.T) {
 // runProgram runs a Python program in testdata/programs.
 func runProgram(t *testing.T, p *harness.Process, name string) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), harness.LibraryPython(), "-B", name)
+	cmd := exec.CommandContext(t.Context(), libraries.Python(), "-B", name)
 	cmd.Dir = t.TempDir()
 	if err := os.CopyFS(cmd.Dir, os.DirFS("testdata/programs")); err != nil {
 		t.Fatal(err)
@@ -225,7 +226,7 @@ func TestRunPicture(t *testing.T) {
 		return // a skipped test would fail in CI
 	}
 	u := newUser(t)
-	flags := []string{"--cpus", "2", "--python", harness.LibraryPython()}
+	flags := []string{"--cpus", "2", "--python", libraries.Python()}
 	ps := startCluster(t, nil, flags, flags, flags)
 	ps.WaitAllRunTasks()
 	runProgram(t, ps[0], "search.py")

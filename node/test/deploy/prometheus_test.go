@@ -2,6 +2,7 @@ package deploy
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -298,16 +299,20 @@ func (p *prom) checkDashboard() {
 	p.t.Helper()
 	variables := strings.NewReplacer("$__rate_interval", "1m", "$job", "pytasks", "$instance", ".*")
 	for _, panel := range dashboard(p.t) {
-		some := false
-		for _, target := range panel.Targets {
-			got, err := p.query(variables.Replace(target.Expr))
-			if err != nil {
-				p.t.Errorf("panel %q: %v", panel.Title, err)
+		// A scrape that takes too long leaves a gap until the next one.
+		harness.Eventually(p.t, 30*time.Second, "the panel "+panel.Title+" has data", func() error {
+			some := false
+			for _, target := range panel.Targets {
+				got, err := p.query(variables.Replace(target.Expr))
+				if err != nil {
+					return err
+				}
+				some = some || len(got) > 0
 			}
-			some = some || len(got) > 0
-		}
-		if !some && panel.Type != "row" && (panel.Title != "Workers" || hasPython()) {
-			p.t.Errorf("panel %q shows nothing", panel.Title)
-		}
+			if !some && panel.Type != "row" && (panel.Title != "Workers" || hasPython()) {
+				return errors.New("it shows nothing")
+			}
+			return nil
+		})
 	}
 }

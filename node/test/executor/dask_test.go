@@ -7,21 +7,20 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 	"pytasks/node/test/manual"
 )
 
 func TestDask(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
-	needModules(t, "dask, scipy, xarray")
-	run(t, program(t, python(), harness.StartCluster(t, 1, "--slots", "2", "--python", python()), "graphs.py"))
+	run(t, program(t, libraries.Python(), harness.StartCluster(t, 1, "--slots", "2", "--python", libraries.Python()), "graphs.py"))
 }
 
 // TestDaskPage runs the programs of the guide. Each starts workers of its own, which import Dask.
 func TestDaskPage(t *testing.T) {
 	harness.Nightly(t)
 	t.Parallel()
-	needModules(t, "dask, scipy, xarray")
 	page, err := os.ReadFile(filepath.Join(harness.Repository(t), "docs/guide/dask.md"))
 	if err != nil {
 		t.Fatal(err)
@@ -30,10 +29,10 @@ func TestDaskPage(t *testing.T) {
 	if err != nil || len(blocks) == 0 || len(blocks)%2 != 0 {
 		t.Fatalf("got %d blocks, %v, want pairs of a file and its command", len(blocks), err)
 	}
-	nodes := harness.StartCluster(t, 1, "--slots", "2", "--python", python())
+	nodes := harness.StartCluster(t, 1, "--slots", "2", "--python", libraries.Python())
 	for pair := range slices.Chunk(blocks, 2) {
 		file, want := pair[0], pair[1].Output
-		cmd := program(t, python(), nodes, file.File)
+		cmd := program(t, libraries.Python(), nodes, file.File)
 		cmd.Dir = t.TempDir()
 		if err := os.WriteFile(filepath.Join(cmd.Dir, file.File), []byte(file.Text), 0o600); err != nil {
 			t.Fatal(err)

@@ -15,10 +15,8 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
-
-// python returns the Python that has the libraries, by default Debian's.
-func python() string { return cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3") }
 
 // program returns the command for a program in testdata that uses these nodes.
 func program(t *testing.T, python string, nodes harness.Cluster, file string, args ...string) *exec.Cmd {
@@ -48,19 +46,12 @@ func run(t *testing.T, cmd *exec.Cmd) {
 	t.Logf("%s", out)
 }
 
-func needModules(t *testing.T, modules string) {
-	t.Helper()
-	if exec.Command(python(), "-c", "import "+modules).Run() != nil {
-		t.Skipf("%s lacks one of the modules %s", python(), modules)
-	}
-}
-
 // TestCallerWithAnotherPython compares values and exceptions with those of local calls. .ci/pythons.py sets
 // PYTASKS_TEST_CALLER, so that the program has another Python than the node.
 func TestCallerWithAnotherPython(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
-	caller := cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3")
+	caller := libraries.Caller("python3")
 	nodes := harness.StartCluster(t, 1, "--python", cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "python3"))
 	run(t, program(t, caller, nodes, "values.py"))
 }
@@ -69,12 +60,11 @@ func TestCallerWithAnotherPython(t *testing.T) {
 func TestExecutor(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
-	needModules(t, "cloudpickle, numpy")
 	for _, file := range []string{"differences.py", "futures.py", "interface.py", "large.py", "programs.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
-			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", python())
-			run(t, program(t, python(), ps, file))
+			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", libraries.Python())
+			run(t, program(t, libraries.Python(), ps, file))
 		})
 	}
 }
@@ -84,17 +74,16 @@ func TestWorkerNumbers(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
-	ps := harness.StartCluster(t, 3, "--slots", "2", "--python", python())
+	ps := harness.StartCluster(t, 3, "--slots", "2", "--python", libraries.Python())
 	ps.WaitAllRunTasks()
-	run(t, program(t, python(), ps, "worker_numbers.py"))
+	run(t, program(t, libraries.Python(), ps, "worker_numbers.py"))
 }
 
 // TestBehindProxy has a proxy that refuses bodies above 1 MiB with a page of its own, as nginx does by default.
 func TestBehindProxy(t *testing.T) {
 	harness.Nightly(t)
 	t.Parallel()
-	needModules(t, "joblib")
-	p := harness.StartCluster(t, 1, "--slots", "2", "--python", python())[0]
+	p := harness.StartCluster(t, 1, "--slots", "2", "--python", libraries.Python())[0]
 	node, err := url.Parse(p.URL)
 	if err != nil {
 		t.Fatal(err)
@@ -108,7 +97,7 @@ func TestBehindProxy(t *testing.T) {
 		forward.ServeHTTP(w, r)
 	}))
 	defer proxy.Close()
-	cmd := program(t, python(), harness.Cluster{{URL: proxy.URL}}, "behind_proxy.py")
+	cmd := program(t, libraries.Python(), harness.Cluster{{URL: proxy.URL}}, "behind_proxy.py")
 	cmd.Env = append(cmd.Env, "PYTASKS_TOKEN="+p.Login("admin", harness.Cluster{p}.AdminPassword()))
 	run(t, cmd)
 }
@@ -117,9 +106,8 @@ func TestBehindProxy(t *testing.T) {
 func TestExecutorWithTestsOfCPython(t *testing.T) {
 	harness.Nightly(t)
 	t.Parallel()
-	needModules(t, "cloudpickle, test.test_concurrent_futures")
-	ps := harness.StartCluster(t, 1, "--slots", "32", "--python", python())
-	run(t, program(t, python(), ps, "cpython.py"))
+	ps := harness.StartCluster(t, 1, "--slots", "32", "--python", libraries.Debian)
+	run(t, program(t, libraries.Debian, ps, "cpython.py"))
 }
 
 // TestCallOutlastsDefaultTimeout has a node of its own: on a busy machine, no other task could finish there.

@@ -1,7 +1,6 @@
 package futures
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,19 +12,14 @@ import (
 	"pytasks/httpapi/wire"
 	"pytasks/node/config"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// python returns the Python that has the libraries, by default Debian's.
-func python() string { return cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3") }
-
-func start(t *testing.T, size int, modules string) harness.Cluster {
+func start(t *testing.T, size int) harness.Cluster {
 	t.Helper()
-	if exec.Command(python(), "-c", "import "+modules).Run() != nil {
-		t.Skipf("%s lacks one of the modules %s", python(), modules)
-	}
-	nodes := harness.StartCluster(t, size, "--cpus", fmt.Sprint(max(1, 2/size)), "--python", python())
+	nodes := harness.StartCluster(t, size, "--cpus", fmt.Sprint(max(1, 2/size)), "--python", libraries.Python())
 	token := nodes[0].Login(config.FirstUser, nodes.AdminPassword())
 	for _, p := range nodes {
 		p.Token = token
@@ -39,7 +33,7 @@ func program(t *testing.T, nodes harness.Cluster, args ...string) *exec.Cmd {
 	for _, p := range nodes {
 		addrs = append(addrs, p.URL)
 	}
-	cmd := exec.CommandContext(t.Context(), python(), append([]string{"-B"}, args...)...)
+	cmd := exec.CommandContext(t.Context(), libraries.Python(), append([]string{"-B"}, args...)...)
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "PYTASKS_TOKEN="+nodes[0].Token,
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
@@ -48,7 +42,7 @@ func program(t *testing.T, nodes harness.Cluster, args ...string) *exec.Cmd {
 
 func TestFutures(t *testing.T) {
 	harness.SkipIfShort(t)
-	if out, err := program(t, start(t, 1, "numpy"), "check.py", "-v").CombinedOutput(); err != nil {
+	if out, err := program(t, start(t, 1), "check.py", "-v").CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)
 	}
 }
@@ -59,7 +53,7 @@ func TestGraphAcrossKilledNodes(t *testing.T) {
 	harness.Nightly(t)
 	for _, way := range []string{"futures", "dask"} {
 		t.Run(way, func(t *testing.T) {
-			nodes := start(t, 3, "numpy, dask")
+			nodes := start(t, 3)
 			nodes.WaitVoters(3)
 			var out strings.Builder
 			cmd := program(t, nodes, "stencil.py", way)

@@ -5,7 +5,7 @@ import (
 	"testing"
 )
 
-// Main runs the tests of a package and removes the program that they built.
+// Main runs the tests of a package and removes the program and the clients that they made.
 func Main(m *testing.M) {
 	dir, err := os.MkdirTemp("", "pytasks-tokens-")
 	if err != nil {
@@ -15,9 +15,8 @@ func Main(m *testing.M) {
 	os.Setenv("PYTASKS_CONTEXT", "none") // so that no client uses a cluster that the developer has remembered
 	code := m.Run()
 	os.RemoveAll(dir)
-	if built.dir != "" {
-		os.RemoveAll(built.dir)
-	}
+	os.RemoveAll(built.dir)
+	os.RemoveAll(clients.dir)
 	os.Exit(code)
 }
 

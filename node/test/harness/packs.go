@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -20,10 +19,6 @@ func NeedPython(t *testing.T) {
 		t.Skip("no python3 on the PATH")
 	}
 }
-
-// LibraryPython returns the Python for tests that need libraries: Debian's own, or the one with the newest
-// libraries that .ci/pythons.py names in PYTASKS_TEST_PYTHON.
-func LibraryPython() string { return cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3") }
 
 // WaitPackReady waits until the cluster lists a pack as ready on this many nodes.
 func (ps Cluster) WaitPackReady(name string, nodes int) {

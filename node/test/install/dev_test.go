@@ -16,6 +16,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 // withOtherCluster returns the user with the settings for a cluster that must get no request.
@@ -231,10 +232,10 @@ if __name__ == "__main__":
 	active.want(u.path("active")+"\n", program, "dev", "which.py", "on_path")
 
 	u = u.with("PYTHONUSERBASE=" + u.path("home"))
-	packages, _ = filepath.Rel(u.dir, strings.TrimSpace(u.run(debianPython, "-m", "site", "--user-site")))
+	packages, _ = filepath.Rel(u.dir, strings.TrimSpace(u.run(libraries.Debian, "-m", "site", "--user-site")))
 	u.write(packages+"/numpy.py", "") // hides the system's
 	u.write(packages+"/editable.pth", u.path("src"))
-	u.want("/usr\n", program, "dev", "--python", debianPython, "which.py", "numpy", "editable")
+	u.want("/usr\n", program, "dev", "--python", libraries.Debian, "which.py", "numpy", "editable")
 }
 
 // withClient returns the user with the client of the checkout, and the program on the PATH.
@@ -249,6 +250,6 @@ func TestLocal(t *testing.T) {
 	t.Parallel()
 	u := newUser(t).withClient().withOtherCluster()
 	u.copy("work.py", "test_local.py")
-	u.run(debianPython, "-m", "pytest", "-W", "error", "--tb", "short", "--basetemp", "pytest", "test_local.py")
+	u.run(libraries.Python(), "-m", "pytest", "-W", "error", "--tb", "short", "--basetemp", "pytest", "test_local.py")
 	must(t, u.leftovers())
 }

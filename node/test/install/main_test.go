@@ -17,12 +17,8 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-const (
-	// debianPython has Debian's packaging tools and pytest.
-	debianPython = "/usr/bin/python3"
-	// patience is how long a test waits for a process to end.
-	patience = time.Minute
-)
+// patience is how long a test waits for a process to end.
+const patience = time.Minute
 
 // user has an empty folder outside the checkout, and a temporary folder of their own.
 type user struct {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 	"pytasks/taskpacks/python/client"
 )
 
@@ -71,10 +72,10 @@ func TestWheel(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	u := newUser(t)
-	u.run(debianPython, "-m", "build", "--no-isolation", "--wheel", "--outdir", ".", u.unpackSdist())
+	u.run(libraries.Python(), "-m", "build", "--no-isolation", "--wheel", "--outdir", ".", u.unpackSdist())
 	wheel := u.only("*.whl")
-	u.run(debianPython, "-m", "wheel", "unpack", "--dest", "unpacked", wheel) // checks the hashes in RECORD
-	u.run(debianPython, "-m", "twine", "check", "--strict", wheel, u.only("*.tar.gz"))
+	u.run(libraries.Python(), "-m", "wheel", "unpack", "--dest", "unpacked", wheel) // checks the hashes in RECORD
+	u.run(libraries.Python(), "-m", "twine", "check", "--strict", wheel, u.only("*.tar.gz"))
 	for path, want := range client.Files() {
 		if got, err := os.ReadFile(u.only("unpacked/*/" + path)); err != nil || !bytes.Equal(got, want) {
 			t.Errorf("%s differs between the wheel and the program: %v", path, err)

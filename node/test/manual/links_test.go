@@ -24,6 +24,7 @@ var (
 // TestLinks checks that every relative link in our documents leads to a file, and to a heading if it
 // names one.
 func TestLinks(t *testing.T) {
+	known := headings{}
 	for _, page := range files(t, ".md") {
 		for _, link := range linkTarget.FindAllStringSubmatch(fenced.ReplaceAllString(read(t, page), ""), -1) {
 			target := link[1]
@@ -35,7 +36,7 @@ func TestLinks(t *testing.T) {
 			if target != "" {
 				file = path.Join(path.Dir(page), target)
 			}
-			if err := checkTarget(t, file, link[2]); err != nil {
+			if err := known.checkTarget(t, file, link[2]); err != nil {
 				t.Errorf("%s: %v", page, err)
 			}
 		}
@@ -47,13 +48,16 @@ func TestLinks(t *testing.T) {
 func TestPagesInCode(t *testing.T) {
 	sources := files(t, ".go", ".proto", ".py", ".pyi", ".js", ".html", ".tmpl", ".sh", ".yml", ".yaml", ".json", ".toml",
 		".service", ".conf", ".txt", "Makefile", "Dockerfile", "Caddyfile")
-	found := 0
+	found, known := 0, headings{}
 	for _, source := range sources {
 		if name := path.Base(source); name == "python_page.py" || name == "task-options.md.tmpl" {
 			continue // TestLinks checks the pages that are made from these
 		}
 		isTest := strings.HasSuffix(source, "_test.go") || strings.Contains(source, "/tests/")
 		for line := range strings.Lines(read(t, source)) {
+			if !strings.Contains(line, ".md") {
+				continue // the expression is slow
+			}
 			if text := strings.TrimSpace(line); isTest && !strings.HasPrefix(text, "//") && !strings.HasPrefix(text, "#") {
 				continue // tests make up files, and fail by themselves if they read a page that is gone
 			}
@@ -62,8 +66,8 @@ func TestPagesInCode(t *testing.T) {
 					continue // on another site, or below a variable
 				}
 				found++
-				err := checkTarget(t, name[1], name[2])
-				if err != nil && checkTarget(t, path.Join(path.Dir(source), name[1]), name[2]) != nil {
+				err := known.checkTarget(t, name[1], name[2])
+				if err != nil && known.checkTarget(t, path.Join(path.Dir(source), name[1]), name[2]) != nil {
 					t.Errorf("%s: %v", source, err)
 				}
 			}
@@ -74,13 +78,19 @@ func TestPagesInCode(t *testing.T) {
 	}
 }
 
+// headings has the anchors of the pages that were read, by path.
+type headings map[string][]string
+
 // checkTarget checks that a file of the repository exists, and has the anchor unless that is empty.
-func checkTarget(t *testing.T, file, anchor string) error {
+func (h headings) checkTarget(t *testing.T, file, anchor string) error {
 	t.Helper()
 	if _, err := os.Stat(filepath.Join(harness.Repository(t), file)); err != nil {
 		return fmt.Errorf("%s does not exist", file)
 	}
-	if anchor != "" && !slices.Contains(anchors(read(t, file)), anchor) {
+	if anchor != "" && h[file] == nil {
+		h[file] = anchors(read(t, file))
+	}
+	if anchor != "" && !slices.Contains(h[file], anchor) {
 		return fmt.Errorf("%s has no heading #%s", file, anchor)
 	}
 	return nil

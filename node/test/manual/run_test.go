@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -67,9 +66,7 @@ func follow(t *testing.T, blocks []Block) error {
 		node := harness.StartDev(t, r.program)
 		r.ports["8080"] = node.URL[strings.LastIndex(node.URL, ":")+1:]
 		if !slices.ContainsFunc(blocks, func(b Block) bool { return strings.Contains(b.Text, "pip install") }) {
-			wheel := node.Request(http.StatusOK, http.MethodGet, "/simple/pytasks/pytasks.whl", "").Body
-			must(t, os.WriteFile(filepath.Join(r.records, "pytasks.whl"), wheel, 0o600))
-			script += "export PYTHONPATH=$RECORDS/pytasks.whl\n"
+			script += "export PYTHONPATH=" + node.InstallClient() + "\n"
 		}
 	}
 	for _, b := range blocks {

@@ -7,16 +7,14 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 // TestRandomValues checks that nested values reach a task and come back with their types and values.
 // EXACT_SEED and EXACT_ROUNDS choose other values.
 func TestRandomValues(t *testing.T) {
 	harness.SkipIfShort(t)
-	python := harness.LibraryPython()
-	if exec.Command(python, "-c", "import attr, pandas, pydantic").Run() != nil {
-		t.Skipf("%s lacks attrs, pandas or pydantic", python)
-	}
+	python := libraries.Python()
 	ps := harness.StartCluster(t, 3, "--python", python)
 	client := filepath.Join(harness.Repository(t), "taskpacks/python/client")
 	cmd := exec.CommandContext(t.Context(), python, "-B", "remote_exact.py")

@@ -3,7 +3,6 @@ package packs
 import (
 	"bufio"
 	"bytes"
-	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -11,6 +10,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 // callerCommand returns the command for a program that calls a cluster. .ci/pythons.py sets PYTASKS_TEST_CALLER,
@@ -25,7 +25,7 @@ func callerCommand(t *testing.T, address, program string, args ...string) *exec.
 	if err := os.WriteFile(file, []byte(program), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	python := cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3")
+	python := libraries.Caller("python3")
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B", "-u", file}, args...)...)
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+client, "PYTASKS_ADDR="+address)
 	return cmd

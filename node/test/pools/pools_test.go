@@ -1,7 +1,6 @@
 package pools
 
 import (
-	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -13,33 +12,27 @@ import (
 
 	"pytasks/node/client"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 	"pytasks/node/test/manual"
 )
 
-// python has the libraries, by default in Debian's versions.
-var python = cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3")
-
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// start returns a cluster whose Python has these modules.
-func start(t *testing.T, nodes int, cpus string, modules ...string) harness.Cluster {
+// start returns a cluster whose Python has the libraries.
+func start(t *testing.T, nodes int, cpus string) harness.Cluster {
 	t.Helper()
-	for _, module := range modules {
-		check := fmt.Sprintf("import importlib.util as u; exit(not u.find_spec(%q))", module)
-		if exec.Command(python, "-I", "-c", check).Run() != nil {
-			t.Skipf("%s lacks the module %s", python, module)
-		}
-	}
-	return harness.StartCluster(t, nodes, "--cpus", cpus, "--python", python)
+	return harness.StartCluster(t, nodes, "--cpus", cpus, "--python", libraries.Python())
 }
 
-// program returns the command for a program in testdata. It runs in a copy of that folder.
+// program returns the command for a program in testdata. It runs in a copy of that folder, with the
+// node's Python.
 func program(t *testing.T, p *harness.Process, args ...string) *exec.Cmd {
 	t.Helper()
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, os.DirFS("testdata")); err != nil {
 		t.Fatal(err)
 	}
+	python := p.Flags[slices.Index(p.Flags, "--python")+1]
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B"}, args...)...)
 	cmd.Dir = dir
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+p.URL, "OPENBLAS_NUM_THREADS=1", "OMP_NUM_THREADS=1",
@@ -58,7 +51,7 @@ func run(t *testing.T, p *harness.Process, args ...string) {
 }
 
 func TestPool(t *testing.T) {
-	p := start(t, 1, "4", "multiprocessing")[0]
+	p := start(t, 1, "4")[0]
 	if harness.Quick() {
 		run(t, p, "pool_cases.py", "Basics")
 		return
@@ -69,33 +62,33 @@ func TestPool(t *testing.T) {
 func TestPoolWithTestsOfCPython(t *testing.T) {
 	harness.Nightly(t)
 	t.Parallel()
-	run(t, start(t, 1, "4", "test._test_multiprocessing")[0], "cpython_suite.py")
+	run(t, harness.StartCluster(t, 1, "--cpus", "4", "--python", libraries.Debian)[0], "cpython_suite.py")
 }
 
 func TestJoblib(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	run(t, start(t, 1, "2", "sklearn")[0], "joblib_cases.py")
+	run(t, start(t, 1, "2")[0], "joblib_cases.py")
 }
 
 // TestEstimators compares each estimator of scikit-learn that has n_jobs with joblib's own workers, and logs the counts.
 func TestEstimators(t *testing.T) {
 	harness.Nightly(t)
 	t.Parallel()
-	run(t, start(t, 1, "3", "sklearn")[0], "estimators.py")
+	run(t, start(t, 1, "3")[0], "estimators.py")
 }
 
 func TestJoblibWithItsOwnTests(t *testing.T) {
 	harness.Nightly(t)
 	t.Parallel()
-	run(t, start(t, 1, "2", "joblib", "numpy", "pytest")[0], "joblib_suite.py")
+	run(t, start(t, 1, "2")[0], "joblib_suite.py")
 }
 
 // TestGridSearchLosesLeader kills the leader, which is also the only node that the program was told
 // about. The program compares its results with those of a local search.
 func TestGridSearchLosesLeader(t *testing.T) {
 	harness.SkipIfShort(t)
-	ps := start(t, 3, "1", "sklearn")
+	ps := start(t, 3, "1")
 	ps.WaitAllRunTasks()
 	leader := ps.Leader()
 	other := ps.Without(leader)[0]
@@ -151,7 +144,7 @@ func TestJoblibPage(t *testing.T) {
 	if err != nil || len(blocks) == 0 || len(blocks)%2 != 0 {
 		t.Fatalf("got %d blocks, %v, want pairs of a file and its command", len(blocks), err)
 	}
-	node := start(t, 1, "2", "sklearn")[0]
+	node := start(t, 1, "2")[0]
 	for pair := range slices.Chunk(blocks, 2) {
 		file, want := pair[0], pair[1].Output
 		cmd := program(t, node, file.File)

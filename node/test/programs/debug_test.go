@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 // TestDebug uses pdb through `pytasks task debug`.
@@ -15,5 +16,5 @@ func TestDebug(t *testing.T) {
 func TestDebugKindsOfTasks(t *testing.T) {
 	harness.Nightly(t)
 	harness.NeedPython(t)
-	run(t, harness.LibraryPython(), harness.LibraryPython(), "test_debug.py", "Kinds")
+	run(t, libraries.Python(), libraries.Python(), "test_debug.py", "Kinds")
 }

@@ -1,17 +1,13 @@
 package programs
 
 import (
-	"os/exec"
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 func TestMissedVariablesAndFolders(t *testing.T) {
 	harness.SkipIfShort(t)
-	const modules = "cloudpickle, numpy, pandas, pydantic"
-	if exec.Command(debianPython, "-c", "import "+modules).Run() != nil {
-		t.Skipf("%s lacks one of the modules %s", debianPython, modules)
-	}
-	run(t, debianPython, debianPython, "test_lookups.py")
+	run(t, libraries.Python(), libraries.Python(), "test_lookups.py")
 }

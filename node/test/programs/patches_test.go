@@ -1,16 +1,13 @@
 package programs
 
 import (
-	"os/exec"
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 func TestClassesThatLaterCellsChange(t *testing.T) {
 	harness.SkipIfShort(t)
-	if exec.Command(debianPython, "-c", "import IPython").Run() != nil {
-		t.Skipf("%s lacks IPython", debianPython)
-	}
-	run(t, debianPython, debianPython, "test_patches.py")
+	run(t, libraries.Python(), libraries.Python(), "test_patches.py")
 }

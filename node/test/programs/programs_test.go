@@ -1,19 +1,16 @@
 package programs
 
 import (
-	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
-
-// debianPython has the modules of Debian's packages.
-const debianPython = "/usr/bin/python3"
 
 // run runs tests in Python against a node of their own.
 func run(t *testing.T, caller, worker string, args ...string) {
@@ -41,21 +38,17 @@ func TestPrograms(t *testing.T) {
 	for _, file := range []string{"test_settings.py", "test_calls.py", "test_projects.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
-			run(t, cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), "python3"), "python3", file)
+			run(t, libraries.Caller("python3"), "python3", file)
 		})
 	}
 }
 
 func TestHostsAndLibraries(t *testing.T) {
 	harness.SkipIfShort(t)
-	const modules = "ipykernel, joblib, matplotlib, nbclient, numpy, pandas, pytest, scipy"
-	if exec.Command(debianPython, "-c", "import "+modules).Run() != nil {
-		t.Skipf("%s lacks one of the modules %s", debianPython, modules)
-	}
 	for _, file := range []string{"test_hosts.py", "test_inherited.py", "test_libraries.py", "test_mistakes.py", "test_state.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
-			run(t, debianPython, debianPython, file)
+			run(t, libraries.Python(), libraries.Python(), file)
 		})
 	}
 }

@@ -7,25 +7,20 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// debianPython has the modules of Debian's packages.
-const debianPython = "/usr/bin/python3"
-
 func TestServices(t *testing.T) {
 	harness.SkipIfShort(t)
-	if exec.Command(debianPython, "-c", "import django, pytest, sentry_sdk").Run() != nil {
-		t.Skipf("%s lacks django, pytest or sentry_sdk", debianPython)
-	}
-	ps := harness.StartCluster(t, 1, "--python", debianPython)
+	ps := harness.StartCluster(t, 1, "--python", libraries.Python())
 	dir := t.TempDir() // in the repository, its pyproject.toml would make the files part of a project
 	if err := os.CopyFS(dir, os.DirFS("testdata")); err != nil {
 		t.Fatal(err)
 	}
 	run := func(t *testing.T, args ...string) {
-		cmd := exec.CommandContext(t.Context(), debianPython, append([]string{"-B"}, args...)...)
+		cmd := exec.CommandContext(t.Context(), libraries.Python(), append([]string{"-B"}, args...)...)
 		cmd.Dir = dir
 		cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+ps[0].URL, "PYTASKS_BIN="+harness.Program(t),
 			"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))

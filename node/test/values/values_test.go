@@ -1,13 +1,13 @@
 package values
 
 import (
-	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
@@ -34,17 +34,6 @@ func run(t *testing.T, python string, ps harness.Cluster, file string) {
 	t.Logf("%s", out)
 }
 
-// needLibraries returns a Python that has the libraries.
-func needLibraries(t *testing.T) string {
-	t.Helper()
-	const find = "import importlib.util as u; assert all(map(u.find_spec, ['attr', 'pandas', 'pydantic', 'scipy']))"
-	python := harness.LibraryPython()
-	if exec.Command(python, "-c", find).Run() != nil {
-		t.Skipf("%s lacks attrs, pandas, pydantic or SciPy", python)
-	}
-	return python
-}
-
 // TestParameters calls tasks with the types of the standard library, from Python and with plain JSON.
 func TestParameters(t *testing.T) {
 	harness.NeedPython(t)
@@ -56,7 +45,7 @@ func TestParameters(t *testing.T) {
 // TestThreeNodes passes results, the values of libraries and large values between nodes.
 func TestThreeNodes(t *testing.T) {
 	harness.SkipIfShort(t)
-	python := needLibraries(t)
+	python := libraries.Python()
 	ps := harness.StartCluster(t, 3, "--python", python, "--max-args", "2MiB", "--max-result", "2MiB")
 	install(ps, "lab", "project", "science")
 	for _, file := range []string{"results.py", "libraries.py", "large.py", "changes.py", "aliases.py"} {
@@ -68,7 +57,7 @@ func TestThreeNodes(t *testing.T) {
 // program has other versions of them than the node, and each value must be right or give a clear error.
 func TestEverydayValues(t *testing.T) {
 	harness.SkipIfShort(t)
-	python := needLibraries(t)
+	python := libraries.Python()
 	ps := harness.StartCluster(t, 1, "--python", python, "--cpus", "1")
-	run(t, cmp.Or(os.Getenv("PYTASKS_TEST_CALLER"), python), ps, "everyday.py")
+	run(t, libraries.Caller(python), ps, "everyday.py")
 }

@@ -1,18 +1,15 @@
 package client
 
 import (
-	"cmp"
 	"os"
 	"os/exec"
 	"testing"
+
+	"pytasks/node/test/libraries"
 )
 
 func TestExactResultsOfSciPy(t *testing.T) {
-	python := cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3")
-	const find = "import importlib.util as u; assert u.find_spec('scipy')"
-	if exec.Command(python, "-I", "-c", find).Run() != nil {
-		t.Skipf("%s lacks scipy", python)
-	}
+	python := libraries.Python()
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, embedded); err != nil {
 		t.Fatal(err)

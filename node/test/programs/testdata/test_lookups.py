@@ -35,17 +35,12 @@ class LookupTest(ProgramTest):
 
 SETTINGS = """
     import conf
-    try:
-        from pydantic_settings import BaseSettings
-    except ImportError:
-        from pydantic import BaseSettings
+    from pydantic_settings import BaseSettings
 
     class Sim(BaseSettings):
         dt: float = 0.1
         unset: int = 0
-        class Config:
-            env_prefix = "SIM_"
-            env_nested_delimiter = "__"
+        model_config = {"env_prefix": "SIM_", "env_nested_delimiter": "__"}
 
     class Nested(Sim):
         grid: dict = {}
