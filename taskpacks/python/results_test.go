@@ -110,6 +110,9 @@ def ints(x: NDArray[np.int16]): return show(x)
 def some(x: Optional[NDArray] = None): return show(x)
 
 @task
+def some_floats(x: Optional[NDArray[np.float32]]): return show(x)
+
+@task
 def like(x: Optional[ArrayLike]): return show(x)
 
 @task
@@ -130,6 +133,7 @@ def one(x: np.float64): return show(x)
 		{"ints", `[70000]`, "the value of x cannot be used: int16 cannot represent all its values"},
 		{"some", `null`, "NoneType ()"},
 		{"some", `[1]`, "int64 (1,)"},
+		{"some_floats", `[1]`, "float32 (1,)"},
 		{"like", `[1]`, "list (1,)"},
 		{"one", `2`, "float64 ()"},
 	} {

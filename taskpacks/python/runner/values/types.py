@@ -224,7 +224,9 @@ class TypeReader:
         return kind, lambda values: convert_items(values, key, convert_key, convert)
 
     def read_union(self, hints):
-        modules = [str(getattr(getattr(hint, "origin", hint), "__module__", "")) for hint in hints]
+        origins = [getattr(hint, "origin", hint) for hint in hints]
+        # From NumPy 2.5 on, NDArray is an alias in the same module.
+        modules = [str(getattr(one, "__module__", "")) for one in origins if getattr(one, "__name__", "") != "NDArray"]
         if any(module.startswith(("numpy._typing", "numpy.typing")) for module in modules):
             return {"kind": "any"}, None  # ArrayLike contains classes that only numpy has
         members = [self.read(hint) for hint in hints if hint is not type(None)]
