@@ -7,6 +7,8 @@ import (
 	"math/big"
 	"strings"
 	"testing"
+
+	"pytasks/taskpacks/archive"
 )
 
 // maliciousArchives returns archives of packs that try to write outside their folder or to fill the
@@ -25,7 +27,10 @@ func maliciousArchives(t *testing.T) map[string][]byte {
 		var b bytes.Buffer
 		w := zip.NewWriter(&b)
 		for _, f := range append(good, extra...) {
-			h := &zip.FileHeader{Name: f.name, Method: zip.Deflate}
+			h := &zip.FileHeader{Name: f.name, Method: zip.Store}
+			if len(f.text) > 1000 {
+				h.Method = zip.Deflate
+			}
 			h.SetMode(f.mode)
 			part, err := w.CreateHeader(h)
 			if err == nil {
@@ -40,7 +45,7 @@ func maliciousArchives(t *testing.T) map[string][]byte {
 		}
 		return b.Bytes()
 	}
-	many := make([]file, 20_000)
+	many := make([]file, archive.MaxApplicationFiles+1)
 	for i := range many {
 		many[i] = file{"d/" + big.NewInt(int64(i)).String(), "", 0o644}
 	}
@@ -51,7 +56,7 @@ func maliciousArchives(t *testing.T) map[string][]byte {
 		"a link": build(file{"link", "/etc", fs.ModeSymlink | 0o777},
 			file{"link/escaped", "x", 0o644}),
 		"a device":        build(file{"null", "", fs.ModeDevice | fs.ModeCharDevice | 0o666}),
-		"a zip bomb":      build(file{"zeros", strings.Repeat("\x00", 300<<20), 0o644}),
+		"a zip bomb":      build(file{"zeros", strings.Repeat("\x00", 30<<20), 0o644}),
 		"too many files":  build(many...),
 		"half an archive": build()[:100],
 		"no archive":      []byte("not a zip"),

@@ -253,6 +253,8 @@ func testArchive(t *testing.T, s *target) {
 		}
 		if a.Status != http.StatusUnprocessableEntity && a.Status != http.StatusRequestEntityTooLarge {
 			t.Errorf("%s: got %v, want it rejected", name, a)
+		} else if strings.Contains(string(a.Body), "package.json") {
+			t.Errorf("%s: got %v, want it rejected before it is unpacked", name, a)
 		}
 	}
 	if _, err := os.Stat(filepath.Join(s.ps[0].Dir, "escaped")); err == nil {
