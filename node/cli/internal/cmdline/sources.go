@@ -159,6 +159,8 @@ func (r *Reader) readFile(s *Source, name string) error {
 		return err
 	case len(data) > textfile.MaxSize:
 		return fmt.Errorf("%s is larger than the limit of %d MiB", name, textfile.MaxSize>>20)
+	case isWorkbook(data):
+		return fmt.Errorf("%s is a workbook or an archive, and not text; in Excel, save the sheet as %s", name, excelFormat)
 	}
 	separator := "\x00"
 	if !r.Null {
@@ -190,17 +192,53 @@ func (r *Reader) checkSpaces(lines []string, name string) {
 	}
 }
 
-// plainLines undoes what editors on Windows do to a list. Other bytes stay, because names need not be UTF-8.
+// excelFormat is the format in Excel's "Save as" that keeps all characters.
+const excelFormat = `"CSV UTF-8"`
+
+// isWorkbook reports whether a file begins like an .xlsx or .ods, which are zip archives, or like an .xls.
+func isWorkbook(data []byte) bool {
+	return bytes.HasPrefix(data, []byte("PK\x03\x04")) || bytes.HasPrefix(data, []byte("\xd0\xcf\x11\xe0\xa1\xb1\x1a\xe1"))
+}
+
+// checkBytes gets a list that textfile.Decode has refused with cause. Nothing in a file says which code page it has, so a
+// sheet is refused. Other lists keep their bytes, because the names of files need not be UTF-8.
+func (r *Reader) checkBytes(data []byte, name string, cause error) error {
+	line := 1
+	if bad, ok := errors.AsType[*textfile.Error](cause); ok {
+		line = bad.Line
+	}
+	isFromWindows := bytes.Contains(data, []byte("\r\n"))
+	problem := fmt.Sprintf("line %d of %s is not UTF-8", line, name)
+	switch t := r.Table; {
+	case bytes.IndexByte(data, 0) >= 0:
+		if hasMark(data) {
+			return fmt.Errorf("%s: %w", name, cause)
+		}
+	case t != nil && (t.header || t.separator == nil || isFromWindows):
+		return fmt.Errorf("%s, and a file does not say which code page it has; in Excel, save the sheet as %s, or "+
+			"convert it, as with `iconv -f WINDOWS-1252 -t UTF-8`", problem, excelFormat)
+	case t != nil || isFromWindows:
+		r.Warn(problem + ", and the commands get its bytes unchanged; if it is text, save it as UTF-8")
+	}
+	return nil
+}
+
+// plainLines undoes what editors on Windows do to a list.
 func (r *Reader) plainLines(data []byte, name string) ([]byte, error) {
 	// Without a line break or a byte order mark, "a\x00b\x00" is the output of find -print0, and not UTF-16.
-	if text, err := textfile.Decode(data); err == nil && (bytes.IndexByte(text, '\n') >= 0 || hasMark(data)) {
+	if text, err := textfile.Decode(data); err != nil {
+		if err := r.checkBytes(data, name, err); err != nil {
+			return nil, err
+		}
+	} else if bytes.IndexByte(text, '\n') >= 0 || hasMark(data) {
 		data = text
 	}
 	data = bytes.TrimPrefix(data, []byte(textfile.Mark))
 	lines, windows := bytes.Count(data, []byte("\n")), bytes.Count(data, []byte("\r\n"))
 	switch {
 	case bytes.IndexByte(data, 0) >= 0:
-		return nil, fmt.Errorf("%s contains the character NUL; if that separates the arguments, add -0", name)
+		return nil, fmt.Errorf("%s contains the character NUL; if that separates the arguments, add -0; "+
+			"if it is text, save it as UTF-8", name)
 	case windows > 0:
 		if r.Table == nil { // CSV has them, and GNU parallel trims columns, too
 			r.Warn(name + " has Windows line ends; the carriage returns are not part of the arguments")
@@ -321,13 +359,14 @@ const MaxColumns = 10_000
 type Table struct {
 	header    bool
 	trims     bool
+	isNamed   bool           // the user or the file has named the separator
 	separator *regexp.Regexp // nil for CSV
 	comma     rune
 }
 
 // NewTable returns the table for the flags --colsep, --csv and --header. separator may be "".
 func NewTable(separator string, isCSV, header bool) (*Table, error) {
-	t := &Table{header: header, trims: separator != "", comma: ','}
+	t := &Table{header: header, trims: separator != "", isNamed: separator != "", comma: ','}
 	switch chars := []rune(strings.Replace(separator, `\t`, "\t", 1)); {
 	case isCSV && len(chars) > 1:
 		return nil, errors.New("with --csv, --colsep is one character")
@@ -344,10 +383,30 @@ func NewTable(separator string, isCSV, header bool) (*Table, error) {
 	return t, nil
 }
 
+// separatorLine is a first line that tells Excel the separator of a CSV file.
+var separatorLine = regexp.MustCompile(`^sep=([^"])$`)
+
+// flagFor returns the value of --colsep for a character.
+func (t *Table) flagFor(separator byte) string {
+	text := strings.Replace(string(separator), "\t", `\t`, 1)
+	if separator == '|' && t.separator != nil {
+		return `\|`
+	}
+	return text
+}
+
 // split sets the columns of a source. It warns about the first line of each kind that is probably misread.
 func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string)) error {
 	warned := map[string]bool{}
-	for i := 0; i < len(s.Values); i++ {
+	start := 0
+	if t.separator == nil && s.File != "" && len(s.Values) > 0 {
+		if m := separatorLine.FindStringSubmatch(s.Values[0]); m != nil {
+			own := *t // other sources have their own separators
+			own.comma, own.isNamed = []rune(m[1])[0], true
+			t, start = &own, 1
+		}
+	}
+	for i := start; i < len(s.Values); i++ {
 		first := i
 		note := func(isSo bool, format string, args ...any) {
 			if isSo && !warned[format] {
@@ -369,8 +428,13 @@ func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string))
 		}
 		if !isBlank(line) && s.Width == 0 {
 			s.Width = len(cells)
-			note(s.Width == 1 && s.File != "" && strings.ContainsAny(line, ",;\t|"),
-				"has only one column; name its separator with --colsep")
+			other := strings.IndexAny(line, ",;\t|")
+			isUnsplit := s.Width == 1 && s.File != "" && other >= 0
+			if isUnsplit && t.header && !t.isNamed && line[0] != '"' { // no {NAME} would be replaced
+				return fmt.Errorf("line %d of %s is the header, but has only one column; if %q separates its columns, add "+
+					"--colsep '%s'", first+1, name, line[other], t.flagFor(line[other]))
+			}
+			note(isUnsplit, "has only one column; name its separator with --colsep")
 		}
 		note(isBlank(line), "is blank, and gets a command, too; -r leaves such lines out")
 		note(!isBlank(line) && isBlank(strings.Join(cells, "")), "has only empty columns, and gets a command, too")

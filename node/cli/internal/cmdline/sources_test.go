@@ -59,6 +59,7 @@ func TestRead(t *testing.T) {
 	}{
 		{text: ""},
 		{text: " a\n\n\xff", want: []string{" a", "", "\xff"}, says: "line 2 of standard input is blank"},
+		{text: "\xff\xfe.txt\nGr\xf6\xdfe\n", want: []string{"\xff\xfe.txt", "Gr\xf6\xdfe"}},
 		{text: "a \n", want: []string{"a "}, says: "ends with a space"},
 		{text: "a\nb\r\x00c\x00", null: true, want: []string{"a\nb\r", "c"}},
 		{text: "\ufeffa\r\nb", want: []string{"a", "b"}, says: "Windows line ends"},
