@@ -161,14 +161,16 @@ class RunTimeline extends HTMLElement {
       notes.map((note) => h("p", { class: "muted" }, withCode(note))),
       rows.length ? this.#plot(ticks) : h("p", { class: "muted" }, this.#latest ? "No task has started." : this.#error?.message || "Loading…"),
       more && h("p", { class: "hint" }, "The oldest tasks are missing: there are too many, or they were deleted.")));
-    if (!rows.length) return;
+    const canvas = this.querySelector("canvas");
+    // The user may have left the page since the redraw was asked for. A canvas without a size cannot have patterns.
+    if (!canvas?.clientWidth || !canvas.clientHeight) return;
     // A canvas does not know variables or light-dark(). The legend has the colours as the browser has resolved them.
     const colourOf = (name) => getComputedStyle(this.querySelector(".phase-" + name), "::before").color;
     const { backgroundColor: surface, borderTopColor: line } = getComputedStyle(this.firstChild);
     const colours = { surface, line, ...Object.fromEntries([...phases, "running", "failed"].map((name) => [name, colourOf(name)])) };
     const picture = { ...this.#shown, ticks: ticks.map(({ time }) => time), colours };
     const look = JSON.stringify([picture, this.clientWidth, devicePixelRatio]);
-    if (look !== this.#layout.painted) paint(this.querySelector("canvas"), { rows, ...picture }); // not for each tooltip
+    if (look !== this.#layout.painted) paint(canvas, { rows, ...picture }); // not for each tooltip
     this.#layout.painted = look;
   }
 
