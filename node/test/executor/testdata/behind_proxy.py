@@ -27,6 +27,7 @@ def length(text):
 class BehindProxy(unittest.TestCase):
     def setUp(self):
         self.refused, nodes = 0, pytasks.cluster._queue.nodes
+        nodes.outbox = None  # after a refusal, it would upload in the foreground for ten seconds
 
         def send(*args, real=nodes.send):
             response = real(*args)

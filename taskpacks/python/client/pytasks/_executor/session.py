@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import itertools
+import json
 import operator
 import os
 import threading
@@ -22,12 +23,12 @@ from .._values.failures import ClusterError
 from . import dispatch, display, graph
 from .answers import Reader, Wrap
 from .dispatch import format_of
-from .envelope import MAX_FILES, Part, weigh
+from .envelope import MAX_FILES, Parcel, Part, blobs_of, weigh
 from .futures import Future, HasFuture, Source
 from .jobs import Call, Calls, Code, Cost, Deliver, Single
 from .pickling import Inspect, Pickled, is_atom
 from .program import CodeTracker
-from .store import Store, Unchanged, shared_by
+from .store import Store, Unchanged, Upload, shared_by
 from .window import cluster_slots
 
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
@@ -266,6 +267,7 @@ class Job(Calls):
         self.code: Any = None
         self.shared: List[Any] = []  # objects that several calls have, if a chunk does not show them
         self.piece = chunksize or 1  # how many calls are pickled together; fewer after a chunk was too large
+        self.accepted = 0  # the largest upload of such a piece that was not refused for its size, in bytes
         self.common: Sequence[Source] = ()  # the inputs in the function
         self.error: Optional[Exception] = None  # why the function cannot be sent
         try:
@@ -352,9 +354,21 @@ class Job(Calls):
         if not self.session.tracker.knows(pickled.named):
             self.code = self.session.code_for(pickled.named)
         parcel = self.session.store.parcel(pickled, unchanged=unchanged)
+        if len(items) > 1:
+            self.check_size(parcel)
         preview = display.preview_arguments(items[0])
         first = Call(start, self.code, Part(parcel, 0), preview, *weigh(parcel))
         return [first, *(Call(start + at, self.code, Part(parcel, at), preview) for at in range(1, len(items)))]
+
+    def check_size(self, parcel: Parcel) -> None:
+        """Raises the error of a parcel that is too large for a node or a proxy, while its calls can still be pickled in
+        smaller pieces. Uploads run in the background, so this waits only for one that is larger than all before."""
+        for blob in blobs_of(parcel):
+            if isinstance(blob, Upload) and (blob.file.size or 0) > self.accepted:
+                error = self.session.store.nodes.wait_for_values([json.dumps(blob.json)])
+                if is_too_large(error):
+                    raise error
+                self.accepted = blob.file.size or 0
 
     def prepare(
         self, number: int, item: Tuple[Any, ...], unchanged: Optional[Unchanged]
