@@ -9,6 +9,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"strconv"
 	"strings"
@@ -91,6 +92,13 @@ type running struct {
 func (u *user) start(argv ...string) *running {
 	u.t.Helper()
 	u.copy("work.py", "waits.py")
+	// Under nohup, or in the background of a script, programs would inherit that these signals are ignored. They get the
+	// default for a signal that this process catches.
+	for _, s := range []os.Signal{syscall.SIGHUP, syscall.SIGINT} {
+		if signal.Ignored(s) {
+			signal.Notify(make(chan os.Signal, 1), s)
+		}
+	}
 	r := &running{Cmd: u.command(argv...)}
 	r.SysProcAttr, r.Stderr = &syscall.SysProcAttr{Setpgid: true}, u.t.Output()
 	out, err := r.StdoutPipe()
