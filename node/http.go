@@ -174,7 +174,7 @@ type ownAuthority struct {
 func (n *Node) environments() packs.EnvironmentConfig {
 	size, quota := n.cfg.EnvironmentLimits()
 	parts := storage.NewFiles(n.blobs, n.queue, n.state, size)
-	parts.Quota = n.files.Quota
+	parts.Quota, parts.Flag = n.files.Quota, "--max-environment"
 	return packs.EnvironmentConfig{
 		MaxSize: size, Quota: quota, CheckSpace: n.shipments.CheckSpace,
 		Upload: func(ctx context.Context, r io.Reader) (*fsm.Blob, error) { return parts.Upload(blob.ToRead(ctx), r) },
@@ -195,7 +195,8 @@ func (n *Node) openAPI() error {
 		Node: cfg.Name, Queue: n.queue, Indexes: cfg.Indexes, MaxSize: cfg.MaxPack, CatchUp: n.link.CatchUp,
 		Level: n.state.Level, WatchPacks: n.state.WatchPacks,
 		Fetch: fetch.New(fetch.Config{
-			AllowPrivate: cfg.AllowPrivate, MaxBytes: cfg.MaxPack, UserAgent: "pytasks/" + buildVersion(),
+			AllowPrivate: cfg.AllowPrivate, MaxBytes: cfg.MaxPack, Timeout: cfg.PackTimeout,
+			UserAgent: "pytasks/" + buildVersion(),
 		}),
 		Wanted: cfg.Packs, Registered: n.registration.registered, Fault: n.host.Fault, Environments: n.environments(),
 	}, n.packs)

@@ -12,8 +12,8 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// installTimeout is how long a node may take to install a pack, including the download and the
-// Python environment.
+// installTimeout is how long a node may be silent while it installs a pack. It sends empty lines, because only the node
+// knows how long the installation may take.
 const installTimeout = 15 * time.Minute
 
 // Packs returns the installed packs.

@@ -63,6 +63,17 @@ func (r request) repeatable() bool {
 // wantsTags reports whether the response to a request should have tags.
 func (c *Client) wantsTags(r request) bool { return c.Exact && r.method == http.MethodGet && !r.lines }
 
+// pulseWriter starts a timer again with each write.
+type pulseWriter struct {
+	timer *time.Timer
+	limit time.Duration
+}
+
+func (w pulseWriter) Write(p []byte) (int, error) {
+	w.timer.Reset(w.limit)
+	return len(p), nil
+}
+
 // do sends a request and returns the body of the response.
 func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 	if r.json != nil {
@@ -77,8 +88,10 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 		}
 		limit := r.wait + r.work + responseTimeout
 		late := fmt.Errorf("no response within %s", forms.FormatDuration(limit))
-		ctx, cancel := context.WithTimeoutCause(ctx, limit, late)
-		defer cancel()
+		ctx, cancel := context.WithCancelCause(ctx)
+		defer cancel(nil)
+		timer := time.AfterFunc(limit, func() { cancel(late) })
+		defer timer.Stop()
 		if r.wait+r.work > 0 {
 			defer c.keepRenewing(ctx, base)()
 		}
@@ -89,7 +102,11 @@ func (c *Client) do(ctx context.Context, r request) (body []byte, err error) {
 			return err
 		}
 		defer resp.Body.Close()
-		if body, err = io.ReadAll(resp.Body); err != nil {
+		answer := io.Reader(resp.Body)
+		if r.lines && isLines(resp) {
+			answer = io.TeeReader(answer, pulseWriter{timer, limit})
+		}
+		if body, err = io.ReadAll(answer); err != nil {
 			return sendError(ctx, err)
 		}
 		if r.lines && isLines(resp) {

@@ -138,3 +138,24 @@ func TestFollowLogResumes(t *testing.T) {
 		}
 	})
 }
+
+// TestLongInstall: the node decides how long an install may take, as long as it shows that it is alive.
+func TestLongInstall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := roundTripper(func(r *http.Request) (int, io.Reader) {
+			body, w := io.Pipe()
+			go func() {
+				for range 120 {
+					time.Sleep(time.Minute)
+					io.WriteString(w, "\n")
+				}
+				io.WriteString(w, `{"name":"shop"}`)
+				w.CloseWithError(r.Context().Err())
+			}()
+			return http.StatusOK, body
+		}).client(t)
+		if p, err := c.InstallFrom(t.Context(), PackSource{}); err != nil || p.Name != "shop" {
+			t.Errorf("got %v, %v, want the pack after two hours", p, err)
+		}
+	})
+}

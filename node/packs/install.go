@@ -379,7 +379,7 @@ func (i *Installer) receive(ctx context.Context, from *httpapi.PackSource) (d bl
 	switch {
 	case errors.As(err, &bodyTooLarge):
 		return d, 0, err
-	case errors.Is(err, blob.ErrTooLarge):
+	case errors.Is(err, blob.ErrTooLarge), errors.Is(err, fetch.ErrTooLarge):
 		return d, 0, packError(fmt.Errorf("the archive is larger than %d bytes (--max-pack)", i.cfg.MaxSize))
 	case err != nil && from.URL != "":
 		return d, 0, packError(err)

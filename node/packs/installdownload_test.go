@@ -3,10 +3,13 @@ package packs
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/http"
 	"net/http/httptest"
+	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
@@ -86,5 +89,18 @@ func TestDownloadGetsEarlierFault(t *testing.T) {
 	close(s.send)
 	if s.jobs.running.Wait(); len(opening) > 0 {
 		t.Error("the installation has started again, want its error")
+	}
+}
+
+func TestDownloadNamesItsLimits(t *testing.T) {
+	s := newSlowDownload(t)
+	s.loader.cfg.Timeout = time.Millisecond
+	if _, err := s.Install(t.Context(), s.from); !strings.Contains(fmt.Sprint(err), "--pack-timeout") {
+		t.Errorf("a slow download: got %v, want --pack-timeout", err)
+	}
+	s.loader.cfg.Timeout, s.cfg.Fetch = time.Minute, fetch.New(fetch.Config{AllowPrivate: true, MaxBytes: 10})
+	close(s.send)
+	if _, err := s.Install(t.Context(), s.from); !strings.Contains(fmt.Sprint(err), "--max-pack") {
+		t.Errorf("a large download: got %v, want --max-pack", err)
 	}
 }

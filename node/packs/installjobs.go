@@ -20,8 +20,8 @@ import (
 const (
 	// maxJobs limits the downloads and installations that run on one node at the same time.
 	maxJobs = 100
-	// jobTimeout limits a download or an installation.
-	jobTimeout = time.Hour
+	// jobSlack is how much longer than LoaderConfig.Timeout an installation may take. It copies large parts in that time.
+	jobSlack = time.Hour
 )
 
 // errSuperseded ends an installation that would undo a later change of its pack.
@@ -149,7 +149,7 @@ func (i *Installer) afterDownload(r *request, from httpapi.PackSource) (*install
 	if d == nil {
 		d = &download{outcome: outcome{done: make(chan struct{})}}
 		earlier := maps.Clone(j.installations)
-		err := j.start(r.ctx, &d.outcome, func(ctx context.Context) (httpapi.PackView, error) {
+		err := j.start(r.ctx, i.loader.cfg.Timeout, &d.outcome, func(ctx context.Context) (httpapi.PackView, error) {
 			return httpapi.PackView{}, i.runDownload(ctx, d, from, earlier)
 		})
 		if err != nil {
@@ -195,8 +195,12 @@ func (i *Installer) join(a packArchive, requests demand) (*installation, error) 
 	job := j.installations[a]
 	if job == nil {
 		job = &installation{packArchive: a, outcome: outcome{done: make(chan struct{})}}
-		err := j.start(requests.latest.ctx, &job.outcome, func(ctx context.Context) (httpapi.PackView, error) {
+		limit := i.loader.cfg.Timeout + jobSlack
+		err := j.start(requests.latest.ctx, limit, &job.outcome, func(ctx context.Context) (httpapi.PackView, error) {
 			pack, err := i.install(ctx, job)
+			if late := explainLate(ctx, err); late != err {
+				err = packError(late)
+			}
 			j.mu.Lock()
 			unseen := !job.awaited()
 			job.fault, _ = errors.AsType[*httpapi.PackError](err)
@@ -248,7 +252,7 @@ func (j *jobs) forget(job *installation) {
 
 // start runs a job. Its context has the values of request, but does not end with it. mu is held.
 func (j *jobs) start(
-	request context.Context, o *outcome, run func(context.Context) (httpapi.PackView, error),
+	request context.Context, limit time.Duration, o *outcome, run func(context.Context) (httpapi.PackView, error),
 ) error {
 	switch {
 	case j.closed:
@@ -259,7 +263,7 @@ func (j *jobs) start(
 		j.cancels, j.installations = map[*context.CancelFunc]struct{}{}, map[packArchive]*installation{}
 		j.downloads = map[httpapi.PackSource]*download{}
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(request), jobTimeout)
+	ctx, cancel := context.WithTimeoutCause(context.WithoutCancel(request), limit, lateError{limit})
 	j.cancels[&cancel] = struct{}{}
 	j.running.Go(func() {
 		defer close(o.done)

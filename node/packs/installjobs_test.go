@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
@@ -168,7 +169,7 @@ func TestTooManyInstalls(t *testing.T) {
 	withSlowInstall(t, func(t *testing.T, s *slowInstall) {
 		s.jobs.mu.Lock()
 		for range maxJobs {
-			_ = s.jobs.start(t.Context(), &outcome{done: make(chan struct{})}, func(ctx context.Context) (httpapi.PackView, error) {
+			_ = s.jobs.start(t.Context(), time.Hour, &outcome{done: make(chan struct{})}, func(ctx context.Context) (httpapi.PackView, error) {
 				<-ctx.Done()
 				return httpapi.PackView{}, nil
 			})
@@ -176,6 +177,23 @@ func TestTooManyInstalls(t *testing.T) {
 		s.jobs.mu.Unlock()
 		if err := <-s.request(t.Context()); !errors.Is(err, tooManyJobs{}) {
 			t.Errorf("got %v, want %v", err, tooManyJobs{})
+		}
+	})
+}
+
+// TestSlowInstallNamesItsLimit also follows the advice, with a limit of several hours.
+func TestSlowInstallNamesItsLimit(t *testing.T) {
+	withSlowInstall(t, func(t *testing.T, s *slowInstall) {
+		err := <-s.request(t.Context())
+		if _, ok := errors.AsType[*httpapi.PackError](err); !ok || strings.Count(err.Error(), "--pack-timeout") != 1 ||
+			!strings.Contains(err.Error(), "within 1m") || !strings.Contains(err.Error(), "killed") {
+			t.Errorf("got %v, want the limit, its option and the error of the step", err)
+		}
+		synctest.Wait()
+		s.loader.cfg.Timeout = 5 * time.Hour
+		time.AfterFunc(4*time.Hour, func() { close(s.finish) })
+		if err := <-s.request(t.Context()); err != nil {
+			t.Errorf("with a higher limit: %v", err)
 		}
 	})
 }

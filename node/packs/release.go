@@ -16,6 +16,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/packdir"
 	"pytasks/taskpacks/python"
 )
@@ -64,10 +65,10 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	parts := releaseParts{r.parts, func(d blob.Digest, size int64) (io.ReadCloser, error) {
 		return l.cfg.OpenPart(whole, d, size)
 	}}
-	ctx, cancel := context.WithTimeoutCause(ctx, l.cfg.Timeout,
-		fmt.Errorf("the pack was not ready within %v", l.cfg.Timeout))
+	ctx, cancel := context.WithTimeoutCause(ctx, l.cfg.Timeout, lateError{l.cfg.Timeout})
 	defer cancel()
 	defer func() {
+		err = explainLate(ctx, err)
 		l.mu.Lock()
 		r.err = err
 		l.mu.Unlock()
@@ -112,6 +113,24 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	l.log.Info("pack ready", "pack", r.key, "kind", opened.Manifest.Kind, "funcs", len(funcs),
 		"took", time.Since(start).Round(time.Millisecond))
 	return nil
+}
+
+// lateError is the cause of a context that has ended because of LoaderConfig.Timeout.
+type lateError struct{ limit time.Duration }
+
+func (e lateError) Error() string {
+	return fmt.Sprintf("the pack was not ready within %s; if it needs longer, start the nodes with a higher "+
+		"--pack-timeout or PYTASKS_PACK_TIMEOUT", forms.FormatDuration(e.limit))
+}
+
+// explainLate names the time limit in the error of a step that it has ended. Most steps only know ctx.Err.
+func explainLate(ctx context.Context, err error) error {
+	late, ok := errors.AsType[lateError](context.Cause(ctx))
+	if err == nil || !ok || strings.Contains(err.Error(), late.Error()) {
+		return err
+	}
+	step := strings.ReplaceAll(err.Error(), ": "+context.DeadlineExceeded.Error(), "")
+	return &maskedError{late.Error() + ". The unfinished step: " + step, err}
 }
 
 // open opens the folder of a release. Its error and its warnings do not show the variables of an application.

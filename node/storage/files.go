@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,8 @@ const (
 type Files struct {
 	// Quota limits uploads. nil means no limit. Set it before the first upload.
 	Quota *Quota
+	// Flag is the option that has set the size limit, for errors. "" means --max-file. Set it likewise.
+	Flag string
 
 	blobs *Blobs
 	queue *fsm.Queue
@@ -46,13 +49,18 @@ func NewFiles(blobs *Blobs, queue *fsm.Queue, state FileState, max int64) *Files
 }
 
 // fileTooLargeError refuses a file above the limit.
-type fileTooLargeError struct{ limit int64 }
+type fileTooLargeError struct {
+	limit int64
+	flag  string
+}
 
 func (e *fileTooLargeError) Code() string { return "too_large" }
 
 func (e *fileTooLargeError) Error() string {
-	return "the file is larger than " + config.RoundSize(e.limit) + ", the limit of this node (--max-file)"
+	return "the file is larger than " + config.RoundSize(e.limit) + ", the limit of this node (" + e.flag + ")"
 }
+
+func (f *Files) tooLarge() error { return &fileTooLargeError{f.max, cmp.Or(f.Flag, "--max-file")} }
 
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see
 // Queue.Finish.
@@ -99,7 +107,7 @@ func (f *Files) save(r io.Reader, check func(size int64) error) (*fsm.Blob, erro
 // explainSize replaces blob.ErrTooLarge with an error that names the limit.
 func (f *Files) explainSize(err error) error {
 	if errors.Is(err, blob.ErrTooLarge) {
-		return &fileTooLargeError{f.max}
+		return f.tooLarge()
 	}
 	return err
 }
@@ -214,7 +222,7 @@ func (s *spaceReader) Read(p []byte) (int, error) {
 // a file before it is sent: see httpapi.FileSizeChecker.
 func (f *Files) CheckSize(size int64) error {
 	if size > f.max {
-		return &fileTooLargeError{f.max}
+		return f.tooLarge()
 	}
 	return nil
 }

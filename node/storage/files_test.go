@@ -3,6 +3,7 @@ package storage
 import (
 	"context"
 	"errors"
+	"fmt"
 	"io"
 	"strings"
 	"testing"
@@ -58,6 +59,12 @@ func TestUpload(t *testing.T) {
 	var coded interface{ Code() string }
 	if err := upload("0123456789a"); !errors.As(err, &coded) || coded.Code() != "too_large" {
 		t.Errorf("a file above the limit: %v, want too_large", err)
+	}
+	for flag, want := range map[string]string{"": "(--max-file)", "--max-environment": "(--max-environment)"} {
+		files.Flag = flag
+		if got := fmt.Sprint(upload("0123456789a"), files.CheckSize(11)); strings.Count(got, want) != 2 {
+			t.Errorf("got %s, want %s in both errors", got, want)
+		}
 	}
 	c.change(func() { c.down["b"] = true })
 	if err := upload("x"); !errors.Is(err, fsm.ErrNoLeader) {

@@ -35,6 +35,14 @@ import (
 // maxRedirects is how many redirects a download may follow.
 const maxRedirects = 5
 
+// ErrTooLarge matches the error for a download above its size limit.
+var ErrTooLarge = errors.New("the download is too large")
+
+type sizeError string
+
+func (e sizeError) Error() string { return string(e) }
+func (e sizeError) Unwrap() error { return ErrTooLarge }
+
 // Config configures a Client.
 type Config struct {
 	// AllowPrivate permits the addresses listed at ErrAddress. It also makes the client use the
@@ -118,7 +126,8 @@ func (c *Client) get(ctx context.Context, u *url.URL, w io.Writer, limit int64) 
 		return "", fmt.Errorf("fetch %s: the server answered %d %s",
 			shown(answer.Request.URL), answer.StatusCode, http.StatusText(answer.StatusCode))
 	case answer.ContentLength > limit:
-		return "", fmt.Errorf("fetch %s: the file has %d bytes, but the limit is %d", shown(u), answer.ContentLength, limit)
+		return "", fmt.Errorf("fetch %s: %w", shown(u),
+			sizeError(fmt.Sprintf("the file has %d bytes, but the limit is %d", answer.ContentLength, limit)))
 	}
 	sum, err := copyBounded(w, answer.Body, limit)
 	if cause := context.Cause(ctx); err != nil && cause != nil {
@@ -206,7 +215,7 @@ func copyBounded(w io.Writer, r io.Reader, limit int64) (string, error) {
 		switch _, err := io.ReadFull(r, make([]byte, 1)); err {
 		case io.EOF:
 		case nil:
-			return "", fmt.Errorf("it has more than %d bytes", limit)
+			return "", sizeError(fmt.Sprintf("it has more than %d bytes", limit))
 		default:
 			return "", err
 		}

@@ -115,7 +115,8 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 	case startCtx.Err() != nil:
 		return nil, &taskpacks.Error{
 			Reason: taskpacks.ReasonError, Type: "StartTimeout", Traceback: printed, Aborted: true,
-			Message: fmt.Sprintf("the pack was not ready after %v: make sure that its import ends", p.host.cfg.Start),
+			Message: fmt.Sprintf("the pack was not ready after %v: make sure that its import ends, or start the "+
+				"nodes with a higher --pack-timeout", p.host.cfg.Start),
 		}
 	case fatal != nil:
 		return nil, fatal

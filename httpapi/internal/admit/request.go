@@ -312,7 +312,7 @@ func (t *Rules) checkArgs(args []byte) *problem.Problem {
 }
 
 func ArgsTooLarge(size, limit int64) *problem.Problem {
-	return problem.Newf(wire.CodeTooLarge, "The args have %d bytes, but the limit is %d.", size, limit)
+	return problem.Newf(wire.CodeTooLarge, "The args have %d bytes, but the limit is %d (--max-args).", size, limit)
 }
 
 // misplaced maps fields that callers often write by mistake to the right ones: parts of retry at

@@ -26,8 +26,6 @@ import (
 const (
 	// packTransferTimeout is how long the archive of a pack may take to arrive.
 	packTransferTimeout = 10 * time.Minute
-	// packInstallTimeout is how long installing a pack may take.
-	packInstallTimeout = time.Hour
 	// packRemoveTimeout is how long removing a pack may take.
 	packRemoveTimeout = 10 * time.Minute
 )
@@ -224,11 +222,12 @@ func (a *API) installPack(c *rest.Call) (any, error) {
 	} else {
 		bodyEnded()
 	}
-	c.ExtendDeadline(packInstallTimeout)
+	_ = http.NewResponseController(c.Writer).SetWriteDeadline(time.Time{}) // Packs.Install has its own time limit
 	ctx, packs := c.WithActor(c.Request.Context()), a.Packs
 	var p wire.Pack
 	var err error
 	c.PulseDuring(received, func() { p, err = packs.Install(ctx, from) })
+	c.ExtendDeadline(0)
 	if err != nil {
 		return nil, a.failPack(err, from.Name, "")
 	}

@@ -245,7 +245,7 @@ func (c *Call) readBody() ([]byte, *problem.Problem) {
 		limit = min(limit, c.BodyLimit)
 	}
 	if length > limit {
-		return nil, bodyTooLarge(limit)
+		return nil, c.bodyTooLarge(limit)
 	}
 	size := int64(512)
 	if length >= 0 {
@@ -260,7 +260,7 @@ func (c *Call) readBody() ([]byte, *problem.Problem) {
 		buf = buf[:len(buf)+n]
 		switch {
 		case int64(len(buf)) > limit:
-			return nil, bodyTooLarge(limit)
+			return nil, c.bodyTooLarge(limit)
 		case err == io.EOF:
 			return buf, nil
 		case err != nil:
@@ -294,7 +294,7 @@ func (c *Call) readLargeBody(first []byte, limit int64) ([]byte, *problem.Proble
 	case err != nil:
 		return nil, bodyIncomplete
 	case size > limit:
-		return nil, bodyTooLarge(limit)
+		return nil, c.bodyTooLarge(limit)
 	}
 	if p := c.ReserveMemory(size); p != nil {
 		return nil, p
@@ -373,7 +373,11 @@ func (c *Call) tooManyLarge() *problem.Problem {
 		"This node is handling too many large requests. Nothing was queued; try again, or send smaller parts.")
 }
 
-func bodyTooLarge(limit int64) *problem.Problem {
+// bodyTooLarge names the option only if that has set the limit. Some routes have a lower one of their own.
+func (c *Call) bodyTooLarge(limit int64) *problem.Problem {
+	if limit == c.Server.MaxBody && limit != c.BodyLimit {
+		return problem.Newf(wire.CodeTooLarge, "The body is too large. The limit is %d bytes (--max-body).", limit)
+	}
 	return problem.Newf(wire.CodeTooLarge, "The body is too large. The limit is %d bytes.", limit)
 }
 
