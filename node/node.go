@@ -220,6 +220,8 @@ func (n *Node) observe(c fsm.Changes) {
 	}
 	if c.Packs || c.Reset {
 		n.packs.Observe()
+	} else if c.Nodes {
+		n.packs.ObserveNodes()
 	}
 	n.packs.ObserveEnv(n.state.EnvIndex())
 	n.stats.Observe(c)

@@ -195,7 +195,7 @@ func (n *Node) openPacks() (err error) {
 	n.runtime, err = packdir.NewWithEnv(packdir.Config{
 		WorkDir: dirs["work"], EnvDir: dirs["envs"], WASMDir: dirs["wasm"], Python: n.cfg.Python,
 		StartTimeout: n.cfg.PackTimeout, WorkerIdle: n.cfg.WorkerIdle, WorkerMaxRSS: n.cfg.WorkerMaxRSS,
-		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, GPUs: n.cfg.GPUs,
+		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, GPUs: n.cfg.GPUs, Memory: n.cfg.Memory,
 		Sandbox: n.sandbox, Require: n.cfg.Isolation == config.IsolationRequire, Logger: n.log,
 	}, env)
 	if err != nil {
@@ -211,10 +211,26 @@ func (n *Node) openPacks() (err error) {
 		OpenPart: func(ctx context.Context, d blob.Digest, size int64) (*os.File, error) {
 			return n.blobs.OpenFrom(ctx, d, size, n.link.spreaders)
 		},
-		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, Logger: n.log,
+		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, MayRun: n.mayRun, Logger: n.log,
 		Known: func(taskType string) []string { return n.env.Known(taskType) }, // n.env does not exist yet
 	})
 	return nil
+}
+
+// mayRun reports whether this node can expect tasks of a type. An invited node cannot: it has a pack and its variables
+// only while there is work.
+func (n *Node) mayRun(s *taskpacks.Spec) bool {
+	own := n.state.NodeByID(n.dir.ID)
+	if own == nil || !own.AcceptsTasks() || own.Invited != nil {
+		return false
+	}
+	labels := own.AllLabels()
+	for key, value := range s.Where {
+		if labels[key] != value {
+			return false
+		}
+	}
+	return fsm.Amounts{CPU: int64(1000 * s.CPU), Memory: int64(s.Memory)}.FitsIn(own.Capacity())
 }
 
 // openSandbox opens the sandbox for the code of tasks, unless it is off. work is a folder for

@@ -57,13 +57,13 @@ type Blobs interface {
 	Pin(blobs map[[32]byte]int64) (unpin func())
 }
 
-// LoaderConfig configures a Loader. All fields are required, except Known and those for parts.
+// LoaderConfig configures a Loader. All fields are required, except Known, MayRun and those for parts.
 type LoaderConfig struct {
 	Compiled *taskpacks.Registry // packs that are compiled into this program
 	State    State
 	Blobs    Blobs
 	Dir      string        // for unpacked packs, one folder for each release; must be empty
-	Timeout  time.Duration // for preparing a release
+	Timeout  time.Duration // for downloading a release, and again for preparing it
 	Logger   *slog.Logger
 
 	// Open makes the pack in dir callable; see packdir.Runtime.Open.
@@ -74,6 +74,8 @@ type LoaderConfig struct {
 	OpenPart func(ctx context.Context, d blob.Digest, size int64) (*os.File, error)
 	// Known returns the values of the variables of a task type's pack, which errors must not show.
 	Known func(taskType string) []string
+	// MayRun reports whether this node can expect tasks of a type. Without it, no worker is kept warm.
+	MayRun func(*taskpacks.Spec) bool
 }
 
 // Loader keeps the installed packs of the cluster ready to run on this node. It is safe for
@@ -155,6 +157,7 @@ func (l *Loader) Run(ctx context.Context) error {
 	defer retry.Stop()
 	for {
 		retry.Reset(l.reconcile(ctx))
+		l.keepWarm()
 		select {
 		case <-l.stateChanged:
 		case <-retry.C:
@@ -332,7 +335,7 @@ func (l *Loader) masker(pack string) func(string) string {
 	return strings.NewReplacer(pairs...).Replace
 }
 
-// maskedError is an error from an import, without the values of variables.
+// maskedError is an error with another text, such as one without the values of variables.
 type maskedError struct {
 	text string
 	err  error

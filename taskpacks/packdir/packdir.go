@@ -42,6 +42,9 @@ type Opened struct {
 	// not keep processes.
 	Workers func() (idle, busy int)
 
+	// KeepWarm is python.Pack.KeepWarm for an application, and nil for other packs.
+	KeepWarm func(spec *taskpacks.Spec) error
+
 	// Close releases the pack's resources. Later calls fail. It is never nil, and you can call it
 	// twice.
 	Close func() error
@@ -162,6 +165,8 @@ func (r *Runtime) openPython(ctx context.Context, dir string, packages []string,
 	if opened.Manifest.Application == nil { // an application has its own test runner
 		opened.Test = func(ctx context.Context, out io.Writer) error { return p.Test(ctx, out) }
 		opened.Warnings = append(opened.Warnings, project.IgnoredOptions(dir)...)
+	} else {
+		opened.KeepWarm = p.KeepWarm
 	}
 	return nil
 }
@@ -221,7 +226,8 @@ type Config struct {
 	MaxMemory    int64         // how many bytes of memory a task may use; 0 means no limit
 	MaxResult    int64         // maximum size of a result, in bytes
 
-	GPUs int // how many GPUs the node gives to tasks
+	GPUs   int   // how many GPUs the node gives to tasks
+	Memory int64 // how many bytes it gives to them; 0 means all of the machine
 
 	Sandbox *sandbox.Sandbox // for all processes; nil for none
 	Require bool             // run no Python and command packs unless Sandbox holds
@@ -249,7 +255,7 @@ func NewWithEnv(cfg Config, env []string) (*Runtime, error) {
 	processes, err := process.New(process.Config{
 		Dir: filepath.Join(cfg.WorkDir, "process"), Start: cfg.StartTimeout, Idle: cfg.WorkerIdle,
 		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: env,
-		GPUs: cfg.GPUs, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
+		GPUs: cfg.GPUs, Memory: cfg.Memory, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
 	})
 	if err != nil {
 		return nil, err

@@ -29,6 +29,7 @@ type Config struct {
 	MaxCalls  int           // replace a worker after this many calls; 0 means only if it leaks
 	MaxRSS    int64         // replace a worker that holds more bytes after a call; only on Linux; 0 means never
 	MaxMemory int64         // limit for all processes of a call together, in bytes; only on Linux; 0 means no limit
+	Memory    int64         // bytes for all calls together, of which warm workers get what is left; 0 means the machine's
 	MaxResult int64         // limit for a result, in bytes; 0 means 1 MiB
 
 	// When the context of a call ends, its process gets SIGINT. After Soft, its process group gets
@@ -83,12 +84,13 @@ type Host struct {
 	watcher    *memoryWatcher // limits memory where cgroups do not
 	oomScore   int            // of the node
 
-	starts     *startGate
-	nice       int // of tasks
-	autogroups *autogroups
-	tmpLink    tmpLink
-	hideGPUs   bool          // calls see only the GPUs that they asked for
-	closing    chan struct{} // closed by Close
+	starts      *startGate
+	nice        int // of tasks
+	autogroups  *autogroups
+	tmpLink     tmpLink
+	hideGPUs    bool          // calls see only the GPUs that they asked for
+	closing     chan struct{} // closed by Close
+	warmChanged chan struct{} // wakes keepWarm; capacity 1
 
 	orphanKiller   orphanKiller // starts with the first process
 	warnKillOnExit sync.Once    // logs only once that newKillOnExit fails
@@ -130,7 +132,7 @@ func open(cfg Config, proc string) (*Host, error) {
 		cfg: cfg, log: cfg.Logger.With("component", "process"), null: null,
 		groups: map[*group]struct{}{}, pools: map[*Pool]struct{}{}, closing: make(chan struct{}),
 		oomScore: ownOOMScore(), starts: newStartGate(max(2, machine.CPUs())),
-		nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(),
+		nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(), warmChanged: make(chan struct{}, 1),
 	}
 	h.loadavg, _ = os.Open("/proc/loadavg") // nil if there is none
 	_, chosen := os.LookupEnv("CUDA_VISIBLE_DEVICES")
@@ -139,6 +141,7 @@ func open(cfg Config, proc string) (*Host, error) {
 		h.log.Warn("command packs and Python packages with native code will not work", "err", err)
 	}
 	h.limitMemory(proc)
+	h.wg.Go(func() { h.keepWarm(proc) })
 	return h, nil
 }
 

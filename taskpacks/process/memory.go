@@ -104,6 +104,9 @@ const (
 	minReserve, maxReserve = 32 << 20, 512 << 20
 )
 
+// reserveOf returns how many bytes should stay free below a limit.
+func reserveOf(limit int64) int64 { return min(max(limit/16, minReserve), maxReserve) }
+
 // memoryWatcher measures memory where the kernel would not kill the right processes. Without cgroups for
 // tasks, it kills groups that use more than they may. And it kills a group when the node's container is
 // nearly full: the kernel would kill all processes of a Kubernetes container, and systemd stops a unit
@@ -201,7 +204,7 @@ func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64, killed b
 		return plenty, false
 	}
 	free, limit := w.container.Room()
-	reserve := min(max(limit/16, minReserve), maxReserve)
+	reserve := reserveOf(limit)
 	if limit == 0 || free >= reserve {
 		return min(max(0, free-reserve), plenty), false
 	}
@@ -304,6 +307,7 @@ func ownOOMScore() int {
 // setIdle tells the kernel how important a process is when the machine runs out of memory. Idle workers
 // are the least important. Children inherit this.
 func (g *group) setIdle(idle bool) {
+	g.isIdle.Store(idle)
 	score := oomNotAsked
 	if g.limit.asked {
 		score = oomAsked

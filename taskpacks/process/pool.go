@@ -32,15 +32,16 @@ type Pool struct {
 	program Program
 
 	mu     sync.Mutex
-	idle   []*worker // sorted by last use; the last one is used next; guarded by mu
-	leases []*lease  // of the shared workers that have calls, oldest first; guarded by mu
-	busy   int       // the number of running calls that do not share their worker; guarded by mu
-	closed bool      // guarded by mu
+	idle   []*worker    // sorted by last use; the last one is used next; guarded by mu
+	leases []*lease     // of the shared workers that have calls, oldest first; guarded by mu
+	busy   map[kind]int // the number of running calls that do not share their worker; guarded by mu
+	warm   *warmth      // nil unless it keeps a worker warm; guarded by mu
+	closed bool         // guarded by mu
 }
 
 // NewPool returns a Pool. It starts the first worker with the first call.
 func (h *Host) NewPool(program Program) *Pool {
-	p := &Pool{host: h, program: program}
+	p := &Pool{host: h, program: program, busy: map[kind]int{}}
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	p.closed = h.closed
@@ -81,8 +82,8 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		return p.callShared(ctx, sharedKind(kind, &req), &req)
 	}
 	log, used := taskpacks.Log(ctx), taskpacks.UsageFrom(ctx)
-	p.addBusy(1)
-	defer p.addBusy(-1)
+	p.addBusy(kind, 1)
+	defer p.addBusy(kind, -1)
 	for {
 		began := time.Now()
 		w, err := p.get(ctx, log, kind)
@@ -92,7 +93,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		if err != nil {
 			return nil, err
 		}
-		isNew, sent := w.calls == 0, req // call changes the request
+		isNew, sent := w.idleAt.IsZero(), req // call changes the request
 		result, err := w.call(ctx, log, &sent, used)
 		p.put(w)
 		switch {
@@ -144,6 +145,11 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 	if w != nil {
 		return w, nil
 	}
+	if p.awaitWarm(ctx, k) {
+		if w, err := p.take(k); w != nil || err != nil {
+			return w, err
+		}
+	}
 	turn, err := p.host.awaitTurn(ctx, p)
 	if err != nil {
 		return nil, err
@@ -158,6 +164,7 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 // Close ends each worker as soon as its call has finished, and does not wait for that. Later calls
 // return taskpacks.ErrClosed.
 func (p *Pool) Close() error {
+	p.KeepWarm(nil)
 	p.mu.Lock()
 	p.closed = true
 	idle := p.idle
@@ -182,6 +189,9 @@ func (p *Pool) take(k kind) (*worker, error) {
 	version := p.host.cfg.Sandbox.Version()
 	for n := len(p.idle) - 1; n >= 0; n-- {
 		w := p.idle[n]
+		if w.isUnused() && w.startsLike(k) {
+			w.kind = k
+		}
 		if w.kind != k {
 			if k.replaces(w.kind) {
 				p.removeIdle(n)
@@ -193,13 +203,20 @@ func (p *Pool) take(k kind) (*worker, error) {
 			w.spare = false
 			w.setIdle(false)
 		}
+		if p.warm != nil && p.warm.startsLike(k) {
+			p.warm.pause, p.warm.notBefore = 0, time.Time{}
+		}
 		if w.version == version {
 			return w, nil
 		}
 		w.retire()
 	}
 	if len(p.idle) >= maxOthers {
-		p.removeIdle(0)
+		oldest := 0
+		if p.idle[0] == p.warmWorker() {
+			oldest = 1
+		}
+		p.removeIdle(oldest)
 	}
 	return nil, nil
 }
@@ -267,31 +284,38 @@ func (p *Pool) keep(w *worker, done bool) {
 }
 
 // addBusy changes the number of running calls.
-func (p *Pool) addBusy(calls int) {
+func (p *Pool) addBusy(k kind, calls int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.busy += calls
+	if p.busy[k] += calls; p.busy[k] == 0 {
+		delete(p.busy, k)
+	}
 }
 
 // Workers returns the number of idle workers, and of those that run calls or are starting.
 func (p *Pool) Workers() (idle, busy int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return len(p.idle), p.busy + len(p.leases)
+	for _, calls := range p.busy {
+		busy += calls
+	}
+	return len(p.idle), busy + len(p.leases)
 }
 
-// expire marks an idle worker as spare, and retires it after Config.Idle.
+// expire marks an idle worker as spare, and retires it after Config.Idle, unless it is the warm one.
 func (p *Pool) expire(w *worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch i, left := slices.Index(p.idle, w), p.host.cfg.Idle-time.Since(w.idleAt); {
 	case i < 0:
-	case left <= 0:
+	case p.isUnwanted(w):
 		p.removeIdle(i)
 	default:
 		w.spare = true
 		w.setIdle(true)
-		w.idle.Reset(left)
+		if left > 0 {
+			w.idle.Reset(left)
+		}
 	}
 }
 

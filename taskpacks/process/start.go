@@ -34,6 +34,7 @@ const taskNice, maxNice = 5, 19
 
 // Program is a program to start.
 type Program struct {
+	Name   string   // of its pack, for the node's log; may be empty
 	Argv   []string // Argv[0] is an absolute path
 	Env    []string // "KEY=value", added to Config.Env
 	Dir    string   // for RunOnce: the working directory; "" means the empty folder of the process

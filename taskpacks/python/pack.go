@@ -256,6 +256,24 @@ func (p *Pack) Close() error {
 // Workers returns the number of idle processes and of processes that run a call.
 func (p *Pack) Workers() (idle, busy int) { return p.pool.Workers() }
 
+// KeepWarm keeps a worker ready for calls like those of spec, or none if spec is nil; see process.Pool.KeepWarm. Call it
+// again when the variables of an application may have changed.
+func (p *Pack) KeepWarm(spec *taskpacks.Spec) error {
+	if spec == nil {
+		p.pool.KeepWarm(nil)
+		return nil
+	}
+	env, err := p.app.startEnv()
+	if err != nil {
+		p.pool.KeepWarm(nil)
+		return err
+	}
+	p.pool.KeepWarm(&process.Warm{
+		CPU: cmp.Or(spec.CPU, 1), Memory: int64(spec.Memory), Concurrency: spec.Concurrency, StartEnv: env,
+	})
+	return nil
+}
+
 // Test runs the pack's tests, the files test_*.py, with unittest. It writes their output to out
 // while they run. args are passed to unittest, such as "-v" or "-k" and a pattern. The tests get
 // the environment variables of the taskpacks.Call in ctx. The error is nil if the pack has no
@@ -308,6 +326,7 @@ func (p *Pack) program(mode string) process.Program {
 	}
 	options, startVars := p.flags.launch(p.base.Runner, p.host.Env())
 	return process.Program{
+		Name: p.Name,
 		Argv: slices.Concat([]string{python}, options, []string{p.base.Runner, mode, p.dir, p.Name, p.script}),
 		Env:  append(vars, startVars...),
 		Read: slices.DeleteFunc(

@@ -1,0 +1,276 @@
+package process
+
+import (
+	"context"
+	"io"
+	"maps"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/procfs"
+)
+
+const (
+	// warmCheck is how often the Host looks at its warm workers and at the memory that is left for them.
+	warmCheck = time.Second
+	// After the start of a warm worker, the next start waits for firstWarmPause. The pause doubles until a call gets
+	// such a worker, so a program that keeps dying is started less and less often.
+	firstWarmPause, maxWarmPause = 2 * time.Second, 10 * time.Minute
+	// leastWarmSize is how many bytes a worker is expected to need before it has been measured.
+	leastWarmSize = 32 << 20
+)
+
+// Warm describes the calls for which a Pool keeps a worker ready.
+type Warm struct {
+	CPU         float64  // as in taskpacks.Call, above 0
+	Memory      int64    // likewise
+	Concurrency int      // as in Request
+	StartEnv    []string // likewise
+}
+
+// warmth is what a pool knows about its warm worker. The pool's mu guards it.
+type warmth struct {
+	kind
+	size      int64 // the memory that the worker had when it was last measured, in bytes
+	isCrowded bool  // tasks need that memory
+	pause     time.Duration
+	notBefore time.Time  // of the next start
+	start     *warmStart // nil unless the worker is starting
+}
+
+// warmStart is the start of a worker that no call has asked for.
+type warmStart struct {
+	cancel    context.CancelFunc
+	done      chan struct{}
+	isAwaited bool // a call waits for it; guarded by the pool's mu
+}
+
+// KeepWarm makes the pool start a worker before a call needs it, keep it past Config.Idle, and replace it when it ends.
+// The worker only gets memory that tasks leave free. nil ends all that. KeepWarm does not wait.
+func (p *Pool) KeepWarm(want *Warm) {
+	var next *warmth
+	if want != nil {
+		ctx := taskpacks.WithCall(context.Background(), taskpacks.Call{CPU: want.CPU, Memory: want.Memory})
+		next = &warmth{kind: kindOf(ctx, "", &Request{StartEnv: want.StartEnv}), size: leastWarmSize}
+		if want.Concurrency > 1 {
+			next.concurrency = want.Concurrency
+		}
+	}
+	p.mu.Lock()
+	old := p.warm
+	if old == next || old != nil && next != nil && old.kind == next.kind {
+		p.mu.Unlock()
+		return
+	}
+	if old != nil && old.start != nil {
+		old.start.cancel()
+	}
+	p.warm = next
+	p.removeUnwanted()
+	p.mu.Unlock()
+	select {
+	case p.host.warmChanged <- struct{}{}:
+	default:
+	}
+}
+
+// startsLike reports whether workers of both kinds are the same until their first call.
+func (k kind) startsLike(other kind) bool {
+	return k.resources == other.resources && k.startEnv == other.startEnv && k.concurrency == other.concurrency
+}
+
+// covers reports whether a worker of a kind counts as the warm one. m may be nil.
+func (m *warmth) covers(k kind) bool { return m != nil && k.owner == "" && m.startsLike(k) }
+
+// isUnused reports whether an idle worker has never had a call.
+func (w *worker) isUnused() bool { return w.mux == nil && w.calls == 0 }
+
+// warmWorker returns the idle worker that the pool keeps, or nil. mu is held.
+func (p *Pool) warmWorker() *worker {
+	for _, w := range slices.Backward(p.idle) {
+		if p.warm.covers(w.kind) && !p.warm.isCrowded {
+			return w
+		}
+	}
+	return nil
+}
+
+// isUnwanted reports whether an idle worker should end. mu is held.
+func (p *Pool) isUnwanted(w *worker) bool {
+	select {
+	case <-w.exited:
+		return true
+	default:
+		return w.version != p.host.cfg.Sandbox.Version() ||
+			(w.isUnused() || time.Since(w.idleAt) >= p.host.cfg.Idle) && w != p.warmWorker()
+	}
+}
+
+// removeUnwanted retires the idle workers that should end. mu is held.
+func (p *Pool) removeUnwanted() {
+	for i := len(p.idle) - 1; i >= 0; i-- {
+		if p.isUnwanted(p.idle[i]) {
+			p.removeIdle(i)
+		}
+	}
+}
+
+// awaitWarm waits for a warm worker that is starting, because a second import would only slow it down. It returns false at
+// once if that worker does not suit the call, or if another call waits for it.
+func (p *Pool) awaitWarm(ctx context.Context, k kind) bool {
+	p.mu.Lock()
+	if p.warm == nil || p.warm.start == nil || p.warm.start.isAwaited || !p.warm.startsLike(k) {
+		p.mu.Unlock()
+		return false
+	}
+	start := p.warm.start
+	start.isAwaited = true
+	p.mu.Unlock()
+	select {
+	case <-start.done:
+	case <-ctx.Done():
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		start.isAwaited = false
+	}
+	return true
+}
+
+// keepWarm looks after the warm workers of all pools until the Host is closed. It sleeps while there are none.
+func (h *Host) keepWarm(proc string) {
+	var tick <-chan time.Time
+	for {
+		select {
+		case <-h.closing:
+			return
+		case <-h.warmChanged:
+		case <-tick:
+		}
+		h.mu.Lock()
+		pools := slices.Collect(maps.Keys(h.pools))
+		h.mu.Unlock()
+		pools = slices.DeleteFunc(pools, func(p *Pool) bool { return !p.wantsWarm() })
+		if tick = nil; len(pools) == 0 {
+			continue
+		}
+		room := h.spareMemory(proc)
+		for _, p := range pools {
+			room -= p.checkWarm(room)
+		}
+		tick = time.After(warmCheck)
+	}
+}
+
+func (p *Pool) wantsWarm() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.warm != nil
+}
+
+// spareMemory returns how many more bytes warm workers may use. It is negative if they must give some back. A running
+// call counts with what it has asked for, because it may use that at any moment.
+func (h *Host) spareMemory(proc string) int64 {
+	room := int64(math.MaxInt64 / 2)
+	if h.cfg.Memory > 0 {
+		h.mu.Lock()
+		groups := slices.Collect(maps.Keys(h.groups))
+		h.mu.Unlock()
+		room = h.cfg.Memory
+		for _, g := range groups {
+			used := procfs.Resident(g.pid)
+			if !g.isIdle.Load() {
+				used = max(used, g.asked)
+			}
+			room -= used
+		}
+	}
+	// Child processes of tasks, and other programs, show only here.
+	info, _ := os.ReadFile(filepath.Join(proc, "meminfo")) // other systems have none
+	if free, ok := procfs.Number(info, "MemAvailable"); ok {
+		total, _ := procfs.Number(append([]byte("\n"), info...), "MemTotal") // the first line
+		room = min(room, free<<10-reserveOf(total<<10))
+	}
+	if container := h.watcher.container; container != nil {
+		if free, limit := container.Room(); limit > 0 {
+			room = min(room, free-reserveOf(limit))
+		}
+	}
+	return room
+}
+
+// checkWarm starts the warm worker if it is missing and fits into room, and gives it up if room is negative. It returns
+// how many bytes that takes, or a negative number for those that it frees.
+func (p *Pool) checkWarm(room int64) int64 {
+	p.mu.Lock()
+	m := p.warm
+	if m == nil || p.closed {
+		p.mu.Unlock()
+		return 0
+	}
+	m.isCrowded = false
+	p.removeUnwanted()
+	w := p.warmWorker()
+	p.mu.Unlock()
+	var size int64
+	if w != nil {
+		size = procfs.Resident(w.pid)
+	}
+
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	m.isCrowded = room < 0
+	switch {
+	case p.warm != m:
+	case w != nil:
+		m.size = max(size, leastWarmSize)
+		if p.removeUnwanted(); m.isCrowded {
+			return -size
+		}
+	case m.start != nil:
+		if m.isCrowded && !m.start.isAwaited {
+			m.start.cancel()
+		}
+	case room >= m.size && !time.Now().Before(m.notBefore) && !p.hasWorkerFor(m):
+		ctx, cancel := context.WithCancel(context.Background())
+		m.start = &warmStart{cancel: cancel, done: make(chan struct{})}
+		p.host.wg.Go(func() { p.startWarm(ctx, m) })
+		return m.size
+	}
+	return 0
+}
+
+// hasWorkerFor reports whether the pool has a worker that is the warm one, or will be after its calls. mu is held.
+func (p *Pool) hasWorkerFor(m *warmth) bool {
+	return p.warmWorker() != nil || slices.ContainsFunc(slices.Collect(maps.Keys(p.busy)), m.covers) ||
+		slices.ContainsFunc(p.leases, func(l *lease) bool { return m.covers(l.kind) })
+}
+
+// startWarm starts a worker and makes it idle. If that fails, the next call starts its own, and gets the error.
+func (p *Pool) startWarm(ctx context.Context, m *warmth) {
+	var w *worker
+	turn, err := p.host.awaitTurn(ctx, p.host) // one owner for all pools, so that calls get their turns first
+	if err == nil {
+		w, err = p.newWorker(ctx, io.Discard, turn, m.kind)
+		turn.end()
+	}
+	p.mu.Lock()
+	m.pause = min(max(2*m.pause, firstWarmPause), maxWarmPause)
+	pause, start := m.pause, m.start
+	m.notBefore = time.Now().Add(pause)
+	p.mu.Unlock()
+	if err == nil {
+		w.log.finishCall()
+		p.keep(w, false)
+	} else if ctx.Err() == nil && !p.host.isClosed() { // the error is not logged: it may show the pack's variables
+		p.host.log.Warn("could not start a warm worker, will retry", "pack", p.program.Name, "in", pause)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	m.start = nil
+	start.cancel()
+	close(start.done)
+}
