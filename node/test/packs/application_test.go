@@ -2,13 +2,16 @@ package packs
 
 import (
 	"archive/zip"
+	"errors"
 	"io/fs"
+	"net/http"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 	"testing/fstest"
+	"time"
 
 	"pytasks/node/test/harness"
 )
@@ -67,7 +70,22 @@ func TestApplication(t *testing.T) {
 	harness.CheckContains(t, p.CLI("env", "import", dir+"/.env", "--pack", "shop"), "left out PYTHONUNBUFFERED", "set 1 variable",
 		"show *** wherever the value of SITE occurs")
 	release := regexp.MustCompile(`release 1\.2\+\w+`).FindString(p.CLI("pack", "install", dir))
+	awaitWarmWorker := func() {
+		t.Helper()
+		harness.Eventually(t, time.Minute, "there is a worker before the first task", func() error {
+			const want = `pytasks_node_workers{pack="shop",state="idle"} 1`
+			if a, err := p.Send(http.MethodGet, "/metrics", ""); err != nil || !strings.Contains(string(a.Body), want) {
+				return errors.Join(err, errors.New("the metrics lack "+want))
+			}
+			return nil
+		})
+	}
+	awaitWarmWorker()
+	p.Stop()
+	p.Start()
+	awaitWarmWorker()
 	checkAbout("1.2 first-site eu")
+	awaitWarmWorker() // and no second one
 	setSite("second-site")
 	checkAbout("1.2 second-site eu")
 
