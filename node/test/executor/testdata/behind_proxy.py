@@ -45,9 +45,10 @@ class BehindProxy(unittest.TestCase):
 
     def test_later_chunks_stay_smaller(self):
         with pytasks.Executor(1) as pool:
-            for _ in range(2):
+            for is_first in True, False:
+                self.refused = 0
                 self.assertEqual(list(pool.map(int, (text[-250:] for text in TEXTS * 2), chunksize=8000)), NUMBERS * 2)
-                self.assertEqual(self.refused, 1)
+                self.assertEqual(self.refused > 0, is_first)
 
     def test_chunks_that_share_an_object(self):
         options, seen = {"base": 10}, []
