@@ -204,8 +204,8 @@ needs a token, and has no sandbox unless you pass --isolation default.`,
 		Args: cobra.ArbitraryArgs,
 	}
 	config.Bind(cmd.Flags(), &cfg, "http", "cpus", "memory", "gpus", "log-level", "log-format",
-		"task-timeout", "task-max-memory", "isolation", "task-read", "task-write", "task-env", "task-user",
-		"python", "packs", "index", "allow-private", "anonymous")
+		"task-timeout", "pack-timeout", "task-max-memory", "isolation", "task-read", "task-write", "task-env",
+		"task-user", "python", "packs", "index", "allow-private", "anonymous")
 	private := cmd.Flags().Bool(privateFlag, false, "run a node for the parent process")
 	cmd.Flags().Lookup(privateFlag).Hidden = true
 	cmd.Flags().SetInterspersed(false)
