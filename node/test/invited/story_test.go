@@ -216,7 +216,7 @@ func (s *story) features(t *testing.T) {
 }
 
 func (s *story) workflow(t *testing.T) {
-	answer := s.post("/workflows?wait=30s", `{"steps":[
+	answer := s.post("/workflows", `{"steps":[
 		{"name":"made","type":"work.main.make","args":{"text":"passed on","times":100000}},
 		{"name":"beside","type":"work.main.make","args":{"text":%q}},
 		{"name":"parts","type":"work.main.double","each":[1,2,3],"args":{"n":{"$item":""}}},
