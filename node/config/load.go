@@ -95,7 +95,7 @@ func Options(c *Config) []Option {
 			&c.TaskUser},
 		{"task-env", "", "environment variable for tasks: NAME=VALUE, or NAME to pass on the node's value; repeatable",
 			&c.TaskEnv},
-		{"worker-idle", "", "how long to keep the process of a pack that has no tasks to run; an application keeps one", &c.WorkerIdle},
+		{"worker-idle", "", "how long to keep an idle process of a pack; an application always keeps one", &c.WorkerIdle},
 		{"worker-max-rss", "", "how much memory the process of a pack may keep after a task; 0 means no limit",
 			&c.WorkerMaxRSS},
 		{"python", "", "interpreter for Python packs", &c.Python},

@@ -169,7 +169,8 @@ func TestTooManyInstalls(t *testing.T) {
 	withSlowInstall(t, func(t *testing.T, s *slowInstall) {
 		s.jobs.mu.Lock()
 		for range maxJobs {
-			_ = s.jobs.start(t.Context(), time.Hour, &outcome{done: make(chan struct{})}, func(ctx context.Context) (httpapi.PackView, error) {
+			o := &outcome{done: make(chan struct{})}
+			_ = s.jobs.start(t.Context(), time.Hour, o, func(ctx context.Context) (httpapi.PackView, error) {
 				<-ctx.Done()
 				return httpapi.PackView{}, nil
 			})

@@ -33,7 +33,8 @@ func TestWhichWorkerIsKeptWarm(t *testing.T) {
 			}
 			return nil
 		}
-		l.releases[id] = &release{pack: "shop", id: id, opened: &packdir.Opened{Pack: taskpacks.Pack{Funcs: funcs}, KeepWarm: keep}}
+		opened := &packdir.Opened{Pack: taskpacks.Pack{Funcs: funcs}, KeepWarm: keep}
+		l.releases[id] = &release{pack: "shop", id: id, opened: opened}
 	}
 	for _, current := range []string{"1", "2", "1"} {
 		state.packs = []*fsm.Pack{{Name: "shop", Current: current}}

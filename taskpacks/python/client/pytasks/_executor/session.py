@@ -23,10 +23,10 @@ from .._values.failures import ClusterError
 from . import dispatch, display, graph
 from .answers import Reader, Wrap
 from .dispatch import format_of
-from .envelope import MAX_FILES, Parcel, Part, blobs_of, weigh
+from .envelope import MAX_FILES, Part, blobs_of, weigh
 from .futures import Future, HasFuture, Source
 from .jobs import Call, Calls, Code, Cost, Deliver, Single
-from .pickling import Inspect, Pickled, is_atom
+from .pickling import Inspect, Parcel, Pickled, is_atom
 from .program import CodeTracker
 from .store import Store, Unchanged, Upload, shared_by
 from .window import cluster_slots
