@@ -14,6 +14,7 @@ type NewInvitation struct {
 // Invitation lets machines join the cluster.
 type Invitation struct {
 	ID        string   `json:"id"`
+	Status    string   `json:"status" enum:"open,used,expired,failed" doc:"Machines can join while it is open. It has failed if its pool has given up the order."`
 	Temporary bool     `json:"temporary"`
 	Uses      int      `json:"uses"`
 	MaxUses   int      `json:"max_uses" doc:"0 means any number."`

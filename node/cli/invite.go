@@ -89,12 +89,12 @@ func usesOf(i *wire.Invitation) string {
 
 func (c *cli) inviteListCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{Use: "ls", Short: "List the invitations", Args: exactly()})
-	heading := []string{"ID", "KIND", "USES", "EXPIRES", "BY", "POOL", "USERS", "PACKS"}
+	heading := []string{"ID", "KIND", "USES", "EXPIRES", "BY", "POOL", "USERS", "PACKS", "STATUS"}
 	cmd.RunE = listRun(c, (*client.Client).Invitations, heading, func(i wire.Invitation) []string {
 		kind := map[bool]string{true: "temporary", false: "permanent"}[i.Temporary]
 		return []string{
 			i.ID, kind, usesOf(&i), localTime(i.ExpiresAt), i.CreatedBy, i.Pool,
-			strings.Join(i.Users, ","), strings.Join(i.Packs, ","),
+			strings.Join(i.Users, ","), strings.Join(i.Packs, ","), i.Status,
 		}
 	})
 	return cmd

@@ -59,12 +59,25 @@ func (a *API) invitationRoutes() []rest.Route {
 	}
 }
 
-func viewInvitation(i *fsm.Invitation, text string) wire.Invitation {
+func viewInvitation(i *fsm.Invitation, text string, now time.Time) wire.Invitation {
 	return wire.Invitation{
-		ID: i.Id, Temporary: i.Temporary, Uses: int(i.Uses), MaxUses: int(i.MaxUses), Text: text,
-		Users: rest.NotNil(i.Users), Packs: rest.NotNil(i.Packs), Pool: i.Pool, CreatedBy: i.CreatedBy,
+		ID: i.Id, Status: statusOf(i, now), Temporary: i.Temporary, Uses: int(i.Uses), MaxUses: int(i.MaxUses),
+		Text: text, Users: rest.NotNil(i.Users), Packs: rest.NotNil(i.Packs), Pool: i.Pool, CreatedBy: i.CreatedBy,
 		ExpiresAt: time.UnixMilli(i.ExpiresMs).UTC().Format(time.RFC3339Nano),
 	}
+}
+
+// statusOf returns wire.Invitation.Status.
+func statusOf(i *fsm.Invitation, now time.Time) string {
+	switch {
+	case i.Closed || i.Failure != "":
+		return "failed"
+	case i.IsUsedUp():
+		return "used"
+	case i.ExpiresMs <= now.UnixMilli():
+		return "expired"
+	}
+	return "open"
 }
 
 // invitations is GET /invitations.
@@ -72,7 +85,7 @@ func (a *API) invitations(c *rest.Call) (any, error) {
 	list := []wire.Invitation{}
 	if inviter, ok := a.Cluster.(Inviter); ok {
 		for _, i := range inviter.Invitations() {
-			list = append(list, viewInvitation(i, ""))
+			list = append(list, viewInvitation(i, "", c.Server.Now()))
 		}
 	}
 	return wire.InvitationList{Invitations: list}, nil
@@ -102,7 +115,7 @@ func (a *API) invite(c *rest.Call) (any, error) {
 		return nil, problem.OfChange(err, "Try again. Nobody can use an invitation whose answer was lost.")
 	}
 	c.Header()["Cache-Control"] = []string{"no-store"}
-	return viewInvitation(record, text), nil
+	return viewInvitation(record, text, c.Server.Now()), nil
 }
 
 // check sets the default of MaxUses, and returns the lifetime of the invitation.
