@@ -178,6 +178,18 @@ func (f *Filter) scan(
 ) (next []byte, err error) {
 	walks := f.walks(tx, before)
 	live, done, names := tx.Bucket(tables.BucketLive), tx.Bucket(tables.BucketDone), tx.Bucket(tables.BucketNames)
+	named := func(id string) (*Task, error) {
+		key, ok := names.Get([]byte(id))
+		if !ok {
+			return nil, nil
+		}
+		record, ok := done.Get(key)
+		if !ok {
+			record, _ = live.Get(key)
+		}
+		t := new(Task)
+		return t, t.UnmarshalVTUnsafe(record)
+	}
 	t := new(Task)
 	for range limit {
 		w := newest(walks)
@@ -206,7 +218,12 @@ func (f *Filter) scan(
 			continue
 		}
 		if f.Retried != nil {
-			if _, retried := names.Get([]byte(RetryID(t.ID()))); retried != *f.Retried {
+			_, retry, err := FindRetry(t, named, func(name string) *User { return f.users[name] })
+			if err != nil {
+				return nil, store.Damaged("decode task record: %w", err)
+			}
+			// Another user's retry is not in the run, where the task still counts as failed.
+			if retried := retry != nil && (f.Run == "" || retry.Owner == t.Owner); retried != *f.Retried {
 				continue
 			}
 		}
@@ -305,7 +322,7 @@ type Filter struct {
 	Prefix   string // of the task's id
 	SinceMs  int64  // only tasks that were created at this time or later, in ms since 1970
 	UntilMs  int64  // only tasks that were created before this time
-	Retried  *bool  // if true, only tasks that a user has sent again (see RetryID); if false, only the others
+	Retried  *bool  // if true, only tasks that a user has sent again (see FindRetry); if false, only the others
 	Workflow string // id; only the tasks of its steps and their parts, without those that a rerun has replaced
 	Step     string // with Workflow: only the tasks of the step with this name
 	Parent   string // id; only the tasks that this task has queued, and its handler
@@ -322,6 +339,8 @@ type Filter struct {
 	ranges   []keyRange // keys of the tasks of Workflow
 	parentMs int64      // when Parent was created, 0 if that is not known; its children are not older
 	run      *Run       // the record of Run, nil if there is none
+
+	users map[string]*User // by name, if Retried is set
 }
 
 // prepare sets the fields that matches and walks need.
@@ -342,6 +361,12 @@ func (s *State) prepare(f *Filter) (err error) {
 	if f.Run != "" {
 		if r := s.runs.Get(f.Owner, f.Run); r != nil && len(r.FirstKey) > 0 {
 			f.run = r.Run
+		}
+	}
+	if f.Retried != nil {
+		f.users = map[string]*User{}
+		for _, u := range s.users.Users() {
+			f.users[u.Name] = u
 		}
 	}
 	if f.Workflow != "" {

@@ -267,6 +267,23 @@ var retryNamespace = uuid.MustParse("c5a9a3f1-2f0b-4d55-9d1e-3f6f0f5c2a77")
 // requests to retry a task queue it only once.
 func RetryID(id string) string { return uuid.NewSHA1(retryNamespace, []byte(id)).String() }
 
+// FindRetry returns the retry of a task and its id. If there is none yet, it returns nil and the id to give it. task
+// and user return nil for a record that does not exist.
+//
+// Anybody can choose RetryID as the id of a task. That must not use up the retry, so FindRetry goes on to another id
+// if the task belongs to a user who may not retry t.
+func FindRetry(t *Task, task func(id string) (*Task, error), user func(name string) *User) (string, *Task, error) {
+	mayRetry := func(name string) bool {
+		u := user(name) // anonymous callers and tokens from outside have none, and a removed user's retries remain
+		return t.Owner == name || t.Owner == "" || u == nil || record.HasScope(u, "tasks:write")
+	}
+	for id := RetryID(t.ID()); ; id = RetryID("\x00" + id) {
+		if retry, err := task(id); err != nil || retry == nil || mayRetry(retry.Owner) {
+			return id, retry, err
+		}
+	}
+}
+
 // storedBytes returns the size of a finished task: its record and the blobs that it refers to.
 func storedBytes(t *Task) int64 { return int64(t.SizeVT()) + blobBytes(t) }
 

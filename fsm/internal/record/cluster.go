@@ -66,6 +66,9 @@ const ScopeAdmin = "admin"
 // IsAdmin reports whether a user is an administrator. nil is not.
 func IsAdmin(u *User) bool { return slices.Contains(u.GetScopes(), ScopeAdmin) }
 
+// HasScope reports whether a user has a scope, or is an administrator. nil has none.
+func HasScope(u *User, scope string) bool { return IsAdmin(u) || slices.Contains(u.GetScopes(), scope) }
+
 // LacksKey reports whether id is that of an API key which the user does not have.
 func LacksKey(u *User, id uint64) bool {
 	return id != 0 && !slices.ContainsFunc(u.GetApiKeys(), func(k *ApiKey) bool { return k.ID() == id })

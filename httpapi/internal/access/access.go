@@ -118,6 +118,19 @@ func (s *Sender) MaySee(t *fsm.Task) bool {
 	return s.Caller.Owns(t.Owner) || s.Caller.May(auth.TasksRead) || s.Caller.Submits && t.CustomId == ""
 }
 
+// CheckOwner returns a problem unless the caller may change work that belongs to owner: their own, or anybody's with
+// the scope tasks:write. kind is what the work is, such as "task", and verb what the caller wants, such as "cancel".
+func (s *Sender) CheckOwner(owner, kind, verb string) *problem.Problem {
+	if s.Caller.Owns(owner) || s.Caller.May(auth.TasksWrite) {
+		return nil
+	}
+	need := "To " + verb + " it, you need the `" + auth.TasksWrite + "` scope"
+	if owner == "" {
+		return problem.Forbidden("This " + kind + " has no owner. " + need + ".")
+	}
+	return problem.Forbidden("This " + kind + " belongs to " + owner + ". " + need + ", or ask " + owner + " to do it.")
+}
+
 // covers reports whether the caller's key or token leaves them what they may do as the owner of their tasks.
 // A key must pass the test. A token must pass it if its user does: otherwise it was made to allow less.
 func (s *Sender) covers(test func(auth.Principal) bool) bool {

@@ -8,7 +8,6 @@ import (
 	"time"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
@@ -151,9 +150,8 @@ func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Cons
 	if err != nil {
 		return nil, failWorkflow(c, err, id)
 	}
-	if !c.Caller.May(auth.TasksWrite) && !c.Caller.Owns(w.Owner) {
-		return nil, problem.Forbidden("This is another user's workflow. To change it, you need the `" +
-			auth.TasksWrite + "` scope.")
+	if p := c.CheckOwner(w.Owner, "workflow", "change"); p != nil {
+		return nil, p
 	}
 	return w, nil
 }

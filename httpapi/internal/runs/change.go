@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"pytasks/fsm"
-	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
@@ -99,8 +98,8 @@ func (a *API) cancel(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if !c.Caller.Owns(r.Owner) && !c.Caller.May(auth.TasksWrite) {
-		return nil, problem.Forbidden("This is another user's run. To cancel it, you need the `" + auth.TasksWrite + "` scope.")
+	if p := c.CheckOwner(r.Owner, "run", "cancel"); p != nil {
+		return nil, p
 	}
 	if err := a.mark(c, r, true); err != nil {
 		return nil, err
@@ -130,7 +129,8 @@ func (a *API) retry(c *rest.Call) (any, error) {
 		return nil, err
 	}
 	if c.Caller.Sub != r.Owner {
-		return nil, problem.Forbidden("Only its owner can retry a run, because retries belong to whoever asks for them.")
+		return nil, problem.Forbidden("This run belongs to " + r.Owner + ". Ask them to retry it: " +
+			"a retry belongs to the user who asks for it, so yours would not be in the run.")
 	}
 	if r.Cancelled {
 		if err := a.mark(c, r, false); err != nil {
@@ -153,6 +153,17 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	answer.Warnings = c.Warnings
 	if v := view(r, c.Server.Now()); v.Status == wire.RunStopped || v.Calls.Cancelled > int(r.Calls.Cancelled) {
 		answer.Warnings = append(answer.Warnings, "the program has not sent all of its calls; start it again to run them")
+	} else if err == nil && answer.Retried+len(answer.Skipped) == 0 {
+		answer.Warnings = append(answer.Warnings, nothingToRetry(v))
 	}
 	return answer, err
+}
+
+// nothingToRetry says why the retry of a run has found no task.
+func nothingToRetry(v wire.Run) string {
+	if v.Calls.Failed+v.Calls.Cancelled == 0 {
+		return "nothing was queued, because the run has no failed or cancelled calls that still need a retry"
+	}
+	return "nothing was queued, because the cluster has no failed task for the run's failed calls: the tasks were " +
+		"deleted, or the calls failed inside a chunk; start the program again to run them"
 }

@@ -84,6 +84,65 @@ func TestRetryByOther(t *testing.T) {
 	ask[wire.Task](root, "POST /task/"+id+"/retry", "")
 	c.ann.wantRun(wire.RunFailure, wire.RunCounts{Total: 1, Failed: 1})
 	apitest.WantStatus(t, root.send("GET /runs/r", ""), 404)
+
+	if got := ask[wire.Count](c.ann, "GET /tasks/count?run=r&retried=false", ""); got.Total != 1 {
+		t.Errorf("the run has %d tasks without a retry, want 1", got.Total)
+	}
+	got := ask[wire.Retried](c.ann, "POST /runs/r/retry", "")
+	if got.Retried != 0 || len(got.Skipped) != 1 || !strings.Contains(got.Skipped[0].Message, "has already retried") {
+		t.Errorf("got %+v, want the reason why nothing was queued", got)
+	}
+}
+
+// TestColleagueLeavesRetry checks that a user who may see and run everything cannot use up the retry of another
+// user's task: not by asking for it, and not by taking its id.
+func TestColleagueLeavesRetry(t *testing.T) {
+	c := newCluster(t)
+	bob, eve := c.user("bob"), c.user("eve", auth.TasksRead, auth.PacksWrite)
+	c.must(&fsm.Command{Kind: &fsm.Command_UserPut{UserPut: &fsm.UserPut{Name: "eve", PasswordHash: "x"}}})
+	id := bob.submit(`"run":"r"`)
+	c.end(id, fsm.Status_FAILURE)
+
+	if w := eve.send("POST /task/"+id+"/retry", ""); w.Code != 403 || !strings.Contains(w.Body.String(), "belongs to bob") {
+		t.Errorf("got %d %s, want a refusal that names bob", w.Code, w.Body)
+	}
+	if got := ask[wire.Retried](eve, "POST /tasks/retry?all=true", ""); got.Retried != 0 || len(got.Skipped) != 1 {
+		t.Errorf("got %+v, want that bob's task was skipped", got)
+	}
+	eve.submit(`"id":"` + fsm.RetryID(id) + `"`)
+	if got := ask[wire.Count](bob, "GET /tasks/count?retried=false", ""); got.Total != 1 {
+		t.Errorf("bob has %d tasks without a retry, want 1", got.Total)
+	}
+
+	retries := ask[wire.Retried](bob, "POST /runs/r/retry", "").IDs
+	if len(retries) != 1 {
+		t.Fatalf("got the retries %v, want one", retries)
+	}
+	bob.wantRun(wire.RunRunning, wire.RunCounts{Waiting: 1})
+	if got := ask[wire.Task](bob, "GET /task/"+id, "").RetriedAs; got != retries[0] {
+		t.Errorf("the task was retried as %q, want %q", got, retries[0])
+	}
+	if got := ask[wire.Task](bob, "POST /task/"+id+"/retry", "").ID; got != retries[0] {
+		t.Errorf("a second request got %q, want the same retry %q", got, retries[0])
+	}
+}
+
+// TestRetryOfNothing checks that a retry that queues no task says why.
+func TestRetryOfNothing(t *testing.T) {
+	c := newCluster(t)
+	wantReason := func(want string) {
+		t.Helper()
+		got := ask[wire.Retried](c.ann, "POST /runs/r/retry", "")
+		if got.Retried != 0 || len(got.Warnings) != 1 || !strings.Contains(got.Warnings[0], want) {
+			t.Errorf("got %+v, want a warning with %q", got, want)
+		}
+	}
+	c.end(c.ann.submit(`"run":"r"`), fsm.Status_SUCCESS)
+	wantReason("no failed or cancelled calls")
+	failed := c.ann.submit(`"run":"r"`)
+	c.end(failed, fsm.Status_FAILURE)
+	c.must(&fsm.Command{Kind: &fsm.Command_TaskDelete{TaskDelete: &fsm.TaskDelete{Id: failed}}})
+	wantReason("were deleted")
 }
 
 // TestManyTasks cancels and retries more tasks than a page has.

@@ -129,18 +129,13 @@ func (a *API) scheduleToChange(c *rest.Call) (s *fsm.Schedule, err error) {
 	if c.TokenProblem != nil {
 		return nil, c.TokenProblem
 	}
-	if !mayChangeSchedule(c, s) {
-		return nil, problem.Forbidden("This is another user's schedule. To change it, you need the `" +
-			auth.TasksWrite + "` scope.")
+	if p := c.CheckOwner(s.Owner, "schedule", "change"); p != nil {
+		return nil, p
 	}
 	if p := admit.CheckCoversPlan(&c.Sender, s.Plan); p != nil {
 		return nil, p
 	}
 	return s, nil
-}
-
-func mayChangeSchedule(c *rest.Call, s *fsm.Schedule) bool {
-	return c.Caller.Owns(s.Owner) || c.Caller.May(auth.TasksWrite)
 }
 
 // errTaskToken refuses a request that a running task has sent. The token of a task ends with the task,
@@ -182,9 +177,12 @@ func (a *API) putSchedule(c *rest.Call) (any, error) {
 	put := &fsm.SchedulePut{Name: change.Name, Plan: plan, Owner: c.Caller.Sub}
 	c.CatchUp()
 	if old := a.Schedules.Schedule(change.Name); old != nil {
-		if !mayChangeSchedule(c, old) {
-			return nil, problem.New("conflict",
-				"Another user has a schedule with the name "+change.Name+". Choose another name.")
+		if c.CheckOwner(old.Owner, "schedule", "change") != nil {
+			who := "Another user"
+			if maySeeSchedule(c, old) && old.Owner != "" {
+				who = "The user " + old.Owner
+			}
+			return nil, problem.New("conflict", who+" has a schedule with the name "+change.Name+". Choose another name.")
 		}
 		if p := admit.CheckCoversPlan(&c.Sender, old.Plan); p != nil {
 			return nil, p

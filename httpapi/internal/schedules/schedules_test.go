@@ -74,7 +74,7 @@ func TestSchedules(t *testing.T) {
 		{"POST", "/schedules/unowned/resume", "", "eve", nil, 200, `"paused":false`,
 			`eve puts unowned of , paused false, version 6: 30 2 * * * Europe/Berlin one allow {"type":"test.main.none"}`},
 		{"POST", "/schedules/anns/pause", "", "eve", nil, 404, "no schedule", ""},
-		{"POST", "/schedules/anns/pause", "", "reader", nil, 403, "another user's schedule", ""},
+		{"POST", "/schedules/anns/pause", "", "reader", nil, 403, "schedule belongs to ann", ""},
 		{"POST", "/schedules/anns/run", "", "ann", nil, 200, `{"id":"7","type":"test.main.none"`, "ann runs anns, version 5: test.main.none"},
 		{"POST", "/schedules/anns/run", "", "ann", fsm.ErrConflict, 409, `"id":"7"`, "ann runs anns, version 5: test.main.none"},
 		{"POST", "/schedules/anns/run", "", "ann", fsm.ErrStale, 409, "Try again", "ann runs anns, version 5: test.main.none"},

@@ -1,6 +1,7 @@
 package tasks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -252,20 +253,25 @@ func (a *API) RetryPage(c *rest.Call, wanted func(*fsm.Task) bool) (*wire.Retrie
 	s, by, steps := new(fsm.Submit), a.Submitter(c), a.steps()
 	planned := map[string]bool{}
 	for _, old := range page.Tasks {
-		if p := steps.refuse(old); p != nil {
+		if p := cmp.Or(mayRetry(c, old), steps.refuse(old)); p != nil {
 			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: p.Message})
 			continue
 		}
 		// A stale read is enough, because pageToChange has just waited for the newest state.
-		if retry, err := a.Tasks.Task(c.Request.Context(), fsm.RetryID(old.ID()), rest.Stale); err == nil {
-			if retry.Type == old.Type && c.MaySee(retry) {
+		id, retry, err := a.findRetry(c, old, rest.Stale)
+		if err != nil {
+			return nil, err
+		}
+		if retry != nil {
+			leftMyRun := old.Owner == c.Caller.Sub && retry.Run != old.Run // which therefore stays failed
+			if retry.Type == old.Type && c.MaySee(retry) && !leftMyRun {
 				answer.AlreadyRetried++
 			} else {
-				answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: retriedByOther})
+				answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: retriedByOther(c, retry)})
 			}
 			continue
 		}
-		n, p, err := a.retryOf(c, by, old, planned)
+		n, p, err := a.retryOf(c, by, old, id, planned)
 		switch {
 		case problem.CodeOf(err) == "no_blob":
 			answer.Skipped = append(answer.Skipped, wire.SkippedTask{ID: old.ID(), Message: problem.TextOf(err)})

@@ -2,6 +2,7 @@ package tasks
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -29,7 +30,7 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if p := a.steps().refuse(old); p != nil {
+	if p := cmp.Or(mayRetry(c, old), a.steps().refuse(old)); p != nil {
 		return nil, p
 	}
 	if p := ReserveArgs(c, old); p != nil {
@@ -42,7 +43,11 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	n, p, err := a.retryOf(c, a.Submitter(c), old, nil)
+	id, _, err := a.findRetry(c, old, rest.Default)
+	if err != nil {
+		return nil, err
+	}
+	n, p, err := a.retryOf(c, a.Submitter(c), old, id, nil)
 	switch {
 	case err != nil:
 		return nil, err
@@ -66,10 +71,34 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	}
 }
 
+// mayRetry returns a problem if a user would use up the only retry of another user's task. Anonymous callers may
+// retry what they see: some clients send their token only with a new task.
+func mayRetry(c *rest.Call, t *fsm.Task) *problem.Problem {
+	if c.Caller.Sub == "" {
+		return nil
+	}
+	return c.CheckOwner(t.Owner, "task", "retry")
+}
+
+// findRetry is fsm.FindRetry with the tasks and users of this API.
+func (a *API) findRetry(c *rest.Call, old *fsm.Task, consistency rest.Consistency) (string, *fsm.Task, error) {
+	ctx := c.Request.Context()
+	if consistency != rest.Stale { // it may wait for a leader
+		ctx = c.Context()
+	}
+	return fsm.FindRetry(old, func(id string) (*fsm.Task, error) {
+		t, err := a.Tasks.Task(ctx, id, consistency)
+		if problem.CodeOf(err) == wire.CodeNotFound {
+			return nil, nil
+		}
+		return t, err
+	}, c.Server.Users.User)
+}
+
 // retryOf returns a new task that runs an old one again, or the reason why the caller may not
 // submit it. The error is set if the args cannot be read. planned has the ids of the request's earlier retries.
 func (a *API) retryOf(
-	c *rest.Call, by *admit.Submitter, old *fsm.Task, planned map[string]bool,
+	c *rest.Call, by *admit.Submitter, old *fsm.Task, id string, planned map[string]bool,
 ) (*fsm.NewTask, *problem.Problem, error) {
 	if old.Graph.GetRemakes() != nil {
 		return nil, problem.Newf("conflict", "This task only computed the value of task %s again, and no task would "+
@@ -105,7 +134,7 @@ func (a *API) retryOf(
 		return nil, p, nil
 	}
 	key := fsm.NewKey(c.Server.Now())
-	n.Key, n.CustomId = key[:], fsm.RetryID(old.ID())
+	n.Key, n.CustomId = key[:], id
 	admit.KeepOptions(n, old, c.Server.Now().UnixMilli())
 	return n, nil, nil
 }
@@ -116,9 +145,12 @@ func (a *API) retriedInputs(c *rest.Call, old *fsm.Task, planned map[string]bool
 	ids := slices.Clone(old.Inputs())
 	for i, id := range ids {
 		t, err := a.Tasks.Task(c.Context(), id, rest.Default)
-		for err == nil && t.Failed() && t.Owner == c.Caller.Sub && !planned[fsm.RetryID(t.ID())] {
-			id = t.ID()
-			if t, err = a.Tasks.Task(c.Context(), fsm.RetryID(id), rest.Default); problem.CodeOf(err) == wire.CodeNotFound {
+		for err == nil && t.Failed() && t.Owner == c.Caller.Sub {
+			var retry *fsm.Task
+			if ids[i], retry, err = a.findRetry(c, t, rest.Default); planned[ids[i]] {
+				break
+			}
+			if id, t = t.ID(), retry; t == nil && err == nil {
 				return nil, problem.Newf("conflict", "Its input %s has not succeeded. Retry that task first.", id), nil
 			}
 		}
@@ -129,8 +161,8 @@ func (a *API) retriedInputs(c *rest.Call, old *fsm.Task, planned map[string]bool
 		if why := fsm.ProblemOfInput(t, c.Caller.Sub); why != "" {
 			return nil, problem.Newf("conflict", "The task %s cannot be an input: %s.", id, why), nil
 		}
-		if ids[i] = t.ID(); t.Failed() {
-			ids[i] = fsm.RetryID(t.ID())
+		if !t.Failed() {
+			ids[i] = t.ID()
 		}
 	}
 	return ids, nil, nil
@@ -169,7 +201,14 @@ func (a *API) NewerScript(t *fsm.Task) string {
 	return a.Catalog.NewerScript(t.Type, t.Release, t.Owner)
 }
 
-const retriedByOther = "Another user has already retried this task. To run it again, submit a new task."
+// retriedByOther is the answer if the caller cannot use the retry that a task has already. That may be nil.
+func retriedByOther(c *rest.Call, retry *fsm.Task) string {
+	who := "Another user has already retried this task"
+	if retry.GetOwner() != "" && c.MaySee(retry) {
+		who = "The user " + retry.Owner + " has already retried this task, as " + retry.ID()
+	}
+	return who + ". To run it again, submit a new task, or start its program again."
+}
 
 // sendEarlierRetry answers if there already is a task with the id of the retry n. Callers can
 // choose ids, so that task is not necessarily a retry.
@@ -183,7 +222,7 @@ func (a *API) sendEarlierRetry(c *rest.Call, n *fsm.NewTask) (any, error) {
 	case same && c.MaySee(t):
 		return a.sendRetry(c, &fsm.Outcome{Ids: []string{n.CustomId}, Status: t.Status}, n)
 	default:
-		return nil, problem.New("id_taken", retriedByOther)
+		return nil, problem.New("id_taken", retriedByOther(c, t))
 	}
 }
 

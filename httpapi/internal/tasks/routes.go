@@ -88,7 +88,7 @@ func (a *API) Routes() []rest.Route {
 			Method: "POST", Pattern: "/task/:id/retry", Needs: rest.TokenOrSubmit, Handle: a.retry,
 			ID: "retryTask", Summary: "Run a finished task again under a new id; ?wait= waits for its result",
 			Doc: "A task has one retry: repeating the request returns the same new task. " +
-				"To run it once more, retry the new id.",
+				"To run it once more, retry the new id. For another user's task, you need the `tasks:write` scope.",
 			Params: []openapi.Param{rest.WaitParam, retryReleaseParam, IdempotencyParam}, Answer: wire.Task{}, Or202: true,
 			Errors: rest.Codes(SubmitErrors, rest.ReadErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "no_blob"),
 		},

@@ -171,11 +171,10 @@ func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
 	if p := c.CheckCovers(t.Type); p != nil && how != "cancel" {
 		return p
 	}
-	if c.Caller.May(auth.TasksWrite) || c.Caller.Owns(t.Owner) {
-		return nil
+	if p := c.CheckOwner(t.Owner, "task", how); p != nil {
+		return p
 	}
-	return problem.Forbidden("This is another user's task. To " + how + " it, you need the `" + auth.TasksWrite +
-		"` scope.")
+	return nil
 }
 
 // deleteTask is DELETE /task/:id. It deletes a finished task with its result, its log and its files.

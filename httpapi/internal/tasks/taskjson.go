@@ -138,8 +138,8 @@ func (e *encoder) appendRetriedAs(b []byte, t *fsm.Task) []byte {
 	if !t.Status.Final() {
 		return b
 	}
-	retry, err := e.tasks.Tasks.Task(e.Request.Context(), fsm.RetryID(t.ID()), rest.Stale)
-	if err != nil || retry.Type != t.Type || !e.MaySee(retry) {
+	_, retry, err := e.tasks.findRetry(e.Call, t, rest.Stale)
+	if err != nil || retry == nil || retry.Type != t.Type || !e.MaySee(retry) {
 		return b
 	}
 	return jsonbuf.Text(b, "retried_as", retry.ID())

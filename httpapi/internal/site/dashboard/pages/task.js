@@ -156,7 +156,7 @@ function heading({ page, task, args, hasNoForm }) {
     await post(path + "cancel");
     say("Cancelled.");
   };
-  const mayRetry = can.submit && isFinished(task) && !task.retried_as && !task.workflow;
+  const mayRetry = can.submit && (mayCancel || !who.user) && isFinished(task) && !task.retried_as && !task.workflow;
   const retry = (release) => async () => {
     const next = await post(path + "retry", { release });
     location.hash = "task/" + next.id;

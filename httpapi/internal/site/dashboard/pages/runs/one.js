@@ -95,8 +95,9 @@ function heading({ page, run, path, owner }) {
   const retry = async () => {
     const content = h("p", {}, "Its failed and cancelled tasks run again. For calls that its program has not sent, start it again.");
     if (!(await confirm("Retry this run?", "Retry the run", { content }))) return;
-    const { retried, skipped } = await post(path + "/retry");
-    say(`${plural(retried, "task")} retried.` + (skipped.length ? ` ${count(skipped.length)} skipped: ${skipped[0].message}` : ""));
+    const { retried, skipped, warnings } = await post(path + "/retry");
+    const why = skipped.length ? ` ${count(skipped.length)} skipped: ${skipped[0].message}` : !retried && warnings && ` Note: ${warnings[0]}.`;
+    say(`${plural(retried, "task")} retried.` + (why || ""));
   };
   return h("div", { class: "heading" }, h("h1", {}, run.name, " ", runBadge(run)),
     h("div", { class: "actions" },
