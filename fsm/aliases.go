@@ -717,8 +717,10 @@ const (
 	Level2 = record.Level2
 	// Level3 is the level of release 0.3.0.
 	Level3 = record.Level3
-	// Level4 adds everything that is new since then.
+	// Level4 is the level of release 0.4.0.
 	Level4 = record.Level4
+	// Level5 adds everything that is new since then.
+	Level5 = record.Level5
 	// MaxLevel is the highest level that this build can apply. Start the next level right after a
 	// release, not before: a release must not claim a level whose commands it does not know.
 	MaxLevel = record.MaxLevel

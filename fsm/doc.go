@@ -167,7 +167,7 @@
 //
 //  1. Add its message to fsm.proto, and to Command with the next number. Run `make generate`.
 //  2. Write its apply function, call it in dispatch, and add its row to internal/record/commands.go. Its level is
-//     the current value of MaxLevel, now Level4. Do not write MaxLevel there: it rises after each release.
+//     the current value of MaxLevel, now Level5. Do not write MaxLevel there: it rises after each release.
 //  3. Add it to the tests: the model (model_test.go), the random commands (draw_test.go) and
 //     goldenCommands (golden_test.go). Then write its golden bytes:
 //     go test ./fsm -run TestGoldenCommands -update
@@ -181,7 +181,7 @@
 // level, and never falls. Below that level, Queue and the leader refuse new commands and fields
 // with ErrUpgradeNeeded. If you can do without the new command, check the level first:
 //
-//	if state.Level() >= fsm.Level4 {
+//	if state.Level() >= fsm.Level5 {
 //		// the new way
 //	} else {
 //		// as before
@@ -194,7 +194,7 @@
 //
 // To add a field to an existing message:
 //
-//  1. Add it to fsm.proto with the next number and the level of a new command, [(level) = 4]. Run
+//  1. Add it to fsm.proto with the next number and the level of a new command, [(level) = 5]. Run
 //     `make generate`. TestLevels reports fields without a level.
 //  2. Set it in goldenCommands, and clear it in TestGoldenBefore, which checks that commands without
 //     it keep their bytes. If testdata/before has no file for the command, first copy the command's
@@ -202,10 +202,10 @@
 //
 // To change what an existing command does to the state, check the level in its apply function:
 //
-//	if a.Level() >= Level4 {
+//	if a.Level() >= Level5 {
 //
 // The level is part of the state, so all nodes switch at the same log entry. This also applies to
-// new fields of records (Task, Node, ...) and to new values in them: below Level4, the state must be
+// new fields of records (Task, Node, ...) and to new values in them: below Level5, the state must be
 // the same, byte for byte, as the previous release produces from the same log. TestSavedLogs checks
 // that. A new bucket is a field of tables.Memtable and a line in NewMemtable. It also needs a new snapshot
 // format with its level, in formats (snapshot.go).
@@ -222,7 +222,7 @@
 //
 // # Levels in tests
 //
-// In tests of this package, a state starts at Level1, and m.ok(levelRaise(Level4)) raises it. A new
+// In tests of this package, a state starts at Level1, and m.ok(levelRaise(Level5)) raises it. A new
 // cluster reaches MaxLevel before it registers its first node.
 package fsm
 

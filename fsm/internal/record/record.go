@@ -19,12 +19,14 @@ const (
 	Level2 uint32 = 2
 	// Level3 is the level of release 0.3.0.
 	Level3 uint32 = 3
-	// Level4 adds everything that is new since then.
+	// Level4 is the level of release 0.4.0.
 	Level4 uint32 = 4
+	// Level5 adds everything that is new since then.
+	Level5 uint32 = 5
 
 	// MaxLevel is the highest level that this build can apply. Start the next level right after a
 	// release, not before: a release must not claim a level whose commands it does not know.
-	MaxLevel = Level4
+	MaxLevel = Level5
 )
 
 // MaxNameLen limits custom ids and Idempotency-Keys, in bytes. The API allows less. bbolt refuses
