@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any, NamedTuple
 
-RELEASE = "8f963944"
+RELEASE = "be65e8e4"
 ROUND_TRIP = 0.05  # seconds to a far client or worker
 WORKER_CPUS = 4  # of the only worker in rows with that delay
 CPUS = len(os.sched_getaffinity(0))
@@ -89,7 +89,7 @@ ROWS = {
 # The median of pytasks divided by that of a system: at least this for a rate, and at most this for a time.
 GOALS = {
     "single": ("nats", 2.0),
-    "batch": ("release", 1.6),  # holds for 8f963944; scale it when RELEASE changes
+    "batch": ("release", 1.57),  # holds for be65e8e4; scale it when RELEASE changes
     "noop": ("pool", 1.0),
     "cpu": ("pool", 0.95),
     "call": ("celery", 0.6),
