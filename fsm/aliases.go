@@ -77,6 +77,8 @@ var (
 	ErrUpgradeNeeded = record.ErrUpgradeNeeded
 	// ErrRevoked means that Apply has refused the command because of its Actor.
 	ErrRevoked = record.ErrRevoked
+	// ErrForbidden means that an Actor with OwnOnly has tried to change another user's work.
+	ErrForbidden = record.ErrForbidden
 	// ErrInvalid means that a command is invalid, or no longer possible in the current state.
 	ErrInvalid   = record.ErrInvalid
 	ErrBadCursor = record.ErrBadCursor
@@ -152,6 +154,8 @@ const (
 	Code_NAME_RESERVED = record.Code_NAME_RESERVED
 	// the sender's key or token has ended, or their user has lost rights
 	Code_ACTOR_REVOKED = record.Code_ACTOR_REVOKED
+	// the command would change another user's work: see Actor.own_only
+	Code_FORBIDDEN = record.Code_FORBIDDEN
 )
 
 // Enum value maps for Code.
@@ -273,7 +277,8 @@ type Command_RunCancel = record.Command_RunCancel
 // Actor is the caller of the API request that led to a command.
 type Actor = record.Actor
 
-// Origin says how a schedule or a webhook was last set. It is absent if that was below level 4.
+// Origin says how a schedule or a webhook was last set, or an invitation was made. It is absent if that was below
+// level 4, or below level 5 for an invitation. Only then did it become part of a command.
 type Origin = record.Origin
 
 // Submit queues tasks, all or none.
@@ -460,8 +465,8 @@ type SecretRotate = record.SecretRotate
 // AuthorityPut creates or replaces the cluster's certificate authority. The fields are those of Authority.
 type AuthorityPut = record.AuthorityPut
 
-// InvitationPut creates an invitation. Apply sets created_ms, created_by and uses. If the invitation exists, only
-// its failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
+// InvitationPut creates an invitation. Apply sets created_ms, created_by, origin and uses. If the invitation exists,
+// only its failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
 type InvitationPut = record.InvitationPut
 
 // InvitationRemove revokes an invitation. Nodes that have used it stay.
@@ -706,6 +711,11 @@ var (
 )
 
 var File_fsm_fsm_proto = record.File_fsm_fsm_proto
+
+// ListUsers returns the first names of a list for a message.
+func ListUsers(users []string) string {
+	return record.ListUsers(users)
+}
 
 // The cluster level decides which commands and fields the log may contain: those that every member
 // can apply. It is part of the state. LevelRaise raises it, and nothing lowers it. See "Adding a

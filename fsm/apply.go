@@ -273,15 +273,15 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_NodeDrain: // stops or resumes giving tasks to a node; sent by users too
 		return a.nodeDrain(k.NodeDrain)
 	case *Command_PackPut: // installs a release of a pack and makes it the current one
-		return outcome(a.packs.Put(a.input(), k.PackPut))
+		return a.packs.Put(a.input(), k.PackPut), nil
 	case *Command_PackUse: // makes another release of a pack the current one
-		return outcome(a.packs.Use(a.input(), k.PackUse))
+		return a.packs.Use(a.input(), k.PackUse), nil
 	case *Command_PackRemove: // removes a release of a pack, or the whole pack
 		return a.packRemove(k.PackRemove)
 	case *Command_NodePacks: // updates the list of packs that a node can run
 		return a.nodePacks(k.NodePacks)
 	case *Command_UserPut: // creates or changes a user
-		return a.audited(a.users.Put(a.input(), k.UserPut))
+		return a.userPut(k.UserPut)
 	case *Command_UserRemove: // removes a user
 		return a.userRemove(k.UserRemove)
 	case *Command_SigningKeysPut: // replaces the keys that sign tokens
@@ -295,9 +295,9 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 	case *Command_ClockStep: // records that the members' clocks were set forward or back
 		return a.clockStep(k.ClockStep)
 	case *Command_EnvPut: // sets an environment variable for the tasks of a pack
-		return outcome(a.variables.Put(a.input(), k.EnvPut))
+		return a.variables.Put(a.input(), k.EnvPut), nil
 	case *Command_EnvRemove: // removes an environment variable for tasks
-		return outcome(a.variables.Remove(k.EnvRemove))
+		return a.variables.Remove(a.input(), k.EnvRemove), nil
 	case *Command_FilePut: // lets a user refer to a file that they have uploaded
 		return a.filePut(k.FilePut)
 	case *Command_WorkflowStart: // starts a workflow

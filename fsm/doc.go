@@ -31,7 +31,7 @@
 //
 //   - New gets the subject's own tables, and a function or a small interface for what else it must know.
 //   - Each command is a method, which dispatch calls. It takes the command, and a subject.Input if it needs the
-//     time, the level or the sender. It returns the code of the outcome.
+//     time, the level or the sender. It returns the outcome, or only its code.
 //   - Each read is a method with the mark fsm:export. `go generate` gives State a method with the same name that
 //     holds the lock, in aliases.go. With the same mark, a constant, type or function gets an alias there.
 //   - There is no code for snapshots. A snapshot has all buckets, and a restore loads the tables and calls New again.
@@ -149,7 +149,8 @@
 //
 // The Actor also says with which key or token the request came, and which state of its user the node saw. Apply
 // refuses the command if that was revoked in between: see actors.go. Revoking an API key pauses the schedules
-// and disables the webhooks whose Origin it is.
+// and disables the webhooks whose Origin it is, and ends its invitations. With Actor.OwnOnly, a command leaves the
+// packs and variables of other users alone: see internal/record/owners.go.
 //
 // # Limits that users share
 //

@@ -32,6 +32,9 @@ func drawCommand(rt *rapid.T, m *model) *Command {
 			SigningKey: rapid.SampledFrom([]string{"", "", "", "k"}).Draw(rt, "signing key"),
 		}
 	}
+	if c.Actor != nil && m.level >= Level5 {
+		c.Actor.OwnOnly = rapid.Bool().Draw(rt, "own only")
+	}
 	return c
 }
 

@@ -21,7 +21,7 @@ func goldenCommands() []*Command {
 	key, rangeKey := Key{0x01, 0x92, 0x3b, 15: 0xff}, Key{0x01, 0x92, 0x3c}
 	at := &NodeBoot{Node: 3, Boot: 1700000000001}
 	root := &Actor{User: "root", Addr: "192.0.2.7"}
-	checked := &Actor{User: "root", Addr: "192.0.2.7", Epoch: 3, Narrowed: 5, ByPassword: true, ApiKey: 7, SigningKey: "k1"}
+	checked := &Actor{User: "root", Addr: "192.0.2.7", Epoch: 3, Narrowed: 5, ByPassword: true, ApiKey: 7, SigningKey: "k1", OwnOnly: true}
 	plot := &File{Blob: &Blob{Digest: bytes.Repeat([]byte{0xf1}, 32), Size: 123}, Name: "plot.png", Type: "image/png"}
 	task := &NewTask{
 		Key: key[:], CustomId: "nightly", Type: "test.add", Args: []byte(`{"a":1,"b":2}`), Priority: 7,
@@ -110,7 +110,7 @@ func goldenCommands() []*Command {
 		{Actor: root, Kind: &Command_UserRemove{UserRemove: &UserRemove{Name: "ann"}}},
 		{Actor: checked, Kind: &Command_ApiKeyAdd{ApiKeyAdd: &ApiKeyAdd{User: "ann", Key: &ApiKey{
 			Name: "web", Hash: keyHash("1"), Scopes: []string{"tasks:read"}, AllowedTasks: []string{"p.*"},
-			ExpiresMs: 1800000000000, CreatedMs: 1, UsedMs: 2, ReadOnly: true,
+			ExpiresMs: 1800000000000, CreatedMs: 1, UsedMs: 2, ReadOnly: true, Inviter: "root", InviterKey: 7,
 		}}}},
 		apiKeyRevoke("ann", "1"),
 		apiKeyUse("ann", "1", 1700000000000),
@@ -184,7 +184,7 @@ func goldenCommands() []*Command {
 		{Actor: root, Kind: &Command_InvitationPut{InvitationPut: &InvitationPut{Invitation: &Invitation{
 			Id: "0a1b2c3d4e", Hash: digestOf("secret"), Temporary: true, CreatedMs: 1700000000000, ExpiresMs: 1700003600000,
 			MaxUses: 2, Uses: 1, Users: []string{"ann"}, Packs: []string{"test"}, CreatedBy: "root", Pool: "gpu",
-			Failure: "no quota", FailedMs: 1700000001000, Receipts: [][]byte{{0x7e}}, Closed: true,
+			Failure: "no quota", FailedMs: 1700000001000, Receipts: [][]byte{{0x7e}}, Closed: true, Origin: &Origin{ApiKey: 7},
 		}}}},
 		invitationRemove("0a1b2c3d4e"),
 		redeem("0a1b2c3d4e", "id1"),
@@ -252,9 +252,11 @@ func TestGoldenBefore(t *testing.T) {
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
 		"api_key_add": func(c *Command) {
 			c.Actor, c.GetApiKeyAdd().Key.ReadOnly = &Actor{User: c.Actor.User, Addr: c.Actor.Addr}, false
+			c.GetApiKeyAdd().Key.Inviter, c.GetApiKeyAdd().Key.InviterKey = "", 0
 		},
-		"requeue": func(c *Command) { c.GetRequeue().Lost = nil },
-		"cancel":  func(c *Command) { c.GetCancel().LetFinish = false },
+		"invitation_put": func(c *Command) { c.GetInvitationPut().Invitation.Origin = nil },
+		"requeue":        func(c *Command) { c.GetRequeue().Lost = nil },
+		"cancel":         func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]
 			unlink(n)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 )
 
@@ -160,5 +161,46 @@ func TestNewClusterKeepsInvitedNodes(t *testing.T) {
 	m.gives(Code_NOT_FOUND, redeem("open", "y"))
 	if m.Authority() == nil || m.NodeByID("x").Invited == nil {
 		t.Errorf("got the authority %v and the node %v, want both as before", m.Authority(), m.NodeByID("x"))
+	}
+}
+
+// TestInvitationsEndWithTheirSource checks which changes of ann end what she has made with a key, and with her password.
+func TestInvitationsEndWithTheirSource(t *testing.T) {
+	for name, c := range map[string]struct {
+		level  uint32
+		change *Command
+		left   string
+	}{
+		"revoked key":         {Level5, apiKeyRevoke("ann", "1"), "machine-password login-password"},
+		"another revoked key": {Level5, apiKeyRevoke("ann", "2"), "machine-key machine-password login-key login-password"},
+		"new password":        {Level5, userPut("ann", hashed("h2"), keepRights), "machine-key machine-password login-key login-password"},
+		"no administrator":    {Level5, userPut("ann", scopes("users:write")), ""},
+		"removed user":        {Level5, userRemove("ann"), ""},
+		"revoked at level 4":  {Level4, apiKeyRevoke("ann", "1"), "machine-key machine-password"},
+		"demoted at level 4":  {Level4, userPut("ann"), "machine-key machine-password"},
+	} {
+		m := newCluster(t)
+		m.ok(levelRaise(c.level), userPut("root", scopes(ScopeAdmin)), userPut("ann", scopes(ScopeAdmin)), userPut("bob"),
+			apiKeyAdd("ann", "web", "1"), apiKeyAdd("ann", "ci", "2"))
+		for source, actor := range map[string]*Actor{"key": withKey(m, "1"), "password": {User: "ann"}} {
+			m.ok(from(actor, invitationPut("machine-"+source, m.clock+dayMs)))
+			if login := apiKeyAdd("bob", "login-"+source, source); c.level >= Level5 {
+				login.GetApiKeyAdd().Key.Inviter, login.GetApiKeyAdd().Key.InviterKey = "ann", actor.ApiKey
+				m.ok(login)
+			}
+		}
+		m.ok(c.change)
+		var left []string
+		for _, i := range m.Invitations() {
+			left = append(left, i.Id)
+		}
+		for _, login := range []string{"login-key", "login-password"} {
+			if m.User("bob").KeyNamed(login) != nil {
+				left = append(left, login)
+			}
+		}
+		if got := strings.Join(left, " "); got != c.left {
+			t.Errorf("%s: %q are left, want %q", name, got, c.left)
+		}
 	}
 }

@@ -36,6 +36,9 @@ func (m *model) invitationPut(given *Invitation) Code {
 		m.dropInvitations(func(i *Invitation) bool { return m.clock()-i.ExpiresMs >= dayMs })
 		i := proto.CloneOf(given)
 		i.CreatedMs, i.CreatedBy = max(m.clock(), 1), m.sub
+		if m.level >= Level5 {
+			i.Origin = m.origin(nil)
+		}
 		m.invitations[i.Id] = i
 	case !bytes.Equal(old.Hash, given.Hash):
 		return Code_CONFLICT

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"slices"
 
 	"google.golang.org/protobuf/proto"
@@ -106,7 +107,28 @@ func (m *model) changePack(name string, f func(*Pack)) {
 	m.packs[name] = p
 }
 
+// isOther reports whether the sender of the command must leave the work of a user alone.
+func (m *model) isOther(user string) bool {
+	return m.current.Actor.GetOwnOnly() && user != "" && user != m.sub
+}
+
+// isOthersPack reports whether a pack has installed releases that the sender must leave alone.
+func (m *model) isOthersPack(name string) bool {
+	installed := slices.DeleteFunc(slices.Clone(m.packs[name].GetReleases()), (*PackRelease).GetScript)
+	isOwn := func(r *PackRelease) bool { return slices.Equal(r.Users, []string{m.sub}) }
+	return m.current.Actor.GetOwnOnly() && len(installed) > 0 && !slices.ContainsFunc(installed, isOwn)
+}
+
+func (m *model) isOthersRelease(pack, release string) bool {
+	return slices.ContainsFunc(m.packs[pack].GetReleases(), func(r *PackRelease) bool {
+		return r.Release == release && (r.Script && slices.ContainsFunc(r.Users, m.isOther) || !r.Script && m.isOthersPack(pack))
+	})
+}
+
 func (m *model) packPut(c *PackPut) *Outcome {
+	if !c.Script && m.isOthersPack(c.Name) {
+		return &Outcome{Code: Code_FORBIDDEN}
+	}
 	if c.Name != "p" && c.Name != "q" {
 		return &Outcome{Code: Code_INVALID}
 	}
@@ -179,6 +201,9 @@ func (m *model) use(p *Pack, release string) {
 func (m *model) packUse(c *PackUse) *Outcome {
 	for _, r := range m.packs[c.Name].GetReleases() {
 		if r.Release == c.Release && !r.Removing {
+			if current := m.packs[c.Name].Current; current != c.Release && m.isOthersRelease(c.Name, current) {
+				return &Outcome{Code: Code_FORBIDDEN}
+			}
 			m.changePack(c.Name, func(p *Pack) { m.use(p, c.Release) })
 			return &Outcome{}
 		}
@@ -189,17 +214,31 @@ func (m *model) packUse(c *PackUse) *Outcome {
 func (m *model) packRemove(c *PackRemove) *Outcome {
 	var meant []string
 	var referring []*Task
+	ifNone := Code_NOT_FOUND
 	for _, r := range m.packs[c.Name].GetReleases() {
 		if (c.Release == "" || c.Release == r.Release) && (!c.Resume || r.Removing) {
+			if m.isOthersRelease(c.Name, r.Release) {
+				ifNone = Code_FORBIDDEN
+				continue
+			}
 			meant = append(meant, r.Release)
 			referring = append(referring, m.referring(c.Name, r.Release)...)
 		}
 	}
+	owners := map[string]bool{}
+	for _, t := range referring {
+		if t.Owner != "" && m.level >= Level5 && !c.Resume {
+			owners[t.Owner] = true
+		}
+	}
+	names := slices.Sorted(maps.Keys(owners))
 	switch {
 	case len(meant) == 0:
-		return &Outcome{Code: Code_NOT_FOUND}
+		return &Outcome{Code: ifNone}
+	case slices.ContainsFunc(names, m.isOther):
+		return &Outcome{Code: Code_FORBIDDEN}
 	case len(referring) > 0 && !c.Force:
-		return &Outcome{Code: Code_PACK_BUSY, Count: uint64(len(referring))}
+		return &Outcome{Code: Code_PACK_BUSY, Count: uint64(len(referring)), Owners: names}
 	}
 	end := min(len(referring), int(c.Limit))
 	for _, t := range referring[:end] {

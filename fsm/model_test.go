@@ -138,7 +138,11 @@ func (m *model) obey(c *Command) *Outcome {
 	case *Command_PackUse:
 		return m.packUse(k.PackUse)
 	case *Command_UserPut:
-		return m.userPut(k.UserPut)
+		out, name := m.userPut(k.UserPut), k.UserPut.Name
+		if out.Code == Code_OK && m.level >= Level5 && !slices.Contains(m.users[name].Scopes, "admin") {
+			m.dropInvitations(func(i *Invitation) bool { return i.CreatedBy == name })
+		}
+		return out
 	case *Command_UserRemove:
 		return m.userRemove(k.UserRemove.Name)
 	case *Command_SigningKeysPut:

@@ -208,6 +208,8 @@ func (m *model) envPut(c *EnvPut) *Outcome {
 		ChangedMs: m.clock(), ChangedBy: m.sub,
 	}
 	switch {
+	case m.isOther(old.GetChangedBy()), old == nil && (m.isOthersPack(c.Pack) || c.Pack == "*" && m.current.Actor.GetOwnOnly()):
+		return &Outcome{Code: Code_FORBIDDEN}
 	case c.Name == "" || c.Pack == "" || len(c.Sealed) == 0:
 		return &Outcome{Code: Code_INVALID}
 	case old != nil && bytes.Equal(old.Sealed, c.Sealed):
@@ -222,12 +224,17 @@ func (m *model) envPut(c *EnvPut) *Outcome {
 }
 
 func (m *model) envRemove(c *EnvRemove) *Outcome {
-	before := len(m.env)
-	maps.DeleteFunc(m.env, func(at [2]string, _ *EnvVariable) bool {
-		return at[0] == c.Name && (c.Pack == "" || at[1] == c.Pack)
+	before, ifNone := len(m.env), Code_NOT_FOUND
+	maps.DeleteFunc(m.env, func(at [2]string, v *EnvVariable) bool {
+		isMeant := at[0] == c.Name && (c.Pack == "" || at[1] == c.Pack)
+		if isMeant && m.isOther(v.ChangedBy) {
+			ifNone = Code_FORBIDDEN
+			return false
+		}
+		return isMeant
 	})
 	if len(m.env) == before {
-		return &Outcome{Code: Code_NOT_FOUND}
+		return &Outcome{Code: ifNone}
 	}
 	return &Outcome{}
 }

@@ -29,6 +29,13 @@ type releaseTasks struct {
 func (r releaseTasks) Unfinished(pack, release string) int {
 	return r.ready.PackTasks(PackKey(pack, release))
 }
+func (r releaseTasks) Owners(pack string, releases []string) []string {
+	keys := make([]string, len(releases))
+	for i, release := range releases {
+		keys[i] = PackKey(pack, release)
+	}
+	return r.ready.PackOwners(keys)
+}
 func (r releaseTasks) Failed(pack, release string) int { return r.failed[packRelease{pack, release}] }
 func (r releaseTasks) Forget(pack, release string)     { r.ready.ForgetRelease(pack, release) }
 

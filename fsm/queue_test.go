@@ -273,7 +273,7 @@ func TestQueueCodes(t *testing.T) {
 		Code_KEY_REUSED: ErrKeyReused, Code_QUEUE_FULL: ErrQueueFull, Code_DISK_FULL: ErrDiskFull, Code_NAME_TAKEN: ErrNameTaken, Code_INVALID: ErrInvalid,
 		Code_PACK_BUSY: ErrPackBusy, Code_NO_PACK: ErrNoPack, Code_LAST_ADMIN: ErrLastAdmin, Code_CONFLICT: ErrConflict, Code_LAST_NODE: ErrLastNode,
 		Code_UPGRADE_NEEDED: ErrUpgradeNeeded, Code_UNFINISHED: ErrUnfinished, Code_NAME_RESERVED: ErrNameReserved,
-		Code_ACTOR_REVOKED: ErrRevoked, 99: ErrInvalid,
+		Code_ACTOR_REVOKED: ErrRevoked, Code_FORBIDDEN: ErrForbidden, 99: ErrInvalid,
 	}
 	for number := range Code_name {
 		code := Code(number)

@@ -44,6 +44,7 @@ func TestRepeatedCommands(t *testing.T) {
 			switch {
 			case second.Code == Code_OK && slices.Equal(second.Ids, first.Ids):
 			case second.Code == Code_NOT_FOUND && record.Kinds[record.NumberOf(c)].Removes: // Queue treats it as a success
+			case second.Code == Code_FORBIDDEN && record.Kinds[record.NumberOf(c)].Removes: // only what others have is left
 			case second.Code == Code_FINISHED && second.Status == Status_REVOKED: // a cancelled task; the API does the same
 			case second.Code == Code_ACTOR_REVOKED && c.GetSigningKeysPut() != nil: // no user can drop the key of their token
 			default:

@@ -229,6 +229,9 @@ func (r *replay) entry(m *machine, cmds []*Command, want []*Outcome) {
 		if cmds[i].GetPurge() != nil { // the store counts keys and audit records for the outcome; the model does not
 			want[i].Count = max(want[i].Count, out.Count)
 		}
+		if out.Code == Code_FORBIDDEN { // the model has no sentences: see owners_test.go
+			want[i].Message = out.Message
+		}
 		if !proto.Equal(out, want[i]) {
 			r.t.Fatalf("entry %d, %v gave %v, want %v", m.index, cmds[i], out, want[i])
 		}

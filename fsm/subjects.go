@@ -4,6 +4,7 @@ import (
 	"slices"
 	"strconv"
 
+	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/subject"
 	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/subject/invitations"
@@ -32,12 +33,12 @@ type subjects struct {
 
 // newSubjects gives each subject its tables. tasks is nil for an excerpt, which gets no commands.
 func newSubjects(m *tables.Memtable, tasks packs.Tasks) (s subjects) {
-	s.variables = variables.New(m.Variables)
 	s.keys = keys.New(m.SigningKeys, m.Rotation, m.Authority)
 	s.users = users.New(m.Users)
 	s.webhooks = webhooks.New(m.Webhooks, s.users.Record)
 	s.audit = audit.New(m.Audits)
 	s.packs = packs.New(m.Packs, tasks)
+	s.variables = variables.New(m.Variables, s.packs.Pack)
 	s.invitations = invitations.New(m.Invitations, m.Credentials)
 	return s
 }
@@ -75,23 +76,53 @@ func (s *State) EnvIndex() uint64 {
 	return s.visible().envIndex
 }
 
+// userPut creates or changes a user.
+func (a *applier) userPut(c *UserPut) (*Outcome, error) {
+	code, detail := a.users.Put(a.input(), c)
+	if code == Code_OK {
+		a.endInvitations(c.Name)
+	}
+	return a.audited(code, detail)
+}
+
+// endInvitations revokes the invitations of a user who has just lost the key or the rights with which they made them.
+func (a *applier) endInvitations(user string) {
+	u := a.users.User(user)
+	if a.Level() < Level5 {
+		if u == nil {
+			a.invitations.RemoveOf(user, func(*Invitation) bool { return true })
+		}
+		return
+	}
+	a.invitations.RemoveOf(user, func(i *Invitation) bool {
+		return !record.IsAdmin(u) || record.LacksKey(u, i.Origin.GetApiKey())
+	})
+	// An invitation to log in may have any right that its inviter had.
+	a.users.RevokeKeysIf(func(k *ApiKey) bool {
+		return k.Inviter == user && (u == nil || u.Narrowed == a.changes.Index || record.LacksKey(u, k.InviterKey))
+	})
+}
+
 // userRemove removes a user and pauses their schedules. Otherwise, these would start again without notice if the user
 // is restored. The schedules of packs do not depend on who installed them. The user's invitations end, too.
 func (a *applier) userRemove(c *UserRemove) (*Outcome, error) {
 	code := a.users.Remove(a.input(), c)
 	if code == Code_OK {
 		a.pauseSchedules(func(s *Schedule) bool { return s.Owner == c.Name && s.Plan.Pack == "" })
-		a.invitations.RemoveOf(c.Name)
+		a.endInvitations(c.Name)
 	}
 	return outcome(code)
 }
 
-// apiKeyRevoke removes an API key and pauses the schedules that were set with it.
+// apiKeyRevoke removes an API key, pauses the schedules that were set with it, and ends its invitations.
 func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
-	if key := a.users.Record(c.User).KeyWithHash(c.Hash); key != nil {
+	key := a.users.Record(c.User).KeyWithHash(c.Hash)
+	code := a.users.RevokeKey(c)
+	if code == Code_OK {
 		a.pauseSchedules(func(s *Schedule) bool { return s.Origin.GetApiKey() == key.ID() })
+		a.endInvitations(c.User)
 	}
-	return outcome(a.users.RevokeKey(c))
+	return outcome(code)
 }
 
 // nodeByID returns the record of a node, even if it is gone; nil if the node has never registered.

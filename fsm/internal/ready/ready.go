@@ -7,6 +7,7 @@
 package ready
 
 import (
+	"slices"
 	"strings"
 
 	"github.com/google/btree"
@@ -157,6 +158,17 @@ func (x *Queue) PackTasks(key string) int {
 		return p.count
 	}
 	return 0
+}
+
+// PackOwners returns the users whose unfinished tasks need one of some PackKeys, sorted. It reads all lines.
+func (x *Queue) PackOwners(keys []string) (owners []string) {
+	for _, line := range x.lines {
+		if line.Owner != "" && slices.Contains(keys, line.Queue.Pack) {
+			owners = append(owners, line.Owner)
+		}
+	}
+	slices.Sort(owners)
+	return slices.Compact(owners)
 }
 
 // Type is a task type in one release of its pack. The Queue stores each only once.

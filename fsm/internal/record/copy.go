@@ -288,6 +288,7 @@ func CopyInvitation(r *Invitation) *Invitation {
 		FailedMs:  r.FailedMs,
 		Receipts:  r.Receipts,
 		Closed:    r.Closed,
+		Origin:    r.Origin,
 	}
 }
 

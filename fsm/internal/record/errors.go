@@ -61,6 +61,8 @@ var (
 		"the cluster cannot do this before its upgrade is complete; `pytasks cluster status` shows what is missing"}
 	// ErrRevoked means that Apply has refused the command because of its Actor.
 	ErrRevoked = &Error{"token_revoked", "the key or token of this request was revoked, or its user has lost rights"}
+	// ErrForbidden means that an Actor with OwnOnly has tried to change another user's work.
+	ErrForbidden = &Error{"forbidden", "this belongs to another user"}
 
 	// ErrInvalid means that a command is invalid, or no longer possible in the current state.
 	ErrInvalid   = &Error{"misfit", "the command is invalid, or no longer possible"}
@@ -91,7 +93,7 @@ var codeErrors = map[Code]*Error{
 	Code_NAME_TAKEN: ErrNameTaken, Code_PACK_BUSY: ErrPackBusy, Code_NO_PACK: ErrNoPack,
 	Code_LAST_ADMIN: ErrLastAdmin, Code_CONFLICT: ErrConflict, Code_LAST_NODE: ErrLastNode,
 	Code_UPGRADE_NEEDED: ErrUpgradeNeeded, Code_UNFINISHED: ErrUnfinished,
-	Code_NAME_RESERVED: ErrNameReserved, Code_ACTOR_REVOKED: ErrRevoked,
+	Code_NAME_RESERVED: ErrNameReserved, Code_ACTOR_REVOKED: ErrRevoked, Code_FORBIDDEN: ErrForbidden,
 }
 
 // Err returns the error of a code, nil for OK.
@@ -110,10 +112,8 @@ func (o *Outcome) Err() error {
 	switch {
 	case o.TooLarge:
 		return ErrTooLarge.WithMessage(o.Message)
-	case o.Code == Code_QUEUE_FULL && o.Message != "":
-		return ErrQueueFull.WithMessage(o.Message)
-	case o.Code == Code_CONFLICT && o.Message != "":
-		return ErrConflict.WithMessage(o.Message)
+	case o.Message != "" && (o.Code == Code_QUEUE_FULL || o.Code == Code_CONFLICT || o.Code == Code_FORBIDDEN):
+		return codeErrors[o.Code].WithMessage(o.Message)
 	}
 	return o.Code.Err()
 }

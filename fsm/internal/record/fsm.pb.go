@@ -119,6 +119,7 @@ const (
 	Code_UNFINISHED     Code = 16 // the task is not finished yet
 	Code_NAME_RESERVED  Code = 17 // a removed user had the name
 	Code_ACTOR_REVOKED  Code = 18 // the sender's key or token has ended, or their user has lost rights
+	Code_FORBIDDEN      Code = 19 // the command would change another user's work: see Actor.own_only
 )
 
 // Enum value maps for Code.
@@ -143,6 +144,7 @@ var (
 		16: "UNFINISHED",
 		17: "NAME_RESERVED",
 		18: "ACTOR_REVOKED",
+		19: "FORBIDDEN",
 	}
 	Code_value = map[string]int32{
 		"OK":             0,
@@ -164,6 +166,7 @@ var (
 		"UNFINISHED":     16,
 		"NAME_RESERVED":  17,
 		"ACTOR_REVOKED":  18,
+		"FORBIDDEN":      19,
 	}
 )
 
@@ -1149,6 +1152,7 @@ type Actor struct {
 	ByPassword    bool   `protobuf:"varint,5,opt,name=by_password,json=byPassword,proto3" json:"by_password,omitempty"` // the token ends with the epoch
 	ApiKey        uint64 `protobuf:"fixed64,6,opt,name=api_key,json=apiKey,proto3" json:"api_key,omitempty"`            // see ApiKey.ID; 0 if the caller sent none
 	SigningKey    string `protobuf:"bytes,7,opt,name=signing_key,json=signingKey,proto3" json:"signing_key,omitempty"`  // the beginning of SigningKey.id; "" if none of them has signed the token
+	OwnOnly       bool   `protobuf:"varint,8,opt,name=own_only,json=ownOnly,proto3" json:"own_only,omitempty"`          // the caller may not change the packs, scripts and variables of other users
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1232,7 +1236,15 @@ func (x *Actor) GetSigningKey() string {
 	return ""
 }
 
-// Origin says how a schedule or a webhook was last set. It is absent if that was below level 4.
+func (x *Actor) GetOwnOnly() bool {
+	if x != nil {
+		return x.OwnOnly
+	}
+	return false
+}
+
+// Origin says how a schedule or a webhook was last set, or an invitation was made. It is absent if that was below
+// level 4, or below level 5 for an invitation. Only then did it become part of a command.
 type Origin struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	ApiKey        uint64                 `protobuf:"fixed64,1,opt,name=api_key,json=apiKey,proto3" json:"api_key,omitempty"` // as in Actor
@@ -5222,15 +5234,18 @@ func (x *ApiKeyUse) GetUsedMs() int64 {
 
 // ApiKey lets a program act as a user, with the rights that both have.
 type ApiKey struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	Hash          []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the key
-	Scopes        []string               `protobuf:"bytes,3,rep,name=scopes,proto3" json:"scopes,omitempty"`
-	AllowedTasks  []string               `protobuf:"bytes,4,rep,name=allowed_tasks,json=allowedTasks,proto3" json:"allowed_tasks,omitempty"`
-	ExpiresMs     int64                  `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 for never
-	CreatedMs     int64                  `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
-	UsedMs        int64                  `protobuf:"varint,7,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`       // 0 if it was never used
-	ReadOnly      bool                   `protobuf:"varint,8,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // the key cannot even cancel
+	state        protoimpl.MessageState `protogen:"open.v1"`
+	Name         string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Hash         []byte                 `protobuf:"bytes,2,opt,name=hash,proto3" json:"hash,omitempty"` // SHA-256 of the key
+	Scopes       []string               `protobuf:"bytes,3,rep,name=scopes,proto3" json:"scopes,omitempty"`
+	AllowedTasks []string               `protobuf:"bytes,4,rep,name=allowed_tasks,json=allowedTasks,proto3" json:"allowed_tasks,omitempty"`
+	ExpiresMs    int64                  `protobuf:"varint,5,opt,name=expires_ms,json=expiresMs,proto3" json:"expires_ms,omitempty"` // 0 for never
+	CreatedMs    int64                  `protobuf:"varint,6,opt,name=created_ms,json=createdMs,proto3" json:"created_ms,omitempty"`
+	UsedMs       int64                  `protobuf:"varint,7,opt,name=used_ms,json=usedMs,proto3" json:"used_ms,omitempty"`       // 0 if it was never used
+	ReadOnly     bool                   `protobuf:"varint,8,opt,name=read_only,json=readOnly,proto3" json:"read_only,omitempty"` // the key cannot even cancel
+	// If the key is an invitation to log in: the user who made it, and Actor.api_key of their request.
+	Inviter       string `protobuf:"bytes,9,opt,name=inviter,proto3" json:"inviter,omitempty"`
+	InviterKey    uint64 `protobuf:"fixed64,10,opt,name=inviter_key,json=inviterKey,proto3" json:"inviter_key,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -5319,6 +5334,20 @@ func (x *ApiKey) GetReadOnly() bool {
 		return x.ReadOnly
 	}
 	return false
+}
+
+func (x *ApiKey) GetInviter() string {
+	if x != nil {
+		return x.Inviter
+	}
+	return ""
+}
+
+func (x *ApiKey) GetInviterKey() uint64 {
+	if x != nil {
+		return x.InviterKey
+	}
+	return 0
 }
 
 // SigningKeysPut replaces the keys that sign tokens.
@@ -5496,8 +5525,8 @@ func (x *AuthorityPut) GetVersion() uint64 {
 	return 0
 }
 
-// InvitationPut creates an invitation. Apply sets created_ms, created_by and uses. If the invitation exists, only
-// its failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
+// InvitationPut creates an invitation. Apply sets created_ms, created_by, origin and uses. If the invitation exists,
+// only its failure, failed_ms and closed change. A copy of a record, which has created_ms, never creates one.
 type InvitationPut struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Invitation    *Invitation            `protobuf:"bytes,1,opt,name=invitation,proto3" json:"invitation,omitempty"`
@@ -7601,10 +7630,11 @@ type Outcome struct {
 	// After a PackRemove: unfinished tasks that need the pack. After a Purge: the largest number of
 	// records that it deleted of one kind. After a WorkflowDelete: the tasks that the workflow still has.
 	Count uint64 `protobuf:"varint,5,opt,name=count,proto3" json:"count,omitempty"`
-	// These two come with QUEUE_FULL, and message also with CONFLICT. They are not codes of their own,
-	// because nodes of earlier releases pass the leader's outcomes on to their callers.
-	Message       string `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`                    // which limit is reached and what to do, in sentences for the caller
-	TooLarge      bool   `protobuf:"varint,7,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"` // the command would not fit even if its sender had nothing queued
+	// These two come with QUEUE_FULL, and message also with CONFLICT and FORBIDDEN. They are not codes of
+	// their own, because nodes of earlier releases pass the leader's outcomes on to their callers.
+	Message       string   `protobuf:"bytes,6,opt,name=message,proto3" json:"message,omitempty"`                    // which limit is reached and what to do, in sentences for the caller
+	TooLarge      bool     `protobuf:"varint,7,opt,name=too_large,json=tooLarge,proto3" json:"too_large,omitempty"` // the command would not fit even if its sender had nothing queued
+	Owners        []string `protobuf:"bytes,8,rep,name=owners,proto3" json:"owners,omitempty"`                      // after a PackRemove with PACK_BUSY: the users whose tasks need the pack
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -7686,6 +7716,13 @@ func (x *Outcome) GetTooLarge() bool {
 		return x.TooLarge
 	}
 	return false
+}
+
+func (x *Outcome) GetOwners() []string {
+	if x != nil {
+		return x.Owners
+	}
+	return nil
 }
 
 // Batch is a list of commands that a node sends to the leader.
@@ -10933,6 +10970,7 @@ type Invitation struct {
 	FailedMs      int64                  `protobuf:"varint,13,opt,name=failed_ms,json=failedMs,proto3" json:"failed_ms,omitempty"`
 	Receipts      [][]byte               `protobuf:"bytes,14,rep,name=receipts,proto3" json:"receipts,omitempty"` // credential_hash of the latest uses, unless it is temporary
 	Closed        bool                   `protobuf:"varint,15,opt,name=closed,proto3" json:"closed,omitempty"`    // the pool's machine no longer exists, so the invitation cannot be used
+	Origin        *Origin                `protobuf:"bytes,16,opt,name=origin,proto3" json:"origin,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -11070,6 +11108,13 @@ func (x *Invitation) GetClosed() bool {
 		return x.Closed
 	}
 	return false
+}
+
+func (x *Invitation) GetOrigin() *Origin {
+	if x != nil {
+		return x.Origin
+	}
+	return nil
 }
 
 // NodeCredential lets an invited node connect to the cluster.
@@ -12150,7 +12195,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"run_cancel\x184 \x01(\v2\x16.pytasks.fsm.RunCancelH\x00R\trunCancel\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
-	"\x04kind\"\xda\x01\n" +
+	"\x04kind\"\xfb\x01\n" +
 	"\x05Actor\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04addr\x18\x02 \x01(\tR\x04addr\x12\x1a\n" +
@@ -12160,9 +12205,10 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"byPassword\x12\x1d\n" +
 	"\aapi_key\x18\x06 \x01(\x06B\x04\xc0\x8b$\x04R\x06apiKey\x12%\n" +
 	"\vsigning_key\x18\a \x01(\tB\x04\xc0\x8b$\x04R\n" +
-	"signingKey\"!\n" +
-	"\x06Origin\x12\x17\n" +
-	"\aapi_key\x18\x01 \x01(\x06R\x06apiKey\"\x9a\x01\n" +
+	"signingKey\x12\x1f\n" +
+	"\bown_only\x18\b \x01(\bB\x04\xc0\x8b$\x05R\aownOnly\"'\n" +
+	"\x06Origin\x12\x1d\n" +
+	"\aapi_key\x18\x01 \x01(\x06B\x04\xc0\x8b$\x05R\x06apiKey\"\x9a\x01\n" +
 	"\x06Submit\x12*\n" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
@@ -12492,7 +12538,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tApiKeyUse\x12\x12\n" +
 	"\x04user\x18\x01 \x01(\tR\x04user\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x17\n" +
-	"\aused_ms\x18\x03 \x01(\x03R\x06usedMs\"\xe7\x01\n" +
+	"\aused_ms\x18\x03 \x01(\x03R\x06usedMs\"\xae\x02\n" +
 	"\x06ApiKey\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x16\n" +
@@ -12503,7 +12549,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"created_ms\x18\x06 \x01(\x03R\tcreatedMs\x12\x17\n" +
 	"\aused_ms\x18\a \x01(\x03R\x06usedMs\x12!\n" +
-	"\tread_only\x18\b \x01(\bB\x04\xc0\x8b$\x04R\breadOnly\"W\n" +
+	"\tread_only\x18\b \x01(\bB\x04\xc0\x8b$\x04R\breadOnly\x12\x1e\n" +
+	"\ainviter\x18\t \x01(\tB\x04\xc0\x8b$\x05R\ainviter\x12%\n" +
+	"\vinviter_key\x18\n" +
+	" \x01(\x06B\x04\xc0\x8b$\x05R\n" +
+	"inviterKey\"W\n" +
 	"\x0eSigningKeysPut\x12+\n" +
 	"\x04keys\x18\x01 \x03(\v2\x17.pytasks.fsm.SigningKeyR\x04keys\x12\x18\n" +
 	"\aversion\x18\x02 \x01(\x04R\aversion\"a\n" +
@@ -12679,7 +12729,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0eWorkflowDelete\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06reruns\x18\x02 \x01(\rR\x06reruns\x12\x14\n" +
-	"\x05tasks\x18\x03 \x03(\fR\x05tasks\"\xd0\x01\n" +
+	"\x05tasks\x18\x03 \x03(\fR\x05tasks\"\xe8\x01\n" +
 	"\aOutcome\x12%\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x11.pytasks.fsm.CodeR\x04code\x12\x10\n" +
 	"\x03ids\x18\x02 \x03(\tR\x03ids\x12+\n" +
@@ -12687,7 +12737,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04node\x18\x04 \x01(\rR\x04node\x12\x14\n" +
 	"\x05count\x18\x05 \x01(\x04R\x05count\x12\x18\n" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x1b\n" +
-	"\ttoo_large\x18\a \x01(\bR\btooLarge\"9\n" +
+	"\ttoo_large\x18\a \x01(\bR\btooLarge\x12\x16\n" +
+	"\x06owners\x18\b \x03(\tR\x06owners\"9\n" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
@@ -13011,7 +13062,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vcertificate\x18\x01 \x01(\fR\vcertificate\x12\x16\n" +
 	"\x06sealed\x18\x02 \x01(\fR\x06sealed\x12\x1b\n" +
 	"\tsealed_by\x18\x03 \x01(\tR\bsealedBy\x12\x18\n" +
-	"\aversion\x18\x04 \x01(\x04R\aversion\"\x85\x03\n" +
+	"\aversion\x18\x04 \x01(\x04R\aversion\"\xb8\x03\n" +
 	"\n" +
 	"Invitation\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
@@ -13032,7 +13083,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\afailure\x18\f \x01(\tR\afailure\x12\x1b\n" +
 	"\tfailed_ms\x18\r \x01(\x03R\bfailedMs\x12\x1a\n" +
 	"\breceipts\x18\x0e \x03(\fR\breceipts\x12\x16\n" +
-	"\x06closed\x18\x0f \x01(\bR\x06closed\"\xfd\x01\n" +
+	"\x06closed\x18\x0f \x01(\bR\x06closed\x121\n" +
+	"\x06origin\x18\x10 \x01(\v2\x13.pytasks.fsm.OriginB\x04\xc0\x8b$\x05R\x06origin\"\xfd\x01\n" +
 	"\x0eNodeCredential\x12\x17\n" +
 	"\anode_id\x18\x01 \x01(\tR\x06nodeId\x12\x12\n" +
 	"\x04hash\x18\x02 \x01(\fR\x04hash\x12\x1e\n" +
@@ -13141,7 +13193,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05RETRY\x10\x04\x12\v\n" +
 	"\aSUCCESS\x10\x05\x12\v\n" +
 	"\aFAILURE\x10\x06\x12\v\n" +
-	"\aREVOKED\x10\a*\xa3\x02\n" +
+	"\aREVOKED\x10\a*\xb2\x02\n" +
 	"\x04Code\x12\x06\n" +
 	"\x02OK\x10\x00\x12\t\n" +
 	"\x05STALE\x10\x01\x12\r\n" +
@@ -13167,7 +13219,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"UNFINISHED\x10\x10\x12\x11\n" +
 	"\rNAME_RESERVED\x10\x11\x12\x11\n" +
-	"\rACTOR_REVOKED\x10\x12:5\n" +
+	"\rACTOR_REVOKED\x10\x12\x12\r\n" +
+	"\tFORBIDDEN\x10\x13:5\n" +
 	"\x05level\x12\x1d.google.protobuf.FieldOptions\x18\xb8\xc1\x04 \x01(\rR\x05levelB\x1dZ\x1bpytasks/fsm/internal/recordb\x06proto3"
 
 var (
@@ -13504,23 +13557,24 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	5,   // 178: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
 	57,  // 179: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
 	120, // 180: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	71,  // 181: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 182: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	18,  // 183: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	129, // 184: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 185: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	93,  // 186: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	24,  // 187: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	134, // 188: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	19,  // 189: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	133, // 190: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	19,  // 191: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	135, // 192: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	193, // [193:193] is the sub-list for method output_type
-	193, // [193:193] is the sub-list for method input_type
-	193, // [193:193] is the sub-list for extension type_name
-	192, // [192:193] is the sub-list for extension extendee
-	0,   // [0:192] is the sub-list for field type_name
+	5,   // 181: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
+	71,  // 182: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 183: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	18,  // 184: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	129, // 185: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 186: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	93,  // 187: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	24,  // 188: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	134, // 189: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	19,  // 190: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	133, // 191: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	19,  // 192: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	135, // 193: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	194, // [194:194] is the sub-list for method output_type
+	194, // [194:194] is the sub-list for method input_type
+	194, // [194:194] is the sub-list for extension type_name
+	193, // [193:194] is the sub-list for extension extendee
+	0,   // [0:193] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }

@@ -86,6 +86,9 @@ func (s *Subject) Put(in subject.Input, c *record.InvitationPut) record.Code {
 	default:
 		next = record.CopyInvitation(given)
 		next.CreatedMs, next.CreatedBy, next.Uses, next.Receipts = max(in.Clock, 1), in.Actor.GetUser(), 0, nil
+		if in.Level >= record.Level5 {
+			next.Origin = in.Origin(nil)
+		}
 	}
 	next.Failure = record.Truncate(given.Failure, maxFailure)
 	next.FailedMs, next.Closed = given.FailedMs, given.Closed
@@ -120,9 +123,9 @@ func (s *Subject) Remove(c *record.InvitationRemove) record.Code {
 	return record.Code_OK
 }
 
-// RemoveOf revokes the invitations that a user has created.
-func (s *Subject) RemoveOf(user string) {
-	s.removeIf(func(i *record.Invitation) bool { return i.CreatedBy == user })
+// RemoveOf revokes the invitations that a user has created, and that match.
+func (s *Subject) RemoveOf(user string, matches func(*record.Invitation) bool) {
+	s.removeIf(func(i *record.Invitation) bool { return i.CreatedBy == user && matches(i) })
 }
 
 // StartNewCluster revokes the invitations of users.

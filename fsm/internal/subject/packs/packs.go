@@ -4,6 +4,8 @@
 // limited number with each command. Until all have failed, the release accepts no new tasks. If the
 // caller stops in between, the leader completes the removal.
 //
+// An actor with OwnOnly changes only their own releases, and fails only their own tasks: see record/owners.go.
+//
 // # Scripts
 //
 // A client can send a script, which becomes a release like any other. Its tasks name that release,
@@ -32,6 +34,8 @@ type Tasks interface {
 	Unfinished(pack, release string) int // returns how many unfinished tasks need it
 	Failed(pack, release string) int     // returns how many tasks have failed on it, and still have a record
 	Forget(pack, release string)         // frees what is cached about it, once it is removed
+	// Owners returns the users whose unfinished tasks need some of the releases, sorted.
+	Owners(pack string, releases []string) []string
 }
 
 // Subject has the packs.
@@ -164,7 +168,14 @@ func (s *Subject) Admit(in subject.Input, c *record.Command, pack string, n *rec
 }
 
 // Put installs a release and makes it the current one. It removes old releases that no task needs.
-func (s *Subject) Put(in subject.Input, c *record.PackPut) record.Code {
+func (s *Subject) Put(in subject.Input, c *record.PackPut) *record.Outcome {
+	if refusal := s.Pack(c.Name).RefuseInstall(in.Actor); refusal != nil && !c.Script {
+		return refusal
+	}
+	return &record.Outcome{Code: s.put(in, c)}
+}
+
+func (s *Subject) put(in subject.Input, c *record.PackPut) record.Code {
 	validName := c.Name != "" && len(c.Name) <= record.MaxNameLen && !strings.ContainsAny(c.Name, ".@")
 	if !validName || c.Release == "" || len(c.Release) > record.MaxNameLen ||
 		len(c.Digest) != record.DigestLen || len(c.Info) > MaxInfo || len(c.Parts) > MaxParts ||
@@ -227,41 +238,35 @@ func (s *Subject) Put(in subject.Input, c *record.PackPut) record.Code {
 }
 
 // Use makes another release the current one.
-func (s *Subject) Use(in subject.Input, c *record.PackUse) record.Code {
+func (s *Subject) Use(in subject.Input, c *record.PackUse) *record.Outcome {
 	p := s.Pack(c.Name)
 	r := FindRelease(p, c.Release)
 	if !takesTasks(r) {
-		return record.Code_NOT_FOUND
+		return &record.Outcome{Code: record.Code_NOT_FOUND}
+	}
+	if others := p.OtherOwners(in.Actor, FindRelease(p, p.Current)); len(others) > 0 && r.Release != p.Current {
+		return record.Refuse(others, "The current release of "+p.Name+" belongs to",
+			"To run another one, name it in the option release of your tasks.")
 	}
 	p = clonePack(p)
 	setCurrent(p, r.Release)
 	s.putPack(in, p)
-	return record.Code_OK
+	return &record.Outcome{}
 }
 
 // Remove removes releases that no unfinished task needs. With Force, it first calls fail for each release, which fails
 // some of its tasks and returns their number. Tasks with Latest move to the release next instead, unless that is "".
-// Until all tasks are gone, the releases stay, but take no new tasks.
+// Until all tasks are gone, the releases stay, but take no new tasks. Those that the actor may not remove stay as they are.
 func (s *Subject) Remove(
 	in subject.Input, c *record.PackRemove, fail func(release, next string) (int, error),
 ) (*record.Outcome, error) {
 	p := s.Pack(c.Name)
-	selected := func(r *record.PackRelease) bool {
-		return (c.Release == "" || r.Release == c.Release) && (r.Removing || !c.Resume)
+	releases, tasks, refusal := s.chooseToRemove(in, c)
+	if refusal != nil {
+		return refusal, nil
 	}
-	if !slices.ContainsFunc(p.GetReleases(), selected) {
-		return &record.Outcome{Code: record.Code_NOT_FOUND}, nil
-	}
+	selected := func(r *record.PackRelease) bool { return slices.Contains(releases, r.Release) }
 	p = clonePack(p)
-	tasks := 0
-	for _, r := range p.Releases {
-		if selected(r) {
-			tasks += s.tasks.Unfinished(p.Name, r.Release)
-		}
-	}
-	if tasks > 0 && !c.Force {
-		return &record.Outcome{Code: record.Code_PACK_BUSY, Count: uint64(tasks)}, nil
-	}
 	rest := &record.Pack{Current: p.Current, Releases: slices.DeleteFunc(slices.Clone(p.Releases), selected)}
 	chooseCurrent(rest)
 	s.table.Put(p.Name, nil) // until putPack: no task may move to a release that is about to be removed
@@ -282,6 +287,39 @@ func (s *Subject) Remove(
 	}
 	s.putPack(in, p)
 	return &record.Outcome{Count: uint64(tasks)}, nil
+}
+
+// chooseToRemove returns the releases that a command removes and the number of their unfinished tasks, or why it cannot.
+func (s *Subject) chooseToRemove(
+	in subject.Input, c *record.PackRemove,
+) (releases []string, tasks int, refusal *record.Outcome) {
+	p := s.Pack(c.Name)
+	var others, owners []string
+	for _, r := range p.GetReleases() {
+		if c.Release != "" && r.Release != c.Release || c.Resume && !r.Removing {
+			continue
+		}
+		if users := p.OtherOwners(in.Actor, r); len(users) > 0 {
+			others = append(others, users...)
+		} else {
+			releases, tasks = append(releases, r.Release), tasks+s.tasks.Unfinished(p.Name, r.Release)
+		}
+	}
+	if tasks > 0 && in.Level >= record.Level5 && !c.Resume {
+		owners = s.tasks.Owners(p.Name, releases)
+	}
+	switch {
+	case len(releases) == 0:
+		refusal = cmp.Or(record.Refuse(in.Actor.Others(others), "The code of "+c.Name+" that you want to remove belongs to",
+			"To end only your own tasks, run `pytasks task cancel --type '"+c.Name+".*' --owner "+in.Actor.GetUser()+"`."),
+			&record.Outcome{Code: record.Code_NOT_FOUND})
+	case len(in.Actor.Others(owners)) > 0:
+		refusal = record.Refuse(in.Actor.Others(owners), "The pack "+c.Name+" has unfinished tasks of",
+			"Wait for them, or ask their owners to cancel them.")
+	case tasks > 0 && !c.Force:
+		refusal = &record.Outcome{Code: record.Code_PACK_BUSY, Count: uint64(tasks), Owners: owners}
+	}
+	return releases, tasks, refusal
 }
 
 // releaseToFollow returns the current release, unless it is a script: that may be the code of another user.

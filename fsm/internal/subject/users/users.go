@@ -221,7 +221,7 @@ const MaxAPIKeys = 100
 func (s *Subject) AddKey(in subject.Input, c *record.ApiKeyAdd) record.Code {
 	u, k := s.table.ByName[c.User], c.Key
 	switch {
-	case k == nil || !ValidUserName(k.Name) || len(k.Hash) != sha256.Size ||
+	case k == nil || !ValidUserName(k.Name) || len(k.Hash) != sha256.Size || len(k.Inviter) > record.MaxUserName ||
 		!validList(k.AllowedTasks, maxAllowed, maxPattern) || !validList(k.Scopes, maxScopes, maxScope):
 		return record.Code_INVALID
 	case u == nil || u.Removed:
@@ -237,7 +237,7 @@ func (s *Subject) AddKey(in subject.Input, c *record.ApiKeyAdd) record.Code {
 	u.ApiKeys = append(u.ApiKeys, &record.ApiKey{
 		Name: strings.Clone(k.Name), Hash: bytes.Clone(k.Hash), Scopes: record.CloneStrings(k.Scopes),
 		AllowedTasks: record.CloneStrings(k.AllowedTasks), ExpiresMs: k.ExpiresMs, CreatedMs: in.Clock,
-		ReadOnly: k.ReadOnly,
+		ReadOnly: k.ReadOnly, Inviter: strings.Clone(k.Inviter), InviterKey: k.InviterKey,
 	})
 	s.table.Put(u.Name, u)
 	return record.Code_OK
@@ -253,6 +253,17 @@ func (s *Subject) RevokeKey(c *record.ApiKeyRevoke) record.Code {
 	u.ApiKeys = slices.DeleteFunc(u.ApiKeys, func(k *record.ApiKey) bool { return bytes.Equal(k.Hash, c.Hash) })
 	s.table.Put(u.Name, u)
 	return record.Code_OK
+}
+
+// RevokeKeysIf removes the API keys of all users that match.
+func (s *Subject) RevokeKeysIf(matches func(*record.ApiKey) bool) {
+	for _, u := range s.table.ByName {
+		if slices.ContainsFunc(u.ApiKeys, matches) {
+			u = proto.CloneOf(u)
+			u.ApiKeys = slices.DeleteFunc(u.ApiKeys, matches)
+			s.table.Put(u.Name, u)
+		}
+	}
 }
 
 // UseKey stores the last use of an API key.

@@ -16,10 +16,13 @@ import (
 // Subject has the variables.
 type Subject struct {
 	table *tables.Resident[*record.EnvVariable]
+	pack  func(name string) *record.Pack
 }
 
-// New returns the subject for a table.
-func New(table *tables.Resident[*record.EnvVariable]) *Subject { return &Subject{table} }
+// New returns the subject for a table. pack returns the record of a pack, or nil.
+func New(table *tables.Resident[*record.EnvVariable], pack func(name string) *record.Pack) *Subject {
+	return &Subject{table, pack}
+}
 
 // AllPacks is the EnvPut.Pack of a variable for the tasks of all packs.
 //
@@ -55,7 +58,28 @@ func validVariable(c *record.EnvPut) bool {
 
 // Put sets an environment variable. If the command has a version, it only replaces the encrypted
 // text: the value is the same, encrypted with another secret.
-func (s *Subject) Put(in subject.Input, c *record.EnvPut) record.Code {
+func (s *Subject) Put(in subject.Input, c *record.EnvPut) *record.Outcome {
+	if refusal := s.refusePut(in.Actor, c); refusal != nil {
+		return refusal
+	}
+	return &record.Outcome{Code: s.put(in, c)}
+}
+
+// refusePut returns nil unless a command would change another user's work. A variable belongs to the user who has
+// set it, and a new one changes the packs that get it.
+func (s *Subject) refusePut(a *record.Actor, c *record.EnvPut) *record.Outcome {
+	if old := s.table.ByName[envKey(c.Name, c.Pack)]; old != nil {
+		return record.Refuse(a.Others([]string{old.ChangedBy}), "The variable "+c.Name+" for "+c.Pack+" belongs to",
+			"Give your variable, pack or script another name.")
+	}
+	if c.Pack == AllPacks {
+		return record.Refuse(a.Others([]string{"all users"}), "A variable for * goes to the packs of", "Name yours with --pack.")
+	}
+	return record.Refuse(s.pack(c.Pack).OtherInstallers(a), "The pack "+c.Pack+" belongs to",
+		"Ask them to set the variable, or give your script another name.")
+}
+
+func (s *Subject) put(in subject.Input, c *record.EnvPut) record.Code {
 	key := envKey(c.Name, c.Pack)
 	old := s.table.ByName[key]
 	switch {
@@ -79,16 +103,23 @@ func (s *Subject) Put(in subject.Input, c *record.EnvPut) record.Code {
 	return record.Code_OK
 }
 
-// Remove removes a variable of one pack, or of each pack if the command names none.
-func (s *Subject) Remove(c *record.EnvRemove) record.Code {
-	code := record.Code_NOT_FOUND
+// Remove removes a variable of one pack, or of each pack if the command names none. Those that the actor may not
+// remove stay.
+func (s *Subject) Remove(in subject.Input, c *record.EnvRemove) *record.Outcome {
+	var removed *record.Outcome
+	var others []string
 	for key, v := range s.table.ByName {
-		if v.Name == c.Name && (c.Pack == "" || v.Pack == c.Pack) {
+		switch {
+		case v.Name != c.Name || c.Pack != "" && v.Pack != c.Pack:
+		case len(in.Actor.Others([]string{v.ChangedBy})) > 0:
+			others = append(others, v.ChangedBy)
+		default:
 			s.table.Put(key, nil)
-			code = record.Code_OK
+			removed = &record.Outcome{}
 		}
 	}
-	return code
+	refusal := record.Refuse(in.Actor.Others(others), "The variable "+c.Name+" belongs to", "Ask them to remove it.")
+	return cmp.Or(removed, refusal, &record.Outcome{Code: record.Code_NOT_FOUND})
 }
 
 // EnvVariable returns an environment variable for the tasks of a pack, nil if the pack has none
