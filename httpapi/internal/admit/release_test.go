@@ -7,6 +7,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/taskpacks"
 )
@@ -56,6 +57,43 @@ func TestReleaseOfAnotherNode(t *testing.T) {
 		}
 	})
 	apitest.WantStatus(t, s.Do("POST", "/task", `{"type":"test.main.none","args":{},"release":"script+a"}`), 200)
+}
+
+// onePack is a state with one pack.
+type onePack struct {
+	admit.State
+	pack *fsm.Pack
+}
+
+func (onePack) Level() uint32           { return fsm.MaxLevel }
+func (s onePack) Pack(string) *fsm.Pack { return s.pack }
+
+// TestOwnScript checks which version a call of bob gets if it names none. He has run script+new last.
+func TestOwnScript(t *testing.T) {
+	for _, tt := range []struct {
+		name, current    string
+		ofCurrent, ofNew string // who has sent them
+		want             string
+	}{
+		{"a colleague has sent another", "script+old", "ann", "bob", "script+new"},
+		{"he has only called it", "script+old", "ann", "ann", "script+old"},
+		{"he has rolled back", "script+old", "bob", "bob", "script+old"},
+		{"a pack is installed", "1.0+new", "ann", "bob", "1.0+new"},
+	} {
+		var catalog *apitest.FakeCatalog
+		s := apitest.ReleaseSetup(func(o *httpapi.Options) {
+			o.State = onePack{pack: &fsm.Pack{Current: tt.current, Releases: []*fsm.PackRelease{
+				{Release: "script+new", Users: []string{tt.ofNew, "bob"}}, {Release: tt.current, Users: []string{tt.ofCurrent}},
+			}}}
+			catalog = o.Catalog.(*apitest.FakeCatalog)
+		})
+		catalog.Release = tt.current
+		bob := s.Accounts.Add(t, "bob", nil, []string{"*"})
+		apitest.WantStatus(t, s.Do("POST", "/task", `{"type":"test.main.none","args":{}}`, "Authorization", bob), 200)
+		if got := s.Tasks.Last(t).Release; got != tt.want {
+			t.Errorf("%s: got the release %s, want %s", tt.name, got, tt.want)
+		}
+	}
 }
 
 // TestRetryOfScript checks which version of a script a retry runs: the same one, or with

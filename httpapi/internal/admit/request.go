@@ -240,6 +240,9 @@ func (s *Submitter) SpecOf(
 			return nil, "", p
 		}
 	}
+	if !jsonbuf.IsSet(wanted) && (!ok || taskpacks.IsScript(release)) {
+		wanted = s.ownScript(name)
+	}
 	if jsonbuf.IsSet(wanted) && namesRelease(valueText(wanted)) {
 		text, _ := rawjson.Text(wanted)
 		if release = string(text); release == "" {
@@ -258,6 +261,28 @@ func (s *Submitter) SpecOf(
 		return nil, "", p
 	}
 	return spec, release, nil
+}
+
+// ownScript returns the option release for a caller who has sent a script with a task type, if another user's script
+// of that name has since become the current one. Otherwise it returns nil. Without it, the caller's schedules would run
+// the other user's code.
+func (s *Submitter) ownScript(name string) []byte {
+	if s.rules.State == nil || s.Caller.Sub == "" {
+		return nil
+	}
+	p := s.rules.State.Pack(taskpacks.PackOf(name))
+	hasSent := func(release string) bool { // and not only called it
+		return slices.ContainsFunc(p.Releases, func(r *fsm.PackRelease) bool {
+			return r.Release == release && len(r.Users) > 0 && r.Users[0] == s.Caller.Sub
+		})
+	}
+	if !taskpacks.IsScript(p.GetCurrent()) || hasSent(p.Current) {
+		return nil
+	}
+	if latest := s.rules.Catalog.NewerScript(name, p.Current, s.Caller.Sub); hasSent(latest) {
+		return jsonbuf.Quoted(latest)
+	}
+	return nil
 }
 
 // specIn returns a task type as a certain release of its pack defines it.
