@@ -148,13 +148,16 @@ type APIKey struct {
 
 // RevokedAPIKey is the answer to DELETE /apikeys/:user/:name.
 type RevokedAPIKey struct {
-	Name             string   `json:"name"`
-	Status           string   `json:"status" enum:"revoked,removed,changed,draining,resumed,labelled" doc:"Always revoked."`
-	PausedSchedules  []string `json:"paused_schedules,omitempty" doc:"They were last set, paused or resumed with this key."`
-	DisabledWebhooks []string `json:"disabled_webhooks,omitempty" doc:"They were last set with this key."`
-	RunningSchedules []string `json:"running_schedules,omitempty" doc:"Schedules of the user that may come from this key and keep running: those of packs, and those set before cluster level 4."`
-	RunningWebhooks  []string `json:"running_webhooks,omitempty" doc:"The same for webhooks."`
-	Message          string   `json:"message,omitempty" doc:"The same for people, with what to do; a line for each list."`
+	Name               string   `json:"name"`
+	Status             string   `json:"status" enum:"revoked,removed,changed,draining,resumed,labelled" doc:"Always revoked."`
+	PausedSchedules    []string `json:"paused_schedules,omitempty" doc:"They were last set, paused or resumed with this key."`
+	DisabledWebhooks   []string `json:"disabled_webhooks,omitempty" doc:"They were last set with this key."`
+	RunningSchedules   []string `json:"running_schedules,omitempty" doc:"Schedules of the user that may come from this key and keep running: those of packs, and those set before cluster level 4."`
+	RunningWebhooks    []string `json:"running_webhooks,omitempty" doc:"The same for webhooks."`
+	RevokedInvitations []string `json:"revoked_invitations,omitempty" doc:"The ids of the invitations for machines that were made with this key."`
+	RevokedLogins      []string `json:"revoked_logins,omitempty" doc:"The users whose unused invitation to log in was made with this key."`
+	OpenInvitations    []string `json:"open_invitations,omitempty" doc:"Invitations of the user that may come from this key and stay open: those made before cluster level 5."`
+	Message            string   `json:"message,omitempty" doc:"The same for people, with what to do; a line for each list."`
 }
 
 // APIKeyList is the answer to GET /apikeys.

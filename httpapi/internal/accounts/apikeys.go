@@ -34,8 +34,8 @@ func (a *API) apiKeyRoutes() []rest.Route {
 		{
 			Method: "DELETE", Pattern: "/apikeys/:user/:name", Needs: rest.AnyToken, Handle: a.revokeAPIKey, Revokes: true,
 			ID: "revokeAPIKey", Summary: "Revoke an API key",
-			Doc: "The schedules and webhooks that were set with it stop. Tasks that it has submitted still run. " +
-				"For another user's key, you need the `users:write` scope.",
+			Doc: "The schedules, webhooks and invitations that were made with it stop. " +
+				"Tasks that it has submitted still run. For another user's key, you need the `users:write` scope.",
 			Answer: wire.RevokedAPIKey{}, Errors: rest.Codes(changeErrors, wire.CodeForbidden),
 		},
 		{
@@ -102,6 +102,12 @@ func (a *API) addAPIKey(c *rest.Call) (any, error) {
 	key, p := request.record(u, c.Server.Now())
 	if p != nil {
 		return nil, p
+	}
+	if ends := c.APIKey.GetExpiresMs(); request.Invitation && ends != 0 { // it must not outlast the caller's key
+		key.ExpiresMs = min(key.ExpiresMs, ends)
+	}
+	if request.Invitation && c.Server.HasLevel(fsm.Level5) {
+		key.Inviter, key.InviterKey = c.Caller.Sub, c.APIKey.ID()
 	}
 	return a.issueKey(c, u, key, request.Invitation)
 }
@@ -237,15 +243,37 @@ func (a *API) revokeAPIKey(c *rest.Call) (any, error) {
 		return nil, problem.New(wire.CodeNotFound,
 			fmt.Sprintf("The user %.64q has no API key %.64q. `pytasks apikey ls` lists the keys.", user, name))
 	}
+	v := a.invitationsOf(user, key, c.Server.Now()) // they go with the key
 	if _, err := c.Server.Do(c.WithActor(ctx), revokeKey(user, key)); err != nil {
 		return nil, problem.OfChange(err, "Ask GET /apikeys, or try again.")
 	}
-	return a.viewRevoked(user, key), nil
+	return a.viewRevoked(v, user, key), nil
+}
+
+// invitationsOf returns the part of viewRevoked that is about invitations.
+func (a *API) invitationsOf(user string, key *fsm.ApiKey, now time.Time) (v wire.RevokedAPIKey) {
+	for _, u := range a.Users.Users() {
+		if slices.ContainsFunc(u.ApiKeys, func(k *fsm.ApiKey) bool { return k.InviterKey == key.ID() }) {
+			v.RevokedLogins = append(v.RevokedLogins, u.Name)
+		}
+	}
+	inviter, ok := a.Cluster.(interface{ Invitations() []*fsm.Invitation })
+	if !ok || !slices.Contains(key.Scopes, auth.Admin) {
+		return v
+	}
+	for _, i := range inviter.Invitations() {
+		if i.Origin.GetApiKey() == key.ID() {
+			v.RevokedInvitations = append(v.RevokedInvitations, i.Id)
+		} else if i.Origin == nil && i.CreatedBy == user && !i.IsUsedUp() && now.UnixMilli() < i.ExpiresMs {
+			v.OpenInvitations = append(v.OpenInvitations, i.Id)
+		}
+	}
+	return v
 }
 
 // viewRevoked says what has stopped with a key, and what keeps running although the key may have set it.
-func (a *API) viewRevoked(user string, key *fsm.ApiKey) wire.RevokedAPIKey {
-	v := wire.RevokedAPIKey{Name: key.Name, Status: "revoked"}
+func (a *API) viewRevoked(v wire.RevokedAPIKey, user string, key *fsm.ApiKey) wire.RevokedAPIKey {
+	v.Name, v.Status = key.Name, "revoked"
 	had := auth.Principal{Rights: []auth.Rights{{Scopes: key.Scopes}}}
 	for _, s := range a.Schedules.Schedules() {
 		mayBeOfKey := s.Origin == nil && access.ReachesTasks(key) && !key.ReadOnly
@@ -274,6 +302,12 @@ func (a *API) viewRevoked(user string, key *fsm.ApiKey) wire.RevokedAPIKey {
 		"To continue one, run `pytasks schedule resume NAME`.")
 	say(v.DisabledWebhooks, "Disabled the webhooks that were set with this key:",
 		"To continue one, run `pytasks webhook set NAME URL --new-secret`.")
+	say(v.RevokedInvitations, "Revoked the invitations that were made with this key:",
+		"Nodes that have joined with them stay; `pytasks audit` names those.")
+	say(v.RevokedLogins, "Revoked the invitations to log in that were made with this key, for the users",
+		"To replace one, run `pytasks user invite NAME --again`.")
+	say(v.OpenInvitations, "These invitations of "+user+" may come from this key, and stay open:",
+		"To revoke one, run `pytasks invite rm ID`.")
 	say(v.RunningSchedules, "These schedules of "+user+" may come from this key, and keep running:",
 		"To stop one, run `pytasks schedule pause NAME`.")
 	say(v.RunningWebhooks, "These webhooks of "+user+" may come from this key, and keep running:",

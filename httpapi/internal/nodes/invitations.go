@@ -47,7 +47,8 @@ func (a *API) invitationRoutes() []rest.Route {
 		{
 			Method: "POST", Pattern: "/invitations", Needs: auth.Admin, Handle: a.invite,
 			ID: "addInvitation", Summary: "Create an invitation, with which machines join the cluster",
-			Doc:  "The answer has the invitation. The cluster stores only the hash of its secret.",
+			Doc: "The answer has the invitation. The cluster stores only the hash of its secret. " +
+				"It ends with the API key of this request, if there is one.",
 			Body: newInvitation{}, Answer: wire.Invitation{},
 			Errors: rest.Codes(rest.WriteErrors, rest.BodyErrors, wire.CodeInvalid, wire.CodeConflict, wire.CodeUpgradeNeeded),
 		},
@@ -107,6 +108,9 @@ func (a *API) invite(c *rest.Call) (any, error) {
 	lifetime, p := request.check(inviter.HasUser)
 	if p != nil {
 		return nil, p
+	}
+	if ends := c.APIKey.GetExpiresMs(); ends != 0 { // the invitation must not outlast the key
+		lifetime = min(lifetime, time.UnixMilli(ends).Sub(c.Server.Now()))
 	}
 	text, record, err := inviter.Invite(c.WriteContext(), &fsm.Invitation{
 		Temporary: request.Temporary, MaxUses: uint32(*request.MaxUses), Users: request.Users, Packs: request.Packs,
