@@ -163,6 +163,9 @@ func (c *cli) packRemoveCommand() *cobra.Command {
 		if err := api.RemovePack(ctx, args[0], release, force); err != nil {
 			return err
 		}
+		if rest, _, err := api.Pack(ctx, args[0]); err == nil && release == "" && len(rest.Releases) > 0 {
+			c.printWarnings([]string{"kept " + plural(len(rest.Releases), "release") + " that other users have sent or run"})
+		}
 		return c.printEither(map[string]string{"removed": args[0]},
 			"removed %s\n", strings.TrimSpace(args[0]+" "+release))
 	})

@@ -154,12 +154,13 @@ func sizeOf(parts map[blob.Digest]int64) (sum int64) {
 	return sum
 }
 
-// releasesOf returns the releases with parts that a user has sent. spare has the scripts that no task needs, those first
-// that were used least recently.
+// releasesOf returns the releases with parts that a user has sent, and that no other user has run: those are not theirs
+// to remove. spare has the scripts that no task needs, those first that were used least recently.
 func (i *Installer) releasesOf(user string) (needed, spare []packRelease) {
 	for _, r := range i.releases() {
 		switch {
 		case len(r.Users) == 0 || r.Users[0] != user:
+		case slices.ContainsFunc(r.Users[1:], func(other string) bool { return other != "" }):
 		case r.Script && i.loader.cfg.State.PackTasks(r.pack+"@"+r.Release) == 0:
 			spare = append(spare, r)
 		default:

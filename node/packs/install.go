@@ -224,6 +224,9 @@ func (i *Installer) openNew(ctx context.Context, u *upload, parts []*fsm.Blob) (
 	if err := m.CheckInstall(i.cfg.Level() >= fsm.Level3); err != nil {
 		return nil, nil, err
 	}
+	if err := i.checkOwner(fsm.ActorFrom(ctx), m); err != nil {
+		return nil, nil, err
+	}
 	if m.NeedsLevel4() && !i.awaitLevel(ctx, fsm.Level4) {
 		return nil, nil, errors.New("older nodes cannot read npm's package.json; finish the upgrade of the cluster, or " +
 			"list the file in " + archive.IgnoreFile)
@@ -245,6 +248,22 @@ func (i *Installer) openNew(ctx context.Context, u *upload, parts []*fsm.Blob) (
 		return nil, nil, err
 	}
 	return r, info, nil
+}
+
+// checkOwner refuses a release that would replace another user's pack, before its slow preparation. Apply checks that
+// again, but it does not know the compiled packs, which an installed one would hide.
+func (i *Installer) checkOwner(actor *fsm.Actor, m *taskpacks.Manifest) error {
+	if !actor.GetOwnOnly() || taskpacks.IsScript(m.Version+"+") {
+		return nil
+	}
+	if refusal := i.loader.cfg.State.Pack(m.Name).RefuseInstall(actor); refusal != nil {
+		return refusal.Err()
+	}
+	if slices.ContainsFunc(i.List(), func(p httpapi.PackView) bool { return p.Name == m.Name && p.Releases == nil }) {
+		return fsm.ErrForbidden.WithMessage("The pack " + m.Name + " is compiled into the nodes. " +
+			"Install yours with another --name. To replace it for all users, you need the `tasks:write` scope.")
+	}
+	return nil
 }
 
 // releaseOf returns the name of a release: its version and the beginning of its hash. Clients refer to
@@ -313,15 +332,16 @@ func (i *Installer) Remove(ctx context.Context, name, release string, force bool
 	defer cancel()
 	out, err := i.cfg.Queue.PackRemove(ctx, &fsm.PackRemove{Name: name, Release: release, Force: force})
 	if errors.Is(err, fsm.ErrPackBusy) && out.GetCount() > 0 {
-		return &busyError{name, out.GetCount()}
+		return &busyError{name, out.GetCount(), out.Owners}
 	}
 	return err
 }
 
 // busyError is fsm.ErrPackBusy with the number of tasks that need the pack.
 type busyError struct {
-	pack  string
-	tasks uint64
+	pack   string
+	tasks  uint64
+	owners []string // of the tasks; may be empty
 }
 
 // Code returns the code for programs.
@@ -332,18 +352,23 @@ func (e *busyError) Error() string {
 	if e.tasks == 1 {
 		tasks, them = "task needs", "it"
 	}
+	whose := ""
+	if len(e.owners) > 0 {
+		whose = " (submitted by " + fsm.ListUsers(e.owners) + ")"
+	}
 	return fmt.Sprintf("%d unfinished %s pack %s; wait for %[4]s or cancel %[4]s, "+
-		"or remove the pack with force (--force) to make %[4]s fail", e.tasks, tasks, e.pack, them)
+		"or remove the pack with force (--force) to make %[4]s fail", e.tasks, tasks, e.pack+whose, them)
 }
 
 // packError turns err into an httpapi.PackError, which means that the pack is wrong. It does not
 // change errors with other causes: a cancelled request, a release that was closed again, an
-// unfinished upgrade, and disk errors.
+// unfinished upgrade, a missing right, and disk errors.
 func packError(err error) error {
 	var path *fs.PathError
 	var bad *archive.Error
 	switch {
-	case errors.Is(err, context.Canceled), errors.Is(err, errNotReady), errors.Is(err, errCallsNeedUpgrade):
+	case errors.Is(err, context.Canceled), errors.Is(err, errNotReady), errors.Is(err, errCallsNeedUpgrade),
+		errors.Is(err, fsm.ErrForbidden):
 		return err
 	case errors.As(err, &path) && !errors.As(err, &bad) && !errors.Is(err, fs.ErrNotExist):
 		return err

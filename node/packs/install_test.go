@@ -135,13 +135,30 @@ func TestInstallFromBadURL(t *testing.T) {
 	}
 }
 
-// TestRemoveBusy: the error says how many tasks need the pack.
+// TestInstallOverOthers: a user who may change only their own work is refused before the pack is opened.
+func TestInstallOverOthers(t *testing.T) {
+	h := newHarness(t)
+	h.mu.Lock()
+	h.packs = []*fsm.Pack{{Name: "hello", Releases: []*fsm.PackRelease{
+		{Release: "1", Digest: make([]byte, 32), Info: []byte("{}"), Users: []string{"bob"}},
+	}}}
+	h.mu.Unlock()
+	ctx := fsm.WithActor(t.Context(), &fsm.Actor{User: "ann", OwnOnly: true})
+	for name, want := range map[string]string{"hello": "belongs to bob", "own": "compiled into the nodes"} {
+		_, err := h.Install(ctx, httpapi.PackSource{Archive: bytes.NewReader(archiveOf(t, name, "1.0", "a"))})
+		if !errors.Is(err, fsm.ErrForbidden) || !strings.Contains(err.Error(), want) {
+			t.Errorf("%s: got %v, want a refusal with %q", name, err, want)
+		}
+	}
+}
+
+// TestRemoveBusy: the error says how many tasks need the pack, and whose they are.
 func TestRemoveBusy(t *testing.T) {
 	h := newHarness(t)
 	for tasks, want := range map[uint64]string{
-		1: "1 unfinished task needs pack hello", 7: "7 unfinished tasks need pack hello",
+		1: "1 unfinished task needs pack hello", 7: "7 unfinished tasks need pack hello (submitted by ann, bob)",
 	} {
-		h.busy = &fsm.Outcome{Count: tasks}
+		h.busy = &fsm.Outcome{Count: tasks, Owners: []string{"ann", "bob"}}
 		err := h.Remove(t.Context(), "hello", "", false)
 		var coded interface{ Code() string }
 		if !errors.As(err, &coded) || coded.Code() != fsm.ErrPackBusy.Code() || !strings.Contains(err.Error(), want) {

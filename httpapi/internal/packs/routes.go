@@ -56,6 +56,7 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "DELETE", Pattern: "/packs/:name", Needs: auth.PacksWrite, Handle: a.removePack,
 			ID: "removePack", Summary: "Remove a pack; with ?force=true, unfinished tasks that need it fail",
+			Doc:    "Without the `tasks:write` scope, this removes only your own releases, and no task of another user fails.",
 			Params: removeParams, Answer: wire.Done{}, Errors: packErrors,
 		},
 		{
@@ -89,6 +90,7 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "DELETE", Pattern: "/env/:name", Needs: auth.PacksWrite, Handle: a.removeEnv,
 			ID: "removeEnv", Summary: "Remove an environment variable for tasks",
+			Doc:    "Without the `tasks:write` scope, this removes only the values that you have set.",
 			Params: []openapi.Param{envPackParam}, Answer: wire.Done{},
 			Errors: rest.Codes(rest.WriteErrors, wire.CodeNotFound, "upgrade_needed"),
 		},

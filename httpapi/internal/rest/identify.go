@@ -265,8 +265,14 @@ func (c *Call) WithActor(ctx context.Context) context.Context {
 	}
 	actor := &fsm.Actor{User: c.Caller.Sub, Addr: from}
 	c.addCredential(actor)
+	// Only Apply knows whose tasks need a pack at the moment of the change.
+	actor.OwnOnly = c.route != nil && c.route.Needs == auth.PacksWrite && !c.Caller.May(auth.TasksWrite) &&
+		c.Server.HasLevel(fsm.Level5)
 	return fsm.WithActor(ctx, actor)
 }
+
+// HasLevel reports whether the cluster has reached a level.
+func (s *Server) HasLevel(level uint32) bool { return s.Level == nil || s.Level() >= level }
 
 // Allows reports whether anonymous callers have a permission.
 func (needed Permission) Allows(anonymous *auth.Principal) bool {
@@ -483,7 +489,7 @@ const keyPrefix = 8
 
 // addCredential notes in an actor what the caller's rights depend on, so that the state machine can check it.
 func (c *Call) addCredential(actor *fsm.Actor) {
-	if c.User == nil || c.Server.Level != nil && c.Server.Level() < fsm.Level4 {
+	if c.User == nil || !c.Server.HasLevel(fsm.Level4) {
 		return
 	}
 	actor.Epoch, actor.Narrowed, actor.ByPassword = c.User.Epoch, c.User.Narrowed, c.Claims.Epoch != 0

@@ -240,6 +240,9 @@ func testPackToken(t *testing.T, s *target) {
 	if out, err := cmd(s.ps[1], "PYTASKS_TOKEN", token); err != nil {
 		t.Errorf("with a token: %v: %s", err, out)
 	}
+	colleague := harness.Bearer(s.user(t, "colleague", []string{"tasks:read", "packs:write"}, []string{"*"}))
+	refusal := s.ps[0].Request(http.StatusForbidden, http.MethodDelete, "/packs/hello?force=true", "", colleague...)
+	harness.CheckContains(t, string(refusal.Body), "belongs to packer", "tasks:write")
 	s.ps[2].CLI("pack", "rm", "hello") // uses the token that the node left for this user
 }
 
