@@ -271,8 +271,8 @@ func (c *cli) apiKeyRemoveCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{
 		Use:   "rm NAME",
 		Short: "Revoke an API key",
-		Long: `Revoke an API key. Its open requests end within a second, and the schedules and webhooks that were
-set with it stop. Tasks that it has submitted still run.`,
+		Long: `Revoke an API key. Its open requests end within a second, and the schedules, webhooks and
+invitations that were made with it stop. Tasks that it has submitted still run.`,
 		Example: `  pytasks apikey rm production --for web`,
 		Args:    exactly("NAME"),
 	})

@@ -73,7 +73,8 @@ func (s *Subject) refusePut(a *record.Actor, c *record.EnvPut) *record.Outcome {
 			"Give your variable, pack or script another name.")
 	}
 	if c.Pack == AllPacks {
-		return record.Refuse(a.Others([]string{"all users"}), "A variable for * goes to the packs of", "Name yours with --pack.")
+		return record.Refuse(a.Others([]string{"all users"}), "A variable for * goes to the packs of",
+			"Name yours with --pack.")
 	}
 	return record.Refuse(s.pack(c.Pack).OtherInstallers(a), "The pack "+c.Pack+" belongs to",
 		"Ask them to set the variable, or give your script another name.")
