@@ -31,7 +31,7 @@
 //
 //   - New gets the subject's own tables, and a function or a small interface for what else it must know.
 //   - Each command is a method, which dispatch calls. It takes the command, and a subject.Input if it needs the
-//     time, the level or the sender. It returns the code of the outcome.
+//     time, the level or the sender. It returns the outcome, or only its code.
 //   - Each read is a method with the mark fsm:export. `go generate` gives State a method with the same name that
 //     holds the lock, in aliases.go. With the same mark, a constant, type or function gets an alias there.
 //   - There is no code for snapshots. A snapshot has all buckets, and a restore loads the tables and calls New again.
@@ -149,7 +149,8 @@
 //
 // The Actor also says with which key or token the request came, and which state of its user the node saw. Apply
 // refuses the command if that was revoked in between: see actors.go. Revoking an API key pauses the schedules
-// and disables the webhooks whose Origin it is.
+// and disables the webhooks whose Origin it is, and ends its invitations. With Actor.OwnOnly, a command leaves the
+// packs and variables of other users alone: see internal/record/owners.go.
 //
 // # Limits that users share
 //
@@ -167,7 +168,7 @@
 //
 //  1. Add its message to fsm.proto, and to Command with the next number. Run `make generate`.
 //  2. Write its apply function, call it in dispatch, and add its row to internal/record/commands.go. Its level is
-//     the current value of MaxLevel, now Level4. Do not write MaxLevel there: it rises after each release.
+//     the current value of MaxLevel, now Level5. Do not write MaxLevel there: it rises after each release.
 //  3. Add it to the tests: the model (model_test.go), the random commands (draw_test.go) and
 //     goldenCommands (golden_test.go). Then write its golden bytes:
 //     go test ./fsm -run TestGoldenCommands -update
@@ -181,7 +182,7 @@
 // level, and never falls. Below that level, Queue and the leader refuse new commands and fields
 // with ErrUpgradeNeeded. If you can do without the new command, check the level first:
 //
-//	if state.Level() >= fsm.Level4 {
+//	if state.Level() >= fsm.Level5 {
 //		// the new way
 //	} else {
 //		// as before
@@ -194,7 +195,7 @@
 //
 // To add a field to an existing message:
 //
-//  1. Add it to fsm.proto with the next number and the level of a new command, [(level) = 4]. Run
+//  1. Add it to fsm.proto with the next number and the level of a new command, [(level) = 5]. Run
 //     `make generate`. TestLevels reports fields without a level.
 //  2. Set it in goldenCommands, and clear it in TestGoldenBefore, which checks that commands without
 //     it keep their bytes. If testdata/before has no file for the command, first copy the command's
@@ -202,10 +203,10 @@
 //
 // To change what an existing command does to the state, check the level in its apply function:
 //
-//	if a.Level() >= Level4 {
+//	if a.Level() >= Level5 {
 //
 // The level is part of the state, so all nodes switch at the same log entry. This also applies to
-// new fields of records (Task, Node, ...) and to new values in them: below Level4, the state must be
+// new fields of records (Task, Node, ...) and to new values in them: below Level5, the state must be
 // the same, byte for byte, as the previous release produces from the same log. TestSavedLogs checks
 // that. A new bucket is a field of tables.Memtable and a line in NewMemtable. It also needs a new snapshot
 // format with its level, in formats (snapshot.go).
@@ -222,7 +223,7 @@
 //
 // # Levels in tests
 //
-// In tests of this package, a state starts at Level1, and m.ok(levelRaise(Level4)) raises it. A new
+// In tests of this package, a state starts at Level1, and m.ok(levelRaise(Level5)) raises it. A new
 // cluster reaches MaxLevel before it registers its first node.
 package fsm
 

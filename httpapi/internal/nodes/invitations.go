@@ -47,7 +47,8 @@ func (a *API) invitationRoutes() []rest.Route {
 		{
 			Method: "POST", Pattern: "/invitations", Needs: auth.Admin, Handle: a.invite,
 			ID: "addInvitation", Summary: "Create an invitation, with which machines join the cluster",
-			Doc:  "The answer has the invitation. The cluster stores only the hash of its secret.",
+			Doc: "The answer has the invitation. The cluster stores only the hash of its secret. " +
+				"It ends with the API key of this request, if there is one.",
 			Body: newInvitation{}, Answer: wire.Invitation{},
 			Errors: rest.Codes(rest.WriteErrors, rest.BodyErrors, wire.CodeInvalid, wire.CodeConflict, wire.CodeUpgradeNeeded),
 		},
@@ -59,12 +60,25 @@ func (a *API) invitationRoutes() []rest.Route {
 	}
 }
 
-func viewInvitation(i *fsm.Invitation, text string) wire.Invitation {
+func viewInvitation(i *fsm.Invitation, text string, now time.Time) wire.Invitation {
 	return wire.Invitation{
-		ID: i.Id, Temporary: i.Temporary, Uses: int(i.Uses), MaxUses: int(i.MaxUses), Text: text,
-		Users: rest.NotNil(i.Users), Packs: rest.NotNil(i.Packs), Pool: i.Pool, CreatedBy: i.CreatedBy,
+		ID: i.Id, Status: statusOf(i, now), Temporary: i.Temporary, Uses: int(i.Uses), MaxUses: int(i.MaxUses),
+		Text: text, Users: rest.NotNil(i.Users), Packs: rest.NotNil(i.Packs), Pool: i.Pool, CreatedBy: i.CreatedBy,
 		ExpiresAt: time.UnixMilli(i.ExpiresMs).UTC().Format(time.RFC3339Nano),
 	}
+}
+
+// statusOf returns wire.Invitation.Status.
+func statusOf(i *fsm.Invitation, now time.Time) string {
+	switch {
+	case i.Closed || i.Failure != "":
+		return "failed"
+	case i.IsUsedUp():
+		return "used"
+	case i.ExpiresMs <= now.UnixMilli():
+		return "expired"
+	}
+	return "open"
 }
 
 // invitations is GET /invitations.
@@ -72,7 +86,7 @@ func (a *API) invitations(c *rest.Call) (any, error) {
 	list := []wire.Invitation{}
 	if inviter, ok := a.Cluster.(Inviter); ok {
 		for _, i := range inviter.Invitations() {
-			list = append(list, viewInvitation(i, ""))
+			list = append(list, viewInvitation(i, "", c.Server.Now()))
 		}
 	}
 	return wire.InvitationList{Invitations: list}, nil
@@ -95,6 +109,9 @@ func (a *API) invite(c *rest.Call) (any, error) {
 	if p != nil {
 		return nil, p
 	}
+	if ends := c.APIKey.GetExpiresMs(); ends != 0 { // the invitation must not outlast the key
+		lifetime = min(lifetime, time.UnixMilli(ends).Sub(c.Server.Now()))
+	}
 	text, record, err := inviter.Invite(c.WriteContext(), &fsm.Invitation{
 		Temporary: request.Temporary, MaxUses: uint32(*request.MaxUses), Users: request.Users, Packs: request.Packs,
 	}, lifetime)
@@ -102,7 +119,7 @@ func (a *API) invite(c *rest.Call) (any, error) {
 		return nil, problem.OfChange(err, "Try again. Nobody can use an invitation whose answer was lost.")
 	}
 	c.Header()["Cache-Control"] = []string{"no-store"}
-	return viewInvitation(record, text), nil
+	return viewInvitation(record, text, c.Server.Now()), nil
 }
 
 // check sets the default of MaxUses, and returns the lifetime of the invitation.
