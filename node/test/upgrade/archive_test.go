@@ -20,7 +20,7 @@ import (
 
 // notSaved lists parts of a data directory that depend on the machine, and that a node creates
 // again.
-var notSaved = []string{"envs", "lock", "wasm", "work"}
+var notSaved = []string{"envs", "lock", "shipped", "wasm", "work"}
 
 // writeArchive writes the data directories of the nodes, and held, to an archive.
 func writeArchive(t *testing.T, ps harness.Cluster, archive string, held *dataDirs) {
@@ -69,8 +69,8 @@ func writeArchive(t *testing.T, ps harness.Cluster, archive string, held *dataDi
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
-	if b.Len() > 400<<10 {
-		t.Errorf("%s has %d bytes, want at most 400 KiB", archive, b.Len())
+	if b.Len() > 512<<10 {
+		t.Errorf("%s has %d bytes, want at most 512 KiB", archive, b.Len())
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 func TestCachedInfinity(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
+	t.Parallel()
 	ps := harness.Cluster{harness.NewProcess(t, "n1", "--bootstrap-expect", "1")}
 	ps[0].Program = releases[1].program(t)
 	ps[0].Start()

@@ -41,17 +41,15 @@ type dataDirs struct {
 	Users     json.RawMessage   `json:"users"`
 	Audit     []json.RawMessage `json:"audit"` // without fields that later releases added
 	Packs     json.RawMessage   `json:"packs"`
-	Labels    map[string]string `json:"labels"`   // of n1
-	Drained   string            `json:"drained"`  // a node that is drained until it is resumed
-	Features  *features         `json:"features"` // nil before cluster level 2
-	Commit    string            `json:"commit"`   // of the release; "" before cluster level 3
-	Programs  *programs         `json:"programs"` // nil before cluster level 3
-	APIKeys   *apiKeys          `json:"api_keys"` // likewise
+	Labels    map[string]string `json:"labels"`  // of n1
+	Drained   string            `json:"drained"` // a node that is drained until it is resumed
+	Commit    string            `json:"commit"`  // of the release; "" before cluster level 3
+	work
 }
 
 // flags returns the flags that nodes need for the data.
 func (held *dataDirs) flags(t *testing.T) []string {
-	if held.Programs == nil {
+	if held.APIKeys == nil { // before level 3
 		return nil
 	}
 	return withModules(t)
@@ -69,6 +67,7 @@ func TestDataDirs(t *testing.T) {
 	if *writeDataDirs != "" {
 		saveDataDirs(t, releaseOf(t, *writeDataDirs))
 	}
+	t.Parallel()
 	for _, r := range stableReleases() {
 		if _, err := os.Stat(savedFile(r.commit + ".tar.gz")); err != nil {
 			t.Errorf("save the data directories of release %s as doc.go says: %v", r.commit, err)
@@ -112,9 +111,13 @@ func testDataDirs(t *testing.T, archive string) {
 func TestSnapshots(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
+	t.Parallel()
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		held := readArchive(t, nil, savedFile(r.commit+".tar.gz"))
-		held.Features.restored()
+		held.restored()
+		if !r.getsAllChecks() {
+			held.Programs = nil // TestDataDirs runs the same pickles
+		}
 		ps := restore(t, harness.Program(t), savedFile(r.commit+".snapshot"), held.Secret, held.flags(t)...)
 		checkHeld(t, ps, held)
 	})
@@ -175,16 +178,14 @@ func checkHeld(t *testing.T, ps harness.Cluster, held *dataDirs) {
 	for _, p := range ps {
 		ps.CheckResultAt(p, "classic.main.add", `{"x":1,"y":2}`, "3")
 	}
-	if held.Features != nil {
-		for _, p := range ps {
-			held.Features.checkUnchanged(session{p, admin})
-		}
-		held.Features.finish(session{ps[0], admin})
+	for _, p := range ps {
+		held.checkUnchanged(session{p, admin})
 	}
-	if held.Programs != nil {
-		held.APIKeys.finish(session{ps[0], admin})
-		held.Programs.finish(session{ps[0], admin}, releaseOf(t, held.Commit))
+	var r release // only the work of later releases needs their clients
+	if held.Commit != "" {
+		r = releaseOf(t, held.Commit)
 	}
+	held.finish(session{ps[0], admin}, r)
 }
 
 // checkNewTasks checks that new tasks run.
@@ -292,9 +293,7 @@ func saveDataDirs(t *testing.T, r release) {
 		held.Tasks = append(held.Tasks, ps[0].Request(http.StatusOK, http.MethodGet,
 			"/task/"+id+"?consistency=linearizable", "", admin...).Body)
 	}
-	held.Features = useFeatures(session{ps[0], admin}, "saved")
-	held.Commit, held.Programs = r.commit, usePrograms(session{ps[1], admin}, r)
-	held.APIKeys = useAPIKeys(session{ps[1], admin})
+	held.Commit, held.work = r.commit, leaveWork(session{ps[1], admin}, r, true)
 	held.Users = ps[0].Request(http.StatusOK, http.MethodGet, "/users", "", admin...).Body
 	held.Labels, held.Drained = map[string]string{"zone": "eu", "gpu": "yes"}, "n3"
 	ps[1].CLI("node", "drain", held.Drained)

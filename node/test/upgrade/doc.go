@@ -9,18 +9,25 @@
 //	TestDataDirs, TestSnapshots      what a release has stored still opens, and its work finishes
 //	TestUpgrade, TestMixedReleases   rolling upgrades, going back, and equal states in a mixed cluster
 //	TestNineNodes                    an upgrade after which some nodes no longer hold the log
+//	TestUp                           a cluster that a release has made over SSH, and has remembered
 //	TestOpenAPI                      routes, parameters, requests and responses
 //	TestFlags, TestSettings          commands, flags, defaults, variables and the configuration file
 //	TestGoAPI, TestGoPrograms        exported Go names, and the Go programs in the release's documents
 //	TestPythonAPI                    public Python names and their signatures
 //	TestClients, TestReleasedPages   old and new clients with old and new nodes
-//	TestExecutors, TestValues        the same for Executor, Pool, joblib and exact values
-//	TestStoredNames                  new pickles name no private module, so that modules can move
+//	TestExecutors                    the same for Executor, Pool and joblib, whose pickles name modules
+//
+// # Which releases are tested
+//
+// Without -short, every release gets every check. In CI, the latest release does. For the earlier ones, CI opens their
+// data and snapshots, upgrades their clusters, and pairs their clients and nodes with today's; it leaves out what
+// proves the same for each release (see getsAllChecks). make test builds only the latest release, compares its
+// interfaces with today's, and runs its clients.
 //
 // # At each release
 //
 // Add a line with its commit and cluster level to releases in releases_test.go. If it has new
-// features that store something, add them to useFeatures, or to the programs in testdata/stored.
+// features that store something, add them to leaveWork, or to the programs in testdata/stored.
 // Then save its data directories and a snapshot in node/test/testdata/datadirs:
 //
 //	go test ./node/test/upgrade -run 'TestDataDirs$' -datadirs.write COMMIT

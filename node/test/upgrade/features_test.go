@@ -20,69 +20,22 @@ import (
 // features is what useFeatures has left in a cluster. It is saved with the data directories of each
 // release, so its fields can only be added to.
 type features struct {
-	Name          string                     `json:"name"`    // part of all names, tags and labels
-	Views         map[string]json.RawMessage `json:"views"`   // responses that must not change, by path
-	Waiting       map[string]string          `json:"waiting"` // results of the unfinished tasks, by id
-	Files         map[string]string          `json:"files"`   // contents, by path; some are there only later
-	Cached        []string                   `json:"cached"`  // ids of two equal tasks that wait
-	Events        string                     `json:"events"`  // the path in Views that lists events
-	Finished      string                     `json:"finished_workflow"`
-	Unfinished    string                     `json:"unfinished_workflow"`
-	WebhookSecret string                     `json:"webhook_secret"`
-}
-
-// session sends requests to one node as the user admin. All of them must succeed.
-type session struct {
-	*harness.Process
-	admin []string
-}
-
-func newSession(p *harness.Process, password string) session {
-	return session{p, harness.Bearer(p.Login("admin", password))}
-}
-
-func (s session) do(method, path, body string) []byte {
-	s.T.Helper()
-	return s.Request(http.StatusOK, method, path, body, s.admin...).Body
-}
-
-// create posts a task or a workflow, and returns its id.
-func (s session) create(path, format string, args ...any) string {
-	s.T.Helper()
-	return harness.StringField(s.do(http.MethodPost, path, fmt.Sprintf(format, args...)), "id")
-}
-
-// await waits until the response for a path has everything in the JSON text want.
-func (s session) await(path, want string) {
-	s.T.Helper()
-	waitShows(s.Process, path, []byte(want), s.admin...)
-}
-
-// run submits a task, waits for the result want, and returns the id.
-func (s session) run(want, format string, args ...any) string {
-	s.T.Helper()
-	id := s.create("/task", format, args...)
-	s.awaitResult(id, want)
-	return id
-}
-
-// awaitResult waits until a task has finished, and checks that its result has everything in want.
-func (s session) awaitResult(id, want string) {
-	s.T.Helper()
-	task := s.WaitFinished(id, time.Minute)
-	if why := difference(task.Raw, []byte(`{"status":"SUCCESS","result":`+want+`}`)); why != "" {
-		s.T.Fatalf("%s: %s", why, task.Raw)
-	}
-	// The result may have come from the leader. The next requests expect that this node has it.
-	s.do(http.MethodGet, "/task/"+id+"?consistency=linearizable", "")
+	Name          string            `json:"name"` // part of all names, tags and labels
+	Views         views             `json:"views"`
+	Waiting       map[string]string `json:"waiting"` // results of the unfinished tasks, by id
+	Files         map[string]string `json:"files"`   // contents, by path; some are there only later
+	Cached        []string          `json:"cached"`  // ids of two equal tasks that wait
+	Events        string            `json:"events"`  // the path in Views that lists events
+	Finished      string            `json:"finished_workflow"`
+	Unfinished    string            `json:"unfinished_workflow"`
+	WebhookSecret string            `json:"webhook_secret"`
 }
 
 // useFeatures uses each feature of cluster level 2 through one node. Some tasks and a workflow stay
 // unfinished until finish is called: they wait for a label that no node has, or their type is paused.
 func useFeatures(s session, name string) *features {
 	s.T.Helper()
-	f := &features{Name: name, Views: map[string]json.RawMessage{}, Waiting: map[string]string{},
-		Files: map[string]string{}}
+	f := &features{Name: name, Views: views{}, Waiting: map[string]string{}, Files: map[string]string{}}
 	f.useCode(s)
 	f.useFiles(s)
 	f.useCache(s)
@@ -102,24 +55,11 @@ func (f *features) user() string {
 	return `{"name":"gone-` + f.Name + `","password":"correct horse battery staple","scopes":["tasks:read"]}`
 }
 
-// keep records the response for a path, without the fields that change by themselves.
-func (f *features) keep(s session, path string, changing ...string) {
-	s.T.Helper()
-	var view map[string]json.RawMessage
-	must(s.T, json.Unmarshal(s.do(http.MethodGet, path, ""), &view))
-	for _, field := range changing {
-		delete(view, field)
-	}
-	text, err := json.Marshal(view)
-	must(s.T, err)
-	f.Views[path] = text
-}
-
 // useCode installs a pack, gives it an environment variable, and sends a script.
 func (f *features) useCode(s session) {
 	s.CLI("pack", "install", filepath.Join("testdata", "ledger"))
 	s.do(http.MethodPost, "/env", `{"name":"BANK_KEY","pack":"ledger","value":"key of `+f.Name+`"}`)
-	f.keep(s, "/env")
+	f.Views.keep(s, "/env")
 	f.Waiting[s.create("/task", `{"type":"ledger.main.bank_key","args":{},%s}`, f.gate())] = `"key of ` + f.Name + `"`
 	// The unfinished task also keeps the cluster from deleting the script after 30 days.
 	out := s.CLI("run", filepath.Join("testdata", "triple.py"), "x=14", "--where", "gate="+f.Name)
@@ -132,8 +72,8 @@ func (f *features) useFiles(s session) {
 	const result = `{"name":"loud.txt"}`
 	done := s.run(result, `{"type":"ledger.main.shout","args":{"text":%s}}`, file)
 	later := s.create("/task", `{"type":"ledger.main.shout","args":{"text":%s},%s}`, file, f.gate())
-	f.keep(s, "/task/"+done)
-	f.keep(s, "/task/"+done+"/files")
+	f.Views.keep(s, "/task/"+done)
+	f.Views.keep(s, "/task/"+done+"/files")
 	f.Waiting[later] = result
 	for _, id := range []string{done, later} {
 		f.Files["/task/"+id+"/files/letter.txt"] = text
@@ -145,7 +85,7 @@ func (f *features) useCache(s session) {
 	s.run("49", `{"type":"ledger.main.square","args":{"x":7}}`)
 	hit := s.run("49", `{"type":"ledger.main.square","args":{"x":7}}`)
 	s.await("/task/"+hit, `{"cached":true}`)
-	f.keep(s, "/task/"+hit)
+	f.Views.keep(s, "/task/"+hit)
 	for range 2 {
 		id := s.create("/task", `{"type":"test.main.echo","args":{"value":%q},"cache":true,%s}`, f.Name, f.gate())
 		f.Waiting[id], f.Cached = `"`+f.Name+`"`, append(f.Cached, id)
@@ -164,12 +104,12 @@ const doubled = `{"status":"SUCCESS","steps":[{"result":[1,2,3]},{"result":[2,4,
 func (f *features) useWorkflows(s session) {
 	f.Finished = s.create("/workflows", doubling, `"priority":7`)
 	s.await("/workflows/"+f.Finished, doubled)
-	f.keep(s, "/workflows/"+f.Finished)
+	f.Views.keep(s, "/workflows/"+f.Finished)
 
 	failed := s.create("/workflows", `{"steps":[{"name":"try","type":"test.main.fail","args":{"message":"no luck"}},
 		{"name":"next","type":"test.main.echo","args":{"value":{"$from":"try"}}}]}`)
 	s.await("/workflows/"+failed, `{"status":"FAILURE","steps":[{"status":"FAILURE"},{"status":"SKIPPED"}]}`)
-	f.keep(s, "/workflows/"+failed)
+	f.Views.keep(s, "/workflows/"+failed)
 
 	f.Unfinished = s.create("/workflows", doubling, f.gate())
 	s.await("/workflows/"+f.Unfinished, `{"steps":[{"status":"SUCCESS"},{"status":"STARTED"},{}]}`)
@@ -182,15 +122,15 @@ func (f *features) useSchedules(s session) {
 		"overlap":"forbid","workflow":`+fmt.Sprintf(doubling, `"priority":7`)+`}`)
 	s.do(http.MethodPost, "/schedules/flow-"+f.Name+"/pause", "")
 	s.awaitResult(s.create("/schedules/sum-"+f.Name+"/run", ""), "42")
-	f.keep(s, "/schedules/sum-"+f.Name)
-	f.keep(s, "/schedules/flow-"+f.Name, "next_runs")
-	f.keep(s, "/schedules/ledger.main.close_books", "next_runs", "last_runs")
+	f.Views.keep(s, "/schedules/sum-"+f.Name)
+	f.Views.keep(s, "/schedules/flow-"+f.Name, "next_runs")
+	f.Views.keep(s, "/schedules/ledger.main.close_books", "next_runs", "last_runs")
 }
 
 func (f *features) useLimits(s session) {
 	s.do(http.MethodPut, "/limits/ledger.main.close_books", `{"running":2,"rate":"100/m","paused":true}`)
 	f.Waiting[s.create("/task", `{"type":"ledger.main.close_books","args":{}}`)] = `"closed"`
-	f.keep(s, "/limits")
+	f.Views.keep(s, "/limits")
 	f.Waiting[s.create("/task", `{"type":"test.main.add","args":{"x":1,"y":1},"limit":{"key":"k","running":1},"cpu":0.5,
 		"expires":"2200-01-01T00:00:00Z","deadline":"2200-01-02T00:00:00Z","retry":{"on":["timeout"]},%s}`, f.gate())] = "2"
 }
@@ -201,11 +141,11 @@ func (f *features) useEvents(s session) {
 	server := httptest.NewServer(http.NotFoundHandler())
 	defer server.Close()
 	f.WebhookSecret = harness.StringField(f.setWebhook(s, server.URL), "secret")
-	f.keep(s, "/webhooks/"+f.Name)
+	f.Views.keep(s, "/webhooks/"+f.Name)
 	s.run("3", `{"type":"test.main.add","args":{"x":1,"y":2},"tags":["seen-%s"]}`, f.Name)
 	f.Events = "/events?wait=0s&since=2020-01-01T00:00:00Z&status=SUCCESS&tag=seen-" + f.Name
 	s.await(f.Events, `{"events":[{"result":3}]}`)
-	f.keep(s, f.Events, "after")
+	f.Views.keep(s, f.Events, "after")
 }
 
 func (f *features) setWebhook(s session, url string) []byte {
@@ -218,9 +158,7 @@ func (f *features) restored() { f.Views[f.Events] = json.RawMessage(`{"events":[
 // checkUnchanged checks that a node shows everything as useFeatures has left it.
 func (f *features) checkUnchanged(s session) {
 	s.T.Helper()
-	for path, view := range f.Views {
-		s.await(path, string(view))
-	}
+	f.Views.check(s)
 	for id := range f.Waiting {
 		if id == f.Cached[1] { // it waits for the equal task, not for a node
 			s.await("/task/"+id, `{"status":"SCHEDULED"}`)

@@ -16,7 +16,8 @@ import (
 // TestFlags checks that this program has every command and flag of each release.
 func TestFlags(t *testing.T) {
 	harness.SkipIfShort(t)
-	forEach(t, stableReleases(), func(t *testing.T, r release) {
+	t.Parallel()
+	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
 		if count := compareCommand(t, r.program(t), harness.Program(t)); count < 500 {
 			t.Errorf("found only %d flags: does flagsOf still understand the help?", count)
 		}
@@ -89,7 +90,8 @@ func flagsOf(help string) map[string][]string {
 // release's nodes mean the same to this program.
 func TestSettings(t *testing.T) {
 	harness.SkipIfShort(t)
-	forEach(t, stableReleases(), func(t *testing.T, r release) {
+	t.Parallel()
+	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
 		before, after := r.program(t), harness.Program(t)
 		print := []string{"start", "--print-config"}
 		oldDefaults, _ := try(t, before, nil, print...)

@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -18,9 +19,10 @@ var harmless = regexp.MustCompile(`^pytasks/(` + strings.Join([]string{
 
 // TestGoAPI checks that Go programs which use the exported names of a release still compile.
 func TestGoAPI(t *testing.T) {
+	t.Parallel()
 	today := loadGoAPI(t, harness.Repository(t))
-	forEach(t, stableReleases(), func(t *testing.T, r release) {
-		for _, change := range breakingChanges(loadGoAPI(t, r.source(t)), today) {
+	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
+		for _, change := range breakingChanges(loadGoAPI(t, r.source(t), quickCompile), today) {
 			if !harmless.MatchString(change) {
 				t.Error(change)
 			}
@@ -30,33 +32,37 @@ func TestGoAPI(t *testing.T) {
 
 var goProgram = regexp.MustCompile("(?s)```go\n(package main\n.*?)```")
 
-// TestGoPrograms builds the Go programs in the documents of each release with today's packages, in a
-// module of their own.
+// TestGoPrograms compiles the Go programs in the documents of each release with today's packages, in a module of their
+// own. Linking takes much longer, so it links and runs only one node.
 func TestGoPrograms(t *testing.T) {
 	harness.SkipIfShort(t)
-	built := map[string]bool{}
-	forEach(t, releases, func(t *testing.T, r release) {
+	t.Parallel()
+	dir, seen, node := t.TempDir(), map[string]bool{}, ""
+	for _, r := range releases {
 		found := 0
 		for page, text := range r.documents(t) {
-			for _, program := range goProgram.FindAllStringSubmatch(text, -1) {
+			for i, program := range goProgram.FindAllStringSubmatch(text, -1) {
 				found++
-				if built[program[1]] {
+				if seen[program[1]] {
 					continue
 				}
-				built[program[1]] = true
-				t.Log("building the program in", page)
-				run := ""
+				seen[program[1]] = true
+				folder := fmt.Sprintf("./%s/%s/%d", r.commit, page, i+1) // the compiler's errors name it
+				must(t, os.MkdirAll(filepath.Join(dir, folder), 0o755))
+				must(t, os.WriteFile(filepath.Join(dir, folder, "main.go"), []byte(program[1]), 0o644))
 				if strings.Contains(program[1], "node.Main(") { // the others are clients, which need a cluster
-					run = "; ./mynode version"
+					node = folder
 				}
-				harness.RunScript(t, harness.Program(t), "cat >main.go <<'END OF FILE'\n"+program[1]+"END OF FILE\n"+
-					"go mod init mynode; go work init . '"+harness.Repository(t)+"'; go build -ldflags=-s"+run)
 			}
 		}
 		if found == 0 {
-			t.Error("found no Go program in the documents")
+			t.Errorf("found no Go program in the documents of %s", r.commit)
 		}
-	})
+	}
+	output(t, dir, "go", "mod", "init", "programs")
+	output(t, dir, "go", "work", "init", ".", harness.Repository(t))
+	output(t, dir, "go", "list", "-export", "./...")
+	output(t, dir, "go", "run", node, "version")
 }
 
 // documents returns the text of the release's Markdown files, by their paths.

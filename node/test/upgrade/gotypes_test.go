@@ -19,8 +19,9 @@ import (
 // goAPI has the packages that other modules can import, by their paths.
 type goAPI map[string]*types.Package
 
-// loadGoAPI compiles the module in dir and reads its packages, except the tools of our own tests.
-func loadGoAPI(t *testing.T, dir string) goAPI {
+// loadGoAPI compiles the module in dir and reads its packages, except the tools of our own tests. With the flags
+// of an earlier build, Go finds them in its cache.
+func loadGoAPI(t *testing.T, dir string, flags ...string) goAPI {
 	t.Helper()
 	var paths []string
 	for _, path := range strings.Fields(output(t, dir, "go", "list", "-f",
@@ -30,7 +31,7 @@ func loadGoAPI(t *testing.T, dir string) goAPI {
 		}
 	}
 	files := map[string]string{}
-	list := append([]string{"go", "list", "-deps", "-export", "-f", "{{.ImportPath}} {{.Export}}"}, paths...)
+	list := slices.Concat([]string{"go", "list", "-deps", "-export", "-f", "{{.ImportPath}} {{.Export}}"}, flags, paths)
 	for line := range strings.Lines(output(t, dir, list...)) {
 		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
 		files[path] = file

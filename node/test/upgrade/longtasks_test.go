@@ -15,14 +15,14 @@ import (
 // checkpoints that outlasts --drain-timeout. So has the next node. All end in their first attempt.
 func TestUpgradeKeepsLongTasks(t *testing.T) {
 	harness.SkipIfShort(t)
+	t.Parallel()
 	page, err := os.ReadFile(filepath.Join(harness.Repository(t), "docs/operate/upgrades.md"))
 	must(t, err)
 	steps := regexp.MustCompile(`(?s)run by TestUpgradeKeepsLongTasks -->\n\n(.*?)\n +# [^\n]*\n(.*?)\n\n`).FindSubmatch(page)
 	if steps == nil {
 		t.Fatal("the page has no commands around a comment that replaces the node")
 	}
-	forEach(t, stableReleases(), func(t *testing.T, r release) {
-		t.Parallel() // it mostly waits
+	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
 		ps := startProgram(t, r.program(t), "--drain-timeout", "100ms", "--cpus", "2")
 		token := ps[0].Login("admin", adminPassword(ps))
 		run := func(p *harness.Process, script string) {

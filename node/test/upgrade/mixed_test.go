@@ -53,6 +53,7 @@ var requests = []struct {
 func TestMixedReleases(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
+	t.Parallel()
 	forEach(t, olderLevels(), testMixedReleases)
 }
 
@@ -70,6 +71,14 @@ func testMixedReleases(t *testing.T, r release) {
 		admin := newSession(ps[0], password).admin
 		harness.Eventually(t, 30*time.Second, "all nodes have the same state", func() error { return compareStates(ps, admin) })
 	}
+	usesFeatures := r.level >= fsm.Level2 && r.getsAllChecks() // TestUpgrade uses them with each release
+	var guest *harness.Process
+	if r.level >= fsm.Level4 {
+		guest = ps.NewInvited("guest", ps[0].Invite("--temporary", "--pack", "test"), "--label", "guest=yes")
+		guest.Program = before
+		guest.Start()
+		guest.WaitReady()
+	}
 	old := ps.Leader() // so the old release continues to lead
 	upgraded := ps.Without(old)
 	for _, p := range upgraded {
@@ -78,9 +87,9 @@ func testMixedReleases(t *testing.T, r release) {
 	for round, program := range []string{before, after} {
 		makeLeader(ps, program, newSession(old, password).admin)
 		checkRequests(newSession(upgraded[round], password), r.level, fmt.Sprint("user", round))
-		if r.level >= fsm.Level2 { // each of the two programs finishes what the other has begun
+		if usesFeatures { // each of the two programs finishes what the other has begun
 			for i, pair := range [][2]*harness.Process{{old, upgraded[0]}, {upgraded[1], old}} {
-				if i != round && !r.isLatest() {
+				if i != round && testing.Short() {
 					continue
 				}
 				used := useFeatures(newSession(pair[0], password), fmt.Sprintf("mixed%d%d", round, i))
@@ -88,15 +97,23 @@ func testMixedReleases(t *testing.T, r release) {
 				checkStates()
 				used.finish(newSession(pair[1], password))
 			}
-			pairing{node: upgraded[0], tools: upgraded[0]}.runCalls(t)
-			pairing{node: old, tools: old}.runCalls(t)
 		}
-		if r.level >= fsm.Level3 { // today's client must not need the next level
-			runStored(newSession(upgraded[round], password), harness.Repository(t), "live.py")
+		// With -short, each client meets only a leader of the other program.
+		for i, p := range []pairing{{upgraded[0], current, current}, {old, r, r}} {
+			if usesFeatures && (i == round || !testing.Short()) {
+				p.runCalls(t)
+			}
+		}
+		// Today's client must not need the next level.
+		if usesFeatures && r.level >= fsm.Level3 && (round == 1 || !testing.Short()) {
+			runStored(newSession(upgraded[round], password), current, "live.py")
+		}
+		if guest != nil {
+			checkGuestWorks(newSession(upgraded[round], password))
 		}
 		checkStates()
 	}
-	if r.level >= fsm.Level2 { // the old release can still read what this program saves
+	if usesFeatures { // the old release can still read what this program saves
 		used := useFeatures(newSession(old, password), "saved")
 		snapshot := filepath.Join(t.TempDir(), "snapshot")
 		upgraded[0].CLI("snapshot", "save", snapshot)
@@ -114,6 +131,10 @@ func testMixedReleases(t *testing.T, r release) {
 		checkRefused(s, http.MethodDelete, workflow, "")
 	}
 
+	if guest != nil { // its invitation is used up, so it needs the credential that the release has stored
+		upgrade(guest)
+		checkGuestWorks(s)
+	}
 	upgrade(old)
 	for _, p := range ps {
 		newSession(p, password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))

@@ -36,6 +36,7 @@ def wait(path: str) -> None:
 func TestNineNodes(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
+	t.Parallel()
 	gate := filepath.Join(t.TempDir(), "gate")
 	before, flags := releases[1].program(t), []string{"--cpus", "2", "--task-read", filepath.Dir(gate)}
 	ps := startProgram(t, before, flags...)

@@ -23,30 +23,37 @@ var readsSnapshot = regexp.MustCompile(`(?m)^pytasks (snapshot (inspect|restore)
 func TestReleasedPages(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
-	forEach(t, stableReleases(), func(t *testing.T, r release) {
+	t.Parallel()
+	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
 		pages := r.pageScripts(t)
-		forEachPairing(t, r, true, func(t *testing.T, p pairing) {
-			if !r.isLatest() && p.node.Program != harness.Program(t) {
-				harness.Nightly(t) // TestClients and TestValues also run today's client with these nodes
+		forEachPairing(t, []release{r}, startDev, func(t *testing.T, p pairing) {
+			if p.caller == p.server {
+				harness.Nightly(t)             // the other two pairings run the pages with today's node, and with today's client
+				p.node = startDev(t, p.server) // the pages can run only once on a node
+			}
+			index, env := p.node, []string(nil)
+			if r.level >= fsm.Level3 {
+				env = []string{"PYTHONPATH=" + p.caller.client(t)}
+			} else if p.caller != p.server { // earlier pages install the client themselves
+				index = startDev(t, p.caller)
 			}
 			addresses := p.node.PageAddresses()
 			for _, page := range slices.Sorted(maps.Keys(pages)) {
 				t.Run(page, func(t *testing.T) {
-					script := strings.ReplaceAll(pages[page], "http://127.0.0.1:8080/simple", p.tools.URL+"/simple")
+					script := strings.ReplaceAll(pages[page], "http://127.0.0.1:8080/simple", index.URL+"/simple")
 					script = readsSnapshot.ReplaceAllString(script, "'"+p.node.Program+"' $1")
-					if r.level >= fsm.Level3 { // earlier pages install the client themselves
-						script = "export PYTHONPATH='" + p.client(t) + "'\n" + script
-					}
-					p.run(t, addresses.Replace(script))
+					p.run(t, addresses.Replace(script), env...)
 				})
 			}
 		})
 	})
 }
 
-// mainPages are the pages that run from release 0.3.0 on. Its whole manual would take minutes.
-var mainPages = []string{
-	"docs/guide/exec.md", "docs/guide/executor.md", "docs/guide/long-tasks.md", "docs/guide/scripts.md",
+// mainPages are the pages that run from release 0.3.0 on, with the level of the first release that has them. A whole
+// manual would take minutes.
+var mainPages = map[string]uint32{
+	"docs/guide/exec.md": 3, "docs/guide/executor.md": 3, "docs/guide/long-tasks.md": 3, "docs/guide/scripts.md": 3,
+	"docs/guide/graphs.md": 4, "docs/guide/runs.md": 4,
 }
 
 // pageScripts returns a shell script for some pages of the release, by their paths.
@@ -60,8 +67,11 @@ func (r release) pageScripts(t *testing.T) map[string]string {
 		return scripts
 	}
 	all := r.documents(t)
-	for _, page := range mainPages {
-		blocks, err := manual.Parse(all[page])
+	for page, level := range mainPages {
+		if r.level < level {
+			continue
+		}
+		blocks, err := manual.Parse(strings.ReplaceAll(all[page], "localhost:8080", "127.0.0.1:8080"))
 		if err != nil || len(blocks) == 0 {
 			t.Fatalf("%s has %d blocks: %v", page, len(blocks), err)
 		}

@@ -1,21 +1,17 @@
 package upgrade
 
 import (
-	"context"
 	"encoding/json"
 	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
-	"time"
 
 	"pytasks/fsm"
-	"pytasks/node/test/harness"
 )
 
-// debianPython has the modules that the programs in testdata/stored need.
+// debianPython has the modules that the programs in testdata/stored need, in the versions that wrote the saved pickles.
 const debianPython = "/usr/bin/python3"
 
 // withModules returns the flags with which a node can run those programs.
@@ -52,12 +48,12 @@ func usePrograms(s session, r release) *programs {
 	t := s.T
 	t.Helper()
 	p := &programs{Finished: map[string][]string{}, Waiting: map[string][]string{}}
-	p.Python = strings.TrimSpace(output(t, ".", debianPython, "-c", `import sys; print("%d.%d" % sys.version_info[:2])`))
+	p.Python = pythonVersion(t)
 	p.useCheckpoint(s)
 	s.CLI("pack", "install", filepath.Join("testdata", "stored", "shop"), "--addr", s.URL)
 	for _, program := range []string{"work.py", "cells.py", "messages.py"} {
 		path := filepath.Join(t.TempDir(), "ids.json")
-		runStored(s, r.source(t), program, "IDS="+path)
+		runStored(s, r, program, "IDS="+path)
 		text, err := os.ReadFile(path)
 		must(t, err)
 		var cases map[string]struct{ Finished, Waiting []string }
@@ -66,7 +62,10 @@ func usePrograms(s session, r release) *programs {
 			p.Finished[name], p.Waiting[name] = ids.Finished, ids.Waiting
 		}
 	}
-	p.checkResults(s, r.source(t), p.Finished)
+	if r.level >= fsm.Level4 {
+		delete(p.Finished, "large") // its Executor has deleted the result, which it had received
+	}
+	p.checkResults(s, r, p.Finished)
 	return p
 }
 
@@ -91,31 +90,22 @@ func (p *programs) finish(s session, r release) {
 	s.await("/task/"+p.Resuming, `{"status":"PENDING","checkpoint":{}}`)
 	s.do(http.MethodPost, "/nodes/"+s.Name+"/labels", `{"programs":"open"}`)
 	s.awaitResult(p.Resuming, `"[1, 2] (3, 4) 2020 halfway"`)
-	p.checkResults(s, harness.Repository(t), p.Finished, p.Waiting)
-	p.checkResults(s, r.source(t), p.Waiting)
+	p.checkResults(s, current, p.Finished, p.Waiting)
+	p.checkResults(s, r, p.Waiting)
 }
 
-// checkResults reads results with the Python client in a copy of the repository.
-func (p *programs) checkResults(s session, repository string, groups ...map[string][]string) {
+// checkResults reads results with the Python client of a release.
+func (p *programs) checkResults(s session, r release, groups ...map[string][]string) {
 	s.T.Helper()
 	text, err := json.Marshal(groups)
 	must(s.T, err)
-	runStored(s, repository, "results.py", "IDS="+string(text), "SAVED_PYTHON="+p.Python)
+	runStored(s, r, "results.py", "IDS="+string(text), "SAVED_PYTHON="+p.Python)
 }
 
-// runStored runs a program in testdata/stored with the Python client in a copy of the repository.
-func runStored(s session, repository, program string, env ...string) {
-	t := s.T
-	t.Helper()
-	dir := t.TempDir() // outside of our repository, which the client would take for the program's project
-	must(t, os.CopyFS(dir, os.DirFS(filepath.Join("testdata", "stored"))))
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, debianPython, "-B", program)
-	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+s.URL, "PYTASKS_TOKEN="+strings.TrimPrefix(s.admin[1], "Bearer "),
-		"IPYTHONDIR="+t.TempDir(), "XDG_CACHE_HOME="+t.TempDir(),
-		"PYTHONPATH="+filepath.Join(repository, "taskpacks", "python", "client")+":"+filepath.Join(dir, "shop"))
+// runStored runs a program in testdata/stored with the Python client of a release.
+func runStored(s session, r release, program string, env ...string) {
+	s.T.Helper()
+	cmd := s.command(r, "stored", debianPython, program)
 	cmd.Env = append(cmd.Env, env...)
-	outputOf(t, cmd)
+	outputOf(s.T, cmd)
 }

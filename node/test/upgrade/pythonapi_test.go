@@ -27,15 +27,19 @@ type parameter struct {
 // they accept the same calls.
 func TestPythonAPI(t *testing.T) {
 	harness.NeedPython(t)
-	today := pythonAPI(t, harness.Repository(t))
+	today := pythonAPI(t, current)
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
-		released := pythonAPI(t, r.source(t))
+		released := pythonAPI(t, r)
 		docs := strings.Join(slices.Collect(maps.Values(r.documents(t))), "\n")
+		documented := map[string]bool{}
+		for _, m := range regexp.MustCompile("[.`](\\w+)").FindAllStringSubmatch(docs, -1) {
+			documented[m[1]] = true
+		}
 		checked := 0
 		for _, name := range slices.Sorted(maps.Keys(released)) {
 			// The package's own modules also call members without an underscore. Those in the documents are public.
 			last := name[strings.LastIndex(name, ".")+1:]
-			if last != name && !strings.HasPrefix(last, "__") && !regexp.MustCompile("[.`]"+last+`\b`).MatchString(docs) {
+			if last != name && !strings.HasPrefix(last, "__") && !documented[last] {
 				continue
 			}
 			checked++
@@ -53,12 +57,11 @@ func TestPythonAPI(t *testing.T) {
 	})
 }
 
-// pythonAPI returns the names of the Python package in a copy of the repository, with their
-// parameters.
-func pythonAPI(t *testing.T, repository string) (api map[string][]parameter) {
+// pythonAPI returns the names of the Python package of a release, with their parameters.
+func pythonAPI(t *testing.T, r release) (api map[string][]parameter) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "python3", "-B", filepath.Join("testdata", "describe_api.py"))
-	cmd.Env = append(os.Environ(), "PYTHONPATH="+filepath.Join(repository, "taskpacks", "python", "client"))
+	cmd.Env = append(os.Environ(), "PYTHONPATH="+r.client(t))
 	must(t, json.Unmarshal([]byte(outputOf(t, cmd)), &api))
 	return api
 }

@@ -23,8 +23,12 @@ type release struct {
 var releases = []release{
 	{"1fff70d", 1},
 	{"2257499", 2},
-	{"8f963944", 3},
+	{"8f963944", 3}, // 0.3.0
+	{"be65e8e4", 4}, // 0.4.0
 }
+
+// current stands for this program where a test takes a release.
+var current = release{"today", fsm.MaxLevel}
 
 // stableReleases returns the releases whose interfaces must keep working. Those of the first one
 // changed in the second; docs/operate/upgrades.md says how.
@@ -35,9 +39,17 @@ func releasesFrom(level uint32) []release {
 	return slices.DeleteFunc(slices.Clone(releases), func(r release) bool { return r.level < level })
 }
 
-// isLatest reports whether no later release exists. To keep the tests quick, only the latest
-// release gets the checks that would prove the same for each.
+// isLatest reports whether no later release exists.
 func (r release) isLatest() bool { return r == releases[len(releases)-1] }
+
+// getsAllChecks reports whether the release also gets the checks that prove much the same for each. With -short, only
+// the latest one does. It has passed them against the earlier ones when it was released.
+func (r release) getsAllChecks() bool { return r.isLatest() || !testing.Short() }
+
+// withAllChecks returns those of the releases that get all checks.
+func withAllChecks(list []release) []release {
+	return slices.DeleteFunc(slices.Clone(list), func(r release) bool { return !r.getsAllChecks() })
+}
 
 // releaseOf returns the release with a commit.
 func releaseOf(t *testing.T, commit string) release {
@@ -49,9 +61,13 @@ func releaseOf(t *testing.T, commit string) release {
 	return releases[i]
 }
 
-// forEach runs a subtest for each of the releases.
+// forEach runs a subtest for each of the releases. In make test, it leaves all but the latest to CI, so that they
+// need not be built.
 func forEach(t *testing.T, list []release, test func(*testing.T, release)) {
 	for _, r := range list {
+		if harness.Quick() && !r.isLatest() {
+			continue
+		}
 		t.Run(r.commit, func(t *testing.T) { test(t, r) })
 	}
 }
@@ -69,6 +85,9 @@ func olderLevels() (older []release) {
 // source returns a folder with the files of the release. Tests must not change them.
 func (r release) source(t *testing.T) string {
 	t.Helper()
+	if r == current {
+		return harness.Repository(t)
+	}
 	return r.cached(t, "source", func(dir string) {
 		repository := harness.Repository(t)
 		if out, err := exec.Command("git", "-C", repository, "cat-file", "-e", r.commit).CombinedOutput(); err != nil {
@@ -79,31 +98,59 @@ func (r release) source(t *testing.T) string {
 	})
 }
 
+// quickCompile turns off the optimizer and debug information for the release's own packages, which saves a third of
+// the compile time. All other packages keep the flags of this test, so Go finds them in its cache.
+const quickCompile = "-gcflags=pytasks/...=-N -l -dwarf=false"
+
 // program returns the path of the release's program.
 func (r release) program(t *testing.T) string {
 	t.Helper()
-	source := r.source(t)
+	if r == current {
+		return harness.Program(t)
+	}
+	source, link := r.source(t), "-ldflags=-s -w"
+	if r.level < fsm.Level3 { // later ones have a version in their source
+		link += " -X pytasks/node.version=" + r.commit
+	}
 	return r.cached(t, "pytasks", func(path string) {
-		output(t, source, "go", "build", "-buildvcs=false", "-ldflags", "-s -w -X pytasks/node.version="+r.commit,
-			"-o", path, ".")
+		output(t, source, "go", "build", "-buildvcs=false", quickCompile, link, "-o", path, ".")
 	})
 }
 
-// creating keeps parallel tests from creating the same file twice.
-var creating sync.Mutex
+// client returns a folder with the release's Python package. Compiling that takes longer than most of our programs
+// run, so the folder has its bytecode.
+func (r release) client(t *testing.T) string {
+	t.Helper()
+	source := filepath.Join(r.source(t), "taskpacks", "python", "client")
+	if r == current { // .ci/test has compiled it
+		return source
+	}
+	return r.cached(t, "client", func(dir string) {
+		must(t, os.CopyFS(filepath.Join(dir, "pytasks"), os.DirFS(filepath.Join(source, "pytasks"))))
+		for _, python := range []string{"python3", debianPython} {
+			if _, err := exec.LookPath(python); err == nil {
+				output(t, dir, python, "-m", "compileall", "-q", ".")
+			}
+		}
+	})
+}
+
+// creating has a *sync.Mutex for each path, which keeps parallel tests from creating it twice.
+var creating sync.Map
 
 // cached returns the path of a file or folder that belongs to the release, and calls create if it
 // is missing. A commit never changes, so these stay in the user's cache folder for later runs.
 func (r release) cached(t *testing.T, name string, create func(path string)) string {
 	t.Helper()
-	creating.Lock()
-	defer creating.Unlock()
 	cache, err := os.UserCacheDir()
 	if err != nil {
 		cache = os.TempDir()
 	}
 	dir := filepath.Join(cache, "pytasks-test", "releases", r.commit)
 	path := filepath.Join(dir, name)
+	mu, _ := creating.LoadOrStore(path, new(sync.Mutex))
+	mu.(*sync.Mutex).Lock()
+	defer mu.(*sync.Mutex).Unlock()
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}

@@ -24,6 +24,7 @@ def both(value: dict) -> list:
 func TestTagsNeedLevel3(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
+	t.Parallel()
 	const (
 		tag  = `{"$pytasks":"tuple","value":[1,2]}`
 		task = `"type":"old.main.both","args":{"value":` + tag + `}`

@@ -2,9 +2,7 @@
 
 import warnings
 
-import joblib
 import numpy
-from IPython.core.interactiveshell import InteractiveShell
 
 import pytasks
 import work
@@ -18,6 +16,8 @@ def check(got, want):
 
 
 def in_notebook():
+    from IPython.core.interactiveshell import InteractiveShell  # at the top, it would cost each worker a second
+
     shell = InteractiveShell.instance()
     for cell in "import pytasks", "def double(x):\n    return 2 * x", NOTEBOOK_CALL:
         shell.run_cell(cell, store_history=True).raise_error()
@@ -25,6 +25,8 @@ def in_notebook():
 
 
 def main():
+    import joblib  # likewise
+
     warnings.simplefilter("error", RuntimeWarning)
     work.RATE = 10
     ann, large = Account("ann", 5), "0123456789" * 30_000

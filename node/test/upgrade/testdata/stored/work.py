@@ -9,7 +9,6 @@ import functools
 import mmap
 import threading
 
-import joblib
 import numpy
 
 import pytasks
@@ -78,6 +77,8 @@ def inherited():
 
 
 def in_joblib(options):
+    import joblib  # at the top, it would cost each worker a second
+
     with pytasks.joblib_backend(**options):
         joblib.Parallel(n_jobs=2)([joblib.delayed(Pair)(1, right=2)])
 
