@@ -9,6 +9,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -49,31 +50,31 @@ func TestNineNodes(t *testing.T) {
 	ps.WaitVoters(5)
 	ps[0].CLI("pack", "install", "--addr", ps[0].URL,
 		harness.WriteFolder(t, "gated", "package.json", `{"name":"gated","version":"1"}`, "main.py", gatedPack))
-	load := ps.StartLoad(len(ps))
 	refuseTemporary(ps, "early1")
 
 	// The first node goes last. It votes, so the two that become light are among those that are watched by then.
-	watchers := map[*harness.Process]*watcher{}
-	for i := len(ps) - 1; i >= 0; i-- {
-		p := ps[i]
-		if i == 0 {
-			refuseTemporary(ps, "early2")
-		}
-		p.Stop()
-		load.WaitMore(10)
-		if i == 0 {
-			refuseTemporary(ps[1:], "early3") // now the leader has the new program for sure
-			for _, other := range ps[1:] {
-				watchers[other] = watch(other, gate)
-			}
-		}
-		p.Program, p.Flags = harness.Program(t), append(p.Flags, "--upgrade-delay", "0s", "--label", "at="+p.Name)
-		p.Start()
-		p.WaitReady()
-		load.WaitMore(20)
+	for _, p := range ps {
+		p.Env = append(p.Env, "PYTASKS_UPGRADE_DELAY=0s", "PYTASKS_LABEL=at="+p.Name)
 	}
+	last, others := ps[0], ps[1:]
+	for _, p := range slices.Backward(others) {
+		replace(ps, p, harness.Program(t))
+	}
+	refuseTemporary(ps, "early2")
+	last.Stop()
+	refuseTemporary(others, "early3") // now the leader has the new program for sure
+	watchers := map[*harness.Process]*watcher{}
+	for _, p := range others {
+		watchers[p] = watch(p, gate)
+	}
+	load := ps.StartLoad(len(ps)) // a client for each node
+	load.WaitMore(10)
+	last.Program = harness.Program(t)
+	last.Start()
+	last.WaitReady()
 	light := waitLight(ps)
 	load.WaitMore(50)
+	load.Stop()
 	must(t, os.WriteFile(gate, nil, 0o644))
 	for _, w := range watchers {
 		w.check()
@@ -83,7 +84,6 @@ func TestNineNodes(t *testing.T) {
 			t.Errorf("%s: got %s, want the result 3", p.Name, task.Raw)
 		}
 	}
-	load.Stop()
 	ps.StartTemporary("late").WaitReady()
 }
 
