@@ -305,7 +305,8 @@ func TestLogsAndProgress(t *testing.T) {
 func TestPackBroken(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
-	p := harness.StartCluster(t, 1, "--pack-timeout", "10s")[0]
+	t.Parallel() // it mostly waits
+	p := harness.StartCluster(t, 1, "--pack-timeout", "20s")[0]
 	dir := harness.CopyPack(t, "modern", "import os\n", "import os\nimport surely_absent\n")
 	out, err := p.TryCLI("pack", "install", dir)
 	if err == nil || !strings.Contains(out, "surely_absent") || !strings.Contains(out, "main.py") {
@@ -325,7 +326,7 @@ func TestPackBroken(t *testing.T) {
 	p.CLI("pack", "install", harness.CopyPack(t, "modern", "import os\n",
 		"import os, sys, time\nif 'serve' in sys.argv: time.sleep(60)\n"))
 	task := p.RunTask("modern.main.noop", `{}`)
-	if task.Status != "FAILURE" || task.Error == nil || !strings.Contains(task.Error.Message, "not ready after 10s") {
+	if task.Status != "FAILURE" || task.Error == nil || !strings.Contains(task.Error.Message, "not ready after 20s") {
 		t.Errorf("a task of a pack that takes a minute to import ended as %s, want it to fail after --pack-timeout",
 			task.Raw)
 	}

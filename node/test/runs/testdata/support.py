@@ -1,15 +1,18 @@
 """Starts programs, and reads what the cluster says about their runs."""
 
 import collections
+import fcntl
 import json
 import os
 import pathlib
 import re
 import select
 import socketserver
+import struct
 import subprocess
 import sys
 import tempfile
+import termios
 import threading
 import time
 import unittest
@@ -110,6 +113,7 @@ class Case(unittest.TestCase):
 
     def on_terminal(self, *args, piped=False, **env):
         master, slave = os.openpty()
+        fcntl.ioctl(slave, termios.TIOCSWINSZ, struct.pack("4H", 24, 80, 0, 0))  # without a size, tqdm draws nothing
         self.addCleanup(os.close, master)
         program = self.start(*args, stdout=subprocess.PIPE if piped else slave, stderr=slave, **env)
         os.close(slave)
