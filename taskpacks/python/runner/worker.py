@@ -294,7 +294,7 @@ class Worker(runtime.Runtime):
             from .calls.loops import event_loop
 
             self.loop = event_loop()
-        self.asyncio_task = self.loop.create_task(coroutine)
+        self.asyncio_task = self.loop.create_task(hooks.around_coroutine(coroutine))
         try:
             return self.loop.run_until_complete(self.asyncio_task)
         except asyncio.CancelledError as err:

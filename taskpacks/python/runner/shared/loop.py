@@ -182,7 +182,7 @@ class Loop:
             raise TaskStopped("the task was stopped")
         call.asyncio_task = asyncio.current_task()
         try:
-            return await coroutine
+            return await hooks.around_coroutine(coroutine)
         except asyncio.CancelledError as err:
             if call.stopped_at is None:
                 raise  # the task cancelled itself

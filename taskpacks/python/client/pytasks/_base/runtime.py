@@ -3,6 +3,7 @@ here do nothing."""
 
 import math
 import os
+import sys
 import time
 
 TYPE_CHECKING = False
@@ -180,3 +181,12 @@ if hasattr(os, "register_at_fork"):  # not on Windows
     os.register_at_fork(before=count_fork, after_in_child=lambda: forks.append(0))
 for _item in (Call, progress, current):
     _item.__module__ = "pytasks"
+
+
+def has_running_loop() -> bool:
+    """Reports whether an event loop runs in this thread. It does not import asyncio."""
+    try:
+        sys.modules["asyncio"].get_running_loop()
+    except (KeyError, AttributeError, RuntimeError):  # another thread may be importing the module
+        return False
+    return True

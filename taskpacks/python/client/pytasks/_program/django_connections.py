@@ -2,20 +2,64 @@
 
 from __future__ import annotations
 
+import contextlib
+import contextvars
+import functools
 import sys
-from typing import Any, Iterator
+import threading
+from typing import Any, Awaitable, Iterator
+
+from .._base.runtime import has_running_loop
+
+# The threads in which the running call has opened connections. asgiref copies the context to its threads.
+opened_in: contextvars.ContextVar[set[int]] = contextvars.ContextVar("opened_in")
 
 
 def fresh_connections(call: object) -> Iterator[None]:
     """The hook. It also tests each connection that CONN_MAX_AGE has kept: Django would let one request fail after
     a restart of the database, but a task has no user who tries again."""
     release(test=True)
-    thread = OwnThread()
+    watch_connections()
+    token = opened_in.set(set())
     try:
         yield
     finally:
-        thread.close()
+        threads = opened_in.get()
+        opened_in.reset(token)
+        if threads - {threading.get_ident()} and not has_running_loop():
+            close_in_shared_thread()
         release()
+
+
+async def in_own_thread(coroutine: Awaitable[Any]) -> Any:
+    """Awaits an async task. Its queries get a thread of their own, as those of an ASGI request do."""
+    asgiref = sys.modules.get("asgiref.sync")
+    if asgiref is None or not hasattr(asgiref, "ThreadSensitiveContext"):
+        return await coroutine
+    threads: set[int] = set()
+    token = opened_in.set(threads)
+    async with asgiref.ThreadSensitiveContext():
+        try:
+            return await coroutine
+        finally:
+            opened_in.reset(token)
+            if threads:  # otherwise, this would start the thread
+                await asgiref.sync_to_async(close_all)()
+
+
+def close_in_shared_thread() -> None:
+    """If a plain function runs an event loop, asgiref sends its queries to one thread for the whole process."""
+    asgiref = sys.modules.get("asgiref.sync")
+    if asgiref is not None:
+        with contextlib.closing(sys.modules["asyncio"].new_event_loop()) as loop:
+            loop.run_until_complete(asgiref.sync_to_async(close_all)())
+
+
+@functools.lru_cache(maxsize=None)
+def watch_connections() -> None:
+    from django.db.backends.signals import connection_created  # type: ignore[import]
+
+    connection_created.connect(lambda **_: opened_in.get(set()).add(threading.get_ident()), weak=False)
 
 
 def release(test: bool = False) -> None:
@@ -51,33 +95,17 @@ def is_configured() -> bool:
 
 def connections_of_thread() -> list[Any]:
     """Returns the connections that this thread has used. In an event loop, Django refuses to open any."""
-    asyncio, handler = sys.modules.get("asyncio"), getattr(sys.modules["django.db"], "connections", None)
-    if handler is None or asyncio is not None and asyncio._get_running_loop() is not None:
+    handler = getattr(sys.modules["django.db"], "connections", None)
+    if handler is None or has_running_loop():
         return []
-    # Before Django 4.1, handler.all() would create the others, and load their drivers.
+    if sys.modules["django"].VERSION >= (4, 1):
+        return list(handler.all(initialized_only=True))
+    # handler.all() would create the others, and load their drivers.
     return [handler[alias] for alias in handler if hasattr(handler._connections, alias)]
-
-
-class OwnThread:
-    """Gives the queries of an async task a thread of their own, as Django does for an ASGI request. asgiref starts it
-    for the first sync_to_async. This is asgiref's ThreadSensitiveContext, which works only with `async with`."""
-
-    def __init__(self) -> None:
-        self.adapter: Any = getattr(sys.modules.get("asgiref.sync"), "SyncToAsync", None)
-        self.variable: Any = getattr(self.adapter, "thread_sensitive_context", None)
-        self.token = self.variable.set(self) if self.variable is not None else None
-
-    def close(self) -> None:
-        if self.variable is None:
-            return
-        self.variable.reset(self.token)
-        executor = self.adapter.context_to_thread_executor.pop(self, None)
-        if executor is not None:
-            executor.submit(close_all)
-            executor.shutdown(wait=sys.modules["asyncio"]._get_running_loop() is None)
 
 
 def close_all() -> None:
     if is_configured():
         for connection in connections_of_thread():
-            connection.close()
+            with contextlib.suppress(sys.modules["django.db"].Error):  # that is not the task's failure
+                connection.close()

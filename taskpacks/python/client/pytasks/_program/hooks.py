@@ -220,6 +220,15 @@ class around:
                 del err  # a cycle through the traceback would keep the call's values in memory
 
 
+def around_coroutine(coroutine: Any) -> Any:
+    """Returns the coroutine that a worker awaits for an async task."""
+    if "django.db" not in sys.modules:
+        return coroutine
+    from .django_connections import in_own_thread
+
+    return in_own_thread(coroutine)
+
+
 def resume(generator: Running, err: BaseException | None) -> None:
     """Runs the rest of a hook. It raises only exceptions that are not err."""
     traceback = err.__traceback__ if err is not None else None

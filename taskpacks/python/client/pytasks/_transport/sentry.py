@@ -7,6 +7,7 @@ import sys
 from typing import Any, Iterator
 
 from .._base.errors import is_failure
+from .._base.runtime import has_running_loop
 
 FLUSH_SECONDS = 2
 
@@ -99,8 +100,7 @@ def report(err: BaseException) -> None:
         err, client_options=client().options, mechanism={"type": "pytasks", "handled": False}
     )
     sdk().capture_event(event, hint=hint)
-    asyncio = sys.modules.get("asyncio")
-    if asyncio is None or asyncio._get_running_loop() is None:  # other calls may need the loop
+    if not has_running_loop():  # other calls may need the loop
         flush()  # the node may kill the process as soon as it has the error
 
 

@@ -185,7 +185,7 @@ class Loops:
 def outside_of_loop(function: Callable[[], Any]) -> Any:
     """Calls a function in this thread, unless an event loop runs here: in a worker, a task can start its own loop, and
     use Django's models."""
-    if asyncio._get_running_loop() is None:
+    if not runtime.has_running_loop():
         return function()
     # In an async test of Django, this is the thread that has the transaction.
     executors = getattr(getattr(sys.modules.get("asgiref.sync"), "AsyncToSync", None), "executors", None)
