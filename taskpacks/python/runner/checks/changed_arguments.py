@@ -136,9 +136,9 @@ class Snapshot:
         numpy = sys.modules["numpy"]
         layout, plain = (array.shape, array.dtype), numpy.asarray(array)
         self.checks.append(lambda: (array.shape, array.dtype) == layout)
-        if hasattr(array, "_mask"):
-            mask = numpy.packbits(array._mask).tobytes().rstrip(b"\0")  # it may be a single False
-            self.checks.append(lambda: numpy.packbits(array._mask).tobytes().rstrip(b"\0") == mask)
+        if isinstance(array, getattr(sys.modules.get("numpy.ma"), "MaskedArray", ())):
+            mask = numpy.packbits(numpy.ma.getmask(array)).tobytes().rstrip(b"\0")  # it may be a single False
+            self.checks.append(lambda: numpy.packbits(numpy.ma.getmask(array)).tobytes().rstrip(b"\0") == mask)
         if self.add_mapping(plain):
             return ()
         # An object costs as much as a few hundred bytes.

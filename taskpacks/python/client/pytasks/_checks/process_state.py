@@ -313,10 +313,15 @@ def module_of(scope: Scope, chain: Chain) -> str:
         value = vars(value).get(step) if type(value) is type(sys) else None
     is_method = type(value).__name__ in ("method", "builtin_function_or_method")
     owner = getattr(value, "__self__", None) if is_method else None
-    if owner is getattr(sys.modules.get("random"), "_inst", UNSET):
+    if owner is generator_of(sys.modules.get("random"), "getstate"):
         return "random"
     numpy = sys.modules.get("numpy.random.mtrand")
-    return "numpy.random" if owner is getattr(numpy, "_rand", UNSET) or value is getattr(numpy, "seed", UNSET) else ""
+    return "numpy.random" if owner is generator_of(numpy, "get_state") or value is getattr(numpy, "seed", UNSET) else ""
+
+
+def generator_of(module: object, function: str) -> object:
+    """Returns the global generator of a module, whose functions are methods of that object."""
+    return getattr(getattr(module, function, None), "__self__", UNSET)
 
 
 def is_seeded(module: str, origins: Origins, scope: Scope, nodes: list[ast.stmt]) -> bool:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import importlib
+import importlib.util
 import re
 import sys
 from typing import Any, Callable, Counter, Dict, Iterator, List, Mapping, Set
@@ -14,7 +15,9 @@ from .steps import Step
 # Dask is imported by name, because its annotations differ from one release to the next.
 core, local, ordering, utils = (importlib.import_module("dask." + name) for name in ("core", "local", "order", "utils"))
 HAS_NODES = hasattr(local, "convert_legacy_graph")  # tasks are objects, and no longer tuples
-spec: Any = importlib.import_module("dask._task_spec") if HAS_NODES else None
+private: Any = importlib.import_module("dask._task_spec") if HAS_NODES else None
+public = importlib.import_module("dask.task_spec") if importlib.util.find_spec("dask.task_spec") else None
+spec: Any = public if hasattr(public, "Alias") else private  # older releases do not export all of the classes
 
 MAX_TASKS = 100_000
 MAX_KEYS = 10 * MAX_TASKS  # a larger graph is refused before Dask builds its tasks
@@ -55,7 +58,7 @@ def take_apart(key: Any, task: Any, functions: List[Any]) -> Dict[Any, Any]:
         return parts and {**parts, key: tuple(keys.get(at, term) for at, term in enumerate(terms))}
     if type(task) is not spec.Task:
         return {}
-    if task.func is getattr(spec, "_execute_subgraph", None):
+    if task.func is getattr(private, "_execute_subgraph", None):
         inner, result, names, *values = task.args
         if not isinstance(names, tuple):  # Dask 2024 has two Dicts, each with a Tuple for each name and value
             pairs = [pair for mapping in task.args[2:] if mapping for pair in getattr(mapping, "args", [None])]
@@ -127,7 +130,7 @@ class Graph:
             raise too_large(len(graph))
         graph = utils.ensure_dict(graph, copy=True)
         if HAS_NODES:
-            graph = spec.convert_legacy_graph(graph)
+            graph = local.convert_legacy_graph(graph)
         left = list(wanted)
         while left:
             key = left.pop()

@@ -138,7 +138,7 @@ class Backend:
         return max(2, self._idle.slots() + 1 + n_jobs)  # with 1, joblib would not use the cluster
 
     def configure(self, n_jobs: Optional[int] = 1, parallel: Any = None, **ignored: Any) -> int:
-        backends: Any = importlib.import_module("joblib._parallel_backends")
+        backends: Any = importlib.import_module("joblib.parallel")
         count = self.effective_n_jobs(n_jobs)
         if count == 1:
             raise backends.FallbackToBackend(backends.SequentialBackend(nesting_level=self.nesting_level))

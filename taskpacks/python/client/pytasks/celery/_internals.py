@@ -107,12 +107,11 @@ def as_current_task(app: Any, request: Dict[str, Any]) -> Iterator[None]:
         task.pop_request()
 
 
-def prepare_worker(app: Any, hostname: str, may_block: bool) -> None:
-    """Does what a process of Celery's pool does. Without may_block, AsyncResult.get in a task raises an error."""
+def prepare_worker(app: Any, hostname: str) -> None:
+    """Does what a process of Celery's pool does."""
     from celery.app import trace
 
     trace.setup_worker_optimizations(app, hostname)
-    _state._set_task_join_will_block(not may_block)
     # Each thread gets its own backend. To find its class, Celery reads the entry points of all installed packages.
     extensions = backends.load_extension_class_names
     backends.load_extension_class_names = functools.lru_cache(maxsize=None)(lambda name: list(extensions(name)))

@@ -44,7 +44,10 @@ class Channel(virtual.Channel):
             return routing_key
         if self.typeof(exchange).type == "fanout":
             raise OperationalError("pytasks:// runs each task once, so it cannot broadcast one to %s" % exchange)
-        queues = sorted(self._lookup(exchange, routing_key))
+        try:
+            queues = sorted(self.typeof(exchange).lookup(self.get_table(exchange), exchange, routing_key, None))
+        except KeyError:  # nobody has declared the exchange
+            queues = []
         if len(queues) > 1:
             raise OperationalError(
                 "pytasks:// runs each task once, but the routing key %s leads to the queues %s"

@@ -12,6 +12,8 @@ import time
 from typing import Any, Callable, Dict, Iterator, Mapping, Optional
 
 from celery import exceptions, signals, states
+from celery.concurrency.base import BasePool
+from celery.result import allow_join_result, denied_join_result
 from kombu import serialization
 
 from .._adapter import Record
@@ -56,10 +58,12 @@ class Worker:
             tracer.setLevel(logging.WARNING)
         signals.celeryd_after_setup.send(sender=self.hostname, instance=self, conf=app.conf)
         app.loader.init_worker_process()
-        _internals.prepare_worker(app, self.hostname, may_block=self.concurrency > 1)
+        _internals.prepare_worker(app, self.hostname)
         _internals.around_replace(replacing)
-        signals.worker_process_init.send(sender=None)
-        yield
+        # Where each task has a process, AsyncResult.get in a task raises an error.
+        with allow_join_result() if self.concurrency > 1 else denied_join_result():
+            signals.worker_process_init.send(sender=None)
+            yield
         signals.worker_shutting_down.send(sender=self.hostname, sig="SIGTERM", how="Warm", exitcode=0)
         signals.worker_process_shutdown.send(sender=None, pid=os.getpid(), exitcode=0)
         signals.worker_shutdown.send(sender=self)
@@ -175,12 +179,13 @@ def replacing() -> Iterator[None]:
         raise
 
 
-class Delivery:
+class Delivery(BasePool):  # type: ignore[misc]
     """One message on its way through a task's Request. For the Request, this is the pool."""
 
     def __init__(
         self, worker: Worker, task: Any, meta: Mapping[str, Any], arguments: Dict[str, Any], attempt: Attempt
     ) -> None:
+        super().__init__(limit=1, app=worker.app)
         self.worker, self.task, self.meta, self.arguments, self.attempt = worker, task, meta, arguments, attempt
         self.state: Optional[str] = states.REVOKED  # None after a success
         self.value: Any = exceptions.TaskRevokedError("expired")  # the return value or the exception

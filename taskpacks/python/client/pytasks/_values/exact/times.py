@@ -60,10 +60,11 @@ def describe_zone(zone: Any) -> list[Any]:
     if package == "zoneinfo" and is_zone_name(zone.key):
         return ["zoneinfo", zone.key]
     if package == "pytz" and cls.__name__ == "_FixedOffset":
-        return ["pytz.fixed", zone._minutes]
+        return ["pytz.fixed", zone.utcoffset(None) // datetime.timedelta(minutes=1)]
     if package == "pytz" and is_zone_name(zone.zone):
         # pytz has one object for each offset that a zone has had.
-        return ["pytz", zone.zone, *(pytz_period(zone) if hasattr(zone, "_tzinfos") else ())]
+        has_periods = isinstance(zone, sys.modules["pytz.tzinfo"].DstTzInfo)
+        return ["pytz", zone.zone, *(pytz_period(zone) if has_periods else ())]
     if package == "dateutil" and cls.__name__ == "tzutc":
         return ["dateutil.utc"]
     if package == "dateutil" and cls.__name__ == "tzoffset":
@@ -76,7 +77,8 @@ def describe_zone(zone: Any) -> list[Any]:
 
 
 def pytz_period(zone: Any) -> list[Any]:
-    return [zone._utcoffset // MICROSECOND, zone._dst // MICROSECOND, zone._tzname]
+    moment = datetime.datetime(2000, 1, 1, tzinfo=zone)  # the object answers for its own period, whatever the date
+    return [zone.utcoffset(moment) // MICROSECOND, zone.dst(moment) // MICROSECOND, zone.tzname(moment)]
 
 
 def is_zone_name(name: object) -> bool:
