@@ -5,14 +5,16 @@ import importlib
 import pathlib
 import sys
 import tempfile
+import textwrap
 import threading
 import time
 import types
 import unittest
 from unittest import mock
 
+import celery
 from celery import Celery, bootsteps, signals
-from celery.beat import BeatLazyFunc, Scheduler, SchedulingError
+from celery.beat import BeatLazyFunc, SchedulingError
 from celery.exceptions import SoftTimeLimitExceeded
 from celery.schedules import crontab, schedule
 from kombu import Queue
@@ -44,6 +46,24 @@ class Application:
 
 def periodic(when, settings=None, **entry):
     return Application({"beat_schedule": {"a b": {"task": "shop.job", "schedule": when, **entry}}, **(settings or {})})
+
+
+def headers_of_entry():
+    return periodic(60).spec()["schedules"][0]["args"]["$celery"]["options"]["headers"]
+
+
+def report_source(code, settings, is_imported=True):
+    """Returns what the install says about a package named locks."""
+    with tempfile.TemporaryDirectory() as folder, mock.patch("sys.path", [folder, *sys.path]):
+        pathlib.Path(folder, "locks").mkdir()
+        pathlib.Path(folder, "locks/__init__.py").write_text("def connect():\n" + textwrap.indent(code, "    "))
+        if is_imported:
+            importlib.import_module("locks")
+        try:
+            lines = _settings.report_sources(Application(settings).app)
+        finally:
+            sys.modules.pop("locks", None)
+    return "\n".join(lines)
 
 
 class Tasks(unittest.TestCase):
@@ -86,13 +106,22 @@ class Tasks(unittest.TestCase):
             self.assertEqual(Application(settings, options).spec()["retry_on"], want, settings)
 
     def test_separate_option_for_timeouts(self):
-        with mock.patch("celery.VERSION", (5, 7, 0)):
-            for options, want in (
-                ({"acks_on_failure_or_timeout": False}, True),
-                ({"acks_on_timeout": False}, True),
-                ({"acks_on_timeout": True, "acks_on_failure_or_timeout": False}, False),
-            ):
-                self.assertEqual("timeout" in Application(acks_late=True, **options).spec()["retry_on"], want, options)
+        for options, want in (
+            ({"acks_on_failure_or_timeout": False}, celery.VERSION >= (5, 5)),
+            ({"acks_on_timeout": False}, celery.VERSION >= (5, 5)),
+            ({"acks_on_timeout": True, "acks_on_failure_or_timeout": False}, False),
+        ):
+            self.assertEqual("timeout" in Application(acks_late=True, **options).spec()["retry_on"], want, options)
+
+    def test_retry_on_worker_lost(self):
+        crashes = ["crash", "memory"] if celery.VERSION >= (5, 7) else []
+        for settings, options, want in (
+            ({}, {}, crashes),
+            ({"task_acks_late": True}, {}, crashes + ["worker_lost"]),
+            ({}, {"concurrency": 8}, []),
+        ):
+            self.assertEqual(Application({"task_retry_on_worker_lost": True, **settings}, options).spec()["retry_on"],
+                             want, (settings, options))
 
     def test_concurrency(self):
         threads = {"worker_pool": "threads", "worker_concurrency": 50}
@@ -105,7 +134,7 @@ class Tasks(unittest.TestCase):
             (Application(rate_limit="10/week"), "shop.job: rate_limit='10/week'"),
             (Application(rate_limit="0.01/h"), "at least one a day"),
             (Application(time_limit=-1), "shop.job: time_limit=-1"),
-            (Application(priority="high"), "shop.job: priority='high'"),
+            (Application({"task_default_priority": "high"}), "shop.job: priority='high'"),
             (Application(options={"priorities": "sqs"}), "priorities = 'sqs'"),
             (Application(options={"queues": {"video": "gpu"}}), "labels of the nodes"),
             (Application(options={"queues": {"video": {"gpu": "a b"}}}), "labels of the nodes"),
@@ -147,12 +176,14 @@ class Schedules(unittest.TestCase):
             self.assertEqual((found["name"], found["cron"]), ("a-b", want))
 
     def test_other_times_are_left_to_beat(self):
+        february_30 = crontab(0, 0, day_of_month=30)
+        february_30.month_of_year = {2}  # since Celery 5.7, the constructor refuses it
         for application, want in (
             (periodic(type("Lunar", (schedule,), {})(60)), "is a Lunar"),
             (periodic(0.5), "less than a second"),
             (periodic(60, relative=True), "relative"),
             (periodic(crontab(nowfun=datetime.datetime.now)), "nowfun"),
-            (periodic(crontab(0, 0, day_of_month=30, month_of_year=2)), "never due"),
+            (periodic(february_30), "never due"),
             (periodic(crontab(), {"enable_utc": False}), "local time"),
         ):
             self.assertNotIn("schedules", application.spec())
@@ -167,36 +198,13 @@ class Schedules(unittest.TestCase):
             self.assertNotIn("schedules", application.spec())
             self.assertEqual(len(application.spec(_beat.SENDER)["schedules"]), 1)
 
-    def test_hooks_of_beat_see_each_run(self):
-        apply_entry = Scheduler.apply_entry
-
-        def monitored(scheduler, entry):
-            entry.options.setdefault("headers", {})["monitor"] = entry.name
-            return apply_entry(scheduler, entry)
-
-        with mock.patch.object(Scheduler, "apply_entry", monitored):
-            application = periodic(60)
-            self.assertNotIn("schedules", application.spec())
-            send = application.app.tasks[_beat.SENDER]
-            with mock.patch.object(application.task, "apply_async") as apply_async:
-                self.assertIs(send("a b"), apply_async.return_value.id)
-                self.assertEqual(apply_async.call_args[1]["headers"], {"monitor": "a b"})
-                apply_async.side_effect = OSError("no node")
-                with self.assertLogs("celery.beat"):
-                    self.assertRaisesRegex(SchedulingError, "no node", send, "a b")
-
     def test_hooks_that_come_with_the_start_of_beat(self):
         signals.beat_init.connect(job)
         self.addCleanup(signals.beat_init.disconnect, job)
         self.assertEqual(len(periodic(60).spec(_beat.SENDER)["schedules"]), 1)
 
-    def test_name_of_the_entry_for_django_celery_beat(self):
-        def headers():
-            return periodic(60).spec()["schedules"][0]["args"]["$celery"]["options"]["headers"]
-
-        self.assertNotIn("periodic_task_name", headers())
-        with mock.patch.dict(sys.modules, {"django_celery_beat.models": types.ModuleType("models")}):
-            self.assertEqual(headers()["periodic_task_name"], "a b")
+    def test_entry_has_no_name_without_django_celery_beat(self):
+        self.assertNotIn("periodic_task_name", headers_of_entry())
 
     def test_backend_whose_results_do_not_expire_gets_the_cleanup_of_beat(self):
         application = Application({"result_backend": "celery.backends.base:KeyValueStoreBackend"})
@@ -246,21 +254,83 @@ class Install(unittest.TestCase):
             ("redis.from_url(settings.CACHE_URL), Celery(broker=settings.CELERY_BROKER_URL)", {}, "^$"),
             ('app.conf.broker_url = get("redis_url")', {}, "^$"),
         ):
-            for is_scheduler in False, True:
-                with tempfile.TemporaryDirectory() as folder, mock.patch("sys.path", [folder, *sys.path]):
-                    pathlib.Path(folder, "locks").mkdir()
-                    pathlib.Path(folder, "locks/__init__.py").write_text("def connect(): " + code)
-                    scheduler = {"beat_scheduler": "locks.Scheduler"} if is_scheduler else {}
-                    if not is_scheduler:
-                        importlib.import_module("locks")
-                    got = _settings.report_redis_users(Application({**settings, **scheduler}).app)
-                    sys.modules.pop("locks", None)
-                self.assertRegex("\n".join(got), want, (code, settings, is_scheduler))
+            self.assertRegex(report_source(code, settings), want, (code, settings))
+            as_scheduler = report_source(code, {**settings, "beat_scheduler": "locks.Scheduler"}, is_imported=False)
+            self.assertRegex(as_scheduler, want, (code, settings))
+
+    def test_code_that_tests_the_scheme(self):
+        for code, line in (
+            ('if CELERY_BROKER_URL.startswith("redis://"): pass', 2),
+            ('return settings.BROKER_URL.startswith(("amqp", "pyamqp"))', 2),
+            ('return "sqs://" not in conf["broker_url"]', 2),
+            ('url = config.get("celery", "broker")\nscheme = urlparse(url).scheme\nreturn scheme in ["rediss"]', 4),
+            ('return re.match("^redis", app.conf.broker_read_url)', 2),
+            ('return BROKER_URL.startswith("redis") or BROKER_URL.startswith("pytasks")', None),
+            ('BROKER_URL = get("url", "redis://cache")\nreturn CACHE_URL.startswith("redis://")', None),
+            ('return BROKER_URL is None  # instead of BROKER_URL.startswith("redis://")', None),
+        ):
+            want = "^locks tests the scheme of the broker's URL in line %d:" % line if line else "^$"
+            self.assertRegex(report_source(code, {}), want, code)
+
+    def test_unknown_names_of_celery(self):
+        """A name that the lists lack stands for one that a later Celery adds."""
+        known = {
+            "KNOWN_SETTINGS": set(_settings.KNOWN_SETTINGS) - {"task_acks_late", "task_ignore_result"},
+            "KNOWN_OPTIONS": set(_settings.KNOWN_OPTIONS) - {"acks_late", "max_retries", "track_started", "trail"},
+        }
+        application = Application({"task_acks_late": True, "task_own": 1}, {"priorities": "redis"},
+                                  track_started=True, max_retries=9, own_option=1)
+        self.assertEqual(application.warnings(), "")
+        with mock.patch.multiple(_settings, **known):
+            self.assertEqual([line.partition(",")[0] for line in application.warnings().splitlines()], [
+                "pytasks does not know the setting task_acks_late",
+                "pytasks does not know the option max_retries of shop.job",
+                "pytasks does not know the option track_started of shop.job",
+            ])
 
     def test_bootsteps(self):
         application = Application()
         application.app.steps["worker"].add(type("Probe", (bootsteps.Step,), {"__module__": "shop"}))
         self.assertIn("bootsteps", application.warnings())
+
+
+class WithAddOns(unittest.TestCase):
+    """It runs last, because they cannot be unloaded."""
+
+    def test_sentry_sees_each_run(self):
+        import sentry_sdk
+        from sentry_sdk.integrations.celery import CeleryIntegration
+
+        sent = []
+
+        class Recording(celery.Task):
+            def apply_async(self, args=None, kwargs=None, **options):
+                if sent:
+                    raise OSError("no node")
+                sent.append(options["headers"])
+                return self.AsyncResult("first")
+
+        class Nowhere(sentry_sdk.Transport):
+            def capture_envelope(self, envelope):
+                pass
+
+        sentry_sdk.init(transport=Nowhere, default_integrations=False,
+                        integrations=[CeleryIntegration(monitor_beat_tasks=True)])
+        self.assertNotIn("schedules", periodic(60).spec())
+        entries = {"stock": {"task": "shop.job", "schedule": 60}}
+        send = Application({"beat_schedule": entries}, base=Recording).app.tasks[_beat.SENDER]
+        self.assertEqual(send("stock"), "first")
+        self.assertEqual(sent[0]["sentry-monitor-slug"], "stock")
+        with self.assertLogs("celery.beat"):
+            self.assertRaisesRegex(SchedulingError, "no node", send, "stock")
+
+    def test_django_celery_beat_names_the_entry(self):
+        import django
+        from django.conf import settings
+
+        settings.configure(INSTALLED_APPS=["django_celery_beat"], USE_TZ=True)
+        django.setup()
+        self.assertEqual(headers_of_entry()["periodic_task_name"], "a b")
 
 
 if __name__ == "__main__":

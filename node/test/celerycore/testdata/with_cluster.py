@@ -12,14 +12,15 @@ import unittest
 import uuid
 from unittest import mock
 
-from celery import Celery, chain, chord, exceptions, group
+from celery import Celery, Task, chain, chord, exceptions, group
 from kombu.exceptions import EncodeError, OperationalError
 from kombu.utils import json as kombu_json
 
 import samples
 from orders import (
-    Declined, about, add, app, count_down, crash, dawdle, decline, echo, hand_over, leave, note_error, note_state, park,
-    picky, postpone, recruit, report, shaky, silent, spread, stubborn, total, until_aborted, unwritable, watched,
+    Declined, about, add, app, count_down, crash, dawdle, decline, echo, fragile, hand_over, leave, note_error,
+    note_state, park, picky, postpone, recruit, rejecting, report, shaky, silent, spread, stubborn, total,
+    until_aborted, unwritable, watched,
 )
 from pytasks._transport import shortcut
 from pytasks.celery import _attempt, _chords, _client, _waiting
@@ -251,6 +252,28 @@ class Canvas(unittest.TestCase):
         self.assertEqual(get(app.AsyncResult(id)), "WorkerLostError")
         self.assertEqual(get(app.AsyncResult(result.parent.id + "-request")), "lost")
         self.assertEqual(get(app.AsyncResult(watched.delay().id + "-request")), "Declined")
+
+    @unittest.skipUnless(hasattr(Task, "retry_on_worker_lost"), "it is new in Celery 5.7")
+    def test_retry_on_worker_lost(self):
+        id = new_id()
+        survivors = chord([fragile.s(1), rejecting.s(1) | add.s(10)], echo.s()).delay()
+        victims = [task.apply_async([2], link_error=note_error.s(id=id + task.name)) for task in (fragile, rejecting)]
+        self.assertEqual(get(survivors)[0], [1, 11])
+        for task, result in zip((fragile, rejecting), victims):
+            self.assertRaises(exceptions.WorkerLostError, get, result)
+            self.assertEqual(get(app.AsyncResult(id + task.name)), "WorkerLostError")
+            self.assertEqual(get(app.AsyncResult(result.id + "-retry-0")), "WorkerLostError")
+            reasons = [attempt["reason"] for attempt in finished(result.id)["attempts"]]
+            self.assertEqual(reasons, ["crash", "again", "crash"])
+
+    @unittest.skipUnless(hasattr(Task, "retry_on_worker_lost"), "it is new in Celery 5.7")
+    def test_no_retry_after_the_cluster_has_given_up(self):
+        task = {"type": "shop.orders.fragile", "args": {"crashes": 1}, "retry": {"on": []}}
+        id = client.request("POST", "/task", task)["id"]
+        self.assertEqual(finished(id)["reason"], "crash")
+        (handler,) = children_of(id)
+        self.assertEqual(finished(handler["id"])["status"], "SUCCESS")
+        self.assertEqual(children_of(handler["id"]), [])
 
     def test_repeated_attempt_sends_nothing_twice(self):
         result = (shaky.s().set(link=[add.s(10), add.s(20) | add.s(30)]) | add.s(100)).delay()

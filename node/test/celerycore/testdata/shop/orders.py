@@ -3,6 +3,7 @@
 import ast
 import functools
 import os
+import signal
 import sys
 import time
 
@@ -170,6 +171,27 @@ class Watched(Request):
 @task(Request=Watched)
 def crash():
     os._exit(1)
+
+
+class Retried(Task):
+    retry_on_worker_lost = True
+    default_retry_delay = 0
+
+    def on_retry(self, exc, task_id, *_):
+        note("%s-retry-%d" % (task_id, self.request.retries), type(exc).__name__)
+
+
+def die(self, crashes):
+    """Kills its process in its first runs. Only a retry counts as another run."""
+    if self.request.retries < crashes:
+        os.kill(os.getpid(), signal.SIGKILL)
+    return self.request.retries
+
+
+fragile = task(die, name="orders.fragile", bind=True, base=Retried, max_retries=1)
+rejecting = task(
+    die, name="orders.rejecting", bind=True, base=Retried, max_retries=1, acks_late=True, reject_on_worker_lost=True
+)
 
 
 class CrashesOnce(Task):

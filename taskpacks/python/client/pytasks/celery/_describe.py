@@ -10,7 +10,7 @@ from celery.utils.time import rate
 
 from .._adapter import queue_labels, shorten
 from . import _beat, _options
-from ._options import priority_of, timeout_of
+from ._options import CRASHES, priority_of, timeout_of
 
 MAX_ATTEMPTS = 100
 MAX_CONCURRENCY = 10_000
@@ -61,12 +61,14 @@ def retry_policy(task: Any, concurrency: int) -> Dict[str, Any]:
     """Returns after which failures a broker would deliver the task again. Retries that the task asks for do not
     depend on this."""
     is_unlock = task.name == "celery.chord_unlock"  # it runs no code of the application, and a chord depends on it
+    # The attempt after a crash only tells Celery about it, which decides whether the task runs again.
+    is_retried = _options.retries_after_crash(task) and concurrency == 1
     if not task.acks_late and not is_unlock:
-        return {"retry_on": []}
-    reasons = []
+        return {"retry_on": list(CRASHES), "max_attempts": MAX_ATTEMPTS} if is_retried else {"retry_on": []}
+    reasons: List[str] = []
     # If tasks share a process, that process is what Celery calls the worker, and its messages return to the queue.
-    if task.reject_on_worker_lost or concurrency > 1 or is_unlock:
-        reasons += ["crash", "memory"]
+    if task.reject_on_worker_lost or concurrency > 1 or is_unlock or is_retried:
+        reasons += CRASHES
     acks_on_timeout = getattr(task, "acks_on_timeout", task.acks_on_failure_or_timeout)  # new in Celery 5.7
     if not acks_on_timeout and celery.VERSION[:2] >= (5, 5):
         reasons.append("timeout")
@@ -111,4 +113,4 @@ def warnings(app: Any, pack: Any) -> List[str]:
     from . import _settings
 
     lines = _settings.report(app, pack.options, has_shared_pool(app))
-    return lines + _beat.report(app) + _settings.report_redis_users(app)
+    return lines + _beat.report(app) + _settings.report_sources(app)

@@ -6,12 +6,19 @@ import bisect
 import datetime
 from typing import Any, Dict, Iterator, List, Mapping, Optional, Sequence, Set
 
+from celery import Task
 from celery.utils.time import maybe_iso8601
 
 from .._adapter import NO_TIME_LIMIT, queue_tag
 
 NORMAL, HIGHEST = 5, 9  # priorities of the cluster
 EARLIEST = datetime.datetime(1970, 1, 2, tzinfo=datetime.timezone.utc)
+CRASHES = ("crash", "memory")  # the reasons for which an attempt loses its process
+
+
+def retries_after_crash(task: Any) -> bool:
+    """Before Celery 5.7, an attribute with this name is the application's own."""
+    return hasattr(Task, "retry_on_worker_lost") and bool(task.retry_on_worker_lost)
 
 
 def for_message(

@@ -1,16 +1,39 @@
 # mypy: disable-error-code="import"
-"""Tells the user at the install which settings of the application have no effect, or another one."""
+"""Tells the user at the install which settings of the application have no effect, another one, or an unknown one."""
 
+import ast
 import importlib.util
 import re
 import sys
+import warnings
 from pathlib import Path
-from typing import Any, Dict, List, Mapping
+from typing import Any, Dict, List, Mapping, Set
 
 from celery import Task, signals
 from celery.app.defaults import DEFAULTS
 
 from . import _client, _options
+
+# Whoever adds a name to these two lists has read what Celery does with it. The install names all others that are set.
+KNOWN_SETTINGS = """
+    accept_content enable_utc imports include timezone
+    beat_cron_starting_deadline beat_max_loop_interval beat_schedule beat_schedule_filename beat_scheduler
+    beat_sync_every result_accept_content result_cache_max result_extended result_serializer
+    security_cert_store security_certificate security_digest security_key security_key_password
+    task_acks_late task_acks_on_failure task_acks_on_failure_or_timeout task_acks_on_timeout
+    task_allow_error_cb_on_chord_header task_always_eager task_annotations task_compression task_create_missing_queues
+    task_default_exchange task_default_exchange_type task_default_priority task_default_queue task_default_rate_limit
+    task_default_routing_key task_eager_propagates task_ignore_result task_inherit_parent_priority task_protocol
+    task_queue_max_priority task_queues task_reject_on_worker_lost task_remote_tracebacks task_repr_maxlevels
+    task_retry_on_worker_lost task_routes task_serializer task_soft_time_limit task_store_eager_result
+    task_store_errors_even_if_ignored task_time_limit task_track_started
+""".split()
+KNOWN_OPTIONS = """
+    Request Strategy abstract acks_late acks_on_failure acks_on_failure_or_timeout acks_on_timeout default_retry_delay
+    expires from_config ignore_result max_retries name priority rate_limit reject_on_worker_lost request_stack
+    resultrepr_maxsize retry_on_worker_lost send_events serializer soft_time_limit store_eager_result
+    store_errors_even_if_ignored throws time_limit track_started trail typing
+""".split()
 
 # The settings that have no effect, and what to use instead. The first pattern that matches a name counts, and None
 # means that the setting works. So settings of workers and brokers that a later Celery adds are also reported.
@@ -27,13 +50,14 @@ SETTINGS = [
     (r"worker_send_task_events|task_send_sent_event|event_.*", "use the dashboard or `pytasks events`"),
     (r"worker_.*shutdown.*", "use `pytasks node drain`"),
     (r"worker_.*|control_.*", "there are no Celery workers"),
+    (r"beat_(enable_)?remote_control.*", "use `pytasks schedule`"),
     (r"broker_connection_.*|task_publish_retry.*", 'set broker_transport_options = {"wait": SECONDS}'),
     (r"broker_.*|task_default_(delivery_mode|queue_type)|task_create_missing_queue_.*", "there is no broker"),
 ]
 
 # The same for the settings that have no effect if the cluster also stores the results.
 BACKEND_SETTINGS = [
-    (r"result_expires", "use --keep-finished of the nodes (24 h by default)"),
+    (r"result_(failure_|chord_)?expires", "use --keep-finished of the nodes (24 h by default)"),
     (r"result_chord_.*", "chords do not poll"),
     (r"result_(backend_.*|exchange.*|persistent|compression)|(redis|database|cache|cassandra|s3|gcs|azureblockblob|"
      r"couchbase|arangodb|mongodb|cosmosdbsql|elasticsearch)_.*", "the cluster stores the results"),
@@ -47,7 +71,8 @@ SILENT_SIGNALS = ("heartbeat_sent", "eventlet_pool_started", "eventlet_pool_appl
 
 def report(app: Any, options: Mapping[str, Any], has_shared_pool: bool) -> List[str]:
     """Returns lines for the install. They name settings, but not their values, which may be secret."""
-    return backend(app) + without_effect(app, options, has_shared_pool) + worker_parts(app) + routing(app, options)
+    lines = backend(app) + without_effect(app, options, has_shared_pool) + unknown(app)
+    return lines + worker_parts(app) + routing(app, options)
 
 
 def backend(app: Any) -> List[str]:
@@ -74,6 +99,27 @@ def without_effect(app: Any, options: Mapping[str, Any], has_shared_pool: bool) 
         names.setdefault(advice, []).append("broker_transport_options[%r]" % key)
     return ["%s %s no effect: %s" % (", ".join(found), "has" if len(found) == 1 else "have", advice)
             for advice, found in names.items()]
+
+
+def unknown(app: Any) -> List[str]:
+    """Reports the settings and the options of tasks that this Celery defines and the application sets, but that are
+    newer than the lists above. Names that Celery does not define are the application's own."""
+    known = "|".join([*KNOWN_SETTINGS, *(pattern for pattern, _ in SETTINGS + BACKEND_SETTINGS)])
+    found = [
+        "the setting " + name for name, default in sorted(DEFAULTS.items())
+        if not re.fullmatch(known, name) and not is_same(app.conf.get(name, default), default)
+    ]
+    # Methods and properties are no options. One that follows a setting counts only if a task has its own value.
+    defaults = {name: value for name, value in vars(Task).items() if not hasattr(type(value), "__get__")}
+    defaults.update((name, app.conf.get(setting)) for name, setting in Task.from_config)
+    for name, default in sorted(defaults.items()):
+        if name not in KNOWN_OPTIONS and not name.startswith("_"):
+            tasks = sorted(
+                task.name for task in app.tasks.values()
+                if not task.name.startswith("celery.") and not is_same(getattr(task, name), default)
+            )
+            found += ["the option %s of %s" % (name, some(tasks))] if tasks else []
+    return ["pytasks does not know %s, so it may have no effect: test it, or upgrade pytasks" % one for one in found]
 
 
 def is_same(value: Any, default: Any) -> bool:
@@ -131,13 +177,14 @@ READ = r"""(?:\.get\(|\[|\.)\s*["']?(?:celery_)?(broker_url|result_backend)\b(?!
 DIRECT = re.compile(r"redis[\w.]*\.from_url\(\s*(?:url=)?[\w.]*?" + READ, re.IGNORECASE)
 FALLBACK = re.compile(r"\bconf" + READ, re.IGNORECASE)
 OWN_SETTING = re.compile(r"""\(\s*["']((?!broker_)[a-z_]+_url)["']""")  # as in conf.get("singleton_backend_url")
+BROKER_URL = re.compile(r"\w*broker(_\w*ur[li])?", re.IGNORECASE)
+SCHEME = re.compile(r"""["'][(^]*(rediss?|sentinel|(py)?amqps?|sqs)\b""")  # at the start of a string or a pattern
 NOT_READ = ("celery", "kombu", "pytasks", "__main__", "__mp_main__")
 MAX_SOURCE = 1 << 20  # how much of a file is read, in bytes
 
 
-def report_redis_users(app: Any) -> List[str]:
-    """Finds code that takes the URL of the broker or of the result backend for that of Redis, as many add-ons do unless
-    they have a URL of their own. They connect only when they are used, so the install reads their source."""
+def report_sources(app: Any) -> List[str]:
+    """Finds code that expects another broker. It does not fail when it is imported, so the install reads its source."""
     lines = []
     for path, module in sources(app).items():
         try:
@@ -145,17 +192,65 @@ def report_redis_users(app: Any) -> List[str]:
                 text = file.read(MAX_SOURCE).decode(errors="replace")
         except OSError:
             continue
-        if "redis" not in text.lower():
-            continue
-        own = sorted(set(OWN_SETTING.findall(text)))
-        read = sorted({name.lower() for name in DIRECT.findall(text) + (FALLBACK.findall(text) if own else [])})
-        urls = [app.conf.get(name) or app.conf.get(name.upper()) for name in own + read] if read else []
-        has_redis = any(str(url).startswith(("redis", "sentinel", "unix")) for url in urls)
-        if any(map(_client.is_our_url, urls)) and not has_redis:
-            lines.append("%s takes %s for the URL of Redis, which pytasks:// is not: keep a Redis running, and %s" % (
-                module, " or ".join(read), "set %s to its URL" % " or ".join(own) if own else "give this code its URL"
+        lower = text.lower()
+        if "redis" in lower:
+            lines += redis_user(app, module, text)
+        numbers = scheme_tests(text) if "broker" in lower and SCHEME.search(text) else []
+        if numbers:
+            lines.append("%s tests the scheme of the broker's URL in line %s: check what it does with pytasks://" % (
+                module, some([str(number) for number in numbers])
             ))
     return lines
+
+
+def redis_user(app: Any, module: str, text: str) -> List[str]:
+    """Reports a module that takes the URL of the broker or of the result backend for that of Redis, as many add-ons do
+    unless they have a URL of their own."""
+    own = sorted(set(OWN_SETTING.findall(text)))
+    read = sorted({name.lower() for name in DIRECT.findall(text) + (FALLBACK.findall(text) if own else [])})
+    # Only the attributes of conf follow CELERY_BROKER_URL and CELERY_RESULT_BACKEND.
+    urls = [getattr(app.conf, name, None) or app.conf.get(name.upper()) for name in own + read] if read else []
+    has_redis = any(str(url).startswith(("redis", "sentinel", "unix")) for url in urls)
+    if has_redis or not any(map(_client.is_our_url, urls)):
+        return []
+    return ["%s takes %s for the URL of Redis, which pytasks:// is not: keep a Redis running, and %s" % (
+        module, " or ".join(read), "set %s to its URL" % " or ".join(own) if own else "give this code its URL"
+    )]
+
+
+def scheme_tests(text: str) -> List[int]:
+    """Returns the lines that compare the broker's URL, or a variable that was made from it, with another broker's
+    scheme. There are none if one such test knows pytasks."""
+    try:
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore")  # the import has already shown them
+            nodes = list(ast.walk(ast.parse(text)))
+    except (SyntaxError, ValueError, RecursionError):
+        return []
+    derived: Set[str] = set()
+
+    def has_url(node: ast.AST) -> bool:
+        return any(BROKER_URL.fullmatch(word) or word in derived for word in words_of(node))
+
+    for assignment in sorted((node for node in nodes if isinstance(node, ast.Assign)), key=lambda node: node.lineno):
+        if has_url(assignment.value):
+            derived.update(target.id for target in assignment.targets if isinstance(target, ast.Name))
+    numbers = set()
+    for node in nodes:
+        is_search = isinstance(node, ast.Call) and getattr(node.func, "attr", "") in ("startswith", "match", "search")
+        if (is_search or isinstance(node, ast.Compare)) and has_url(node):
+            texts = [repr(part.value) for part in ast.walk(node) if isinstance(part, ast.Constant)]
+            if any("pytasks" in one for one in texts):
+                return []
+            if any(map(SCHEME.match, texts)):
+                numbers.add(node.lineno)
+    return sorted(numbers)
+
+
+def words_of(tree: ast.AST) -> List[str]:
+    """Returns the names, attributes and strings in an expression."""
+    words = (getattr(node, field, None) for node in ast.walk(tree) for field in ("id", "attr", "value"))
+    return [word for word in words if isinstance(word, str)]
 
 
 def sources(app: Any) -> Dict[str, str]:

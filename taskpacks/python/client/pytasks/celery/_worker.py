@@ -87,8 +87,21 @@ class Worker:
             return self.follow(envelope)
         if not self.is_ready:
             self.announce_ready()
+        crash = self.unreported_crash(task, envelope)
         with Attempt(envelope) as attempt:
-            return Delivery(self, task, meta, arguments, attempt).run()
+            delivery = Delivery(self, task, meta, arguments, attempt)
+            return delivery.run() if crash is None else delivery.report_crash(crash)
+
+    def unreported_crash(self, task: Any, envelope: Mapping[str, Any]) -> Optional[str]:
+        """Returns how the process of an earlier attempt has died, if retry_on_worker_lost has yet to deal with that."""
+        is_redelivered = runtime.current().attempt > envelope.get("round", 0) + 1
+        if is_redelivered and self.concurrency == 1 and _options.retries_after_crash(task):
+            for past in reversed(self.own_record().get("attempts", [])):
+                if past["reason"] in _options.CRASHES:
+                    return str(past["message"] or past["reason"])
+                if past["reason"] == "again":
+                    break
+        return None
 
     def envelope_of(self, task: Any, meta: Mapping[str, Any], arguments: Dict[str, Any]) -> Dict[str, Any]:
         envelope = arguments.get(KEY)
@@ -179,6 +192,20 @@ def replacing() -> Iterator[None]:
         raise
 
 
+@contextlib.contextmanager
+def without_retry(task: Any) -> Iterator[None]:
+    """Keeps Celery from retrying a task that the cluster has failed for good, for example after the loss of its node.
+    Its callers have already seen that failure."""
+    if not _options.retries_after_crash(task):
+        yield
+        return
+    task.retry_on_worker_lost = False
+    try:
+        yield
+    finally:
+        task.retry_on_worker_lost = True
+
+
 class Delivery(BasePool):  # type: ignore[misc]
     """One message on its way through a task's Request. For the Request, this is the pool."""
 
@@ -229,6 +256,12 @@ class Delivery(BasePool):  # type: ignore[misc]
         else:
             callbacks["callback"](summary)
 
+    def report_crash(self, message: str) -> str:
+        """Does not run the task, but lets Celery retry or fail it, as its main process does when a child has died."""
+        self.state, self.value = states.FAILURE, exceptions.WorkerLostError(message)
+        self.request.on_failure(_internals.exception_info(self.value))
+        return self.finish()
+
     def abort(self, record: Mapping[str, Any]) -> None:
         described = _outcomes.of_record(record)["result"]["value"]
         error = self.task.backend.exception_to_python(described)
@@ -236,7 +269,8 @@ class Delivery(BasePool):  # type: ignore[misc]
             if record["status"] == "REVOKED":
                 _internals.announce_revoked(self.request, error.args[0])
             else:
-                _internals.announce_failure(self.request, error, lambda: self.requeue)
+                with without_retry(self.task):
+                    _internals.announce_failure(self.request, error, lambda: self.requeue)
         finally:  # an errback may raise an exception
             self.release_chords(error)
 
