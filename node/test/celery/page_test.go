@@ -14,7 +14,8 @@ import (
 // TestCeleryPage runs the part of the manual that needs a Python with Celery.
 func TestCeleryPage(t *testing.T) {
 	harness.SkipIfShort(t)
-	node := harness.StartCluster(t, 1, pythonFlags(t, "celery")...)[0]
+	python := pythonWithTickets(t)
+	node := harness.StartCluster(t, 1, append(pythonFlags(t, "celery"), "--python", python)...)[0]
 	page, err := os.ReadFile(filepath.Join(harness.Repository(t), "docs/migrate/celery.md"))
 	if err != nil {
 		t.Fatal(err)
@@ -23,13 +24,13 @@ func TestCeleryPage(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	script := `set -e; pytasks() { "$PROGRAM" "$@"; }; python3() { "$PYTHON" -B "$@"; }` + "\n"
+	script := `set -e; TOP=$PWD; pytasks() { "$PROGRAM" "$@"; }; python3() { "$PYTHON" -B "$@"; }` + "\n"
 	var outputs []string
 	for _, b := range blocks {
 		switch {
 		case b.RunBy != t.Name():
 		case b.File != "":
-			script += "mkdir -p " + filepath.Dir(b.File) + "; cat > " + b.File + " <<'END'\n" + b.Text + "END\n"
+			script += `cd "$TOP"; mkdir -p ` + filepath.Dir(b.File) + "; cat > " + b.File + " <<'END'\n" + b.Text + "END\n"
 		default:
 			script += b.Text
 			outputs = append(outputs, strings.Trim(b.Output, "…\n"))
@@ -40,6 +41,26 @@ func TestCeleryPage(t *testing.T) {
 	}
 	cmd := exec.CommandContext(t.Context(), "bash", "-c", script)
 	cmd.Dir = t.TempDir()
-	cmd.Env = append(environment(t), "PYTASKS_ADDR="+node.URL, "PROGRAM="+node.Program, "PYTHON="+python())
+	cmd.Env = append(environment(t), "PYTASKS_ADDR="+node.URL, "PROGRAM="+node.Program, "PYTHON="+python)
 	harness.CheckContains(t, run(t, cmd), outputs...)
+}
+
+// pythonWithTickets returns a Python that has the libraries, and the application in testdata/installed as an
+// installer would leave it.
+func pythonWithTickets(t *testing.T) string {
+	t.Helper()
+	dir, err := os.MkdirTemp("", "pytasks-venv-") // tasks may not enter the parent of t.TempDir
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { os.RemoveAll(dir) })
+	const create = `import glob, os, shutil, site, sys, venv
+os.chmod(sys.argv[1], 0o755)
+venv.create(sys.argv[1], symlinks=True)
+packages, = glob.glob(sys.argv[1] + "/lib/python*/site-packages")
+shutil.copytree("testdata/installed", packages, dirs_exist_ok=True)
+with open(packages + "/libraries.pth", "w") as file:
+    print(*site.getsitepackages(), sep="\n", file=file)`
+	run(t, pythonCommand(t, ".", nil, "-c", create, dir))
+	return filepath.Join(dir, "bin/python3")
 }
