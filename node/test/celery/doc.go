@@ -1,5 +1,5 @@
 // Package celery tests applications that were written for Celery, with real nodes.
 //
 // PYTASKS_TEST_PYTHON chooses the Python of the nodes and of their callers, and so the versions of Celery and
-// Django. The default is that of Debian.
+// Django.
 package celery

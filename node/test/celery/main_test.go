@@ -1,7 +1,6 @@
 package celery
 
 import (
-	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -18,19 +17,17 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // patience limits each wait. Only a test that fails waits that long.
 const patience = 3 * time.Minute
 
-func python() string { return cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3") }
-
-// pythonFlags returns the flags for a node whose tasks can import the modules. It skips the test if one is missing.
+// pythonFlags returns the flags for a node whose tasks can import the modules.
 func pythonFlags(t *testing.T, modules ...string) []string {
 	t.Helper()
 	const folders = `import importlib.util, os, sys
 for name in sys.argv[1:]:
     print(os.path.dirname(os.path.dirname(importlib.util.find_spec(name).origin)))`
-	out, err := exec.Command(python(), append([]string{"-c", folders}, modules...)...).Output()
+	out, err := exec.Command(harness.LibraryPython(), append([]string{"-c", folders}, modules...)...).Output()
 	if err != nil {
-		t.Skipf("%s lacks one of the modules %v", python(), modules)
+		t.Fatalf("%s lacks one of the modules %v: %v", harness.LibraryPython(), modules, err)
 	}
-	flags := []string{"--python", python()}
+	flags := []string{"--python", harness.LibraryPython()}
 	for folder := range strings.Lines(string(out)) {
 		flags = append(flags, "--task-read", strings.TrimSpace(folder))
 	}
@@ -41,7 +38,7 @@ for name in sys.argv[1:]:
 // names one.
 func pythonCommand(t *testing.T, dir string, env []string, args ...string) *exec.Cmd {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), python(), append([]string{"-B"}, args...)...)
+	cmd := exec.CommandContext(t.Context(), harness.LibraryPython(), append([]string{"-B"}, args...)...)
 	cmd.Dir, cmd.Env = dir, append(environment(t), env...)
 	return cmd
 }

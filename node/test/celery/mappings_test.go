@@ -7,7 +7,6 @@ import (
 )
 
 func TestSettingsBecomeOptions(t *testing.T) {
-	pythonFlags(t, "celery")
 	run(t, pythonCommand(t, "testdata", nil, "mappings.py"))
 }
 

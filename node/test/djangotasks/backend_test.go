@@ -1,7 +1,6 @@
 package djangotasks
 
 import (
-	"cmp"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,11 +16,11 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // TestBackend installs testdata/shop, and runs the test cases in its orders/tests.py against the node.
 func TestBackend(t *testing.T) {
 	harness.SkipIfShort(t)
-	python := cmp.Or(os.Getenv("PYTASKS_TEST_PYTHON"), "/usr/bin/python3")
+	python := harness.LibraryPython()
 	const findDjango = "import django.tasks, os; print(os.path.dirname(django.__path__[0]))"
 	libraries, err := exec.Command(python, "-c", findDjango).Output()
 	if err != nil {
-		t.Skip("needs Django 6, which .ci/pythons.py libraries provides")
+		t.Fatalf("%s lacks django.tasks: %v", python, err)
 	}
 	dir := filepath.Join(t.TempDir(), "shop")
 	if err := os.CopyFS(dir, os.DirFS("testdata/shop")); err != nil {
@@ -34,6 +33,7 @@ func TestBackend(t *testing.T) {
 	harness.CheckContains(t, cli("pack", "install", dir), "tasks with the priorities 10 and 20 start in the order")
 	harness.CheckContains(t, cli("run", "shop.orders.tasks.add", "a=2", "b=40", "--wait"), "42")
 	harness.CheckContains(t, cli("run", "shop.jobs.join", "separator=+", `parts=["a","b"]`, "--wait"), `"a+b"`)
+	harness.CheckContains(t, cli("run", "shop.orders.tasks.native_query", "sql=select 6 * 7", "--wait"), "42")
 
 	tests := exec.CommandContext(t.Context(), python, "-B", "manage.py", "test")
 	tests.Dir = dir

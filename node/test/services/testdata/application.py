@@ -110,7 +110,7 @@ class OptionsTest(unittest.TestCase):
 
 class WorkerTest(unittest.TestCase):
     def test_hooks_and_broken_connections(self):
-        for task in KINDS:
+        for task in [*KINDS, tasks.own_loop]:
             for alias in "default", "kept":
                 with self.subTest(task=task.__name__, alias=alias):
                     for result in task.map([alias] * 8, breaks=True):

@@ -8,7 +8,6 @@ import tempfile
 import time
 import unittest
 import uuid
-from unittest import mock
 
 from celery.exceptions import TaskRevokedError, TimeLimitExceeded, WorkerLostError
 
@@ -236,7 +235,13 @@ class Beat(Case):
 
         with tempfile.TemporaryDirectory() as folder:
             service = beat.Service(app, schedule_filename=os.path.join(folder, "beat"))
-            monitor = service.scheduler.apply_entry = mock.Mock(wraps=service.scheduler.apply_entry)
+            monitored, apply_entry = [], service.scheduler.apply_entry
+
+            def monitor(entry, producer=None):
+                monitored.append(entry.name)
+                apply_entry(entry, producer)
+
+            service.scheduler.apply_entry = monitor
             signals.beat_init.send(sender=service)
             before = submitted()
             for entry in list(service.scheduler.schedule.values()):
@@ -244,7 +249,7 @@ class Beat(Case):
             service.sync()
         sent = submitted() - before
         self.assertEqual([app.AsyncResult(id).get(PATIENCE) for id in sent], ["beat"])
-        self.assertEqual([call[0][0].name for call in monitor.call_args_list], ["often"])
+        self.assertEqual(monitored, ["often"])
 
 
 class Sharing(Case):

@@ -8,6 +8,8 @@ from django.db import connection, models
 from django.dispatch import receiver
 from django.tasks import signals, task
 
+import pytasks
+
 VERSION = 1
 events = []
 pair = threading.Barrier(2)
@@ -73,6 +75,11 @@ async def query(sql):
 
     await asyncio.sleep(0)
     return await sync_to_async(run)()
+
+
+@pytasks.task(max_attempts=1)
+async def native_query(sql: str):
+    return await query.func(sql)
 
 
 @task

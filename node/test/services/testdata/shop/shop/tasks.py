@@ -68,6 +68,11 @@ async def shared(alias: str = "default", breaks: bool = False, error: str = ""):
 
 
 @task
+def own_loop(alias: str = "default", breaks: bool = False, error: str = ""):
+    return asyncio.run(sync_to_async(work)(alias, breaks, error))
+
+
+@task
 def clean_up(seconds: float):
     return current().parent
 
