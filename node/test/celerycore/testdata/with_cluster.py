@@ -12,7 +12,7 @@ import unittest
 import uuid
 from unittest import mock
 
-from celery import Celery, Task, chain, chord, exceptions, group
+from celery import VERSION, Celery, Task, chain, chord, exceptions, group
 from kombu.exceptions import EncodeError, OperationalError
 from kombu.utils import json as kombu_json
 
@@ -319,6 +319,14 @@ class Callers(unittest.TestCase):
         id = results.pop().id
         gc.collect()
         self.assertNotIn(id, app.backend.unread)
+
+    @unittest.skipIf(VERSION < (5, 7), "0 used to mean no limit")
+    def test_timeout_zero_looks_once(self):
+        later, done = add.apply_async([1, 1], countdown=3600), add.delay(1, 2)
+        finished(done.id)
+        self.assertEqual(app.AsyncResult(done.id).get(timeout=0), 3)
+        self.assertRaises(exceptions.TimeoutError, later.get, timeout=0)
+        self.assertRaises(exceptions.TimeoutError, app.ResultSet([done, later]).join_native, timeout=0)
 
     def test_fork(self):
         self.assertEqual(get(add.delay(1, 1)), 2)

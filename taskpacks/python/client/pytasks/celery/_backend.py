@@ -203,6 +203,7 @@ class Backend(BaseBackend):
         """AsyncResult.get passes an on_interval that reads the results of all parents, to raise their errors. So this
         waits for the parents as well, and calls it when one has failed. The caller's own part of it runs only once."""
         self._ensure_not_eager()
+        timeout = _waiting.limit_of(timeout)
         if result.id in self.unread and not on_message and result.parent is None:
             began = time.monotonic()
             record = self.unread.take(self.cluster, result.id, max(min(timeout or 1.0, 1.0), 0.001))
@@ -232,7 +233,8 @@ class Backend(BaseBackend):
     ) -> Iterator[Tuple[str, Any]]:
         self._ensure_not_eager()
         members = [member for member in result.results if not isinstance(member, ResultSet)]
-        stream = self.resolve(members, timeout, on_message, on_interval, [member.id for member in members])
+        ids = [member.id for member in members]
+        stream = self.resolve(members, _waiting.limit_of(timeout), on_message, on_interval, ids)
         with _groups.showing(self.cluster.nodes, [result]):
             for done, meta in stream:
                 yield done.id, meta

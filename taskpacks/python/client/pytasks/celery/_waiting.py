@@ -9,6 +9,7 @@ import math
 import time
 from typing import Any, Callable, Dict, Generator, Iterable, Iterator, List, Optional, Tuple
 
+import celery
 from celery.exceptions import TimeoutError
 
 from .._adapter import Record
@@ -31,6 +32,12 @@ FEW, MANY = 16, 2000  # tasks of one request; fewer are read one by one
 MAX_BYTES = 8 << 20  # of the results of one request
 GATHER = 0.02  # how long a request waits for those that have not finished, in seconds
 PAUSE = 20  # results to read one by one after a request that has brought no others
+
+
+def limit_of(timeout: Optional[float]) -> Optional[float]:
+    """Returns the timeout for the functions of this file, which take 0 for no limit, as Celery did before 5.7. Since
+    then, 0 means to look once."""
+    return 0.001 if timeout == 0 and celery.VERSION[:2] >= (5, 7) else timeout
 
 
 def read(client: Client, celery_id: str, id: str = "") -> Tuple[Outcome, Optional[Record]]:
