@@ -30,6 +30,10 @@ class Sentry(http.server.BaseHTTPRequestHandler):
         for line in (gzip.decompress(body) if self.headers["Content-Encoding"] == "gzip" else body).splitlines():
             if "pytasks.task_id" in json.loads(line).get("tags", ()):
                 events.put(json.loads(line))
+            for span in json.loads(line).get("items", ()):  # version 3 sends spans instead of transactions
+                if "pytasks.task_id" in span.get("attributes", ()):
+                    tags = {name: attribute["value"] for name, attribute in span["attributes"].items()}
+                    events.put({"tags": tags, "contexts": {"trace": span}})
         self.send_response(200)
         self.end_headers()
 
@@ -147,6 +151,8 @@ class SentryTest(unittest.TestCase):
                 ids = retried.id, failed.id
                 errors = [e for e in found if "exception" in e and e["tags"]["pytasks.task_id"] in ids]
                 self.assertEqual([e["exception"]["values"][-1]["value"] for e in errors], ["broken"])
+                mechanism = errors[0]["exception"]["values"][-1]["mechanism"]
+                self.assertEqual((mechanism["type"], mechanism["handled"]), ("pytasks", False))
                 self.assertEqual(errors[0]["tags"]["pytasks.task"], "shop.tasks." + task.__name__)
                 self.assertEqual([tag for tag in errors[0]["tags"] if "own." in tag], ["own." + failed.id[-8:]])
 
@@ -154,7 +160,7 @@ class SentryTest(unittest.TestCase):
         sentry_sdk.init(
             pathlib.Path("shop/shop/dsn.txt").read_text(), traces_sample_rate=1.0, auto_enabling_integrations=False
         )
-        with sentry_sdk.start_transaction(name="request") as request:
+        with getattr(sentry_sdk, "start_transaction", sentry_sdk.start_span)(name="request") as request:
             future = tasks.parent.submit()
         own, of_child, child, latest = future.result()
         self.assertEqual(own, "00-%s-%s-01" % (request.trace_id, request.span_id))
