@@ -36,6 +36,7 @@ type shop struct {
 // Each step continues with the state that the previous one has left.
 func TestDjangoProject(t *testing.T) {
 	harness.SkipIfShort(t)
+	t.Parallel()
 	flags := pythonFlags(t, "celery", "django")
 	s := &shop{t: t, dir: copyProject(t, "shop"), db: startPostgres(t)}
 	env := []string{"SECRET_KEY=not-so-secret", "DATABASE_PORT=" + s.db.port, "BROKER_URL=pytasks://"}

@@ -14,6 +14,7 @@ import (
 // TestCeleryPage runs the part of the manual that needs a Python with Celery.
 func TestCeleryPage(t *testing.T) {
 	harness.SkipIfShort(t)
+	t.Parallel()
 	python := pythonWithTickets(t)
 	node := harness.StartCluster(t, 1, append(pythonFlags(t, "celery"), "--python", python)...)[0]
 	page, err := os.ReadFile(filepath.Join(harness.Repository(t), "docs/migrate/celery.md"))

@@ -1,5 +1,6 @@
 """Needs a node with one CPU that has this project installed. See backend_test.go."""
 
+import asyncio
 import logging
 import os
 import subprocess
@@ -42,7 +43,7 @@ def wait(result, statuses=("SUCCESSFUL", "FAILED")):
     deadline = time.monotonic() + 180
     while result.status not in statuses:
         assert time.monotonic() < deadline, record(result)
-        time.sleep(0.005)
+        time.sleep(0.02)
         result.refresh()
     return result
 
@@ -138,6 +139,7 @@ class Results(SimpleTestCase):
     async def test_async_interface(self):
         result = await tasks.add.aenqueue(2)
         while not result.is_finished:
+            await asyncio.sleep(0.02)
             await result.arefresh()
         self.assertEqual((await tasks.add.aget_result(result.id)).return_value, 3)
 
