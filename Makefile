@@ -43,7 +43,7 @@ cross: ## compile the program for every platform of a release
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
-# With SLOW_TESTS=1, as in CI, it leaves out only the tests of harness.Nightly, and the long searches.
+# With SLOW_TESTS=1, as in CI, it leaves out only the tests of harness.LeaveToTestAll, and the long searches.
 test: test-deps check lint-scripts ## check the code and run the quick tests
 	@.ci/test -short -timeout 40m
 
@@ -108,7 +108,7 @@ lint-scripts: ## check Python with flake8 and mypy, and JavaScript with ESLint
 
 lint: check ## run gofmt, go vet and staticcheck
 	go -C deploy/bench/nats vet .
-	go run $(STATICCHECK) ./...
+	GOGC=300 go run $(STATICCHECK) ./...
 
 vuln: ## look for known vulnerabilities in the dependencies
 	@mkdir -p $(BUILD)

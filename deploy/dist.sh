@@ -12,11 +12,11 @@ cd "$(dirname "$0")/.."
 platforms=${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64}
 if [ "${1:-}" = compile ]; then
 	for platform in $platforms; do
-		# The tests have compiled this machine's packages. For the others, optimizing would take half of the time.
+		# The tests have compiled this machine's packages. For the others, optimizing would take a quarter of the time.
 		flags=(-gcflags 'all=-N -l -dwarf=false')
 		[ "$platform" != "$(go env GOHOSTOS)/$(go env GOHOSTARCH)" ] || flags=()
-		CGO_ENABLED=0 GOOS=${platform%/*} GOARCH=${platform#*/} go build -trimpath -buildvcs=false "${flags[@]}" \
-			-ldflags "-s -w" -o /dev/null .
+		GOGC=400 CGO_ENABLED=0 GOOS=${platform%/*} GOARCH=${platform#*/} go build -trimpath -buildvcs=false \
+			"${flags[@]}" -ldflags "-s -w" -o /dev/null .
 		echo "compiled for $platform"
 	done
 	exit

@@ -79,7 +79,7 @@ def exclusive(folder: str) -> str:
 // TestAddressChanges moves each voter while it runs a task, also the first one, which has no --join, and one
 // that was invited.
 func TestAddressChanges(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	harness.NeedPython(t)
 	network, folders := lan.New(t), t.TempDir()
 	hosts := []*lan.Host{network.Add("a"), network.Add("b"), network.Add("c")}

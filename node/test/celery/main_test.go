@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 	"pytasks/node/test/ports"
 )
 
@@ -23,11 +24,11 @@ func pythonFlags(t *testing.T, modules ...string) []string {
 	const folders = `import importlib.util, os, sys
 for name in sys.argv[1:]:
     print(os.path.dirname(os.path.dirname(importlib.util.find_spec(name).origin)))`
-	out, err := exec.Command(harness.LibraryPython(), append([]string{"-c", folders}, modules...)...).Output()
+	out, err := exec.Command(libraries.Python(), append([]string{"-c", folders}, modules...)...).Output()
 	if err != nil {
-		t.Fatalf("%s lacks one of the modules %v: %v", harness.LibraryPython(), modules, err)
+		t.Fatalf("%s lacks one of the modules %v: %v", libraries.Python(), modules, err)
 	}
-	flags := []string{"--python", harness.LibraryPython()}
+	flags := []string{"--python", libraries.Python()}
 	for folder := range strings.Lines(string(out)) {
 		flags = append(flags, "--task-read", strings.TrimSpace(folder))
 	}
@@ -38,7 +39,7 @@ for name in sys.argv[1:]:
 // names one.
 func pythonCommand(t *testing.T, dir string, env []string, args ...string) *exec.Cmd {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), harness.LibraryPython(), append([]string{"-B"}, args...)...)
+	cmd := exec.CommandContext(t.Context(), libraries.Python(), append([]string{"-B"}, args...)...)
 	cmd.Dir, cmd.Env = dir, append(environment(t), env...)
 	return cmd
 }

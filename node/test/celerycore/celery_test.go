@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 	"pytasks/node/test/ports"
 )
 
@@ -17,9 +18,9 @@ func TestMain(m *testing.M) { harness.Main(m) }
 func celeryFolder(t *testing.T) string {
 	t.Helper()
 	const find = "import importlib.util as u; print(u.find_spec('celery').origin)"
-	out, err := exec.Command(harness.LibraryPython(), "-c", find).Output()
+	out, err := exec.Command(libraries.Python(), "-c", find).Output()
 	if err != nil {
-		t.Fatalf("%s lacks celery: %v", harness.LibraryPython(), err)
+		t.Fatalf("%s lacks celery: %v", libraries.Python(), err)
 	}
 	return filepath.Dir(filepath.Dir(strings.TrimSpace(string(out))))
 }
@@ -27,7 +28,7 @@ func celeryFolder(t *testing.T) string {
 // runTests runs a file in testdata.
 func runTests(t *testing.T, file string, env ...string) {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), harness.LibraryPython(), "-B", file)
+	cmd := exec.CommandContext(t.Context(), libraries.Python(), "-B", file)
 	cmd.Dir = "testdata"
 	client := filepath.Join(harness.Repository(t), "taskpacks/python/client")
 	cmd.Env = append(append(os.Environ(), "PYTHONPATH="+client+":shop:lab"), env...)
@@ -43,7 +44,7 @@ func TestWithoutCluster(t *testing.T) {
 
 func TestWithCluster(t *testing.T) {
 	t.Parallel()
-	flags := []string{"--cpus", "2", "--python", harness.LibraryPython(), "--task-read", celeryFolder(t)}
+	flags := []string{"--cpus", "2", "--python", libraries.Python(), "--task-read", celeryFolder(t)}
 	node := harness.StartCluster(t, 1, flags...)[0]
 	node.CLI("pack", "install", "testdata/shop")
 	node.CLI("pack", "install", "testdata/lab")

@@ -16,7 +16,7 @@ import (
 // cluster under load. Its time limits are five times as long and it needs no minimum rate, because
 // other tests may run at the same time.
 func TestSmoke(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	needsRoot(t)
 	newRun(t, row{name: "smoke", timeFactor: 5, anyRate: true, lease: true, fault: func(r *run) {
 		r.killLeaders(1)

@@ -14,7 +14,7 @@ import (
 // TestLongList scrolls down a list of 100,000 tasks. The list must not skip or repeat any, and the page
 // must not grow too large.
 func TestLongList(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	const (
 		all, batch  = 100_000, 10_000
 		maxElements = 6000 // enough for 300 rows; blank space replaces those far from the window

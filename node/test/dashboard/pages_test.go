@@ -17,7 +17,7 @@ var busyFor = flag.Duration("dashboard.busy", 0, "only take pictures, after runn
 // TestPages looks at each page on a large screen and on a phone, in light and dark colors. The
 // cluster has tasks of all kinds.
 func TestPages(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	harness.NeedPython(t)
 	u := newUser(t)
 	ps := startCluster(t, []string{"images", "etl", "sim", "shop"},

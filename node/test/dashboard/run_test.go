@@ -93,7 +93,7 @@ func zoomAndMove(u user) {
 
 // TestAnonymousRun: a user who is signed in finds the run of a program without a token, and its tasks.
 func TestAnonymousRun(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	u := newUser(t)
 	ps := harness.StartCluster(t, 1)
 	ps[0].RunTask("test.main.add", `{"x":1,"y":2}`, `"run":"sums"`)
@@ -112,7 +112,7 @@ func TestAnonymousRun(t *testing.T) {
 // TestRunWithLostNodes opens the page of a run before the run exists. The counts and the timeline follow
 // it after the leader is killed, and after the node that serves the page is.
 func TestRunWithLostNodes(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	u := newUser(t)
 	ps := startCluster(t, nil, nil, nil, nil)
 	leader := ps.Leader()
@@ -182,7 +182,7 @@ func readPreviews(u user, p *harness.Process) {
 
 // TestLargeRun zooms and moves in the timeline of 100,000 tasks, and logs how long the frames take.
 func TestLargeRun(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	const all, batch = 100_000, 10_000
 	u := newUser(t)
 	ps := startCluster(t, nil, []string{"--cpus", "16"})

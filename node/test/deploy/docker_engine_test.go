@@ -33,7 +33,7 @@ type engine struct {
 // needEngine returns the Docker engine of this machine, or skips the test.
 func needEngine(t *testing.T) *engine {
 	t.Helper()
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	docker, buildKit := findDocker(t)
 	name := "pytasks-test-" + uuid.NewString()[:8]
 	e := &engine{t: t, docker: docker, project: name, image: name, base: name + "-base", dir: t.TempDir()}

@@ -29,7 +29,7 @@ func poolOfManual(t *testing.T, name string) string {
 // TestSlurmPool runs the manual's pool with a real Slurm, which has room for three of its four jobs. The voters and
 // Slurm are on different hosts, and the voters and the jobs run as nobody.
 func TestSlurmPool(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	if _, err := os.Stat("/usr/sbin/slurmd"); err != nil {
 		t.Skip("Slurm is not installed")
 	}
@@ -132,7 +132,7 @@ func TestSlurmPool(t *testing.T) {
 
 // TestSSHPool runs the manual's pool with a real OpenSSH.
 func TestSSHPool(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	network, site := lan.New(t), sshd.New(t)
 	head, big := site.Account(network.Add("head")), site.Account(network.Add("big"))
 	big.Serve()

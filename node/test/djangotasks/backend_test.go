@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 	"pytasks/node/test/ports"
 )
 
@@ -16,7 +17,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // TestBackend installs testdata/shop, and runs the test cases in its orders/tests.py against the node.
 func TestBackend(t *testing.T) {
 	harness.SkipIfShort(t)
-	python := harness.LibraryPython()
+	python := libraries.Python()
 	const findDjango = "import django.tasks, os; print(os.path.dirname(django.__path__[0]))"
 	libraries, err := exec.Command(python, "-c", findDjango).Output()
 	if err != nil {

@@ -57,7 +57,7 @@ func TestKilledWhileUnpacking(t *testing.T) {
 
 func TestFullDisk(t *testing.T) {
 	t.Parallel()
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
@@ -200,7 +200,7 @@ func TestBadRequests(t *testing.T) {
 // TestInterrupt presses Ctrl-C during an upload that would take minutes.
 func TestInterrupt(t *testing.T) {
 	t.Parallel()
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	node := startAlone(t, nil, "--python", python)
 	l := newLaptop(t, python, node)
 	l.install("big", "1", files{"big/__init__.py": "", "big/data": harness.LargeText(1, 60<<20)})

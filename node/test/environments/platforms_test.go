@@ -50,7 +50,7 @@ func TestNodeWithoutPython(t *testing.T) {
 // TestConda copies Debian's Python into the layout of conda, with a library in a package of its own.
 func TestConda(t *testing.T) {
 	t.Parallel()
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	l := newLaptop(t, python, startAlone(t, nil, "--python", python))
 	version := filepath.Base(filepath.Dir(l.site))
 	l.sh(true, fmt.Sprintf(`rm -r venv; mkdir -p venv/bin venv/lib/%[1]s; cp /usr/bin/%[1]s venv/bin; ln -s %[1]s venv/bin/python
@@ -191,7 +191,7 @@ func TestPackagesThatDoNotFit(t *testing.T) {
 // TestOtherPythons needs two versions of Python: Debian's, and one of pyenv.
 func TestOtherPythons(t *testing.T) {
 	t.Parallel()
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	found, _ := filepath.Glob(os.Getenv("HOME") + "/.pyenv/versions/3.9.*/bin/python3")
 	if len(found) == 0 {
 		t.Skip("pyenv has no Python 3.9")

@@ -44,7 +44,7 @@ func listing(t *testing.T, dir string) map[string]string {
 
 // TestLikeParallel gives the same arguments to both programs, and compares status, output and files.
 func TestLikeParallel(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	if version, _ := exec.Command("parallel", "--version").Output(); !strings.HasPrefix(string(version), "GNU parallel") {
 		t.Skip("needs GNU parallel")
 	}

@@ -19,7 +19,7 @@ func TestDask(t *testing.T) {
 
 // TestDaskPage runs the programs of the guide. Each starts workers of its own, which import Dask.
 func TestDaskPage(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	page, err := os.ReadFile(filepath.Join(harness.Repository(t), "docs/guide/dask.md"))
 	if err != nil {

@@ -81,7 +81,7 @@ func TestWorkerNumbers(t *testing.T) {
 
 // TestBehindProxy has a proxy that refuses bodies above 1 MiB with a page of its own, as nginx does by default.
 func TestBehindProxy(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	p := harness.StartCluster(t, 1, "--slots", "2", "--python", libraries.Python())[0]
 	node, err := url.Parse(p.URL)
@@ -104,7 +104,7 @@ func TestBehindProxy(t *testing.T) {
 
 // TestExecutorWithTestsOfCPython has enough slots that no call waits for that of another test.
 func TestExecutorWithTestsOfCPython(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	ps := harness.StartCluster(t, 1, "--slots", "32", "--python", libraries.Debian)
 	run(t, program(t, libraries.Debian, ps, "cpython.py"))

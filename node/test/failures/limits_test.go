@@ -56,7 +56,7 @@ func workBatch(tasks int, ms int, options string) string {
 // journal of the tasks must show that no more than three ever ran at once. In the end, all three slots
 // must be free.
 func TestLimitHolds(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	tasks := 10_000
 	const option = `,"limit":{"key":"customer-42","running":3}`
 	ps, journal := journalCluster(t, 4, "--cpus", "4")

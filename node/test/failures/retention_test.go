@@ -20,7 +20,7 @@ var diskTimes = flag.Int("disk.times", 2, "how many disks full of results an Exe
 // TestFinishedWorkMakesRoom sends several times as many bytes as the disks hold through three nodes, while another
 // caller adds small tasks. Nothing is refused, and the space comes back.
 func TestFinishedWorkMakesRoom(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	harness.NeedPython(t)
 	t.Parallel()
 	ps := startOnDisks(t, 3, 160, "64MiB")

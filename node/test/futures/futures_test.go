@@ -50,7 +50,7 @@ func TestFutures(t *testing.T) {
 // TestGraphAcrossKilledNodes kills the leader during a graph of 10,000 tasks, and later a node with intermediate values.
 // The program compares its result with the local one.
 func TestGraphAcrossKilledNodes(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	for _, way := range []string{"futures", "dask"} {
 		t.Run(way, func(t *testing.T) {
 			nodes := start(t, 3)

@@ -370,7 +370,7 @@ func (s *site) lostValues(t *testing.T) {
 
 // TestRestoredBackup: a backup has no intermediate values, so the new cluster computes them again.
 func TestRestoredBackup(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	s := startSite(t, 1)
 	ids := s.batch(call("file", "n1", `{"letter":"a"}`, oneReader), call("pass_on", "n1", firstValue, `"inputs":[0]`, oneReader),
 		call("pass_on", "n1", firstValue, `"inputs":[1]`, `"after":["restored"]`))

@@ -33,9 +33,9 @@ func SkipIfShort(t testing.TB) {
 	}
 }
 
-// Nightly leaves a test to make test-all. It is for the slowest tests, if CI has another one for the
+// LeaveToTestAll leaves a test to make test-all. It is for the slowest tests, if CI has another one for the
 // same subject.
-func Nightly(t *testing.T) {
+func LeaveToTestAll(t *testing.T) {
 	t.Helper()
 	if testing.Short() {
 		t.Skip("runs in make test-all")

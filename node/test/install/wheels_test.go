@@ -96,7 +96,7 @@ func TestWheel(t *testing.T) {
 
 // TestGitURL installs from a repository without tags, with build isolation.
 func TestGitURL(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	u := newUser(t)
 	source := u.unpackSdist()
@@ -110,7 +110,7 @@ func TestGitURL(t *testing.T) {
 
 // TestWithoutGo: the client alone explains itself, and uses a program that is later on the PATH.
 func TestWithoutGo(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	u := newUser(t)
 	source, install := u.unpackSdist(), u.newEnv()
@@ -136,7 +136,7 @@ func TestWithoutGo(t *testing.T) {
 
 // TestBothDistributions installs the client from a node and from a wheel, and uninstalls each in turn.
 func TestBothDistributions(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	u := newUser(t)
 	node := harness.StartDev(t, harness.Program(t))
@@ -161,7 +161,7 @@ func TestBothDistributions(t *testing.T) {
 
 // TestPlatformTags asks pip which of the wheels of a release it would install on other machines.
 func TestPlatformTags(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	u := newUser(t)
 	u.write("main.go", "package main\n\nfunc main() {}\n")
@@ -183,7 +183,7 @@ func TestPlatformTags(t *testing.T) {
 
 // TestSameBytes: the sdist and the wheel do not depend on git, the folder or the times of files.
 func TestSameBytes(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	u, other := newUser(t), newUser(t)
 	source := u.unpackSdist()

@@ -25,7 +25,7 @@ func TestIsolation(t *testing.T) {
 	for _, platform := range platforms {
 		t.Run(platform.name, func(t *testing.T) {
 			if platform.name != userNode.name && platform.name != rootNode.name {
-				harness.Nightly(t)
+				harness.LeaveToTestAll(t)
 			}
 			p := pair{platform, platform.newNode(t, "off"), platform.newNode(t, "default")}
 			nodes := []*node{p.open, p.isolated}

@@ -79,7 +79,7 @@ func (b *behindNAT) isInvited() bool { return b.invited }
 
 // TestAllBehindNAT repeats the other tests of this package with light nodes that can only connect out.
 func TestAllBehindNAT(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	for name, invited := range map[string]bool{"secret": false, "invited": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Run("requests", func(t *testing.T) { testRequests(t, newBehindNAT(t, invited)) })

@@ -85,7 +85,7 @@ func greetingWheel(t *testing.T) string {
 // TestUnusualDataDirs runs packs of several kinds on nodes whose data directories are behind a link or
 // have characters that mean something to shells, patterns and URLs, before and after a restart.
 func TestUnusualDataDirs(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	harness.NeedPython(t)
 	reports := writeFolder(t, "reports", map[string]string{"main.py": reportPack})
 	greetings := writeFolder(t, "greetings", map[string]string{

@@ -60,7 +60,7 @@ func TestPool(t *testing.T) {
 }
 
 func TestPoolWithTestsOfCPython(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	run(t, harness.StartCluster(t, 1, "--cpus", "4", "--python", libraries.Debian)[0], "cpython_suite.py")
 }
@@ -73,13 +73,13 @@ func TestJoblib(t *testing.T) {
 
 // TestEstimators compares each estimator of scikit-learn that has n_jobs with joblib's own workers, and logs the counts.
 func TestEstimators(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	run(t, start(t, 1, "3")[0], "estimators.py")
 }
 
 func TestJoblibWithItsOwnTests(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	t.Parallel()
 	run(t, start(t, 1, "2")[0], "joblib_suite.py")
 }

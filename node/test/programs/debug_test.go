@@ -14,7 +14,7 @@ func TestDebug(t *testing.T) {
 }
 
 func TestDebugKindsOfTasks(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	harness.NeedPython(t)
 	run(t, libraries.Python(), libraries.Python(), "test_debug.py", "Kinds")
 }

@@ -52,12 +52,12 @@ func TestRuns(t *testing.T) {
 }
 
 func TestRunsWithLibraries(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	check(t, start(t, 3), nil, "Libraries", "EachWay", "Bottlenecks")
 }
 
 func TestResumeAcrossKilledLeader(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	nodes := start(t, 3)
 	nodes.WaitVoters(3)
 	leader := nodes.Leader()

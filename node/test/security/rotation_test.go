@@ -87,7 +87,7 @@ func waitAccepts(t *testing.T, p *harness.Process, want ...secret.Secret) {
 // Each time, the node must find out which secret the cluster uses. That secret may be in the file,
 // or among those that the node has saved.
 func TestChangedSecretFile(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	first, second, other := secret.New(), secret.New(), secret.New()
 	ps := harness.StartCluster(t, 3, "--secret-file", harness.WriteSecretFile(t, first))
 	admin := ps[0].Login(config.FirstUser, ps.AdminPassword())
@@ -130,7 +130,7 @@ func TestChangedSecretFile(t *testing.T) {
 // Before that, it rotates the secret once while a node is down. That node comes back with the new
 // secret in its file. The files of the other nodes still have the old one.
 func TestNewSecretInAllFiles(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	first, second, third := secret.New(), secret.New(), secret.New()
 	ps := harness.StartCluster(t, 3, "--secret-file", harness.WriteSecretFile(t, first))
 	password := ps.AdminPassword()

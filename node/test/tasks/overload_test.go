@@ -167,7 +167,7 @@ func TestLargeBatches(t *testing.T) {
 // TestLargestTasks checks that tasks with the largest allowed arguments and results do not use too
 // much memory when several are sent, run and read at once.
 func TestLargestTasks(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "4")
 	const around = len(`{"value":""}`)
 	var done, later atomic.Int64

@@ -50,7 +50,7 @@ def fib(n: int) -> int:
 // TestWaitingTasks runs a tree of tasks with more levels than the cluster has CPUs. Each task waits for
 // those below it. The test then runs the tree again, and kills a node while tasks wait on it.
 func TestWaitingTasks(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	harness.NeedPython(t)
 	n, want := 12, "144"
 	dir := filepath.Join(t.TempDir(), "fib")

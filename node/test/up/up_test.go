@@ -114,7 +114,7 @@ func contains(text, part string) error {
 
 // The machines share a home folder, and the laptop reaches nothing but the SSH port of a jump host.
 func TestBehindAJumpHost(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	s := newSite(t, "jump", "a")
 	for _, name := range []string{"b", "c"} {
 		s.add(name).Home = s.hosts["a"].Home
@@ -139,7 +139,7 @@ func TestBehindAJumpHost(t *testing.T) {
 }
 
 func TestFailingHosts(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	s := newSite(t, "a", "b")
 	fails := func(args string, causes ...string) {
 		t.Helper()
@@ -193,7 +193,7 @@ func TestFailingHosts(t *testing.T) {
 }
 
 func TestGrowAndShrink(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	s := newSite(t, "a", "b", "c", "d")
 	s.has(s.pytasks("up", "ann@a"), "There is one voting node.")
 	s.compute()
@@ -235,7 +235,7 @@ func TestGrowAndShrink(t *testing.T) {
 }
 
 func TestRepairs(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	s := newSite(t, "a", "b", "c")
 	a := s.hosts["a"]
 	a.Write("bin/crontab", crontab, 0o700)
@@ -295,7 +295,7 @@ func TestRepairs(t *testing.T) {
 
 // The hosts clean up by themselves when the laptop is gone.
 func TestLaptopDiesDuringUp(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	s := newSite(t, "a", "b", "c")
 	s.hosts["c"].Write("bin/crontab", "#!/bin/sh\nwhile [ ! -e go-on ]; do sleep 0.1; done; exit 1", 0o700)
 	s.hosts["a"].Write("bin/crontab", crontab, 0o700)
@@ -323,7 +323,7 @@ func TestLaptopDiesDuringUp(t *testing.T) {
 
 // ssh asks about unknown host keys on the terminal, one host after the other.
 func TestQuestionsOfSSH(t *testing.T) {
-	harness.Nightly(t)
+	harness.LeaveToTestAll(t)
 	s := newSite(t, "a", "b")
 	s.laptop.Write(".ssh/known_hosts", "", 0o600)
 	s.has(s.refused("up", "ann@a"), "ann@a: Host key verification failed")

@@ -6,6 +6,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pytasks/node/test/libraries"
 )
 
 // environments is what useEnvironments has left in a cluster. It is saved with the data directories of each release,
@@ -43,7 +45,7 @@ func (e *environments) finish(s session, r release) {
 func virtualEnvironment(t *testing.T) string {
 	t.Helper()
 	dir := t.TempDir()
-	output(t, dir, debianPython, "-m", "venv", "--without-pip", ".")
+	output(t, dir, libraries.Debian, "-m", "venv", "--without-pip", ".")
 	site := filepath.Join(dir, "lib", "python"+pythonVersion(t), "site-packages")
 	const info = "units-1.0.dist-info/"
 	for name, text := range map[string]string{

@@ -9,20 +9,19 @@ import (
 	"testing"
 
 	"pytasks/fsm"
+	"pytasks/node/test/libraries"
 )
 
-// debianPython has the modules that the programs in testdata/stored need, in the versions that wrote the saved pickles.
-const debianPython = "/usr/bin/python3"
-
-// withModules returns the flags with which a node can run those programs.
+// withModules returns the flags with which a node can run the programs in testdata/stored. Debian has their modules in
+// the versions that wrote the saved pickles.
 func withModules(t *testing.T) []string {
 	t.Helper()
 	const find = `import importlib.util, sys; sys.exit(not all(map(importlib.util.find_spec, sys.argv[1:])))`
 	modules := []string{"celery", "cloudpickle", "IPython", "joblib", "numpy"}
-	if exec.Command(debianPython, append([]string{"-c", find}, modules...)...).Run() != nil {
-		t.Skipf("%s lacks one of the modules %v", debianPython, modules)
+	if exec.Command(libraries.Debian, append([]string{"-c", find}, modules...)...).Run() != nil {
+		t.Skipf("%s lacks one of the modules %v", libraries.Debian, modules)
 	}
-	return []string{"--python", debianPython}
+	return []string{"--python", libraries.Debian}
 }
 
 // flags returns the flags that nodes need for everything that the tests do with the release.
@@ -105,7 +104,7 @@ func (p *programs) checkResults(s session, r release, groups ...map[string][]str
 // runStored runs a program in testdata/stored with the Python client of a release.
 func runStored(s session, r release, program string, env ...string) {
 	s.T.Helper()
-	cmd := s.command(r, "stored", debianPython, program)
+	cmd := s.command(r, "stored", libraries.Debian, program)
 	cmd.Env = append(cmd.Env, env...)
 	outputOf(s.T, cmd)
 }

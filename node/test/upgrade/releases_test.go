@@ -11,6 +11,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 // release is a commit that was published, and the highest cluster level that it can apply.
@@ -127,7 +128,7 @@ func (r release) client(t *testing.T) string {
 	}
 	return r.cached(t, "client", func(dir string) {
 		must(t, os.CopyFS(filepath.Join(dir, "pytasks"), os.DirFS(filepath.Join(source, "pytasks"))))
-		for _, python := range []string{"python3", debianPython} {
+		for _, python := range []string{"python3", libraries.Debian} {
 			if _, err := exec.LookPath(python); err == nil {
 				output(t, dir, python, "-m", "compileall", "-q", ".")
 			}

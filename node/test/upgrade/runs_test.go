@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/node/test/libraries"
 )
 
 // runs is what useRuns has left in a cluster: runs, and graphs of tasks. It is saved with the data directories of each
@@ -80,13 +82,13 @@ func (u *runs) finish(s session, r release) {
 // study runs testdata/study/study.py with the client of a release, and returns its results.
 func study(s session, r release, args ...string) (results map[string][]string) {
 	s.T.Helper()
-	cmd := s.command(r, "study", slices.Concat([]string{debianPython, "study.py"}, args)...)
+	cmd := s.command(r, "study", slices.Concat([]string{libraries.Debian, "study.py"}, args)...)
 	must(s.T, json.Unmarshal([]byte(outputOf(s.T, cmd)), &results))
 	return results
 }
 
-// pythonVersion returns the minor version of debianPython, such as 3.11.
+// pythonVersion returns the minor version of libraries.Debian, such as 3.11.
 func pythonVersion(t *testing.T) string {
 	t.Helper()
-	return strings.TrimSpace(output(t, ".", debianPython, "-Sc", `import sys; print("%d.%d" % sys.version_info[:2])`))
+	return strings.TrimSpace(output(t, ".", libraries.Debian, "-Sc", `import sys; print("%d.%d" % sys.version_info[:2])`))
 }
