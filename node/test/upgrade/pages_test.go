@@ -28,7 +28,7 @@ func TestReleasedPages(t *testing.T) {
 		pages := r.pageScripts(t)
 		forEachPairing(t, []release{r}, startDev, func(t *testing.T, p pairing) {
 			if p.caller == p.server {
-				harness.LeaveToTestAll(t)             // the other two pairings run the pages with today's node, and with today's client
+				harness.LeaveToTestAll(t)      // the other two pairings run the pages with today's node, and with today's client
 				p.node = startDev(t, p.server) // the pages can run only once on a node
 			}
 			index, env := p.node, []string(nil)
