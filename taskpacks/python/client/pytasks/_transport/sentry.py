@@ -113,7 +113,8 @@ def report(scope: Any, err: BaseException) -> None:
     def mark_unhandled(event: Any, hint: Any) -> Any:
         if hint.get("exc_info", (None, None))[1] is err:
             for value in event.get("exception", {}).get("values", ()):
-                mechanism = value["mechanism"] = {**(value.get("mechanism") or {}), "handled": False}
+                mechanism: dict[str, Any] = {**(value.get("mechanism") or {}), "handled": False}
+                value["mechanism"] = mechanism
                 if mechanism.get("type") != "chained":
                     mechanism["type"] = "pytasks"
         return event
