@@ -294,6 +294,7 @@ class Install(unittest.TestCase):
         self.assertIn("bootsteps", application.warnings())
 
 
+@unittest.skipIf(celery.VERSION < (5, 3), "the add-ons beside such an old Celery lack these features")
 class WithAddOns(unittest.TestCase):
     """It runs last, because they cannot be unloaded."""
 
