@@ -547,7 +547,8 @@ def read_text(source: str) -> Text:
 
 
 def is_builtin_of_shell(name: str, value: object) -> bool:
-    """Reports whether IPython has put this into a session in place of a builtin, as it does with open. A worker has
-    the builtin itself."""
+    """Reports whether this is IPython's wrapper around a builtin, such as open. A worker has the builtin itself."""
     shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)() if hasattr(builtins, name) else None
-    return shell is not None and name in shell.user_ns_hidden and shell.user_ns_hidden[name] is value
+    if shell is None or shell.user_ns_hidden.get(name) is not value:
+        return False
+    return getattr(value, "__wrapped__", None) is getattr(builtins, name)
