@@ -434,6 +434,12 @@ func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string))
 				return fmt.Errorf("line %d of %s is the header, but has only one column; if %q separates its columns, add "+
 					"--colsep '%s'", first+1, name, line[other], t.flagFor(line[other]))
 			}
+			lacksSemicolon := func(line string) bool { return !isBlank(line) && !strings.Contains(line, ";") }
+			if t.separator == nil && t.header && !t.isNamed && s.File != "" && !strings.Contains(line, `"`) &&
+				!slices.ContainsFunc(s.Values[first:], lacksSemicolon) { // as Excel saves it where 1,5 is a number
+				return fmt.Errorf("each line of %s has a semicolon; if that separates its columns, add --colsep ';', "+
+					"and otherwise --colsep ','", name)
+			}
 			note(isUnsplit, "has only one column; name its separator with --colsep")
 		}
 		note(isBlank(line), "is blank, and gets a command, too; -r leaves such lines out")

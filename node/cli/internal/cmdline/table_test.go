@@ -23,6 +23,8 @@ func TestTable(t *testing.T) {
 		{text: "a,b\nc", csv: true, want: `[["a" "b"] ["c"]]`, says: "line 2 of standard input has 1 columns"},
 		{text: "a;b", csv: true, want: `[["a;b"]]`, says: "only one column"},
 		{text: "a;b\r\n1,5;2\r\n", csv: true, header: true, want: `[]`, says: "add --colsep ';'"},
+		{text: "a;b, net\r\n1;2,5\r\n3;4\r\n", csv: true, header: true, want: `[]`, says: "add --colsep ';'"},
+		{text: "a;b,c\n1,2", csv: true, header: true, want: `[["1" "2"]]`},
 		{text: "a,b\n1,2", header: true, want: `[]`, says: "add --colsep ','"},
 		{text: "a|b\n1|2", header: true, want: `[]`, says: `add --colsep '\|'`},
 		{text: "\"a,b\"\n1", csv: true, header: true, want: `[["1"]]`, says: "only one column"},
