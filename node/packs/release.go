@@ -129,7 +129,10 @@ func explainLate(ctx context.Context, err error) error {
 	if err == nil || !ok || strings.Contains(err.Error(), late.Error()) {
 		return err
 	}
-	step := strings.ReplaceAll(err.Error(), ": "+context.DeadlineExceeded.Error(), "")
+	step, _, _ := strings.Cut(err.Error(), "\n") // further lines have advice for other causes
+	for _, stopped := range []string{": " + context.DeadlineExceeded.Error(), ": KeyboardInterrupt."} {
+		step = strings.ReplaceAll(step, stopped, "")
+	}
 	return &maskedError{late.Error() + ". The unfinished step: " + step, err}
 }
 
