@@ -90,10 +90,9 @@ test-vm: ## install the .deb in Debian 12 and 13 under qemu, and test it there; 
 	@.ci/install vm
 	go test ./node/test/vm -run 'TestGuests/$(GUESTS)' -vm -count 1 -timeout 0 -v
 
-race: CGO_ENABLED := 1
-race: ## run all tests with the race detector
-	go test -race ./fsm -rapid.checks=5
-	go test -race $$(go list ./... | grep -v '/fsm$$')
+# With SLOW_TESTS=1, it runs those of CI. To select: make race SLOW_TESTS=1 PACKAGES=./node/test/runs
+race: test-deps ## run the tests of make test with the race detector
+	@RESULTS=build/race.json .ci/test -race -short -timeout 2h
 
 sim: ## simulate a cluster with random failures; SEEDS=200 runs, starting with SEED=1
 	go test ./node/test/sim -run 'TestSim$$' -sim.seeds=$(or $(SEEDS),200) -sim.seed=$(or $(SEED),1) -timeout 24h

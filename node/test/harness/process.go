@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"runtime/debug"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -59,11 +60,11 @@ func Program(t *testing.T) string {
 // of many test packages links the program. That is why Build lets "go run" start cp instead of it.
 func Build(pkg, path string) error {
 	_ = os.Getenv("PREBUILT_PYTASKS") // keeps the result of this test out of Go's cache; see .ci/test
-	args := []string{"run", "-exec", "cp"}
+	cmd := exec.Command("go", "run", "-race="+strconv.FormatBool(RaceEnabled()), "-exec", "cp", pkg, path)
 	if RaceEnabled() {
-		args = append(args, "-race")
+		cmd.Env = append(os.Environ(), "CGO_ENABLED=1")
 	}
-	if out, err := exec.Command("go", append(args, pkg, path)...).CombinedOutput(); err != nil {
+	if out, err := cmd.CombinedOutput(); err != nil {
 		return fmt.Errorf("build %s: %w\n%s", pkg, err, out)
 	}
 	return nil
