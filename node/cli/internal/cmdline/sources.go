@@ -444,7 +444,8 @@ func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string))
 		}
 		note(isBlank(line), "is blank, and gets a command, too; -r leaves such lines out")
 		note(!isBlank(line) && isBlank(strings.Join(cells, "")), "has only empty columns, and gets a command, too")
-		note(!isBlank(line) && len(cells) != s.Width, "has %d columns, but the first line has %d", len(cells), s.Width)
+		note(!isBlank(line) && len(cells) != s.Width, "has another number of columns than the first line: %d, not %d",
+			len(cells), s.Width)
 		note(t.separator != nil && slices.ContainsFunc(cells, func(c string) bool { return strings.HasPrefix(c, `"`) }),
 			"has quotes, which are part of the arguments; to read them as in CSV, add --csv")
 		note(slices.ContainsFunc(cells, func(c string) bool { return c != strings.TrimSpace(c) }),
