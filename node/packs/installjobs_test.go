@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -197,4 +198,18 @@ func TestSlowInstallNamesItsLimit(t *testing.T) {
 			t.Errorf("with a higher limit: %v", err)
 		}
 	})
+}
+
+func TestLateStepHasNoOtherAdvice(t *testing.T) {
+	ctx, cancel := context.WithCancelCause(t.Context())
+	cancel(lateError{time.Minute})
+	for _, step := range []error{
+		fmt.Errorf("import shop: %w", context.DeadlineExceeded),
+		errors.New("import shop: KeyboardInterrupt.\nAdd the missing package to requirements.txt."),
+	} {
+		got, want := explainLate(ctx, step), lateError{time.Minute}.Error()+". The unfinished step: import shop"
+		if got.Error() != want || !errors.Is(got, step) {
+			t.Errorf("got %q, want %q, with the cause inside", got, want)
+		}
+	}
 }
