@@ -25,6 +25,15 @@ type planner struct {
 	packs []*fsm.SchedulePut
 
 	release func() string // returns the pack release of the task; nil for a compiled pack
+
+	mu sync.Mutex // guards err and packs; the passing of virtual time does not order goroutines
+}
+
+// change changes err or packs while the scheduler runs.
+func (p *planner) change(f func()) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	f()
 }
 
 func (p *planner) Next(plan *fsm.SchedulePlan, after time.Time) (time.Time, error) {
@@ -45,10 +54,14 @@ func (p *planner) Start(_ *fsm.Schedule, f *fsm.ScheduleFire, now time.Time) err
 	if p.release != nil {
 		f.Task.Release = p.release()
 	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	return p.err
 }
 
 func (p *planner) OfPacks() []*fsm.SchedulePut {
+	p.mu.Lock()
+	defer p.mu.Unlock()
 	var packs []*fsm.SchedulePut
 	for _, put := range p.packs {
 		packs = append(packs, proto.CloneOf(put))
@@ -238,7 +251,7 @@ func TestFailedTick(t *testing.T) {
 		if run := r.state.Schedule("s").Runs[0]; run.Error != "no such type" || run.SinceMs == 0 {
 			t.Errorf("the run is %v, want one for both ticks that shows the error", run)
 		}
-		p.err = nil
+		p.change(func() { p.err = nil })
 		time.Sleep(time.Minute)
 		synctest.Wait()
 		if got, want := r.ran("s"), "00:02:01 error, 00:03:01"; got != want {
@@ -366,14 +379,14 @@ func TestSchedulesOfPacks(t *testing.T) {
 		paused := ofPack("p.f", "@hourly")
 		paused.Paused, paused.Version = true, r.state.Schedule("p.f").Version
 		r.do(&fsm.Command{Kind: &fsm.Command_SchedulePut{SchedulePut: paused}})
-		p.packs = []*fsm.SchedulePut{ofPack("p.f", "@weekly")}
+		p.change(func() { p.packs = []*fsm.SchedulePut{ofPack("p.f", "@weekly")} })
 		has("mine @daily false, p.f @weekly true")
 		before := len(r.cluster.commands())
 		has("mine @daily false, p.f @weekly true")
 		if got := r.cluster.commands()[before:]; len(got) > 0 {
 			t.Errorf("nothing changed, but the leader sent %v", got)
 		}
-		p.packs = nil
+		p.change(func() { p.packs = nil })
 		has("mine @daily false")
 	})
 }

@@ -6,8 +6,8 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"runtime"
 	"runtime/debug"
-	"slices"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -38,6 +38,15 @@ const (
 	closeTimeout = 2 * time.Second  // node.closeTimeout
 )
 
+func TestMain(m *testing.M) {
+	// The timers of a bubble share one context of the race detector, which crashes if two threads use it at once. See
+	// go.dev/issue/78156. The detector finds races with one thread, too.
+	if harness.RaceEnabled() {
+		runtime.GOMAXPROCS(1)
+	}
+	m.Run()
+}
+
 // TestSim runs clusters of real nodes on simulated machines in virtual time. It injects random
 // faults, and checks what clients were told against what the cluster promises. The seed determines
 // the faults but not the order of goroutines, so it may take several runs to see a failure again.
@@ -46,7 +55,7 @@ func TestSim(t *testing.T) {
 	defer debug.SetGCPercent(debug.SetGCPercent(400)) // saves a third of the time
 	first, seeds := max(*firstSeed, 1), *seedCount
 	switch {
-	case seeds == 0 && raceEnabled():
+	case seeds == 0 && harness.RaceEnabled():
 		seeds = 5
 	case seeds == 0 && testing.Short():
 		first, seeds = cmp.Or(*firstSeed, 5), 2 // between them, the seeds 5 and 6 have all settings of varySettings
@@ -158,10 +167,4 @@ func (w *world) sendTasks() {
 	}
 	w.compareStates()
 	w.finished = true
-}
-
-// raceEnabled reports whether this test runs with the race detector.
-func raceEnabled() bool {
-	info, ok := debug.ReadBuildInfo()
-	return ok && slices.Contains(info.Settings, debug.BuildSetting{Key: "-race", Value: "true"})
 }
