@@ -148,6 +148,12 @@ class ExecutorTest(unittest.TestCase):
             futures += [pool.submit(scale, 5), pool.submit(lambda: FACTOR)]
         self.assertEqual([future.result() for future in futures], [10, 2, 15, 3, 5, 1])
 
+    def test_lambda_keeps_its_file_name(self):
+        def where():
+            return sys._getframe().f_code.co_filename, (lambda: sys._getframe().f_code.co_filename)()
+
+        self.assertEqual(self.pool(1).submit(where).result(), where())
+
     def test_globals_are_not_copied_for_each_call(self):
         for function in draw, lambda _: generator.random():
             pool, local = self.pool(1), random.Random(1)

@@ -477,6 +477,7 @@ def cloud_pickler() -> Optional[type]:
         def reducer_override(self, obj: Any) -> Any:
             if isinstance(obj, types.CodeType):
                 self.versions = {"python": PYTHON}
+                return with_file_name(obj, *base.dispatch_table[types.CodeType](obj))
             return super().reducer_override(obj)
 
         def by_value(self, obj: Any) -> Any:
@@ -490,6 +491,12 @@ def cloud_pickler() -> Optional[type]:
             return base.reducer_override(self, obj)
 
     return CloudPickler
+
+
+def with_file_name(code: types.CodeType, rebuild: Any, arguments: Tuple[Any, ...]) -> Any:
+    """Puts back the name of the file, which newer releases of cloudpickle leave out. Tracebacks and pdb need it."""
+    at = [type(argument) for argument in arguments].index(str)  # in each Python, the first text of a CodeType
+    return rebuild, (*arguments[:at], code.co_filename, *arguments[at + 1:])
 
 
 def cells_of(function: types.FunctionType) -> Dict[int, Any]:
