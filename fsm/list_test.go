@@ -216,9 +216,6 @@ func TestListPrefix(t *testing.T) {
 // TestListCommonPrefix checks that a search for a prefix finds the newest task, even if many older ones
 // match and come first in the alphabet.
 func TestListCommonPrefix(t *testing.T) {
-	if testing.Short() {
-		t.Skip("runs in make test-all")
-	}
 	m := newMachine(t)
 	many := []*NewTask{task(0, named("other"))}
 	for i := 1; i <= maxScan+10; i++ {

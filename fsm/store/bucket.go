@@ -152,6 +152,9 @@ func (w *Writer) FillPages() { w.bolt.FillPercent = 0.95 }
 
 // Put writes a record. val must not change until the transaction ends. Put appends the checksum in
 // place if val has the capacity.
+//
+// Put many records in the order of their keys. bbolt splits pages only when it commits, so in any other order the
+// time grows with the square of their number.
 func (w *Writer) Put(key, val []byte) error {
 	if bytes.Compare(key, w.last) > 0 { // most records are new and have the highest key
 		w.last = key

@@ -94,15 +94,23 @@ func (t *Table[K, V]) swap() { t.flushing, t.Active = t.Active, map[K]V{} }
 func (t *Table[K, V]) written() { t.flushing = nil }
 
 func (t *Table[K, V]) write(tx store.Tx) error {
-	w := tx.Writer(t.bucket)
+	changes := make([]KeyValue, 0, len(t.flushing))
 	for k, v := range t.flushing {
 		val, err := t.encode(v)
-		switch {
-		case err != nil:
-		case val == nil:
-			err = w.Delete(t.key(k))
-		default:
-			err = w.Put(t.key(k), val)
+		if err != nil {
+			return err
+		}
+		changes = append(changes, KeyValue{t.key(k), val})
+	}
+	slices.SortFunc(changes, func(a, b KeyValue) int { return bytes.Compare(a.Key, b.Key) }) // see store.Writer.Put
+
+	w := tx.Writer(t.bucket)
+	for _, c := range changes {
+		var err error
+		if c.Val == nil {
+			err = w.Delete(c.Key)
+		} else {
+			err = w.Put(c.Key, c.Val)
 		}
 		if err != nil {
 			return err

@@ -1,6 +1,7 @@
 package tables
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"errors"
@@ -247,11 +248,15 @@ func (j *expiryJournal) write(tx store.Tx) error {
 			return err
 		}
 	}
+	added := make([][]byte, 0, len(j.keys.flushing))
 	for key, r := range j.keys.flushing {
-		if r == nil {
-			continue
+		if r != nil {
+			added = append(added, ExpiryKey(r.ExpiresMs, key))
 		}
-		if err := w.Put(ExpiryKey(r.ExpiresMs, key), nil); err != nil {
+	}
+	slices.SortFunc(added, bytes.Compare) // see store.Writer.Put
+	for _, key := range added {
+		if err := w.Put(key, nil); err != nil {
 			return err
 		}
 	}
