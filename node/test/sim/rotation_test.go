@@ -55,13 +55,13 @@ func TestKillDuringRotation(t *testing.T) {
 // killStep says which machine to kill, and at which step of a rotation.
 type killStep struct {
 	machine atomic.Pointer[machine] // nil means none
-	point   string                  // the failpoint at which to kill it
+	point   atomic.Value            // the name of the failpoint at which to kill it
 	hits    atomic.Int32            // how often it must still reach the point until then
 }
 
 // reached implements world.killAt.
 func (s *killStep) reached(m *machine, point string) bool {
-	return m == s.machine.Load() && point == s.point && s.hits.Add(-1) == 0
+	return m == s.machine.Load() && point == s.point.Load() && s.hits.Add(-1) == 0
 }
 
 // killInRotation changes the secret once. It kills one or all machines meanwhile, and restarts
@@ -71,7 +71,7 @@ func (w *world) killInRotation(t *testing.T, rng *rand.Rand, step *killStep, tok
 	rng.Shuffle(len(w.machines), func(i, j int) { w.machines[i], w.machines[j] = w.machines[j], w.machines[i] })
 	victims, atStep := w.machines[:1], rng.IntN(2) == 0
 	if atStep {
-		step.point = []string{"secrets.save.before", "secrets.save.after"}[rng.IntN(2)]
+		step.point.Store([]string{"secrets.save.before", "secrets.save.after"}[rng.IntN(2)])
 		step.hits.Store(1 + rng.Int32N(4)) // each node saves its secrets four times
 		step.machine.Store(victims[0])
 	} else if rng.IntN(4) == 0 {
@@ -84,7 +84,7 @@ func (w *world) killInRotation(t *testing.T, rng *rand.Rand, step *killStep, tok
 		select {
 		case <-died:
 		case <-time.After(time.Minute):
-			w.violation("%s has not reached %s", victims[0].name, step.point)
+			w.violation("%s has not reached %s", victims[0].name, step.point.Load())
 		}
 	} else {
 		time.Sleep(time.Duration(rng.Int64N(int64(3 * time.Second))))
