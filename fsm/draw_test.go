@@ -395,5 +395,8 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 	n.Expires, n.Deadline = drawMoment(rt, m, "expires"), drawMoment(rt, m, "deadline")
 	n.Limit = drawLimit(rt)
 	n.NodeBoot, n.Cache = drawPlace(rt, m), drawCache(rt)
+	if m.level < Level2 { // no node proposes it, and the snapshots of that level have no cache
+		n.Cache = nil
+	}
 	return n
 }
