@@ -191,3 +191,26 @@ func TestCallEnv(t *testing.T) {
 		}
 	}
 }
+
+// TestLatePriority lowers the priority of a worker after its import, as a busy node does.
+func TestLatePriority(t *testing.T) {
+	p := mustOpen(t, folder(t, "late", map[string]string{"main.py": `import os
+from pytasks import task
+
+def late_umask(mask, umask=os.umask):
+    global lowered
+    os.umask, lowered = umask, os.nice(1)
+    return umask(mask)
+
+os.umask = late_umask  # the runner's first call comes after it has read the settings
+
+@task
+def is_lowered() -> bool:
+    return os.nice(0) >= lowered
+`}))
+	for range 2 {
+		if got := run(t.Context(), t, p, "is_lowered", `{}`, nil); got.err != nil || string(got.result) != "true" {
+			t.Fatalf("got %s and %v, want the lower priority", got.result, got.err)
+		}
+	}
+}

@@ -43,7 +43,6 @@ def read_settings():
         list(sys.path),
         list(sys.argv),
         list(map(_signal.getsignal, SIGNALS)),
-        os.getpriority(os.PRIO_PROCESS, 0),
         sys.getrecursionlimit(),
         sys.gettrace(),
         sys.getprofile(),
@@ -58,7 +57,6 @@ SETTERS = [
     lambda was: sys.path.__setitem__(slice(None), was),
     lambda was: setattr(sys, "argv", list(was)),
     lambda was: list(map(_signal.signal, SIGNALS, was)),
-    lambda was: os.setpriority(os.PRIO_PROCESS, 0, was),
     sys.setrecursionlimit,
     sys.settrace,
     sys.setprofile,
@@ -105,6 +103,7 @@ class ProcessState:
         self.call_variables = {}  # the environment variables of the last call
         self.streams = sys.stdin, sys.stdout, sys.stderr
         self.settings = read_settings()
+        self.priority = None  # the node sets it after the start, at the latest before the first call
         self.threads = set(threading.enumerate())
         self.busy = []  # threads of the last call that are still working
         self.umask = os.umask(0o077)
@@ -120,6 +119,8 @@ class ProcessState:
         self.restore()
 
     def start_call(self, request, workdir):
+        if self.priority is None:
+            self.priority = os.getpriority(os.PRIO_PROCESS, 0)
         chosen = self.chosen_folder() if self.keeps_changes else None
         if workdir:
             workdir.reset()
@@ -220,6 +221,8 @@ class ProcessState:
             for write, now, was in zip(SETTERS, settings, self.settings):
                 if now != was:
                     write(was)
+        if self.priority not in (None, os.getpriority(os.PRIO_PROCESS, 0)):
+            os.setpriority(os.PRIO_PROCESS, 0, self.priority)
         if "resource" in sys.modules:
             for number, was in self.limits.items():
                 if resource.getrlimit(number) != was:
