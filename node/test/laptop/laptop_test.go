@@ -50,8 +50,12 @@ func (c computer) run(succeeds bool, script string, says ...string) (stdout, std
 	c.t.Helper()
 	var out, errs bytes.Buffer
 	cmd := c.command("sh", "-ec", script)
-	cmd.Stdout, cmd.Stderr = &out, &errs
-	if err := cmd.Run(); (err == nil) != succeeds {
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = &out, &errs, time.Minute
+	must(c.t, cmd.Start())
+	limit := time.AfterFunc(5*time.Minute, func() { _ = cmd.Process.Kill() })
+	if err := cmd.Wait(); !limit.Stop() {
+		c.t.Fatalf("%.200s: does not end\n%s%s", script, &out, &errs)
+	} else if (err == nil) != succeeds {
 		c.t.Fatalf("%.200s: got %v, want success: %v\n%s%s", script, err, succeeds, &out, &errs)
 	}
 	for _, text := range says {

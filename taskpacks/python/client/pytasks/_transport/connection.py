@@ -14,6 +14,7 @@ from urllib.parse import urlsplit
 from .._base import interruptible
 from .._values.failures import ClusterError, InvalidCall
 from .credentials import HOW_TO_LOG_IN, how_to_use_tls
+from .forks import guarded
 
 CONNECT_TIMEOUT = 3  # seconds
 ANSWER_TIMEOUT = 15  # seconds until a node must send something
@@ -126,7 +127,7 @@ def connect(address, proxy):
 @functools.lru_cache(maxsize=None)
 def tls_context():
     """Returns the settings for HTTPS. They take a while to load."""
-    return ssl.create_default_context()
+    return guarded(ssl.create_default_context())
 
 
 def exchange(

@@ -16,6 +16,7 @@ from urllib.parse import urlsplit
 from .._base import interruptible
 from .._values.failures import ClusterError
 from .credentials import HOW_TO_LOG_IN, Proxy
+from .forks import guarded
 
 SERVER_NAME = "pytasks.internal"
 DIRECT_HEAD_START = 0.3  # of all direct connections, before SSH is tried as well, in seconds
@@ -43,7 +44,7 @@ class Dialer:
         if not nodes or not all(URL.fullmatch(url) and DESTINATION.fullmatch(ssh or "a") for url, ssh in nodes.items()):
             raise ValueError("the address of a node is missing or invalid")
         self.name, self.key, self.nodes, self.ssh_options = name, key, nodes, ssh_options
-        self.context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)  # without the authorities of the system
+        self.context = guarded(ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))  # without the authorities of the system
         self.context.load_verify_locations(cadata=authority)
         self.needs_ssh: dict[str, bool] = {}  # whether SSH was faster last time, by URL
         self.tunnels: dict[str, Tunnel] = {}
@@ -53,11 +54,7 @@ class Dialer:
         return Connection(self, address, proxy)
 
     def first(self, addresses: list[str]) -> tuple[str, ssl.SSLSocket]:
-        """Connects to the node that answers first. Each route has a head start before the next one begins.
-
-        The handshakes happen on the calling thread. A thread that has used OpenSSL holds one of its locks while it
-        ends, and if the program forked just then, the child's first handshake would wait forever.
-        """
+        """Connects to the node that answers first. Each route has a head start before the next one begins."""
         waiting = [(url, "") for url in addresses] + [(url, self.nodes[url]) for url in addresses if self.nodes[url]]
         waiting.sort(key=lambda route: not (route[1] and self.needs_ssh.get(route[0])))
         outcomes: queue.SimpleQueue[tuple[str, str, socket.socket | Exception]] = queue.SimpleQueue()
