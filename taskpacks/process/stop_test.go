@@ -6,8 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"os/exec"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -146,8 +146,7 @@ func TestClearAfterKill(t *testing.T) {
 	node, worker, child := startNode(t, dir)
 	killer := 0
 	for _, pid := range procfs.IDs("/proc") {
-		if env, err := os.ReadFile(fmt.Sprintf("/proc/%d/environ", pid)); err == nil &&
-			strings.Contains(string(env), "HOME="+dir+"/orphans/") {
+		if slices.Contains(procfs.Environ(pid), "HOME="+dir+"/orphans/"+folderPrefix+"0") {
 			killer = pid
 		}
 	}

@@ -1,7 +1,6 @@
 package process
 
 import (
-	"bytes"
 	"cmp"
 	"errors"
 	"io"
@@ -133,7 +132,7 @@ func killLeftovers(dir string) {
 			}
 		}
 		for _, pid := range procfs.IDs("/proc") {
-			if namesFolder(procfs.Read(pid, "environ"), dir) && !procfs.IsZombie(pid) {
+			if namesFolder(procfs.Environ(pid), dir) && !procfs.IsZombie(pid) {
 				found = true
 				syscall.Kill(pid, syscall.SIGKILL)
 			}
@@ -150,10 +149,10 @@ var aFolder = regexp.MustCompile(`^([^/]+/)*` + folderPrefix + `[0-9]`)
 
 // namesFolder reports whether a variable of an environment is the path of a Host's folder below
 // dir.
-func namesFolder(env []byte, dir string) bool {
-	for variable := range bytes.SplitSeq(env, []byte{0}) {
-		_, value, _ := bytes.Cut(variable, []byte("="))
-		if path, below := bytes.CutPrefix(value, []byte(dir+"/")); below && aFolder.Match(path) {
+func namesFolder(env []string, dir string) bool {
+	for _, variable := range env {
+		_, value, _ := strings.Cut(variable, "=")
+		if path, below := strings.CutPrefix(value, dir+"/"); below && aFolder.MatchString(path) {
 			return true
 		}
 	}
@@ -173,8 +172,11 @@ if [ "$1" ]; then
 fi
 [ "$2" ] || exit
 for try in 1 2 3 4 5 6 7 8 9 10; do # more than once, because the processes may be starting others
+	# A process that is loading a program has memory, but no code and no environment yet.
+	loading=$(grep -lsE '\) ([^ ]+ ){20}[1-9][0-9]* [0-9]+ [0-9]+ 0 ' /proc/[0-9]*/stat)
 	found=$(grep -lsF "=$2" /proc/[0-9]*/environ)
-	[ "$found" ] || exit
+	[ "$found$loading" ] || exit
+	[ "$found" ] || sleep 0.2
 	for file in $found; do
 		pid=${file#/proc/}
 		kill -9 "${pid%/environ}"

@@ -162,7 +162,7 @@ func startedBy(pid, leader int, home string) bool {
 			return true
 		}
 	}
-	return slices.Contains(strings.Split(string(procfs.Read(pid, "environ")), "\x00"), "HOME="+home)
+	return slices.Contains(procfs.Environ(pid), "HOME="+home)
 }
 
 // CloseDir must be called after the process has started or failed to start.

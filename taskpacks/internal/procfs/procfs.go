@@ -4,9 +4,13 @@ package procfs
 
 import (
 	"bytes"
+	"errors"
+	"io"
 	"os"
 	"slices"
 	"strconv"
+	"strings"
+	"time"
 )
 
 // IDs returns the processes in "/proc", or the threads in the folder "task" of a process.
@@ -50,6 +54,51 @@ func Parent(proc string, pid int) int {
 	}
 	parent, _ := strconv.Atoi(string(fields[1]))
 	return parent
+}
+
+// Environ returns the variables with which a process started its program, as "NAME=value". Linux shows
+// none while it loads a program, so Environ waits for that, but for at most 2 seconds: a disk may hang.
+func Environ(pid int) []string {
+	for end := time.Now().Add(2 * time.Second); ; time.Sleep(time.Millisecond) {
+		text, err := readAtOnce(Path(pid, "environ"))
+		if len(text) > 0 {
+			return strings.Split(strings.TrimSuffix(string(text), "\x00"), "\x00")
+		}
+		if err != nil || !hasEnviron(pid) || time.Now().After(end) {
+			return nil
+		}
+	}
+}
+
+// readAtOnce reads a file with one system call. Between two calls, a process could load another program,
+// and its file would seem to end there.
+func readAtOnce(path string) ([]byte, error) {
+	for size := 16 << 10; ; size *= 4 {
+		file, err := os.Open(path)
+		if err != nil {
+			return nil, err
+		}
+		text := make([]byte, size)
+		n, err := file.Read(text)
+		file.Close()
+		if err != nil && !errors.Is(err, io.EOF) {
+			return nil, err
+		}
+		if n < size {
+			return text[:n], nil
+		}
+	}
+}
+
+// hasEnviron reports whether a process has variables, or may get some from the program that it is loading.
+func hasEnviron(pid int) bool {
+	const memorySize, codeStart, environStart, environEnd = 20, 23, 47, 48 // in statFields
+	fields := statFields("/proc", pid)
+	if len(fields) <= environEnd || string(fields[memorySize]) == "0" { // it has ended, or belongs to the kernel
+		return false
+	}
+	// The kernel sets the start of the code after it has stored the environment.
+	return string(fields[codeStart]) == "0" || !bytes.Equal(fields[environStart], fields[environEnd])
 }
 
 // Tree returns a process, and up to 256 of the descendants that main threads have started.
