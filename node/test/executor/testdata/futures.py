@@ -231,7 +231,6 @@ class FuturesTest(unittest.TestCase):
 
     def test_what_cannot_work(self):
         pool = self.pool()
-        self.assertRaisesRegex(TypeError, "future of a @task", pool.submit(inc, [nothing.submit()]).result)
         self.assertRaisesRegex(TypeError, "arguments of a call", pickle.dumps, pool.submit(abs, 1))
 
 

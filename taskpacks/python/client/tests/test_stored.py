@@ -11,7 +11,7 @@ from unittest import mock
 
 import pytasks
 from pytasks import stored
-from pytasks._executor import dispatch, pickling
+from pytasks._executor import capacity, pickling
 from pytasks._executor.envelope import Answer, inputs_in, seal, unseal
 from pytasks._program.extraction import task_statement
 
@@ -86,7 +86,7 @@ class NamesTest(unittest.TestCase):
         down = pytasks.ClusterError("down")
         for answer, want in ('{"level": 4}', stored.STABLE), ('{"level": 3}', stored.OLD), (down, stored.OLD):
             nodes = mock.Mock(**{"read.side_effect": [answer]})
-            self.assertEqual([dispatch.format_of(nodes), dispatch.format_of(nodes)], [want, want])
+            self.assertEqual([capacity.format_of(nodes), capacity.format_of(nodes)], [want, want])
 
 
 class NotebookTest(unittest.TestCase):

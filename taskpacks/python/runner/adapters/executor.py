@@ -21,7 +21,7 @@ from pytasks._base import runtime
 from pytasks._base.module_names import module_for
 from pytasks._executor import display, pickling
 from pytasks._executor.envelope import (
-    MAX_INLINE, RECORD, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
+    MAX_INLINE, RECORD, REPORT, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
 )
 from pytasks._executor.pickling import PROTOCOL, Incompatible, Inputs, Parcel, differences, is_atom, load, new_exception
 from pytasks._values.files import File
@@ -408,6 +408,7 @@ class Batch:
         self.printed: List[int] = []  # the size of the output after each call; empty if there is none
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
+        self.timer: Optional[threading.Timer] = None  # for report
 
     def run(self, is_live: bool = False) -> Dict[str, Any]:
         observer = self.process.observer
@@ -415,6 +416,9 @@ class Batch:
         try:
             seconds = self.run_calls()
         finally:
+            if self.timer is not None:
+                self.timer.cancel()
+                self.timer.join()
             output = observer.stop()
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
         self.notes.update(attempt=is_live and self.worker.call.attempt, printed=self.printed)
@@ -455,6 +459,9 @@ class Batch:
         end = began + (request.seconds or float("inf"))
         step, checks = request.chunksize or 1, request.checks
         observer = self.process.observer
+        if "reports" in self.envelope:
+            self.timer = threading.Timer(request.seconds or 0, self.report)
+            self.timer.start()
         timing.start_computing()
         for arguments in request.calls:
             is_between = bool(values) and len(values) % step == 0
@@ -476,6 +483,15 @@ class Batch:
         if checks or is_cut:
             self.note_change("" if is_cut else ", or set chunksize")
         return seconds
+
+    def report(self) -> None:
+        """Runs in another thread when the time is up. From then on, no call starts after the current one."""
+        values = list(self.values)
+        for known in values if self.size < MAX_LIVE else [], []:
+            envelope = seal(Answer(known, 0.0, [], {"started calls": len(values) + 1}), self.format, File, b"".join)
+            if not envelope["files"] and len(envelope["pickle"]) < 2 * MAX_LIVE:
+                self.worker.send('{"item":[%d,%d,"%s"]}' % (self.worker.call.attempt, REPORT, envelope["pickle"]))
+                return
 
     def is_full(self, count: int) -> bool:
         """Reports whether the task ends after so many results, because of their size."""

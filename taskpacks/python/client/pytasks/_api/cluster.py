@@ -96,9 +96,10 @@ class Cluster(Tasks):
         token = self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN")
         return queue.for_call(token or (queue.nodes.dialer.key if queue.nodes.dialer else ""))
 
-    def _submit(self, request, look_again=None, queue=None):
+    def _submit(self, request, look_again=None, queue=None, hold=None):
         """Queues a Submission. Returns a TaskFuture. If the cluster refuses the
-        arguments, look_again returns the request for the current release. queue is _queue, if the caller has it."""
+        arguments, look_again returns the request for the current release. queue is _queue, if the caller has it.
+        hold gets the future instead of the Submitter."""
         if runtime.runtime.importing:
             raise RuntimeError(
                 "the cluster imports this file, so it must not call tasks outside of functions:"
@@ -107,7 +108,7 @@ class Cluster(Tasks):
         if Nodes.eager is not None:
             return Nodes.eager.submit(request, look_again)
         future = TaskFuture(queue or self._queue, request, None, look_again)
-        future.queue.submitter.add(future)
+        (hold or future.queue.submitter.add)(future)
         return future
 
     def task(self, id: str) -> TaskFuture:

@@ -1,24 +1,26 @@
 """What a task can do on the cluster: remote, submit, stream, map and options."""
 
 import contextvars
+import copy
 import itertools
 import json
 import time
 
 from .._base import runtime
 from .._base.signature import signature as signature_of
-from .._calls.arguments import Parameters, shrink
+from .._calls import inputs
+from .._calls.arguments import Parameters, Shared, shrink
 from .._calls.future import TaskFuture
 from .._calls.locate import locate, settings_for
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
 from .._calls.submission import SETTINGS, Submission
 from .._program.script import _scripts as scripts
-from .._runs import names
-from .._runs.calls import submit_in
+from .._runs import calls as in_run, names
 from .._transport.features import refusal
 from .._transport.nodes import Nodes
 from .._transport.tracing import current_traceparent
 from .._values.failures import ClusterError
+from .._values.files import File
 from .._values.plain import encode
 
 # The Workflow whose block the current code is in, or None.
@@ -93,16 +95,46 @@ class RemoteTask:
             elif err.code != "upgrade_needed":
                 raise
             return self.not_submitted(err.with_traceback(None))
-        if self.run or names.blocks or "run" in self._options:
-            return self.send(request, self.look_again, queue)
-        return self.cluster._submit(request, self.look_again, queue)
+        return self.send(request, self.look_again, queue, args, kwargs)
 
-    def send(self, request, look_again, queue):
-        """Is Cluster._submit for a call that may belong to a run. Those of a map have its run in their options."""
-        run = self.run or names.chosen(queue.nodes, self._options.get("run"))
-        if run is not None and (self.run is None or run.earlier is not None):
-            return submit_in(run, self, request, look_again, queue)
-        return self.cluster._submit(request, look_again, queue)
+    def send(self, request, look_again, queue, args, kwargs):
+        """Is Cluster._submit for a call that may belong to a run, or take futures."""
+        run, must_wait = self.run, request.inputs and inputs.must_wait(request)
+        if run is None and (names.blocks or "run" in self._options):
+            run = names.chosen(queue.nodes, self._options.get("run"))
+            if run is not None and run.is_remote:  # the calls of a map have it in their options
+                request = request.with_options({"run": json.dumps(run.name)})
+        if must_wait and Nodes.eager is not None:
+            values = {id(other): other.result() for other in request.inputs if not isinstance(other, TaskFuture)}
+            future = self.cluster._submit(self.rewriter(request, args, kwargs)(values))
+        elif must_wait or run is not None and run.earlier is not None:
+            rewrite = self.rewriter(request, args, kwargs)
+            again = look_again if rewrite is None else lambda old, err: (
+                old if isinstance(err, TypeError) else look_again(old, err))  # it would write the futures again
+            future = self.cluster._submit(request, again, queue, lambda future: in_run.hold(run, future, rewrite))
+        else:
+            future = self.cluster._submit(request, look_again, queue)
+        if run is not None and self.run is None:
+            in_run.join(run, future)
+        return future
+
+    def rewriter(self, request, args, kwargs):
+        """Returns an inputs.Rewrite if a call takes the future of a pool. Its other arguments stay as they are now."""
+        if all(isinstance(future, TaskFuture) for future in request.inputs):
+            return None
+        from .map import copy_of
+
+        task, futures = copy_of(self), {id(future): future for future in request.inputs}
+        task.cluster, task.settings = self.cluster._chosen(), request.args.get(SETTINGS, "")
+        values = [value.value if type(value) is Shared else value for value in (*args, *kwargs.values())]
+        saved = copy.deepcopy(values, {**futures, File: self.cluster._queue.nodes.upload})
+
+        def rewrite(results):
+            values = copy.deepcopy(saved, {**futures, **results})
+            written = task.describe(tuple(values[:len(args)]), dict(zip(kwargs, values[len(args):])))
+            return written._replace(options=request.options)
+
+        return rewrite
 
     def not_submitted(self, err):
         """Returns a future with an error."""

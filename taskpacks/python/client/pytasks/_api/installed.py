@@ -8,7 +8,6 @@ from .._base.errors import not_celery
 from .._base.json_text import loads
 from .._calls.arguments import Parameters
 from .._calls.submission import write_object
-from .._runs import names
 from .._values.failures import ClusterError, InvalidCall
 from .function import RemoteTask
 
@@ -112,9 +111,7 @@ class InstalledTask(RemoteTask):
                 return refused._replace(args=again.args, inputs=again.inputs)
             return self.look_again(refused, err) if known.parameters.reads_tags else refused
 
-        if self.run or names.blocks or "run" in self._options:
-            return self.send(request, look_again, queue)
-        return self.cluster._submit(request, look_again, queue)
+        return self.send(request, look_again, queue, args, kwargs)
 
     def current_parameters(self):
         return self.description().parameters

@@ -19,7 +19,7 @@ from .._calls import submitter
 from .._calls.arguments import Shared, share, share_repeated
 from .._calls.cancel import cancel
 from .._calls.future import TaskFuture
-from .._calls.watcher import before_blocking
+from .._engine.future import blocking
 from .._runs import calls as in_run, names
 from .._runs.run import Run, new_name
 from .._values.failures import ClusterError, InvalidCall, RunCancelled
@@ -234,14 +234,13 @@ class TaskMap:
 
     def _next_future(self):
         """Waits for the next future that is finished."""
-        before_blocking()
         if self.settings["ordered"]:
             future = next(iter(self._open))
             if not future.done():
-                with runtime.waiting():
+                with blocking():
                     future._wait()
             return future
-        with runtime.waiting():
+        with blocking():
             while True:
                 try:
                     return self._finished.futures.get(timeout=interruptible.STEP)

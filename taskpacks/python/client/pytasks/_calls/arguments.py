@@ -153,11 +153,11 @@ class Parameters:
         members = write_small(arguments) if self.is_simple and converted.is_small_json(arguments) else None
         if members is not None:
             return members
-        outer, writing.takes_futures = getattr(writing, "takes_futures", False), True
+        outer, writing.reference = getattr(writing, "reference", None), inputs.reference
         try:
             written = WithInputs(self.write_any(arguments, cluster))
         finally:
-            writing.takes_futures = outer
+            writing.reference = outer
         written.inputs = inputs.take(written)
         return written
 

@@ -15,9 +15,10 @@ CANCEL_AT_EXIT = 10  # how long the end of the program waits until tasks are can
 cancelling: list[threading.Thread] = []
 
 
-def cancel(futures: Iterable[Any]) -> None:
-    """Cancels tasks, the last ones first, because the others have probably started."""
-    left = list(futures)
+def cancel(futures: Iterable[Any], only_unstarted: bool = False) -> None:
+    """Cancels tasks, the last ones first, because the others have probably started. With only_unstarted, it begins with
+    the first ones, which are about to."""
+    left = list(futures)[::-1 if only_unstarted else 1]
 
     def work() -> None:
         while True:
@@ -26,7 +27,7 @@ def cancel(futures: Iterable[Any]) -> None:
             except IndexError:
                 return
             try:
-                future.cancel()
+                future._withdraw() if only_unstarted else future.cancel()
             except Exception:
                 if future.is_queued():  # no node answers, or the token may not cancel tasks
                     left.clear()

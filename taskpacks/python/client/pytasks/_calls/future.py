@@ -4,20 +4,21 @@ import asyncio
 import concurrent.futures
 import contextlib
 import copy
+import json
 import os
 import threading
 from typing import Optional
 from urllib.parse import quote
 
-from .._base import interruptible, runtime
+from .._base import interruptible
 from .._base.unread_calls import Loss, Reporter, log
+from .._engine.future import Future, blocking
 from .._values.failures import ClusterError, RunCancelled, explain_type, failure_of
 from .._values.plain import Tagged
-from . import inputs
 from .received import Received, readable, without_tags
-from .watcher import before_blocking
 
 FINAL = ("SUCCESS", "FAILURE", "REVOKED")
+UNSTARTED = ("SCHEDULED", "PENDING")
 SKIPPED = "SKIPPED"
 INTERMEDIATE = "Task %s has the option readers, so only other tasks can take its result. To read it, leave the option out."
 
@@ -39,7 +40,7 @@ class Progress:
         return "Progress(%r, %r)" % (self.fraction, self.text)
 
 
-class TaskFuture(concurrent.futures.Future):
+class TaskFuture(Future):
     """A task on the cluster.
 
     It works like the futures of concurrent.futures, for example with as_completed and wait, and you can
@@ -49,15 +50,13 @@ class TaskFuture(concurrent.futures.Future):
     continues. To stop it, call cancel().
     """
 
-    _cancelling = threading.RLock()  # held while a future becomes cancelled
     _printer = None  # shows what the task prints, see _runs/output.py
     _run = None  # the Run that counts it, unless its map does
     _is_earlier = False  # its task is from an earlier start of the run
     _has_printed = False  # it has finished with a log
-    _number = 0  # see inputs.py
-    _is_input = False  # another call takes its result, so the program may never ask for it
     _has_output = False  # its result also has what the task has printed, so it is kept even if the task has readers
-    _resume_key = ""  # in a run that can be resumed
+    _is_started = False  # the cluster has said so
+    _lacks_input = False  # it is cancelled because one of its inputs is
 
     def __init__(self, queue, request=None, id=None, look_again=None):
         """Takes the task's Submission if it is not in the cluster yet, otherwise its id. If the cluster refuses it,
@@ -75,9 +74,6 @@ class TaskFuture(concurrent.futures.Future):
 
     def __repr__(self):
         return "<TaskFuture %s %s>" % (self._id or "(not sent yet)", "done" if self.done() else "pending")
-
-    def __reduce__(self):
-        raise TypeError("the future of a @task cannot be pickled, or go to an Executor: pass its result() or its id")
 
     # ---- What the Submitter and the Watcher call ----
 
@@ -123,6 +119,7 @@ class TaskFuture(concurrent.futures.Future):
             elif task.get("reason") == "run_cancelled":
                 self.set_exception(RunCancelled.of(task.get("run", "of this task")))
             elif self._status == "REVOKED":
+                self._lacks_input = task.get("reason") == "input_failed"
                 self._set_cancelled()
             else:
                 self.set_exception(failure_of(task, self.queue.nodes.page_of(task["id"])))
@@ -144,20 +141,11 @@ class TaskFuture(concurrent.futures.Future):
         except concurrent.futures.InvalidStateError:
             pass
 
-    def _set_cancelled(self):
-        with self._cancelling:
-            if not self.cancelled() and super().cancel():
-                self.set_running_or_notify_cancel()  # tells as_completed and wait
-
     def _when_done(self, callback):
         """Adds a callback that runs only if somebody keeps the future."""
         if self._id is None and not self.done():
             self.queue.submitter.hurry()  # callbacks must not run in a thread that calls result
         super().add_done_callback(callback)
-
-    def _has_failed(self):
-        """Reports whether a future that is done has no result. The program learns nothing from this."""
-        return self.cancelled() or super().exception(0) is not None
 
     def _acknowledge(self):
         """Notes that the program knows if the task was not submitted, or does not want it."""
@@ -165,8 +153,39 @@ class TaskFuture(concurrent.futures.Future):
         if self._unread is not None:
             self._unread.loss.acknowledge()
 
-    def _reference(self):
-        return inputs.reference(self)
+    def _open(self, value):
+        return value.get() if type(value) is Received else value
+
+    def _wait_until_queued(self):
+        """Waits until the cluster has the task, or will never get it."""
+        self._check_process()
+        if self._engine is not None and not self._is_claimed and not self.done():  # an input may take long
+            with blocking():
+                interruptible.wait_for(self._condition, lambda: self._is_claimed or self.done())
+        interruptible.wait_for(self._condition, lambda: self._call is None or self._sent or self.done())
+        self.queue.submitter.wait_for(self)
+
+    def _has_started(self):
+        """Reports whether an attempt has begun. If the cluster does not say, it may have."""
+        if not self._is_started and not self.done():
+            self.queue.submitter.wait_a_moment(self)
+            if self._id is None:
+                return False
+            with contextlib.suppress(ClusterError):
+                if json.loads(self.queue.nodes.read("GET", self._path(), patience=0))["status"] in UNSTARTED:
+                    return False
+            self._is_started = True
+        return True
+
+    def _withdraw(self):
+        """Cancels the task unless it has started. Returns whether it has."""
+        if self._id is None and self.queue.submitter.remove(self):
+            self._set_cancelled()
+        elif not self._has_started() and self._id is not None:
+            with contextlib.suppress(ClusterError):
+                if self.queue.nodes.request("POST", self._path("/cancel?running=finish"), b"")["status"] == "REVOKED":
+                    self._set_cancelled()
+        return self.cancelled()
 
     def _path(self, rest=""):
         return "/task/" + quote(self.id, safe=":") + rest
@@ -194,8 +213,7 @@ class TaskFuture(concurrent.futures.Future):
         """The task's id. With it, cluster.task(id) finds the task from any program. Right after submit, this
         waits for a moment until the cluster has the task."""
         if self._id is None:
-            self._check_process()
-            self.queue.submitter.wait_for(self)
+            self._wait_until_queued()
             if self._id is None:
                 raise self.exception() or concurrent.futures.CancelledError()
         return self._id
@@ -263,14 +281,14 @@ class TaskFuture(concurrent.futures.Future):
 
     def running(self) -> bool:
         """Asks the cluster whether the task runs right now."""
-        return not self.done() and self.status == "STARTED"
+        return not self.done() and (self._call is None or self._is_claimed) and self.status == "STARTED"
 
     def cancel(self) -> bool:
         """Cancels the task. If its code runs, it is stopped. Returns False if the task has finished."""
         if self.done():
             self._acknowledge()
             return self.cancelled()
-        if self._id is None and self.queue.submitter.remove(self):
+        if self._id is None and (self._cancel_unsent() or self.queue.submitter.remove(self)):
             self._set_cancelled()
             return True
         try:
@@ -288,7 +306,8 @@ class TaskFuture(concurrent.futures.Future):
             with self._waiting():
                 self._send(timeout)
                 if not self._has_result:
-                    return self._read(super().result, timeout)
+                    return self._read(concurrent.futures.Future.result, timeout)
+        self._sent = None
         return self._result.get() if type(self._result) is Received else self._result
 
     def exception(self, timeout=None):
@@ -297,7 +316,7 @@ class TaskFuture(concurrent.futures.Future):
             return None
         with self._waiting():
             self._send(timeout)
-            return self._read(super().exception, timeout)
+            return self._read(concurrent.futures.Future.exception, timeout)
 
     def _send(self, timeout):
         """Gets the task on its way, because the caller is going to wait for it."""
@@ -311,16 +330,12 @@ class TaskFuture(concurrent.futures.Future):
         """Calls get, and notes that the caller knows what happened to the task."""
         try:
             self._wait(timeout)
-            value = get(0)
-            return value.get() if type(value) is Received else value
+            value, self._sent = get(self, 0), None
+            return self._open(value)
         finally:
             if self._unread is not None and self.done():
                 self.queue.nodes.unanswered = None  # the program may try again
                 self._acknowledge()
-
-    def _wait(self, timeout=None):
-        """Waits until the future is done, or the timeout has passed."""
-        interruptible.wait_for(self._condition, self.done, timeout)
 
     def _check_process(self):
         if self._id is None and self._process != os.getpid():
@@ -330,15 +345,14 @@ class TaskFuture(concurrent.futures.Future):
         """Returns a context manager for code that blocks until the task is finished."""
         forked = self._process != os.getpid()
         if forked:  # a thread of the parent may have held the lock
-            self._condition = threading.Condition()
+            self._condition = type(self._condition)()
         if self.done():
             return contextlib.nullcontext()
         if forked:  # the threads that wait for results are in the parent
             self._check_process()
             self._process = os.getpid()
             self.queue.watcher.add([self])
-        before_blocking()
-        return runtime.waiting()
+        return blocking()
 
     def __await__(self):
         loop = asyncio.get_running_loop()
@@ -360,7 +374,7 @@ class TaskFuture(concurrent.futures.Future):
             held.pop(done, None)
         if self.cancelled():
             raise asyncio.CancelledError()
-        return self._read(super().result, 0)
+        return self._read(concurrent.futures.Future.result, 0)
 
 
 def part_of(task, name):

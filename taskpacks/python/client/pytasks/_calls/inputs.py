@@ -5,33 +5,33 @@ call then numbers the marks in its own arguments, and gets those futures as its 
 
 from __future__ import annotations
 
-import itertools
+import copy
+import json
 import os
 import re
 import weakref
-from typing import Any, Dict, List, Tuple
+from concurrent.futures import CancelledError
+from typing import Any, Callable, Dict, List, Optional, Tuple
 
-from .._base.json_text import JSONError
+from .._engine.calls import ENDED, Call, Job, Task
+from .._engine.engine import Adapter, value_of
 from .._transport.features import UPGRADE, has_nodes_below
 from .._values.failures import ClusterError
-from .._values.plain import writing
+from .future import TaskFuture
+from .submission import Submission
 
 LEVEL = 4  # of clusters that know inputs
 MARK = "future-%s-" % os.urandom(12).hex()
 MARKED = re.compile(r'\{"\\u0024from":"%s(\d+)"\}' % MARK)
 
 marked: weakref.WeakValueDictionary[int, Any] = weakref.WeakValueDictionary()
-numbers = itertools.count(1)
 capable: weakref.WeakSet[Any] = weakref.WeakSet()  # the Nodes of clusters that are known to have LEVEL
 
 
 def reference(future: Any) -> Dict[str, str]:
     """Returns what stands for a future in the JSON of an argument."""
-    if not getattr(writing, "takes_futures", False):
-        raise JSONError("is a TaskFuture, which can only be an argument of a call: use its result()")
-    future._number = future._number or next(numbers)
-    marked[future._number] = future
-    return {"$from": MARK + str(future._number)}
+    marked[id(future)] = future
+    return {"$from": MARK + str(id(future))}
 
 
 def take(args: Dict[str, str]) -> Tuple[Any, ...]:
@@ -47,14 +47,15 @@ def take(args: Dict[str, str]) -> Tuple[Any, ...]:
             args[name] = MARKED.sub(refer, text.replace('"$from"', r'"\u0024from"'))
     futures = tuple(marked[int(number)] for number in positions)
     for future in futures:
-        future._is_input = True
+        future._is_input = future._is_input or isinstance(future, TaskFuture)
     return futures
 
 
 def refuse_in(place: str, request: Any) -> None:
     """Raises an error if a call that is no task of its own has inputs."""
     if request.inputs:
-        raise TypeError("a TaskFuture cannot be an argument in %s: pass its result()" % place)
+        kind = type(request.inputs[0]).__name__
+        raise TypeError("a %s cannot be an argument in %s: pass its result()" % (kind, place))
 
 
 def without_orphans(batch: List[Any], nodes: Any) -> List[Any]:
@@ -73,6 +74,7 @@ def without_orphans(batch: List[Any], nodes: Any) -> List[Any]:
         if not missing:
             sent[id(future)] = future
         elif missing[0].cancelled():
+            future._lacks_input = True
             future._set_cancelled()
         else:
             future.fail(missing[0].exception(0))
@@ -82,10 +84,84 @@ def without_orphans(batch: List[Any], nodes: Any) -> List[Any]:
 def reaches_cluster(input: Any, reader: Any) -> bool:
     """Reports whether the cluster has a task. It waits for one that another thread is sending."""
     if not input.is_queued() and not input.done() and input.queue is not reader.queue:
-        input.queue.submitter.wait_for(input)
+        input._wait_until_queued()
     return bool(input.is_queued())
 
 
 def too_old() -> ClusterError:
     text = "This cluster cannot take a future as an argument yet. %s, or pass its result()." % UPGRADE
     return ClusterError(text, "upgrade_needed", 409)
+
+
+# ---- Calls that need the engine ----
+
+# The call of a @task is a task of its own, and needs no window. So it goes straight to the Submitter, unless the task
+# of an earlier start may have it, or one of its inputs has no task that the cluster could give it.
+
+Rewrite = Callable[[Dict[int, Any]], Submission]  # writes a call again, with values for the futures with these id()s
+
+
+def must_wait(request: Submission) -> bool:
+    return any(not isinstance(future, TaskFuture) or future._call is not None for future in request.inputs)
+
+
+class OwnTask(Job):
+    has_futures = is_eager = is_task = True
+
+    def __init__(self, run: Any, request: Submission, release: Optional[str]) -> None:
+        """run is None unless it can be resumed. release is None for an installed pack."""
+        super().__init__(run, 1)
+        self.request, self.release = request, release
+
+    def place_of(self, call: Call) -> Optional[Tuple[Any, int]]:
+        place: Optional[Tuple[Any, int]] = self.run.earlier.find(call.key, self.request.type, self.release)
+        return place if place is not None and place[0].status != "FAILURE" else None
+
+
+def hold(future: Any, job: OwnTask, key: str, rewrite: Optional[Rewrite]) -> None:
+    """Gives a new TaskFuture to the engine of its queue."""
+    engine, call = future.queue.engine, Call(0, None, rewrite)
+
+    def input_for(other: Any) -> Any:
+        if not isinstance(other, TaskFuture):
+            return engine.input_for(other)
+        input = other._call
+        if input is None or other._engine is not engine:
+            input = Call(0, None, None)
+            input.stage, input.origin = ENDED, key and (other._origin or other.id)
+        return input
+
+    call.key, call.inputs = key, [input_for(other) for other in job.request.inputs]
+    engine.future_for(call, future)
+    engine.add(job, [call])
+
+
+class Tasks(Adapter):
+    def freeze(self, value: Any) -> Any:
+        return copy.deepcopy(value)
+
+    def send(self, task: Task) -> None:
+        call, = task.calls
+        future, request = call.future, task.job.request
+        try:
+            if task.withdrawn:
+                return
+            if task.earlier:
+                future._is_earlier, future._printer = True, None
+                future.queued(task.earlier.id)
+                future.queue.watcher.add([future])
+                return
+            if call.arguments is not None:
+                pairs = zip(request.inputs, call.inputs)
+                request = call.arguments({id(one): value_of(input) for one, input in pairs if input.value})
+            future.request = request.with_options({"resume_keys": json.dumps(task.keys())}) if call.key else request
+            future.queue.submitter.add(future)
+        except Exception as err:
+            future.fail(err)
+
+    def fail(self, calls: List[Call], error: BaseException, task: Optional[Task]) -> None:
+        for call in calls:
+            if isinstance(error, CancelledError):
+                call.future._set_cancelled()
+            else:
+                call.future.fail(error)

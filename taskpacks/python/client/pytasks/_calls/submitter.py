@@ -18,15 +18,16 @@ from typing import Any
 
 from .._base import interruptible, runtime, unread_calls
 from .._display.meter import preparing
+from .._engine.engine import Engine
+from .._engine.future import here
 from .._transport import shortcut
 from .._transport.connection import is_temporary
 from .._transport.nodes import VALUES, CallNodes
 from .._values.failures import ClusterError
 from . import inputs
-from .future import TaskFuture
 from .locate import script_in, send_script
 from .submission import Submission, new_key, post
-from .watcher import Watcher, here
+from .watcher import Watcher
 
 MAX_BATCH = 5000  # tasks; the API accepts 10,000
 MAX_BATCH_BYTES = 8 << 20
@@ -153,6 +154,12 @@ class Submitter:
     def wait_for(self, future):
         """Waits until the cluster has the task of a future, or the future is done."""
         self.wait_until(lambda: future.is_queued() or future not in self.gathered and future not in self.sending)
+
+    def wait_a_moment(self, future):
+        """Is like wait_for, but gives up after the usual time."""
+        if not future.is_queued():
+            self.hurry()
+            interruptible.wait_for(self.changed, lambda: future.is_queued() or future.done(), SOON)
 
     def wait_until(self, condition):
         self.hurry()
@@ -441,6 +448,7 @@ class Queue:
     def __init__(self, nodes, is_listed=True):
         self.nodes = nodes
         self.submitter, self.watcher = Submitter(self), Watcher(nodes)
+        self.engine = Engine(inputs.Tasks())  # for the calls of @task
         if is_listed:
             queues.add(self)
 
@@ -475,10 +483,10 @@ queues: "weakref.WeakSet[Queue]" = weakref.WeakSet()
 
 def start_again():
     """Runs in a child process after a fork, where the threads of the parent do not exist."""
-    TaskFuture._cancelling = threading.RLock()  # a thread of the parent may have held the old lock
     for queue in {*queues, *current_queues()}:
         queue.submitter.reset()
         queue.watcher.reset()
+        queue.engine = Engine(inputs.Tasks())
 
 
 before_flush: list = []  # functions that start the calls that are still due; they get True if the program has failed
@@ -489,6 +497,8 @@ def flush(failed, ending=False):
     knowing, or ""."""
     for function in before_flush:
         function(failed)
+    for queue in current_queues():
+        queue.engine.join()
     Submitter.ending = Submitter.ending or ending
     futures = [queue.submitter.flush() for queue in current_queues()]
     message = unread_calls.take()

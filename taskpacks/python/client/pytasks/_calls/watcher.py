@@ -12,6 +12,9 @@ import time
 import weakref
 from typing import Any, Iterable, Iterator
 
+from .._base import runtime
+from .._engine.engine import busy
+from .._engine.future import here
 from .._transport.backoff import Backoff
 from .._transport.connection import is_temporary
 from .._transport.finished import MAX_IDS, FinishedTasks
@@ -32,9 +35,7 @@ MIN_GATHER, MAX_GATHER = 0.001, 0.025  # see Stream.gather; in seconds
 GATHER_SHARE = 0.05  # of the time that the other tasks of a request will probably take
 SHORT_LINE = 4 << 10  # longer results would fill the connection's buffer while they gather, in bytes
 VALUE = VALUE_TYPE.encode()
-
-# In the threads that run done-callbacks, here.hand_over lets the thread's work go on while a callback waits.
-here = threading.local()
+QUIET, QUIET_CPU = 0.25, 0.025  # a task waits if it has used so little CPU time within so long; in seconds
 
 
 class Watch(weakref.ref):  # type: ignore[type-arg]  # Python 3.8 cannot subscript it
@@ -60,6 +61,7 @@ class Watcher:
         self.dropped: collections.deque[Any] = collections.deque()  # the garbage collector appends each dead Watch
         self.held: dict[object, Any] = {}  # futures that must finish even if the program drops them
         self.fetcher = Fetcher(self.nodes)
+        self.lends_for: Any = None  # the runtime.Call for which a thread is in lend; guarded by lock
 
     def add(self, futures: Iterable[Any]) -> None:
         """Waits for the results of futures whose tasks are queued."""
@@ -70,7 +72,47 @@ class Watcher:
             watches.setdefault(watch.id, []).append(watch)
         with self.lock:
             self.forget_dropped()
-            self.choose(len(watches)).add(watches)
+            try:
+                stream = self.choose(len(watches))
+            except RuntimeError:  # Python starts no more threads
+                if not self.streams:
+                    raise
+                stream = self.streams[0]
+            stream.add(watches)
+            call = runtime.runtime.current()
+            if call is not None and call is not self.lends_for:
+                threading.Thread(target=self.lend, args=(call,), name="pytasks lend", daemon=True).start()
+                self.lends_for = call
+
+    def open(self) -> None:
+        """Starts a thread for the results that an engine is going to need. Some versions of Python start none while the
+        end of the program waits for that engine."""
+        with self.lock:
+            if not self.streams:
+                self.streams.append(Stream(self))
+
+    def lend(self, call: Any) -> None:
+        """Lends the CPUs of a task that has unfinished calls, while it does not use them. It may be waiting in a way
+        that no future notices, such as for a queue that callbacks fill."""
+
+        def has_calls() -> bool:
+            with self.lock:
+                self.forget_dropped()
+                is_current = self.lends_for is call and runtime.runtime.current() is call
+                if self.lends_for is call and not (is_current and any(stream.watches for stream in self.streams)):
+                    self.lends_for = None
+                return self.lends_for is call
+
+        def is_quiet() -> bool:
+            used = time.process_time()
+            time.sleep(QUIET)
+            return time.process_time() - used < QUIET_CPU and has_calls()
+
+        while has_calls():
+            if is_quiet():
+                with runtime.waiting():
+                    while is_quiet():
+                        pass
 
     def close(self) -> None:
         """Stops waiting, because the call whose token it uses has ended."""
@@ -108,13 +150,6 @@ class Watcher:
                     stream.watches[id] = [watch for watch in stream.watches[id] if watch() is not None]
                     if not stream.watches[id]:
                         del stream.watches[id]
-
-
-def before_blocking() -> None:
-    """Must be called before waiting for a task. A done-callback would otherwise wait for its own thread."""
-    hand_over = getattr(here, "hand_over", None)
-    if hand_over is not None:
-        hand_over()
 
 
 class Stream:
@@ -184,7 +219,7 @@ class Stream:
             while not self.watches:
                 if self.retired:
                     return []
-                if self.watcher.is_closed or not self.changed.wait(IDLE) and not self.watches:
+                if self.watcher.is_closed or not self.changed.wait(IDLE) and not self.watches and not busy:
                     self.watcher.streams.remove(self)
                     return []
                 backoff.reset()

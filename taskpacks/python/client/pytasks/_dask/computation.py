@@ -5,35 +5,32 @@ from __future__ import annotations
 import collections
 import contextlib
 import functools
-import json
 import os
 import threading
-from typing import Any, Deque, Dict, List, Tuple
+from concurrent.futures import CancelledError
+from typing import Any, Deque, Dict, List, Optional, Tuple
 from urllib.parse import quote
 
 from .. import stored
-from .._base import interruptible, runtime
+from .._base import interruptible
+from .._base.notices import tell
 from .._calls import cancel
-from .._calls.future import TaskFuture
 from .._calls.inputs import LEVEL
 from .._calls.submission import Submission
+from .._engine.calls import ENDED, Call, Task
+from .._engine.future import Future, blocking
 from .._executor import display
-from .._executor.dispatch import format_of
-from .._executor.envelope import Answer, Request, configured_loggers, seal
-from .._executor.jobs import Call
-from .._executor.live import Printer, is_output_seen
+from .._executor.capacity import format_of
+from .._executor.dispatch import Dispatcher
+from .._executor.envelope import Answer
+from .._executor.jobs import Calls
 from .._executor.pickling import Input, is_atom
 from .._executor.session import RunChoice, Session
-from .._executor.store import Unchanged, Upload
-from .._runs.calls import oldest
+from .._executor.store import Unchanged
 from .._transport.features import UPGRADE, has_nodes_below
-from .._values.failures import ClusterError
+from .._values.failures import ClusterError, TaskFailed
 from .graph import HAS_NODES, Chain, Graph, utils
 from .steps import run_steps
-
-FIRST_BATCH, MAX_BATCH = 250, 4000  # tasks; the cluster works on the first ones while the next are written
-
-encode = json.JSONEncoder(separators=(",", ":"), default=Upload.reference).encode
 
 
 class Callbacks:
@@ -71,41 +68,92 @@ class Callbacks:
         self.call(4, self.tasks, self.state, has_failed)
 
 
-class Computation:
-    """One graph on its way through the cluster. The caller's thread does all the work."""
+class Chains(Dispatcher):
+    """The tasks of one graph."""
 
-    def __init__(self, graph: Graph, session: Session, queue: Any, durable: bool, callbacks: Callbacks) -> None:
-        self.graph, self.session, self.queue, self.durable, self.callbacks = graph, session, queue, durable, callbacks
-        self.remote = [chain for chain in graph.chains if not chain.is_local]
+    def __init__(self, session: Session, durable: bool) -> None:
+        self.tag, pool = "dask-" + os.urandom(6).hex(), session.dispatcher  # one request cancels all tasks with the tag
+        options = {**pool.options, "tags": [*pool.options.get("tags", ()), self.tag]}
+        super().__init__(session.tracker, pool.reader, session.workers, None, options, breaks=False)
+        self.queue, self.cleaner, self.durable = pool.queue, pool.cleaner, durable
+        self.chains: List[Chain] = []  # by the number of their call
+        self.needed: List[Tuple[Task, Dict[str, Any], List[Call]]] = []  # a lost value may need these tasks again
+
+    def is_intermediate(self, chain: Chain) -> bool:
+        return not chain.is_wanted and not self.durable
+
+    def request_for(self, task: Task, more: Dict[str, Any] = {}) -> Submission:
+        chain = self.chains[task.calls[0].number]
+        if not self.is_intermediate(chain):
+            return super().request_for(task)
+        return super().request_for(task, {"intermediate": True}).with_options({"readers": str(len(chain.readers))})
+
+    def crash_in(self, error: BaseException, name: str) -> Optional[BaseException]:
+        return None  # there is no pool that could break
+
+    def preview(self, calls: List[Call]) -> str:
+        return calls[0].preview
+
+    def keep(self, task: Task, answer: Answer, sent: Any) -> None:
+        if self.chains[task.calls[0].number].is_wanted:
+            super().keep(task, answer, sent)
+        else:
+            answer.values[0] = None
+
+    def clean(self, task: Task, envelope: Dict[str, Any]) -> None:
+        chain = self.chains[task.calls[0].number]
+        if all(reader.is_local for reader in chain.readers):
+            super().clean(task, envelope)
+        elif envelope and (task.calls[0].files or not self.is_intermediate(chain)):  # the cluster deletes the others
+            self.needed.append((task, envelope, task.calls))
+
+    def revoke(self, tasks: List[Task], only_unstarted: bool) -> None:
+        sent = [task.future for task in tasks if task.future is not None and not task.future.done()]
+        thread = threading.Thread(target=self.cancel, args=(sent,), name="pytasks cancel", daemon=True)
+        if sent and not cancel.start(thread):
+            self.cancel(sent)
+
+    def cancel(self, sent: List[Any]) -> None:
+        with self.queue.submitter.lock:
+            sent = [one for one in sent if one.is_queued() or not self.queue.submitter.remove(one)]
+        path = "/tasks/cancel?tag=" + self.tag
+        with contextlib.suppress(ClusterError):  # no node answers, or the token may not cancel tasks
+            for last in sent[-1:]:
+                self.queue.submitter.wait_for(last)
+                answer = self.queue.nodes.request("POST", path, b"")
+                while answer.get("next_cursor"):
+                    answer = self.queue.nodes.request("POST", path + "&cursor=" + quote(answer["next_cursor"]), b"")
+
+
+class Computation:
+    """One graph on its way through the cluster. The caller's thread runs the callbacks and the local tasks."""
+
+    def __init__(self, graph: Graph, session: Session, durable: bool, callbacks: Callbacks) -> None:
+        self.graph, self.session, self.durable, self.callbacks = graph, session, durable, callbacks
         self.values = dict(graph.literals)  # and the results that the program has, by key
-        self.futures: Dict[Chain, Any] = {}
-        self.printers: Dict[Chain, Printer] = {}
-        self.last: Any = None  # the latest future that the submitter has got
-        self.calls: Dict[Chain, Tuple[Call, List[Any]]] = {}  # each with its data["inputs"]
-        self.constants: Dict[Any, Dict[str, Any]] = {}  # the envelopes of literals, by key
+        self.futures: Dict[Chain, Future] = {}
+        self.dispatcher: Optional[Chains] = None
+        self.constants: Dict[Any, Call] = {}  # the literals as inputs, by key
         self.unchanged, self.named = Unchanged(), {}  # type: (Unchanged, Dict[int, Any])
-        self.tag = "dask-" + os.urandom(6).hex()  # one request cancels all tasks with it
-        self.runs, self.run = RunChoice(session.runs.name), None  # type: (RunChoice, Any)
-        # A chain is handled after all its inputs. So output is in order, and an error precedes its effects.
-        self.blockers = {chain: len(chain.inputs) for chain in graph.chains}
+        self.runs = RunChoice(session.runs.name)
+        self.blockers = {chain: len(chain.inputs) for chain in graph.chains}  # a chain is handled after its inputs
         self.unread = {chain: sum(reader.is_local for reader in chain.readers) for chain in graph.chains}
         self.changed = threading.Condition()
-        self.due: Deque[Chain] = collections.deque()  # other threads append, with changed
-        self.counted = 0  # the calls that the run knows to have ended
+        self.due: Deque[Chain] = collections.deque()  # the engine's thread appends, with changed
 
     def compute(self) -> Dict[Any, Any]:
         """Returns values by their keys, among them the wanted ones."""
         has_failed = True
         self.callbacks.start()
         try:
-            if self.remote:
+            if not all(chain.is_local for chain in self.graph.chains):
                 self.send()
             for chain in self.graph.chains:
                 if not chain.inputs:
                     self.begin(chain)
             while self.blockers:
                 if not self.due:
-                    with runtime.waiting():  # inside a task, the graph may need its CPUs
+                    with blocking():
                         interruptible.wait_for(self.changed, lambda: bool(self.due))
                 self.handle(self.due.popleft())
             has_failed = False
@@ -117,38 +165,33 @@ class Computation:
     # ---- Sending ----
 
     def send(self) -> None:
-        session, nodes = self.session, self.queue.nodes
+        session = self.session
         session.check_open()
+        nodes = session.store.nodes
         if format_of(nodes) != stored.STABLE and has_nodes_below(nodes, LEVEL):
             raise ClusterError("This cluster cannot run Dask graphs yet. %s." % UPGRADE, "upgrade_needed", 409)
         session.store.format = stored.STABLE
-        self.run = self.runs.get(nodes)
-        self.run.add(sum(len(chain.keys) for chain in self.remote))
+        run, dispatcher = self.runs.get(nodes), Chains(session, self.durable)
+        if run.earlier is not None:
+            tell("Dask graphs are not resumed, so the run %s computes them again" % run.name)
+        self.dispatcher, dispatcher.chains = dispatcher, [chain for chain in self.graph.chains if not chain.is_local]
+        calls: Dict[Chain, Call] = {}
+        for number, chain in enumerate(dispatcher.chains):
+            calls[chain] = self.pickle(number, chain, [calls[other] for other in chain.inputs])
         # All tasks get one release, so that they share workers. It is known only when all have been pickled.
-        for chain in self.remote:
-            self.calls[chain] = self.pickle(chain)
-        code = session.code_for(self.named.values())
-        request = Request(code.setup, None, [], (), False, None, configured_loggers(), False, None)
-        options: Dict[str, Any] = {**session.dispatcher.options, "release": code.release}
-        options["tags"] = [*options.get("tags", ()), self.tag]
-        options.update({"run": self.run.name} if self.run.is_remote else {})
-        shared = Submission.of({"type": code.pack + ".call.", "args": {"workers": session.workers}, **options})
-        is_live = self.run.output is not None and is_output_seen()
-        if is_live:
-            self.run.tasks[self] = lambda: oldest(list(self.futures.values()))
-        start, size, submitter = 0, FIRST_BATCH, self.queue.submitter
-        while start < len(self.remote):
-            batch = [self.future_for(chain, request, shared, is_live) for chain in self.remote[start:start + size]]
-            if self.last is not None:
-                submitter.wait_for(self.last)  # so that cancel has to wait for only one batch
-            with submitter.lock:  # the first task would travel alone
-                for self.last in batch:
-                    submitter.add(self.last)
-            start, size = start + size, min(2 * size, MAX_BATCH)
+        code, jobs = session.code_for(self.named.values()), {}  # type: (Any, Dict[str, Calls])
+        run.add(sum(call.weight for call in calls.values()))
+        for chain, call in calls.items():
+            name, future = prefix_of(chain.name), self.futures.setdefault(chain, Future())
+            job = jobs.get(name) or jobs.setdefault(name, Calls(name, run, 1))
+            job.is_eager, call.code = True, code
+            # Values are downloaded ahead, unless nobody needs them here, or they are written and may fill the memory.
+            future._is_input = not chain.is_wanted or bool(self.graph.writes)
+            dispatcher.engine.future_for(call, future)
+            dispatcher.start(job, [call])
 
-    def pickle(self, chain: Chain) -> Tuple[Call, List[Any]]:
+    def pickle(self, number: int, chain: Chain, inputs: List[Call]) -> Call:
         positions = {other.keys[-1]: at for at, other in enumerate(chain.inputs)}
-        inputs: List[Any] = [{"$from": at, "path": "/data"} for at in range(len(positions))]
 
         def value_of(key: Any) -> Any:
             if key not in positions:
@@ -160,14 +203,18 @@ class Computation:
 
         pickled = self.dump([run_steps, self.graph.steps(chain, value_of), HAS_NODES], chain.keys[-1])
         preview = display.shorten(str(chain.keys[-1]), display.MAX_PREVIEW)
-        return self.session.call(0, None, pickled, preview, self.unchanged), inputs  # type: ignore[arg-type]
+        call = self.session.call(number, None, pickled, preview, self.unchanged)
+        call.inputs, call.weight = inputs, len(chain.keys)
+        call.files += sum(input.files for input in inputs[len(chain.inputs):])
+        return call
 
-    def constant(self, key: Any) -> Dict[str, Any]:
-        """Returns a literal in the form of a task's result. So it is pickled once, however many tasks read it."""
+    def constant(self, key: Any) -> Call:
+        """Returns a literal in the form of a call that has ended. So it is pickled once, however many tasks read it."""
         if key not in self.constants:
-            store = self.session.store
-            parcel = store.parcel(self.dump([self.values[key]], key), shared=self.graph.readers[key] > 1)
-            self.constants[key] = seal(Answer([parcel], 0.0, [], {}), store.format, Upload, store.place_once)
+            parcel = self.session.store.parcel(self.dump([self.values[key]], key), shared=self.graph.readers[key] > 1)
+            envelope = self.session.dispatcher.as_result(parcel)
+            call = self.constants[key] = Call(0, None, None)
+            call.stage, call.value, call.files = ENDED, ((envelope, []), None), len(envelope["files"])
         return self.constants[key]
 
     def dump(self, values: List[Any], key: Any) -> Any:
@@ -178,28 +225,6 @@ class Computation:
             raise
         self.named.update(zip(map(id, pickled.named), pickled.named))
         return pickled
-
-    def future_for(self, chain: Chain, request: Request, shared: Submission, is_live: bool) -> Any:
-        (call, inputs), store = self.calls[chain], self.session.store
-        data = seal(request._replace(calls=[call.arguments]), store.format, Upload, store.place_once)
-        options = {**shared.options, "calls": str(len(chain.keys))} if self.run.is_remote else dict(shared.options)
-        if inputs:
-            data["inputs"] = inputs
-        if is_live:
-            data["live"] = True
-        if not chain.is_wanted and not self.durable:
-            data["intermediate"], options["readers"] = True, str(len(chain.readers))
-        args = {**shared.args, "call": encode(call.preview), "data": encode(data)}
-        needs = tuple(self.futures[other] for other in chain.inputs)
-        future: Any = TaskFuture(self.queue, Submission(shared.type + prefix_of(chain.name), args, options, needs))
-        future._has_output = True
-        if is_live:
-            future._printer = self.printers[chain] = Printer()  # the run takes it from the future
-        # Values are downloaded ahead, unless nobody needs them here, or they are written and may not fit into memory.
-        future._is_input = not chain.is_wanted or bool(self.graph.writes)
-        future._acknowledge()  # if it cannot be submitted, compute raises an error
-        self.futures[chain] = future
-        return future
 
     # ---- Outcomes ----
 
@@ -215,7 +240,7 @@ class Computation:
         if chain.is_local:
             self.due.appendleft(chain)  # before more values arrive in memory
         else:
-            self.futures[chain]._when_done(finish)
+            self.futures[chain].add_done_callback(finish)
 
     def handle(self, chain: Chain) -> None:
         value = self.run_here(chain) if chain.is_local else self.receive(chain)
@@ -237,65 +262,25 @@ class Computation:
         return value
 
     def receive(self, chain: Chain) -> Any:
-        """Returns the value of a finished task if the program needs it, or raises its error."""
-        task, dispatcher = self.futures[chain], self.session.dispatcher
-        if not task._has_failed() and task.result() is None:  # an intermediate answer was too large for the log
-            self.count(len(chain.keys), 0)
-            del self.calls[chain]
-            return None
-        answer, error = dispatcher.outcome_of(task)
-        if chain in self.printers:
-            answer = self.printers.pop(chain).finish(answer)
-        if answer is None:
-            if type(error).__name__ == "TaskFailed" and "without the option readers" in str(error):
-                vars(error).setdefault("__notes__", []).append("With durable=True, no task of Dask has that option.")
-            if getattr(error, "code", "") not in ("revoked", "run_cancelled"):
-                self.count(0, len(chain.keys), task.is_queued())
-            raise error
-        if task._has_failed():
-            self.count(answer.values[0].described.get("position", 0), 1)
-        else:
-            self.count(len(chain.keys), 0)
-            answer = answer if chain.is_wanted else answer._replace(values=[None])
-        values, errors, _ = dispatcher.reader.read(answer, prefix_of(chain.name), task.id, task.url)
-        if errors:
-            raise errors.pop(0)
-        if all(reader.is_local for reader in chain.readers):
-            self.clean(chain)
-        return values[0]
-
-    def clean(self, chain: Chain) -> None:
-        """Deletes the large values of a task that no other task needs. The cluster deletes intermediate ones."""
-        task, (call, inputs) = self.futures[chain], self.calls.pop(chain)
-        if chain.is_wanted or self.durable or call.files or len(inputs) > len(chain.inputs):
-            call = call._replace(files=call.files + sum(len(envelope.get("files", ())) for envelope in inputs))
-            self.session.dispatcher.cleaner.add(self.queue.nodes, task.id, task.result()["data"], [call])
-
-    def count(self, done: int, failed: int, has_task: bool = True) -> None:
-        self.counted += done + failed
-        self.run.ended(done, failed, has_task=has_task)
+        try:
+            return self.futures.pop(chain).result()
+        except TaskFailed as err:
+            if "without the option readers" in str(err):
+                vars(err).setdefault("__notes__", []).append("With durable=True, no task of Dask has that option.")
+            raise
 
     def close(self, has_failed: bool) -> None:
-        if self.run is None:
+        dispatcher = self.dispatcher
+        if dispatcher is None:
             return
-        self.run.tasks.pop(self, None)
-        self.run.ended(dropped=sum(len(chain.keys) for chain in self.remote) - self.counted)
-        if has_failed and self.last is not None and not all(future.done() for future in self.futures.values()):
-            thread = threading.Thread(target=self.cancel, name="pytasks cancel", daemon=True)
-            if runtime.current().id or not cancel.start(thread):  # the token of a task ends with it
-                self.cancel()
-        for chain in () if has_failed else list(self.calls):
-            self.clean(chain)
+        if has_failed:
+            dispatcher.engine.abort(CancelledError())
+            dispatcher.engine.catch_up()
+        dispatcher.engine.close()
+        while dispatcher.needed and not has_failed:
+            dispatcher.cleaner.add(self.session.store.nodes, *dispatcher.needed.pop())
         self.session.store.clear()
         self.runs.end()
-
-    def cancel(self) -> None:
-        self.queue.submitter.wait_for(self.last)
-        path = "/tasks/cancel?tag=" + self.tag
-        with contextlib.suppress(ClusterError):  # no node answers, or the token may not cancel tasks
-            answer = self.queue.nodes.request("POST", path, b"")
-            while answer.get("next_cursor"):
-                answer = self.queue.nodes.request("POST", path + "&cursor=" + quote(answer["next_cursor"]), b"")
 
 
 @functools.lru_cache(maxsize=1000)

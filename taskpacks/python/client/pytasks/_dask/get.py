@@ -36,12 +36,11 @@ def dask_get(
     from .computation import Callbacks, Computation
     from .graph import Graph, core
 
-    queue = cluster._queue
-    session = session_for(queue, {name: value for name, value in options.items() if is_ours(name)})
+    session = session_for(cluster._queue, {name: value for name, value in options.items() if is_ours(name)})
     wanted = list(core.flatten(keys)) if isinstance(keys, list) else [keys]
     plan = Graph(graph, wanted, not durable and not session.never_chunks, shared_targets)
     with importlib.import_module("dask.callbacks").local_callbacks(callbacks) as active:
-        values = Computation(plan, session, queue, durable, Callbacks(plan, active)).compute()
+        values = Computation(plan, session, durable, Callbacks(plan, active)).compute()
     return nested(keys, {key: values[plan.source(key)] for key in wanted})
 
 

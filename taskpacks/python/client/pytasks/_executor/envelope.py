@@ -10,7 +10,10 @@ From cluster level 4 on, a request may have "inputs", a list of the envelopes of
 replaces pickling.Input(n) with the first value of the Answer at position n, in the arguments and in the function.
 
 A request with "intermediate" is for a task with the option readers. The files of its answer hold only the value, so
-that the cluster can compare them when it repeats the task, and the rest is small enough for the log."""
+that the cluster can compare them when it repeats the task, and the rest is small enough for the log.
+
+From level 5 on, a request may have "reports". If a call is still running when the time of the task is up, the worker
+then yields an item with the values so far, and with the note "started calls": the number of calls that it runs."""
 
 from __future__ import annotations
 
@@ -29,7 +32,6 @@ from .._values.files import File
 from .pickling import PROTOCOL, Incompatible, Inputs, Parcel, Unpickler, file_at
 
 MAX_INLINE = 256 << 10  # a larger blob is a file, in bytes
-MAX_FILES = 400  # no more calls join a task after so many; the cluster takes 1,000
 
 
 class Setup(NamedTuple):
@@ -151,6 +153,7 @@ def weigh(parcel: Parcel) -> Tuple[int, int]:
 # ---- Loggers and their records; runner/adapters/executor.py is the worker's side ----
 
 RECORD = 0  # in the output of a task, stands in the place of a file descriptor
+REPORT = -1  # the same in an item, whose bytes are then the pickle of an envelope
 
 
 class Logger(NamedTuple):

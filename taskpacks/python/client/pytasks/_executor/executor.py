@@ -52,8 +52,8 @@ class Executor(concurrent.futures.Executor):
     def submit(  # type: ignore[override]  # the stubs of Python 3.8 allow fn as a keyword
         self, fn: Callable[..., T], /, *args: Any, **kwargs: Any
     ) -> concurrent.futures.Future[T]:
-        """Starts fn(*args, **kwargs), with the arguments as they are now, and returns a Future. A Future of an
-        Executor among the arguments stands for its result."""
+        """Starts fn(*args, **kwargs), with the arguments as they are now, and returns a Future. A future of an
+        Executor or a @task among the arguments stands for its result."""
         return self._session.submit(fn, args, kwargs)
 
     def map(
@@ -149,7 +149,7 @@ class Results:
                     self.position += 1
                     yield values.pop()
         finally:
-            job.cancel()
+            job.cancel(self.position < job.count)
 
 
 Executor.__module__ = "pytasks"

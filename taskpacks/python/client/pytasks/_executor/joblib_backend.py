@@ -18,8 +18,8 @@ from typing import Any, Callable, Dict, List, Optional, Set
 
 from .._calls.submitter import is_too_large
 from .._checks.process_state import is_generator
+from .._engine.future import Future
 from .display import name_of, preview_arguments
-from .futures import Future
 from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
 from .session import Batched, Session
 from .store import Presumed
@@ -274,9 +274,9 @@ class Loop:
             batch.calls = batch.calls[count:]
             self.warnings += outcome.warnings[:MAX_WARNINGS - len(self.warnings)]
             self.differences.update(batch.name + " " + text for text in outcome.differences)
-            self.measure(count, future.seconds / max(1, self.shared.seconds / SLOW_PICKLE))
+            self.measure(count, future._seconds / max(1, self.shared.seconds / SLOW_PICKLE))
         except BaseException as err:
-            if is_too_large(err) and count > 1 and not future.seconds:  # else a call has raised it
+            if is_too_large(err) and count > 1 and not future._seconds:  # else a call has raised it
                 self.max_calls = min(self.max_calls, count // 2)
             else:
                 batch.error = standard_error(err)

@@ -1,4 +1,4 @@
-"""Shows what the calls of a task print before it ends. Its worker yields the output, and repeats it in the answer."""
+"""What the worker of a task yields before the task ends, and repeats in the answer: output, and early results."""
 
 from __future__ import annotations
 
@@ -6,11 +6,19 @@ import binascii
 import contextlib
 import sys
 import threading
-from typing import Any, List, Optional, Tuple
+import time
+from typing import Any, Iterable, List, Optional, Tuple
 
+from .. import stored
 from .._display.screens import is_terminal, shell
-from .answers import show
-from .envelope import Answer
+from .._engine import events
+from .._engine.calls import Task
+from .._engine.engine import TICK, Engine
+from .._runs.output import MAX_FOLLOWED
+from .answers import Reader, show
+from .envelope import REPORT, Answer, unseal
+
+OVERDUE = 1.5  # a task with the calls of several futures is followed after this time, in seconds
 
 
 def is_output_seen() -> bool:
@@ -31,6 +39,8 @@ class Printer:
         with contextlib.closing(task.items()) as items:
             for attempt, fd, text in items:
                 with self.lock:
+                    if fd == REPORT:
+                        continue
                     if self.is_closed or self.attempt not in (0, attempt) or not is_output_seen():
                         return
                     data = binascii.a2b_base64(text)
@@ -44,6 +54,38 @@ class Printer:
         if answer is None or answer.notes.get("attempt") != self.attempt:
             return answer
         return answer._replace(output=cut(answer.output, self.shown, sys.maxsize))
+
+
+class Overruns:
+    """A call that takes long must not hold up the futures that share its task, because they seemed to be short."""
+
+    def __init__(self, engine: Engine, reader: Reader) -> None:
+        self.engine, self.reader, self.looked_at = engine, reader, 0.0
+        self.room = threading.Semaphore(MAX_FOLLOWED)
+
+    def follow(self, tasks: Iterable[Task]) -> None:
+        now = time.monotonic()
+        if now - self.looked_at < TICK / 2:
+            return
+        self.looked_at = now
+        for task in tasks:
+            is_shared = task.job.has_futures and len(task.calls) > 1 and not task.earlier and not task.is_followed
+            if is_shared and now - task.sent_at > OVERDUE and task.future.is_queued() and self.room.acquire(False):
+                thread = threading.Thread(target=self.read, args=(task, task.future), name="pytasks early", daemon=True)
+                with contextlib.suppress(RuntimeError):  # the program ends, and waits for all calls anyway
+                    thread.start()
+                task.is_followed = True
+
+    def read(self, task: Task, sent: Any) -> None:
+        try:
+            with contextlib.suppress(Exception), contextlib.closing(sent.items()) as items:  # the answer will say why
+                text = next(text for _, fd, text in items if fd == REPORT)
+                answer = unseal({"format": stored.STABLE, "pickle": text, "files": []})
+                values, errors, fatal = self.reader.read(answer, task.job.name, sent.id, sent.url)
+                if fatal is None:
+                    self.engine.post(events.Overran(task, values, errors, answer.notes["started calls"]))
+        finally:
+            self.room.release()
 
 
 def cut(output: List[Tuple[int, bytes]], start: int, end: int) -> List[Tuple[int, bytes]]:

@@ -6,11 +6,12 @@ import hashlib
 import itertools
 import pickle
 import sys
-from typing import Any, List, Optional, Tuple
+from typing import Any, List, Optional, Sequence
 
-from .._runs.earlier import Earlier, Sent
+from .._engine.calls import Call
+from .._runs.earlier import Earlier
 from .envelope import Answer, Failure, Part
-from .jobs import Call, Calls, Code
+from .jobs import Calls, Code
 from .live import cut
 from .pickling import PROTOCOL, Parcel
 
@@ -31,13 +32,12 @@ def digest_of(parcel: Optional[Parcel]) -> bytes:
     return hashlib.sha256(repr(described).encode()).digest()
 
 
-def with_keys(earlier: Earlier, job: Calls, calls: List[Call]) -> List[Call]:
+def add_keys(earlier: Earlier, job: Calls, calls: List[Call]) -> None:
     """A key covers the program's code and variables, the initializer, the function and the arguments. With a
     chunksize, it is that of a whole chunk: its calls share objects, so each may depend on those before it."""
     code: Any = None
     chunk: Any = None
     common = shared = b""
-    keyed: List[Call] = []
     for _, group in itertools.groupby(calls, lambda call: call.number // job.calls_per_key):
         unit, described = list(group), []
         for call in unit:
@@ -53,8 +53,8 @@ def with_keys(earlier: Earlier, job: Calls, calls: List[Call]) -> List[Call]:
                 own = pickle.dumps(call.arguments, PROTOCOL)
             described.append(b"%s %d %d %s" % (common, call.number % job.calls_per_key, len(own), own))
         key = earlier.key_for(b"".join(described))
-        keyed += [call._replace(key=key) for call in unit]
-    return keyed
+        for call in unit:
+            call.key = key
 
 
 def digest_of_code(job: Calls, code: Code) -> bytes:
@@ -65,39 +65,14 @@ def digest_of_code(job: Calls, code: Code) -> bytes:
     )).encode()).digest()
 
 
-def keys_of(job: Calls, calls: List[Call]) -> List[str]:
-    """Returns the keys for a task. The rest of a chunk that was cut has none, so all of it runs again."""
-    return [call.key for call in calls if call.number % job.calls_per_key == 0]
-
-
-def place_of(job: Calls, call: Call) -> Optional[Tuple[Sent, int]]:
-    earlier = job.run.earlier
-    return earlier.find(call.key, job.type_for(call), call.code.release) if earlier else None
-
-
-def take_sent(job: Calls) -> Tuple[Optional[Sent], List[Call], List[int]]:
-    """Removes the next waiting calls if an earlier task has them. Returns that task, the calls, and their positions."""
-    task: Optional[Sent] = None
-    calls: List[Call] = []
-    positions: List[int] = []
-    while job.waiting and (not calls or job.waiting[0].number == calls[-1].number + 1):
-        place = place_of(job, job.waiting[0])
-        if place is None or task not in (None, place[0]):
-            break
-        task = place[0]
-        calls.append(job.waiting.popleft())
-        positions.append(place[1] * job.calls_per_key + calls[-1].number % job.calls_per_key)
-    return task, calls, positions
-
-
-def usable_part(earlier: Earlier, answer: Optional[Answer], calls: List[Call], positions: List[int]) -> Answer:
+def usable_part(earlier: Earlier, answer: Optional[Answer], calls: List[Call], positions: Sequence[int]) -> Answer:
     """Returns an answer with the values of the first calls that have succeeded in an earlier task. The calls without a
     value lose their place, so they are sent again."""
     values = answer.values if answer else []
     for call, position in zip(calls, positions):
         if position >= len(values) or type(values[position]) is Failure:
             earlier.forget(call.key)
-    usable = positions[:len(list(itertools.takewhile(lambda call: call.key in earlier.places, calls)))]
+    usable = list(positions[:len(list(itertools.takewhile(lambda call: call.key in earlier.places, calls)))])
     if answer is None or not usable:
         return Answer([], 0.0, [], {})
     sizes = answer.notes.get("printed", ())  # after each call; the last one gets the rest

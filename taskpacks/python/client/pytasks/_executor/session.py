@@ -16,21 +16,25 @@ from .._api.cluster import cluster
 from .._base import runtime
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, read
 from .._calls.submitter import is_too_large
+from .._engine import events
+from .._engine.calls import MAX_FILES, Call, Cost
+from .._engine.future import Future, HasFuture
 from .._environment import setting
 from .._runs import names
 from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
-from . import dispatch, display, graph
+from . import display, exits
 from .answers import Reader, Wrap
-from .dispatch import format_of
-from .envelope import MAX_FILES, Part, blobs_of, weigh
-from .futures import Future, HasFuture, Source
-from .jobs import Call, Calls, Code, Cost, Deliver, Single
+from .capacity import format_of, level_of
+from .dispatch import REFUSES_ALL, Dispatcher
+from .envelope import Part, blobs_of, weigh
+from .inputs import FUTURES, collect
+from .jobs import Calls, Code, Deliver, Mapped, weight_of
 from .pickling import Inspect, Parcel, Pickled, is_atom
 from .program import CodeTracker
 from .store import Store, Unchanged, Upload, shared_by
-from .window import cluster_slots
 
+REPORTS_LEVEL = 5  # from this cluster level on, workers report a call that holds up others, so futures can share a task
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
 BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
 SLOW_ITEMS = 0.01  # if the items of a map take longer than this, they are handed over at once, in seconds
@@ -111,6 +115,8 @@ class Session:
         self.workers = workers or os.urandom(16).hex()
         self.closed, self.process, self.wrap = False, os.getpid(), wrap
         self.costs: Dict[str, Cost] = {}  # by the name of the function: an optimiser maps it again and again
+        self.submitted: Dict[Any, Calls] = {}  # the jobs of submit, by the name of the function and the keywords
+        self.shares_tasks = False  # whether their calls may
         self.store = Store(inspect, like_joblib)
         self.tracker = CodeTracker(
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment
@@ -118,30 +124,31 @@ class Session:
         is_single = max_workers == 1 and max_tasks_per_child is None
         reader = Reader(wrap, self.tracker.has_state if is_single else lambda: False, self.tracker.sends_packages)
         reader.has_one_initialized = is_single and initializer is not None
-        self.dispatcher = dispatch.Dispatcher(
-            self.store, reader, self.workers, max_workers and int(max_workers), {"timeout": NO_TIMEOUT, **given}, breaks
-        )
+        limit, given = max_workers and int(max_workers), {"timeout": NO_TIMEOUT, **given}
+        self.dispatcher = Dispatcher(self.tracker, reader, self.workers, limit, given, breaks)
+        self.engine = self.dispatcher.engine
 
     def connect(self) -> None:
         """Chooses the cluster at the first use: a program may create its pool before it calls pytasks.connect."""
         if self.dispatcher.queue is None:
             queue = cluster._queue
             self.store.nodes, self.dispatcher.queue = queue.nodes, queue
-            dispatch.wait_at_exit()
+            exits.wait_at_exit()
             self.store.format = format_of(queue.nodes)
+            self.shares_tasks = level_of(queue.nodes) >= REPORTS_LEVEL and not self.never_chunks
         elif runtime.current().id:
             queue = cluster._queue  # takes the token of the current task
-            if runtime.scope() is not None and self.dispatcher.thread is None:
+            if runtime.scope() is not None and self.engine.is_idle:
                 self.store.nodes, self.dispatcher.queue = queue.nodes, queue
 
     @property
     def broken(self) -> Optional[BaseException]:
-        return self.dispatcher.broken
+        return self.engine.broken
 
     def slots(self) -> int:
         """Returns how many calls can run at once."""
         self.connect()
-        return self.dispatcher.max_workers or cluster_slots(self.store.nodes, self.dispatcher.options)
+        return self.dispatcher.max_workers or self.dispatcher.capacity()
 
     def can_resume(self) -> bool:
         self.connect()
@@ -152,7 +159,7 @@ class Session:
             raise BrokenProcessPool("The pool is not usable anymore. %s" % self.broken) from self.broken
         if self.closed:
             raise RuntimeError("cannot schedule new futures after shutdown")
-        if dispatch.is_exiting:
+        if exits.is_exiting:
             raise RuntimeError("cannot schedule new futures after interpreter shutdown")
         if self.process != os.getpid():
             raise RuntimeError("this pool belongs to the parent process: create a new one after a fork")
@@ -170,20 +177,28 @@ class Session:
         """Starts one call. If it cannot be sent, the future has the error. part_of is for a batch of calls."""
         self.check_open()
         run, plan, weight, preview = part_of or (self.runs.get(self.store.nodes), None, 1, "")
-        job = Single(name or display.name_of(fn), run, self)
-        job.keywords = tuple(kwargs)
+        job, future = self.job_for(name or display.name_of(fn), tuple(kwargs), run, part_of is None), Future()
         run.add(weight, plan)
         try:
             values = [*args, *kwargs.values()]
-            pickled, job.inputs = self.dump_call([fn, *values], unchanged)
+            pickled, inputs = self.dump_call([fn, *values], unchanged)
             code = self.code_for(pickled.named)
             call = self.call(0, code, pickled, preview or display.preview_arguments(values, job.keywords))
         except Exception as err:
             run.ended(failed=weight, has_task=False)
-            job.fail([], err)
+            future.set_exception(err)
         else:
-            self.dispatcher.add(job, [call if weight == 1 else call._replace(weight=weight)])
-        return job.future
+            call.weight, call.inputs = weight, inputs
+            self.engine.future_for(call, future)
+            self.dispatcher.add(job, [call])
+        return future
+
+    def job_for(self, name: str, keywords: Tuple[str, ...], run: Run, may_share: bool) -> Calls:
+        job = self.submitted.get((name, keywords))
+        if job is None or job.run is not run:
+            job = self.submitted[name, keywords] = Calls(name, run, None if self.shares_tasks and may_share else 1)
+            job.keywords, job.cost = keywords, self.costs.setdefault(name, job.cost)
+        return job
 
     def job(
         self, fn: Callable[..., Any], deliver: Deliver, chunksize: Optional[int] = None, name: Optional[str] = None,
@@ -207,33 +222,34 @@ class Session:
             raise wrapped from err
 
     def dump_call(
-        self, values: Sequence[Any], unchanged: Optional[Unchanged] = None, inputs: Sequence[Source] = ()
-    ) -> Tuple[Pickled, Sequence[Source]]:
+        self, values: Sequence[Any], unchanged: Optional[Unchanged] = None, inputs: Sequence[Call] = ()
+    ) -> Tuple[Pickled, Sequence[Call]]:
         """Is like dump, but takes futures, and adds them to the inputs that the call has so far."""
         try:
-            if Future not in map(type, values):
+            if FUTURES.isdisjoint(map(type, values)):
                 return self.dump(values, unchanged), inputs
         except HasFuture:
             pass
-        return graph.collect(self, values, inputs)  # without unchanged: each call has its own positions for inputs
+        return collect(self, values, inputs)  # without unchanged: each call has its own positions for inputs
 
     def code_for(self, named: Iterable[Any]) -> Code:
-        return self.tracker.current(named, is_busy=self.dispatcher.has_work())
+        return self.tracker.current(named, is_busy=not self.engine.is_idle)
 
     def call(
-        self, number: int, code: Code, pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None
+        self, number: int, code: Optional[Code], pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None
     ) -> Call:
         parcel = self.store.parcel(pickled, unchanged=unchanged)
         return Call(number, code, parcel, preview, *weigh(parcel))
 
     def close(self, cancel: bool = False) -> None:
-        """Refuses new calls. With cancel, it also drops those that have not been sent."""
+        """Refuses new calls. With cancel, it also cancels those that have not started."""
         self.closed = True
         self.store.clear()
         if self.process == os.getpid():
-            self.dispatcher.close()
-        if cancel:
-            self.dispatcher.drop(CancelledError())
+            if cancel:
+                self.engine.post(events.Dropped(CancelledError(), withdraws=True))
+                self.engine.catch_up()
+            self.engine.close()
 
     def join(self, timeout: Optional[float] = None) -> bool:
         """Waits until all calls are done. Returns False if the time is up. Ctrl-C aborts them."""
@@ -246,19 +262,19 @@ class Session:
         """Ends the session without waiting. Running calls are stopped and get the error; the others are cancelled."""
         self.close()
         if self.process == os.getpid():
-            self.dispatcher.abort(error or BrokenProcessPool("The workers were terminated."), CancelledError())
+            self.dispatcher.abort(error or BrokenProcessPool("The workers were terminated."))
             if self.owns_run:
                 self.runs.end()
 
 
-class Job(Calls):
+class Job(Mapped):
     """Calls of one function. Only one thread at a time may add some."""
 
     def __init__(
         self, session: Session, fn: Callable[..., Any], deliver: Deliver, chunksize: Optional[int], name: Optional[str],
         fresh: bool, total: Optional[int],
     ) -> None:
-        super().__init__(name or display.name_of(fn), session.runs.get(session.store.nodes), deliver, chunksize)
+        super().__init__(name or display.name_of(fn), session.runs.get(session.store.nodes), chunksize, deliver)
         self.plan = object()
         self.run.plan(self.plan, total)
         self.holds_chunks = False  # each call is one of run_chunk
@@ -268,7 +284,7 @@ class Job(Calls):
         self.shared: List[Any] = []  # objects that several calls have, if a chunk does not show them
         self.piece = chunksize or 1  # how many calls are pickled together; fewer after a chunk was too large
         self.accepted = 0  # the largest upload of such a piece that was not refused for its size, in bytes
-        self.common: Sequence[Source] = ()  # the inputs in the function
+        self.common: Sequence[Call] = ()  # the inputs in the function
         self.error: Optional[Exception] = None  # why the function cannot be sent
         try:
             pickled, self.common = session.dump_call([fn])
@@ -283,7 +299,7 @@ class Job(Calls):
         between the items, so that an object that comes again has not changed."""
         ready: List[Call] = []
         unchanged = Unchanged() if stable else None
-        began, self.is_growing, is_joined = time.monotonic(), True, (self.chunksize or 1) > 1 or bool(self.shared)
+        began, is_joined = time.monotonic(), (self.chunksize or 1) > 1 or bool(self.shared)
         try:
             if unchanged is not None:
                 items = self.look_ahead(iter(items), unchanged)
@@ -295,15 +311,16 @@ class Job(Calls):
                     self.count += 1
                     try:
                         call, inputs = self.prepare(self.count - 1, item, unchanged)
-                        call = as_chunk(call, item) if self.holds_chunks else call
+                        if self.holds_chunks:  # item has a function, and its argument for each call
+                            call.weight, call.preview = len(item) - 1, display.preview_arguments(item[1:2])
                     except Exception as err:
                         self.run.add(len(item) - 1 if self.holds_chunks else 1, self.plan)
                         self.run.ended(failed=len(item) - 1 if self.holds_chunks else 1, has_task=False)
-                        self.deliver(self.count - 1, [None], {0: err})
+                        self.sink(self.count - 1, [None], {0: err})
                         continue
                     if inputs:
-                        self.run.add(call.weight, self.plan)
-                        self.session.dispatcher.add(self.apart(inputs), [call])
+                        call.inputs = inputs
+                        self.hand_over([call], self.apart())
                     else:
                         ready.append(call)
                 # The next item of a generator may take any time, and this one must not wait for it.
@@ -311,13 +328,12 @@ class Job(Calls):
                     ready, calls, began = [], ready, time.monotonic()
                     self.hand_over(calls)
         finally:
-            self.is_growing = False
-            if ready or self.waiting:  # also ends a pause
-                self.hand_over(ready)
+            self.hand_over(ready)
 
-    def hand_over(self, calls: List[Call]) -> None:
-        self.run.add(dispatch.weight_of(calls), self.plan)
-        self.session.dispatcher.add(self, calls)
+    def hand_over(self, calls: List[Call], job: Optional[Calls] = None) -> None:
+        if calls:
+            self.run.add(weight_of(calls), self.plan)
+            self.session.dispatcher.add(job or self, calls)
 
     def end_plan(self, is_complete: bool = True) -> None:
         self.run.end_plan(self.plan, is_complete)
@@ -372,7 +388,7 @@ class Job(Calls):
 
     def prepare(
         self, number: int, item: Tuple[Any, ...], unchanged: Optional[Unchanged]
-    ) -> Tuple[Call, Sequence[Source]]:
+    ) -> Tuple[Call, Sequence[Call]]:
         if self.error is not None:
             raise self.error.with_traceback(None)
         if all(map(is_atom, item)):
@@ -383,20 +399,15 @@ class Job(Calls):
                 self.code = self.session.code_for(pickled.named)
             return self.session.call(number, self.code, pickled, display.preview_arguments(item), unchanged), inputs
         except ClusterError as err:
-            if err.status in dispatch.REFUSES_ALL:  # do not wait again for each item
+            if err.status in REFUSES_ALL:  # do not wait again for each item
                 self.error = err
             raise
 
-    def cancel(self) -> None:
-        """Drops the calls that have not been sent. They get a CancelledError."""
-        self.is_cancelled = True
+    def cancel(self, has_calls: bool = True) -> None:
+        """Ends the map. The calls that have not started get a CancelledError, if it has any."""
         self.end_plan(is_complete=False)
-        self.session.dispatcher.drop(CancelledError(), self)
-
-
-def as_chunk(call: Call, item: Tuple[Any, ...]) -> Call:
-    """item has a function, and its argument for each call."""
-    return call._replace(weight=len(item) - 1, preview=display.preview_arguments(item[1:2]))
+        if has_calls:  # in a named run, this may be Ctrl-C in the body of a loop
+            self.session.engine.post(events.Dropped(CancelledError(), self, withdraws=self.run.earlier is None))
 
 
 def groups(items: Iterable[Any], size: int) -> Iterator[Tuple[Any, ...]]:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import base64
 import hashlib
 import json
 import sys
@@ -14,9 +13,8 @@ from .._base import runtime
 from .._calls import cancel
 from .._calls.future import FINAL, TaskFuture
 from .._display.screens import display, shell
+from .._engine.calls import key_of
 from .._values.failures import ClusterError
-
-MAX_KEYS = 1000  # of one task
 
 
 class Sent(NamedTuple):
@@ -26,6 +24,7 @@ class Sent(NamedTuple):
     type: str
     release: str
     status: str  # when this start began
+    token: str  # see Task
 
 
 def process_path() -> object:
@@ -58,7 +57,7 @@ class Earlier:
         while cursor is not None:
             page = json.loads(nodes.read("GET", "%s/resume?cursor=%s" % (path, quote(cursor)), wait=30))
             for item in page["items"]:
-                task = Sent(item["id"], item["type"], item["release"], item["status"])
+                task = Sent(item["id"], item["type"], item["release"], item["status"], "".join(item["keys"][-1:]))
                 self.tasks.add(task)
                 for position, key in enumerate(item["keys"]):
                     self.places.setdefault(key, (task, position))  # an older task has failed, or left the call out
@@ -69,7 +68,7 @@ class Earlier:
         digest = hashlib.sha256(b"%r %r %s" % (self.cell, process_path(), description)).digest()[:16]
         with self.lock:
             number = self.seen[digest] = self.seen.get(digest, 0) + 1
-        return base64.urlsafe_b64encode(hashlib.sha256(b"%s%d" % (digest, number)).digest()[:16])[:22].decode()
+        return key_of(b"%s%d" % (digest, number))
 
     def find(self, key: str, type: str, release: Optional[str]) -> Optional[Tuple[Sent, int]]:
         """Returns the task that has a call, and the call's position. Whoever may submit any task as this user can

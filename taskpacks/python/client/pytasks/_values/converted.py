@@ -36,7 +36,7 @@ NUMPY_SCALARS = "biufU"
 
 def passes_through(cls: type) -> bool:
     """Reports whether a class is File, a future or a placeholder of a workflow, which the cluster understands."""
-    names = ("File", "Placeholder", "TaskFuture")
+    names = ("File", "Placeholder", "Future")
     return any(base.__name__ in names and base.__module__.partition(".")[0] == "pytasks" for base in cls.__mro__)
 
 

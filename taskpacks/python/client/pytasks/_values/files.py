@@ -54,6 +54,12 @@ class File:
     def __repr__(self):
         return "File(%r, size=%r)" % (self.name, self.size)
 
+    def __deepcopy__(self, memo):
+        """memo[File] may be a function that sends a local file. The copy then stays what the file is now."""
+        import copy
+
+        return from_json(memo[File](self)) if File in memo and self._source is None else copy.copy(self)
+
     def __fspath__(self):
         return self.path
 

@@ -138,14 +138,14 @@ SIMPLIFIERS = {
     "pydantic.BaseModel": (simplify_pydantic, "dict"),
     "pytasks.File": (simplify_file, None),
     "pytasks.Placeholder": (lambda value: value._reference(), None),  # in a workflow
-    "pytasks.TaskFuture": (lambda value: value._reference(), None),
+    "pytasks.Future": (lambda value: value._reference(), None),
     "uuid.UUID": (str, "str"),
 }
 
 ADVICE = {
     "BytesIO": "use its getvalue()",
     "Figure": "save it, and use pytasks.File with its path",  # of matplotlib
-    "Future": "pass its result(). Only the future of a @task can stand for its result here",
+    "Future": "pass its result(). Only a future of pytasks can stand for its result here",
     "StringIO": "use its getvalue()",
     "complex": "use a list of two floats",
     "coroutine": "await it",

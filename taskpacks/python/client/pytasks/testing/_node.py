@@ -372,8 +372,8 @@ class EagerCluster(Cluster):
         super().__init__()
         self._node = node
         self._own_queue = types.SimpleNamespace(
-            nodes=node.api, watcher=types.SimpleNamespace(add=node.watch, held={}),
-            submitter=types.SimpleNamespace(add=lambda future: refuse("POST", "/tasks/batch")),
+            nodes=node.api, watcher=types.SimpleNamespace(add=node.watch, held={}, open=lambda: None),
+            submitter=types.SimpleNamespace(add=lambda future: refuse("POST", "/tasks/batch"), hurry=lambda: None),
         )
 
     @property
@@ -383,7 +383,7 @@ class EagerCluster(Cluster):
     def _chosen(self) -> Cluster:
         return self  # a map stays with it, also after the end
 
-    def _submit(self, request: Submission, look_again: Any = None, queue: Any = None) -> TaskFuture:
+    def _submit(self, request: Submission, look_again: Any = None, queue: Any = None, hold: Any = None) -> TaskFuture:
         return self._node.submit(request, look_again)
 
     def _pack(self, name: str, outdated: object = None, max_age: object = None) -> EagerPack:

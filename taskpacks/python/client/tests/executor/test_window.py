@@ -1,10 +1,9 @@
 """How many tasks an Executor has in the cluster, and how many calls each of them gets."""
 
-import types
 import unittest
 
-from pytasks._executor.jobs import TRUSTED, Call, Calls
-from pytasks._executor.window import Pace
+from pytasks._engine.calls import TRUSTED, Call, Job
+from pytasks._engine.window import Pace
 
 
 def per_slot(*tasks):
@@ -34,13 +33,13 @@ class Window(unittest.TestCase):
 class Chunks(unittest.TestCase):
     def test_short_maps_use_idle_workers(self):
         for seconds, slots, want in (0.001, 3, [7, 7, 6]), (0.001, 64, [4] * 5), (0.00001, 3, [20]):
-            job = Calls("f", types.SimpleNamespace(earlier=None), print, None)
+            job = Job(None, None)
             job.cost.jobs, job.count = TRUSTED, 20
             job.cost.add(20, 20 * seconds)
             job.waiting.extend(Call(number, None, ()) for number in range(20))
             sizes = []
-            while job.waiting:
-                sizes.append(len(job.take(slots, float("inf"))))
+            while job.first():
+                sizes.append(len(job.take(slots, float("inf"), job.first).calls))
             self.assertEqual(sizes, want, (seconds, slots))
 
 

@@ -74,7 +74,7 @@ SAME = "use the same version of it on both sides"
 ADVICE = {
     "BytesIO": "use its getvalue()",
     "Figure": "save it, and use pytasks.File with its path",
-    "Future": "pass its result(). Only the future of a @task can stand for its result here",
+    "Future": "pass its result(). Only a future of pytasks can stand for its result here",
     "SecretBytes": "tasks store their arguments, so use the option secrets",
     "SecretStr": "tasks store their arguments, so use the option secrets",
     "StringIO": "use its getvalue()",
@@ -425,7 +425,7 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
         return write_url
     if sort is not None:
         return lambda writer, value: writer.mutable(value, write_result if sort == "result" else write_instance)
-    return write_placeholder if {"pytasks.Placeholder", "pytasks.TaskFuture"} & set(lineage(cls)) else refuse_other
+    return write_placeholder if {"pytasks.Placeholder", "pytasks.Future"} & set(lineage(cls)) else refuse_other
 
 
 def is_simple(cls: type) -> bool:
