@@ -60,7 +60,8 @@ func TestCallerWithAnotherPython(t *testing.T) {
 func TestExecutor(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
-	for _, file := range []string{"differences.py", "futures.py", "interface.py", "large.py", "programs.py"} {
+	files := []string{"differences.py", "engine.py", "futures.py", "interface.py", "large.py", "programs.py"}
+	for _, file := range files {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
 			ps := harness.StartCluster(t, 1, "--slots", "8", "--python", libraries.Python())

@@ -168,7 +168,10 @@ class Dispatcher(Adapter):
         """more goes into the envelope."""
         job, calls, first = task.job, task.calls, task.calls[0]
         named_tasks, envelopes, named = inputs.describe(self.queue, first.inputs)
-        code = first.code if self.tracker.knows(named) else self.tracker.current(named, is_busy=True)
+        code = first.code
+        if named:  # the value of an input may need more of the program than the call did
+            latest = self.tracker.code if self.tracker.knows(named) else self.tracker.current(named, is_busy=True)
+            code = first.code = code._replace(pack=latest.pack, release=latest.release) if latest else code
         request = Request(
             code.setup, job.function, [call.arguments for call in calls], job.keywords, job.fresh,
             None if job.has_fixed_tasks() else LONGEST, self.loggers,

@@ -37,6 +37,7 @@ def collect(session: Any, values: Sequence[Any], known: Sequence[Call]) -> Tuple
             inputs[future] = engine.input_for(future)
             if isinstance(future, TaskFuture):
                 future.queue.watcher.open()
+                future._acknowledge()  # this call gets its error
         return Input(positions.setdefault(inputs[future], len(positions)))
 
     # Store.dump recognises a large value that comes again only if it is an argument by itself.
