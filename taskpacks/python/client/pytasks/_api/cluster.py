@@ -1,5 +1,6 @@
 """The cluster, and the tasks that are installed there."""
 
+import collections
 import datetime
 import os
 import threading
@@ -17,8 +18,10 @@ from .._transport.nodes import Login, Nodes, from_environment
 from .._values.failures import ClusterError
 
 LOGIN = ("PYTASKS_PASSWORD", "PYTASKS_PASSWORD_FILE", "PYTASKS_USER")
+ENCODED = [os.fsencode(name) if os.name == "posix" else name for name in ("PYTASKS_ADDR", "PYTASKS_TOKEN", CONTEXT, *LOGIN)]
 KEEP_PACK = 60  # how long to use the description of a pack, in seconds
 
+Connected = collections.namedtuple("Connected", "raw settings queue token")  # raw has the values of ENCODED
 Time = Union[float, str, datetime.timedelta]
 
 if TYPE_CHECKING:
@@ -58,7 +61,7 @@ class Cluster(Tasks):
                 raise ValueError("wait=%r: use 0 seconds or more" % (wait,))
         token = read_token(token or "", "the token")
         self._address, self._token, self._login, self._wait = address, token, (user, password), wait
-        self._connected = None  # the settings, and the Queue made for them; None before the first use
+        self._connected = None  # a Connected; None before the first use
         self._packs: dict = {}  # descriptions of packs, by name
 
     def _local(self):
@@ -79,22 +82,31 @@ class Cluster(Tasks):
     def _queue(self):
         """The Queue for the current settings. They can change: a process that runs tasks gets a new token for
         each task."""
-        chosen = self._chosen()
+        chosen = self._chosen() if self._locals or Nodes.eager is not None else self
         if chosen is not self:
             return chosen._queue
+        # Each call comes here several times, and os.environ.get is slow.
+        known, variables = self._connected, getattr(os.environ, "_data", None)
+        raw = variables and tuple(map(variables.get, ENCODED))
+        if known is None or not raw or known.raw != raw:
+            known = self._connected = self._connect(raw)
+        nodes = known.queue.nodes
+        token = None if nodes.login is not None else known.token or (nodes.dialer.key if nodes.dialer else "")
+        return known.queue.for_call(token)
+
+    def _connect(self, raw):
         address = self._address or clean_variable(os.environ.get("PYTASKS_ADDR", ""))
         settings = (address, *map(os.environ.get, LOGIN), os.environ.get(CONTEXT))
-        if self._connected is None or self._connected[0] != settings:
+        if self._connected is None or self._connected.settings != settings:
             nodes = find_nodes(address, self._wait)
             nodes.environment = self._environment
             if not self._token and (self._login[1] or settings[1] or settings[2]):
                 nodes.login = Login(*self._login) if self._login[1] else from_environment()
-            self._connected = settings, Queue(nodes)
-        queue = self._connected[1]
-        if queue.nodes.login is not None:
-            return queue.for_call(None)
+            self._connected = Connected(None, settings, Queue(nodes), "")
+        if self._connected.queue.nodes.login is not None:
+            return self._connected._replace(raw=raw)
         token = self._token or read_token(os.environ.get("PYTASKS_TOKEN", ""), "PYTASKS_TOKEN")
-        return queue.for_call(token or (queue.nodes.dialer.key if queue.nodes.dialer else ""))
+        return self._connected._replace(raw=raw, token=token)
 
     def _submit(self, request, look_again=None, queue=None, hold=None):
         """Queues a Submission. Returns a TaskFuture. If the cluster refuses the

@@ -128,6 +128,10 @@ class Job:
     def has_fixed_tasks(self) -> bool:
         return bool(self.chunksize) and not self.joins_chunks
 
+    def wants_more(self) -> bool:
+        """Reports whether one call is too short to be worth a task."""
+        return not self.has_fixed_tasks() and 0 < self.cost.seconds < SHORTEST_SHARE
+
     def first(self) -> Optional[Call]:
         while self.waiting and self.waiting[0].stage != WAITING:
             self.waiting.popleft()

@@ -6,18 +6,20 @@ import contextlib
 import os
 import queue
 import threading
+import time
 from concurrent.futures import InvalidStateError
 from typing import Any, Iterable, List, Optional, Set
 
 from .._base import interruptible, runtime
 from .._base.unread_calls import log
 from . import events
-from .calls import ENDED, OUTSIDE, Call, Job, Task
+from .calls import ENDED, OUTSIDE, SHORTEST, Call, Job, Task
 from .future import Future
 from .state import State
 
 LINGER = 1.0  # how long the thread waits for more work, in seconds
 TICK = 0.5  # how often it looks at tasks that do not end, in seconds
+PAUSE = 0.0005  # how long it waits for the next short call, in seconds
 CATCH_UP = 1.0  # how long a caller waits for it, in seconds; a callback may keep it for longer
 SHARED_POOL = "another call of a task with concurrency uses this pool: create one in each call"
 
@@ -234,17 +236,12 @@ class Engine:
 
     def step(self) -> bool:
         """Handles the next events. Returns False if the thread must end."""
-        state, happened = self.state, []  # type: (State, List[Any])
+        state = self.state
         if self.inbox.empty() and not state.has_work() and not self.rest():
             return False
-        try:
-            happened.append(self.inbox.get(timeout=LINGER if self.is_idle else TICK))
-            # A result is delivered before the next one is read, and all new calls are known before a task is made.
-            while type(happened[-1]) not in (events.Finished, threading.Event) and not self.inbox.empty():
-                happened.append(self.inbox.get())
-        except queue.Empty:
-            if self.is_idle and not self.rest(is_last=True):
-                return False
+        happened = self.next_events()
+        if not happened and self.is_idle and not self.rest(is_last=True):
+            return False
         reached = happened.pop() if happened and type(happened[-1]) is threading.Event else None
         try:
             while happened or state.needs_capacity() and (happened := self.resize()):
@@ -256,6 +253,24 @@ class Engine:
         if reached is not None:
             reached.set()
         return True
+
+    def next_events(self) -> List[Any]:
+        """Returns no events after a while. It ends after Finished, so that a result is delivered before the next one is
+        read. But while the program makes short calls one by one, it waits for more: each would get its own task."""
+        happened: List[Any] = []
+        with contextlib.suppress(queue.Empty):
+            happened.append(self.inbox.get(timeout=LINGER if self.is_idle else TICK))
+        end, is_growing, has_grown = time.monotonic() + SHORTEST, False, False
+        while happened and type(last := happened[-1]) is not threading.Event:
+            if type(last) is events.Added and len(last.calls) == 1 and last.job.wants_more():
+                is_growing = has_grown = True
+            if is_growing and self.inbox.empty() and time.monotonic() < end:
+                is_growing = False
+                time.sleep(PAUSE)
+            if self.inbox.empty() or type(last) is events.Finished and not has_grown:
+                break
+            happened.append(self.inbox.get())
+        return happened
 
     def resize(self) -> List[events.Event]:
         slots = self.adapter.capacity()
