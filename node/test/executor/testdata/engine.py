@@ -229,14 +229,14 @@ class Cancelling(Case):
         ShortCalls.warm(self, pool.submit)
         release, hog = uuid.uuid4().hex, give.options(cpu=SLOTS - 1, priority=9)
         first = pool.submit(time.sleep, 0.5)
-        futures = [pool.submit(step, n) for n in (1, 2, 3)]
+        futures = [pool.submit(step, n) for n in range(1, 51)]
         hog.submit(1, release)
         first.result()
         while "PENDING" not in self.statuses():
             time.sleep(0.02)
-        self.assertTrue(futures[1].cancel())
+        self.assertEqual([future.cancel() for future in futures[1:-1]], [True] * 48)
         nothing.options(tags=[release]).submit()
-        self.assertEqual([futures[0].result(), futures[1].cancelled(), futures[2].result()], [1, True, 3])
+        self.assertEqual([futures[0].result(), futures[1].cancelled(), futures[-1].result()], [1, True, 50])
 
     def test_shutdown_cancels_a_chain_and_lets_the_running_call_finish(self):
         for workers in None, 2:

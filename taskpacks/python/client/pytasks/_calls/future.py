@@ -183,7 +183,8 @@ class TaskFuture(Future):
             self._set_cancelled()
         elif not self._has_started() and self._id is not None:
             with contextlib.suppress(ClusterError):
-                if self.queue.nodes.request("POST", self._path("/cancel?running=finish"), b"")["status"] == "REVOKED":
+                answer = self.queue.nodes.read("POST", self._path("/cancel?running=finish"), b"", patience=0)
+                if json.loads(answer)["status"] == "REVOKED":
                     self._set_cancelled()
         return self.cancelled()
 
@@ -341,18 +342,18 @@ class TaskFuture(Future):
         if self._id is None and self._process != os.getpid():
             raise ClusterError("the process forked before the cluster had this task: wait for it in the parent")
 
+    def _follow_here(self):
+        if self._process != os.getpid():
+            self._condition = type(self._condition)()  # a thread of the parent may have held the lock
+            if not self.done():  # the threads that wait for results are in the parent
+                self._check_process()
+                self._process = os.getpid()
+                self.queue.watcher.add([self])
+
     def _waiting(self):
         """Returns a context manager for code that blocks until the task is finished."""
-        forked = self._process != os.getpid()
-        if forked:  # a thread of the parent may have held the lock
-            self._condition = type(self._condition)()
-        if self.done():
-            return contextlib.nullcontext()
-        if forked:  # the threads that wait for results are in the parent
-            self._check_process()
-            self._process = os.getpid()
-            self.queue.watcher.add([self])
-        return blocking()
+        self._follow_here()
+        return contextlib.nullcontext() if self.done() else blocking()
 
     def __await__(self):
         loop = asyncio.get_running_loop()

@@ -144,7 +144,8 @@ class Tasks(Adapter):
         call, = task.calls
         future, request = call.future, task.job.request
         try:
-            if task.withdrawn:
+            if task.is_withdrawn:
+                future._set_cancelled()
                 return
             if task.earlier:
                 future._is_earlier, future._printer = True, None

@@ -6,6 +6,7 @@ join only a request with few tasks, and a future that the program has dropped is
 from __future__ import annotations
 
 import collections
+import contextlib
 import itertools
 import threading
 import time
@@ -81,8 +82,9 @@ class Watcher:
             stream.add(watches)
             call = runtime.runtime.current()
             if call is not None and call is not self.lends_for:
-                threading.Thread(target=self.lend, args=(call,), name="pytasks lend", daemon=True).start()
-                self.lends_for = call
+                with contextlib.suppress(RuntimeError):
+                    threading.Thread(target=self.lend, args=(call,), name="pytasks lend", daemon=True).start()
+                    self.lends_for = call
 
     def open(self) -> None:
         """Starts a thread for the results that an engine is going to need. Some versions of Python start none while the

@@ -71,6 +71,8 @@ class Callbacks:
 class Chains(Dispatcher):
     """The tasks of one graph."""
 
+    is_pool = False
+
     def __init__(self, session: Session, durable: bool) -> None:
         self.tag, pool = "dask-" + os.urandom(6).hex(), session.dispatcher  # one request cancels all tasks with the tag
         options = {**pool.options, "tags": [*pool.options.get("tags", ()), self.tag]}
@@ -87,9 +89,6 @@ class Chains(Dispatcher):
         if not self.is_intermediate(chain):
             return super().request_for(task)
         return super().request_for(task, {"intermediate": True}).with_options({"readers": str(len(chain.readers))})
-
-    def crash_in(self, error: BaseException, name: str) -> Optional[BaseException]:
-        return None  # there is no pool that could break
 
     def preview(self, calls: List[Call]) -> str:
         return calls[0].preview
@@ -180,15 +179,19 @@ class Computation:
             calls[chain] = self.pickle(number, chain, [calls[other] for other in chain.inputs])
         # All tasks get one release, so that they share workers. It is known only when all have been pickled.
         code, jobs = session.code_for(self.named.values()), {}  # type: (Any, Dict[str, Calls])
-        run.add(sum(call.weight for call in calls.values()))
-        for chain, call in calls.items():
-            name, future = prefix_of(chain.name), self.futures.setdefault(chain, Future())
-            job = jobs.get(name) or jobs.setdefault(name, Calls(name, run, 1))
-            job.is_eager, call.code = True, code
-            # Values are downloaded ahead, unless nobody needs them here, or they are written and may fill the memory.
-            future._is_input = not chain.is_wanted or bool(self.graph.writes)
-            dispatcher.engine.future_for(call, future)
-            dispatcher.start(job, [call])
+        run.plan(self, sum(call.weight for call in calls.values()))
+        try:
+            for chain, call in calls.items():
+                name, future = prefix_of(chain.name), self.futures.setdefault(chain, Future())
+                job = jobs.get(name) or jobs.setdefault(name, Calls(name, run, 1))
+                job.is_eager, call.code = True, code
+                # Values are downloaded ahead, unless nobody needs them here, or they are written and may be too many.
+                future._is_input = not chain.is_wanted or bool(self.graph.writes)
+                dispatcher.engine.future_for(call, future)
+                run.add(call.weight, self)
+                dispatcher.start(job, [call])
+        finally:
+            run.end_plan(self, is_complete=False)
 
     def pickle(self, number: int, chain: Chain, inputs: List[Call]) -> Call:
         positions = {other.keys[-1]: at for at, other in enumerate(chain.inputs)}

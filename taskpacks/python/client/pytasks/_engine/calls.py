@@ -63,6 +63,7 @@ class Task:
     has_successor = False  # a task that waits for this one has taken over its number
     is_passable = False  # its result is that of one call, so another task can name it as an input
     is_finished = False  # the cluster is done with it
+    is_withdrawn = False  # it was cancelled before it had started; any thread may set this
     is_parked = False  # it has finished before its inputs have ended here
     dropped_by: Optional[BaseException] = None  # the error for the calls that it does not run
     delivered = 0  # how many calls have left it with their results while it ran

@@ -38,7 +38,7 @@ class Adapter:
         raise NotImplementedError
 
     def send(self, task: Task) -> None:
-        """Sends a task, unless it has withdrawn calls."""
+        """Sends a task, unless it is withdrawn."""
         raise NotImplementedError
 
     def fail(self, calls: List[Call], error: BaseException, task: Optional[Task]) -> None:
@@ -86,7 +86,7 @@ class Engine:
     """Its thread ends soon after the work. It also runs the callbacks of the program, as that of a local pool does."""
 
     def __init__(self, adapter: Adapter, max_workers: Optional[int] = None) -> None:
-        self.adapter, self.state = adapter, State(max_workers, os.urandom(16))
+        self.adapter, self.state, self.process = adapter, State(max_workers, os.urandom(16)), os.getpid()
         self.inbox: queue.SimpleQueue[Any] = queue.SimpleQueue()  # events, and Events to set when they are reached
         # post(event) takes no lock, so it also works in signal handlers and destructors. Only add starts the thread.
         self.post = self.inbox.put
@@ -115,7 +115,7 @@ class Engine:
         so that it needs only one request if it waits for the result next."""
         with self.lock:
             if not self.is_idle:
-                if self.scope is not runtime.scope():  # the thread has the token of another call
+                if self.scope is not runtime.scope() and not job.is_task:  # the thread has the token of another call
                     raise RuntimeError(SHARED_POOL)
                 self.post(events.Added(job, calls, is_pinned))
                 return
@@ -177,6 +177,7 @@ class Engine:
 
     def input_for(self, future: Future) -> Call:
         """Returns the Call that stands for a future among the inputs of a new call."""
+        future._follow_here()
         input = Call(0, None, None)
         input.stage, input.origin = OUTSIDE, os.urandom(8).hex()
         with future._condition:
@@ -316,6 +317,7 @@ class Engine:
         calls = task.calls if task.job.has_futures else []
         futures = [(call.future, call.origin) for call in calls]
         task.withdrawn += [call for call in calls if not call.future._claim()]
+        task.is_withdrawn = bool(task.withdrawn) or self.aborted_by is not None
         self.adapter.send(task)
         for future, origin in futures:
             future._set_sent(task, origin)

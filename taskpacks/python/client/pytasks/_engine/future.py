@@ -6,6 +6,7 @@ import _thread
 import concurrent.futures
 import contextlib
 import operator
+import os
 import threading
 from concurrent.futures._base import CANCELLED_AND_NOTIFIED, FINISHED, PENDING
 from typing import Any, Callable, ContextManager, Dict, List, Optional, Tuple
@@ -112,13 +113,14 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
 
     def cancel(self) -> bool:
         """Cancels the call unless it has started. Returns whether it is cancelled."""
-        call = self._call
-        if not self._cancel_unsent() and call is not None and (task := self._sent) is not None and not self.done():
-            task.withdrawn.append(call)
-            if self._engine.adapter.withdraw(task):
-                self._set_cancelled()
-            else:
-                task.withdrawn.remove(call)
+        while not self._cancel_unsent() and not self.done():
+            call, task = self._call, self._sent
+            if call is not None and task is not None:
+                task.withdrawn.append(call)
+                if not self._engine.adapter.withdraw(task) and not task.is_withdrawn:
+                    task.withdrawn.remove(call)
+                    break
+                task.is_withdrawn = True
         return self.cancelled()
 
     def result(self, timeout: Optional[float] = None) -> Any:
@@ -172,6 +174,11 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
             raise JSONError("is a %s, which can only be an argument of a call: use its result()" % type(self).__name__)
         return reference(self)
 
+    def _follow_here(self) -> None:
+        """Makes sure that it ends in this process, which may have been forked."""
+        if not self.done() and self._engine is not None and self._engine.process != os.getpid():
+            raise RuntimeError("this future belongs to the parent process: wait for it before the fork")
+
     def _is_plain(self) -> bool:
         """Reports whether its result is an argument like any other, which a call gets as it is now."""
         return self._state == FINISHED and self._exception is None and self._sent is None
@@ -179,15 +186,16 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
     # ---- What the engine calls ----
 
     def _cancel_unsent(self) -> bool:
-        """Cancels a call that is still in its engine. Otherwise it returns False."""
+        """Cancels a call that no task is going to run. Otherwise it returns False."""
         with self._condition:
             self._condition.wait_for(lambda: not self._is_claimed or self._sent or self.done())
             call = self._call
-            self._is_refused = call is not None and not self._is_claimed
-        if self._is_refused and call is not None:
-            self._engine.post(events.Cancelled(call))
-            self._set_cancelled()
-        return self._is_refused
+            if call is None or self.done() or self._sent is not None and not self._sent.is_withdrawn:
+                return False
+            self._is_refused = True
+        self._engine.post(events.Cancelled(call))
+        self._set_cancelled()
+        return True
 
     def _claim(self) -> bool:
         """Returns False if the call must not be sent."""

@@ -99,7 +99,7 @@ class State:
             return event.job in (None, job, job.parent) and event.run in (None, job.run)
 
         tasks = [task for task in self.tasks if is_meant(task.job)]
-        for task in tasks:
+        for task in tasks if event.withdraws or event.job or event.run else ():  # an outage may be over when it ends
             task.dropped_by = event.error
         if event.withdraws and tasks:
             self.instructions.append(events.Revoke(tasks, only_unstarted=True))
@@ -157,7 +157,7 @@ class State:
 
     def on_overran(self, event: events.Overran) -> None:
         task, count = event.task, len(event.values)
-        if task in self.tasks and not task.is_finished:
+        if task in self.tasks and not task.is_finished and count < len(task.calls):
             calls, task.calls = task.calls, task.calls[count:event.started]
             task.delivered, task.job.cost.measured = count, 0
             self.take_back(task, calls[event.started:])

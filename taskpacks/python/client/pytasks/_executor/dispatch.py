@@ -6,12 +6,12 @@ import functools
 import itertools
 import json
 import operator
-import os
 import time
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
 
+from .._base.notices import tell
 from .._calls import cancel
 from .._calls.future import TaskFuture
 from .._calls.submission import Submission
@@ -42,6 +42,8 @@ encode = json.JSONEncoder(separators=(",", ":"), default=Upload.reference).encod
 
 
 class Dispatcher(Adapter):
+    is_pool = True  # a crash is a BrokenProcessPool, and the program may never look at an error
+
     def __init__(
         self, tracker: CodeTracker, reader: answers.Reader, workers: str, max_workers: Optional[int],
         options: Dict[str, Any], breaks: bool,
@@ -50,7 +52,7 @@ class Dispatcher(Adapter):
         self.max_workers, self.options, self.breaks = max_workers, options, breaks
         self.written = {name: encode(value) for name, value in options.items()}
         self.queue: Any = None  # that of the cluster; set before the first call
-        self.engine, self.cleaner, self.process = Engine(self, max_workers), Cleaner(), os.getpid()
+        self.engine, self.cleaner = Engine(self, max_workers), Cleaner()
         self.overruns = Overruns(self.engine, reader)
         self.has_reused = False  # it has taken results from an earlier start
         self.loggers: Dict[str, Any] = {}  # as they were when the work began
@@ -145,7 +147,7 @@ class Dispatcher(Adapter):
         sent._is_input, sent._has_output = len(task.calls) == 1 and first is not None and first._is_input, True
         sent._acknowledge()  # the calls get its error
         try:
-            if task.withdrawn:
+            if task.is_withdrawn:
                 sent._set_cancelled()
             elif task.earlier:
                 self.queue.watcher.add([sent])
@@ -217,9 +219,10 @@ class Dispatcher(Adapter):
 
     def read(self, task: Task) -> List[events.Event]:
         job, sent, calls = task.job, task.future, task.calls
+        task.is_withdrawn = task.is_withdrawn or sent.cancelled() and bool(task.withdrawn)
         if sent.is_queued():
             task.id, task.future = sent.id, None  # its callback refers to the task
-        if sent.cancelled() and task.withdrawn:
+        if task.is_withdrawn:
             return [*map(events.Cancelled, list(task.withdrawn)), events.Answered(task, [], {})]
         answer, error = self.outcome_of(sent)
         is_passable = answer is not None and len(answer.values) == 1 and sent._error() is None
@@ -280,16 +283,17 @@ class Dispatcher(Adapter):
         job, nodes, is_shared = task.job, self.store.nodes, len(task.calls) > 1
         if is_too_large(error) and not task.id and is_shared:
             return [events.Split(task, max(1, sum(call.size for call in task.calls) // 2))]
-        crash = self.crash_in(error, job.name)
+        crash = answers.crash_in(error, job.name) if self.is_pool else None
         if crash is not None and self.breaks:
             return [events.Failed(task, crash), events.Aborted(crash)]
         if is_shared and job.has_futures and getattr(error, "reason", "") in ("crash", "memory"):
-            return [events.Split(task, 0)]  # only one of them is to blame
+            tell("a call of %s has ended its worker, so the short calls that shared its task run again" % job.name)
+            return [events.Split(task, 0)]
         if isinstance(error, ClusterError) and not task.id and error.status not in REFUSES_ALL:
             is_refused = error.code not in ("", "no_such_path")  # by a node, and not by a proxy or a wrong address
             if is_refused and not nodes.takes_tags() and nodes.remedy == UPGRADE:
                 error = refusal("This cluster cannot run Executor, Pool or joblib yet.", nodes)
-        if not task.id and len(exits.unsent) < exits.MAX_UNSENT:
+        if not task.id and self.is_pool and len(exits.unsent) < exits.MAX_UNSENT:
             exits.unsent[id(error)] = error.with_traceback(None), job.name, self.engine.scope
         following: List[events.Event] = [events.Failed(task, crash or error)]
         # The rest would be sent in vain.
@@ -302,9 +306,6 @@ class Dispatcher(Adapter):
         ):
             following.append(events.Dropped(error, job))
         return following
-
-    def crash_in(self, error: BaseException, name: str) -> Optional[BaseException]:
-        return answers.crash_in(error, name)
 
     def deliver(self, task: Task, calls: List[Call], values: List[Any], errors: events.Errors) -> None:
         weight = weight_of(calls)

@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any, Dict, List, Optional, Sequence, Tuple
 
 from .. import stored
 from .._calls.future import TaskFuture
 from .._engine.calls import Call
 from .._engine.engine import value_of
-from .._engine.future import Future, Remote
+from .._engine.future import Future, Remote, blocking
 from .._values.failures import ClusterError
 from .._values.plain import writing
 from .envelope import Answer, weigh
@@ -24,9 +23,7 @@ def collect(session: Any, values: Sequence[Any], known: Sequence[Call]) -> Tuple
     inputs: Dict[Future, Call] = {}
 
     def input_for(future: Future) -> Optional[Input]:
-        owner = getattr(future._engine, "adapter", None)
-        if not future.done() and getattr(owner, "process", os.getpid()) != os.getpid():
-            raise RuntimeError("this future belongs to the parent process: wait for it before the fork")
+        future._follow_here()
         if session.store.format != stored.STABLE:
             wait_for(future)
             if future._error() is None:
@@ -62,7 +59,8 @@ def wait_for(future: Future) -> None:
                 "this cluster cannot pass the result of a future to a call, and a callback cannot wait for it: submit"
                 " the call outside of the callback, or upgrade all nodes"
             )
-        future._wait()
+        with blocking():
+            future._wait()
 
 
 def describe(queue: Any, inputs: Sequence[Call]) -> Tuple[List[Any], List[Any], List[Any]]:

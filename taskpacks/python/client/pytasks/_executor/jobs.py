@@ -5,6 +5,7 @@ from __future__ import annotations
 from concurrent.futures import CancelledError
 from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 
+from .._base.unread_calls import log
 from .._engine.calls import Call, Job
 from .._engine.engine import settle
 from .._engine.future import Remote
@@ -83,13 +84,16 @@ class Mapped(Calls):
         return job
 
     def deliver(self, calls: List[Call], values: List[Any], errors: Dict[int, BaseException]) -> None:
-        self.sink(calls[0].number, values, errors)
+        try:
+            self.sink(calls[0].number, values, errors)
+        except Exception:  # it must not keep other calls from ending
+            log.exception("a callback of a pool has raised an exception")
 
     def fail(self, calls: List[Call], error: BaseException) -> None:
         start = 0
         for end in range(1, len(calls) + 1):
             if end == len(calls) or calls[end].number != calls[end - 1].number + 1:
-                self.sink(calls[start].number, [None] * (end - start), dict.fromkeys(range(end - start), error))
+                self.deliver(calls[start:end], [None] * (end - start), dict.fromkeys(range(end - start), error))
                 start = end
 
 

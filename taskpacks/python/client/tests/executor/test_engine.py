@@ -112,7 +112,7 @@ class World:
             if len(task.calls) > 1 and task.job.has_futures and not task.earlier and not task.is_followed and (
                 self.has_faults and draw.random() < 0.3
             ):
-                task.is_followed, started = True, draw.randint(1, len(task.calls))
+                task.is_followed, started = True, draw.randint(1, len(task.calls) + 1)
                 self.inbox.append(events.Overran(task, [0] * draw.choice([0, started - 1]), {}, started))
             else:
                 self.finish(task)
