@@ -212,6 +212,8 @@ class Run(Meter):
             found = json.loads(self.nodes.read("GET", self.path, patience=0)) if self.is_remote else {}
             calls, why = found.get("calls", {}), found.get("pending_reason", "")
             self.remote, self.running = {} if self.follows_all else calls, calls.get("running", 0)
+            if self.follows_all:  # a running task may have passed on the results of some of its calls
+                self.running = min(self.running, self.added - self.done - self.failed)
             if self.earlier is not None and found.get("starts", 0) > self.earlier.start:
                 self.earlier.start, self.reports = found["starts"], False
                 display.say("pytasks: another process has started the run %s, which now counts both" % self.name)
