@@ -20,6 +20,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/client"
 	"pytasks/node/config"
+	"pytasks/node/internal/loops"
 	"pytasks/node/internal/socket"
 	"pytasks/node/security"
 	"pytasks/taskpacks/sandbox"
@@ -110,9 +111,7 @@ func watchMachine(ctx context.Context, setLoad func(load byte), trim func()) {
 	var allocated, released uint64 // bytes allocated until the last measurement, and until the last release
 	lastBusy, lastTotal := cpuTimes()
 	for pause := watchEvery; ; {
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, pause) {
 			return
 		}
 		busy, total := cpuTimes()

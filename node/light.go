@@ -5,13 +5,13 @@ import (
 	"errors"
 	"net"
 	"net/http"
-	"time"
 
 	"pytasks/fsm"
 	"pytasks/fsm/results"
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/confine"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/loops"
 	"pytasks/node/storage"
 )
 
@@ -81,9 +81,7 @@ func (f taskFiles) FindFile(ctx context.Context, digest [32]byte, user string, m
 		if err == nil || errors.Is(err, fsm.ErrNotFound) || !f.link.state.IsExcerpt() {
 			return size, err
 		}
-		select {
-		case <-time.After(backend.RetryLeader):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, backend.RetryLeader) {
 			return 0, err
 		}
 	}

@@ -18,6 +18,7 @@ import (
 
 	"pytasks/node/cli"
 	"pytasks/node/config"
+	"pytasks/node/internal/loops"
 	"pytasks/node/internal/memlimit"
 	"pytasks/taskpacks"
 	pythonclient "pytasks/taskpacks/python/client"
@@ -166,9 +167,7 @@ func runBoot(ctx context.Context, n *Node) (moved bool, err error) {
 // ends. drain stops the node gracefully.
 func (n *Node) stopOnNewAddress(ctx context.Context, drain func()) bool {
 	for {
-		select {
-		case <-time.After(n.cluster.UntilBeat(checkAddressEvery)):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, n.cluster.UntilBeat(checkAddressEvery)) {
 			return false
 		}
 		next := n.cluster.NewAddress()

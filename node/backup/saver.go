@@ -20,6 +20,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/node/backup/format"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -107,9 +108,7 @@ func (s *Saver) SaveWhenIdle(ctx context.Context, w io.Writer) (format.Header, e
 		if !errors.Is(err, errBusy) {
 			return head, err
 		}
-		select {
-		case <-time.After(retryBusy):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, retryBusy) {
 			return head, context.Cause(ctx)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"pytasks/node/backup/format"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -155,9 +156,7 @@ func (s *Schedule) removeUnfinished() error {
 func (s *Schedule) Run(ctx context.Context, joined func() bool) error {
 	retry, wait := firstRetry, s.untilNext()
 	for {
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, wait) {
 			return nil
 		}
 		if !joined() {

@@ -24,6 +24,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/event"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks/forms"
 )
 
@@ -106,7 +107,7 @@ func (s *sender) run(ctx context.Context) {
 		batch, err := s.next(ctx)
 		if err != nil {
 			s.log.Warn("events not read, will retry", "err", err)
-			sleep(ctx, firstRetry)
+			loops.Sleep(ctx, firstRetry)
 			continue
 		}
 		batch = s.sendAll(ctx, batch)
@@ -115,13 +116,6 @@ func (s *sender) run(ctx context.Context) {
 		}
 		s.note(batch)
 		s.record(ctx)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }
 
@@ -148,7 +142,7 @@ func (s *sender) next(ctx context.Context) ([]*delivery, error) {
 		}
 		wait := s.idleTime(now)
 		if s.isFull() {
-			sleep(ctx, wait)
+			loops.Sleep(ctx, wait)
 			continue
 		}
 		waiting, cancel := context.WithTimeout(ctx, wait)
@@ -560,6 +554,6 @@ func (s *sender) record(ctx context.Context) {
 			return
 		}
 		s.log.Debug("progress of a webhook not recorded, will retry", "err", err)
-		sleep(ctx, time.Second)
+		loops.Sleep(ctx, time.Second)
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/fsm/results"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 )
 
@@ -191,9 +192,7 @@ func retryLoading(ctx context.Context, load func() error) error {
 		if err == nil || time.Since(failingSince) >= loadTimeout {
 			return err
 		}
-		select {
-		case <-time.After(loadRetry):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, loadRetry) {
 			return err
 		}
 	}

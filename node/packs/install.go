@@ -18,6 +18,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/fetch"
@@ -87,9 +88,7 @@ func (i *Installer) Run(ctx context.Context) error {
 			missing = i.installMissing(ctx, missing)
 			pause = min(2*pause, maxPause)
 		}
-		select {
-		case <-time.After(pause):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, pause) {
 			return nil
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
+	"pytasks/node/internal/loops"
 )
 
 // maxKeys is how many signing keys the state machine allows.
@@ -231,9 +232,7 @@ func (k *Keys) Run(ctx context.Context) error {
 		if k.compare(ctx) {
 			wait = compareKeysEvery
 		}
-		select {
-		case <-time.After(wait):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, wait) {
 			return nil
 		}
 	}

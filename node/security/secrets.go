@@ -20,6 +20,7 @@ import (
 	"pytasks/httpapi"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -529,12 +530,10 @@ func (l *LocalSecret) Run(ctx context.Context) error {
 		if added {
 			pause = localSecretSwitch
 		}
-		select {
-		case <-time.After(pause):
-			added = l.follow()
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, pause) {
 			return nil
 		}
+		added = l.follow()
 	}
 }
 

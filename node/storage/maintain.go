@@ -13,6 +13,7 @@ import (
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -364,9 +365,7 @@ func (b *Blobs) runSweeps(ctx context.Context) {
 		if b.sweepOnce(ctx) {
 			notify(b.sweep)
 		}
-		select {
-		case <-time.After(min(max(sweepEvery, 4*time.Since(began)), 4*sweepEvery)):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, min(max(sweepEvery, 4*time.Since(began)), 4*sweepEvery)) {
 			return
 		}
 	}

@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -235,9 +236,7 @@ func (q *Queue) replicate(ctx context.Context, b *fsm.Blob, giveUp error) error 
 		if err == nil || errors.Is(err, giveUp) || errors.Is(err, fsm.ErrStale) || errors.Is(err, fsm.ErrTooLarge) {
 			return err
 		}
-		select {
-		case <-time.After(retryResult):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, retryResult) {
 			return errors.Join(err, context.Cause(ctx))
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -110,12 +111,10 @@ func (t *Tasks) awaitNewer(ctx context.Context, catchUp bool) error {
 	if catchUp {
 		return t.Cluster.CatchUp(ctx)
 	}
-	select {
-	case <-time.After(arrivalTime):
-		return nil
-	case <-ctx.Done():
+	if !loops.Sleep(ctx, arrivalTime) {
 		return context.Cause(ctx)
 	}
+	return nil
 }
 
 // taskStream is the state of one WaitEach.
@@ -252,10 +251,7 @@ func (t *Tasks) finishedAtLeader(ctx context.Context, ids []string) []*fsm.Task 
 	if err == nil {
 		return tasks
 	}
-	select {
-	case <-time.After(RetryLeader):
-	case <-ctx.Done():
-	}
+	loops.Sleep(ctx, RetryLeader)
 	return nil
 }
 

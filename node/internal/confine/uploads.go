@@ -17,6 +17,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/cluster/rpc"
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/node/storage"
 	"pytasks/taskpacks"
 )
@@ -188,9 +189,7 @@ func (g *Guard) readChunk(ctx context.Context, id string, d blob.Digest, offset 
 		default:
 			return chunk, nil
 		}
-		select {
-		case <-time.After(retryChunk):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, retryChunk) {
 			return nil, err
 		}
 	}

@@ -21,6 +21,7 @@ import (
 	"pytasks/cluster/secret"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -207,9 +208,7 @@ func redeem(ctx context.Context, network cluster.Network, i *config.Invitation, 
 		if time.Since(began) > patience {
 			return w, explain(err, i)
 		}
-		select {
-		case <-time.After(retryPause):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, retryPause) {
 			return w, context.Cause(ctx)
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 )
 
 // retryPause is how soon a node asks the same leader again after an error.
@@ -95,12 +96,10 @@ func (f *Follower) follow(ctx context.Context, leader string) {
 				"older copies: start this node again, with an empty data directory if this error repeats"))
 			return
 		}
-		select {
-		case <-time.After(retryPause):
-			f.Logger.Debug("updates from the leader were interrupted", "err", err)
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, retryPause) {
 			return
 		}
+		f.Logger.Debug("updates from the leader were interrupted", "err", err)
 	}
 }
 

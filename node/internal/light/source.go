@@ -17,6 +17,7 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 )
 
 // Methods that light nodes call on the leader. The names never change.
@@ -65,11 +66,7 @@ func (s *Source) Lead(ctx context.Context, _ uint64) error {
 	s.sessions = map[string]*session{}
 	s.mu.Unlock()
 	for over := false; !over; {
-		select {
-		case <-time.After(keepSession):
-		case <-ctx.Done():
-			over = true
-		}
+		over = !loops.Sleep(ctx, keepSession)
 		s.mu.Lock()
 		for id, n := range s.sessions {
 			if over || n.ticket != 0 && time.Since(n.issued) > keepSession {

@@ -17,6 +17,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/config"
 	"pytasks/node/internal/invite"
+	"pytasks/node/internal/loops"
 	"pytasks/scheduler"
 )
 
@@ -83,7 +84,7 @@ func New(cfg Config) (*Manager, error) {
 func (m *Manager) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	for len(m.pools) > 0 && sleep(ctx, roundEvery/4) {
+	for len(m.pools) > 0 && loops.Sleep(ctx, roundEvery/4) {
 		m.mu.Lock()
 		for id, p := range m.processes {
 			p.trim()
@@ -104,22 +105,13 @@ func (m *Manager) Run(ctx context.Context) error {
 	return nil
 }
 
-func sleep(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-		return true
-	case <-ctx.Done():
-		return false
-	}
-}
-
 // Lead orders and ends machines until ctx ends.
 func (m *Manager) Lead(ctx context.Context, _ uint64) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer m.refused.Store(nil)
 	lackingSince := make([]time.Time, len(m.pools))
-	for len(m.pools) > 0 && sleep(ctx, roundEvery) {
+	for len(m.pools) > 0 && loops.Sleep(ctx, roundEvery) {
 		pools := m.read()
 		for i, plan := range decide(pools, m.cfg.Unplaced(), m.now()) {
 			m.tidy(ctx, &wg, pools[i], plan)
