@@ -15,6 +15,7 @@ import (
 	"pytasks/cluster"
 	"pytasks/fsm"
 	"pytasks/node/executor"
+	"pytasks/node/internal/loops"
 	"pytasks/node/packs"
 	"pytasks/node/storage"
 	"pytasks/scheduler"
@@ -381,12 +382,7 @@ type drainer struct {
 }
 
 // notify makes Run read this node's record again. It does not block.
-func (d *drainer) notify() {
-	select {
-	case d.changed <- struct{}{}:
-	default:
-	}
-}
+func (d *drainer) notify() { loops.Notify(d.changed) }
 
 // Run drains this node whenever its record says so, until ctx ends.
 func (d *drainer) Run(ctx context.Context) error {

@@ -10,6 +10,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/event"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -78,7 +79,7 @@ func (f *Feed) Observe(c fsm.Changes) {
 	if f.readers.Load() == 0 || len(c.Tasks) == 0 && len(c.Workflows) == 0 && !c.Reset {
 		return
 	}
-	wake(f.applied)
+	loops.Notify(f.applied)
 }
 
 // Run wakes the readers when there are new events, until ctx ends.
@@ -204,14 +205,7 @@ func (w *taskWatches) observe(c fsm.Changes) {
 
 func wakeAll(readers map[chan struct{}]bool) {
 	for reader := range readers {
-		wake(reader)
-	}
-}
-
-func wake(reader chan struct{}) {
-	select {
-	case reader <- struct{}{}:
-	default:
+		loops.Notify(reader)
 	}
 }
 
@@ -239,7 +233,7 @@ func (w *taskWatches) add(task fsm.Key) (changed chan struct{}, remove func()) {
 func (f *Feed) WatchTask(task fsm.Key) (wait func(context.Context) (changed bool, err error), stop func()) {
 	changed, stop := f.watches.add(task)
 	if t, err := f.TaskByKey(task); t != nil || err != nil { // it may have changed before the watch began
-		wake(changed)
+		loops.Notify(changed)
 	}
 	return func(ctx context.Context) (bool, error) {
 		if f.isCutOff() {

@@ -8,6 +8,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/event"
+	"pytasks/node/internal/loops"
 )
 
 // A follower reads old events itself. When it has caught up, it attaches: from then on, Run reads each event
@@ -69,7 +70,7 @@ func (f *Feed) Follow(after fsm.EventID, filter event.Filter) (next event.Source
 		feed: f, filter: filter, filterID: fmt.Sprintf("%q", filter), news: make(chan struct{}, 1), after: after,
 	}
 	f.readers.Add(1)
-	stopWaking := context.AfterFunc(f.cfg.Accepting, func() { wake(r.news) })
+	stopWaking := context.AfterFunc(f.cfg.Accepting, func() { loops.Notify(r.news) })
 	return r.next, sync.OnceFunc(func() {
 		stopWaking()
 		f.readers.Add(-1)
@@ -129,7 +130,7 @@ func (r *follower) catchUp() (matching []*event.Item, reached fsm.EventID, err e
 		return nil, reached, fsm.ErrNoLeader
 	}
 	if f.followers.attach(r, before, end) && f.End() != end {
-		wake(f.applied) // Run may have found no followers for the newest entry
+		loops.Notify(f.applied) // Run may have found no followers for the newest entry
 	}
 	return nil, reached, nil
 }
@@ -172,7 +173,7 @@ func (all *followers) detach(r *follower) {
 		r.after.Position--
 	}
 	r.attached, r.queued = false, nil
-	wake(r.news)
+	loops.Notify(r.news)
 	t := topicOf(&r.filter)
 	members := all.byTopic[t][r.filterID].members
 	if delete(members, r); len(members) == 0 {
@@ -247,7 +248,7 @@ func (all *followers) queueFor(a *audience, e *event.Item, deletions uint64) {
 		case e.Position.Compare(r.after) <= 0: // it has read the event itself
 		case n == 0:
 			r.queued, r.deletions = append(r.queued, e), deletions
-			wake(r.news)
+			loops.Notify(r.news)
 		case n == maxQueued:
 			all.detach(r)
 		case r.queued[n-1] != e: // a task may have the same tag twice

@@ -13,6 +13,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/httpapi/event"
+	"pytasks/node/internal/loops"
 )
 
 // WebhooksConfig is what NewWebhooks needs.
@@ -94,7 +95,7 @@ func (w *Webhooks) Observe(c fsm.Changes) {
 	if !c.Webhooks && !c.Reset {
 		return
 	}
-	wake(w.wake)
+	loops.Notify(w.wake)
 }
 
 // Lead sends events to all webhooks until ctx ends. It runs while this node leads. Each webhook has its own

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
 )
@@ -440,10 +441,7 @@ func (e *Executor) setProgress(a *attempt, fraction float64, text string, data j
 	e.mu.Lock()
 	a.progress, a.progressData = p, data
 	e.mu.Unlock()
-	select {
-	case e.progressChanged <- struct{}{}:
-	default:
-	}
+	loops.Notify(e.progressChanged)
 }
 
 // ProgressChanged returns a channel that receives a value after a task has reported progress.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/node/internal/socket"
 	"pytasks/taskpacks"
 )
@@ -315,10 +316,7 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	e.addWaiting(a)
 	if !e.checking {
 		e.checking = true
-		select {
-		case e.wake <- struct{}{}:
-		default:
-		}
+		loops.Notify(e.wake)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 )
 
@@ -311,10 +312,7 @@ func (e *Executor) startOrKeep(keep bool) (keptCtx context.Context, kept *attemp
 	e.prefetchInputs()
 	if e.room.changed {
 		e.room.changed = false
-		select {
-		case e.lendingChanged <- struct{}{}:
-		default:
-		}
+		loops.Notify(e.lendingChanged)
 	}
 	// The last attempts of a backlog have only just started. If they are short, they end within minGather.
 	e.sendGathered(len(e.waiting) == 0 && (!started || e.gathered.wait > minGather))

@@ -19,6 +19,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/packdir"
 	"pytasks/taskpacks/python"
@@ -106,15 +107,8 @@ func NewLoader(cfg LoaderConfig) *Loader {
 
 // Observe must be called after the packs in the state have changed. It does not block.
 func (l *Loader) Observe() {
-	notify(l.stateChanged)
-	notify(l.nodePacksChanged) // NodePacks lists the releases in the state
-}
-
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
+	loops.Notify(l.stateChanged)
+	loops.Notify(l.nodePacksChanged) // NodePacks lists the releases in the state
 }
 
 // Func returns the code of a task type in a release of its pack, or the compiled code if release is
@@ -305,7 +299,7 @@ func (l *Loader) closeAll() {
 // not be imported are tried again at once. It does not block.
 func (l *Loader) ObserveEnv(index uint64) {
 	if l.envIndex.Swap(index) != index {
-		notify(l.stateChanged)
+		loops.Notify(l.stateChanged)
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/forms"
@@ -72,7 +73,7 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 		l.mu.Lock()
 		r.err = err
 		l.mu.Unlock()
-		notify(l.nodePacksChanged)
+		loops.Notify(l.nodePacksChanged)
 	}()
 	if from == nil {
 		if from, err = l.unpack(ctx, r.digest, r.size); err != nil {
@@ -259,7 +260,7 @@ func (l *Loader) remove(r *release) {
 	opened := r.opened
 	r.opened, r.funcs, r.err = nil, nil, nil
 	l.mu.Unlock()
-	notify(l.nodePacksChanged)
+	loops.Notify(l.nodePacksChanged)
 	var errs []error
 	if opened != nil {
 		errs = append(errs, opened.Close())

@@ -3,12 +3,13 @@ package packs
 import (
 	"cmp"
 
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/packdir"
 )
 
 // ObserveNodes must be called after the nodes in the state have changed. It does not block.
-func (l *Loader) ObserveNodes() { notify(l.stateChanged) }
+func (l *Loader) ObserveNodes() { loops.Notify(l.stateChanged) }
 
 // keepWarm tells each application whether to keep a worker ready. Only the current release of a pack does.
 func (l *Loader) keepWarm() {

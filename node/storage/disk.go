@@ -11,6 +11,7 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/node/config"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -101,10 +102,7 @@ func (d *Disk) Low() bool {
 // refresh asks Run for a check if the last one is old. It does not wait, because the disk may hang.
 func (d *Disk) refresh() {
 	if at := d.checked.Load(); at != nil && time.Since(*at) > diskFreshFor {
-		select {
-		case d.stale <- struct{}{}:
-		default:
-		}
+		loops.Notify(d.stale)
 	}
 }
 
@@ -252,7 +250,7 @@ func (b *Blobs) awaitSpace(ctx context.Context, size, reserve int64) error {
 	}
 	b.wanted.Add(max(1, size))
 	defer b.wanted.Add(-max(1, size))
-	notify(b.sweep)
+	loops.Notify(b.sweep)
 	if !b.poll(ctx, spaceTimeout, func() bool { return disk.measure() >= size+reserve }) {
 		return fsm.ErrDiskFull
 	}

@@ -49,7 +49,7 @@ func (b *Blobs) Observe(c fsm.Changes) {
 		b.observeFreed(c.Freed)
 	}
 	if c.Reset {
-		notify(b.reset)
+		loops.Notify(b.reset)
 	}
 }
 
@@ -67,7 +67,7 @@ func (b *Blobs) addMissing(ref *fsm.Blob, files []*fsm.File) {
 	for _, f := range files {
 		b.missing[blob.Digest(f.Blob.Digest)] = f.Blob.Size
 	}
-	notify(b.wake)
+	loops.Notify(b.wake)
 }
 
 // Run fetches the blobs that a voter needs and removes those that nothing uses, until ctx ends.
@@ -161,7 +161,7 @@ func (b *Blobs) findMissing() (referenced, stored map[blob.Digest]int64) {
 		b.mu.Lock()
 		maps.Copy(b.missing, missing)
 		b.mu.Unlock()
-		notify(b.wake)
+		loops.Notify(b.wake)
 	}
 	return referenced, stored
 }
@@ -301,14 +301,6 @@ func (b *Blobs) Metrics() []prometheus.Collector {
 	}
 }
 
-// notify wakes the loop that receives from c, a channel of capacity 1.
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
-}
-
 // This section removes the blobs that the state has let go of. RemoveUnused is too slow for them, because it must also
 // wait for blobs that the log has yet to refer to.
 
@@ -338,7 +330,7 @@ func (b *Blobs) observeFreed(refs []*fsm.Blob) {
 	for _, ref := range refs {
 		b.setFreed(blob.Digest(ref.Digest), freedBlob{size: ref.Size})
 	}
-	notify(b.sweep)
+	loops.Notify(b.sweep)
 }
 
 // setFreed adds or replaces a freed blob. mu is held.
@@ -363,7 +355,7 @@ func (b *Blobs) runSweeps(ctx context.Context) {
 		}
 		began := time.Now()
 		if b.sweepOnce(ctx) {
-			notify(b.sweep)
+			loops.Notify(b.sweep)
 		}
 		if !loops.Sleep(ctx, min(max(sweepEvery, 4*time.Since(began)), 4*sweepEvery)) {
 			return

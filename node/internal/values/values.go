@@ -19,6 +19,7 @@ import (
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/node/storage"
 )
 
@@ -196,10 +197,7 @@ func (s *Store) count(d blob.Digest, by int) {
 		s.unused[d] = s.ticks
 		s.blobs.Age(d, 1) // storing it again undoes that
 	}
-	select {
-	case s.wake <- struct{}{}:
-	default:
-	}
+	loops.Notify(s.wake)
 }
 
 // Run removes the values that no task wants any more, until ctx ends. It sleeps while the store is empty.
