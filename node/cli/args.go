@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math/big"
 	"regexp"
 	"slices"
@@ -363,15 +364,10 @@ func (s *paramSchema) example(depth int) string {
 
 // parameterList lists the names of parameters for an error message.
 func parameterList(declared map[string]*paramSchema) string {
-	var names []string
-	for name := range declared {
-		names = append(names, name)
-	}
-	if len(names) == 0 {
+	if len(declared) == 0 {
 		return "none"
 	}
-	slices.Sort(names)
-	return strings.Join(names, ", ")
+	return strings.Join(slices.Sorted(maps.Keys(declared)), ", ")
 }
 
 // abbreviate returns the beginning of a text in quotes.

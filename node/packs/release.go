@@ -8,6 +8,7 @@ import (
 	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -286,12 +287,8 @@ func (l *Loader) isNeeded(r *release) bool {
 	if r.installs > 0 {
 		return true
 	}
-	for _, p := range l.cfg.State.Pack(r.pack).GetReleases() {
-		if p.Release == r.id {
-			return true
-		}
-	}
-	return false
+	releases := l.cfg.State.Pack(r.pack).GetReleases()
+	return slices.ContainsFunc(releases, func(p *fsm.PackRelease) bool { return p.Release == r.id })
 }
 
 // describe returns the description of a release for the log.

@@ -6,6 +6,7 @@ package stats
 import (
 	"cmp"
 	"log/slog"
+	"maps"
 	"math"
 	"math/bits"
 	"slices"
@@ -287,11 +288,7 @@ func (h *hour) viewTypes(now int64) []httpapi.StatsType {
 			types[name].merge(f)
 		}
 	}
-	names := make([]string, 0, len(types))
-	for name := range types {
-		names = append(names, name)
-	}
-	slices.SortFunc(names, func(a, b string) int {
+	names := slices.SortedFunc(maps.Keys(types), func(a, b string) int {
 		return cmp.Or(cmp.Compare(types[b].count(), types[a].count()), cmp.Compare(a, b))
 	})
 	views := []httpapi.StatsType{}

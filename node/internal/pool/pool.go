@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -231,11 +232,7 @@ func (m *Manager) tidy(ctx context.Context, wg *sync.WaitGroup, p *pool, plan pl
 // change changes an order in the background, unless another change is under way or has just failed. mu is held.
 func (m *Manager) change(ctx context.Context, wg *sync.WaitGroup, id string, f func() error) {
 	now := time.Now()
-	for other, until := range m.busyUntil {
-		if now.After(until) {
-			delete(m.busyUntil, other)
-		}
-	}
+	maps.DeleteFunc(m.busyUntil, func(_ string, until time.Time) bool { return now.After(until) })
 	if _, isBusy := m.busyUntil[id]; isBusy {
 		return
 	}
