@@ -6,13 +6,13 @@ logging.basicConfig would then do nothing, and loggers with their own handlers w
 from __future__ import annotations
 
 import sys
-from importlib.machinery import ModuleSpec, SourceFileLoader
+
+from .on_import import after_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     import ast
-    from types import ModuleType
-    from typing import Any, Dict, Optional, Sequence
+    from typing import Any, Dict
 
 
 class DefaultLevel(int):
@@ -22,29 +22,7 @@ class DefaultLevel(int):
 def show_info() -> None:
     """Lowers the default level of logging, as soon as somebody imports it. Importing it here would slow down the start
     of every worker."""
-    if "logging" in sys.modules:
-        lower_level(sys.modules["logging"])
-    else:
-        sys.meta_path.insert(0, Finder())
-
-
-class Finder:
-    def find_spec(
-        self, name: str, path: Optional[Sequence[str]] = None, target: Optional[ModuleType] = None
-    ) -> Optional[ModuleSpec]:
-        if name != "logging":
-            return None
-        others = [finder for finder in sys.meta_path if finder is not self and hasattr(finder, "find_spec")]
-        spec = next(filter(None, (finder.find_spec(name, path, target) for finder in others)), None)
-        if spec is not None and spec.origin is not None and type(spec.loader) is SourceFileLoader:
-            spec.loader = Loader(name, spec.origin)
-        return spec
-
-
-class Loader(SourceFileLoader):
-    def exec_module(self, module: ModuleType) -> None:
-        super().exec_module(module)
-        lower_level(module)
+    after_import("logging", lower_level)
 
 
 def lower_level(logging: Any) -> None:
