@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-import os
 from typing import Any
 
 from .._base.notices import tell
 from .._base.text import decode_source
-from .._source.exact_default import PROJECT, read_file
+from .._source.exact_default import nearest_project, table
 from .._source.header import script_header
 
 LOCAL, NODES = "local", "nodes"
@@ -32,21 +31,13 @@ def of_script(source: bytes, path: str, folder: str, asked: str) -> str:
 
 def of_project(folder: str) -> str:
     """Returns the option in the nearest pyproject.toml, or ""."""
-    while True:
-        path = os.path.join(folder, PROJECT)
-        content = read_file(path)
-        if content is not None and b"environment" not in content.replace(b"\0", b""):  # it may be UTF-16
-            return ""
-        if content is not None:
-            from .._source.application import read_project
+    path, content = nearest_project(folder)
+    if b"environment" not in content.replace(b"\0", b""):  # it may be UTF-16
+        return ""
+    from .._source.application import read_project
 
-            return in_table(read_project(path), path)
-        folder, below = os.path.dirname(folder), folder
-        if folder == below:
-            return ""
+    return in_table(read_project(path), path)
 
 
-def in_table(table: Any, path: str) -> str:
-    for key in "tool", "pytasks", "environment":
-        table = table.get(key) if isinstance(table, dict) else None
-    return check(table, path)
+def in_table(document: Any, path: str) -> str:
+    return check(table(document, "tool", "pytasks").get("environment"), path)

@@ -7,13 +7,13 @@ import os
 import re
 
 from .discovery import HAS_DECORATOR, IMPORTS_PYTASKS, read
+from .exact_default import PROJECT, table
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Dict, Optional
 
 FOLDER = ".pytasks-application"  # in the archive; see taskpacks.ApplicationDir
-PROJECT = "pyproject.toml"
 TOOLS = ("tests.py", "setup.py", "manage.py", "__main__.py")
 OTHER_CODE = ("tests", "test", "docs", "examples", "scripts", "build")
 OTHER_KIND = rb'"kind"\s*:\s*"(command|wasm)"|"script"\s*:\s*".*\.py"'
@@ -87,12 +87,6 @@ def read_project(path: str) -> Dict[str, Any]:
         if b"tool.pytasks" not in content:
             return {}
         raise ValueError("%s: line %d: this is not valid TOML: %s" % (path, err.line, err.cause)) from None
-
-
-def table(document: Any, *keys: str) -> Dict[str, Any]:
-    for key in keys:
-        document = document.get(key) if isinstance(document, dict) else None
-    return document if isinstance(document, dict) else {}
 
 
 def has_manage(folder: str) -> bool:

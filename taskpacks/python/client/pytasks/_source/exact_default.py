@@ -33,14 +33,20 @@ def is_exact_folder(folder: str, script: str = "") -> bool:
 
 def files_for(folder: str) -> dict[str, bytes]:
     """Returns the files that give a script in this folder the setting of the nearest pyproject.toml."""
+    path, content = nearest_project(folder)
+    return {EXCERPT: b"[tool.pytasks]\nexact = true\n"} if setting_in(content, path) else {}
+
+
+def nearest_project(folder: str) -> tuple[str, bytes]:
+    """Returns the path and the content of the pyproject.toml in or above a folder. Both are empty if there is none."""
     while True:
         path = os.path.join(folder, PROJECT)
         content = read_file(path)
         if content is not None:
-            return {EXCERPT: b"[tool.pytasks]\nexact = true\n"} if setting_in(content, path) else {}
+            return path, content
         folder, below = os.path.dirname(folder), folder
         if folder == below:
-            return {}
+            return "", b""
 
 
 def read_file(path: str) -> bytes | None:
@@ -60,11 +66,16 @@ def setting_in(content: bytes, path: str, is_script: bool = False) -> bool | Non
 
     text = content.decode("utf-8-sig", "replace")
     try:
-        table: Any = script_header(text, path) if is_script else loads(text)
+        document = script_header(text, path) if is_script else loads(text)
     except TOMLError as err:
         raise ValueError("%s: line %d: this is not valid TOML: %s" % (path, err.line, err.cause)) from None
-    for key in "tool", "pytasks", "exact":
-        table = table.get(key) if isinstance(table, dict) else None
-    if table is None or isinstance(table, bool):
-        return table
-    raise ValueError("%s: exact = %r under [tool.pytasks]: use true or false" % (path, table))
+    setting = table(document, "tool", "pytasks").get("exact")
+    if setting is None or isinstance(setting, bool):
+        return setting
+    raise ValueError("%s: exact = %r under [tool.pytasks]: use true or false" % (path, setting))
+
+
+def table(document: Any, *keys: str) -> dict[str, Any]:
+    for key in keys:
+        document = document.get(key) if isinstance(document, dict) else None
+    return document if isinstance(document, dict) else {}
