@@ -8,6 +8,8 @@ import re
 import sys
 from typing import Any, Dict, Iterator, List, Tuple
 
+from pytasks._source.exact_default import read_file
+
 from ..base.errors import PackError, describe_error
 
 BACKEND = "pytasks.django.tasks"
@@ -100,11 +102,7 @@ def modules_in(folder: str, prefix: str) -> Iterator[Tuple[str, str]]:
 
 
 def matches(file: str, pattern: re.Pattern[bytes]) -> bool:
-    try:
-        with open(file, "rb") as source:
-            return bool(pattern.search(source.read()))
-    except OSError:
-        return False
+    return bool(pattern.search(read_file(file) or b""))
 
 
 def scopes() -> List[Tuple[str, Dict[str, Any]]]:

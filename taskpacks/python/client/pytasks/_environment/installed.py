@@ -12,6 +12,7 @@ import sys
 from typing import Any, Iterator
 from urllib.parse import unquote, urlsplit
 
+from .._source.exact_default import read_file
 from .._source.own_modules import PACKAGE_FOLDERS, PRIVATE_FILE, files_in, is_too_wide, locate
 
 CLIENT = ("pytasks", "pytasks-cluster")  # nodes bring their own
@@ -177,11 +178,7 @@ def is_installed(path: str) -> bool:
 
 
 def read_text(path: str) -> str:
-    try:
-        with open(path, "rb") as file:
-            return file.read().decode(errors="surrogateescape")
-    except OSError:
-        return ""
+    return (read_file(path) or b"").decode(errors="surrogateescape")
 
 
 def walk(root: str, skip: tuple[str, ...] = ()) -> Iterator[str]:

@@ -7,7 +7,7 @@ import os
 import re
 
 from .discovery import HAS_DECORATOR, IMPORTS_PYTASKS, read
-from .exact_default import PROJECT, table
+from .exact_default import PROJECT, read_file, table
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -76,11 +76,7 @@ def is_application(folder: str, document: Dict[str, Any]) -> bool:
 def read_project(path: str) -> Dict[str, Any]:
     from .._base.toml import TOMLError, loads
 
-    try:
-        with open(path, "rb") as file:
-            content = file.read()
-    except OSError:
-        return {}
+    content = read_file(path) or b""
     try:
         return loads(content.decode("utf-16" if content[:2] in (b"\xff\xfe", b"\xfe\xff") else "utf-8-sig", "replace"))
     except TOMLError as err:

@@ -19,6 +19,7 @@ from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 
 from .._base.runtime import original
 from .._base.signature import signature as signature_of
+from .exact_default import read_file
 from .statements import is_main_check
 
 Function = Callable[..., Any]
@@ -75,11 +76,7 @@ def wrapper_of(fn: Function, source: bytes) -> Optional[Function]:
 
 def source_of(fn: Function) -> bytes:
     """Returns the content of the file of a function, or nothing if it has no file."""
-    try:
-        with open(original(fn).__code__.co_filename, "rb") as file:
-            return file.read()
-    except OSError:
-        return b""
+    return read_file(original(fn).__code__.co_filename) or b""
 
 
 def statements(body: List[ast.stmt]) -> Iterator[ast.stmt]:
