@@ -20,7 +20,7 @@ from typing import Any, Callable, Dict, Iterator, List, Optional, Tuple
 from .._base.runtime import original
 from .._base.signature import signature as signature_of
 from .exact_default import read_file
-from .statements import is_main_check
+from .statements import first_line, is_main_check
 
 Function = Callable[..., Any]
 Definition = (ast.FunctionDef, ast.AsyncFunctionDef)
@@ -88,10 +88,6 @@ def statements(body: List[ast.stmt]) -> Iterator[ast.stmt]:
         elif not isinstance(node, (*Definition, ast.ClassDef)):
             for block in "body", "handlers", "cases", "orelse", "finalbody":
                 yield from statements(getattr(node, block, []))
-
-
-def first_line(node: Any) -> int:
-    return int(min(part.lineno for part in [node, *node.decorator_list]))
 
 
 def has_name(node: ast.AST, name: str, use: type) -> bool:
