@@ -29,7 +29,7 @@ func (c *Client) Pack(ctx context.Context, name string) (*wire.Pack, json.RawMes
 
 // Release returns a pack with the tasks of one of its releases.
 func (c *Client) Release(ctx context.Context, name, release string) (*wire.Pack, error) {
-	return withoutRaw(get[wire.Pack](ctx, c, packPath(name), releaseQuery(release)))
+	return withoutRaw(get[wire.Pack](ctx, c, packPath(name), optionalQuery("release", release)))
 }
 
 // InstallArchive sends the archive of a pack and installs it. If progress is not nil, it is called
@@ -56,13 +56,14 @@ func (c *Client) InstallFrom(ctx context.Context, s PackSource) (*wire.Pack, err
 // UsePack makes another release current. An empty release means the previous one.
 func (c *Client) UsePack(ctx context.Context, name, release string) (*wire.Pack, error) {
 	return c.packCall(ctx, request{
-		method: http.MethodPost, path: packPath(name) + "/rollback", query: releaseQuery(release), idempotent: release != "",
+		method: http.MethodPost, path: packPath(name) + "/rollback", query: optionalQuery("release", release),
+		idempotent: release != "",
 	})
 }
 
 // RemovePack removes one release of a pack, or the whole pack if release is empty.
 func (c *Client) RemovePack(ctx context.Context, name, release string, force bool) error {
-	query := releaseQuery(release)
+	query := optionalQuery("release", release)
 	if force {
 		query.Set("force", "true")
 	}
@@ -70,13 +71,6 @@ func (c *Client) RemovePack(ctx context.Context, name, release string, force boo
 }
 
 func packPath(name string) string { return "/packs/" + url.PathEscape(name) }
-
-func releaseQuery(release string) url.Values {
-	if release == "" {
-		return url.Values{}
-	}
-	return url.Values{"release": {release}}
-}
 
 func (c *Client) packCall(ctx context.Context, r request) (*wire.Pack, error) {
 	p, _, err := call[wire.Pack](ctx, c, r)
@@ -99,10 +93,7 @@ func (c *Client) SetEnv(ctx context.Context, name, pack, value string) error {
 
 // RemoveEnv removes an environment variable for a pack, or for every pack if pack is empty.
 func (c *Client) RemoveEnv(ctx context.Context, name, pack string) error {
-	query := url.Values{}
-	if pack != "" {
-		query.Set("pack", pack)
-	}
+	query := optionalQuery("pack", pack)
 	return c.exec(ctx, request{method: http.MethodDelete, path: "/env/" + url.PathEscape(name), query: query})
 }
 

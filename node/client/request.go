@@ -285,6 +285,14 @@ func get[T any](ctx context.Context, c *Client, path string, query url.Values) (
 	return call[T](ctx, c, request{method: http.MethodGet, path: path, query: query})
 }
 
+// optionalQuery returns a query with one parameter, or an empty query if the value is "".
+func optionalQuery(name, value string) url.Values {
+	if value == "" {
+		return url.Values{}
+	}
+	return url.Values{name: {value}}
+}
+
 // withoutRaw drops the raw JSON from the results of call.
 func withoutRaw[T any](v *T, _ json.RawMessage, err error) (*T, error) { return v, err }
 

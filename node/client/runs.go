@@ -16,7 +16,7 @@ func (c *Client) Runs(ctx context.Context, filter url.Values) (*wire.RunList, js
 
 // Run returns a run. Here and in the other methods for runs, an empty owner means the caller.
 func (c *Client) Run(ctx context.Context, owner, name string) (*wire.Run, error) {
-	return withoutRaw(get[wire.Run](ctx, c, runPath(name), ownerQuery(owner)))
+	return withoutRaw(get[wire.Run](ctx, c, runPath(name), optionalQuery("owner", owner)))
 }
 
 // Timeline returns where the time of a run went. query has the parameters of GET /runs/:name/timeline.
@@ -44,7 +44,7 @@ func (c *Client) ResumableTasks(ctx context.Context, name string) (tasks []wire.
 // CancelRun cancels the unfinished tasks of a run, and those that its program sends later.
 func (c *Client) CancelRun(ctx context.Context, owner, name string) (*wire.RunCancellation, error) {
 	return withoutRaw(call[wire.RunCancellation](ctx, c, request{
-		method: http.MethodPost, path: runPath(name) + "/cancel", query: ownerQuery(owner), idempotent: true,
+		method: http.MethodPost, path: runPath(name) + "/cancel", query: optionalQuery("owner", owner), idempotent: true,
 		work: RequestWait,
 	}))
 }
@@ -60,16 +60,9 @@ func (c *Client) RetryRun(ctx context.Context, name string) (*wire.Retried, erro
 func (c *Client) RunPage(owner, name string) string {
 	page := c.Addrs[c.preferred.Load()] + "/#runs/" + url.PathEscape(name)
 	if owner != "" {
-		page += "?" + ownerQuery(owner).Encode()
+		page += "?" + optionalQuery("owner", owner).Encode()
 	}
 	return page
 }
 
 func runPath(name string) string { return "/runs/" + url.PathEscape(name) }
-
-func ownerQuery(owner string) url.Values {
-	if owner == "" {
-		return nil
-	}
-	return url.Values{"owner": {owner}}
-}

@@ -90,11 +90,8 @@ func (c *Client) DeleteTask(ctx context.Context, id string) (*Task, error) {
 // Retry queues a finished task again and returns the new task. If the task was retried before, it
 // returns that retry and queues nothing. release can be "", a release of the pack, or "latest".
 func (c *Client) Retry(ctx context.Context, id, release, key string) (*Task, error) {
-	r := request{method: http.MethodPost, path: taskPath(id) + "/retry", key: key}
-	if release != "" {
-		r.query = url.Values{"release": {release}}
-	}
-	return c.taskCall(ctx, r)
+	query := optionalQuery("release", release)
+	return c.taskCall(ctx, request{method: http.MethodPost, path: taskPath(id) + "/retry", query: query, key: key})
 }
 
 // TaskPage returns the address of a task's page on the dashboard.
