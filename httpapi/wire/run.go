@@ -97,7 +97,7 @@ type ResumableTask struct {
 
 // Timeline is the answer to GET /runs/:name/timeline. Its times are in seconds from the run's started_at.
 type Timeline struct {
-	Bottleneck *Bottleneck `json:"bottleneck,omitempty" doc:"Absent until a task has finished."`
+	Bottleneck *Bottleneck `json:"bottleneck,omitempty" doc:"Absent until a task has finished, and if the records of the tasks prove no cause."`
 	Notes      []string    `json:"notes" doc:"Sentences about resources that the run reserves but does not use."`
 	Seconds    float64     `json:"seconds" doc:"As in the run."`
 	From       float64     `json:"from"`
@@ -108,19 +108,19 @@ type Timeline struct {
 
 // Bottleneck says what has cost a run most of its time.
 type Bottleneck struct {
-	Cause string `json:"cause" doc:"environment, importing, transfer, straggler, cpus, limited, short_calls, program or computing."`
+	Cause string `json:"cause" doc:"environment, importing, transfer, straggler, retries, inputs, cpus, limited, short_calls, program or computing."`
 	Text  string `json:"text" doc:"The cause, and what would help."`
-	Task  string `json:"task,omitempty" doc:"The id of the straggler."`
+	Task  string `json:"task,omitempty" doc:"The id of the straggler, or of the task with the longest attempt that failed or was lost."`
 }
 
-// WorkerRow is one worker of a node, with the tasks that it has run.
+// WorkerRow is one worker of a node, with the attempts that it has run.
 type WorkerRow struct {
 	Node   string `json:"node"`
-	Worker int    `json:"worker" doc:"From 1."`
+	Worker int    `json:"worker" doc:"From 1. An attempt that began while its worker's last result was copied has a row after those of the workers."`
 	Spans  []Span `json:"spans" doc:"In the order of time."`
 }
 
-// Span is one task, or several neighbours that are too short to be shown apart.
+// Span is one attempt, or several neighbours that are too short to be shown apart.
 type Span struct {
 	Start   float64 `json:"start"`
 	End     float64 `json:"end"`
@@ -128,7 +128,7 @@ type Span struct {
 	Type    string  `json:"type" doc:"Of that task."`
 	Tasks   int     `json:"tasks"`
 	Calls   int     `json:"calls"`
-	Failed  int     `json:"failed,omitempty" doc:"How many of its tasks have failed."`
+	Failed  int     `json:"failed,omitempty" doc:"How many of its attempts have failed or were lost."`
 	Running bool    `json:"running,omitempty" doc:"The task has not ended, or has not reported its phases, which are all 0."`
 	Phases  Phases  `json:"phases" doc:"They add up to its length. waiting and environment count only while the worker was free."`
 }

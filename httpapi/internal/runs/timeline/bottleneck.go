@@ -20,16 +20,31 @@ const (
 	stragglerFactor = 4
 )
 
-// costs divide the time of a run. Time on workers is divided by atOnce, so all are seconds of the run.
+// costs divide the time of a run. Workers that run or wait at the same time share it, so all are seconds of the run.
 type costs struct {
-	wire.Phases         // Waiting is the time in which a task existed, but its worker did nothing
+	wire.Phases         // Waiting is the time in which a task was ready, but its worker did nothing
+	wasted      float64 // attempts that failed or were lost, and the pauses after them in which nothing ran
 	idle        float64 // there were no tasks
+	unknown     float64 // there were tasks, but none of the other costs
 	uploading   float64 // the part of Transfer in which the program sent arguments
 	tail        float64 // only stragglers ran
 
-	bars          []*bar  // by the time that they have computed
+	bars          []*bar  // without the wasted ones, by the time that they have computed
+	failures      []*bar  // the wasted ones
 	atOnce        float64 // how many ran on average, while any did; rows do not tell, because tasks move among them
+	active        float64 // for how long there were tasks
+	queued        float64 // for how long a task was ready, but did not run
 	longestImport float64
+}
+
+// covered returns the time that is in at least one of the intervals. It sorts them.
+func covered(intervals []interval) (seconds float64) {
+	slices.SortFunc(intervals, func(x, y interval) int { return cmp.Compare(x.start, y.start) })
+	end := 0.0
+	for _, x := range intervals {
+		seconds, end = seconds+max(0, x.end-max(x.start, end)), max(end, x.end)
+	}
+	return seconds
 }
 
 func (x *bar) work() float64 {
@@ -40,32 +55,38 @@ func (x *bar) work() float64 {
 }
 
 func (b *Builder) costs() (c costs) {
-	first := math.Inf(1)
+	n := int(b.finished) + len(b.unplaced)
+	running, leading, queued := make([]interval, 0, n), make([]interval, 0, n), make([]interval, 0, n)
 	for _, row := range b.rows {
-		free := 0.0
 		for i := range row {
 			x := &row[i]
 			phases := x.phases
-			phases.Waiting, phases.Environment = x.lead(free)
-			phases.Computing = x.work()
-			c.Phases, c.bars, free = plus(c.Phases, phases), append(c.bars, x), x.end
-			c.longestImport, first = max(c.longestImport, phases.Importing), min(first, x.created)
+			phases.Waiting, phases.Environment = x.lead(0)
+			if x.wasted {
+				c.wasted, phases.Computing, c.failures = c.wasted+x.length(), 0, append(c.failures, x)
+			} else {
+				phases.Computing, c.bars = x.work(), append(c.bars, x)
+			}
+			c.Phases, c.longestImport = plus(c.Phases, phases), max(c.longestImport, phases.Importing)
+			running = append(running, x.interval)
+			leading = append(leading, interval{x.start - phases.Waiting - phases.Environment, x.end})
+			queued = append(queued, interval{x.ready + x.phases.Environment, x.start})
 		}
 	}
-	slices.SortFunc(c.bars, func(x, y *bar) int { return cmp.Compare(x.start, y.start) })
-	busy, end := 1e-9, 0.0
-	for _, x := range c.bars {
-		busy, end = busy+max(0, x.end-max(x.start, end)), max(end, x.end)
-	}
-	c.atOnce = max(1, (c.Importing+c.Transfer+c.Computing)/busy)
-	for _, n := range []*float64{&c.Waiting, &c.Environment, &c.Importing, &c.Transfer, &c.Computing} {
-		*n /= c.atOnce
+	work, explained := c.Importing+c.Transfer+c.Computing+c.wasted, max(1e-9, covered(leading))
+	c.atOnce = max(1, work/max(1e-9, covered(running)))
+	sharers := max(1, (work+c.Waiting+c.Environment)/explained)
+	for _, n := range []*float64{&c.Waiting, &c.Environment, &c.Importing, &c.Transfer, &c.Computing, &c.wasted} {
+		*n /= sharers
 	}
 	slices.SortFunc(c.bars, func(x, y *bar) int { return cmp.Compare(x.work(), y.work()) })
 
-	c.idle = end - busy - c.Waiting - c.Environment
+	paused := covered(append(leading, b.pauses...)) - explained
+	c.active, c.queued = covered(b.lives), covered(queued)
+	c.wasted, c.unknown = c.wasted+paused, c.active-explained-paused
+	c.idle = slices.MaxFunc(b.lives, func(x, y interval) int { return cmp.Compare(x.end, y.end) }).end - c.active
 	if b.finished < b.run.Used.Tasks { // the oldest tasks are missing
-		c.idle -= first
+		c.idle -= b.lives[0].start
 	}
 	explain := func(seconds float64) float64 {
 		seconds = max(0, min(seconds, c.idle))
@@ -79,8 +100,7 @@ func (b *Builder) costs() (c costs) {
 	imports := min(c.Environment, 2*c.longestImport)
 	c.Environment, c.Importing = c.Environment-imports, c.Importing+imports
 
-	n, median := len(c.bars), c.median().work()
-	longest, othersEnd, stragglers := c.bars[n-1], 0.0, 0
+	median, longest, othersEnd, stragglers := c.median().work(), c.bars[len(c.bars)-1], 0.0, 0
 	for _, x := range c.bars {
 		if x.work() > max(stragglerFactor*median, median+1, longest.work()/stragglerFactor) {
 			stragglers++
@@ -88,7 +108,7 @@ func (b *Builder) costs() (c costs) {
 			othersEnd = max(othersEnd, x.end)
 		}
 	}
-	if stragglers > 0 && stragglers <= max(1, n/10) {
+	if stragglers > 0 && stragglers <= max(1, len(c.bars)/10) {
 		c.tail = max(0, min(longest.end-othersEnd, longest.work()))
 	}
 	return c
@@ -96,7 +116,29 @@ func (b *Builder) costs() (c costs) {
 
 func (c *costs) median() *bar { return c.bars[(len(c.bars)-1)/2] }
 
-// bottleneck returns the largest cost that can be avoided, or else why the computing took so long.
+// longestChain returns how long the longest chain of tasks that wait for each other would take with CPUs to spare.
+func (c *costs) longestChain() (longest float64) {
+	if !slices.ContainsFunc(c.bars, func(x *bar) bool { return len(x.after) > 0 }) {
+		return 0
+	}
+	type chain struct{ seconds, end float64 }
+	chains := make(map[string]chain, len(c.bars)) // by the id of the last task
+	byEnd := func(x, y *bar) int { return cmp.Or(cmp.Compare(x.life.end, y.life.end), byStart(*x, *y)) }
+	for _, x := range slices.SortedFunc(slices.Values(c.bars), byEnd) {
+		before := chain{end: x.life.start}
+		for _, id := range x.after {
+			before = chain{max(before.seconds, chains[id].seconds), max(before.end, chains[id].end)}
+		}
+		seconds := before.seconds + x.life.end - before.end - max(0, x.start-x.ready)
+		if chains[x.id()] = (chain{seconds, x.life.end}); len(x.after) > 0 {
+			longest = max(longest, seconds)
+		}
+	}
+	return longest
+}
+
+// bottleneck returns the largest cost that can be avoided, or else why the computing took so long. It returns nil if
+// the records prove no cause.
 func (b *Builder) bottleneck() *wire.Bottleneck {
 	if b.finished == 0 {
 		return nil
@@ -109,13 +151,20 @@ func (b *Builder) bottleneck() *wire.Bottleneck {
 		return fmt.Sprintf("%s of the run's %s", duration(min(seconds, b.seconds)), duration(b.seconds))
 	}
 	median, longest := c.median(), c.bars[len(c.bars)-1]
-	worst := max(c.Environment, c.Importing, c.Transfer, c.tail, c.Waiting, c.idle)
+	worst := max(c.Environment, c.Importing, c.Transfer, c.tail, c.wasted, c.Waiting, c.idle, c.unknown)
+	chain := c.longestChain()
+	isChain := chain > max(c.queued, (c.active-c.Environment)/2)
 	isShort := median.length() < shortTask && len(c.bars) >= 100
 	switch {
-	case isShort && (worst < notable*b.seconds || worst == c.Waiting || worst == c.idle || worst == c.Transfer):
+	case isShort && (worst < notable*b.seconds || worst == max(c.Waiting, c.idle, c.unknown, c.Transfer)):
 		return say("short_calls", "Most tasks take only %s, less than their way through the cluster: "+
 			"give each more work, with chunksize or a list of items.", duration(median.length()))
-	case worst <= notable*b.seconds:
+	case worst <= notable*b.seconds, worst == c.unknown, worst == c.Waiting && isChain:
+	case worst == c.wasted && len(c.failures) > 0:
+		found := say("retries", "Attempts that failed or were lost, and the pauses after them, took %s: "+
+			"look at the errors of these attempts.", share(worst))
+		found.Task = slices.MaxFunc(c.failures, func(x, y *bar) int { return cmp.Compare(x.length(), y.length()) }).id()
+		return found
 	case worst == c.Environment:
 		return say("environment", "Preparing the code and its packages took %s: "+
 			"nodes keep them, so the next run with the same dependencies starts sooner.", share(worst))
@@ -138,17 +187,24 @@ func (b *Builder) bottleneck() *wire.Bottleneck {
 	case worst == c.Waiting:
 		return say("cpus", "Calls waited %s for CPUs that other tasks used, or for a limit: "+
 			"add nodes, or raise the option priority.", share(worst))
-	default:
+	case worst == c.idle:
 		return say("program", "For %s, the cluster had no calls of the program: "+
 			"send more at once, for example with one map instead of a loop.", share(worst))
 	}
 	switch room := b.reserved.room(b.nodes); {
+	case isChain:
+		return say("inputs", "The longest chain of calls that wait for each other took %s, and more nodes would not "+
+			"shorten it: make its calls faster, or let fewer of them depend on each other.", share(chain))
+	case c.Computing < worst:
+		return nil
 	case len(c.bars) <= len(b.rows) && c.atOnce > float64(len(c.bars))/2:
 		return say("computing", "All calls ran at once, so more nodes would not help: "+
 			"split them, or give them more with the option cpu.")
 	case c.atOnce < 0.6*float64(room):
 		return say("limited", "On average, only %.0f ran at once although the cluster has room for %d: "+
 			"raise max_workers, n_jobs or the limit, or send more calls at once.", c.atOnce, room)
+	case c.queued < notable*c.active:
+		return nil
 	case b.reserved.wastesCPU():
 		return say("cpus", "Calls waited for CPUs that were reserved but mostly unused: lower the option cpu.")
 	}

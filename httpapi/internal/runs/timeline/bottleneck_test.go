@@ -1,6 +1,7 @@
 package timeline
 
 import (
+	"cmp"
 	"strings"
 	"testing"
 
@@ -8,7 +9,7 @@ import (
 	"pytasks/httpapi/wire"
 )
 
-// TestBottleneck has at least one run for each cause. All have four workers.
+// TestBottleneck has at least one run for each cause, and runs that prove none. All have four workers.
 func TestBottleneck(t *testing.T) {
 	each := func(n int, p wire.Phases) func(*trace) { return func(r *trace) { r.add(n, job{Phases: p}) } }
 	after := func(seconds float64, program *fsm.RunProgram) func(*trace) {
@@ -46,15 +47,56 @@ func TestBottleneck(t *testing.T) {
 		{"tiny calls", "short_calls", 4, each(1000, wire.Phases{Waiting: 0.002, Computing: 0.0001})},
 		{"a slow program", "program", 4, after(10, nil)},
 		{"all calls at once", "computing", 4, each(4, wire.Phases{Importing: 0.1, Computing: 10})},
+		{"results that are copied", "transfer", 4, func(r *trace) { r.add(12, job{Phases: wire.Phases{Computing: 1}, copying: 4}) }},
+		{"some nodes are ready later", "transfer", 4, func(r *trace) {
+			r.add(3, job{Phases: wire.Phases{Environment: 3, Transfer: 2}})
+			r.add(8, job{Phases: wire.Phases{Transfer: 1.5, Computing: 0.1}})
+		}},
+		{"a failed attempt", "retries", 4, func(r *trace) { r.add(3, computes(1)); r.retry(fsm.ReasonError, 5, 0, computes(1)) }},
+		{"a lost attempt", "retries", 4, func(r *trace) { r.add(9, computes(1)); r.retry(fsm.ReasonWorkerLost, 20, 0, computes(1)) }},
+		{"the pause before a retry", "retries", 4, func(r *trace) { r.retry(fsm.ReasonError, 0.1, 5, computes(1)) }},
+		{"one failure among many calls", "cpus", 4, func(r *trace) { r.retry(fsm.ReasonError, 1, 0, computes(1)); r.add(40, computes(1)) }},
+		{"failures after a wait on the node", "cpus", 4, func(r *trace) {
+			r.add(40, computes(1))
+			for _, t := range r.tasks[36:] {
+				t.PastAttempts = []*fsm.PastAttempt{{Node: 1, StartMs: startedMs, EndMs: t.AssignedMs, Reason: fsm.ReasonError}}
+			}
+		}},
+		{"a call that asks to run again later", "", 4, func(r *trace) { r.retry(fsm.ReasonAgain, 1, 10, computes(1)) }},
+		{"a delay", "", 4, func(r *trace) {
+			t := r.add(1, job{created: 10, Phases: wire.Phases{Computing: 1}})
+			t.CreatedMs, t.DueMs = startedMs, t.CreatedMs
+		}},
+		{"a call that was cancelled", "", 4, func(r *trace) {
+			r.add(1, computes(1))
+			r.tasks = append(r.tasks, &fsm.Task{Key: r.tasks[0].Key, Status: fsm.Status_REVOKED, FinishedMs: startedMs + 10_000})
+		}},
+		{"a loop on one CPU", "", 1, func(r *trace) {
+			for i := range 40 {
+				r.add(1, job{created: float64(i), Phases: wire.Phases{Computing: 1}})
+			}
+		}},
+		{"a chain", "inputs", 4, func(r *trace) { r.chain(20, computes(1)) }},
+		{"a chain on one CPU", "inputs", 1, func(r *trace) { r.chain(20, computes(1)) }},
+		{"a chain of fast calls", "inputs", 4, func(r *trace) { r.chain(20, job{Phases: wire.Phases{Waiting: 0.01, Computing: 0.02}}) }},
+		{"a chain that is assigned without a tick", "inputs", 4, func(r *trace) {
+			r.chain(20, computes(1))
+			for _, t := range r.tasks {
+				t.DueMs = 0
+			}
+		}},
+		{"a chain behind other runs", "cpus", 4, func(r *trace) { r.chain(20, job{Phases: wire.Phases{Waiting: 5, Computing: 1}}) }},
+		{"a map and its sum", "cpus", 4, func(r *trace) { r.add(1, job{after: r.add(40, computes(1)), Phases: wire.Phases{Computing: 1}}) }},
+		{"max_workers and a sum", "limited", 16, func(r *trace) { r.add(1, job{after: r.add(40, computes(1)), Phases: wire.Phases{Computing: 1}}) }},
 	} {
 		r := newTrace(4, tt.cpus)
 		tt.tasks(r)
-		got, straggler := r.build(Window{}).Bottleneck, ""
-		if tt.cause == "straggler" {
-			straggler = r.tasks[len(r.tasks)-1].ID()
+		got, task := cmp.Or(r.build(Window{}).Bottleneck, &wire.Bottleneck{Text: "none"}), ""
+		if tt.cause == "straggler" || tt.cause == "retries" {
+			task = r.tasks[len(r.tasks)-1].ID()
 		}
-		if got.Cause != tt.cause || got.Task != straggler || got.Text == "" || strings.Contains(got.Text, "%!") {
-			t.Errorf("%s: got %+v, want the cause %s", tt.name, got, tt.cause)
+		if got.Cause != tt.cause || got.Task != task || got.Text == "" || strings.Contains(got.Text, "%!") {
+			t.Errorf("%s: got %+v, want the cause %q", tt.name, got, tt.cause)
 		}
 	}
 }

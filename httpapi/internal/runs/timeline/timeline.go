@@ -1,4 +1,4 @@
-// Package timeline arranges the tasks of a run by worker and time, and finds out what has held the run up. It does
+// Package timeline arranges the attempts of a run by worker and time, and finds out what has held the run up. It does
 // no I/O. All times are in seconds after the start of the run.
 package timeline
 
@@ -21,17 +21,27 @@ const (
 	maxSpans = 8000
 )
 
-// bar is the time in which one task had a worker.
-type bar struct {
-	created, start, end float64
-	phases              wire.Phases // without Waiting; its Environment was before start
-	key                 fsm.Key
-	customID, taskType  string
-	calls               int
-	failed, running     bool
-}
+type interval struct{ start, end float64 }
 
-func (b *bar) length() float64 { return b.end - b.start }
+func (i interval) length() float64 { return i.end - i.start }
+
+// bar is the time in which one attempt had a worker, or its result was copied to other nodes.
+type bar struct {
+	interval
+	life    interval    // of its task, from the submission
+	ready   float64     // when it had its inputs, and any delay was over
+	free    float64     // when its worker had ended the attempt before it
+	copying float64     // the part of Transfer at its end, in which the worker was free again
+	phases  wire.Phases // without Waiting; its Environment was before start
+
+	node               uint32
+	key                fsm.Key
+	customID, taskType string
+	after              []string // the ids of the tasks that it has waited for
+	calls              int
+	failed, running    bool
+	wasted             bool // it has failed or was lost, and is not the outcome of its task's code
+}
 
 func (b *bar) id() string { return cmp.Or(b.customID, b.key.String()) }
 
@@ -44,7 +54,9 @@ type Builder struct {
 	nodes   []*fsm.Node
 
 	rows     map[worker][]bar
-	running  map[uint32][]bar // by node; only a finished task says which worker it had
+	unplaced []bar      // only the attempt that has finished a task says which worker it had
+	lives    []interval // of all tasks
+	pauses   []interval // between a wasted attempt and the next one
 	types    map[string]string
 	finished int64
 	reserved reserved
@@ -52,101 +64,186 @@ type Builder struct {
 
 // New returns a Builder for a run that has taken so many seconds so far. nodes are those of the cluster.
 func New(run *fsm.RunState, seconds float64, nodes []*fsm.Node) *Builder {
-	return &Builder{
-		run: run, seconds: seconds, nodes: nodes,
-		rows: map[worker][]bar{}, running: map[uint32][]bar{}, types: map[string]string{},
-	}
+	return &Builder{run: run, seconds: seconds, nodes: nodes, rows: map[worker][]bar{}, types: map[string]string{}}
 }
 
-// Add adds a task of the run. It keeps no part of t.
+func (b *Builder) since(ms int64) float64 { return max(0, float64(ms-b.run.StartedMs)/1e3) }
+
+// Add adds all attempts of a task of the run. It keeps no part of t.
 func (b *Builder) Add(t *fsm.Task) {
-	u, isRunning := t.Usage, t.Status == fsm.Status_STARTED
-	if !isRunning && (u == nil || t.FinishedMs < b.run.StartedMs) {
-		return
+	life := interval{b.since(t.CreatedMs), b.seconds}
+	if t.Status.Final() {
+		if life.end = b.since(t.FinishedMs); t.FinishedMs < b.run.StartedMs {
+			return
+		}
 	}
+	b.lives = append(b.lives, life)
 	if b.types[t.Type] == "" {
 		name := strings.Clone(t.Type)
 		b.types[name] = name
 	}
-	since := func(ms int64) float64 { return max(0, float64(ms-b.run.StartedMs)/1e3) }
-	seconds := func(us int64) float64 { return float64(us) / 1e6 }
 	x := bar{
-		created: since(max(t.CreatedMs, t.DueMs)), start: since(t.AssignedMs), key: fsm.Key(t.Key),
-		customID: strings.Clone(t.CustomId), taskType: b.types[t.Type], calls: int(t.Calls),
-		failed: t.Status == fsm.Status_FAILURE, running: isRunning,
+		life: life, key: fsm.Key(t.Key), customID: strings.Clone(t.CustomId), taskType: b.types[t.Type],
+		calls: int(t.Calls), ready: b.since(max(t.CreatedMs, t.DueMs)),
 	}
-	node := t.NodeBoot.GetNode()
-	if isRunning {
-		x.end = max(x.start, b.seconds)
-		b.running[node] = append(b.running[node], x)
-		return
+	if len(t.After) > 0 && t.DueMs <= t.CreatedMs { // it was assigned as soon as it had its inputs
+		x.ready = b.since(t.AssignedMs)
 	}
+	for i, p := range t.PastAttempts {
+		past := x
+		past.interval, past.node = interval{b.since(p.StartMs), b.since(p.EndMs)}, p.Node
+		past.ready, past.failed, past.wasted = past.start, p.Reason != fsm.ReasonAgain, p.Reason != fsm.ReasonAgain
+		x.ready = max(x.ready, past.end)
+		if pause := (interval{past.end, x.ready}); past.wasted {
+			if i+1 < len(t.PastAttempts) {
+				pause.end = b.since(t.PastAttempts[i+1].StartMs)
+			}
+			b.pauses = append(b.pauses, interval{pause.start, min(pause.end, life.end)})
+		}
+		if past.end > 0 {
+			b.unplaced = append(b.unplaced, past)
+		}
+	}
+	for _, id := range t.After {
+		x.after = append(x.after, strings.Clone(id))
+	}
+	x.start, x.node = b.since(t.AssignedMs), t.NodeBoot.GetNode()
+	x.end, x.failed, x.running = max(x.start, life.end), t.Status == fsm.Status_FAILURE, t.Status == fsm.Status_STARTED
+	if t.Usage != nil {
+		b.addMeasured(x, t)
+	} else if x.wasted = x.failed && t.Reason == fsm.ReasonWorkerLost; x.wasted || x.running {
+		b.unplaced = append(b.unplaced, x)
+	}
+}
+
+// addMeasured adds the attempt that has finished a task, with the phases that the sums of the run have.
+func (b *Builder) addMeasured(x bar, t *fsm.Task) {
+	var used fsm.Used
+	t.SetUsed(&used)
+	u, seconds := t.Usage, func(us int64) float64 { return float64(us) / 1e6 }
 	if u.Succeeded+u.Failed > 0 {
 		x.calls = min(x.calls, int(u.Succeeded+u.Failed))
 	}
 	x.phases = wire.Phases{
-		Environment: seconds(u.EnvironmentUs), Importing: seconds(u.ImportUs), Transfer: seconds(u.TransferUs),
-		Computing: seconds(u.ComputeUs),
+		Environment: seconds(used.EnvironmentUs), Importing: seconds(used.ImportUs), Transfer: seconds(used.TransferUs),
+		Computing: seconds(used.ComputeUs),
 	}
+	x.copying = seconds(used.TransferUs - u.TransferUs)
 	x.start = float64(t.AssignedMs-b.run.StartedMs)/1e3 + seconds(u.QueuedUs)
-	x.end = max(0, x.start+seconds(u.BusyUs()))
+	x.end = max(0, x.start+seconds(u.BusyUs())+x.copying)
 	// A task of an earlier start counts only with what it has done since this one.
 	for _, phase := range []*float64{&x.phases.Importing, &x.phases.Transfer, &x.phases.Computing} {
 		before := min(*phase, max(0, -x.start))
 		*phase, x.start = *phase-before, x.start+before
 	}
 	x.start = max(0, x.start)
-	at := worker{node, u.Worker}
+	at := worker{x.node, u.Worker}
 	b.rows[at] = append(b.rows[at], x)
 	b.finished++
 	b.reserved.add(t)
 }
 
-// arrange sorts the rows, and puts each running task into the first row of its node that was free at its start.
+func byStart(x, y bar) int { return cmp.Compare(x.start, y.start) }
+
+// arrange gives each attempt a row, and sorts the rows.
 func (b *Builder) arrange() {
-	byStart := func(x, y bar) int { return cmp.Compare(x.start, y.start) }
-	for _, row := range b.rows {
-		slices.SortFunc(row, byStart)
-	}
-	slots := map[uint32]uint32{}
+	size := map[uint32]uint32{} // how many workers each node has
 	for _, n := range b.nodes {
-		slots[n.Number] = n.Slots
+		size[n.Number] = n.Slots
 	}
-	for node, bars := range b.running {
-		slices.SortFunc(bars, byStart)
-		taken := uint32(0) // the rows up to this one have a running task
-		for _, x := range bars {
-			// A short task may have waited on the node until an earlier one had ended.
-			at, free := worker{node, taken + 1}, math.Inf(1)
-			for w := at; w.number <= max(slots[node], taken+1) && w.number <= maxRows && free > x.start; w.number++ {
-				if end := lastEnd(b.rows[w]); end < free {
-					at, free = w, end
-				}
+	for at, row := range b.rows {
+		slices.SortFunc(row, byStart)
+		size[at.node] = max(size[at.node], at.number)
+	}
+	// The record has only when an attempt was assigned, and it may have waited on the node. So it gets the longest time
+	// in which one of the node's workers had nothing else.
+	slices.SortFunc(b.unplaced, byStart)
+	placed := map[worker][]bar{}
+	for _, x := range b.unplaced {
+		at, best := worker{x.node, 1}, interval{x.end, x.end}
+		if x.running { // it needs a row, even if all have a running attempt
+			at.number = size[x.node] + 1
+		}
+		for w := (worker{x.node, 1}); w.number <= min(max(1, size[x.node]), maxRows) && best != x.interval; w.number++ {
+			within := interval{max(x.start, lastEnd(placed[w])), x.end}
+			if x.running {
+				within.start = max(within.start, lastEnd(b.rows[w]))
 			}
-			x.start = min(max(x.start, lastEnd(b.rows[at])), x.end)
-			b.rows[at] = append(b.rows[at], x)
-			for math.IsInf(lastEnd(b.rows[worker{node, taken + 1}]), 1) {
-				taken++
+			if gap := longestGap(b.rows[w], within); gap.length() > best.length() {
+				at, best = w, gap
 			}
+		}
+		if x.running && at.number > size[x.node] {
+			best = x.interval
+		}
+		if x.interval = best; !x.running {
+			x.phases.Computing = x.length()
+		}
+		placed[at], size[x.node] = append(placed[at], x), max(size[x.node], at.number)
+	}
+	for at, bars := range placed {
+		b.rows[at] = append(b.rows[at], bars...)
+		slices.SortStableFunc(b.rows[at], byStart)
+	}
+	for _, row := range b.rows {
+		for i := 1; i < len(row); i++ {
+			row[i].free = max(row[i-1].free, row[i-1].end-row[i-1].copying)
 		}
 	}
 }
 
-// lastEnd returns when the last task of a row has ended. That is infinite if it still runs.
+// longestGap returns the longest part of an interval in which the worker of a sorted row was free.
+func longestGap(row []bar, within interval) (longest interval) {
+	i, _ := slices.BinarySearchFunc(row, bar{interval: within}, byStart)
+	for i = max(0, i-1); within.length() > longest.length(); i++ {
+		gap := within
+		if within.start = within.end; i < len(row) {
+			gap.end, within.start = min(gap.end, row[i].start), max(gap.start, row[i].end-row[i].copying)
+		}
+		if gap.length() > longest.length() {
+			longest = gap
+		}
+	}
+	return longest
+}
+
+// lastEnd returns when the last attempt of a row has ended.
 func lastEnd(row []bar) float64 {
-	switch {
-	case len(row) == 0:
+	if len(row) == 0 {
 		return 0
-	case row[len(row)-1].running:
-		return math.Inf(1)
 	}
 	return row[len(row)-1].end
 }
 
-// lead returns for how long a task has waited although its worker was free since a time, and how much of that the
+// spread moves each attempt that began while the result before it was copied to a row after those of the workers.
+func (b *Builder) spread() {
+	var moved []bar
+	last := map[uint32]uint32{}
+	for at, row := range b.rows {
+		kept := row[:0]
+		for _, x := range row {
+			if n := len(kept); n > 0 && kept[n-1].copying > 0 && kept[n-1].end > x.start {
+				moved = append(moved, x)
+			} else {
+				kept = append(kept, x)
+			}
+		}
+		b.rows[at], last[at.node] = kept, max(last[at.node], at.number)
+	}
+	slices.SortFunc(moved, byStart)
+	for _, x := range moved {
+		at := worker{x.node, last[x.node] + 1}
+		for at.number <= maxRows && lastEnd(b.rows[at]) > x.start {
+			at.number++
+		}
+		b.rows[at] = append(b.rows[at], x)
+	}
+}
+
+// lead returns for how long an attempt has waited since a time although its worker was free, and how much of that the
 // node spent on the environment.
-func (x *bar) lead(free float64) (waiting, environment float64) {
-	waited := max(0, x.start-max(free, x.created))
+func (x *bar) lead(since float64) (waiting, environment float64) {
+	waited := max(0, x.start-max(since, x.free, x.ready))
 	environment = min(waited, x.phases.Environment)
 	return waited - environment, environment
 }
@@ -168,6 +265,7 @@ func (b *Builder) Build(w Window, nodeName func(number uint32) string) wire.Time
 	if w.Width == 0 {
 		return v
 	}
+	b.spread()
 	workers := slices.SortedFunc(maps.Keys(b.rows), func(x, y worker) int {
 		return cmp.Or(cmp.Compare(x.number, y.number), cmp.Compare(x.node, y.node))
 	})

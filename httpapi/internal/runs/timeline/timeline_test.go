@@ -41,6 +41,8 @@ type job struct {
 	cpu     float64 // the share of its time that it uses a CPU; 0 means all
 	memory  int64
 	crowded bool
+	copying float64   // after it has left its worker
+	after   *fsm.Task // its input
 }
 
 func computes(seconds float64) job { return job{Phases: wire.Phases{Computing: seconds}} }
@@ -56,16 +58,26 @@ func (r *trace) add(n int, j job) (t *fsm.Task) {
 				w = i
 			}
 		}
-		start, busy := max(r.free[w], j.created)+j.Waiting+j.Environment, j.Importing+j.Transfer+j.Computing
+		ready := j.created
+		if j.after != nil {
+			ready = max(ready, float64(j.after.FinishedMs-startedMs)/1e3)
+		}
+		start, busy := max(r.free[w], ready)+j.Waiting+j.Environment, j.Importing+j.Transfer+j.Computing
 		r.free[w] = start + busy
 		key := fsm.NewKey(time.UnixMilli(ms(j.created)))
 		t = &fsm.Task{
 			Key: key[:], Type: "p.f", Status: fsm.Status_SUCCESS, Calls: 2, NodeBoot: &fsm.NodeBoot{Node: 1}, Resources: j.needs,
-			CreatedMs: ms(j.created), AssignedMs: ms(start), FinishedMs: ms(r.free[w]),
+			CreatedMs: ms(j.created), AssignedMs: ms(start), FinishedMs: ms(r.free[w] + j.copying),
 			Usage: &fsm.Measured{
 				Worker: uint32(w + 1), EnvironmentUs: us(j.Environment), ImportUs: us(j.Importing), TransferUs: us(j.Transfer),
 				ComputeUs: us(j.Computing), CpuUs: us(busy * cmp.Or(j.cpu, 1)), Memory: j.memory, Crowded: j.crowded,
 			},
+		}
+		if j.copying > 0 {
+			t.ResultBlob = &fsm.Blob{}
+		}
+		if j.after != nil {
+			t.After, t.DueMs = []string{j.after.ID()}, ms(ready)
 		}
 		r.tasks = append(r.tasks, t)
 		r.run.Used.Tasks++
@@ -73,7 +85,31 @@ func (r *trace) add(n int, j job) (t *fsm.Task) {
 	return t
 }
 
-func (r *trace) seconds() float64 { return max(0, slices.Max(r.free)) }
+// chain runs n tasks of which each takes the result of the one before it.
+func (r *trace) chain(n int, j job) {
+	for range n {
+		j.after = r.add(1, j)
+	}
+}
+
+// retry runs a task whose first attempt ends for a reason after some seconds. The second one is j, after a pause.
+func (r *trace) retry(reason string, seconds, pause float64, j job) *fsm.Task {
+	first := r.add(1, computes(seconds))
+	r.tasks, r.run.Used.Tasks = r.tasks[:len(r.tasks)-1], r.run.Used.Tasks-1
+	j.created = float64(first.FinishedMs-startedMs)/1e3 + pause
+	t := r.add(1, j)
+	t.CreatedMs, t.DueMs = startedMs, t.CreatedMs
+	t.PastAttempts = []*fsm.PastAttempt{{Node: 1, StartMs: first.AssignedMs, EndMs: first.FinishedMs, Reason: reason}}
+	return t
+}
+
+func (r *trace) seconds() float64 {
+	end := max(0, slices.Max(r.free))
+	for _, t := range r.tasks {
+		end = max(end, float64(t.FinishedMs-startedMs)/1e3)
+	}
+	return end
+}
 
 // build returns the timeline. The tasks come newest first, as from the state.
 func (r *trace) build(w Window) wire.Timeline {
@@ -91,7 +127,8 @@ func TestSpans(t *testing.T) {
 	first.Status, first.CustomId, first.Usage.Failed = fsm.Status_FAILURE, "first", 1
 	second := r.add(1, job{created: 20, Phases: wire.Phases{Computing: 10}})
 	second.Status, second.Usage, r.run.Used.Tasks = fsm.Status_STARTED, nil, 1
-	r.tasks = append(r.tasks, &fsm.Task{Status: fsm.Status_PENDING}, &fsm.Task{Status: fsm.Status_REVOKED, FinishedMs: startedMs})
+	r.tasks = append(r.tasks, &fsm.Task{Key: first.Key, Status: fsm.Status_PENDING},
+		&fsm.Task{Key: first.Key, Status: fsm.Status_REVOKED, FinishedMs: startedMs})
 	want := []wire.Span{
 		{End: 15, Task: "first", Type: "p.f", Tasks: 1, Calls: 1, Failed: 1,
 			Phases: wire.Phases{Waiting: 1, Environment: 2, Importing: 3, Transfer: 4, Computing: 5}},
@@ -106,6 +143,23 @@ func TestSpans(t *testing.T) {
 	}
 	if r.run.Used.Tasks++; !r.build(Window{}).More {
 		t.Error("a task was purged, but the timeline does not say so")
+	}
+}
+
+// TestSpansOfAttempts checks that earlier attempts and the copying of results are drawn, and that nothing overlaps.
+func TestSpansOfAttempts(t *testing.T) {
+	r := newTrace(1, 1)
+	retried := r.retry(fsm.ReasonError, 2, 1, job{Phases: wire.Phases{Computing: 1}, copying: 3})
+	next := r.add(1, computes(1))
+	want := [][]wire.Span{{
+		{End: 2, Task: retried.ID(), Type: "p.f", Tasks: 1, Calls: 2, Failed: 1, Phases: wire.Phases{Computing: 2}},
+		{Start: 3, End: 7, Task: retried.ID(), Type: "p.f", Tasks: 1, Calls: 2, Phases: wire.Phases{Transfer: 3, Computing: 1}},
+	}, {
+		{Start: 4, End: 5, Task: next.ID(), Type: "p.f", Tasks: 1, Calls: 2, Phases: wire.Phases{Computing: 1}},
+	}}
+	got := r.build(Window{Width: 100}).Workers
+	if !slices.EqualFunc(got, want, func(row wire.WorkerRow, spans []wire.Span) bool { return slices.Equal(row.Spans, spans) }) {
+		t.Errorf("got %+v, want the spans %+v", got, want)
 	}
 }
 
@@ -138,9 +192,17 @@ func TestSpanProperties(t *testing.T) {
 		created := 0.0
 		for range 1 + random.IntN(600) {
 			created += draw() / float64(len(r.free))
-			r.add(1, job{created: created, Phases: wire.Phases{
+			j := job{created: created, Phases: wire.Phases{
 				Waiting: draw(), Environment: draw(), Importing: draw(), Transfer: draw(), Computing: draw(),
-			}})
+			}}
+			if seed%3 == 1 {
+				j.copying = draw()
+			}
+			if seed%5 == 1 && random.IntN(4) == 0 {
+				r.retry(fsm.ReasonError, 0.001+draw(), draw(), j)
+			} else {
+				r.add(1, j)
+			}
 		}
 		for _, task := range r.tasks[max(0, len(r.tasks)-random.IntN(3)):] {
 			task.Status, task.Usage = fsm.Status_STARTED, nil
@@ -186,8 +248,12 @@ func checkSpans(r *trace, w Window) error {
 			end, tasks = s.End, tasks+s.Tasks
 		}
 	}
-	if w.To == 0 && len(r.free) < maxRows && tasks != len(r.tasks) {
-		return fmt.Errorf("the spans have %d tasks, want %d", tasks, len(r.tasks))
+	attempts := len(r.tasks)
+	for _, t := range r.tasks {
+		attempts += len(t.PastAttempts)
+	}
+	if w.To == 0 && len(r.free) < maxRows && tasks != attempts {
+		return fmt.Errorf("the spans have %d attempts, want %d", tasks, attempts)
 	}
 	return nil
 }

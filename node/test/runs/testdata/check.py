@@ -386,6 +386,10 @@ class Bottlenecks(Case):
     def test_cpus(self):
         self.check("cpus", "list(pool.map(time.sleep, [1] * 80))")
 
+    def test_chain(self):
+        top = "import functools\ndef rest(_):\n    time.sleep(1)\n"
+        self.check("inputs", "functools.reduce(lambda last, _: pool.submit(rest, last), range(12), 0).result()", top)
+
 
 if __name__ == "__main__":
     unittest.main()
