@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -48,9 +49,10 @@ type Upkeep struct {
 	wake         chan struct{} // capacity 1: users, keys or the rotation changed
 	usersChanged chan struct{} // capacity 1: users changed, or there is a new draft of the password
 
-	firstUserUnknown bool        // the first user may exist, although creating it failed; used by Lead only
-	passwordSaved    atomic.Bool // the cluster has users, and this node has no draft of the password
-	hadAuthority     atomic.Bool // see authorityIsReady
+	firstUserUnknown bool         // the first user may exist, although creating it failed; used by Lead only
+	passwordSaved    atomic.Bool  // the cluster has users, and this node has no draft of the password
+	hadAuthority     atomic.Bool  // see authorityIsReady
+	drafted          atomic.Value // the password and the hash of this boot's draft, which need no slow comparison
 }
 
 // NewUpkeep returns the upkeep of a node.
@@ -86,26 +88,30 @@ func (u *Upkeep) Lead(ctx context.Context, _ uint64) error {
 	tick := time.NewTicker(upkeepEvery)
 	defer tick.Stop()
 	steps := []func(context.Context) error{
-		u.updateAuthority, u.createFirstUser, u.updateKeys, u.updateEnv, u.updateWebhooks, u.advanceRotation,
+		u.createFirstUser, u.updateAuthority, u.updateKeys, u.updateEnv, u.updateWebhooks, u.advanceRotation,
 	}
 	logged := make([]string, len(steps)) // the last error of each step, "" after it succeeded
-	for {
-		for i, step := range steps {
-			stepCtx, cancel := context.WithTimeout(ctx, stepTimeout)
-			err := step(stepCtx)
-			cancel()
-			if ctx.Err() != nil {
-				return nil
-			}
-			text := ""
-			if err != nil && !errors.Is(err, fsm.ErrConflict) { // another leader was faster
-				text = err.Error()
-			}
-			if text != "" && text != logged[i] {
-				u.log.Warn("upkeep of users, keys, variables, webhooks and the secret failed, will retry", "err", err)
-			}
-			logged[i] = text
+	run := func(i int) {
+		stepCtx, cancel := context.WithTimeout(ctx, stepTimeout)
+		defer cancel()
+		text := ""
+		err := steps[i](stepCtx)
+		if err != nil && ctx.Err() == nil && !errors.Is(err, fsm.ErrConflict) { // another leader was faster
+			text = err.Error()
 		}
+		if text != "" && text != logged[i] {
+			u.log.Warn("upkeep of users, keys, variables, webhooks and the secret failed, will retry", "err", err)
+		}
+		logged[i] = text
+	}
+	for {
+		// A new cluster waits for the hash of a password and for an RSA key, which each take 100 ms or more.
+		var firstUser sync.WaitGroup
+		firstUser.Go(func() { run(0) })
+		for i := 1; i < len(steps) && ctx.Err() == nil; i++ {
+			run(i)
+		}
+		firstUser.Wait()
 		select {
 		case <-tick.C:
 		case <-u.wake:

@@ -66,6 +66,7 @@ func (u *Upkeep) createFirstUser(ctx context.Context) error {
 	if err := datadir.WriteDurably(u.draft(), []byte(password+"\n")); err != nil {
 		return fmt.Errorf("write the password of the first user: %w", err)
 	}
+	u.drafted.Store([2]string{password, hash})
 	defer notify(u.usersChanged)
 	err = u.cfg.Queue.UserPut(ctx, &fsm.UserPut{
 		Name: config.FirstUser, PasswordHash: hash, Create: true,
@@ -122,12 +123,12 @@ func (u *Upkeep) savePassword(ctx context.Context) error {
 		return nil
 	}
 	text, err := os.ReadFile(u.draft())
-	password := strings.TrimSpace(string(text))
+	password, hash := strings.TrimSpace(string(text)), u.cfg.State.User(config.FirstUser).GetPasswordHash()
 	switch {
 	case errors.Is(err, os.ErrNotExist):
 		err = nil
 	case err != nil:
-	case u.cfg.Credentials.MatchPassword(ctx, u.cfg.State.User(config.FirstUser).GetPasswordHash(), password):
+	case u.drafted.Load() == [2]string{password, hash}, u.cfg.Credentials.MatchPassword(ctx, hash, password):
 		if err = os.Rename(u.draft(), u.passwordFile); err == nil {
 			u.log.Info("created the first user of this cluster",
 				"user", config.FirstUser, "password_file", u.passwordFile)
@@ -140,6 +141,7 @@ func (u *Upkeep) savePassword(ctx context.Context) error {
 	}
 	if err == nil && ctx.Err() == nil {
 		u.passwordSaved.Store(true)
+		u.drafted.Store([2]string{})
 	}
 	return err
 }
