@@ -11,6 +11,7 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"time"
 	"unicode"
 
@@ -296,8 +297,11 @@ func (r *Runtime) KeepShipments(dir string, checkSpace func(size int64) error) (
 // MemoryLimiter returns how the memory of tasks is limited: see process.Host.MemoryLimiter.
 func (r *Runtime) MemoryLimiter() (by string, err error) { return r.processes.MemoryLimiter() }
 
-// Run removes unused Python environments until ctx ends.
+// Run compiles the Python runner and removes unused Python environments, until ctx ends.
 func (r *Runtime) Run(ctx context.Context) error {
+	var compiler sync.WaitGroup
+	defer compiler.Wait()
+	compiler.Go(func() { r.interpreters.Run(ctx) })
 	tick := time.NewTicker(sweepEvery)
 	defer tick.Stop()
 	for {

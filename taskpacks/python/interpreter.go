@@ -60,38 +60,47 @@ type interpreter struct {
 // probe prints what type interpreter contains, and compiles the runner and the package pytasks. Their
 // folder is argv[1]. Otherwise, every interpreter would parse them first and take a quarter longer to
 // start. If argv[2] is not empty, it copies the modules that another node has compiled from there, and
-// leaves its own there. sys.executable may differ from the program that was started, because that can be
-// a script.
+// leaves its own there. If argv[3] is "main", it compiles only the runner's __main__.py; with "background", it
+// runs with a low priority. sys.executable may differ from the program that was started, because that can be a script.
 const probe = `
 import json, sys
 if sys.version_info < (3, 8):
     sys.exit("Python %d.%d is too old" % sys.version_info[:2])
-import importlib.machinery, importlib.util, os, sysconfig
-folder, shared = sys.argv[1:]
+import importlib.machinery, importlib.util, marshal, os, sysconfig
+folder, shared, mode = sys.argv[1:]
+os.nice(10 if mode == "background" else 0)
+os.umask(0o022)  # tasks of other users may already have access to the folder
 runner = os.path.join(folder, "runner.%s.pyc" % sys.implementation.cache_tag)
-paths = [os.path.join(parent, name) for parent, _, names in os.walk(folder) for name in names if name.endswith(".py")]
+tree = [] if mode == "main" else os.walk(folder)
+paths = [os.path.join(parent, name) for parent, _, names in tree for name in names if name.endswith(".py")]
 files = {path: importlib.util.cache_from_source(path) for path in paths if not path.endswith("__main__.py")}
 files[os.path.join(folder, "` + runnerPackage + `", "__main__.py")] = runner  # the last one
+def read(path):
+    with open(path, "rb") as file:
+        return file.read()
+def write(path, data):  # never replaces the file, because tasks may already have access to it
+    os.makedirs(os.path.dirname(path), exist_ok=True)
+    with open(path + "." + os.urandom(8).hex(), "wb") as new:
+        new.write(data)
+    try:
+        os.link(new.name, path)
+    except FileExistsError:
+        pass
+    os.remove(new.name)
 for source, compiled in files.items():
     if os.path.exists(compiled):
         continue
-    import py_compile, shutil
-    new = "%s.%d" % (compiled, os.getpid())
     copy = os.path.join(shared, importlib.util.MAGIC_NUMBER.hex(), os.path.relpath(compiled, os.path.dirname(folder)))
     is_shared = shared and compiled != runner  # an import corrects the path in the code, but running it does not
     if is_shared and os.access(copy, os.R_OK):
-        os.makedirs(os.path.dirname(new), exist_ok=True)
-        shutil.copyfile(copy, new)
-    else:  # the name of the folder has a hash of the sources, so imports need not check them
-        py_compile.compile(source, new, doraise=True, invalidation_mode=py_compile.PycInvalidationMode.UNCHECKED_HASH)
-        if is_shared and os.access(shared, os.W_OK):
-            os.makedirs(os.path.dirname(copy), exist_ok=True)
-            os.replace(shutil.copyfile(new, copy + os.urandom(8).hex()), copy)
-    try:
-        os.link(new, compiled)  # never replaces the file, because tasks may already have access to it
-    except FileExistsError:
-        pass
-    os.remove(new)
+        write(compiled, read(copy))
+        continue
+    # An unchecked file of PEP 552, because the folder's name has a hash of the sources. py_compile is slow to import.
+    text = read(source)
+    header = importlib.util.MAGIC_NUMBER + b"\1\0\0\0" + importlib.util.source_hash(text)
+    write(compiled, header + marshal.dumps(compile(text, source, "exec", dont_inherit=True)))
+    if is_shared and os.access(shared, os.W_OK):
+        write(copy, read(compiled))
 print(json.dumps({
     "Executable": sys.executable,
     "Folders": sorted({
@@ -118,6 +127,24 @@ print(json.dumps({
 type Interpreters struct {
 	mu    sync.Mutex
 	found map[[3]string]knownInterpreter // by path, folder of the runner and environment; guarded by mu
+	later chan func(context.Context)     // nil unless Run runs; guarded by mu
+}
+
+// Run compiles the runner for new interpreters, until ctx ends. That takes over a second. Without Run, the first pack
+// waits for it. With Run, only the first workers parse the few modules that they import.
+func (i *Interpreters) Run(ctx context.Context) {
+	later := make(chan func(context.Context), 8)
+	i.mu.Lock()
+	i.later = later
+	i.mu.Unlock()
+	for {
+		select {
+		case compile := <-later:
+			compile(ctx)
+		case <-ctx.Done():
+			return
+		}
+	}
 }
 
 type knownInterpreter struct {
@@ -146,7 +173,14 @@ func (i *Interpreters) find(ctx context.Context, name, dir string, env ...string
 	if ok && known.changed == changeTimes(path, known.Executable) && exists(known.Runner) {
 		return known.interpreter, nil
 	}
-	found, err := probeInterpreter(ctx, path, folder, env)
+	mode := "all"
+	if len(i.later) < cap(i.later) && os.Getenv(sharedBytecode) == "" {
+		mode = "main"
+	}
+	found, err := probeInterpreter(ctx, path, folder, mode, env)
+	if err == nil && mode == "main" { // if this fails, workers only start more slowly
+		i.later <- func(ctx context.Context) { _, _ = probeInterpreter(ctx, path, folder, "background", env) }
+	}
 	if err == nil {
 		if i.found == nil {
 			i.found = map[[3]string]knownInterpreter{}
@@ -168,9 +202,9 @@ func changeTimes(a, b string) (times [2]time.Time) {
 }
 
 // probeInterpreter starts the interpreter at a path to find out what it is. It compiles the runner in
-// folder.
-func probeInterpreter(ctx context.Context, path, folder string, env []string) (interpreter, error) {
-	cmd := exec.CommandContext(ctx, path, "-I", "-B", "-c", probe, folder, os.Getenv(sharedBytecode))
+// folder; see probe for mode.
+func probeInterpreter(ctx context.Context, path, folder, mode string, env []string) (interpreter, error) {
+	cmd := exec.CommandContext(ctx, path, "-I", "-B", "-c", probe, folder, os.Getenv(sharedBytecode), mode)
 	cmd.Env = slices.Concat(installerEnv(os.Environ()), []string{"HOME=" + os.Getenv("HOME")}, env)
 	cmd.WaitDelay = killGrace // for the output of a child, if the interpreter is a script
 	var stdout, stderr bytes.Buffer

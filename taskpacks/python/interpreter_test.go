@@ -1,12 +1,40 @@
 package python
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 )
+
+// With Run, find does not wait for the modules. They follow, and tasks of other users can read them.
+func TestCompileLater(t *testing.T) {
+	needPython(t)
+	t.Setenv(sharedBytecode, "")
+	dir := newEnvs(t)
+	folders, err := filepath.Glob(dir + "/runner-*/pytasks/__pycache__")
+	if err != nil || len(folders) != 1 {
+		t.Fatalf("got the folders %q, want one; %v", folders, err)
+	}
+	must(t, os.RemoveAll(folders[0]))
+	i := Interpreters{later: make(chan func(context.Context), 1)}
+	found, err := i.find(t.Context(), python3(), dir)
+	if err != nil || !exists(found.Runner) || exists(folders[0]) || len(i.later) != 1 {
+		t.Fatalf("find must compile only %s, and leave the rest for later; %v", found.Runner, err)
+	}
+	(<-i.later)(t.Context())
+	compiled, _ := filepath.Glob(folders[0] + "/__init__.*.pyc")
+	if len(compiled) != 1 {
+		t.Fatalf("got %q, want one compiled file", compiled)
+	}
+	for _, path := range append(compiled, folders[0]) {
+		if info, err := os.Stat(path); err != nil || info.Mode()&0o044 != 0o044 {
+			t.Errorf("other users cannot read %s; %v", path, err)
+		}
+	}
+}
 
 // A node that gets the compiled runner from another node runs it under its own paths.
 func TestSharedBytecode(t *testing.T) {

@@ -159,7 +159,8 @@ func (s *shipment) startPython(ctx context.Context, i *interpreter, dir string) 
 	if _, err := s.step(ctx, *i, program, "copy", source, dir); err != nil {
 		return err
 	}
-	program.Argv, program.Read, program.Stdout = []string{i.Real, "-I", "-S", "-B", "-c", probe, dir, ""}, i.Folders, true
+	program.Argv = []string{i.Real, "-I", "-S", "-B", "-c", probe, dir, "", "all"}
+	program.Read, program.Stdout = i.Folders, true
 	out, err := s.o.Host.RunOnce(ctx, program, nil)
 	var said interpreter
 	if err != nil || json.Unmarshal(out.Stdout, &said) != nil || said.Version != s.Python.Version {
