@@ -313,8 +313,12 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 	if !mayOvertake {
 		a.release(queue)
 	}
-	a.picks++
-	a.lastPicked[w.Number], w.lastPicked = a.picks, a.picks // so equally loaded workers take turns
+	// Equally loaded workers take turns. The leader keeps its turn after a short task, which it starts and commits
+	// without a call.
+	if p.ahead == 0 || w.ID != a.locality.leader {
+		a.picks++
+		a.lastPicked[w.Number], w.lastPicked = a.picks, a.picks
+	}
 	return w
 }
 

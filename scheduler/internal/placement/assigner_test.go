@@ -1,6 +1,7 @@
 package placement
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -207,6 +208,26 @@ func TestTinyTasksGoToFewNodes(t *testing.T) {
 		}
 		if len(used) != c.wantUsed {
 			t.Errorf("%s: got %d nodes with tasks, want %d", name, len(used), c.wantUsed)
+		}
+	}
+}
+
+// TestShortTasksStayWithTheLeader sends one task after the other to three idle nodes.
+func TestShortTasksStayWithTheLeader(t *testing.T) {
+	for took, want := range map[time.Duration][]uint32{time.Millisecond: {1, 2, 2, 2}, time.Second: {1, 2, 3, 1}} {
+		var durations taskDurations
+		durations.record("p.f", took)
+		placer, got := New(Config{Self: "leader"}), []uint32{}
+		for range want {
+			a := &assigner{Placer: placer, able: map[fsm.QueueKey][]*Worker{}, paces: map[string]pace{"p.f": durations.pace("p.f", now)}}
+			for number := uint32(1); number <= 3; number++ {
+				a.workers = append(a.workers, worker(number, 2, 0, func(w *Worker) { w.lastPicked = placer.lastPicked[number] }))
+			}
+			a.workers[1].ID = "leader"
+			got = append(got, a.pick(plain, "p.f", wishes{}).Number)
+		}
+		if !slices.Equal(got, want) {
+			t.Errorf("tasks of %v went to the nodes %v, want %v", took, got, want)
 		}
 	}
 }
