@@ -16,7 +16,7 @@ import (
 func TestMain(m *testing.M) { harness.Main(m) }
 
 // costs are counts of all nodes together.
-type costs struct{ allocations, allocatedBytes, logBytes, syncs float64 }
+type costs struct{ allocations, allocatedBytes, logBytes, entries, syncs float64 }
 
 // TestCostOfTask catches changes that make every task more expensive. It counts instead of measuring time.
 // If a feature must raise a budget, show its effect with make compare.
@@ -41,9 +41,10 @@ func TestCostOfTask(t *testing.T) {
 		flags  string
 		budget costs
 	}{
-		{"one call after the other", 300, "--connections 1 --wait", costs{1200, 110_000, 480, 6.1}},
-		{"batches", 20_000, "--connections 2 --batch 100", costs{135, 21_000, 350, 0.08}},
-		{"Python in batches", 6000, "--connections 1 --batch 1000 --type work.main.nothing", costs{230, 34_000, 350, 0.06}},
+		{"one call after the other", 300, "--connections 1 --wait", costs{1100, 97_000, 460, 6.1, 6.1}},
+		{"one Python call after the other", 300, "--connections 1 --wait --type work.main.nothing", costs{1270, 120_000, 550, 6.1, 6.1}},
+		{"batches", 20_000, "--connections 2 --batch 100", costs{105, 19_000, 350, 0.08, 0.08}},
+		{"Python in batches", 6000, "--connections 1 --batch 1000 --type work.main.nothing", costs{185, 34_000, 350, 0.07, 0.06}},
 	} {
 		// A busy machine only adds to the counts, with heartbeats and smaller entries. So the best run counts.
 		fits := false
@@ -53,13 +54,14 @@ func TestCostOfTask(t *testing.T) {
 			after, n := costsOf(ps), float64(c.tasks)
 			got := costs{
 				(after.allocations - before.allocations) / n, (after.allocatedBytes - before.allocatedBytes) / n,
-				(after.logBytes - before.logBytes) / n, (after.syncs - before.syncs) / n,
+				(after.logBytes - before.logBytes) / n, (after.entries - before.entries) / n,
+				(after.syncs - before.syncs) / n,
 			}
 			t.Logf("%s: %+.5v", c.name, got)
-			if min(got.allocations, got.allocatedBytes, got.logBytes, got.syncs) <= 0 {
+			if min(got.allocations, got.allocatedBytes, got.logBytes, got.entries, got.syncs) <= 0 {
 				t.Fatal("a metric is missing")
 			}
-			fits = got.logBytes <= c.budget.logBytes && got.syncs <= c.budget.syncs &&
+			fits = got.logBytes <= c.budget.logBytes && got.entries <= c.budget.entries && got.syncs <= c.budget.syncs &&
 				got.allocations <= c.budget.allocations && got.allocatedBytes <= c.budget.allocatedBytes
 		}
 		if !fits && !harness.RaceEnabled() { // the race detector allocates, and makes short tasks long
@@ -73,6 +75,7 @@ func costsOf(ps harness.Cluster) (sum costs) {
 		"go_memstats_mallocs_total":         &sum.allocations,
 		"go_memstats_alloc_bytes_total":     &sum.allocatedBytes,
 		"pytasks_raft_appended_bytes_total": &sum.logBytes,
+		"pytasks_raft_last_index":           &sum.entries,
 		"pytasks_raft_store_seconds_count":  &sum.syncs,
 	}
 	for _, p := range ps {
