@@ -231,6 +231,7 @@ func (c *Cluster) bootstrap(ctx context.Context, founders []peer) error {
 			c.log.Debug("founder will learn the cluster id from gossip", "node", n.id, "err", err)
 		}
 	}
+	c.campaign() // no other node has the configuration yet
 	return nil
 }
 

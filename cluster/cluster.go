@@ -133,6 +133,9 @@ func Open(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	if err := c.joinAtStart(ctx); err != nil {
 		return nil, err
 	}
+	if c.leadsAlone() {
+		c.campaign()
+	}
 	c.wg.Go(func() { c.runBootstrap(c.life) }) // only now, because joining may have found an existing cluster
 	return c, nil
 }

@@ -120,6 +120,25 @@ func (c *Cluster) awaitReady(ctx context.Context, e *epoch) {
 	notify(c.wakeReconcile)
 }
 
+// leadsAlone reports whether this node is the only voter. It does not believe its own log if another node
+// is known to have a longer one: its disk may have gone back to the time when it was alone.
+func (c *Cluster) leadsAlone() bool {
+	last := c.raft.LastIndex()
+	return slices.Equal(c.Voters(), []string{c.cfg.ID}) &&
+		!slices.ContainsFunc(c.peers.all(), func(n peer) bool { return n.committed > last })
+}
+
+// campaign starts an ordinary election now, unless this node has heard from a leader. Raft has no method for
+// that, but its heartbeat timer fires whenever the timeout gets shorter.
+func (c *Cluster) campaign() {
+	for _, extra := range []time.Duration{1, 0} {
+		_ = c.reloadRaft(func(conf *raft.ReloadableConfig) { // after an error, the timer fires as usual
+			heartbeat, election := c.raftTimeouts()
+			conf.HeartbeatTimeout, conf.ElectionTimeout = heartbeat+extra, election+extra
+		})
+	}
+}
+
 // stillLeads reports whether raft is still in the term of e.
 func (c *Cluster) stillLeads(e *epoch) bool {
 	return e != nil && c.raft.State() == raft.Leader && c.raft.CurrentTerm() == e.term

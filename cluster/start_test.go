@@ -9,6 +9,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/cluster/simnet"
+	"pytasks/node/test/ports"
 )
 
 // slowGossip sends nothing until it is released.
@@ -62,4 +63,49 @@ func TestFoundWhileStarting(t *testing.T) {
 		t.Fatalf("found while it started: %v; got %v, want that it starts", found, err)
 	}
 	leader(t, []*testNode{a, b})
+}
+
+// withoutTimeouts is config for a node whose raft never starts an election by itself.
+func withoutTimeouts(t testing.TB, name string) Config {
+	cfg := config(t, name)
+	cfg.Timing.Heartbeat, cfg.Timing.Election, cfg.Timing.Lease = time.Hour, time.Hour, time.Hour
+	return cfg
+}
+
+func TestOnlyVoterLeadsAtOnce(t *testing.T) {
+	cfg := withoutTimeouts(t, "a")
+	for ; cfg.Boot <= 2; cfg.Boot++ {
+		a := open(t, cfg)
+		propose(t, leader(t, []*testNode{a}), "x")
+		a.Close()
+	}
+}
+
+func TestFounderLeadsAtOnce(t *testing.T) {
+	addrs := ports.Free(t, 3)
+	var nodes []*testNode
+	for _, addr := range addrs {
+		cfg := withoutTimeouts(t, addr)
+		cfg.GossipAddr, cfg.Join, cfg.BootstrapExpect = addr, addrs, 3
+		nodes = append(nodes, open(t, cfg))
+	}
+	propose(t, leader(t, nodes), "x")
+}
+
+// TestDiskFromWhenItWasAlone: the disk of the first node goes back to before the others joined. It must follow
+// their leader instead of electing itself.
+func TestDiskFromWhenItWasAlone(t *testing.T) {
+	a := open(t, lasting(t, "a"))
+	leader(t, []*testNode{a})
+	a.Close()
+	alone := copyDisk(t, a)
+	a = restart(t, a, "")
+	rest := []*testNode{joining(t, []*testNode{a}, "b"), joining(t, []*testNode{a}, "c")}
+	waitVoters(t, append(rest, a), 3)
+	a.Close()
+	proposeToLeader(t, rest, "x")
+	waitCommitted(t, rest[:1], rest[1], rest[1].Status().CommitIndex)
+	a.cfg.Join = gossipAddrs(rest)
+	a.cfg.Timing.Heartbeat, a.cfg.Timing.Election = time.Hour, time.Hour
+	waitEntry(t, []*testNode{restart(t, a, alone)}, "x")
 }
