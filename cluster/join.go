@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	firstJoinTimeout = 5 * time.Second        // how long Open waits for the first contact
-	joinBatch        = 3                      // addresses contacted per attempt after the start
-	joinBackoff      = 250 * time.Millisecond // first pause between attempts until one succeeds
+	firstJoinTimeout = 5 * time.Second       // how long Open waits for the first contact
+	joinBatch        = 3                     // addresses contacted per attempt after the start
+	joinBackoff      = 30 * time.Millisecond // first pause between attempts until one succeeds
 )
 
 // joinAtStart contacts all join addresses at once. It returns when one has answered, all have

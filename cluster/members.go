@@ -13,7 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 )
 
-// votePause is how long a node waits before it asks for its vote again.
+// votePause is how long a node waits at most before it asks for its vote again.
 const votePause = 100 * time.Millisecond
 
 // MemberStatus is a member's state as seen by gossip.
@@ -145,7 +145,7 @@ func (c *Cluster) awaitVote(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(votePause):
+		case <-time.After(pollPause(c.opened, votePause)):
 		}
 	}
 }

@@ -17,8 +17,8 @@ import (
 
 const (
 	caughtUpMargin = 100 // a non-voter that lacks at most this many entries has caught up
-	// newcomerPolls is how many times per Timing.Reconcile the leader checks a newcomer that should
-	// vote but is behind.
+	// newcomerPolls is how many times per Timing.Reconcile, at least, the leader checks a newcomer that
+	// should vote but is behind.
 	newcomerPolls = 10
 	changeTimeout = 10 * time.Second       // for one configuration change
 	stopTimeout   = 500 * time.Millisecond // for telling a removed node to stop; the caller of Remove waits for it
@@ -30,7 +30,7 @@ func (c *Cluster) reconcile(ctx context.Context, _ uint64) error {
 	next := nextVoter{c: c, failed: make(map[string]time.Time)}
 	defer next.stop()
 	c.changes.index.Store(c.raft.LastIndex())
-	for {
+	for changed := time.Now(); ; {
 		pause := c.cfg.Timing.Reconcile
 		c.raise(ctx)
 		s := c.clusterView()
@@ -39,7 +39,7 @@ func (c *Cluster) reconcile(ctx context.Context, _ uint64) error {
 		if s.needsVoters() {
 			behind := false
 			if s.caughtUp, behind = c.caughtUp(ctx, s); behind {
-				pause /= newcomerPolls
+				pause = pollPause(changed, pause/newcomerPolls)
 			}
 			s.caughtUp = next.choose(ctx, s)
 		} else {
@@ -48,7 +48,12 @@ func (c *Cluster) reconcile(ctx context.Context, _ uint64) error {
 		step := plan(s)
 		if step.action != noChange {
 			err := c.applyChange(ctx, step, s.servers)
+			if err == nil && (step.action == addNonvoter || step.action == addVoter) {
+				// Newcomers learn with the next entry that the change is committed, or else after Timing.Commit.
+				_, _ = c.ReadIndex(ctx)
+			}
 			if err == nil || errors.Is(err, errMembersChanged) {
+				changed = time.Now()
 				continue // there may be more to do
 			}
 			if ctx.Err() == nil {

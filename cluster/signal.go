@@ -1,6 +1,9 @@
 package cluster
 
-import "sync"
+import (
+	"sync"
+	"time"
+)
 
 // signal lets any number of goroutines wait for the next change of something. The zero value is
 // ready to use.
@@ -36,4 +39,10 @@ func notify(ch chan struct{}) {
 	case ch <- struct{}{}:
 	default:
 	}
+}
+
+// pollPause returns the pause of a loop that has been asking another node for something since start. It grows
+// with that time, up to most, so a quick answer is noticed quickly and a long wait stays cheap.
+func pollPause(start time.Time, most time.Duration) time.Duration {
+	return min(max(time.Since(start)/4, 2*time.Millisecond), most)
 }

@@ -109,3 +109,17 @@ func TestDiskFromWhenItWasAlone(t *testing.T) {
 	a.cfg.Timing.Heartbeat, a.cfg.Timing.Election = time.Hour, time.Hour
 	waitEntry(t, []*testNode{restart(t, a, alone)}, "x")
 }
+
+// TestNewcomersVoteWithoutTimers: no interval has to pass before new nodes vote.
+func TestNewcomersVoteWithoutTimers(t *testing.T) {
+	var nodes []*testNode
+	for _, name := range []string{"a", "b", "c"} {
+		cfg := withoutTimeouts(t, name)
+		cfg.Join, cfg.Timing.Commit, cfg.Timing.Reconcile = gossipAddrs(nodes), time.Hour, time.Hour
+		nodes = append(nodes, open(t, cfg))
+	}
+	for _, n := range nodes {
+		eventually(t, n.cfg.Name+" has its vote", func() bool { return !n.AwaitsVote() })
+	}
+	waitVoters(t, nodes, 3)
+}
