@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/streams"
 )
 
@@ -39,7 +40,7 @@ type attachment struct {
 	on      atomic.Bool            // this node has stopped gossiping, or never began; it stays set
 	uplink  atomic.Pointer[uplink] // nil while there is no connection
 	problem atomic.Pointer[string] // why the last attempt failed
-	meta    signal                 // this node's metadata has changed
+	meta    loops.Signal           // this node's metadata has changed
 }
 
 // lastProblem returns a colon and why the last attempt to attach failed, or "".
@@ -141,7 +142,7 @@ func (c *Cluster) stayAttached(ctx context.Context) {
 		if time.Since(began) > redialMax && gateway != "" {
 			pause = redialMin
 		}
-		sleep(ctx, pause)
+		loops.Sleep(ctx, pause)
 		pause = min(2*pause, redialMax)
 	}
 }
@@ -217,7 +218,7 @@ func (c *Cluster) talkToGateway(u *uplink) {
 		return
 	}
 	defer control.Close()
-	changed := c.attachment.meta.wait()
+	changed := c.attachment.meta.Wait()
 	if writeMessage(control, 0, route{}) != nil {
 		return
 	}
@@ -242,7 +243,7 @@ func (c *Cluster) talkToGateway(u *uplink) {
 		select {
 		case <-elected:
 		case <-changed:
-			changed = c.attachment.meta.wait()
+			changed = c.attachment.meta.Wait()
 			m := c.ownMeta()
 			_ = writeMessage(control, 0, m.encode()) // the reader notices a broken stream
 		case <-leaderless:
@@ -312,7 +313,7 @@ func (c *Cluster) takeHolders(holders holderList) {
 		}
 	}
 	c.adoptFromGossip(c.peers.all())
-	notify(c.gossip.peersChanged)
+	loops.Notify(c.gossip.peersChanged)
 }
 
 // leaveGateway announces that this node leaves. The gateway confirms that by ending the connection.

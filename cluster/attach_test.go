@@ -19,6 +19,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // doorman admits the nodes whose credential is their id, until they are revoked.
@@ -314,6 +316,6 @@ func TestUnreachableNodes(t *testing.T) {
 	})
 
 	opened.Store(false)
-	notify(server.reach.doubt)
+	loops.Notify(server.reach.doubt)
 	waitAttached(t, server, nodes)
 }

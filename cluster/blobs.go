@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // Large values are in blobs next to the log. This file makes sure that they are always on as many disks as the
@@ -63,7 +65,7 @@ func (v *nextVoter) start(ctx context.Context, id string) {
 			err = v.c.fetchBlobs(ctx, id)
 		}
 		fetched <- err
-		notify(v.c.wakeReconcile)
+		loops.Notify(v.c.wakeReconcile)
 	})
 }
 

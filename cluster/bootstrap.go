@@ -13,6 +13,8 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // Methods that this package serves itself. Their names on the wire must not change.
@@ -61,7 +63,7 @@ func (c *Cluster) adopt(id uuid.UUID) error {
 	c.cluster.Store(&id)
 	c.log.Info("joined cluster", "cluster", id)
 	c.updateSelf()
-	notify(c.gossip.metaChanged)
+	loops.Notify(c.gossip.metaChanged)
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"time"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/rpc"
 )
 
@@ -368,7 +369,7 @@ func (c *Cluster) dialNode(ctx context.Context, proto byte, expect, addr string)
 // noteAnswer records that a node has accepted a connection.
 func (c *Cluster) noteAnswer(id string) {
 	if c.peers.markAnswered(id, "") {
-		notify(c.gossip.peersChanged)
+		loops.Notify(c.gossip.peersChanged)
 	}
 }
 
@@ -407,7 +408,7 @@ func (c *Cluster) hasStopped(id string) bool {
 			return false, nil
 		}
 		if c.peers.markRefused(id, n.boot) {
-			notify(c.gossip.peersChanged)
+			loops.Notify(c.gossip.peersChanged)
 		}
 		return true, nil
 	})

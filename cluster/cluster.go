@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft"
 	"golang.org/x/sync/singleflight"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/raftstore"
 )
 
@@ -67,7 +68,7 @@ type Cluster struct {
 	lastForeign    atomic.Pointer[foreignContact]
 	removed        atomic.Bool // this node was removed from the cluster and is stopping
 
-	membersChanged signal
+	membersChanged loops.Signal
 	wakeBootstrap  chan struct{} // capacity 1
 	wakeReconcile  chan struct{} // capacity 1
 	wakeRecovery   chan uint64   // capacity 1; receives the length that the log had before it lost entries

@@ -9,6 +9,8 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // delegate receives memberlist's callbacks. Most run under memberlist's lock, so they only update
@@ -34,7 +36,7 @@ func (d delegate) update(n *memberlist.Node) {
 		return // NotifyAlive has logged the reason; updateSelf maintains this node's own entry
 	}
 	d.c.peers.update(id, n.Address(), m, true)
-	notify(d.c.gossip.peersChanged)
+	loops.Notify(d.c.gossip.peersChanged)
 }
 
 // NotifyLeave records a node that failed or left.
@@ -44,7 +46,7 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 		return
 	}
 	d.c.peers.markGone(id, boot)
-	notify(d.c.gossip.peersChanged)
+	loops.Notify(d.c.gossip.peersChanged)
 }
 
 // NotifyAlive rejects nodes that cannot be in this node's cluster.

@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/streams"
 	"pytasks/cluster/rpc"
 )
@@ -182,9 +183,9 @@ func (c *Cluster) changeDownlinks(change func(map[string]*downlink)) {
 	defer g.mu.Unlock()
 	change(g.downlinks)
 	if c.peers.setAttached(c.cfg.ID, g.entries()) {
-		notify(c.gossip.peersChanged)
+		loops.Notify(c.gossip.peersChanged)
 	}
-	notify(g.changed)
+	loops.Notify(g.changed)
 }
 
 // entries describes the attached nodes. mu is held.
@@ -221,8 +222,8 @@ func (c *Cluster) talkToAttached(control net.Conn, d *downlink) {
 		for readMessage(control, maxGreeting, &encoded) == nil {
 			if m, err := decodeMeta(encoded); err == nil && m.flags&flagLeaving != 0 {
 				c.changeDownlinks(func(map[string]*downlink) { d.meta.flags |= flagLeaving })
-				sleep(c.life, 2*peersDebounce) // so that runGateway announces it
-				d.Close(ErrClosed)             // leaveGateway waits for this
+				loops.Sleep(c.life, 2*peersDebounce) // so that runGateway announces it
+				d.Close(ErrClosed)                   // leaveGateway waits for this
 				return
 			}
 		}
@@ -335,7 +336,7 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-g.changed:
-			sleep(ctx, peersDebounce)
+			loops.Sleep(ctx, peersDebounce)
 		case <-due:
 			due, repeat = nil, true
 		}
@@ -360,7 +361,7 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		}
 		changed, others := c.peers.expireAttached(silentAnnouncements * period)
 		if changed {
-			notify(c.gossip.peersChanged)
+			loops.Notify(c.gossip.peersChanged)
 		}
 		if due == nil && (recent || others) {
 			due = time.After(period)
@@ -398,8 +399,8 @@ func (c *Cluster) handleAttached(_ context.Context, from string, body []byte) ([
 	g.heard[from] = a.version
 	if c.peers.setAttached(from, a.Nodes) {
 		c.links.retryNow()
-		notify(c.gossip.peersChanged)
-		notify(g.changed)
+		loops.Notify(c.gossip.peersChanged)
+		loops.Notify(g.changed)
 	}
 	return nil, nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/telemetry"
 )
 
@@ -192,7 +193,7 @@ func (c *Cluster) announce(ctx context.Context) {
 // members directly.
 func (c *Cluster) publishMeta(urgent bool) {
 	if c.IsAttached() {
-		c.attachment.meta.broadcast()
+		c.attachment.meta.Broadcast()
 		return
 	}
 	// Queues the update; the error only means that it was not sent within this time.
@@ -219,7 +220,7 @@ func (c *Cluster) publishMeta(urgent bool) {
 // updateSelf updates this node's own entry in the peer list.
 func (c *Cluster) updateSelf() {
 	c.peers.update(c.cfg.ID, c.gossip.addr, c.ownMeta(), true)
-	notify(c.gossip.peersChanged)
+	loops.Notify(c.gossip.peersChanged)
 }
 
 // watchPeers reacts to changes of the peer list: it adopts the cluster id, saves addresses and
@@ -251,9 +252,9 @@ func (c *Cluster) watchPeers(ctx context.Context) {
 			time.Since(savedAt) > savePeersEvery && !slices.Equal(next, saved) {
 			save(next)
 		}
-		c.membersChanged.broadcast()
-		notify(c.wakeBootstrap)
-		notify(c.wakeReconcile)
+		c.membersChanged.Broadcast()
+		loops.Notify(c.wakeBootstrap)
+		loops.Notify(c.wakeReconcile)
 		select {
 		case <-ctx.Done():
 			return

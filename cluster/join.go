@@ -11,6 +11,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/secret"
 )
 
@@ -128,14 +129,14 @@ func (c *Cluster) rejoinLoop(ctx context.Context) {
 			}
 			answered = true
 			if c.peers.markAnswered("", addr) {
-				notify(c.gossip.peersChanged)
+				loops.Notify(c.gossip.peersChanged)
 			}
 			c.markJoined()
 		}
 		if mismatch && !answered {
 			c.cfg.OnMismatch(used)
 		}
-		notify(c.wakeBootstrap)
+		loops.Notify(c.wakeBootstrap)
 		early := time.Since(c.opened) <= min(firstJoinTimeout, c.cfg.Timing.Rejoin)
 		if reason := c.WaitingReason(); reason != logged && !early {
 			logged = reason

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // errLeadershipLost is the cancellation cause of the context of leader-only work.
@@ -18,7 +20,7 @@ var errLeadershipLost = errors.New("leadership lost")
 
 // leadership tracks when this node is the leader.
 type leadership struct {
-	changed signal                // signals that the known leader, or whether this node is ready to lead, has changed
+	changed loops.Signal          // signals that the known leader, or whether this node is ready to lead, has changed
 	ready   atomic.Pointer[epoch] // nil means not the leader, or not ready yet
 	current *epoch                // used only by watchRaft; also set before the node is ready
 	won     atomic.Int64          // how many times this node became the leader
@@ -51,17 +53,17 @@ func (c *Cluster) watchRaft(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			c.endEpoch()
-			c.leadership.changed.broadcast()
-			c.membersChanged.broadcast()
+			c.leadership.changed.Broadcast()
+			c.membersChanged.Broadcast()
 			return
 		case elected := <-c.raft.LeaderCh():
 			c.endEpoch() // after two elections in a row, the leadership was lost and regained
 			if elected {
 				c.startEpoch(ctx)
 			}
-			c.leadership.changed.broadcast()
+			c.leadership.changed.Broadcast()
 		case <-observations:
-			c.leadership.changed.broadcast()
+			c.leadership.changed.Broadcast()
 		case <-ticker.C:
 			c.whileLight(ctx)
 		}
@@ -116,8 +118,8 @@ func (c *Cluster) awaitReady(ctx context.Context, e *epoch) {
 	}
 	c.leadership.won.Add(1)
 	c.log.Info("this node is the leader", "term", e.term)
-	c.leadership.changed.broadcast()
-	notify(c.wakeReconcile)
+	c.leadership.changed.Broadcast()
+	loops.Notify(c.wakeReconcile)
 }
 
 // leadsAlone reports whether this node is the only voter. It does not believe its own log if another node
@@ -160,7 +162,7 @@ func (c *Cluster) Leader() (id string, known bool) {
 // LeaderChanged returns a channel that is closed when the known leader, or whether this node is
 // ready to lead, changes. Get the channel before you read the state, and get a new one after each
 // change.
-func (c *Cluster) LeaderChanged() <-chan struct{} { return c.leadership.changed.wait() }
+func (c *Cluster) LeaderChanged() <-chan struct{} { return c.leadership.changed.Wait() }
 
 // Lead runs fn each time this node becomes the leader and is ready, until ctx ends. The context of
 // fn ends when the node loses the leadership, even if it regains it at once. Lead waits for fn to
@@ -168,7 +170,7 @@ func (c *Cluster) LeaderChanged() <-chan struct{} { return c.leadership.changed.
 // it.
 func (c *Cluster) Lead(ctx context.Context, fn func(ctx context.Context, term uint64) error) error {
 	for {
-		changed := c.leadership.changed.wait()
+		changed := c.leadership.changed.Wait()
 		e := c.leadership.ready.Load()
 		if e == nil {
 			select {
@@ -356,7 +358,7 @@ func (c *Cluster) transferTo(ctx context.Context, e *epoch, id string) error {
 // awaitNextLeader returns the leader that replaces this node.
 func (c *Cluster) awaitNextLeader(ctx context.Context) (string, error) {
 	for {
-		changed := c.leadership.changed.wait()
+		changed := c.leadership.changed.Wait()
 		switch id, known := c.Leader(); {
 		case known && id != c.cfg.ID:
 			return id, nil

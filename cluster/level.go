@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // levelEvery is how often a node checks whether the level of its log has risen.
@@ -164,7 +166,7 @@ func (c *Cluster) followLevel(ctx context.Context) {
 				c.log.Warn("cannot record the cluster level in the raft log", "err", err)
 			}
 			if !c.IsLight() { // the others learn the level from the nodes that hold the log
-				notify(c.gossip.metaChanged)
+				loops.Notify(c.gossip.metaChanged)
 			}
 		}
 		if min(uint32(announced), c.logLevel()) >= c.cfg.Levels.Max {

@@ -15,6 +15,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/rpc"
 )
@@ -36,7 +37,7 @@ const (
 type role struct {
 	roster  atomic.Pointer[roster] // the latest; nil unless this is a light node
 	doubt   chan struct{}          // capacity 1: the leader or the role may have changed
-	changed signal                 // this node became a light node, or stopped being one
+	changed loops.Signal           // this node became a light node, or stopped being one
 	reload  sync.Mutex             // held while raft's settings are changed
 }
 
@@ -45,7 +46,7 @@ type role struct {
 func (c *Cluster) IsLight() bool { return c.role.roster.Load() != nil }
 
 // RoleChanged returns a channel that is closed when the result of IsLight changes.
-func (c *Cluster) RoleChanged() <-chan struct{} { return c.role.changed.wait() }
+func (c *Cluster) RoleChanged() <-chan struct{} { return c.role.changed.Wait() }
 
 // whileLight waits until this node holds the log, or ctx ends. Loops that look after the log rest here.
 func (c *Cluster) whileLight(ctx context.Context) {
@@ -80,22 +81,15 @@ func (c *Cluster) followRole(ctx context.Context) {
 			return
 		case err != nil:
 			last = nil
-			notify(c.reach.doubt)
-			sleep(ctx, pause)
+			loops.Notify(c.reach.doubt)
+			loops.Sleep(ctx, pause)
 			pause = min(2*pause, maxSearchPause)
 		case r.lists(c.cfg.ID):
 			last, pause = r, minSearchPause
-			sleep(ctx, promotionPoll)
+			loops.Sleep(ctx, promotionPoll)
 		default:
 			last, pause = r, minSearchPause
 		}
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
 	}
 }
 
@@ -239,7 +233,7 @@ func (c *Cluster) forgetLeader() {
 		r := *old
 		r.Leader = ""
 		c.role.roster.Store(&r)
-		c.leadership.changed.broadcast()
+		c.leadership.changed.Broadcast()
 	}
 }
 
@@ -270,8 +264,8 @@ func (c *Cluster) takeRoster(r, last *roster) error {
 	c.role.roster.Store(r)
 	c.addServersToPeers()
 	if old.version() != r.version() {
-		c.leadership.changed.broadcast()
-		c.membersChanged.broadcast()
+		c.leadership.changed.Broadcast()
+		c.membersChanged.Broadcast()
 	}
 	return nil
 }
@@ -292,9 +286,9 @@ func (c *Cluster) switchRole(r *roster) error {
 	}
 	c.log.Info("role changed", "holds_log", r == nil)
 	c.updateSelf()
-	notify(c.gossip.metaChanged)
-	c.role.changed.broadcast()
-	c.leadership.changed.broadcast()
+	loops.Notify(c.gossip.metaChanged)
+	c.role.changed.Broadcast()
+	c.leadership.changed.Broadcast()
 	return nil
 }
 
@@ -318,13 +312,13 @@ func (c *Cluster) reloadRaft(change func(*raft.ReloadableConfig)) error {
 // nodes it does nothing, because raft notices that by itself.
 func (c *Cluster) DoubtLeader() {
 	if c.IsLight() {
-		notify(c.role.doubt)
+		loops.Notify(c.role.doubt)
 	}
 }
 
 // handleRelieved makes this node ask for its role, because the leader no longer sends it the log.
 func (c *Cluster) handleRelieved(context.Context, string, []byte) ([]byte, error) {
-	notify(c.role.doubt)
+	loops.Notify(c.role.doubt)
 	return nil, nil
 }
 
@@ -370,7 +364,7 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 		return nil, fmt.Errorf("decode request for the roster: %w", err)
 	}
 	for {
-		elected, changed := c.LeaderChanged(), c.changes.made.wait()
+		elected, changed := c.LeaderChanged(), c.changes.made.Wait()
 		if !c.IsLeader() {
 			leader, _ := c.Leader()
 			if leader == c.cfg.ID {

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/raftstore"
 )
 
@@ -180,7 +181,7 @@ func (d delegate) NotifyMsg(msg []byte) {
 		return
 	}
 	if d.c.peers.recordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:])) {
-		notify(d.c.gossip.peersChanged)
+		loops.Notify(d.c.gossip.peersChanged)
 	}
 }
 

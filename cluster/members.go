@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // votePause is how long a node waits at most before it asks for its vote again.
@@ -90,13 +92,13 @@ func (c *Cluster) Members() []Member {
 
 // MembersChanged returns a channel that is closed when the result of Members may have changed. Get
 // the channel before you call Members, and get a new one after each change.
-func (c *Cluster) MembersChanged() <-chan struct{} { return c.membersChanged.wait() }
+func (c *Cluster) MembersChanged() <-chan struct{} { return c.membersChanged.Wait() }
 
 // SetLoad announces how busy this node is, from 0 to 255. It is sent at most twice a second.
 // From Levels.Light on, it is not sent at all: the cost of gossip grows with the square of the nodes.
 func (c *Cluster) SetLoad(load byte) {
 	if byte(c.gossip.load.Swap(uint32(load))) != load && !c.allowsLight() && !c.IsLight() {
-		notify(c.gossip.loadChanged)
+		loops.Notify(c.gossip.loadChanged)
 	}
 }
 
@@ -145,7 +147,7 @@ func (c *Cluster) awaitVote(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(pollPause(c.opened, votePause)):
+		case <-time.After(loops.PollPause(c.opened, votePause)):
 		}
 	}
 }

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"pytasks/cluster/internal/loops"
 )
 
 // A node behind a firewall or NAT can call the others, so it looks healthy, but they cannot fetch its files or
@@ -70,7 +72,7 @@ func (c *Cluster) watchReach(ctx context.Context) (attach bool) {
 			first = false
 			close(c.reach.checked)
 		}
-		sleep(ctx, c.UntilBeat(reachRetry))
+		loops.Sleep(ctx, c.UntilBeat(reachRetry))
 		if known && problem == "" {
 			select {
 			case <-c.reach.doubt:
@@ -100,7 +102,7 @@ func (c *Cluster) setUnreachable(problem string) {
 			"or start it with --temporary", "why", problem)
 	}
 	c.updateSelf()
-	notify(c.gossip.metaChanged)
+	loops.Notify(c.gossip.metaChanged)
 }
 
 // checkReach asks the leader and another node to call back. One that succeeds is enough. known is false if the

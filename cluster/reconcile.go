@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/loops"
 )
 
 const (
@@ -39,7 +41,7 @@ func (c *Cluster) reconcile(ctx context.Context, _ uint64) error {
 		if s.needsVoters() {
 			behind := false
 			if s.caughtUp, behind = c.caughtUp(ctx, s); behind {
-				pause = pollPause(changed, pause/newcomerPolls)
+				pause = loops.PollPause(changed, pause/newcomerPolls)
 			}
 			s.caughtUp = next.choose(ctx, s)
 		} else {
@@ -77,7 +79,7 @@ var errMembersChanged = errors.New("the members have changed since this was plan
 type memberChanges struct {
 	busy  chan struct{} // capacity 1; taken while a change is being made
 	index atomic.Uint64 // leader only: log index of the newest change, or of a later entry
-	made  signal        // a change was made
+	made  loops.Signal  // a change was made
 }
 
 // clusterView collects the input of plan.
@@ -239,7 +241,7 @@ func (c *Cluster) applyChange(ctx context.Context, step change, servers []raft.S
 		f = c.raft.RemoveServer(id, 0, changeTimeout)
 	}
 	err := awaitFuture(ctx, f)
-	c.changes.made.broadcast()
+	c.changes.made.Broadcast()
 	if err == nil {
 		c.changes.index.Store(f.Index())
 	}
@@ -259,7 +261,7 @@ func (c *Cluster) applyChange(ctx context.Context, step change, servers []raft.S
 		_, _ = c.callShort(ctx, step.id, methodRelieved, nil) // otherwise it notices when raft falls silent
 	}
 	c.log.Info("membership changed", "change", step.action, "node", step.id, "why", step.why)
-	c.membersChanged.broadcast()
+	c.membersChanged.Broadcast()
 	return nil
 }
 
@@ -314,7 +316,7 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 		}
 	case !removed.refused: // gossip knows that it is dead
 		c.peers.remove(id)
-		notify(c.gossip.peersChanged)
+		loops.Notify(c.gossip.peersChanged)
 	}
 	return nil
 }
