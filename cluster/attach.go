@@ -15,6 +15,7 @@ import (
 
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/streams"
+	"pytasks/cluster/internal/wire"
 )
 
 // An attached node is a temporary node that does not gossip, and accepts no connections. It keeps one connection
@@ -58,24 +59,14 @@ type uplink struct {
 
 // attachRequest is the first message of an attached node.
 type attachRequest struct {
-	nodeEntry
+	wire.NodeEntry
 	Credential []byte `json:"credential,omitempty"` // of an invited node
 	// AsksForLeader makes this only a question, which fails unless the gateway knows a leader.
 	AsksForLeader bool `json:"asks_for_leader,omitempty"`
 }
 
-// nodeEntry describes a node to those that cannot learn about it from gossip.
-type nodeEntry struct {
-	ID     string `json:"id"`
-	Meta   []byte `json:"meta"`
-	Gossip string `json:"gossip,omitempty"` // address
-	Down   bool   `json:"down,omitempty"`
-	// Turn counts an attached node's connections within a boot. Of two gateways, the later one has it.
-	Turn uint64 `json:"turn,omitempty"`
-}
-
 // holderList is what a gateway tells its nodes: who holds the log, the gateway itself first.
-type holderList []nodeEntry
+type holderList []wire.NodeEntry
 
 // IsAttached reports whether this node reaches the cluster, and is reached, only through one outgoing connection.
 func (c *Cluster) IsAttached() bool { return c.attachment.on.Load() }
@@ -93,11 +84,11 @@ func (c *Cluster) Gateways() []string {
 	var alive, down []string
 	for _, server := range c.servers() {
 		switch n := c.peers.get(string(server.ID)); {
-		case n.addr == "":
+		case n.Addr == "":
 		case n.status() == Alive:
-			alive = append(alive, n.addr)
+			alive = append(alive, n.Addr)
 		default:
-			down = append(down, n.addr)
+			down = append(down, n.Addr)
 		}
 	}
 	return append(alive, down...)
@@ -128,13 +119,13 @@ func (c *Cluster) stayAttached(ctx context.Context) {
 		switch {
 		case ctx.Err() != nil || c.gossip.leaving.Load():
 			return
-		case errors.Is(err, ErrRemoved), errors.Is(err, ErrOutdated), errors.Is(err, ErrNameTaken),
-			errors.Is(err, ErrForeignCluster):
+		case errors.Is(err, wire.ErrRemoved), errors.Is(err, wire.ErrOutdated), errors.Is(err, wire.ErrNameTaken),
+			errors.Is(err, wire.ErrForeignCluster):
 			c.fatal(err)
 			return
 		case gateway != "":
 			last = gateway
-			c.log.Info("connection to the cluster ended, reconnecting", "gateway", c.peers.get(gateway).name, "err", err)
+			c.log.Info("connection to the cluster ended, reconnecting", "gateway", c.peers.get(gateway).Name, "err", err)
 		case c.warnings.due("attach"):
 			c.log.Warn("cannot connect to the cluster, will retry", "err", err)
 		}
@@ -153,11 +144,11 @@ func (c *Cluster) gatewayAddrs(first, last string) []string {
 	var addrs, down []string
 	for _, n := range c.peers.all() {
 		switch {
-		case n.id == c.cfg.ID || n.addr == "" || n.isLight():
+		case n.id == c.cfg.ID || n.Addr == "" || n.isLight():
 		case n.status() == Alive:
-			addrs = append(addrs, n.addr)
+			addrs = append(addrs, n.Addr)
 		default:
-			down = append(down, n.addr)
+			down = append(down, n.Addr)
 		}
 	}
 	if c.cfg.Invitation != nil { // these may lead through a proxy
@@ -165,8 +156,8 @@ func (c *Cluster) gatewayAddrs(first, last string) []string {
 	}
 	leader, _ := c.Leader()
 	var ordered []string
-	avoid := c.peers.get(last).addr
-	for _, addr := range slices.Concat([]string{first, c.peers.get(leader).addr}, shuffled(addrs), shuffled(down)) {
+	avoid := c.peers.get(last).Addr
+	for _, addr := range slices.Concat([]string{first, c.peers.get(leader).Addr}, shuffled(addrs), shuffled(down)) {
 		if addr != "" && addr != avoid && !slices.Contains(ordered, addr) {
 			ordered = append(ordered, addr)
 		}
@@ -181,7 +172,7 @@ func (c *Cluster) gatewayAddrs(first, last string) []string {
 // none has accepted this node, and always an error.
 func (c *Cluster) attach(ctx context.Context, turn uint64, addrs []string) (gateway string, err error) {
 	m := c.ownMeta()
-	request := attachRequest{nodeEntry: nodeEntry{ID: c.cfg.ID, Meta: m.encode(), Turn: turn}}
+	request := attachRequest{NodeEntry: wire.NodeEntry{ID: c.cfg.ID, Meta: m.Encode(), Turn: turn}}
 	if c.cfg.Invitation != nil {
 		request.Credential = c.cfg.Invitation.Credential
 	}
@@ -190,7 +181,7 @@ func (c *Cluster) attach(ctx context.Context, turn uint64, addrs []string) (gate
 		return "", err
 	}
 	defer conn.Close()
-	body, err := ask(ctx, conn, protoAttach, request)
+	body, err := ask(ctx, conn, wire.ProtoAttach, request)
 	if err != nil {
 		return "", err
 	}
@@ -199,12 +190,12 @@ func (c *Cluster) attach(ctx context.Context, turn uint64, addrs []string) (gate
 		return "", fmt.Errorf("%s has sent no valid list of nodes", conn.RemoteAddr())
 	}
 	u := &uplink{Session: streams.New(conn, true, c.cfg.Timing.Keepalive), gateway: holders[0].ID}
-	defer context.AfterFunc(ctx, func() { u.Close(ErrClosed) })()
+	defer context.AfterFunc(ctx, func() { u.Close(wire.ErrClosed) })()
 	c.takeHolders(holders)
 	c.wg.Go(func() { c.talkToGateway(u) })
 	c.attachment.uplink.Store(u)
 	c.links.retryNow()
-	c.log.Info("attached to the cluster", "gateway", c.peers.get(u.gateway).name, "addr", conn.RemoteAddr())
+	c.log.Info("attached to the cluster", "gateway", c.peers.get(u.gateway).Name, "addr", conn.RemoteAddr())
 	err = u.Run(func(stream net.Conn) { c.serveRoute(ctx, stream, nil) })
 	c.attachment.uplink.Store(nil)
 	return u.gateway, err
@@ -219,7 +210,7 @@ func (c *Cluster) talkToGateway(u *uplink) {
 	}
 	defer control.Close()
 	changed := c.attachment.meta.Wait()
-	if writeMessage(control, 0, route{}) != nil {
+	if writeMessage(control, 0, wire.Route{}) != nil {
 		return
 	}
 	c.wg.Go(func() {
@@ -245,7 +236,7 @@ func (c *Cluster) talkToGateway(u *uplink) {
 		case <-changed:
 			changed = c.attachment.meta.Wait()
 			m := c.ownMeta()
-			_ = writeMessage(control, 0, m.encode()) // the reader notices a broken stream
+			_ = writeMessage(control, 0, m.Encode()) // the reader notices a broken stream
 		case <-leaderless:
 			leaderless = nil
 			addr := c.findGatewayWithLeader(u.gateway)
@@ -265,7 +256,7 @@ func (c *Cluster) findGatewayWithLeader(current string) string {
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(c.life, dialTimeout)
 	defer cancel()
-	own := c.peers.get(current).addr
+	own := c.peers.get(current).Addr
 	addrs := slices.DeleteFunc(c.gatewayAddrs("", ""), func(addr string) bool { return addr == own })
 	answers := make(chan string, len(addrs))
 	for _, addr := range addrs {
@@ -273,7 +264,7 @@ func (c *Cluster) findGatewayWithLeader(current string) string {
 			conn, err := dialTLS(ctx, c.cfg.Network, addr, c.gatewayTLS())
 			if err == nil {
 				defer conn.Close()
-				_, err = ask(ctx, conn, protoAttach, attachRequest{AsksForLeader: true})
+				_, err = ask(ctx, conn, wire.ProtoAttach, attachRequest{AsksForLeader: true})
 			}
 			if err != nil {
 				addr = ""
@@ -303,12 +294,12 @@ func (c *Cluster) gatewayTLS() *tls.Config {
 // takeHolders replaces what this node knows about the others.
 func (c *Cluster) takeHolders(holders holderList) {
 	for _, h := range holders {
-		if m, err := decodeMeta(h.Meta); err == nil {
+		if m, err := wire.DecodeMeta(h.Meta); err == nil {
 			c.peers.update(h.ID, h.Gossip, m, !h.Down)
 		}
 	}
 	for _, n := range c.peers.all() {
-		if n.id != c.cfg.ID && !slices.ContainsFunc(holders, func(h nodeEntry) bool { return h.ID == n.id }) {
+		if n.id != c.cfg.ID && !slices.ContainsFunc(holders, func(h wire.NodeEntry) bool { return h.ID == n.id }) {
 			c.peers.remove(n.id)
 		}
 	}

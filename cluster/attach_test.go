@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 // doorman admits the nodes whose credential is their id, until they are revoked.
@@ -215,26 +216,26 @@ func TestInvitedNodeIsConfined(t *testing.T) {
 				t.Errorf("%s on %s: err = %v, want %v", name, n.cfg.Name, err, ErrForbidden)
 			}
 		}
-		own := hello{levels: guest.levels(), cluster: guest.clusterID(), id: cfg.ID, boot: 1, known: 1 << 60}
+		own := wire.Hello{Levels: guest.levels(), Cluster: guest.clusterID(), ID: cfg.ID, Boot: 1, Known: 1 << 60}
 		voter := own
-		voter.id = nodes[2].cfg.ID
+		voter.ID = nodes[2].cfg.ID
 		for what, c := range map[string]struct {
 			proto byte
-			hello hello
+			hello wire.Hello
 			ok    bool
 		}{
-			"a call with a wrong length of the log": {protoCall, own, true},
-			"raft":                                  {protoRaft, own, false},
-			"a call as a voter":                     {protoCall, voter, false},
-			"a route of its own":                    {protoRoute, own, false},
+			"a call with a wrong length of the log": {wire.ProtoCall, own, true},
+			"raft":                                  {wire.ProtoRaft, own, false},
+			"a call as a voter":                     {wire.ProtoCall, voter, false},
+			"a route of its own":                    {wire.ProtoRoute, own, false},
 		} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			conn, err := guest.openRoute(ctx, route{From: c.hello.id, To: n.cfg.ID})
+			conn, err := guest.openRoute(ctx, wire.Route{From: c.hello.ID, To: n.cfg.ID})
 			if cancel(); err != nil {
 				t.Fatal(err)
 			}
-			_ = writeHello(conn, c.proto, c.hello)
-			if _, err := readHello(bufio.NewReader(conn)); (err == nil) != c.ok {
+			_ = wire.WriteHello(conn, c.proto, c.hello)
+			if _, err := wire.ReadHello(bufio.NewReader(conn)); (err == nil) != c.ok {
 				t.Errorf("%s on %s: err = %v", what, n.cfg.Name, err)
 			}
 			conn.Close()
@@ -243,7 +244,7 @@ func TestInvitedNodeIsConfined(t *testing.T) {
 			t.Errorf("%s believes the invited node that its log was longer", n.cfg.Name)
 		}
 	}
-	for _, proto := range []byte{protoCall, protoRaft, protoTunnel} {
+	for _, proto := range []byte{wire.ProtoCall, wire.ProtoRaft, wire.ProtoTunnel} {
 		conn, err := dialAny(t.Context(), guest.cfg.Network, []string{nodes[0].addr}, visitorTLS(d.authority))
 		if err != nil {
 			t.Fatal(err)

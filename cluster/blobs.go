@@ -9,6 +9,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 // Large values are in blobs next to the log. This file makes sure that they are always on as many disks as the
@@ -110,7 +111,7 @@ func (c *Cluster) copyBlobs(ctx context.Context, servers []raft.Server, step cha
 		if err := <-answers; err == nil {
 			have++
 		} else if errs = append(errs, err); len(errs) > len(voters)-majority(len(voters)) {
-			return fmt.Errorf("%w: %w", ErrCopying, errors.Join(errs...))
+			return fmt.Errorf("%w: %w", wire.ErrCopying, errors.Join(errs...))
 		}
 	}
 	return nil
@@ -118,8 +119,8 @@ func (c *Cluster) copyBlobs(ctx context.Context, servers []raft.Server, step cha
 
 // fetchBlobs makes a node fetch all blobs that it lacks, and returns when it has them.
 func (c *Cluster) fetchBlobs(ctx context.Context, id string) error {
-	_, err := c.Call(ctx, id, methodBlobs, nil)
-	if errors.Is(err, ErrNoMethod) { // an older release
+	_, err := c.Call(ctx, id, wire.MethodBlobs, nil)
+	if errors.Is(err, wire.ErrNoMethod) { // an older release
 		return nil
 	}
 	return err

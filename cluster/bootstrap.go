@@ -15,26 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
-)
-
-// Methods that this package serves itself. Their names on the wire must not change.
-const (
-	methodGrant     = "cluster.grant"    // asks the node for permission to bootstrap the cluster
-	methodYield     = "cluster.yield"    // returns that permission, so that the node can give it to another one
-	methodAdopt     = "cluster.adopt"    // the cluster was bootstrapped; body: its id
-	methodRead      = "cluster.read"     // returns the leader's read index
-	methodApplied   = "cluster.place"    // returns the index that the node has applied
-	methodLastIndex = "cluster.last"     // returns the last index in the node's log
-	methodLogEnd    = "cluster.end"      // returns the term and the index of the last entry in the node's log
-	methodBlobs     = "cluster.blobs"    // makes the node fetch every blob; answers when it has them
-	methodVote      = "cluster.vote"     // asks whether the caller is still waiting for its vote: 1 or 0
-	methodRemove    = "cluster.remove"   // removes a member; body: its id
-	methodPing      = "cluster.ping"     // asks whether a node answers gossip; body: see ping
-	methodRoster    = "cluster.roster"   // returns who leads and who holds the log; body: a rosterRequest
-	methodRelieved  = "cluster.relieved" // tells a node that it no longer gets the log
-	methodReach     = "cluster.reach"    // asks the node to connect to the caller; body: the address
-	methodAttached  = "cluster.attached" // tells a node who is attached to the caller; body: an announcement
-	methodStop      = "cluster.bye"      // tells a node to stop; body: its boot if it was removed, an error code if not admitted
+	"pytasks/cluster/internal/wire"
 )
 
 // clusterID returns the id of this node's cluster, or uuid.Nil if it has none yet.
@@ -54,7 +35,7 @@ func (c *Cluster) adopt(id uuid.UUID) error {
 		return nil
 	}
 	if own != uuid.Nil {
-		return fmt.Errorf("this node belongs to cluster %s, not to %s: %w", own, id, ErrForeignCluster)
+		return fmt.Errorf("this node belongs to cluster %s, not to %s: %w", own, id, wire.ErrForeignCluster)
 	}
 	_ = c.cfg.Fault.At("cluster.identity.before")
 	if err := c.cfg.saveJSON(identityFile, identity{Cluster: id, Light: c.IsLight()}); err != nil {
@@ -73,8 +54,8 @@ func (c *Cluster) adoptFromGossip(peers []peer) {
 		return
 	}
 	for _, n := range peers {
-		if n.status() == Alive && n.cluster != uuid.Nil {
-			if err := c.adopt(n.cluster); err != nil {
+		if n.status() == Alive && n.Cluster != uuid.Nil {
+			if err := c.adopt(n.Cluster); err != nil {
 				c.fatal(err)
 			}
 			return
@@ -134,7 +115,7 @@ func (c *Cluster) returnPermissions(ctx context.Context, returned map[string]boo
 		if returned[n.id] || n.status() != Alive {
 			continue
 		}
-		if _, err := c.callShort(ctx, n.id, methodYield, nil); err == nil || errors.Is(err, ErrNoMethod) {
+		if _, err := c.callShort(ctx, n.id, wire.MethodYield, nil); err == nil || errors.Is(err, wire.ErrNoMethod) {
 			returned[n.id] = true
 		}
 	}
@@ -195,10 +176,10 @@ func founders(peers []peer, n int) []peer {
 		if p.status() != Alive {
 			continue
 		}
-		if p.cluster != uuid.Nil {
+		if p.Cluster != uuid.Nil {
 			return nil
 		}
-		if int(p.expect) == n && p.addr != "" {
+		if int(p.Expect) == n && p.Addr != "" {
 			found = append(found, p)
 		}
 	}
@@ -211,13 +192,13 @@ func founders(peers []peer, n int) []peer {
 // bootstrap creates the cluster if every founder permits it.
 func (c *Cluster) bootstrap(ctx context.Context, founders []peer) error {
 	for _, n := range founders {
-		if _, err := c.callShort(ctx, n.id, methodGrant, nil); err != nil {
-			return fmt.Errorf("ask %q for permission to bootstrap the cluster: %w", n.name, err)
+		if _, err := c.callShort(ctx, n.id, wire.MethodGrant, nil); err != nil {
+			return fmt.Errorf("ask %q for permission to bootstrap the cluster: %w", n.Name, err)
 		}
 	}
 	var servers raft.Configuration
 	for _, n := range founders[:votersOf(len(founders), c.cfg.MaxVoters)] {
-		server := raft.Server{ID: raft.ServerID(n.id), Address: raft.ServerAddress(n.addr)}
+		server := raft.Server{ID: raft.ServerID(n.id), Address: raft.ServerAddress(n.Addr)}
 		servers.Servers = append(servers.Servers, server)
 	}
 	if err := c.raft.BootstrapCluster(servers).Error(); err != nil {
@@ -229,7 +210,7 @@ func (c *Cluster) bootstrap(ctx context.Context, founders []peer) error {
 		return err
 	}
 	for _, n := range founders {
-		if _, err := c.callShort(ctx, n.id, methodAdopt, id[:]); err != nil {
+		if _, err := c.callShort(ctx, n.id, wire.MethodAdopt, id[:]); err != nil {
 			c.log.Debug("founder will learn the cluster id from gossip", "node", n.id, "err", err)
 		}
 	}
@@ -244,7 +225,7 @@ func (c *Cluster) handleGrant(_ context.Context, from string, _ []byte) ([]byte,
 	defer c.identityMu.Unlock()
 	switch {
 	case c.clusterID() != uuid.Nil:
-		return nil, fmt.Errorf("%q is in cluster %s: %w", c.cfg.Name, c.clusterID(), ErrForeignCluster)
+		return nil, fmt.Errorf("%q is in cluster %s: %w", c.cfg.Name, c.clusterID(), wire.ErrForeignCluster)
 	case c.cfg.BootstrapExpect == 0:
 		return nil, fmt.Errorf("%q was started without --bootstrap-expect", c.cfg.Name)
 	case c.grantedTo != "" && c.grantedTo != from:

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
 
@@ -30,15 +31,15 @@ func (c *Cluster) Call(ctx context.Context, id, name string, body []byte) ([]byt
 
 func (c *Cluster) call(ctx context.Context, id, name string, body []byte) ([]byte, error) {
 	if len(body)+len(name)+1 > rpc.MaxPayload {
-		return nil, fmt.Errorf("call %s with %d bytes: %w", name, len(body), ErrTooLarge)
+		return nil, fmt.Errorf("call %s with %d bytes: %w", name, len(body), wire.ErrTooLarge)
 	}
 	if c.life.Err() != nil {
-		return nil, ErrClosed
+		return nil, wire.ErrClosed
 	}
 	if id == c.cfg.ID {
 		m, ok := c.methods[name]
 		if !ok {
-			return nil, fmt.Errorf("%w: %q", ErrNoMethod, name)
+			return nil, fmt.Errorf("%w: %q", wire.ErrNoMethod, name)
 		}
 		return c.handle(ctx, m, id, slices.Clone(body))
 	}
@@ -54,7 +55,7 @@ func (c *Cluster) call(ctx context.Context, id, name string, body []byte) ([]byt
 func (c *Cluster) CallLeader(ctx context.Context, name string, body []byte) ([]byte, error) {
 	id, known := c.Leader()
 	if !known {
-		return nil, ErrNoLeader
+		return nil, wire.ErrNoLeader
 	}
 	return c.Call(ctx, id, name, body)
 }
@@ -69,24 +70,24 @@ func (c *Cluster) Probe(ctx context.Context, id string) (boot uint64, err error)
 	}
 	addr, ok := c.peers.addr(id)
 	if !ok {
-		return 0, fmt.Errorf("probe: %w: %s", ErrUnknownMember, id)
+		return 0, fmt.Errorf("probe: %w: %s", wire.ErrUnknownMember, id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	defer context.AfterFunc(c.life, cancel)()
-	conn, _, h, err := c.dialOnce(ctx, protoCall, id, addr)
+	conn, _, h, err := c.dialOnce(ctx, wire.ProtoCall, id, addr)
 	switch {
 	case err == nil:
 		conn.Close()
 		c.noteAnswer(id)
-		return h.boot, nil
-	case errors.Is(err, ErrReplaced):
+		return h.Boot, nil
+	case errors.Is(err, wire.ErrReplaced):
 		if c.hasStopped(id) {
-			return h.boot, fmt.Errorf("probe %s at %s: %w: %w", id, addr, ErrReplaced, ErrStopped)
+			return h.Boot, fmt.Errorf("probe %s at %s: %w: %w", id, addr, wire.ErrReplaced, wire.ErrStopped)
 		}
-		return h.boot, fmt.Errorf("probe %s at %s: %w", id, addr, ErrReplaced)
-	case errors.Is(err, ErrRefused) && !c.hasStopped(id):
-		return 0, fmt.Errorf("probe %s: %s refuses connections, but the node may still run: %w", id, addr, ErrUnreachable)
+		return h.Boot, fmt.Errorf("probe %s at %s: %w", id, addr, wire.ErrReplaced)
+	case errors.Is(err, wire.ErrRefused) && !c.hasStopped(id):
+		return 0, fmt.Errorf("probe %s: %s refuses connections, but the node may still run: %w", id, addr, wire.ErrUnreachable)
 	}
 	return 0, fmt.Errorf("probe %s: %w", id, err)
 }
@@ -127,7 +128,7 @@ func (c *Cluster) serve(ctx context.Context, conn net.Conn, r *bufio.Reader, who
 			}
 			m, ok := c.methods[string(name)]
 			if !ok {
-				return nil, fmt.Errorf("%w: %q", ErrNoMethod, name)
+				return nil, fmt.Errorf("%w: %q", wire.ErrNoMethod, name)
 			}
 			return c.handle(ctx, m, from, body)
 		})
@@ -144,7 +145,7 @@ func (c *Cluster) handle(ctx context.Context, m *method, from string, body []byt
 	defer func() {
 		if p := recover(); p != nil {
 			c.log.Error("handler panicked", "method", m.name, "node", from, "err", p, "stack", string(debug.Stack()))
-			err = fmt.Errorf("%w: handler of %s panicked", ErrInternal, m.name)
+			err = fmt.Errorf("%w: handler of %s panicked", wire.ErrInternal, m.name)
 		}
 		c.metrics.served(m.name, time.Since(start))
 	}()
@@ -238,7 +239,7 @@ func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
 	for {
 		addr, ok := c.peers.addr(id)
 		if !ok {
-			return nil, fmt.Errorf("%w: %w: %s", ErrUnreachable, ErrUnknownMember, id)
+			return nil, fmt.Errorf("%w: %w: %s", wire.ErrUnreachable, wire.ErrUnknownMember, id)
 		}
 		if c.IsAttached() { // so that a link from before counts as one to another address
 			addr += " through the gateway"
@@ -264,7 +265,7 @@ func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
 		if slot.dialing == nil {
 			if c.life.Err() != nil {
 				t.mu.Unlock()
-				return nil, ErrClosed
+				return nil, wire.ErrClosed
 			}
 			slot.dialing = make(chan struct{})
 			c.wg.Go(func() { c.dial(id, addr, slot) })
@@ -274,7 +275,7 @@ func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
 		select {
 		case <-dialing:
 		case <-ctx.Done():
-			return nil, fmt.Errorf("%w: %w", ErrUnreachable, context.Cause(ctx))
+			return nil, fmt.Errorf("%w: %w", wire.ErrUnreachable, context.Cause(ctx))
 		}
 	}
 }
@@ -283,7 +284,7 @@ func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
 // triggered it gives up, because others may also be waiting for it.
 func (c *Cluster) dial(id, addr string, slot *linkSlot) {
 	ctx, cancel := context.WithTimeout(c.life, dialTimeout)
-	conn, r, _, err := c.dialNode(ctx, protoCall, id, addr)
+	conn, r, _, err := c.dialNode(ctx, wire.ProtoCall, id, addr)
 	cancel()
 	var client *rpc.Client
 	if err == nil {
@@ -354,13 +355,13 @@ func (c *Cluster) awaitIdle(id string, slot *linkSlot, client *rpc.Client, ended
 
 // dialNode calls dialOnce and records in the peer list whether the node answered.
 func (c *Cluster) dialNode(ctx context.Context, proto byte, expect, addr string) (
-	net.Conn, *bufio.Reader, hello, error,
+	net.Conn, *bufio.Reader, wire.Hello, error,
 ) {
 	conn, r, h, err := c.dialOnce(ctx, proto, expect, addr)
 	switch {
 	case err == nil:
 		c.noteAnswer(expect)
-	case (errors.Is(err, ErrRefused) || errors.Is(err, ErrReplaced)) && c.peers.isAlive(expect):
+	case (errors.Is(err, wire.ErrRefused) || errors.Is(err, wire.ErrReplaced)) && c.peers.isAlive(expect):
 		c.wg.Go(func() { c.hasStopped(expect) }) // takes too long for the caller
 	}
 	return conn, r, h, err
@@ -379,13 +380,13 @@ func (c *Cluster) noteAnswer(id string) {
 // firewall may reject only this one. If the process has stopped, the peer list shows it.
 func (c *Cluster) hasStopped(id string) bool {
 	n, witnesses := c.peers.witnesses(id)
-	stopped, _, _ := c.stopChecks.Do(gossipName(id, n.boot), func() (any, error) {
+	stopped, _, _ := c.stopChecks.Do(gossipName(id, n.Boot), func() (any, error) {
 		if n.gossip == "" || c.IsAttached() {
 			return false, nil // there is no way to ask it
 		}
 		target := "@" + n.gossip
-		if n.boot != 0 {
-			target = gossipName(id, n.boot) + target
+		if n.Boot != 0 {
+			target = gossipName(id, n.Boot) + target
 		}
 		ctx, cancel := context.WithTimeout(c.life, witnessTimeout)
 		defer cancel()
@@ -398,7 +399,7 @@ func (c *Cluster) hasStopped(id string) bool {
 		})
 		for _, witness := range witnesses {
 			asking.Go(func() {
-				if _, err := c.Call(ctx, witness, methodPing, []byte(target)); err == nil {
+				if _, err := c.Call(ctx, witness, wire.MethodPing, []byte(target)); err == nil {
 					answered.Store(true)
 				}
 			})
@@ -407,7 +408,7 @@ func (c *Cluster) hasStopped(id string) bool {
 		if answered.Load() || c.links.hasIncoming(id) || c.life.Err() != nil {
 			return false, nil
 		}
-		if c.peers.markRefused(id, n.boot) {
+		if c.peers.markRefused(id, n.Boot) {
 			loops.Notify(c.gossip.peersChanged)
 		}
 		return true, nil
@@ -432,11 +433,11 @@ func (c *Cluster) handlePing(_ context.Context, _ string, body []byte) ([]byte, 
 
 // dialOnce connects to a node and exchanges hellos. ctx must have a deadline, which covers both.
 func (c *Cluster) dialOnce(ctx context.Context, proto byte, expect, addr string) (
-	conn net.Conn, r *bufio.Reader, h hello, err error,
+	conn net.Conn, r *bufio.Reader, h wire.Hello, err error,
 ) {
 	relayed := c.IsAttached() || c.peers.get(expect).gateway != ""
 	if relayed {
-		conn, err = c.openRoute(ctx, route{From: c.cfg.ID, To: expect})
+		conn, err = c.openRoute(ctx, wire.Route{From: c.cfg.ID, To: expect})
 	} else {
 		conn, err = c.dialDirect(ctx, expect, addr)
 	}
@@ -446,7 +447,7 @@ func (c *Cluster) dialOnce(ctx context.Context, proto byte, expect, addr string)
 	deadline, _ := ctx.Deadline()
 	if r, h, err = c.exchangeHellos(conn, proto, expect, deadline, relayed); err != nil {
 		conn.Close()
-		return nil, nil, h, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
+		return nil, nil, h, fmt.Errorf("handshake with %s: %w: %w", addr, wire.ErrUnreachable, err)
 	}
 	return conn, r, h, nil
 }
@@ -460,21 +461,21 @@ func (e *dialError) Unwrap() error { return e.error }
 func (c *Cluster) dialDirect(ctx context.Context, expect, addr string) (net.Conn, error) {
 	conn, err := c.cfg.Network.Dial(ctx, addr)
 	if err != nil {
-		reason := ErrUnreachable
+		reason := wire.ErrUnreachable
 		if errors.Is(err, syscall.ECONNREFUSED) {
-			reason = ErrRefused
+			reason = wire.ErrRefused
 		}
 		return nil, &dialError{fmt.Errorf("dial %s: %w: %w", addr, reason, err)}
 	}
 	conn, ok := c.mux.track(conn)
 	if !ok {
-		return nil, ErrClosed
+		return nil, wire.ErrClosed
 	}
 	deadline, _ := ctx.Deadline()
 	conn.SetDeadline(deadline)
 	if conn, err = c.secureDialled(conn, expect); err != nil {
 		conn.Close()
-		return nil, fmt.Errorf("handshake with %s: %w: %w", addr, ErrUnreachable, err)
+		return nil, fmt.Errorf("handshake with %s: %w: %w", addr, wire.ErrUnreachable, err)
 	}
 	return conn, nil
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
 
@@ -245,7 +246,7 @@ func TestGarbageOnTheClusterPort(t *testing.T) {
 	_, addr := b.Addrs()
 	hello := func(proto byte) []byte {
 		var sent bytes.Buffer
-		if err := writeHello(recorder{&sent}, proto, hello{cluster: b.clusterID(), id: "x", expect: b.cfg.ID}); err != nil {
+		if err := wire.WriteHello(&sent, proto, wire.Hello{Cluster: b.clusterID(), ID: "x", Expect: b.cfg.ID}); err != nil {
 			t.Fatal(err)
 		}
 		return sent.Bytes()
@@ -253,13 +254,13 @@ func TestGarbageOnTheClusterPort(t *testing.T) {
 	for name, garbage := range map[string][]byte{
 		"http":          []byte("GET / HTTP/1.1\r\nHost: x\r\n\r\n"),
 		"zeros":         make([]byte, 100),
-		"huge hello":    {protoCall, 0xff, 0xff, 1, 2, 3},
-		"empty hello":   {protoCall, 0, 0},
-		"old version":   append([]byte{protoCall, 0, 29, 0}, make([]byte, 28)...),
-		"raft nonsense": append(hello(protoRaft), 0xff, 0xff, 0xff),
-		"huge frame":    append(hello(protoCall), 0xff, 0xff, 0xff, 0xff, 1, 0, 0, 0, 1),
-		"bad kind":      append(hello(protoCall), 0, 0, 0, 0, 99, 0, 0, 0, 1),
-		"bad request":   append(hello(protoCall), 0, 0, 0, 1, 1, 0, 0, 0, 1, 200),
+		"huge hello":    {wire.ProtoCall, 0xff, 0xff, 1, 2, 3},
+		"empty hello":   {wire.ProtoCall, 0, 0},
+		"old version":   append([]byte{wire.ProtoCall, 0, 29, 0}, make([]byte, 28)...),
+		"raft nonsense": append(hello(wire.ProtoRaft), 0xff, 0xff, 0xff),
+		"huge frame":    append(hello(wire.ProtoCall), 0xff, 0xff, 0xff, 0xff, 1, 0, 0, 0, 1),
+		"bad kind":      append(hello(wire.ProtoCall), 0, 0, 0, 0, 99, 0, 0, 0, 1),
+		"bad request":   append(hello(wire.ProtoCall), 0, 0, 0, 1, 1, 0, 0, 0, 1, 200),
 	} {
 		conn, err := net.Dial("tcp", addr)
 		if err != nil {
@@ -276,17 +277,6 @@ func TestGarbageOnTheClusterPort(t *testing.T) {
 		}
 	}
 }
-
-// recorder is a connection that only supports Write.
-type recorder struct{ io.Writer }
-
-func (recorder) Read([]byte) (int, error)         { return 0, io.EOF }
-func (recorder) Close() error                     { return nil }
-func (recorder) LocalAddr() net.Addr              { return nil }
-func (recorder) RemoteAddr() net.Addr             { return nil }
-func (recorder) SetDeadline(time.Time) error      { return nil }
-func (recorder) SetReadDeadline(time.Time) error  { return nil }
-func (recorder) SetWriteDeadline(time.Time) error { return nil }
 
 func BenchmarkCall(b *testing.B) {
 	a, n := pair(b, map[string]Handler{"echo": echo})

@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
 
@@ -98,7 +99,7 @@ func Open(ctx context.Context, cfg Config) (_ *Cluster, err error) {
 	c.gossip.metaChanged = make(chan struct{}, 1)
 	c.gossip.loadChanged = make(chan struct{}, 1)
 	c.role.doubt = make(chan struct{}, 1)
-	c.gateway.downlinks, c.gateway.heard = make(map[string]*downlink), make(map[string]version)
+	c.gateway.downlinks, c.gateway.heard = make(map[string]*downlink), make(map[string]wire.Version)
 	c.gateway.changed = make(chan struct{}, 1)
 	c.reach.checked, c.reach.doubt = make(chan struct{}), make(chan struct{}, 1)
 	c.changes.busy = make(chan struct{}, 1)
@@ -154,8 +155,8 @@ func (c *Cluster) openPorts() (err error) {
 	if err := c.openGossip(); err != nil {
 		return err
 	}
-	if c.addr = c.advertised(); len(c.addr) > maxAddr {
-		return fmt.Errorf("advertised address %q has more than %d bytes", c.addr, maxAddr)
+	if c.addr = c.advertised(); len(c.addr) > wire.MaxAddr {
+		return fmt.Errorf("advertised address %q has more than %d bytes", c.addr, wire.MaxAddr)
 	}
 	return nil
 }
@@ -195,22 +196,22 @@ func (c *Cluster) register() error {
 		c.methods[name] = &method{name, run}
 	}
 	own := map[string]Handler{
-		methodGrant:     c.handleGrant,
-		methodYield:     c.handleYield,
-		methodAdopt:     c.handleAdopt,
-		methodRead:      c.handleRead,
-		methodApplied:   c.handleApplied,
-		methodRemove:    c.handleRemove,
-		methodStop:      c.handleStop,
-		methodLastIndex: c.handleLastIndex,
-		methodVote:      c.handleVote,
-		methodLogEnd:    c.handleLogEnd,
-		methodBlobs:     c.handleBlobs,
-		methodPing:      c.handlePing,
-		methodRoster:    c.handleRoster,
-		methodRelieved:  c.handleRelieved,
-		methodReach:     c.handleReach,
-		methodAttached:  c.handleAttached,
+		wire.MethodGrant:     c.handleGrant,
+		wire.MethodYield:     c.handleYield,
+		wire.MethodAdopt:     c.handleAdopt,
+		wire.MethodRead:      c.handleRead,
+		wire.MethodApplied:   c.handleApplied,
+		wire.MethodRemove:    c.handleRemove,
+		wire.MethodStop:      c.handleStop,
+		wire.MethodLastIndex: c.handleLastIndex,
+		wire.MethodVote:      c.handleVote,
+		wire.MethodLogEnd:    c.handleLogEnd,
+		wire.MethodBlobs:     c.handleBlobs,
+		wire.MethodPing:      c.handlePing,
+		wire.MethodRoster:    c.handleRoster,
+		wire.MethodRelieved:  c.handleRelieved,
+		wire.MethodReach:     c.handleReach,
+		wire.MethodAttached:  c.handleAttached,
 	}
 	for name, run := range own {
 		c.methods[name] = &method{name, run}
@@ -228,7 +229,7 @@ func (c *Cluster) loadFiles() error {
 		return err
 	}
 	if own.Removed {
-		return fmt.Errorf("%w: to add this machine again, start it with an empty data directory", ErrRemoved)
+		return fmt.Errorf("%w: to add this machine again, start it with an empty data directory", wire.ErrRemoved)
 	}
 	if own.Cluster != uuid.Nil && c.cfg.Invitation == nil { // a credential also holds in a restored cluster
 		c.cluster.Store(&own.Cluster)
@@ -294,7 +295,7 @@ func (c *Cluster) fatal(err error) {
 // out or ctx ends. The raft configuration stays as it is, because a restart does not remove a node.
 func (c *Cluster) Leave(ctx context.Context) error {
 	if c.life.Err() != nil {
-		return ErrClosed
+		return wire.ErrClosed
 	}
 	c.gossip.leaving.Store(true)
 	c.updateSelf()
@@ -303,7 +304,7 @@ func (c *Cluster) Leave(ctx context.Context) error {
 		c.leaveLock <- struct{}{}
 		defer func() { <-c.leaveLock }()
 		if c.life.Err() != nil {
-			done <- ErrClosed
+			done <- wire.ErrClosed
 			return
 		}
 		if c.IsAttached() {

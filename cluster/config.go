@@ -14,15 +14,9 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/cluster/disk"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/secret"
-)
-
-const (
-	maxInfo   = 200 // bytes in Config.Info
-	maxName   = 64  // bytes of a node's name or id
-	maxAddr   = 100 // bytes of an advertised address
-	maxExpect = 100 // nodes that a bootstrap may wait for
 )
 
 // Handler answers a call from the node with the id from. It may keep body. ctx ends when the caller
@@ -241,16 +235,16 @@ func (cfg *Config) validate() error {
 	switch {
 	case cfg.Dir == "":
 		return fmt.Errorf("the cluster directory is not set: use an existing directory")
-	case cfg.ID == "" || len(cfg.ID) > maxName:
-		return fmt.Errorf("node id %q: use 1 to %d bytes", cfg.ID, maxName)
-	case cfg.Name == "" || len(cfg.Name) > maxName:
-		return fmt.Errorf("node name %q: use 1 to %d bytes", cfg.Name, maxName)
-	case len(cfg.Info) > maxInfo:
-		return fmt.Errorf("node info has %d bytes; the maximum is %d", len(cfg.Info), maxInfo)
+	case cfg.ID == "" || len(cfg.ID) > wire.MaxName:
+		return fmt.Errorf("node id %q: use 1 to %d bytes", cfg.ID, wire.MaxName)
+	case cfg.Name == "" || len(cfg.Name) > wire.MaxName:
+		return fmt.Errorf("node name %q: use 1 to %d bytes", cfg.Name, wire.MaxName)
+	case len(cfg.Info) > wire.MaxInfo:
+		return fmt.Errorf("node info has %d bytes; the maximum is %d", len(cfg.Info), wire.MaxInfo)
 	case cfg.MaxVoters < 1 || cfg.MaxVoters%2 == 0:
 		return fmt.Errorf("max voters %d: use an odd number, such as 3 or 5", cfg.MaxVoters)
-	case cfg.BootstrapExpect < 0 || cfg.BootstrapExpect > maxExpect:
-		return fmt.Errorf("bootstrap expect %d: use 0 to %d", cfg.BootstrapExpect, maxExpect)
+	case cfg.BootstrapExpect < 0 || cfg.BootstrapExpect > wire.MaxExpect:
+		return fmt.Errorf("bootstrap expect %d: use 0 to %d", cfg.BootstrapExpect, wire.MaxExpect)
 	case cfg.BootstrapExpect > 1 && len(cfg.Join) == 0:
 		return fmt.Errorf("bootstrap expect %d without a join address: nodes that bootstrap a cluster need "+
 			"each other's gossip addresses", cfg.BootstrapExpect)

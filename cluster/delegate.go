@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"cmp"
-	"encoding/binary"
 	"fmt"
 	"slices"
 	"time"
@@ -11,6 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 // delegate receives memberlist's callbacks. Most run under memberlist's lock, so they only update
@@ -20,7 +20,7 @@ type delegate struct{ c *Cluster }
 // NodeMeta returns this node's metadata for gossip.
 func (d delegate) NodeMeta(int) []byte {
 	m := d.c.ownMeta()
-	return m.encode()
+	return m.Encode()
 }
 
 // NotifyJoin records a node that is now alive.
@@ -30,7 +30,7 @@ func (d delegate) NotifyJoin(n *memberlist.Node) { d.update(n) }
 func (d delegate) NotifyUpdate(n *memberlist.Node) { d.update(n) }
 
 func (d delegate) update(n *memberlist.Node) {
-	m, err := decodeMeta(n.Meta)
+	m, err := wire.DecodeMeta(n.Meta)
 	id, _, ok := splitGossipName(n.Name)
 	if err != nil || !ok || id == d.c.cfg.ID || d.c.IsAttached() {
 		return // NotifyAlive has logged the reason; updateSelf maintains this node's own entry
@@ -67,29 +67,29 @@ func (d delegate) NotifyMerge(nodes []*memberlist.Node) error {
 
 // check returns an error if a node cannot be in this node's cluster.
 func (d delegate) check(n *memberlist.Node) error {
-	m, err := decodeMeta(n.Meta)
+	m, err := wire.DecodeMeta(n.Meta)
 	if err != nil {
 		return err
 	}
 	id, boot, ok := splitGossipName(n.Name)
-	if !ok || boot != m.boot {
-		return fmt.Errorf("node name %q does not consist of an id and the boot number %d", n.Name, m.boot)
+	if !ok || boot != m.Boot {
+		return fmt.Errorf("node name %q does not consist of an id and the boot number %d", n.Name, m.Boot)
 	}
 	if id == d.c.cfg.ID {
 		return nil
 	}
 	own := d.c.clusterID()
-	if own == uuid.Nil || m.cluster == uuid.Nil || m.cluster == own {
+	if own == uuid.Nil || m.Cluster == uuid.Nil || m.Cluster == own {
 		return d.c.checkLevels(m, n.Address())
 	}
-	if slices.Contains(d.c.formerClusters, m.cluster) {
+	if slices.Contains(d.c.formerClusters, m.Cluster) {
 		return d.c.refuseFormer(m, n.Address())
 	}
 	err = fmt.Errorf("node %q at %s belongs to cluster %s, this node to %s: %w; keep one cluster, and "+
 		"restart the nodes of the other with empty data directories (after `pytasks cluster recover` or "+
 		"`pytasks snapshot restore`, keep the new one)",
-		m.name, n.Address(), m.cluster, own, ErrForeignCluster)
-	d.c.lastForeign.Store(&foreignContact{m.name, err, time.Now()}) // memberlist does not wrap errors
+		m.Name, n.Address(), m.Cluster, own, wire.ErrForeignCluster)
+	d.c.lastForeign.Store(&foreignContact{m.Name, err, time.Now()}) // memberlist does not wrap errors
 	if d.c.warnings.due("foreign") {
 		d.c.log.Warn("met a node of another cluster", "err", err)
 	}
@@ -98,21 +98,21 @@ func (d delegate) check(n *memberlist.Node) error {
 
 // checkLevels returns an error if the other node's build, or this node's own, is too old for the
 // cluster.
-func (c *Cluster) checkLevels(m meta, addr string) error {
+func (c *Cluster) checkLevels(m wire.Meta, addr string) error {
 	own := c.levels()
-	if err := own.checkSupports(m.levels); err != nil {
+	if err := own.CheckSupports(m.Levels); err != nil {
 		c.lastForeign.Store(&foreignContact{err: err})
 		c.fatal(err)
 		return err
 	}
-	if m.max >= own.current {
+	if m.Max >= own.Current {
 		return nil
 	}
 	if c.warnings.due("outdated release") {
 		c.log.Warn("a node runs a release that is too old for this cluster; upgrade it to the release of the others",
-			"name", m.name, "addr", addr, "level", own.current)
+			"name", m.Name, "addr", addr, "level", own.Current)
 	}
-	return fmt.Errorf("node %q at %s: %w", m.name, addr, ErrOutdated)
+	return fmt.Errorf("node %q at %s: %w", m.Name, addr, wire.ErrOutdated)
 }
 
 // foreignContact records the last node met by gossip that cannot be in the same cluster as this
@@ -134,12 +134,12 @@ func (c *Cluster) ForeignNode() string {
 
 // refuseFormer refuses a node that is still in the cluster from which this one was recovered or
 // restored. This node need not stop because of that.
-func (c *Cluster) refuseFormer(m meta, addr string) error {
+func (c *Cluster) refuseFormer(m wire.Meta, addr string) error {
 	err := fmt.Errorf("node %q at %s is still in cluster %s, which %s replaces: %w",
-		m.name, addr, m.cluster, c.clusterID(), ErrForeignCluster)
+		m.Name, addr, m.Cluster, c.clusterID(), wire.ErrForeignCluster)
 	if c.warnings.due("outdated") {
 		c.log.Warn("a node still runs in the cluster that this one replaces; restart it with an empty data directory",
-			"name", m.name, "addr", addr, "cluster", m.cluster)
+			"name", m.Name, "addr", addr, "cluster", m.Cluster)
 	}
 	return err
 }
@@ -149,76 +149,6 @@ func (delegate) LocalState(bool) []byte { return nil }
 
 // MergeRemoteState does nothing; see LocalState.
 func (delegate) MergeRemoteState([]byte, bool) {}
-
-const (
-	maxMeta = 428 // bytes; memberlist panics above 512
-
-	flagLeaving   byte = 1 // the node is shutting down on purpose
-	flagLight     byte = 2 // it does not hold the log
-	flagTemporary byte = 4 // see Config.Temporary
-	flagNeedsLog  byte = 8 // see Config.NeedsLog
-
-	flagUnreachable byte = 16 // other nodes cannot connect to it
-	flagInvited     byte = 32 // see Config.Invitation
-)
-
-// meta is what gossip carries about a node besides its id and gossip address. Later builds may add
-// fields at the end: a node ignores fields that it does not know and reads missing ones as zero.
-type meta struct {
-	levels
-	upgraded  int64     // Levels.Since in Unix seconds; 0 means the zero time
-	cluster   uuid.UUID // zero means none yet
-	boot      uint64
-	load      byte
-	expect    byte // Config.BootstrapExpect until the node belongs to a cluster, then 0
-	flags     byte
-	name      string
-	addr      string // cluster port
-	info      []byte
-	committed uint64 // its log is committed up to this index
-}
-
-// encode returns at most maxMeta bytes for any configuration that passes Config.validate.
-func (m *meta) encode() []byte {
-	b := make([]byte, 0, maxMeta)
-	b = append(b, m.current)
-	b = append(b, m.cluster[:]...)
-	b = binary.BigEndian.AppendUint64(b, m.boot)
-	b = append(b, m.load, m.expect, m.flags)
-	for _, s := range []string{m.name, m.addr, string(m.info)} {
-		b = append(b, byte(len(s)))
-		b = append(b, s...)
-	}
-	b = append(b, m.max)
-	b = binary.BigEndian.AppendUint64(b, uint64(m.upgraded))
-	return binary.BigEndian.AppendUint64(b, m.committed)
-}
-
-func decodeMeta(b []byte) (m meta, err error) {
-	const fixed = 1 + 16 + 8 + 3
-	if len(b) < fixed {
-		return m, fmt.Errorf("node meta is cut short")
-	}
-	m.levels = levels{current: b[0], max: 1}
-	copy(m.cluster[:], b[1:17])
-	m.boot = binary.BigEndian.Uint64(b[17:25])
-	m.load, m.expect, m.flags = b[25], b[26], b[27]
-	var name, addr []byte
-	b = b[fixed:]
-	for _, field := range []*[]byte{&name, &addr, &m.info} {
-		if *field, b, err = cutField(b); err != nil {
-			return m, fmt.Errorf("node meta is cut short")
-		}
-	}
-	m.name, m.addr, m.info = string(name), string(addr), append([]byte(nil), m.info...)
-	if len(b) >= 1+8 {
-		m.max, m.upgraded = b[0], int64(binary.BigEndian.Uint64(b[1:]))
-	}
-	if len(b) >= 1+8+8 {
-		m.committed = binary.BigEndian.Uint64(b[9:])
-	}
-	return m, nil
-}
 
 // Waking up is most of what an idle light node costs, so it does all its regular work at one moment of each
 // second. memberlist cannot change its intervals when the role changes. But its loops call the delegate

@@ -8,6 +8,8 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
+
+	"pytasks/cluster/internal/wire"
 )
 
 // bare returns just enough of a node to check incoming messages.
@@ -25,16 +27,16 @@ func bare() *Cluster {
 // FuzzDelegate: no message about a member can crash memberlist's delegate or change what the peer
 // list says about this node.
 func FuzzDelegate(f *testing.F) {
-	m := meta{cluster: uuid.MustParse("00000000-0000-4000-8000-000000000001"), boot: 3, name: "b", addr: "127.0.0.1:1"}
-	f.Add("other.3", []byte{127, 0, 0, 1}, m.encode())
-	f.Add("self.3", []byte{127, 0, 0, 1}, m.encode())
-	f.Add("other.4", []byte{1}, m.encode())
+	m := wire.Meta{Cluster: uuid.MustParse("00000000-0000-4000-8000-000000000001"), Boot: 3, Name: "b", Addr: "127.0.0.1:1"}
+	f.Add("other.3", []byte{127, 0, 0, 1}, m.Encode())
+	f.Add("self.3", []byte{127, 0, 0, 1}, m.Encode())
+	f.Add("other.4", []byte{1}, m.Encode())
 	f.Add(".", []byte(nil), []byte{1})
-	m.cluster = uuid.MustParse("00000000-0000-4000-8000-000000000002")
-	f.Add("other.3", []byte{127, 0, 0, 1}, m.encode())
+	m.Cluster = uuid.MustParse("00000000-0000-4000-8000-000000000002")
+	f.Add("other.3", []byte{127, 0, 0, 1}, m.Encode())
 	f.Fuzz(func(t *testing.T, name string, addr, raw []byte) {
 		c := bare()
-		c.peers.update("self", "127.0.0.1:9", meta{name: "self"}, true)
+		c.peers.update("self", "127.0.0.1:9", wire.Meta{Name: "self"}, true)
 		d := delegate{c}
 		n := &memberlist.Node{Name: name, Addr: net.IP(addr), Port: 1, Meta: raw}
 		if d.NotifyAlive(n) == nil && d.NotifyMerge([]*memberlist.Node{n}) == nil {
@@ -45,7 +47,7 @@ func FuzzDelegate(f *testing.F) {
 		d.NotifyMsg(raw)
 		d.MergeRemoteState(raw, true)
 		for _, n := range c.peers.all() {
-			if n.id == "self" && (n.name != "self" || !n.alive || n.gossip != "127.0.0.1:9") {
+			if n.id == "self" && (n.Name != "self" || !n.alive || n.gossip != "127.0.0.1:9") {
 				t.Errorf("%q with %x made this node %+v", name, raw, n)
 			}
 		}

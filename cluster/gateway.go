@@ -18,6 +18,7 @@ import (
 
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/streams"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
 
@@ -40,40 +41,23 @@ var (
 // gateway holds the connections of the nodes that are attached to this one.
 type gateway struct {
 	mu        sync.Mutex
-	downlinks map[string]*downlink // guarded by mu; by node id
-	heard     map[string]version   // guarded by mu; the last announcement of each gateway, by id
-	changed   chan struct{}        // capacity 1: there is something to announce, or to expire
+	downlinks map[string]*downlink    // guarded by mu; by node id
+	heard     map[string]wire.Version // guarded by mu; the last announcement of each gateway, by id
+	changed   chan struct{}           // capacity 1: there is something to announce, or to expire
 }
 
 type downlink struct {
 	*streams.Session
-	id      string
-	invited bool
-	version      // of the connection
-	meta    meta // guarded by gateway.mu
-}
-
-// version orders what one node has done, across its boots.
-type version struct {
-	Boot uint64 `json:"boot"`
-	Turn uint64 `json:"turn"`
-}
-
-func (v version) before(w version) bool {
-	return v.Boot < w.Boot || v.Boot == w.Boot && v.Turn < w.Turn
+	id           string
+	invited      bool
+	wire.Version           // of the connection
+	meta         wire.Meta // guarded by gateway.mu
 }
 
 // announcement lists all nodes that are attached to its sender.
 type announcement struct {
-	version
-	Nodes []nodeEntry `json:"nodes"`
-}
-
-// route is the first message of a relayed connection. The first byte and the hello of an ordinary one follow.
-type route struct {
-	From    string `json:"from,omitempty"`
-	To      string `json:"to,omitempty"`      // "" opens the stream for metadata between a node and its gateway
-	Invited bool   `json:"invited,omitempty"` // From is an invited node
+	wire.Version
+	Nodes []wire.NodeEntry `json:"nodes"`
 }
 
 func (g *gateway) downlink(id string) *downlink {
@@ -113,7 +97,7 @@ func (c *Cluster) serveAttached(ctx context.Context, conn net.Conn, from caller,
 	accepted()
 	d.Session = streams.New(conn, false, c.cfg.Timing.Keepalive)
 	c.changeDownlinks(func(all map[string]*downlink) {
-		if old := all[d.id]; old != nil && d.before(old.version) {
+		if old := all[d.id]; old != nil && d.Before(old.Version) {
 			d.Close(errSuperseded)
 			return
 		} else if old != nil {
@@ -132,8 +116,8 @@ func (c *Cluster) serveAttached(ctx context.Context, conn net.Conn, from caller,
 
 // admitAttached fills in d, or returns why the node cannot attach here.
 func (c *Cluster) admitAttached(ctx context.Context, d *downlink, request attachRequest, from caller) error {
-	m, err := decodeMeta(request.Meta)
-	if err != nil || d.id == "" || len(d.id) > maxName || m.name == "" || len(m.name) > maxName || len(m.info) > maxInfo ||
+	m, err := wire.DecodeMeta(request.Meta)
+	if err != nil || d.id == "" || len(d.id) > wire.MaxName || m.Name == "" || len(m.Name) > wire.MaxName || len(m.Info) > wire.MaxInfo ||
 		from.id != "" && from.id != d.id {
 		return errors.New("the request to attach is invalid")
 	}
@@ -150,29 +134,29 @@ func (c *Cluster) admitAttached(ctx context.Context, d *downlink, request attach
 			return err
 		}
 	}
-	if m.cluster != uuid.Nil && m.cluster != c.clusterID() {
-		return fmt.Errorf("%w, which a restored or recovered one has replaced: start this node again", ErrForeignCluster)
+	if m.Cluster != uuid.Nil && m.Cluster != c.clusterID() {
+		return fmt.Errorf("%w, which a restored or recovered one has replaced: start this node again", wire.ErrForeignCluster)
 	}
-	if err := m.checkSupports(c.levels()); err != nil {
+	if err := m.CheckSupports(c.levels()); err != nil {
 		return err
 	}
 	for _, n := range c.peers.all() {
 		if n.id == d.id && (!n.isTemporary() || d.invited && !n.isInvited()) {
-			return fmt.Errorf("%w: another kind of node has the id %s", ErrForbidden, d.id)
+			return fmt.Errorf("%w: another kind of node has the id %s", wire.ErrForbidden, d.id)
 		}
-		if d.invited && n.name == m.name && !n.isTemporary() && (n.alive || c.IsMember(n.id)) {
-			return fmt.Errorf("name %q is %w; choose another --name", m.name, ErrNameTaken)
+		if d.invited && n.Name == m.Name && !n.isTemporary() && (n.alive || c.IsMember(n.id)) {
+			return fmt.Errorf("name %q is %w; choose another --name", m.Name, wire.ErrNameTaken)
 		}
 	}
 	// The rest of the metadata would let the node influence elections, upgrades or the choice of voters.
-	d.meta = meta{
-		levels: levels{current: c.levels().current, max: m.max}, cluster: c.clusterID(), boot: m.boot, name: m.name,
-		info: m.info, flags: flagLight | flagTemporary | m.flags&flagLeaving,
+	d.meta = wire.Meta{
+		Levels: wire.Levels{Current: c.levels().Current, Max: m.Max}, Cluster: c.clusterID(), Boot: m.Boot, Name: m.Name,
+		Info: m.Info, Flags: wire.FlagLight | wire.FlagTemporary | m.Flags&wire.FlagLeaving,
 	}
 	if d.invited {
-		d.meta.flags |= flagInvited
+		d.meta.Flags |= wire.FlagInvited
 	}
-	d.version = version{m.boot, request.Turn}
+	d.Version = wire.Version{Boot: m.Boot, Turn: request.Turn}
 	return nil
 }
 
@@ -189,12 +173,12 @@ func (c *Cluster) changeDownlinks(change func(map[string]*downlink)) {
 }
 
 // entries describes the attached nodes. mu is held.
-func (g *gateway) entries() []nodeEntry {
-	var nodes []nodeEntry
+func (g *gateway) entries() []wire.NodeEntry {
+	var nodes []wire.NodeEntry
 	for _, d := range g.downlinks {
-		nodes = append(nodes, nodeEntry{ID: d.id, Meta: d.meta.encode(), Turn: d.Turn})
+		nodes = append(nodes, wire.NodeEntry{ID: d.id, Meta: d.meta.Encode(), Turn: d.Turn})
 	}
-	slices.SortFunc(nodes, func(a, b nodeEntry) int { return strings.Compare(a.ID, b.ID) })
+	slices.SortFunc(nodes, func(a, b wire.NodeEntry) int { return strings.Compare(a.ID, b.ID) })
 	return nodes
 }
 
@@ -209,8 +193,8 @@ func (c *Cluster) holders() holderList {
 	var list holderList
 	for _, id := range ids {
 		n := c.peers.get(id)
-		n.committed, n.load = 0, 0
-		list = append(list, nodeEntry{ID: id, Meta: n.encode(), Gossip: n.gossip, Down: !n.alive})
+		n.Committed, n.Load = 0, 0
+		list = append(list, wire.NodeEntry{ID: id, Meta: n.Encode(), Gossip: n.gossip, Down: !n.alive})
 	}
 	return list
 }
@@ -220,10 +204,10 @@ func (c *Cluster) talkToAttached(control net.Conn, d *downlink) {
 	c.wg.Go(func() {
 		var encoded []byte
 		for readMessage(control, maxGreeting, &encoded) == nil {
-			if m, err := decodeMeta(encoded); err == nil && m.flags&flagLeaving != 0 {
-				c.changeDownlinks(func(map[string]*downlink) { d.meta.flags |= flagLeaving })
+			if m, err := wire.DecodeMeta(encoded); err == nil && m.Flags&wire.FlagLeaving != 0 {
+				c.changeDownlinks(func(map[string]*downlink) { d.meta.Flags |= wire.FlagLeaving })
 				loops.Sleep(c.life, 2*peersDebounce) // so that runGateway announces it
-				d.Close(ErrClosed)                   // leaveGateway waits for this
+				d.Close(wire.ErrClosed)              // leaveGateway waits for this
 				return
 			}
 		}
@@ -248,8 +232,8 @@ func (c *Cluster) talkToAttached(control net.Conn, d *downlink) {
 // serveRoute serves a relayed connection, or passes it on. d is the attached node that has sent it, or nil if a
 // node with the secret vouches for the route.
 func (c *Cluster) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
-	conn.SetDeadline(time.Now().Add(helloTimeout))
-	var way route
+	conn.SetDeadline(time.Now().Add(wire.HelloTimeout))
+	var way wire.Route
 	if readMessage(conn, maxGreeting, &way) != nil {
 		conn.Close()
 		return
@@ -291,7 +275,7 @@ func splice(a, b net.Conn) {
 
 // openRoute opens a relayed connection. Its errors are ErrUnreachable, because a gateway cannot tell whether a
 // process has stopped. ctx must have a deadline.
-func (c *Cluster) openRoute(ctx context.Context, way route) (conn net.Conn, err error) {
+func (c *Cluster) openRoute(ctx context.Context, way wire.Route) (conn net.Conn, err error) {
 	proto := byte(0)
 	switch u, d := c.attachment.uplink.Load(), c.gateway.downlink(way.To); {
 	case u != nil:
@@ -303,12 +287,12 @@ func (c *Cluster) openRoute(ctx context.Context, way route) (conn net.Conn, err 
 	default:
 		next := c.peers.get(way.To)
 		if next.gateway != "" && (!next.alive || next.gateway == c.cfg.ID) {
-			return nil, fmt.Errorf("node %s is not connected: %w", way.To, ErrUnreachable)
+			return nil, fmt.Errorf("node %s is not connected: %w", way.To, wire.ErrUnreachable)
 		} else if next.gateway != "" {
 			next = c.peers.get(next.gateway)
 		}
-		conn, err = c.dialDirect(ctx, next.id, next.addr)
-		proto = protoRoute
+		conn, err = c.dialDirect(ctx, next.id, next.Addr)
+		proto = wire.ProtoRoute
 	}
 	if err == nil {
 		deadline, _ := ctx.Deadline()
@@ -318,7 +302,7 @@ func (c *Cluster) openRoute(ctx context.Context, way route) (conn net.Conn, err 
 		}
 	}
 	if err != nil {
-		return nil, fmt.Errorf("relay to node %s: %w: %s", way.To, ErrUnreachable, err.Error())
+		return nil, fmt.Errorf("relay to node %s: %w: %s", way.To, wire.ErrUnreachable, err.Error())
 	}
 	return conn, nil
 }
@@ -328,7 +312,7 @@ func (c *Cluster) openRoute(ctx context.Context, way route) (conn net.Conn, err 
 func (c *Cluster) runGateway(ctx context.Context) {
 	g, period := &c.gateway, announcePeriods*c.cfg.Timing.Keepalive
 	var announced time.Time // when this node last had nodes to announce
-	var last []nodeEntry
+	var last []wire.NodeEntry
 	var due <-chan time.Time // nil blocks forever
 	for turn := uint64(1); ; turn++ {
 		repeat := false
@@ -345,7 +329,7 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		g.mu.Unlock()
 		for _, d := range downlinks {
 			switch n := c.peers.get(d.id); {
-			case d.before(version{n.boot, n.turn}):
+			case d.Before(wire.Version{Boot: n.Boot, Turn: n.turn}):
 				d.Close(errSuperseded)
 			case d.invited && !c.admits(d.id), !c.canBeGateway():
 				d.Close(errNoGatewayHere)
@@ -356,7 +340,7 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		}
 		recent := time.Since(announced) < silentAnnouncements*period
 		if recent && (repeat || !sameEntries(nodes, last)) {
-			c.sendAnnouncement(ctx, announcement{version{c.cfg.Boot, turn}, nodes})
+			c.sendAnnouncement(ctx, announcement{wire.Version{Boot: c.cfg.Boot, Turn: turn}, nodes})
 			last = nodes
 		}
 		changed, others := c.peers.expireAttached(silentAnnouncements * period)
@@ -369,8 +353,8 @@ func (c *Cluster) runGateway(ctx context.Context) {
 	}
 }
 
-func sameEntries(a, b []nodeEntry) bool {
-	return slices.EqualFunc(a, b, func(x, y nodeEntry) bool {
+func sameEntries(a, b []wire.NodeEntry) bool {
+	return slices.EqualFunc(a, b, func(x, y wire.NodeEntry) bool {
 		return x.ID == y.ID && x.Turn == y.Turn && bytes.Equal(x.Meta, y.Meta)
 	})
 }
@@ -380,7 +364,7 @@ func (c *Cluster) sendAnnouncement(ctx context.Context, a announcement) {
 	body, err := json.Marshal(a)
 	for _, server := range c.servers() {
 		if id := string(server.ID); id != c.cfg.ID && err == nil {
-			c.wg.Go(func() { _, _ = c.callShort(ctx, id, methodAttached, body) }) // it is repeated
+			c.wg.Go(func() { _, _ = c.callShort(ctx, id, wire.MethodAttached, body) }) // it is repeated
 		}
 	}
 }
@@ -393,10 +377,10 @@ func (c *Cluster) handleAttached(_ context.Context, from string, body []byte) ([
 	g := &c.gateway
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	if a.before(g.heard[from]) {
+	if a.Before(g.heard[from]) {
 		return nil, nil
 	}
-	g.heard[from] = a.version
+	g.heard[from] = a.Version
 	if c.peers.setAttached(from, a.Nodes) {
 		c.links.retryNow()
 		loops.Notify(c.gossip.peersChanged)
@@ -406,25 +390,25 @@ func (c *Cluster) handleAttached(_ context.Context, from string, body []byte) ([
 }
 
 // setAttached records which nodes are attached to a gateway. It reports whether that is news.
-func (l *peerList) setAttached(gateway string, nodes []nodeEntry) (changed bool) {
+func (l *peerList) setAttached(gateway string, nodes []wire.NodeEntry) (changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	listed := map[string]bool{}
 	for _, n := range nodes {
-		m, err := decodeMeta(n.Meta)
+		m, err := wire.DecodeMeta(n.Meta)
 		p := l.peers[n.ID]
-		if err != nil || p != nil && (version{m.boot, n.Turn}).before(version{p.boot, p.turn}) {
+		if err != nil || p != nil && (wire.Version{Boot: m.Boot, Turn: n.Turn}).Before(wire.Version{Boot: p.Boot, Turn: p.turn}) {
 			continue
 		}
 		if p == nil {
 			p = &peer{id: n.ID}
 			l.peers[n.ID] = p
 		}
-		if !p.alive || p.boot != m.boot {
+		if !p.alive || p.Boot != m.Boot {
 			p.since = time.Now()
 		}
-		changed = changed || !p.alive || p.gateway != gateway || p.boot != m.boot || p.turn != n.Turn || p.flags != m.flags
-		p.meta, p.gossip, p.alive, p.seen, p.refused = m, "", true, true, false
+		changed = changed || !p.alive || p.gateway != gateway || p.Boot != m.Boot || p.turn != n.Turn || p.Flags != m.Flags
+		p.Meta, p.gossip, p.alive, p.seen, p.refused = m, "", true, true, false
 		p.gateway, p.turn, p.announced, listed[n.ID] = gateway, n.Turn, time.Now(), true
 	}
 	for _, p := range l.peers {

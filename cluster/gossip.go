@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/telemetry"
 )
 
@@ -119,34 +120,34 @@ func splitGossipName(name string) (id string, boot uint64, ok bool) {
 }
 
 // ownMeta returns the metadata that gossip carries about this node.
-func (c *Cluster) ownMeta() meta {
-	m := meta{
-		levels: c.levels(), cluster: c.clusterID(), boot: c.cfg.Boot, load: byte(c.gossip.load.Load()),
-		name: c.cfg.Name, addr: c.addr, info: c.cfg.Info, committed: c.committed(),
+func (c *Cluster) ownMeta() wire.Meta {
+	m := wire.Meta{
+		Levels: c.levels(), Cluster: c.clusterID(), Boot: c.cfg.Boot, Load: byte(c.gossip.load.Load()),
+		Name: c.cfg.Name, Addr: c.addr, Info: c.cfg.Info, Committed: c.committed(),
 	}
 	if since := c.cfg.Levels.Since; !since.IsZero() {
-		m.upgraded = since.Unix()
+		m.Upgraded = since.Unix()
 	}
-	if m.cluster == uuid.Nil {
-		m.expect = byte(c.cfg.BootstrapExpect)
+	if m.Cluster == uuid.Nil {
+		m.Expect = byte(c.cfg.BootstrapExpect)
 	}
 	if c.gossip.leaving.Load() {
-		m.flags |= flagLeaving
+		m.Flags |= wire.FlagLeaving
 	}
 	if c.IsLight() {
-		m.flags |= flagLight
+		m.Flags |= wire.FlagLight
 	}
 	if c.cfg.NeedsLog {
-		m.flags |= flagNeedsLog
+		m.Flags |= wire.FlagNeedsLog
 	}
 	if c.cfg.Temporary {
-		m.flags |= flagTemporary
+		m.Flags |= wire.FlagTemporary
 	}
 	if c.cfg.Invitation != nil {
-		m.flags |= flagInvited
+		m.Flags |= wire.FlagInvited
 	}
 	if c.Unreachable() != "" {
-		m.flags |= flagUnreachable
+		m.Flags |= wire.FlagUnreachable
 	}
 	return m
 }
@@ -276,12 +277,12 @@ func (c *Cluster) savedPeers(peers []peer) []savedPeer {
 	var saved []savedPeer
 	r := c.role.roster.Load()
 	for _, n := range peers {
-		if n.id == c.cfg.ID || n.addr == "" || n.isTemporary() || r != nil && len(r.Servers) > 0 && !r.lists(n.id) {
+		if n.id == c.cfg.ID || n.Addr == "" || n.isTemporary() || r != nil && len(r.Servers) > 0 && !r.lists(n.id) {
 			continue
 		}
-		p := savedPeer{ID: n.id, Name: n.name, Gossip: n.gossip, Addr: n.addr, Light: n.isLight()}
+		p := savedPeer{ID: n.id, Name: n.Name, Gossip: n.gossip, Addr: n.Addr, Light: n.isLight()}
 		if r == nil {
-			p.Committed = n.committed
+			p.Committed = n.Committed
 		}
 		saved = append(saved, p)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/secret"
 )
 
@@ -45,7 +46,7 @@ func (c *Cluster) joinAtStart(ctx context.Context) error {
 			}
 			c.reportJoinFailure(err)
 			text := err.Error() // memberlist does not wrap errors
-			foreign = foreign || strings.Contains(text, ErrForeignCluster.Error()) || strings.Contains(text, ErrOutdated.Error())
+			foreign = foreign || strings.Contains(text, wire.ErrForeignCluster.Error()) || strings.Contains(text, wire.ErrOutdated.Error())
 			mismatch = mismatch || secretMismatch(text)
 		case <-ctx.Done():
 			return nil
@@ -71,20 +72,20 @@ func (c *Cluster) usedSecret() (s secret.Secret) {
 // checkName returns an error if another live node had this node's name first.
 func (c *Cluster) checkName() error {
 	for _, n := range c.peers.all() {
-		if n.name != c.cfg.Name || n.id == c.cfg.ID || n.status() != Alive || !n.seen || n.isInvited() {
+		if n.Name != c.cfg.Name || n.id == c.cfg.ID || n.status() != Alive || !n.seen || n.isInvited() {
 			continue
 		}
 		own := c.clusterID()
-		if own == uuid.Nil && n.cluster == uuid.Nil && c.cfg.ID < n.id {
+		if own == uuid.Nil && n.Cluster == uuid.Nil && c.cfg.ID < n.id {
 			continue // both are new, and the other one gives way
 		}
-		if own != uuid.Nil && n.cluster == uuid.Nil {
+		if own != uuid.Nil && n.Cluster == uuid.Nil {
 			continue // the other one is new
 		}
-		if n.addr == c.addr {
+		if n.Addr == c.addr {
 			continue // its process has stopped, because this one has its port
 		}
-		return fmt.Errorf("name %q is %w at %s; choose another --name", c.cfg.Name, ErrNameTaken, n.addr)
+		return fmt.Errorf("name %q is %w at %s; choose another --name", c.cfg.Name, wire.ErrNameTaken, n.Addr)
 	}
 	return nil
 }
@@ -171,7 +172,7 @@ func waitingReason(peers []peer, self string, expect int, join []string) string 
 			continue
 		}
 		reached = reached || n.id != self
-		if int(n.expect) == expect {
+		if int(n.Expect) == expect {
 			founders++
 		}
 	}

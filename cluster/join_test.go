@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/simnet"
 	"pytasks/node/test/ports"
@@ -346,7 +347,7 @@ func TestLoadAndInfoAreGossiped(t *testing.T) {
 
 // TestWaitingReason: a node that is not in a cluster explains why, and what to do about it.
 func TestWaitingReason(t *testing.T) {
-	up := func(id string, expect byte) peer { return peer{id: id, alive: true, meta: meta{expect: expect}} }
+	up := func(id string, expect byte) peer { return peer{id: id, alive: true, Meta: wire.Meta{Expect: expect}} }
 	for name, c := range map[string]struct {
 		peers  []peer
 		expect int

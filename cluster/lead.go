@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 // errLeadershipLost is the cancellation cause of the context of leader-only work.
@@ -127,7 +128,7 @@ func (c *Cluster) awaitReady(ctx context.Context, e *epoch) {
 func (c *Cluster) leadsAlone() bool {
 	last := c.raft.LastIndex()
 	return slices.Equal(c.Voters(), []string{c.cfg.ID}) &&
-		!slices.ContainsFunc(c.peers.all(), func(n peer) bool { return n.committed > last })
+		!slices.ContainsFunc(c.peers.all(), func(n peer) bool { return n.Committed > last })
 }
 
 // campaign starts an ordinary election now, unless this node has heard from a leader. Raft has no method for
@@ -179,7 +180,7 @@ func (c *Cluster) Lead(ctx context.Context, fn func(ctx context.Context, term ui
 			case <-ctx.Done():
 				return context.Cause(ctx)
 			case <-c.life.Done():
-				return ErrClosed
+				return wire.ErrClosed
 			}
 		}
 		if err := c.leadOnce(ctx, e, fn); err != nil {
@@ -244,16 +245,16 @@ const (
 // that tells the candidate to start an election, as if this node had died.
 func (c *Cluster) TransferLeadership(ctx context.Context, accept func(id string) bool) (leader string, err error) {
 	if !c.transferring.TryLock() {
-		return "", fmt.Errorf("transfer leadership: another transfer is running: %w", ErrNotLeader)
+		return "", fmt.Errorf("transfer leadership: another transfer is running: %w", wire.ErrNotLeader)
 	}
 	defer c.transferring.Unlock()
 	e := c.leadership.ready.Load()
 	if !c.stillLeads(e) {
-		return "", fmt.Errorf("transfer leadership: %w", ErrNotLeader)
+		return "", fmt.Errorf("transfer leadership: %w", wire.ErrNotLeader)
 	}
 	candidates := c.transferCandidates(ctx, accept)
 	if len(candidates) == 0 {
-		return "", fmt.Errorf("transfer leadership: %w", ErrNoSuccessor)
+		return "", fmt.Errorf("transfer leadership: %w", wire.ErrNoSuccessor)
 	}
 	limit := max(time.Second, transferElections*c.cfg.Timing.Election)
 	limited, cancel := context.WithTimeout(ctx, limit)
@@ -265,7 +266,7 @@ func (c *Cluster) TransferLeadership(ctx context.Context, accept func(id string)
 	case <-limited.Done():
 		return "", fmt.Errorf("transfer leadership: proposals are still in flight: %w", context.Cause(limited))
 	case <-c.life.Done():
-		return "", ErrClosed
+		return "", wire.ErrClosed
 	}
 	for _, id := range candidates {
 		tryCtx, cancel := context.WithTimeout(limited, limit/2) // leaves time to try the next candidate
@@ -363,20 +364,20 @@ func (c *Cluster) awaitNextLeader(ctx context.Context) (string, error) {
 		case known && id != c.cfg.ID:
 			return id, nil
 		case c.IsLeader():
-			return "", fmt.Errorf("transfer leadership: this node was elected again: %w", ErrNoSuccessor)
+			return "", fmt.Errorf("transfer leadership: this node was elected again: %w", wire.ErrNoSuccessor)
 		}
 		select {
 		case <-changed:
 		case <-ctx.Done():
 			return "", fmt.Errorf("transfer leadership: this node stepped down, but the next leader is not known yet: %w",
-				ErrNoLeader)
+				wire.ErrNoLeader)
 		}
 	}
 }
 
 // lastIndexOf returns the last index in another node's log.
 func (c *Cluster) lastIndexOf(ctx context.Context, id string) (uint64, error) {
-	answer, err := c.callShort(ctx, id, methodLastIndex, nil)
+	answer, err := c.callShort(ctx, id, wire.MethodLastIndex, nil)
 	if err != nil {
 		return 0, err
 	}

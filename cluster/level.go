@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 // levelEvery is how often a node checks whether the level of its log has risen.
@@ -40,17 +41,8 @@ type Levels struct {
 	Delay time.Duration
 }
 
-// levels is what a node tells every other node about levels, by gossip and at the start of each
-// connection. current is the first byte of both messages. Builds that do not know levels read that
-// byte as the version of the format, which must be 1. So they talk to members of a cluster at level
-// 1 and refuse all others.
-type levels struct {
-	current byte // level of the log; any node that reads this must be able to apply it
-	max     byte // the highest level that the node can apply; 1 may mean that it does not know levels
-}
-
-func (c *Cluster) levels() levels {
-	return levels{current: byte(max(c.logLevel(), c.raising.Load())), max: byte(max(1, c.cfg.Levels.Max))}
+func (c *Cluster) levels() wire.Levels {
+	return wire.Levels{Current: byte(max(c.logLevel(), c.raising.Load())), Max: byte(max(1, c.cfg.Levels.Max))}
 }
 
 // logLevel returns the level of the log, up to the last entry applied on this node.
@@ -64,15 +56,6 @@ func (c *Cluster) logLevel() uint32 {
 // allowsLight reports whether the level of the log allows light nodes.
 func (c *Cluster) allowsLight() bool {
 	return c.cfg.Levels.Light > 0 && c.logLevel() >= c.cfg.Levels.Light
-}
-
-// checkSupports returns ErrOutdated if this node's build is too old for the other node's cluster.
-func (l levels) checkSupports(other levels) error {
-	if other.current <= l.max {
-		return nil
-	}
-	return fmt.Errorf("%w: the cluster is at level %d, and this release supports level %d at most; start this node "+
-		"with the release that the others run, or a later one", ErrOutdated, other.current, l.max)
 }
 
 // UpgradeStatus tells the current and the next level of the log, and what the cluster is waiting
@@ -100,17 +83,17 @@ func (c *Cluster) UpgradeStatus() UpgradeStatus {
 func planUpgrade(level uint32, servers []raft.Server, peers map[string]peer, delay time.Duration) UpgradeStatus {
 	u := UpgradeStatus{Level: level, Next: level}
 	for _, server := range servers {
-		if uint32(peers[string(server.ID)].max) > level {
+		if uint32(peers[string(server.ID)].Max) > level {
 			u.Next = level + 1
 		}
 	}
 	for _, server := range servers {
 		n := peers[string(server.ID)]
-		if uint32(n.max) < u.Next { // for a member that is down, this is the last level it reported
+		if uint32(n.Max) < u.Next { // for a member that is down, this is the last level it reported
 			u.BlockedBy = append(u.BlockedBy, string(server.ID))
 		}
-		if n.upgraded != 0 {
-			if at := time.Unix(n.upgraded, 0).Add(delay); at.After(u.RaiseAt) {
+		if n.Upgraded != 0 {
+			if at := time.Unix(n.Upgraded, 0).Add(delay); at.After(u.RaiseAt) {
 				u.RaiseAt = at
 			}
 		}
@@ -145,7 +128,7 @@ func (c *Cluster) raiseOnce(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	if _, _, err := c.Propose(ctx, c.cfg.Levels.RaiseEntry(u.Next)); err != nil {
-		if !errors.Is(err, ErrUnknown) {
+		if !errors.Is(err, wire.ErrUnknown) {
 			c.raising.Store(0)
 		}
 		c.log.Warn("could not raise the cluster level, will retry", "level", u.Next, "err", err)
@@ -160,7 +143,7 @@ func (c *Cluster) followLevel(ctx context.Context) {
 	ticker := time.NewTicker(levelEvery)
 	defer ticker.Stop()
 	for announced := byte(1); ; {
-		if now := c.levels().current; now != announced {
+		if now := c.levels().Current; now != announced {
 			announced = now
 			if err := c.store.SetOwner(logOwner(c.cfg.ID, now)); err != nil {
 				c.log.Warn("cannot record the cluster level in the raft log", "err", err)

@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
 
@@ -34,12 +35,12 @@ func TestPlanUpgrade(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			s := scene(test.words)
 			for id, n := range s.peers {
-				n.max = 2
+				n.Max = 2
 				if max, ok := test.max[id]; ok {
-					n.max = max
+					n.Max = max
 				}
 				if ago, ok := test.since[id]; ok {
-					n.upgraded = now.Unix() - ago
+					n.Upgraded = now.Unix() - ago
 				}
 				s.peers[id] = n
 			}
@@ -149,10 +150,10 @@ func TestConnectionOfAnOldBuild(t *testing.T) {
 	c := &Cluster{cfg: levelled(config(t, "a"), 2)}
 	c.cfg.FSM.(*memory).entries = []string{"level 2"}
 	for _, test := range []struct {
-		levels levels
+		levels wire.Levels
 		want   *rpc.Error
-	}{{levels{1, 1}, ErrOutdated}, {levels{1, 2}, nil}, {levels{2, 3}, nil}, {levels{3, 3}, ErrOutdated}} {
-		if got := c.checkHello(protoCall, hello{levels: test.levels}); got != test.want {
+	}{{wire.Levels{Current: 1, Max: 1}, ErrOutdated}, {wire.Levels{Current: 1, Max: 2}, nil}, {wire.Levels{Current: 2, Max: 3}, nil}, {wire.Levels{Current: 3, Max: 3}, ErrOutdated}} {
+		if got := c.checkHello(wire.ProtoCall, wire.Hello{Levels: test.levels}); got != test.want {
 			t.Errorf("%+v: got %v, want %v", test.levels, got, test.want)
 		}
 	}

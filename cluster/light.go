@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/rpc"
 )
@@ -119,7 +120,7 @@ func (c *Cluster) inOwnLog() bool {
 // roster changes.
 func (c *Cluster) askRoster(ctx context.Context, last *roster) (*roster, error) {
 	if c.clusterID() == uuid.Nil {
-		return nil, ErrNoLeader
+		return nil, wire.ErrNoLeader
 	}
 	if last == nil || last.lists(c.cfg.ID) {
 		r, err := c.findRoster(ctx)
@@ -177,7 +178,7 @@ func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
 		case a := <-answers:
 			delete(asking, a.from)
 			switch {
-			case errors.Is(a.err, errTooEarly), errors.Is(a.err, ErrNoMethod) && c.cfg.Temporary:
+			case errors.Is(a.err, errTooEarly), errors.Is(a.err, wire.ErrNoMethod) && c.cfg.Temporary:
 				return nil, errTooEarly
 			case a.err != nil:
 			case a.roster.Leader == a.from:
@@ -190,17 +191,17 @@ func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
 			hints = 0
 			ask(c.informants()...)
 		case <-ctx.Done():
-			return nil, ErrNoLeader
+			return nil, wire.ErrNoLeader
 		}
 	}
-	return nil, ErrNoLeader
+	return nil, wire.ErrNoLeader
 }
 
 // informants returns two random nodes that may know the leader.
 func (c *Cluster) informants() []string {
 	var ids []string
 	for _, n := range c.peers.all() {
-		if n.id != c.cfg.ID && n.alive && !n.isLight() && n.cluster != uuid.Nil {
+		if n.id != c.cfg.ID && n.alive && !n.isLight() && n.Cluster != uuid.Nil {
 			ids = append(ids, n.id)
 		}
 	}
@@ -219,7 +220,7 @@ func (c *Cluster) callRoster(ctx context.Context, id, known string) (*roster, er
 	if err != nil {
 		return nil, err
 	}
-	answer, err := c.call(ctx, id, methodRoster, request)
+	answer, err := c.call(ctx, id, wire.MethodRoster, request)
 	if err != nil {
 		return nil, err
 	}
@@ -241,14 +242,14 @@ func (c *Cluster) forgetLeader() {
 func (c *Cluster) takeRoster(r, last *roster) error {
 	old, term := c.role.roster.Load(), c.raft.CurrentTerm()
 	if len(r.Servers) == 0 || old != nil && r.Term < old.Term && old.Leader != "" {
-		return ErrNotLeader // its author no longer leads
+		return wire.ErrNotLeader // its author no longer leads
 	}
 	switch {
 	case !r.lists(c.cfg.ID):
 		_, raftLeader := c.raft.LeaderWithID()
 		newer := term > r.Term || c.raft.LastIndex() > r.LastIndex
 		if old == nil && raftLeader != "" && newer && c.inOwnLog() {
-			return ErrNotLeader // this node was added while the answer was on its way
+			return wire.ErrNotLeader // this node was added while the answer was on its way
 		}
 		if err := c.checkHistory(r.Term, raftstore.DecodeHistory(r.History)); err != nil {
 			return err
@@ -368,7 +369,7 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 		if !c.IsLeader() {
 			leader, _ := c.Leader()
 			if leader == c.cfg.ID {
-				return nil, ErrNotLeader // not ready yet
+				return nil, wire.ErrNotLeader // not ready yet
 			}
 			return json.Marshal(roster{Leader: leader})
 		}
@@ -405,13 +406,13 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 // admitLight accepts a node as a light node, or returns why it cannot be one now.
 func (c *Cluster) admitLight(id string, request rosterRequest, attached bool) error {
 	n := c.peers.get(id)
-	if !attached && (n.boot < request.Boot || n.cluster != c.clusterID()) {
+	if !attached && (n.Boot < request.Boot || n.Cluster != c.clusterID()) {
 		// In a large cluster, gossip takes seconds to bring the news. After an error, the node asks again.
 		_, _ = c.gossip.list.Join([]string{request.Gossip})
 		n = c.peers.get(id)
 	}
 	switch {
-	case n.boot != request.Boot || n.cluster != c.clusterID() || n.isRemoved():
+	case n.Boot != request.Boot || n.Cluster != c.clusterID() || n.isRemoved():
 		return errNoRole
 	case n.isAdmitted():
 		return nil
@@ -429,7 +430,7 @@ func (c *Cluster) admitLight(id string, request rosterRequest, attached bool) er
 	if s.nameTaken(n) || !n.isLight() && s.shouldHoldLog(n) {
 		return errNoRole // reconcile stops it, or adds it
 	}
-	c.peers.markAdmitted(id, n.boot)
+	c.peers.markAdmitted(id, n.Boot)
 	return nil
 }
 
@@ -443,11 +444,11 @@ func (c *Cluster) isLightMember(n peer) bool {
 func (c *Cluster) DialTunnel(ctx context.Context, id string) (net.Conn, error) {
 	addr, ok := c.peers.addr(id)
 	if !ok {
-		return nil, fmt.Errorf("%w: %w: %s", ErrUnreachable, ErrUnknownMember, id)
+		return nil, fmt.Errorf("%w: %w: %s", wire.ErrUnreachable, wire.ErrUnknownMember, id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, r, _, err := c.dialOnce(ctx, protoTunnel, id, addr)
+	conn, r, _, err := c.dialOnce(ctx, wire.ProtoTunnel, id, addr)
 	if err != nil {
 		return nil, err
 	}

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/wire"
 )
 
 // enqueueTimeout is how long raft may take to accept a proposal, unless ctx ends earlier.
@@ -28,7 +30,7 @@ func (c *Cluster) Propose(ctx context.Context, entry []byte) (response any, inde
 	}
 	if !c.IsLeader() {
 		c.gate.leave()
-		return nil, 0, ErrNotLeader
+		return nil, 0, wire.ErrNotLeader
 	}
 	if err := ctx.Err(); err != nil {
 		c.gate.leave()
@@ -49,7 +51,7 @@ func (c *Cluster) Propose(ctx context.Context, entry []byte) (response any, inde
 	select {
 	case err = <-done:
 	case <-ctx.Done():
-		return nil, 0, unknown("propose", context.Cause(ctx))
+		return nil, 0, wire.Unknown("propose", context.Cause(ctx))
 	}
 	if err = classify(err); err != nil {
 		return nil, 0, err
@@ -67,9 +69,9 @@ func classify(err error) error {
 		return nil
 	case errors.Is(err, raft.ErrNotLeader), errors.Is(err, raft.ErrLeadershipTransferInProgress),
 		errors.Is(err, raft.ErrEnqueueTimeout):
-		return fmt.Errorf("propose: %w: %w", ErrNotLeader, err)
+		return fmt.Errorf("propose: %w: %w", wire.ErrNotLeader, err)
 	}
-	return unknown("propose", err)
+	return wire.Unknown("propose", err)
 }
 
 // proposalGate counts proposals in flight. It refuses new ones during a transfer of leadership and
@@ -89,9 +91,9 @@ func (g *proposalGate) enter() error {
 	defer g.mu.Unlock()
 	switch {
 	case g.closed:
-		return ErrClosed
+		return wire.ErrClosed
 	case g.paused:
-		return ErrNotLeader
+		return wire.ErrNotLeader
 	}
 	g.inFlight++
 	return nil
@@ -164,7 +166,7 @@ type round struct {
 func (c *Cluster) ReadIndex(ctx context.Context) (uint64, error) {
 	r := c.joinRound()
 	if r == nil {
-		return 0, ErrClosed
+		return 0, wire.ErrClosed
 	}
 	select {
 	case <-r.done:
@@ -216,12 +218,12 @@ func (c *Cluster) askReadIndex(ctx context.Context) (uint64, error) {
 	}
 	id, known := c.Leader()
 	if !known {
-		return 0, ErrNoLeader
+		return 0, wire.ErrNoLeader
 	}
 	if id == c.cfg.ID {
-		return 0, fmt.Errorf("read index: %w: not ready yet", ErrNotLeader)
+		return 0, fmt.Errorf("read index: %w: not ready yet", wire.ErrNotLeader)
 	}
-	answer, err := c.Call(ctx, id, methodRead, nil)
+	answer, err := c.Call(ctx, id, wire.MethodRead, nil)
 	if err != nil {
 		return 0, fmt.Errorf("read index: %w", err)
 	}
@@ -235,7 +237,7 @@ func (c *Cluster) askReadIndex(ctx context.Context) (uint64, error) {
 // followers share one, too.
 func (c *Cluster) handleRead(ctx context.Context, _ string, _ []byte) ([]byte, error) {
 	if !c.IsLeader() {
-		return nil, ErrNotLeader // do not forward the request a second time
+		return nil, wire.ErrNotLeader // do not forward the request a second time
 	}
 	index, err := c.ReadIndex(ctx)
 	if err != nil {
@@ -254,7 +256,7 @@ func (c *Cluster) handleRead(ctx context.Context, _ string, _ []byte) ([]byte, e
 func (c *Cluster) verifiedIndex(ctx context.Context) (uint64, error) {
 	e := c.leadership.ready.Load()
 	if !c.stillLeads(e) {
-		return 0, fmt.Errorf("read index: %w", ErrNotLeader)
+		return 0, fmt.Errorf("read index: %w", wire.ErrNotLeader)
 	}
 	// During a transfer, the next leader must have the whole log, including this entry.
 	if err := c.gate.enter(); err != nil {
@@ -275,7 +277,7 @@ func (c *Cluster) verifiedIndex(ctx context.Context) (uint64, error) {
 	}
 	index := c.cfg.Applied()
 	if !c.stillLeads(e) {
-		return 0, fmt.Errorf("read index: %w", ErrNotLeader)
+		return 0, fmt.Errorf("read index: %w", wire.ErrNotLeader)
 	}
 	return index, nil
 }
@@ -285,5 +287,5 @@ func readError(err error) error {
 	if errors.Is(err, context.DeadlineExceeded) || errors.Is(err, context.Canceled) {
 		return fmt.Errorf("read index: %w", err)
 	}
-	return fmt.Errorf("read index: %w: %w", ErrNotLeader, err)
+	return fmt.Errorf("read index: %w: %w", wire.ErrNotLeader, err)
 }

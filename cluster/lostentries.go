@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
 
@@ -40,14 +41,14 @@ func (c *Cluster) committed() uint64 {
 }
 
 // checkForLostEntries compares this node's log with what another node knows about it.
-func (c *Cluster) checkForLostEntries(h hello) {
+func (c *Cluster) checkForLostEntries(h wire.Hello) {
 	last := c.raft.LastIndex()
-	if h.cluster != c.clusterID() || h.known <= max(last, c.recoveredUpTo.Load()) || c.lostEntries.Swap(true) {
+	if h.Cluster != c.clusterID() || h.Known <= max(last, c.recoveredUpTo.Load()) || c.lostEntries.Swap(true) {
 		return
 	}
 	c.log.Warn("the disk of this node went back to an older copy; this node does not vote until it has fetched the "+
-		"missing log entries", "last", last, "before", h.known, "node", h.id)
-	c.wakeRecovery <- h.known // does not block: recoverLostEntries has received the last one
+		"missing log entries", "last", last, "before", h.Known, "node", h.ID)
+	c.wakeRecovery <- h.Known // does not block: recoverLostEntries has received the last one
 }
 
 // recoverLostEntries waits until a node that lost entries has caught up with a leader. Then the node may vote again.
@@ -129,7 +130,7 @@ func (c *Cluster) mayVoteFor(candidate logEnd) bool {
 }
 
 func (c *Cluster) logEndOf(ctx context.Context, id string) (logEnd, error) {
-	answer, err := c.Call(ctx, id, methodLogEnd, nil)
+	answer, err := c.Call(ctx, id, wire.MethodLogEnd, nil)
 	if err != nil {
 		return logEnd{}, err
 	}
@@ -168,7 +169,7 @@ func (c *Cluster) sendLogLength() bool {
 	msg = append(binary.BigEndian.AppendUint64(msg, c.committed()), c.cfg.ID...)
 	for _, server := range c.servers() {
 		if n := c.peers.get(string(server.ID)); n.alive && n.id != c.cfg.ID {
-			to := memberlist.Address{Addr: n.gossip, Name: gossipName(n.id, n.boot)}
+			to := memberlist.Address{Addr: n.gossip, Name: gossipName(n.id, n.Boot)}
 			_ = c.gossip.list.SendToAddress(to, msg) // it is repeated after Timing.AnnounceLog
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
 
@@ -162,7 +163,7 @@ func TestEntriesLostForGood(t *testing.T) {
 	lead := leader(t, nodes)
 	waitMembers(t, lead, 4)
 	for _, n := range nodes {
-		other.peers.update(n.cfg.ID, n.gossip.addr, meta{boot: n.cfg.Boot, addr: n.addr, committed: 1e6}, true)
+		other.peers.update(n.cfg.ID, n.gossip.addr, wire.Meta{Boot: n.cfg.Boot, Addr: n.addr, Committed: 1e6}, true)
 	}
 	rest := followers(nodes, lead)
 	var connecting sync.WaitGroup
@@ -193,7 +194,7 @@ func TestLogOfFormerNodeAtThisAddress(t *testing.T) {
 		return cfg
 	})
 	n, other := nodes[0], nodes[1]
-	other.peers.update("former", "127.0.0.1:1", meta{addr: n.addr, committed: 1e6}, true)
+	other.peers.update("former", "127.0.0.1:1", wire.Meta{Addr: n.addr, Committed: 1e6}, true)
 	if _, err := other.Probe(t.Context(), "former"); !errors.Is(err, ErrReplaced) {
 		t.Errorf("Probe = %v, want %v", err, ErrReplaced)
 	}

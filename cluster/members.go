@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 // votePause is how long a node waits at most before it asks for its vote again.
@@ -76,8 +77,8 @@ func (c *Cluster) Members() []Member {
 		if role == None && !n.seen {
 			continue // only known from peers.json, and not a member any more
 		}
-		members = append(members, Member{ID: n.id, Name: n.name, GossipAddr: n.gossip, Addr: n.addr,
-			Info: slices.Clone(n.info), Boot: n.boot, Load: n.load, Status: n.status(), Since: n.since, Role: role,
+		members = append(members, Member{ID: n.id, Name: n.Name, GossipAddr: n.gossip, Addr: n.Addr,
+			Info: slices.Clone(n.Info), Boot: n.Boot, Load: n.Load, Status: n.status(), Since: n.since, Role: role,
 			Leader: n.id == leader, Temporary: n.isTemporary(), Invited: n.isInvited(), Unreachable: n.isUnreachable(),
 			Attached: n.gateway != "" || n.id == c.cfg.ID && c.IsAttached()})
 	}
@@ -138,8 +139,8 @@ func (c *Cluster) AwaitsVote() bool { return !c.noVoteAwaited.Load() }
 // as soon as it starts: right after a leader has died, no other node could answer.
 func (c *Cluster) awaitVote(ctx context.Context) {
 	for {
-		answer, err := c.CallLeader(ctx, methodVote, nil)
-		oldLeader := errors.Is(err, ErrNoMethod) // its release cannot tell
+		answer, err := c.CallLeader(ctx, wire.MethodVote, nil)
+		oldLeader := errors.Is(err, wire.ErrNoMethod) // its release cannot tell
 		if oldLeader || c.IsLight() || err == nil && !slices.Equal(answer, []byte{1}) {
 			c.noVoteAwaited.Store(true)
 			return
@@ -158,7 +159,7 @@ func (c *Cluster) awaitVote(ctx context.Context) {
 // need it as its leader.
 func (c *Cluster) handleVote(ctx context.Context, from string, _ []byte) ([]byte, error) {
 	if !c.IsLeader() {
-		return nil, ErrNotLeader
+		return nil, wire.ErrNotLeader
 	}
 	s := c.clusterView()
 	voters, _ := s.voters()
@@ -251,7 +252,7 @@ type peerList struct {
 type peer struct {
 	id     string
 	gossip string // address
-	meta
+	wire.Meta
 	alive        bool
 	since        time.Time // when alive last changed
 	refused      bool      // its process has stopped, so it is not alive; gossip has yet to notice
@@ -260,31 +261,31 @@ type peer struct {
 	admittedBoot uint64    // the boot that this node, as the leader, has accepted as a light node; 0 means none
 
 	gateway   string    // id of the node to which this boot is attached, or last was; "" means that it gossips
-	turn      uint64    // see nodeEntry.Turn
+	turn      uint64    // see NodeEntry.Turn
 	announced time.Time // when its gateway last listed it
 }
 
-func (p peer) isInvited() bool { return p.flags&flagInvited != 0 }
+func (p peer) isInvited() bool { return p.Flags&wire.FlagInvited != 0 }
 
-func (p peer) isUnreachable() bool { return p.flags&flagUnreachable != 0 }
+func (p peer) isUnreachable() bool { return p.Flags&wire.FlagUnreachable != 0 }
 
-func (p peer) isLight() bool { return p.flags&flagLight != 0 }
+func (p peer) isLight() bool { return p.Flags&wire.FlagLight != 0 }
 
-func (p peer) isTemporary() bool { return p.flags&flagTemporary != 0 }
+func (p peer) isTemporary() bool { return p.Flags&wire.FlagTemporary != 0 }
 
-func (p peer) needsLog() bool { return p.flags&flagNeedsLog != 0 }
+func (p peer) needsLog() bool { return p.Flags&wire.FlagNeedsLog != 0 }
 
 // isAdmitted reports whether this node has accepted the current boot as a light node.
-func (p peer) isAdmitted() bool { return p.admittedBoot != 0 && p.admittedBoot == p.boot }
+func (p peer) isAdmitted() bool { return p.admittedBoot != 0 && p.admittedBoot == p.Boot }
 
 // isRemoved reports whether the node was removed, and has not restarted since.
-func (p peer) isRemoved() bool { return p.removedBoot != 0 && p.removedBoot >= p.boot }
+func (p peer) isRemoved() bool { return p.removedBoot != 0 && p.removedBoot >= p.Boot }
 
 func (p peer) status() MemberStatus {
 	switch {
-	case p.alive && p.flags&flagLeaving == 0:
+	case p.alive && p.Flags&wire.FlagLeaving == 0:
 		return Alive
-	case p.flags&flagLeaving != 0:
+	case p.Flags&wire.FlagLeaving != 0:
 		return Left
 	}
 	return Failed
@@ -293,7 +294,7 @@ func (p peer) status() MemberStatus {
 func newPeerList(self string) *peerList { return &peerList{self: self, peers: make(map[string]*peer)} }
 
 // update records what gossip reports about a node. It ignores late news about an earlier boot.
-func (l *peerList) update(id, gossip string, m meta, alive bool) {
+func (l *peerList) update(id, gossip string, m wire.Meta, alive bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.peers[id]
@@ -301,24 +302,24 @@ func (l *peerList) update(id, gossip string, m meta, alive bool) {
 		p = &peer{id: id}
 		l.peers[id] = p
 	}
-	if m.boot < p.boot || m.boot == p.boot && p.gateway != "" {
+	if m.Boot < p.Boot || m.Boot == p.Boot && p.gateway != "" {
 		return
 	}
 	p.gateway, p.turn = "", 0
-	if !p.seen || p.alive != alive || p.boot != m.boot {
+	if !p.seen || p.alive != alive || p.Boot != m.Boot {
 		p.since = time.Now()
 	}
-	m.committed = max(m.committed, p.committed) // it reports less if it has lost entries
-	p.gossip, p.meta, p.alive, p.seen, p.refused = gossip, m, alive, true, false
+	m.Committed = max(m.Committed, p.Committed) // it reports less if it has lost entries
+	p.gossip, p.Meta, p.alive, p.seen, p.refused = gossip, m, alive, true, false
 }
 
 // recordLevel records the level from a node's hello. Gossip may still report the level of the build
 // that ran there before.
-func (l *peerList) recordLevel(h hello) {
+func (l *peerList) recordLevel(h wire.Hello) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p := l.peers[h.id]; p != nil && h.boot >= p.boot {
-		p.max = h.max
+	if p := l.peers[h.ID]; p != nil && h.Boot >= p.Boot {
+		p.Max = h.Max
 	}
 }
 
@@ -326,8 +327,8 @@ func (l *peerList) recordLevel(h hello) {
 func (l *peerList) recordCommitted(id string, index uint64) (changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p := l.peers[id]; p != nil && index > p.committed {
-		p.committed, changed = index, true
+	if p := l.peers[id]; p != nil && index > p.Committed {
+		p.Committed, changed = index, true
 	}
 	return changed
 }
@@ -336,7 +337,7 @@ func (l *peerList) recordCommitted(id string, index uint64) (changed bool) {
 func (l *peerList) markGone(id string, boot uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if p := l.peers[id]; p != nil && p.boot == boot && p.gateway == "" {
+	if p := l.peers[id]; p != nil && p.Boot == boot && p.gateway == "" {
 		if p.alive {
 			p.alive, p.since = false, time.Now()
 		}
@@ -351,7 +352,7 @@ func (l *peerList) markRefused(id string, boot uint64) (changed bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.peers[id]
-	if p == nil || !p.alive || p.boot != boot || id == l.self || p.gateway != "" {
+	if p == nil || !p.alive || p.Boot != boot || id == l.self || p.gateway != "" {
 		return false
 	}
 	p.alive, p.since, p.refused = false, time.Now(), true
@@ -376,11 +377,11 @@ func (l *peerList) addKnown(s savedPeer) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.peers[s.ID] == nil && s.ID != l.self {
-		m := meta{name: s.Name, addr: s.Addr, committed: s.Committed}
+		m := wire.Meta{Name: s.Name, Addr: s.Addr, Committed: s.Committed}
 		if s.Light {
-			m.flags = flagLight
+			m.Flags = wire.FlagLight
 		}
-		l.peers[s.ID] = &peer{id: s.ID, gossip: s.Gossip, meta: m, since: time.Now()}
+		l.peers[s.ID] = &peer{id: s.ID, gossip: s.Gossip, Meta: m, since: time.Now()}
 	}
 }
 
@@ -392,7 +393,7 @@ func (l *peerList) markRemoved(id string, removed bool) {
 	if p := l.peers[id]; p != nil {
 		p.removedBoot = 0
 		if removed {
-			p.removedBoot = p.boot
+			p.removedBoot = p.Boot
 		}
 	}
 }
@@ -428,12 +429,12 @@ func (l *peerList) addr(id string) (string, bool) {
 	defer l.mu.RUnlock()
 	p := l.peers[id]
 	if p != nil && p.gateway != "" {
-		return fmt.Sprintf("%s/%d.%d", p.gateway, p.boot, p.turn), true
+		return fmt.Sprintf("%s/%d.%d", p.gateway, p.Boot, p.turn), true
 	}
-	if p == nil || p.addr == "" {
+	if p == nil || p.Addr == "" {
 		return "", false
 	}
-	return p.addr, true
+	return p.Addr, true
 }
 
 // committed returns the highest index up to which a node's log is known to be committed, or 0.
@@ -441,7 +442,7 @@ func (l *peerList) committed(id string) uint64 {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	if p := l.peers[id]; p != nil {
-		return p.meta.committed
+		return p.Meta.Committed
 	}
 	return 0
 }

@@ -3,10 +3,7 @@ package cluster
 import (
 	"bufio"
 	"context"
-	"encoding/binary"
-	"errors"
 	"fmt"
-	"io"
 	"net"
 	"slices"
 	"sync"
@@ -14,6 +11,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
 
@@ -145,7 +143,7 @@ func (c *Cluster) accept(ctx context.Context) {
 func (c *Cluster) handleConn(ctx context.Context, raw net.Conn) {
 	accepted := func() { c.handshakes.remove(raw) }
 	defer accepted()
-	raw.SetDeadline(time.Now().Add(helloTimeout))
+	raw.SetDeadline(time.Now().Add(wire.HelloTimeout))
 	conn, from, err := c.secureAccepted(raw)
 	switch {
 	case err == nil:
@@ -168,11 +166,11 @@ func (c *Cluster) serveConn(ctx context.Context, conn net.Conn, from caller, acc
 	switch {
 	case err != nil || !from.mayUse(proto):
 		c.log.Debug("connection refused: unknown protocol", "addr", conn.RemoteAddr())
-	case proto == protoRedeem:
+	case proto == wire.ProtoRedeem:
 		c.serveRedeem(ctx, buffered)
-	case proto == protoAttach:
+	case proto == wire.ProtoAttach:
 		c.serveAttached(ctx, buffered, from, accepted)
-	case proto == protoRoute:
+	case proto == wire.ProtoRoute:
 		accepted()
 		c.serveRoute(ctx, buffered, nil)
 		return
@@ -181,16 +179,16 @@ func (c *Cluster) serveConn(ctx context.Context, conn net.Conn, from caller, acc
 		if accepted(); !ok || conn.SetDeadline(time.Time{}) != nil {
 			break
 		}
-		switch from.id = h.id; proto {
-		case protoCall:
+		switch from.id = h.ID; proto {
+		case wire.ProtoCall:
 			c.serve(ctx, conn, r, from)
-		case protoTunnel:
+		case wire.ProtoTunnel:
 			if from.invited {
 				buffered = &invitedConn{Conn: buffered, id: from.id}
 			}
 			c.mux.tunnels.deliver(buffered)
 			return
-		case protoRaft:
+		case wire.ProtoRaft:
 			select {
 			case c.mux.raft <- buffered:
 				return
@@ -205,178 +203,87 @@ func (c *Cluster) serveConn(ctx context.Context, conn net.Conn, from caller, acc
 func (from caller) mayUse(proto byte) bool {
 	switch {
 	case from.visitor:
-		return proto == protoRedeem || proto == protoAttach
-	case proto == protoCall || proto == protoTunnel:
+		return proto == wire.ProtoRedeem || proto == wire.ProtoAttach
+	case proto == wire.ProtoCall || proto == wire.ProtoTunnel:
 		return true
 	}
-	return !from.relayed && (proto == protoRaft || proto == protoAttach || proto == protoRoute)
-}
-
-// The first byte of a connection tells what it carries.
-const (
-	protoRaft   byte = 'R'
-	protoCall   byte = 'C'
-	protoTunnel byte = 'T'
-	protoAttach byte = 'A' // see attach.go
-	protoRoute  byte = 'V' // see route
-	protoRedeem byte = 'I' // see Redeem
-
-	maxHello     = 1024
-	helloTimeout = 5 * time.Second
-)
-
-// hello is the first message of a connection, in both directions. If the answering side refuses the
-// connection, it fills in refused and reason. As in meta, later builds may add fields at the end.
-type hello struct {
-	levels
-	cluster uuid.UUID // uuid.Nil means not in a cluster yet
-	id      string    // of the sender
-	boot    uint64
-	expect  string // id of the node that the caller wants; "" means any
-	refused string // an error code; "" means accepted
-	reason  string
-	known   uint64 // what the sender knows: the receiver's log was committed up to this index
-}
-
-// writeHello sends h after the protocol byte. proto 0 sends no protocol byte.
-func writeHello(conn net.Conn, proto byte, h hello) error {
-	b := make([]byte, 0, 256)
-	if proto != 0 {
-		b = append(b, proto)
-	}
-	start := len(b)
-	b = append(b, 0, 0, h.current)
-	b = append(b, h.cluster[:]...)
-	b = binary.BigEndian.AppendUint64(b, h.boot)
-	for _, s := range []string{h.id, h.expect, h.refused, h.reason} {
-		s = s[:min(len(s), 200)]
-		b = append(b, byte(len(s)))
-		b = append(b, s...)
-	}
-	b = append(b, h.max)
-	b = binary.BigEndian.AppendUint64(b, h.known)
-	binary.BigEndian.PutUint16(b[start:], uint16(len(b)-start-2))
-	_, err := conn.Write(b)
-	return err
-}
-
-// readHello reads a hello without its protocol byte.
-func readHello(r *bufio.Reader) (h hello, err error) {
-	var size [2]byte
-	if _, err := io.ReadFull(r, size[:]); err != nil {
-		return h, err
-	}
-	n := int(binary.BigEndian.Uint16(size[:]))
-	if n < 1+16+8 || n > maxHello {
-		return h, fmt.Errorf("hello of %d bytes", n)
-	}
-	b := make([]byte, n)
-	if _, err := io.ReadFull(r, b); err != nil {
-		return h, err
-	}
-	h.levels = levels{current: b[0], max: 1}
-	copy(h.cluster[:], b[1:17])
-	h.boot = binary.BigEndian.Uint64(b[17:25])
-	b = b[25:]
-	for _, field := range []*string{&h.id, &h.expect, &h.refused, &h.reason} {
-		first, rest, err := cutField(b)
-		if err != nil {
-			return h, err
-		}
-		*field, b = string(first), rest
-	}
-	if len(b) > 0 {
-		h.max = b[0]
-	}
-	if len(b) >= 1+8 {
-		h.known = binary.BigEndian.Uint64(b[1:])
-	}
-	return h, nil
-}
-
-// cutField splits off a field that starts with its length in one byte.
-func cutField(b []byte) (field, rest []byte, err error) {
-	if len(b) == 0 || len(b) < 1+int(b[0]) {
-		return nil, nil, errors.New("a field is cut short")
-	}
-	n := 1 + int(b[0])
-	return b[1:n:n], b[n:], nil
+	return !from.relayed && (proto == wire.ProtoRaft || proto == wire.ProtoAttach || proto == wire.ProtoRoute)
 }
 
 // checkHello decides whether this node may accept the connection. Raft requires the same cluster,
 // because an answer counts as a write to this node's disk. Calls also work for nodes without a
 // cluster.
-func (c *Cluster) checkHello(proto byte, h hello) *rpc.Error {
+func (c *Cluster) checkHello(proto byte, h wire.Hello) *rpc.Error {
 	own := c.clusterID()
 	switch {
-	case h.expect != "" && h.expect != c.cfg.ID:
-		return ErrReplaced
-	case proto == protoTunnel && c.mux.tunnels.isClosed():
-		return ErrClosed
-	case proto != protoCall && (own == uuid.Nil || h.cluster != own):
-		return ErrForeignCluster
-	case h.cluster != own && h.cluster != uuid.Nil && own != uuid.Nil:
-		return ErrForeignCluster
-	case h.max < c.levels().current, h.current > c.levels().max:
-		return ErrOutdated
+	case h.Expect != "" && h.Expect != c.cfg.ID:
+		return wire.ErrReplaced
+	case proto == wire.ProtoTunnel && c.mux.tunnels.isClosed():
+		return wire.ErrClosed
+	case proto != wire.ProtoCall && (own == uuid.Nil || h.Cluster != own):
+		return wire.ErrForeignCluster
+	case h.Cluster != own && h.Cluster != uuid.Nil && own != uuid.Nil:
+		return wire.ErrForeignCluster
+	case h.Max < c.levels().Current, h.Current > c.levels().Max:
+		return wire.ErrOutdated
 	}
 	return nil
 }
 
 // answerHello answers the hello of a new connection and reports whether it was accepted.
-func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, from caller) (hello, bool) {
-	h, err := readHello(r)
-	if err == nil && from.id != "" && from.id != h.id {
-		err = fmt.Errorf("node %q uses the certificate of node %q", h.id, from.id)
+func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, from caller) (wire.Hello, bool) {
+	h, err := wire.ReadHello(r)
+	if err == nil && from.id != "" && from.id != h.ID {
+		err = fmt.Errorf("node %q uses the certificate of node %q", h.ID, from.id)
 	}
 	if err == nil && from.invited && !c.admits(from.id) {
-		err = ErrForbidden
+		err = wire.ErrForbidden
 	}
 	if err != nil {
 		c.log.Debug("connection refused", "addr", conn.RemoteAddr(), "err", err)
 		return h, false
 	}
-	answer := hello{
-		levels: c.levels(), cluster: c.clusterID(), id: c.cfg.ID, boot: c.cfg.Boot, known: c.peers.committed(h.id),
+	answer := wire.Hello{
+		Levels: c.levels(), Cluster: c.clusterID(), ID: c.cfg.ID, Boot: c.cfg.Boot, Known: c.peers.committed(h.ID),
 	}
 	refusal := c.checkHello(proto, h)
 	if refusal != nil {
-		answer.refused, answer.reason = refusal.Code(), refusal.Error()
-		c.log.Debug("connection refused", "addr", conn.RemoteAddr(), "node", h.id, "err", refusal)
+		answer.Refused, answer.Reason = refusal.Code(), refusal.Error()
+		c.log.Debug("connection refused", "addr", conn.RemoteAddr(), "node", h.ID, "err", refusal)
 	} else if !from.relayed { // an attached node knows nothing about logs
 		c.checkForLostEntries(h) // only after checkHello, because h may be meant for another node
 	}
-	return h, writeHello(conn, 0, answer) == nil && refusal == nil
+	return h, wire.WriteHello(conn, 0, answer) == nil && refusal == nil
 }
 
 // exchangeHellos introduces this node on a new connection and returns the answer. It leaves no
 // deadline on the connection.
 func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadline time.Time, relayed bool) (
-	*bufio.Reader, hello, error,
+	*bufio.Reader, wire.Hello, error,
 ) {
 	conn.SetDeadline(deadline)
-	own := hello{
-		levels: c.levels(), cluster: c.clusterID(), id: c.cfg.ID, boot: c.cfg.Boot, expect: expect,
-		known: c.peers.committed(expect),
+	own := wire.Hello{
+		Levels: c.levels(), Cluster: c.clusterID(), ID: c.cfg.ID, Boot: c.cfg.Boot, Expect: expect,
+		Known: c.peers.committed(expect),
 	}
-	if err := writeHello(conn, proto, own); err != nil {
-		return nil, hello{}, err
+	if err := wire.WriteHello(conn, proto, own); err != nil {
+		return nil, wire.Hello{}, err
 	}
 	r := bufio.NewReaderSize(conn, 64<<10)
-	h, err := readHello(r)
+	h, err := wire.ReadHello(r)
 	if err != nil {
 		return nil, h, err
 	}
-	if h.refused != "" {
-		return nil, h, rpc.NewError(h.refused, h.reason)
+	if h.Refused != "" {
+		return nil, h, rpc.NewError(h.Refused, h.Reason)
 	}
 	if !relayed {
 		c.peers.recordLevel(h)
 		c.checkForLostEntries(h)
 	}
-	if h.max < c.levels().current {
+	if h.Max < c.levels().Current {
 		// A build that does not know levels does not refuse this itself.
-		return nil, h, fmt.Errorf("node %s: %w", h.id, ErrOutdated)
+		return nil, h, fmt.Errorf("node %s: %w", h.ID, wire.ErrOutdated)
 	}
 	return r, h, conn.SetDeadline(time.Time{})
 }

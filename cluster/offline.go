@@ -144,7 +144,7 @@ func (o *Offline) State() (*OfflineState, error) {
 		id := string(s.ID)
 		p := Peer{ID: id, Name: id, Addr: string(s.Address)}
 		if n, ok := peers[id]; ok {
-			p.Name, p.Addr = n.name, n.addr
+			p.Name, p.Addr = n.Name, n.Addr
 		}
 		if s.Suffrage == raft.Voter {
 			f.Voters = append(f.Voters, p)

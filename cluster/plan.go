@@ -115,16 +115,16 @@ func planLeaving(s clusterView) change {
 func planAddress(s clusterView) change {
 	for _, server := range s.servers {
 		n, ok := s.peers[string(server.ID)]
-		if !ok || !n.alive || n.addr == "" || n.addr == string(server.Address) {
+		if !ok || !n.alive || n.Addr == "" || n.Addr == string(server.Address) {
 			continue
 		}
-		c := change{action: addNonvoter, id: n.id, addr: n.addr, why: "its address changed"}
+		c := change{action: addNonvoter, id: n.id, addr: n.Addr, why: "its address changed"}
 		if server.Suffrage == raft.Voter {
 			c.action = addVoter
 		}
 		// Two members swapped addresses: use the id as a temporary address, because nodes are found
 		// by id anyway.
-		if _, taken := s.serverAt(n.addr); taken {
+		if _, taken := s.serverAt(n.Addr); taken {
 			if string(server.Address) == n.id {
 				continue // waits until the other member has moved
 			}
@@ -137,21 +137,21 @@ func planAddress(s clusterView) change {
 
 func planNewcomer(s clusterView) change {
 	for _, n := range s.sorted() {
-		if !n.alive || n.status() != Alive || n.addr == "" || !s.sameCluster(n) || s.configured(n.id) {
+		if !n.alive || n.status() != Alive || n.Addr == "" || !s.sameCluster(n) || s.configured(n.id) {
 			continue
 		}
-		if !s.shouldHoldLog(n) || s.nameTaken(n) || uint32(n.max) < s.level {
+		if !s.shouldHoldLog(n) || s.nameTaken(n) || uint32(n.Max) < s.level {
 			continue
 		}
 		if n.isRemoved() {
 			continue
 		}
-		old, taken := s.serverAt(n.addr)
+		old, taken := s.serverAt(n.Addr)
 		if !taken && n.isLight() {
-			return change{action: addNonvoter, id: n.id, addr: n.addr, why: "too few nodes hold the log"}
+			return change{action: addNonvoter, id: n.id, addr: n.Addr, why: "too few nodes hold the log"}
 		}
 		if !taken {
-			return change{action: addNonvoter, id: n.id, addr: n.addr, why: "it joined"}
+			return change{action: addNonvoter, id: n.id, addr: n.Addr, why: "it joined"}
 		}
 		if id := string(old.ID); !s.peers[id].alive && (old.Suffrage != raft.Voter || s.safeWithout(id)) {
 			return change{action: remove, id: id, why: "a new node has its address", replaced: true}
@@ -220,7 +220,7 @@ func (s clusterView) shouldHoldLog(n peer) bool {
 	}
 	holders, isNew := 0, !n.isLight() && !n.isAdmitted()
 	for _, server := range s.servers {
-		if string(server.Address) == n.addr {
+		if string(server.Address) == n.Addr {
 			return true
 		}
 		if id := string(server.ID); !s.gone(id) && (!isNew || s.peers[id].status() == Alive) {
@@ -314,7 +314,7 @@ func (s clusterView) serverAt(addr string) (raft.Server, bool) {
 // now belongs to the newcomer, the member is dead, even if gossip has not noticed yet.
 func (s clusterView) nameTaken(newcomer peer) bool {
 	for id, n := range s.peers {
-		if id != newcomer.id && n.name == newcomer.name && n.addr != newcomer.addr &&
+		if id != newcomer.id && n.Name == newcomer.Name && n.Addr != newcomer.Addr &&
 			n.status() == Alive && (s.configured(id) || n.isAdmitted()) {
 			return true
 		}
@@ -324,4 +324,4 @@ func (s clusterView) nameTaken(newcomer peer) bool {
 
 // sameCluster reports whether a node has adopted this cluster's id. Until then it refuses raft
 // connections.
-func (s clusterView) sameCluster(n peer) bool { return n.cluster == s.peers[s.self].cluster }
+func (s clusterView) sameCluster(n peer) bool { return n.Cluster == s.peers[s.self].Cluster }

@@ -10,6 +10,8 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
+
+	"pytasks/cluster/internal/wire"
 )
 
 // scene describes a clusterView in words. Each word is one node, "id:role:state". role is V
@@ -43,10 +45,10 @@ var home = uuid.New()
 // with sets the state of a node.
 func (s clusterView) with(id, state string) clusterView {
 	age := map[string]time.Duration{"up": 0, "ok": 0, "down": time.Second, "left": time.Second, "gone": time.Minute, "lost": 80 * time.Hour}
-	n := peer{id: id, meta: meta{cluster: home, name: "name-" + id, addr: "at-" + id},
+	n := peer{id: id, Meta: wire.Meta{Cluster: home, Name: "name-" + id, Addr: "at-" + id},
 		alive: state == "up" || state == "ok", since: s.now.Add(-age[state]), seen: true}
 	if state == "left" {
-		n.flags = flagLeaving
+		n.Flags = wire.FlagLeaving
 	}
 	s.peers[id], s.caughtUp[id] = n, state == "ok"
 	return s
@@ -63,12 +65,12 @@ func TestPlan(t *testing.T) {
 		{name: "newcomer", words: "a:V:up b:-:up", want: addNonvoter, id: "b"},
 		{name: "removed, but gossip still reports it as alive", words: "a:V:up b:-:up", alter: func(s *clusterView) {
 			n := s.peers["b"]
-			n.boot, n.removedBoot = 2, 2
+			n.Boot, n.removedBoot = 2, 2
 			s.peers["b"] = n
 		}},
 		{name: "removed and started again", words: "a:V:up b:-:up", alter: func(s *clusterView) {
 			n := s.peers["b"]
-			n.boot, n.removedBoot = 3, 2
+			n.Boot, n.removedBoot = 3, 2
 			s.peers["b"] = n
 		}, want: addNonvoter, id: "b"},
 		{name: "newcomer that is down", words: "a:V:up b:-:down"},
@@ -117,17 +119,17 @@ func TestPlan(t *testing.T) {
 			alter: func(s *clusterView) { s.move("d", "at-c") }},
 		{name: "name in use", words: "a:V:up b:-:up", alter: func(s *clusterView) {
 			n := s.peers["b"]
-			n.name = "name-a"
+			n.Name = "name-a"
 			s.peers["b"] = n
 		}},
 		{name: "not of this cluster yet", words: "a:V:up b:-:up", alter: func(s *clusterView) {
 			n := s.peers["b"]
-			n.cluster = uuid.Nil
+			n.Cluster = uuid.Nil
 			s.peers["b"] = n
 		}},
 		{name: "leaving newcomer", words: "a:V:up b:-:up", alter: func(s *clusterView) {
 			n := s.peers["b"]
-			n.flags = flagLeaving
+			n.Flags = wire.FlagLeaving
 			s.peers["b"] = n
 		}},
 		{name: "one voter at most", words: "a:V:up b:N:ok c:N:ok", alter: func(s *clusterView) { s.max = 1 }},
@@ -146,7 +148,7 @@ func TestPlan(t *testing.T) {
 
 func (s *clusterView) move(id, addr string) {
 	n := s.peers[id]
-	n.addr = addr
+	n.Addr = addr
 	s.peers[id] = n
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
 )
@@ -176,13 +177,13 @@ func (s stream) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn
 	id, addr, ok := strings.Cut(string(target), "@")
 	switch {
 	case !ok || addr == "":
-		return nil, fmt.Errorf("%w: no address for %s", ErrUnknownMember, target)
+		return nil, fmt.Errorf("%w: no address for %s", wire.ErrUnknownMember, target)
 	case s.c.clusterID() == uuid.Nil:
-		return nil, fmt.Errorf("%w: this node has no cluster yet", ErrUnreachable)
+		return nil, fmt.Errorf("%w: this node has no cluster yet", wire.ErrUnreachable)
 	}
 	ctx, cancel := context.WithTimeout(s.c.life, min(timeout, dialTimeout))
 	defer cancel()
-	conn, r, _, err := s.c.dialNode(ctx, protoRaft, id, addr)
+	conn, r, _, err := s.c.dialNode(ctx, wire.ProtoRaft, id, addr)
 	if err != nil {
 		return nil, err
 	}

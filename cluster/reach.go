@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 // A node behind a firewall or NAT can call the others, so it looks healthy, but they cannot fetch its files or
@@ -86,7 +87,7 @@ func (c *Cluster) watchReach(ctx context.Context) (attach bool) {
 
 // mayAttach reports whether the level of the cluster allows attached nodes.
 func (c *Cluster) mayAttach() bool {
-	return slices.ContainsFunc(c.peers.all(), func(n peer) bool { return uint32(n.current) >= c.cfg.Levels.Attach })
+	return slices.ContainsFunc(c.peers.all(), func(n peer) bool { return uint32(n.Current) >= c.cfg.Levels.Attach })
 }
 
 func (c *Cluster) setUnreachable(problem string) {
@@ -116,13 +117,13 @@ func (c *Cluster) checkReach(ctx context.Context) (problem string, known bool) {
 	}
 	for _, id := range witnesses[:min(len(witnesses), maxWitnesses)] {
 		ctx, cancel := context.WithTimeout(ctx, 2*reachTimeout)
-		answer, err := c.call(ctx, id, methodReach, []byte(c.addr))
+		answer, err := c.call(ctx, id, wire.MethodReach, []byte(c.addr))
 		cancel()
 		switch {
-		case errors.Is(err, ErrNoMethod), err == nil && len(answer) == 0: // an older release cannot tell
+		case errors.Is(err, wire.ErrNoMethod), err == nil && len(answer) == 0: // an older release cannot tell
 			return "", true
 		case err == nil:
-			problem = fmt.Sprintf("%s cannot connect to %s: %s", c.peers.get(id).name, c.addr, answer)
+			problem = fmt.Sprintf("%s cannot connect to %s: %s", c.peers.get(id).Name, c.addr, answer)
 		}
 	}
 	return problem, problem != ""
@@ -138,13 +139,13 @@ func (c *Cluster) handleReach(ctx context.Context, from string, body []byte) ([]
 	case err == nil:
 		conn.Close()
 		return nil, nil
-	case errors.Is(err, ErrRefused):
+	case errors.Is(err, wire.ErrRefused):
 		return []byte("the connection was refused"), nil
 	case errors.As(err, &failed):
 		return []byte("it does not answer"), nil
 	case errors.Is(err, os.ErrDeadlineExceeded): // the port is open, but the link or a machine is slow
 		return nil, nil
-	case errors.Is(err, ErrClosed):
+	case errors.Is(err, wire.ErrClosed):
 		return nil, err
 	}
 	return []byte("something else answers there"), nil

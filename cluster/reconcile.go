@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/wire"
 )
 
 const (
@@ -86,7 +87,7 @@ type memberChanges struct {
 func (c *Cluster) clusterView() clusterView {
 	s := clusterView{
 		self: c.cfg.ID, servers: c.servers(), peers: make(map[string]peer), now: time.Now(),
-		max: c.cfg.MaxVoters, dead: c.cfg.Timing.Dead, forget: c.cfg.Timing.Forget, level: uint32(c.levels().current),
+		max: c.cfg.MaxVoters, dead: c.cfg.Timing.Dead, forget: c.cfg.Timing.Forget, level: uint32(c.levels().Current),
 	}
 	if c.allowsLight() {
 		s.holders = c.cfg.Holders
@@ -132,10 +133,10 @@ func (c *Cluster) askNewcomers(ctx context.Context, s clusterView) {
 				_ = c.stopNode(ctx, n)
 				return
 			}
-			if _, err := c.callShort(ctx, n.id, methodApplied, nil); err != nil {
+			if _, err := c.callShort(ctx, n.id, wire.MethodApplied, nil); err != nil {
 				if c.warnings.due("newcomer") {
 					c.log.Warn("a node that is not a member does not answer; it is added when it does", "node", n.id,
-						"name", n.name, "addr", n.addr, "err", err)
+						"name", n.Name, "addr", n.Addr, "err", err)
 				}
 				mu.Lock()
 				defer mu.Unlock()
@@ -152,10 +153,10 @@ func (c *Cluster) refuseDuplicateNames(ctx context.Context, s clusterView, refus
 	for _, n := range s.peers {
 		isNew := n.status() == Alive && !s.configured(n.id) && !n.isAdmitted()
 		if isNew && s.sameCluster(n) && s.nameTaken(n) && !refused[n.id] {
-			_, err := c.callShort(ctx, n.id, methodStop, []byte(ErrNameTaken.Code()))
+			_, err := c.callShort(ctx, n.id, wire.MethodStop, []byte(wire.ErrNameTaken.Code()))
 			refused[n.id] = err == nil
-			c.log.Warn("node not added: another live member has the same name", "node", n.id, "name", n.name,
-				"addr", n.addr, "err", err)
+			c.log.Warn("node not added: another live member has the same name", "node", n.id, "name", n.Name,
+				"addr", n.Addr, "err", err)
 		}
 	}
 }
@@ -174,7 +175,7 @@ func (c *Cluster) caughtUp(ctx context.Context, s clusterView) (ready map[string
 		}
 		wg.Go(func() {
 			last := c.raft.LastIndex()
-			answer, err := c.callShort(ctx, id, methodApplied, nil)
+			answer, err := c.callShort(ctx, id, wire.MethodApplied, nil)
 			mu.Lock()
 			defer mu.Unlock()
 			if err == nil && len(answer) == 8 {
@@ -192,7 +193,7 @@ func (c *Cluster) caughtUp(ctx context.Context, s clusterView) (ready map[string
 // because it was removed.
 func (c *Cluster) handleApplied(context.Context, string, []byte) ([]byte, error) {
 	if c.removed.Load() {
-		return nil, ErrRemoved
+		return nil, wire.ErrRemoved
 	}
 	if c.cfg.Temporary {
 		return nil, errTooEarly // only a leader of an older release asks, in order to add this node
@@ -257,8 +258,8 @@ func (c *Cluster) applyChange(ctx context.Context, step change, servers []raft.S
 	case remove:
 		_ = c.cfg.Fault.At("cluster.remove.after")
 	case relieve:
-		c.peers.markAdmitted(step.id, c.peers.get(step.id).boot)
-		_, _ = c.callShort(ctx, step.id, methodRelieved, nil) // otherwise it notices when raft falls silent
+		c.peers.markAdmitted(step.id, c.peers.get(step.id).Boot)
+		_, _ = c.callShort(ctx, step.id, wire.MethodRelieved, nil) // otherwise it notices when raft falls silent
 	}
 	c.log.Info("membership changed", "change", step.action, "node", step.id, "why", step.why)
 	c.membersChanged.Broadcast()
@@ -272,13 +273,13 @@ func (c *Cluster) Remove(ctx context.Context, id string) error {
 	if c.IsLeader() {
 		return c.remove(ctx, id)
 	}
-	_, err := c.CallLeader(ctx, methodRemove, []byte(id))
+	_, err := c.CallLeader(ctx, wire.MethodRemove, []byte(id))
 	return err
 }
 
 func (c *Cluster) handleRemove(ctx context.Context, _ string, body []byte) ([]byte, error) {
 	if !c.IsLeader() {
-		return nil, ErrNotLeader
+		return nil, wire.ErrNotLeader
 	}
 	return nil, c.remove(ctx, string(body))
 }
@@ -286,10 +287,10 @@ func (c *Cluster) handleRemove(ctx context.Context, _ string, body []byte) ([]by
 func (c *Cluster) remove(ctx context.Context, id string) error {
 	s := c.clusterView()
 	if !c.IsMember(id) {
-		return fmt.Errorf("remove %q: %w", id, ErrUnknownMember)
+		return fmt.Errorf("remove %q: %w", id, wire.ErrUnknownMember)
 	}
 	if voters, _ := s.voters(); slices.Contains(voters, id) && !s.safeWithout(id) {
-		return fmt.Errorf("remove %q: %w", id, ErrUnsafe)
+		return fmt.Errorf("remove %q: %w", id, wire.ErrUnsafe)
 	}
 	c.peers.markRemoved(id, true) // before it is true, because reconcile would add the node again at once
 	var err error
@@ -299,18 +300,18 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 	switch {
 	case errors.Is(err, errMembersChanged):
 		return c.remove(ctx, id)
-	case errors.Is(err, ErrCopying):
+	case errors.Is(err, wire.ErrCopying):
 		c.peers.markRemoved(id, false)
 		c.log.Info("member not removed yet", "node", id, "err", err)
-		return ErrCopying
+		return wire.ErrCopying
 	case err != nil:
-		return unknown("remove", err)
+		return wire.Unknown("remove", err)
 	}
 	switch removed := s.peers[id]; {
 	case id == c.cfg.ID:
 		c.removed.Store(true) // raft shuts itself down; see watchRaft
 	case removed.alive:
-		if err := c.stopNode(ctx, removed); err != nil && !errors.Is(err, ErrUnknown) && !errors.Is(err, ErrRefused) {
+		if err := c.stopNode(ctx, removed); err != nil && !errors.Is(err, wire.ErrUnknown) && !errors.Is(err, wire.ErrRefused) {
 			c.log.Warn("could not tell the removed node to stop, will retry; if it restarts before that, it joins "+
 				"as a new member", "node", id, "err", err)
 		}
@@ -326,17 +327,17 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 func (c *Cluster) stopNode(ctx context.Context, n peer) error {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	_, err := c.Call(ctx, n.id, methodStop, strconv.AppendUint(nil, n.boot, 10))
+	_, err := c.Call(ctx, n.id, wire.MethodStop, strconv.AppendUint(nil, n.Boot, 10))
 	return err
 }
 
 // handleStop stops this node: it was removed, or was not added because its name is taken.
 func (c *Cluster) handleStop(_ context.Context, from string, body []byte) ([]byte, error) {
 	if leader, known := c.Leader(); known && leader != from {
-		return nil, fmt.Errorf("node %s is not the leader here: %w", from, ErrNotLeader)
+		return nil, fmt.Errorf("node %s is not the leader here: %w", from, wire.ErrNotLeader)
 	}
-	if string(body) == ErrNameTaken.Code() {
-		c.fatal(fmt.Errorf("name %q is %w; choose another --name", c.cfg.Name, ErrNameTaken))
+	if string(body) == wire.ErrNameTaken.Code() {
+		c.fatal(fmt.Errorf("name %q is %w; choose another --name", c.cfg.Name, wire.ErrNameTaken))
 		return nil, nil
 	}
 	// The previous release sends no boot number.
@@ -353,5 +354,5 @@ func (c *Cluster) stopRemoved() {
 	if err := c.cfg.saveJSON(identityFile, identity{Cluster: c.clusterID(), Removed: true}); err != nil {
 		c.log.Warn("cannot mark the data as removed", "err", err)
 	}
-	c.fatal(ErrRemoved)
+	c.fatal(wire.ErrRemoved)
 }

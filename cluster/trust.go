@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/memberlist"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 	"pytasks/cluster/secret"
 )
@@ -65,7 +66,7 @@ func (c *Cluster) secureDialled(conn net.Conn, expect string) (net.Conn, error) 
 		return conn, err
 	}
 	if id, ok := secret.PeerID(secure.ConnectionState()); ok && expect != "" && id != expect {
-		return conn, fmt.Errorf("%w: node %s answered", ErrReplaced, id)
+		return conn, fmt.Errorf("%w: node %s answered", wire.ErrReplaced, id)
 	}
 	return secure, nil
 }

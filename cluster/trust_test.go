@@ -18,6 +18,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/secret"
 )
 
@@ -64,7 +65,7 @@ func TestTrustOtherSecret(t *testing.T) {
 			_, addr := a.Addrs()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			if conn, _, _, err := stranger.dialNode(ctx, protoCall, "", addr); err == nil {
+			if conn, _, _, err := stranger.dialNode(ctx, wire.ProtoCall, "", addr); err == nil {
 				conn.Close()
 				t.Error("a node with another secret can call")
 			}
@@ -125,7 +126,7 @@ func TestTrustWarnings(t *testing.T) {
 		want int
 	}{{"a member that stops", 0}, {"a node with another secret", 1}} {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		if conn, _, _, err := a.dialNode(ctx, protoCall, "", l.Addr().String()); err == nil {
+		if conn, _, _, err := a.dialNode(ctx, wire.ProtoCall, "", l.Addr().String()); err == nil {
 			conn.Close()
 			t.Errorf("%s was accepted as a member", test.name)
 		}
@@ -152,7 +153,7 @@ func TestTrustIdentity(t *testing.T) {
 		b := open(t, cfg)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		conn, _, _, err := b.dialNode(ctx, protoCall, expect, addr)
+		conn, _, _, err := b.dialNode(ctx, wire.ProtoCall, expect, addr)
 		if err == nil {
 			conn.Close()
 		}
@@ -320,8 +321,8 @@ func TestTrustGarbage(t *testing.T) {
 			noise := make([]byte, 200_000)
 			_, _ = rand.Read(noise)
 			hello := func(id string, proto byte) []byte {
-				var b recorded
-				_ = writeHello(&b, proto, hello{cluster: a.clusterID(), id: id, boot: 1, expect: a.cfg.ID})
+				var b bytes.Buffer
+				_ = wire.WriteHello(&b, proto, wire.Hello{Cluster: a.clusterID(), ID: id, Boot: 1, Expect: a.cfg.ID})
 				return b.Bytes()
 			}
 			me := uuid.NewString()
@@ -329,10 +330,10 @@ func TestTrustGarbage(t *testing.T) {
 			for name, sent := range map[string][]byte{
 				"noise": noise, "nothing": nil, "a byte": {'C'}, "an unknown protocol": []byte("GET / HTTP/1.1\r\n\r\n"),
 				"a hello of its full length": append([]byte{'C', 0xFF, 0xFF}, noise...), "an empty hello": {'R', 0, 0},
-				"calls of noise":      append(hello(me, protoCall), noise...),
-				"an enormous frame":   append(hello(me, protoCall), 0xFF, 0xFF, 0xFF, 0xFF, 1, 1, 1),
-				"raft of noise":       append(hello(me, protoRaft), noise...),
-				"another node's name": append(hello(a.cfg.ID, protoCall), noise...),
+				"calls of noise":      append(hello(me, wire.ProtoCall), noise...),
+				"an enormous frame":   append(hello(me, wire.ProtoCall), 0xFF, 0xFF, 0xFF, 0xFF, 1, 1, 1),
+				"raft of noise":       append(hello(me, wire.ProtoRaft), noise...),
+				"another node's name": append(hello(a.cfg.ID, wire.ProtoCall), noise...),
 			} {
 				for _, inside := range []bool{false, true} {
 					if plain && inside {
@@ -363,12 +364,3 @@ func TestTrustGarbage(t *testing.T) {
 		})
 	}
 }
-
-// recorded is a connection that collects what is written.
-type recorded struct {
-	net.Conn
-	bytes.Buffer
-}
-
-func (r *recorded) Write(p []byte) (int, error) { return r.Buffer.Write(p) }
-func (r *recorded) Read(p []byte) (int, error)  { return r.Buffer.Read(p) }

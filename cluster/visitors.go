@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
 
@@ -61,18 +62,18 @@ type Invitation struct {
 func (c *Cluster) Methods() []string { return slices.Sorted(maps.Keys(c.methods)) }
 
 // OwnInvitedMethods returns the methods of this package that invited nodes may call.
-func (c *Cluster) OwnInvitedMethods() []string { return []string{methodRead, methodRoster} }
+func (c *Cluster) OwnInvitedMethods() []string { return []string{wire.MethodRead, wire.MethodRoster} }
 
 // invitedMethod returns the method that an invited node has called, or ErrForbidden.
 func (c *Cluster) invitedMethod(from, name string) (*method, error) {
 	run := c.cfg.InvitedHandlers[name]
 	switch {
 	case !c.admits(from):
-		return nil, fmt.Errorf("node %s has no credential: %w", from, ErrUnreachable)
+		return nil, fmt.Errorf("node %s has no credential: %w", from, wire.ErrUnreachable)
 	case slices.Contains(c.OwnInvitedMethods(), name):
 		return c.methods[name], nil
 	case run == nil:
-		return nil, fmt.Errorf("%w: %q", ErrForbidden, name)
+		return nil, fmt.Errorf("%w: %q", wire.ErrForbidden, name)
 	}
 	return &method{name, run}, nil
 }
@@ -123,7 +124,7 @@ func visitorTLS(authority [32]byte) *tls.Config {
 			chain := s.PeerCertificates
 			if s.NegotiatedProtocol != visitorProtocol || len(chain) != 2 ||
 				sha256.Sum256(chain[1].RawSubjectPublicKeyInfo) != authority {
-				return ErrWrongAuthority
+				return wire.ErrWrongAuthority
 			}
 			roots := x509.NewCertPool()
 			roots.AddCert(chain[1])
@@ -143,7 +144,7 @@ type reply struct {
 }
 
 func writeReply(conn net.Conn, body []byte, err error) error {
-	conn.SetDeadline(time.Now().Add(helloTimeout))
+	conn.SetDeadline(time.Now().Add(wire.HelloTimeout))
 	if err != nil {
 		return writeMessage(conn, 0, reply{Code: rpc.CodeOf(err), Reason: err.Error()})
 	}
@@ -153,7 +154,7 @@ func writeReply(conn net.Conn, body []byte, err error) error {
 // ask sends the first message of a connection, and returns the body of the reply.
 func ask(ctx context.Context, conn net.Conn, proto byte, request any) ([]byte, error) {
 	defer context.AfterFunc(ctx, func() { conn.Close() })()
-	conn.SetDeadline(time.Now().Add(visitTimeout + helloTimeout))
+	conn.SetDeadline(time.Now().Add(visitTimeout + wire.HelloTimeout))
 	var r reply
 	err := writeMessage(conn, proto, request)
 	if err == nil {
@@ -161,7 +162,7 @@ func ask(ctx context.Context, conn net.Conn, proto byte, request any) ([]byte, e
 	}
 	switch {
 	case err != nil:
-		return nil, unknown("ask "+conn.RemoteAddr().String(), err)
+		return nil, wire.Unknown("ask "+conn.RemoteAddr().String(), err)
 	case r.Code != "":
 		return nil, rpc.NewError(r.Code, r.Reason)
 	}
@@ -207,7 +208,7 @@ func Redeem(ctx context.Context, network Network, addrs []string, authority [32]
 		return nil, err
 	}
 	defer conn.Close()
-	return ask(ctx, conn, protoRedeem, request)
+	return ask(ctx, conn, wire.ProtoRedeem, request)
 }
 
 // serveRedeem answers Redeem.
@@ -250,7 +251,7 @@ func dialAny(ctx context.Context, network Network, addrs []string, config *tls.C
 			}
 		}
 	}
-	errs := []error{ErrUnreachable}
+	errs := []error{wire.ErrUnreachable}
 	for started := 0; len(errs) <= len(addrs); {
 		var next <-chan time.Time // nil blocks forever
 		if started < len(addrs) {

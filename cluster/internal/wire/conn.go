@@ -1,0 +1,152 @@
+// Package wire defines what nodes send to each other: metadata, hellos, names of methods and error
+// codes. Nodes of different releases run together, so no format here may change.
+package wire
+
+import (
+	"bufio"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"time"
+
+	"github.com/google/uuid"
+)
+
+// Methods that this package serves itself. Their names on the wire must not change.
+const (
+	MethodGrant     = "cluster.grant"    // asks the node for permission to bootstrap the cluster
+	MethodYield     = "cluster.yield"    // returns that permission, so that the node can give it to another one
+	MethodAdopt     = "cluster.adopt"    // the cluster was bootstrapped; body: its id
+	MethodRead      = "cluster.read"     // returns the leader's read index
+	MethodApplied   = "cluster.place"    // returns the index that the node has applied
+	MethodLastIndex = "cluster.last"     // returns the last index in the node's log
+	MethodLogEnd    = "cluster.end"      // returns the term and the index of the last entry in the node's log
+	MethodBlobs     = "cluster.blobs"    // makes the node fetch every blob; answers when it has them
+	MethodVote      = "cluster.vote"     // asks whether the caller is still waiting for its vote: 1 or 0
+	MethodRemove    = "cluster.remove"   // removes a member; body: its id
+	MethodPing      = "cluster.ping"     // asks whether a node answers gossip; body: see ping
+	MethodRoster    = "cluster.roster"   // returns who leads and who holds the log; body: a rosterRequest
+	MethodRelieved  = "cluster.relieved" // tells a node that it no longer gets the log
+	MethodReach     = "cluster.reach"    // asks the node to connect to the caller; body: the address
+	MethodAttached  = "cluster.attached" // tells a node who is attached to the caller; body: an announcement
+	MethodStop      = "cluster.bye"      // tells a node to stop; body: its boot if it was removed, an error code if not admitted
+)
+
+// The first byte of a connection tells what it carries.
+const (
+	ProtoRaft   byte = 'R'
+	ProtoCall   byte = 'C'
+	ProtoTunnel byte = 'T'
+	ProtoAttach byte = 'A' // see attach.go
+	ProtoRoute  byte = 'V' // see route
+	ProtoRedeem byte = 'I' // see Redeem
+
+	maxHello     = 1024
+	HelloTimeout = 5 * time.Second
+)
+
+// Hello is the first message of a connection, in both directions. If the answering side refuses the
+// connection, it fills in refused and reason. As in meta, later builds may add fields at the end.
+type Hello struct {
+	Levels
+	Cluster uuid.UUID // uuid.Nil means not in a cluster yet
+	ID      string    // of the sender
+	Boot    uint64
+	Expect  string // id of the node that the caller wants; "" means any
+	Refused string // an error code; "" means accepted
+	Reason  string
+	Known   uint64 // what the sender knows: the receiver's log was committed up to this index
+}
+
+// WriteHello sends h after the protocol byte. proto 0 sends no protocol byte.
+func WriteHello(conn io.Writer, proto byte, h Hello) error {
+	b := make([]byte, 0, 256)
+	if proto != 0 {
+		b = append(b, proto)
+	}
+	start := len(b)
+	b = append(b, 0, 0, h.Current)
+	b = append(b, h.Cluster[:]...)
+	b = binary.BigEndian.AppendUint64(b, h.Boot)
+	for _, s := range []string{h.ID, h.Expect, h.Refused, h.Reason} {
+		s = s[:min(len(s), 200)]
+		b = append(b, byte(len(s)))
+		b = append(b, s...)
+	}
+	b = append(b, h.Max)
+	b = binary.BigEndian.AppendUint64(b, h.Known)
+	binary.BigEndian.PutUint16(b[start:], uint16(len(b)-start-2))
+	_, err := conn.Write(b)
+	return err
+}
+
+// ReadHello reads a hello without its protocol byte.
+func ReadHello(r *bufio.Reader) (h Hello, err error) {
+	var size [2]byte
+	if _, err := io.ReadFull(r, size[:]); err != nil {
+		return h, err
+	}
+	n := int(binary.BigEndian.Uint16(size[:]))
+	if n < 1+16+8 || n > maxHello {
+		return h, fmt.Errorf("hello of %d bytes", n)
+	}
+	b := make([]byte, n)
+	if _, err := io.ReadFull(r, b); err != nil {
+		return h, err
+	}
+	h.Levels = Levels{Current: b[0], Max: 1}
+	copy(h.Cluster[:], b[1:17])
+	h.Boot = binary.BigEndian.Uint64(b[17:25])
+	b = b[25:]
+	for _, field := range []*string{&h.ID, &h.Expect, &h.Refused, &h.Reason} {
+		first, rest, err := cutField(b)
+		if err != nil {
+			return h, err
+		}
+		*field, b = string(first), rest
+	}
+	if len(b) > 0 {
+		h.Max = b[0]
+	}
+	if len(b) >= 1+8 {
+		h.Known = binary.BigEndian.Uint64(b[1:])
+	}
+	return h, nil
+}
+
+// cutField splits off a field that starts with its length in one byte.
+func cutField(b []byte) (field, rest []byte, err error) {
+	if len(b) == 0 || len(b) < 1+int(b[0]) {
+		return nil, nil, errors.New("a field is cut short")
+	}
+	n := 1 + int(b[0])
+	return b[1:n:n], b[n:], nil
+}
+
+// NodeEntry describes a node to those that cannot learn about it from gossip.
+type NodeEntry struct {
+	ID     string `json:"id"`
+	Meta   []byte `json:"meta"`
+	Gossip string `json:"gossip,omitempty"` // address
+	Down   bool   `json:"down,omitempty"`
+	// Turn counts an attached node's connections within a boot. Of two gateways, the later one has it.
+	Turn uint64 `json:"turn,omitempty"`
+}
+
+// Version orders what one node has done, across its boots.
+type Version struct {
+	Boot uint64 `json:"boot"`
+	Turn uint64 `json:"turn"`
+}
+
+func (v Version) Before(w Version) bool {
+	return v.Boot < w.Boot || v.Boot == w.Boot && v.Turn < w.Turn
+}
+
+// Route is the first message of a relayed connection. The first byte and the hello of an ordinary one follow.
+type Route struct {
+	From    string `json:"from,omitempty"`
+	To      string `json:"to,omitempty"`      // "" opens the stream for metadata between a node and its gateway
+	Invited bool   `json:"invited,omitempty"` // From is an invited node
+}
