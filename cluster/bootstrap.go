@@ -38,7 +38,7 @@ func (c *Cluster) adopt(id uuid.UUID) error {
 		return fmt.Errorf("this node belongs to cluster %s, not to %s: %w", own, id, wire.ErrForeignCluster)
 	}
 	_ = c.cfg.Fault.At("cluster.identity.before")
-	if err := c.cfg.saveJSON(identityFile, identity{Cluster: id, Light: c.IsLight()}); err != nil {
+	if err := saveJSON(&c.cfg, identityFile, identity{Cluster: id, Light: c.IsLight()}); err != nil {
 		return fmt.Errorf("save the cluster's id: %w", err)
 	}
 	c.cluster.Store(&id)

@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
@@ -102,7 +103,7 @@ func (c *Cluster) callShort(ctx context.Context, id, name string, body []byte) (
 // method is a handler with its name.
 type method struct {
 	name string
-	run  Handler
+	run  settings.Handler
 }
 
 // relayedKey marks the contexts of calls that come from an attached node, or go to one.

@@ -18,13 +18,27 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
 
+// These types configure Open. "go doc -all ./cluster/internal/settings" describes their fields.
+type (
+	Config     = settings.Config
+	Fault      = settings.Fault
+	Handler    = settings.Handler
+	Identity   = settings.Identity
+	Invitation = settings.Invitation
+	Levels     = settings.Levels
+	Network    = settings.Network
+	Timing     = settings.Timing
+	Visitors   = settings.Visitors
+)
+
 // Cluster is this node's membership in the cluster.
 type Cluster struct {
-	cfg     Config
+	cfg     settings.Config
 	log     *slog.Logger
 	metrics *metrics
 	methods map[string]*method // fixed after Open
@@ -84,9 +98,9 @@ type Cluster struct {
 // addresses for at most five seconds, so that it can fail at once if the name is taken or the nodes
 // there belong to another cluster. It does not wait for a leader. ctx applies to Open only; Close
 // stops what Open started.
-func Open(ctx context.Context, cfg Config) (_ *Cluster, err error) {
-	cfg.setDefaults()
-	if err := cfg.validate(); err != nil {
+func Open(ctx context.Context, cfg settings.Config) (_ *Cluster, err error) {
+	settings.SetDefaults(&cfg)
+	if err := settings.Validate(&cfg); err != nil {
 		return nil, err
 	}
 	c := &Cluster{
@@ -150,7 +164,7 @@ func (c *Cluster) openPorts() (err error) {
 		return nil
 	}
 	if c.mux.listener, err = c.cfg.Network.Listen(c.cfg.Addr); err != nil {
-		return ListenError("--cluster", c.cfg.Addr, err)
+		return settings.ListenError("--cluster", c.cfg.Addr, err)
 	}
 	if err := c.openGossip(); err != nil {
 		return err
@@ -195,7 +209,7 @@ func (c *Cluster) register() error {
 		}
 		c.methods[name] = &method{name, run}
 	}
-	own := map[string]Handler{
+	own := map[string]settings.Handler{
 		wire.MethodGrant:     c.handleGrant,
 		wire.MethodYield:     c.handleYield,
 		wire.MethodAdopt:     c.handleAdopt,

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/disk"
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
 )
@@ -63,7 +64,7 @@ func loadJSON(dir, name string, v any) error {
 
 // saveJSON replaces a file in cfg.Dir. After a crash there is either the old file or the new one. It
 // returns when the new one is on disk.
-func (cfg *Config) saveJSON(name string, v any) error {
+func saveJSON(cfg *settings.Config, name string, v any) error {
 	raw, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {
 		return err
@@ -131,7 +132,7 @@ func (c *Cluster) runSnapshots(ctx context.Context) {
 			c.whileLight(ctx)
 		}
 		bytes, entries := c.snapshotDue.bytes.Load(), c.snapshotDue.entries.Load()
-		maxBytes, maxEntries := c.cfg.snapshotAfter()
+		maxBytes, maxEntries := snapshotAfter(&c.cfg)
 		due := bytes >= maxBytes || entries >= maxEntries || c.snapshotDue.needed.Load()
 		wait--
 		if wait > 0 || !due {
@@ -162,7 +163,7 @@ func (c *Cluster) runSnapshots(ctx context.Context) {
 
 // snapshotAfter returns how much the log may grow until the next snapshot. A snapshot copies the whole state, so
 // both limits rise with its size. That keeps the cost for each entry the same.
-func (cfg *Config) snapshotAfter() (bytes, entries int64) {
+func snapshotAfter(cfg *settings.Config) (bytes, entries int64) {
 	bytes = max(cfg.SnapshotBytes, cfg.StateSize()/4)
 	return bytes, cfg.SnapshotEntries * (bytes / cfg.SnapshotBytes)
 }

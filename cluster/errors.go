@@ -1,11 +1,7 @@
 package cluster
 
 import (
-	"fmt"
-	"net"
-	"strings"
-	"syscall"
-
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -61,15 +57,5 @@ var (
 	ErrInternal = wire.ErrInternal
 )
 
-// ListenError explains why a node could not listen on addr, and what to do. flag is the option that
-// sets the address.
-func ListenError(flag, addr string, err error) error {
-	text := err.Error() // memberlist does not wrap errors
-	switch host, _, _ := net.SplitHostPort(addr); {
-	case strings.Contains(text, syscall.EADDRINUSE.Error()):
-		return fmt.Errorf("%s is already in use by another process; choose another %s", addr, flag)
-	case strings.Contains(text, syscall.EADDRNOTAVAIL.Error()):
-		return fmt.Errorf("%s is not an address of this machine; pass one of its own with %s", host, flag)
-	}
-	return fmt.Errorf("%s %s: %w", flag, addr, err)
-}
+// ListenError explains why a node could not listen on addr, and what to do. flag sets the address.
+func ListenError(flag, addr string, err error) error { return settings.ListenError(flag, addr, err) }

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/telemetry"
 )
@@ -98,7 +99,7 @@ func (c *Cluster) openGossip() error {
 		}
 	}
 	if c.gossip.list, err = memberlist.Create(conf); err != nil {
-		return ListenError("--gossip", c.cfg.GossipAddr, err)
+		return settings.ListenError("--gossip", c.cfg.GossipAddr, err)
 	}
 	c.gossip.addr = c.gossip.list.LocalNode().Address()
 	return nil
@@ -230,7 +231,7 @@ func (c *Cluster) watchPeers(ctx context.Context) {
 	var saved []savedPeer
 	var savedAt time.Time
 	save := func(peers []savedPeer) {
-		if err := c.cfg.saveJSON(peersFile, peers); err != nil {
+		if err := saveJSON(&c.cfg, peersFile, peers); err != nil {
 			// The next round tries again, in a minute at the latest.
 			c.log.Warn("cannot save the addresses of other nodes", "err", err)
 			return

@@ -16,31 +16,6 @@ import (
 // levelEvery is how often a node checks whether the level of its log has risen.
 const levelEvery = 200 * time.Millisecond
 
-// Levels describes which log entries this node can apply. During an upgrade the members run
-// different builds, and a node would stop at an entry that its build does not know. So the log has
-// a level. The leader raises it with a log entry once every member can apply the next level. The
-// level never falls.
-type Levels struct {
-	// Max is the highest level whose entries FSM can apply, up to 255. 0 means 1.
-	Max uint32
-	// Light is the level from which members may be light nodes. 0 means never.
-	Light uint32
-	// Attach is the level from which temporary nodes may attach. 0 means never.
-	Attach uint32
-	// Since is when a build that can apply Max first ran on this data directory. Zero means that no
-	// older build ever ran on it, so there is none to go back to.
-	Since time.Time
-	// Current returns the level of the log, up to the last entry that FSM has applied. nil means
-	// always 1.
-	Current func() uint32
-	// RaiseEntry returns the log entry that raises the level. nil means that this node never raises
-	// it.
-	RaiseEntry func(level uint32) []byte
-	// Delay is how long every member must have run a build that can apply the next level before the
-	// leader raises the level. Until then all members can go back to the previous build.
-	Delay time.Duration
-}
-
 func (c *Cluster) levels() wire.Levels {
 	return wire.Levels{Current: byte(max(c.logLevel(), c.raising.Load())), Max: byte(max(1, c.cfg.Levels.Max))}
 }

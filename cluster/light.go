@@ -274,7 +274,7 @@ func (c *Cluster) takeRoster(r, last *roster) error {
 // switchRole makes this a light node with a roster, or with nil a node that holds the log.
 func (c *Cluster) switchRole(r *roster) error {
 	own := identity{Cluster: c.clusterID(), Former: c.formerClusters, Light: r != nil, Removed: c.removed.Load()}
-	if err := c.cfg.saveJSON(identityFile, own); err != nil {
+	if err := saveJSON(&c.cfg, identityFile, own); err != nil {
 		c.fatal(fmt.Errorf("save the role of this node: %w", err))
 		return err
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
 )
@@ -53,8 +54,8 @@ func OpenOffline(dir, id string, log *slog.Logger) (*Offline, error) {
 	if err := raftstore.CheckExists(filepath.Join(dir, raftDir)); err != nil {
 		return nil, fmt.Errorf("no raft log: %w", err)
 	}
-	cfg := Config{Dir: dir, ID: id, Logger: log}
-	cfg.setDefaults()
+	cfg := settings.Config{Dir: dir, ID: id, Logger: log}
+	settings.SetDefaults(&cfg)
 	o := &Offline{c: &Cluster{cfg: cfg, log: cfg.Logger, peers: newPeerList(id)}}
 	if err := loadJSON(dir, identityFile, &o.identity); err != nil {
 		return nil, err
@@ -180,7 +181,7 @@ func (o *Offline) Recover(fsm raft.FSM, applied func() uint64) (id string, err e
 		return "", err
 	}
 	next := o.identity.successor()
-	if err := c.cfg.saveJSON(identityFile, next); err != nil {
+	if err := saveJSON(&c.cfg, identityFile, next); err != nil {
 		return "", fmt.Errorf("save the cluster's id: %w", err)
 	}
 	if err := os.Remove(filepath.Join(c.cfg.Dir, peersFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -280,8 +281,8 @@ func CreateFromSnapshot(dir, id, former string, index, term uint64, state func(i
 	if index == 0 || term == 0 {
 		return "", fmt.Errorf("snapshot with index %d and term %d: both must be at least 1", index, term)
 	}
-	cfg := Config{Dir: dir, ID: id, Logger: log}
-	cfg.setDefaults()
+	cfg := settings.Config{Dir: dir, ID: id, Logger: log}
+	settings.SetDefaults(&cfg)
 	if err := os.MkdirAll(filepath.Join(dir, raftDir), 0o700); err != nil {
 		return "", fmt.Errorf("cluster directory: %w", err)
 	}
@@ -310,7 +311,7 @@ func CreateFromSnapshot(dir, id, former string, index, term uint64, state func(i
 	if err := s.SetOwner(id); err != nil {
 		return "", err
 	}
-	if err := cfg.saveJSON(identityFile, next); err != nil {
+	if err := saveJSON(&cfg, identityFile, next); err != nil {
 		return "", fmt.Errorf("save the cluster's id: %w", err)
 	}
 	return next.Cluster.String(), nil

@@ -110,7 +110,7 @@ func TestRecoverAgain(t *testing.T) {
 	if err := loadJSON(a.cfg.Dir, identityFile, &own); err != nil {
 		t.Fatal(err)
 	}
-	if err := a.cfg.saveJSON(identityFile, own.successor()); err != nil { // the first attempt was interrupted after this
+	if err := saveJSON(&a.cfg, identityFile, own.successor()); err != nil { // the first attempt was interrupted after this
 		t.Fatal(err)
 	}
 	for range 2 {

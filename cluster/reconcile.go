@@ -351,7 +351,7 @@ func (c *Cluster) handleStop(_ context.Context, from string, body []byte) ([]byt
 // stopRemoved marks the data as removed from the cluster and stops the process.
 func (c *Cluster) stopRemoved() {
 	c.removed.Store(true)
-	if err := c.cfg.saveJSON(identityFile, identity{Cluster: c.clusterID(), Removed: true}); err != nil {
+	if err := saveJSON(&c.cfg, identityFile, identity{Cluster: c.clusterID(), Removed: true}); err != nil {
 		c.log.Warn("cannot mark the data as removed", "err", err)
 	}
 	c.fatal(wire.ErrRemoved)

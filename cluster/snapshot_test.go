@@ -17,7 +17,7 @@ import (
 func TestLargeStatesGetFewerSnapshots(t *testing.T) {
 	for size, factor := range map[int64]int64{0: 1, 4000: 1, 40_000: 10} {
 		cfg := Config{SnapshotBytes: 1000, SnapshotEntries: 20, StateSize: func() int64 { return size }}
-		if bytes, entries := cfg.snapshotAfter(); bytes != 1000*factor || entries != 20*factor {
+		if bytes, entries := snapshotAfter(&cfg); bytes != 1000*factor || entries != 20*factor {
 			t.Errorf("a state of %d bytes: after %d bytes or %d entries, want %d or %d",
 				size, bytes, entries, 1000*factor, 20*factor)
 		}

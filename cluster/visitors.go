@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
@@ -36,27 +37,6 @@ const (
 	// dialStagger is how long a node waits for one address before it also tries the next.
 	dialStagger = 300 * time.Millisecond
 )
-
-// Visitors decides about callers without the cluster's secret. The codes of its errors reach the caller.
-type Visitors interface {
-	// Certificate returns this node's certificate, followed by that of the cluster's authority.
-	Certificate() (*tls.Certificate, error)
-	// Redeem answers a call of the function Redeem, which anybody may make. The request has at most 4 KiB, and
-	// the answer may have 64 KiB.
-	Redeem(ctx context.Context, request []byte) ([]byte, error)
-	// Authenticate checks the credential of an invited node. After ErrRemoved the node stops, and after any
-	// other error it tries again.
-	Authenticate(ctx context.Context, id string, credential []byte) error
-	// IsAdmitted reports whether an invited node still has a credential. It is called for each of its calls.
-	IsAdmitted(id string) bool
-}
-
-// Invitation is what an invited node has instead of the cluster's secret.
-type Invitation struct {
-	Addrs      []string // of cluster ports
-	Authority  [32]byte // SHA-256 of the authority's SubjectPublicKeyInfo
-	Credential []byte   // for Visitors.Authenticate
-}
 
 // Methods returns the names of all methods that this node serves, sorted.
 func (c *Cluster) Methods() []string { return slices.Sorted(maps.Keys(c.methods)) }
@@ -201,8 +181,8 @@ func readMessage(r io.Reader, limit uint32, message any) error {
 // Redeem passes a request to Visitors.Redeem on the first of addrs that answers, and returns its answer. It
 // sends the request only to a node with a certificate of the authority. The error is ErrUnreachable if there was
 // none, together with ErrWrongAuthority if another cluster answered. After ErrUnknown, the request may have run.
-func Redeem(ctx context.Context, network Network, addrs []string, authority [32]byte, request []byte) ([]byte, error) {
-	network.setDefaults()
+func Redeem(ctx context.Context, network settings.Network, addrs []string, authority [32]byte, request []byte) ([]byte, error) {
+	network = settings.WithDefaults(network)
 	conn, err := dialAny(ctx, network, shuffled(addrs), visitorTLS(authority))
 	if err != nil {
 		return nil, err
@@ -231,7 +211,7 @@ func shuffled(addrs []string) []string {
 
 // dialAny returns a connection to one of addrs, with TLS unless config is nil. It prefers earlier addresses, but
 // does not wait long for them: a firewall may drop the packets.
-func dialAny(ctx context.Context, network Network, addrs []string, config *tls.Config) (net.Conn, error) {
+func dialAny(ctx context.Context, network settings.Network, addrs []string, config *tls.Config) (net.Conn, error) {
 	var dials sync.WaitGroup
 	defer dials.Wait()
 	ctx, cancel := context.WithCancel(ctx)
@@ -273,7 +253,7 @@ func dialAny(ctx context.Context, network Network, addrs []string, config *tls.C
 	return nil, errors.Join(errs...)
 }
 
-func dialTLS(ctx context.Context, network Network, addr string, config *tls.Config) (net.Conn, error) {
+func dialTLS(ctx context.Context, network settings.Network, addr string, config *tls.Config) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := network.Dial(ctx, addr)

@@ -1,4 +1,6 @@
-package cluster
+// Package settings defines the configuration that all parts of a node read. Package cluster exports its
+// types. Nothing changes a Config after SetDefaults.
+package settings
 
 import (
 	"cmp"
@@ -7,6 +9,8 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"strings"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/memberlist"
@@ -176,7 +180,8 @@ type Timing struct {
 	SnapshotCheck time.Duration // how often to check whether a snapshot is due; 1 s
 }
 
-func (cfg *Config) setDefaults() {
+// SetDefaults fills in the fields that have a default.
+func SetDefaults(cfg *Config) {
 	t := &cfg.Timing
 	t.Heartbeat = cmp.Or(t.Heartbeat, 750*time.Millisecond)
 	t.Election = cmp.Or(t.Election, t.Heartbeat)
@@ -206,7 +211,7 @@ func (cfg *Config) setDefaults() {
 	}
 	cfg.Logger = cmp.Or(cfg.Logger, slog.New(slog.DiscardHandler))
 	cfg.Logger = cfg.Logger.With("component", "cluster")
-	cfg.Network.setDefaults()
+	cfg.Network = WithDefaults(cfg.Network)
 	if cfg.OnMismatch == nil {
 		cfg.OnMismatch = func(secret.Secret) {}
 	}
@@ -218,7 +223,8 @@ func (cfg *Config) setDefaults() {
 	}
 }
 
-func (n *Network) setDefaults() {
+// WithDefaults returns n with TCP in place of the functions that it lacks.
+func WithDefaults(n Network) Network {
 	if n.Listen == nil {
 		n.Listen = func(addr string) (net.Listener, error) { return net.Listen("tcp", addr) }
 	}
@@ -228,10 +234,11 @@ func (n *Network) setDefaults() {
 			return d.DialContext(ctx, "tcp", addr)
 		}
 	}
+	return n
 }
 
-// validate returns the first problem, with a hint on how to fix it.
-func (cfg *Config) validate() error {
+// Validate returns the first problem, with a hint on how to fix it.
+func Validate(cfg *Config) error {
 	switch {
 	case cfg.Dir == "":
 		return fmt.Errorf("the cluster directory is not set: use an existing directory")
@@ -273,4 +280,63 @@ func (cfg *Config) validate() error {
 		}
 	}
 	return nil
+}
+
+// Levels describes which log entries this node can apply. During an upgrade the members run
+// different builds, and a node would stop at an entry that its build does not know. So the log has
+// a level. The leader raises it with a log entry once every member can apply the next level. The
+// level never falls.
+type Levels struct {
+	// Max is the highest level whose entries FSM can apply, up to 255. 0 means 1.
+	Max uint32
+	// Light is the level from which members may be light nodes. 0 means never.
+	Light uint32
+	// Attach is the level from which temporary nodes may attach. 0 means never.
+	Attach uint32
+	// Since is when a build that can apply Max first ran on this data directory. Zero means that no
+	// older build ever ran on it, so there is none to go back to.
+	Since time.Time
+	// Current returns the level of the log, up to the last entry that FSM has applied. nil means
+	// always 1.
+	Current func() uint32
+	// RaiseEntry returns the log entry that raises the level. nil means that this node never raises
+	// it.
+	RaiseEntry func(level uint32) []byte
+	// Delay is how long every member must have run a build that can apply the next level before the
+	// leader raises the level. Until then all members can go back to the previous build.
+	Delay time.Duration
+}
+
+// Visitors decides about callers without the cluster's secret. The codes of its errors reach the caller.
+type Visitors interface {
+	// Certificate returns this node's certificate, followed by that of the cluster's authority.
+	Certificate() (*tls.Certificate, error)
+	// Redeem answers a call of the function Redeem, which anybody may make. The request has at most 4 KiB, and
+	// the answer may have 64 KiB.
+	Redeem(ctx context.Context, request []byte) ([]byte, error)
+	// Authenticate checks the credential of an invited node. After ErrRemoved the node stops, and after any
+	// other error it tries again.
+	Authenticate(ctx context.Context, id string, credential []byte) error
+	// IsAdmitted reports whether an invited node still has a credential. It is called for each of its calls.
+	IsAdmitted(id string) bool
+}
+
+// Invitation is what an invited node has instead of the cluster's secret.
+type Invitation struct {
+	Addrs      []string // of cluster ports
+	Authority  [32]byte // SHA-256 of the authority's SubjectPublicKeyInfo
+	Credential []byte   // for Visitors.Authenticate
+}
+
+// ListenError explains why a node could not listen on addr, and what to do. flag is the option that
+// sets the address.
+func ListenError(flag, addr string, err error) error {
+	text := err.Error() // memberlist does not wrap errors
+	switch host, _, _ := net.SplitHostPort(addr); {
+	case strings.Contains(text, syscall.EADDRINUSE.Error()):
+		return fmt.Errorf("%s is already in use by another process; choose another %s", addr, flag)
+	case strings.Contains(text, syscall.EADDRNOTAVAIL.Error()):
+		return fmt.Errorf("%s is not an address of this machine; pass one of its own with %s", host, flag)
+	}
+	return fmt.Errorf("%s %s: %w", flag, addr, err)
 }
