@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/go-sockaddr"
+
+	"pytasks/cluster/internal/membership"
 )
 
 // A node that listens on all addresses and has no Config.Advertise finds its own address: the one from which
@@ -121,8 +123,8 @@ func isOwn(ip netip.Addr) bool { return sourceFor(ip, ip) != "" }
 
 // SavedAddrs returns the gossip addresses of the nodes that the node with this Config.Dir has met.
 func SavedAddrs(dir string) (addrs []string) {
-	var peers []savedPeer
-	_ = loadJSON(dir, peersFile, &peers) // Open reports it
+	var peers []membership.SavedPeer
+	_ = membership.LoadJSON(dir, membership.PeersFile, &peers) // Open reports it
 	for _, p := range peers {
 		if p.Gossip != "" {
 			addrs = append(addrs, p.Gossip)
@@ -157,9 +159,9 @@ func (c *Cluster) findAddress() (string, error) {
 // routeToOthers returns the route to the join addresses, or else to the nodes that this one has met.
 func (c *Cluster) routeToOthers() Route {
 	addrs := slices.Clone(c.cfg.Join)
-	for _, n := range c.peers.all() {
-		if n.id != c.cfg.ID && n.gossip != "" {
-			addrs = append(addrs, n.gossip)
+	for _, n := range c.peers.All() {
+		if n.ID != c.cfg.ID && n.Gossip != "" {
+			addrs = append(addrs, n.Gossip)
 		}
 	}
 	return FindRoute(addrs)

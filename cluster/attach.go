@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/streams"
 	"pytasks/cluster/internal/wire"
 )
@@ -83,9 +84,9 @@ func (c *Cluster) Gateway() string {
 func (c *Cluster) Gateways() []string {
 	var alive, down []string
 	for _, server := range c.servers() {
-		switch n := c.peers.get(string(server.ID)); {
+		switch n := c.peers.Get(string(server.ID)); {
 		case n.Addr == "":
-		case n.status() == Alive:
+		case n.Status() == membership.Alive:
 			alive = append(alive, n.Addr)
 		default:
 			down = append(down, n.Addr)
@@ -125,8 +126,8 @@ func (c *Cluster) stayAttached(ctx context.Context) {
 			return
 		case gateway != "":
 			last = gateway
-			c.log.Info("connection to the cluster ended, reconnecting", "gateway", c.peers.get(gateway).Name, "err", err)
-		case c.warnings.due("attach"):
+			c.log.Info("connection to the cluster ended, reconnecting", "gateway", c.peers.Get(gateway).Name, "err", err)
+		case c.warnings.Due("attach"):
 			c.log.Warn("cannot connect to the cluster, will retry", "err", err)
 		}
 		c.attachment.problem.Store(new(err.Error()))
@@ -142,10 +143,10 @@ func (c *Cluster) stayAttached(ctx context.Context) {
 // a hop. last is the id of the gateway whose connection has just ended.
 func (c *Cluster) gatewayAddrs(first, last string) []string {
 	var addrs, down []string
-	for _, n := range c.peers.all() {
+	for _, n := range c.peers.All() {
 		switch {
-		case n.id == c.cfg.ID || n.Addr == "" || n.isLight():
-		case n.status() == Alive:
+		case n.ID == c.cfg.ID || n.Addr == "" || n.IsLight():
+		case n.Status() == membership.Alive:
 			addrs = append(addrs, n.Addr)
 		default:
 			down = append(down, n.Addr)
@@ -156,8 +157,8 @@ func (c *Cluster) gatewayAddrs(first, last string) []string {
 	}
 	leader, _ := c.Leader()
 	var ordered []string
-	avoid := c.peers.get(last).Addr
-	for _, addr := range slices.Concat([]string{first, c.peers.get(leader).Addr}, shuffled(addrs), shuffled(down)) {
+	avoid := c.peers.Get(last).Addr
+	for _, addr := range slices.Concat([]string{first, c.peers.Get(leader).Addr}, shuffled(addrs), shuffled(down)) {
 		if addr != "" && addr != avoid && !slices.Contains(ordered, addr) {
 			ordered = append(ordered, addr)
 		}
@@ -195,7 +196,7 @@ func (c *Cluster) attach(ctx context.Context, turn uint64, addrs []string) (gate
 	c.wg.Go(func() { c.talkToGateway(u) })
 	c.attachment.uplink.Store(u)
 	c.links.retryNow()
-	c.log.Info("attached to the cluster", "gateway", c.peers.get(u.gateway).Name, "addr", conn.RemoteAddr())
+	c.log.Info("attached to the cluster", "gateway", c.peers.Get(u.gateway).Name, "addr", conn.RemoteAddr())
 	err = u.Run(func(stream net.Conn) { c.serveRoute(ctx, stream, nil) })
 	c.attachment.uplink.Store(nil)
 	return u.gateway, err
@@ -256,7 +257,7 @@ func (c *Cluster) findGatewayWithLeader(current string) string {
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(c.life, dialTimeout)
 	defer cancel()
-	own := c.peers.get(current).Addr
+	own := c.peers.Get(current).Addr
 	addrs := slices.DeleteFunc(c.gatewayAddrs("", ""), func(addr string) bool { return addr == own })
 	answers := make(chan string, len(addrs))
 	for _, addr := range addrs {
@@ -295,15 +296,15 @@ func (c *Cluster) gatewayTLS() *tls.Config {
 func (c *Cluster) takeHolders(holders holderList) {
 	for _, h := range holders {
 		if m, err := wire.DecodeMeta(h.Meta); err == nil {
-			c.peers.update(h.ID, h.Gossip, m, !h.Down)
+			c.peers.Update(h.ID, h.Gossip, m, !h.Down)
 		}
 	}
-	for _, n := range c.peers.all() {
-		if n.id != c.cfg.ID && !slices.ContainsFunc(holders, func(h wire.NodeEntry) bool { return h.ID == n.id }) {
-			c.peers.remove(n.id)
+	for _, n := range c.peers.All() {
+		if n.ID != c.cfg.ID && !slices.ContainsFunc(holders, func(h wire.NodeEntry) bool { return h.ID == n.ID }) {
+			c.peers.Remove(n.ID)
 		}
 	}
-	c.adoptFromGossip(c.peers.all())
+	c.adoptFromGossip(c.peers.All())
 	loops.Notify(c.gossip.peersChanged)
 }
 

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -38,7 +39,7 @@ func (c *Cluster) adopt(id uuid.UUID) error {
 		return fmt.Errorf("this node belongs to cluster %s, not to %s: %w", own, id, wire.ErrForeignCluster)
 	}
 	_ = c.cfg.Fault.At("cluster.identity.before")
-	if err := saveJSON(&c.cfg, identityFile, identity{Cluster: id, Light: c.IsLight()}); err != nil {
+	if err := membership.SaveJSON(&c.cfg, membership.IdentityFile, membership.Identity{Cluster: id, Light: c.IsLight()}); err != nil {
 		return fmt.Errorf("save the cluster's id: %w", err)
 	}
 	c.cluster.Store(&id)
@@ -49,12 +50,12 @@ func (c *Cluster) adopt(id uuid.UUID) error {
 }
 
 // adoptFromGossip joins the cluster that a live peer belongs to.
-func (c *Cluster) adoptFromGossip(peers []peer) {
+func (c *Cluster) adoptFromGossip(peers []membership.Peer) {
 	if c.clusterID() != uuid.Nil {
 		return
 	}
 	for _, n := range peers {
-		if n.status() == Alive && n.Cluster != uuid.Nil {
+		if n.Status() == membership.Alive && n.Cluster != uuid.Nil {
 			if err := c.adopt(n.Cluster); err != nil {
 				c.fatal(err)
 			}
@@ -97,7 +98,7 @@ func (c *Cluster) runBootstrap(ctx context.Context) {
 		err := c.contactJoinAddrs(ctx)
 		if founders := c.foundersToLead(); err == nil && len(founders) > 0 {
 			for _, n := range founders {
-				delete(returned, n.id)
+				delete(returned, n.ID)
 			}
 			err = c.bootstrap(ctx, founders)
 		}
@@ -111,21 +112,21 @@ func (c *Cluster) runBootstrap(ctx context.Context) {
 // all founders. If this node was killed and started again, it does not know who gave it permission before.
 // So it calls every node. It adds those that answer to returned, and tries the others again next time.
 func (c *Cluster) returnPermissions(ctx context.Context, returned map[string]bool) {
-	for _, n := range c.peers.all() {
-		if returned[n.id] || n.status() != Alive {
+	for _, n := range c.peers.All() {
+		if returned[n.ID] || n.Status() != membership.Alive {
 			continue
 		}
-		if _, err := c.callShort(ctx, n.id, wire.MethodYield, nil); err == nil || errors.Is(err, wire.ErrNoMethod) {
-			returned[n.id] = true
+		if _, err := c.callShort(ctx, n.ID, wire.MethodYield, nil); err == nil || errors.Is(err, wire.ErrNoMethod) {
+			returned[n.ID] = true
 		}
 	}
 }
 
 // foundersToLead returns the founders if this node should bootstrap the cluster with them,
 // otherwise nil.
-func (c *Cluster) foundersToLead() []peer {
-	founders := founders(c.peers.all(), c.cfg.BootstrapExpect)
-	if len(founders) == 0 || founders[0].id != c.cfg.ID {
+func (c *Cluster) foundersToLead() []membership.Peer {
+	founders := founders(c.peers.All(), c.cfg.BootstrapExpect)
+	if len(founders) == 0 || founders[0].ID != c.cfg.ID {
 		return nil
 	}
 	return founders
@@ -170,10 +171,10 @@ func silent(err error) bool {
 
 // founders returns the n nodes that may bootstrap a cluster: the live ones that expect n nodes,
 // lowest ids first. It returns nil if there are too few or if a cluster exists.
-func founders(peers []peer, n int) []peer {
-	var found []peer
+func founders(peers []membership.Peer, n int) []membership.Peer {
+	var found []membership.Peer
 	for _, p := range peers { // sorted by id
-		if p.status() != Alive {
+		if p.Status() != membership.Alive {
 			continue
 		}
 		if p.Cluster != uuid.Nil {
@@ -190,15 +191,15 @@ func founders(peers []peer, n int) []peer {
 }
 
 // bootstrap creates the cluster if every founder permits it.
-func (c *Cluster) bootstrap(ctx context.Context, founders []peer) error {
+func (c *Cluster) bootstrap(ctx context.Context, founders []membership.Peer) error {
 	for _, n := range founders {
-		if _, err := c.callShort(ctx, n.id, wire.MethodGrant, nil); err != nil {
+		if _, err := c.callShort(ctx, n.ID, wire.MethodGrant, nil); err != nil {
 			return fmt.Errorf("ask %q for permission to bootstrap the cluster: %w", n.Name, err)
 		}
 	}
 	var servers raft.Configuration
 	for _, n := range founders[:votersOf(len(founders), c.cfg.MaxVoters)] {
-		server := raft.Server{ID: raft.ServerID(n.id), Address: raft.ServerAddress(n.Addr)}
+		server := raft.Server{ID: raft.ServerID(n.ID), Address: raft.ServerAddress(n.Addr)}
 		servers.Servers = append(servers.Servers, server)
 	}
 	if err := c.raft.BootstrapCluster(servers).Error(); err != nil {
@@ -210,8 +211,8 @@ func (c *Cluster) bootstrap(ctx context.Context, founders []peer) error {
 		return err
 	}
 	for _, n := range founders {
-		if _, err := c.callShort(ctx, n.id, wire.MethodAdopt, id[:]); err != nil {
-			c.log.Debug("founder will learn the cluster id from gossip", "node", n.id, "err", err)
+		if _, err := c.callShort(ctx, n.ID, wire.MethodAdopt, id[:]); err != nil {
+			c.log.Debug("founder will learn the cluster id from gossip", "node", n.ID, "err", err)
 		}
 	}
 	c.campaign() // no other node has the configuration yet

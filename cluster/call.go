@@ -69,7 +69,7 @@ func (c *Cluster) Probe(ctx context.Context, id string) (boot uint64, err error)
 	if id == c.cfg.ID {
 		return c.cfg.Boot, nil
 	}
-	addr, ok := c.peers.addr(id)
+	addr, ok := c.peers.Addr(id)
 	if !ok {
 		return 0, fmt.Errorf("probe: %w: %s", wire.ErrUnknownMember, id)
 	}
@@ -238,7 +238,7 @@ func (t *linkTable) hasIncoming(id string) bool {
 // link returns the open link to a node. If there is none, it dials.
 func (c *Cluster) link(ctx context.Context, id string) (*rpc.Client, error) {
 	for {
-		addr, ok := c.peers.addr(id)
+		addr, ok := c.peers.Addr(id)
 		if !ok {
 			return nil, fmt.Errorf("%w: %w: %s", wire.ErrUnreachable, wire.ErrUnknownMember, id)
 		}
@@ -341,7 +341,7 @@ func (c *Cluster) awaitIdle(id string, slot *linkSlot, client *rpc.Client, ended
 			return false
 		case <-time.After(idleLink - time.Second + c.UntilBeat(time.Second)):
 		}
-		light := c.IsLight() || c.peers.get(id).isLight()
+		light := c.IsLight() || c.peers.Get(id).IsLight()
 		c.links.mu.Lock()
 		idle := light && slot.client == client && !slot.used && !client.HasCalls()
 		if slot.used = false; idle {
@@ -362,7 +362,7 @@ func (c *Cluster) dialNode(ctx context.Context, proto byte, expect, addr string)
 	switch {
 	case err == nil:
 		c.noteAnswer(expect)
-	case (errors.Is(err, wire.ErrRefused) || errors.Is(err, wire.ErrReplaced)) && c.peers.isAlive(expect):
+	case (errors.Is(err, wire.ErrRefused) || errors.Is(err, wire.ErrReplaced)) && c.peers.IsAlive(expect):
 		c.wg.Go(func() { c.hasStopped(expect) }) // takes too long for the caller
 	}
 	return conn, r, h, err
@@ -370,7 +370,7 @@ func (c *Cluster) dialNode(ctx context.Context, proto byte, expect, addr string)
 
 // noteAnswer records that a node has accepted a connection.
 func (c *Cluster) noteAnswer(id string) {
-	if c.peers.markAnswered(id, "") {
+	if c.peers.MarkAnswered(id, "") {
 		loops.Notify(c.gossip.peersChanged)
 	}
 }
@@ -380,12 +380,12 @@ func (c *Cluster) noteAnswer(id string) {
 // answers gossip, or it has a connection to this node open. Other nodes are asked as well, because a
 // firewall may reject only this one. If the process has stopped, the peer list shows it.
 func (c *Cluster) hasStopped(id string) bool {
-	n, witnesses := c.peers.witnesses(id)
+	n, witnesses := c.peers.Witnesses(id, maxWitnesses)
 	stopped, _, _ := c.stopChecks.Do(gossipName(id, n.Boot), func() (any, error) {
-		if n.gossip == "" || c.IsAttached() {
+		if n.Gossip == "" || c.IsAttached() {
 			return false, nil // there is no way to ask it
 		}
-		target := "@" + n.gossip
+		target := "@" + n.Gossip
 		if n.Boot != 0 {
 			target = gossipName(id, n.Boot) + target
 		}
@@ -409,7 +409,7 @@ func (c *Cluster) hasStopped(id string) bool {
 		if answered.Load() || c.links.hasIncoming(id) || c.life.Err() != nil {
 			return false, nil
 		}
-		if c.peers.markRefused(id, n.Boot) {
+		if c.peers.MarkRefused(id, n.Boot) {
 			loops.Notify(c.gossip.peersChanged)
 		}
 		return true, nil
@@ -436,7 +436,7 @@ func (c *Cluster) handlePing(_ context.Context, _ string, body []byte) ([]byte, 
 func (c *Cluster) dialOnce(ctx context.Context, proto byte, expect, addr string) (
 	conn net.Conn, r *bufio.Reader, h wire.Hello, err error,
 ) {
-	relayed := c.IsAttached() || c.peers.get(expect).gateway != ""
+	relayed := c.IsAttached() || c.peers.Get(expect).Gateway != ""
 	if relayed {
 		conn, err = c.openRoute(ctx, wire.Route{From: c.cfg.ID, To: expect})
 	} else {

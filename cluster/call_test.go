@@ -28,7 +28,7 @@ func pair(t testing.TB, handlers map[string]Handler) (a, b *testNode) {
 	cfg := lasting(t, "b")
 	cfg.Join, cfg.Handlers = gossipAddrs([]*testNode{a}), handlers
 	b = open(t, cfg)
-	eventually(t, "a knows b", func() bool { _, ok := a.peers.addr(b.cfg.ID); return ok })
+	eventually(t, "a knows b", func() bool { _, ok := a.peers.Addr(b.cfg.ID); return ok })
 	return a, b
 }
 
@@ -211,7 +211,7 @@ func TestSilentLinkIsNoticed(t *testing.T) {
 		return nil, nil
 	}}
 	b := open(t, cfg)
-	eventually(t, "a knows b", func() bool { _, ok := a.peers.addr(b.cfg.ID); return ok })
+	eventually(t, "a knows b", func() bool { _, ok := a.peers.Addr(b.cfg.ID); return ok })
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(t.Context(), b.cfg.ID, "hang", nil)

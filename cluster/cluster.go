@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
@@ -50,14 +51,14 @@ type Cluster struct {
 
 	mux        *mux
 	links      linkTable
-	peers      *peerList
+	peers      *membership.Peers
 	gossip     gossip
 	attachment attachment
 	gateway    gateway
 	reach      reach
 	stopChecks singleflight.Group // by node id and boot; see hasStopped
 
-	warnings   *warnings
+	warnings   *membership.Warnings
 	handshakes pendingHandshakes
 
 	store        *raftstore.Store
@@ -104,7 +105,7 @@ func Open(ctx context.Context, cfg settings.Config) (_ *Cluster, err error) {
 		return nil, err
 	}
 	c := &Cluster{
-		cfg: cfg, log: cfg.Logger, peers: newPeerList(cfg.ID), mux: newMux(nil), warnings: newWarnings(cfg.Logger),
+		cfg: cfg, log: cfg.Logger, peers: membership.NewPeers(cfg.ID), mux: newMux(nil), warnings: membership.NewWarnings(cfg.Logger),
 		wakeBootstrap: make(chan struct{}, 1), wakeReconcile: make(chan struct{}, 1), leaveLock: make(chan struct{}, 1),
 		wakeRecovery: make(chan uint64, 1), opened: time.Now(),
 	}
@@ -235,11 +236,11 @@ func (c *Cluster) register() error {
 
 // loadFiles reads the identity and the known peers that earlier runs saved.
 func (c *Cluster) loadFiles() error {
-	if err := os.MkdirAll(filepath.Join(c.cfg.Dir, raftDir), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(c.cfg.Dir, membership.RaftDir), 0o700); err != nil {
 		return fmt.Errorf("cluster directory: %w", err)
 	}
-	var own identity
-	if err := loadJSON(c.cfg.Dir, identityFile, &own); err != nil {
+	var own membership.Identity
+	if err := membership.LoadJSON(c.cfg.Dir, membership.IdentityFile, &own); err != nil {
 		return err
 	}
 	if own.Removed {
@@ -256,12 +257,12 @@ func (c *Cluster) loadFiles() error {
 	if own.Light || c.cfg.Temporary {
 		c.role.roster.Store(&roster{})
 	}
-	var peers []savedPeer
-	if err := loadJSON(c.cfg.Dir, peersFile, &peers); err != nil {
+	var peers []membership.SavedPeer
+	if err := membership.LoadJSON(c.cfg.Dir, membership.PeersFile, &peers); err != nil {
 		c.log.Warn("cannot read the saved addresses of other nodes; gossip will find them again", "err", err)
 	}
 	for _, p := range peers {
-		c.peers.addKnown(p)
+		c.peers.AddKnown(p)
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/wal"
 )
@@ -171,7 +172,7 @@ func TestDamagedData(t *testing.T) {
 		{"log and snapshots deleted", stateIsGone, func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "raft")) }, "raft is gone"},
 		{"all but the state deleted", stateIsNew, func(t *testing.T, dir string) {
 			remove(t, filepath.Join(dir, "raft"))
-			remove(t, filepath.Join(dir, identityFile))
+			remove(t, filepath.Join(dir, membership.IdentityFile))
 		}, "raft is gone"},
 		{"newest snapshot", stateIsGone, func(t *testing.T, dir string) { rewrite(t, data(t, dir, 0), flipMiddle) }, "state.bin: CRC mismatch"},
 		{"newest snapshot, new state", stateIsNew, func(t *testing.T, dir string) { rewrite(t, data(t, dir, 0), flipMiddle) }, ""},
@@ -193,12 +194,12 @@ func TestDamagedData(t *testing.T) {
 		}, "meta.json"},
 		{"snapshots deleted", stateIsNew, func(t *testing.T, dir string) { remove(t, filepath.Join(dir, "raft", "snapshots")) }, "snapshots before it are gone"},
 		{"identity damaged", stateIsNew, func(t *testing.T, dir string) {
-			rewrite(t, filepath.Join(dir, identityFile), func(raw []byte) []byte { return raw[:len(raw)/2] })
+			rewrite(t, filepath.Join(dir, membership.IdentityFile), func(raw []byte) []byte { return raw[:len(raw)/2] })
 		}, "cluster.json is damaged"},
-		{"identity empty", stateIsNew, func(t *testing.T, dir string) { rewrite(t, filepath.Join(dir, identityFile), empty) }, "cluster.json is damaged"},
-		{"identity deleted", stateIsNew, func(t *testing.T, dir string) { remove(t, filepath.Join(dir, identityFile)) }, "cluster.json is missing"},
+		{"identity empty", stateIsNew, func(t *testing.T, dir string) { rewrite(t, filepath.Join(dir, membership.IdentityFile), empty) }, "cluster.json is damaged"},
+		{"identity deleted", stateIsNew, func(t *testing.T, dir string) { remove(t, filepath.Join(dir, membership.IdentityFile)) }, "cluster.json is missing"},
 		{"addresses damaged", stateIsNew, func(t *testing.T, dir string) {
-			if err := os.WriteFile(filepath.Join(dir, peersFile), []byte(`[{"id":`), 0o600); err != nil {
+			if err := os.WriteFile(filepath.Join(dir, membership.PeersFile), []byte(`[{"id":`), 0o600); err != nil {
 				t.Fatal(err)
 			}
 		}, ""},

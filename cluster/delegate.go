@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -35,7 +36,7 @@ func (d delegate) update(n *memberlist.Node) {
 	if err != nil || !ok || id == d.c.cfg.ID || d.c.IsAttached() {
 		return // NotifyAlive has logged the reason; updateSelf maintains this node's own entry
 	}
-	d.c.peers.update(id, n.Address(), m, true)
+	d.c.peers.Update(id, n.Address(), m, true)
 	loops.Notify(d.c.gossip.peersChanged)
 }
 
@@ -45,7 +46,7 @@ func (d delegate) NotifyLeave(n *memberlist.Node) {
 	if !ok || id == d.c.cfg.ID || d.c.IsAttached() {
 		return
 	}
-	d.c.peers.markGone(id, boot)
+	d.c.peers.MarkGone(id, boot)
 	loops.Notify(d.c.gossip.peersChanged)
 }
 
@@ -90,7 +91,7 @@ func (d delegate) check(n *memberlist.Node) error {
 		"`pytasks snapshot restore`, keep the new one)",
 		m.Name, n.Address(), m.Cluster, own, wire.ErrForeignCluster)
 	d.c.lastForeign.Store(&foreignContact{m.Name, err, time.Now()}) // memberlist does not wrap errors
-	if d.c.warnings.due("foreign") {
+	if d.c.warnings.Due("foreign") {
 		d.c.log.Warn("met a node of another cluster", "err", err)
 	}
 	return err
@@ -108,7 +109,7 @@ func (c *Cluster) checkLevels(m wire.Meta, addr string) error {
 	if m.Max >= own.Current {
 		return nil
 	}
-	if c.warnings.due("outdated release") {
+	if c.warnings.Due("outdated release") {
 		c.log.Warn("a node runs a release that is too old for this cluster; upgrade it to the release of the others",
 			"name", m.Name, "addr", addr, "level", own.Current)
 	}
@@ -126,7 +127,7 @@ type foreignContact struct {
 // ForeignNode returns the name of a node that has the same secret but belongs to another cluster,
 // if gossip met one in the last minute, else "".
 func (c *Cluster) ForeignNode() string {
-	if met := c.lastForeign.Load(); met != nil && time.Since(met.at) < warnEvery {
+	if met := c.lastForeign.Load(); met != nil && time.Since(met.at) < membership.WarnEvery {
 		return met.name
 	}
 	return ""
@@ -137,7 +138,7 @@ func (c *Cluster) ForeignNode() string {
 func (c *Cluster) refuseFormer(m wire.Meta, addr string) error {
 	err := fmt.Errorf("node %q at %s is still in cluster %s, which %s replaces: %w",
 		m.Name, addr, m.Cluster, c.clusterID(), wire.ErrForeignCluster)
-	if c.warnings.due("outdated") {
+	if c.warnings.Due("outdated") {
 		c.log.Warn("a node still runs in the cluster that this one replaces; restart it with an empty data directory",
 			"name", m.Name, "addr", addr, "cluster", m.Cluster)
 	}

@@ -9,13 +9,14 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
 // bare returns just enough of a node to check incoming messages.
 func bare() *Cluster {
-	c := &Cluster{cfg: Config{ID: "self", Name: "self"}, log: slog.New(slog.DiscardHandler), peers: newPeerList("self")}
-	c.warnings = newWarnings(c.log)
+	c := &Cluster{cfg: Config{ID: "self", Name: "self"}, log: slog.New(slog.DiscardHandler), peers: membership.NewPeers("self")}
+	c.warnings = membership.NewWarnings(c.log)
 	c.metrics = newMetrics(c, nil)
 	c.gossip.peersChanged = make(chan struct{}, 1)
 	own := uuid.MustParse("00000000-0000-4000-8000-000000000001")
@@ -36,7 +37,7 @@ func FuzzDelegate(f *testing.F) {
 	f.Add("other.3", []byte{127, 0, 0, 1}, m.Encode())
 	f.Fuzz(func(t *testing.T, name string, addr, raw []byte) {
 		c := bare()
-		c.peers.update("self", "127.0.0.1:9", wire.Meta{Name: "self"}, true)
+		c.peers.Update("self", "127.0.0.1:9", wire.Meta{Name: "self"}, true)
 		d := delegate{c}
 		n := &memberlist.Node{Name: name, Addr: net.IP(addr), Port: 1, Meta: raw}
 		if d.NotifyAlive(n) == nil && d.NotifyMerge([]*memberlist.Node{n}) == nil {
@@ -46,11 +47,11 @@ func FuzzDelegate(f *testing.F) {
 		d.NotifyLeave(n)
 		d.NotifyMsg(raw)
 		d.MergeRemoteState(raw, true)
-		for _, n := range c.peers.all() {
-			if n.id == "self" && (n.Name != "self" || !n.alive || n.gossip != "127.0.0.1:9") {
+		for _, n := range c.peers.All() {
+			if n.ID == "self" && (n.Name != "self" || !n.Alive || n.Gossip != "127.0.0.1:9") {
 				t.Errorf("%q with %x made this node %+v", name, raw, n)
 			}
 		}
-		founders(c.peers.all(), 1)
+		founders(c.peers.All(), 1)
 	})
 }

@@ -140,11 +140,11 @@ func (c *Cluster) admitAttached(ctx context.Context, d *downlink, request attach
 	if err := m.CheckSupports(c.levels()); err != nil {
 		return err
 	}
-	for _, n := range c.peers.all() {
-		if n.id == d.id && (!n.isTemporary() || d.invited && !n.isInvited()) {
+	for _, n := range c.peers.All() {
+		if n.ID == d.id && (!n.IsTemporary() || d.invited && !n.IsInvited()) {
 			return fmt.Errorf("%w: another kind of node has the id %s", wire.ErrForbidden, d.id)
 		}
-		if d.invited && n.Name == m.Name && !n.isTemporary() && (n.alive || c.IsMember(n.id)) {
+		if d.invited && n.Name == m.Name && !n.IsTemporary() && (n.Alive || c.IsMember(n.ID)) {
 			return fmt.Errorf("name %q is %w; choose another --name", m.Name, wire.ErrNameTaken)
 		}
 	}
@@ -166,7 +166,7 @@ func (c *Cluster) changeDownlinks(change func(map[string]*downlink)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(g.downlinks)
-	if c.peers.setAttached(c.cfg.ID, g.entries()) {
+	if c.peers.SetAttached(c.cfg.ID, g.entries()) {
 		loops.Notify(c.gossip.peersChanged)
 	}
 	loops.Notify(g.changed)
@@ -192,9 +192,9 @@ func (c *Cluster) holders() holderList {
 	}
 	var list holderList
 	for _, id := range ids {
-		n := c.peers.get(id)
+		n := c.peers.Get(id)
 		n.Committed, n.Load = 0, 0
-		list = append(list, wire.NodeEntry{ID: id, Meta: n.Encode(), Gossip: n.gossip, Down: !n.alive})
+		list = append(list, wire.NodeEntry{ID: id, Meta: n.Encode(), Gossip: n.Gossip, Down: !n.Alive})
 	}
 	return list
 }
@@ -285,13 +285,13 @@ func (c *Cluster) openRoute(ctx context.Context, way wire.Route) (conn net.Conn,
 	case d != nil:
 		conn, err = d.Open()
 	default:
-		next := c.peers.get(way.To)
-		if next.gateway != "" && (!next.alive || next.gateway == c.cfg.ID) {
+		next := c.peers.Get(way.To)
+		if next.Gateway != "" && (!next.Alive || next.Gateway == c.cfg.ID) {
 			return nil, fmt.Errorf("node %s is not connected: %w", way.To, wire.ErrUnreachable)
-		} else if next.gateway != "" {
-			next = c.peers.get(next.gateway)
+		} else if next.Gateway != "" {
+			next = c.peers.Get(next.Gateway)
 		}
-		conn, err = c.dialDirect(ctx, next.id, next.Addr)
+		conn, err = c.dialDirect(ctx, next.ID, next.Addr)
 		proto = wire.ProtoRoute
 	}
 	if err == nil {
@@ -328,8 +328,8 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		downlinks, nodes := slices.Collect(maps.Values(g.downlinks)), g.entries()
 		g.mu.Unlock()
 		for _, d := range downlinks {
-			switch n := c.peers.get(d.id); {
-			case d.Before(wire.Version{Boot: n.Boot, Turn: n.turn}):
+			switch n := c.peers.Get(d.id); {
+			case d.Before(wire.Version{Boot: n.Boot, Turn: n.Turn}):
 				d.Close(errSuperseded)
 			case d.invited && !c.admits(d.id), !c.canBeGateway():
 				d.Close(errNoGatewayHere)
@@ -343,7 +343,7 @@ func (c *Cluster) runGateway(ctx context.Context) {
 			c.sendAnnouncement(ctx, announcement{wire.Version{Boot: c.cfg.Boot, Turn: turn}, nodes})
 			last = nodes
 		}
-		changed, others := c.peers.expireAttached(silentAnnouncements * period)
+		changed, others := c.peers.ExpireAttached(silentAnnouncements * period)
 		if changed {
 			loops.Notify(c.gossip.peersChanged)
 		}
@@ -381,57 +381,10 @@ func (c *Cluster) handleAttached(_ context.Context, from string, body []byte) ([
 		return nil, nil
 	}
 	g.heard[from] = a.Version
-	if c.peers.setAttached(from, a.Nodes) {
+	if c.peers.SetAttached(from, a.Nodes) {
 		c.links.retryNow()
 		loops.Notify(c.gossip.peersChanged)
 		loops.Notify(g.changed)
 	}
 	return nil, nil
-}
-
-// setAttached records which nodes are attached to a gateway. It reports whether that is news.
-func (l *peerList) setAttached(gateway string, nodes []wire.NodeEntry) (changed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	listed := map[string]bool{}
-	for _, n := range nodes {
-		m, err := wire.DecodeMeta(n.Meta)
-		p := l.peers[n.ID]
-		if err != nil || p != nil && (wire.Version{Boot: m.Boot, Turn: n.Turn}).Before(wire.Version{Boot: p.Boot, Turn: p.turn}) {
-			continue
-		}
-		if p == nil {
-			p = &peer{id: n.ID}
-			l.peers[n.ID] = p
-		}
-		if !p.alive || p.Boot != m.Boot {
-			p.since = time.Now()
-		}
-		changed = changed || !p.alive || p.gateway != gateway || p.Boot != m.Boot || p.turn != n.Turn || p.Flags != m.Flags
-		p.Meta, p.gossip, p.alive, p.seen, p.refused = m, "", true, true, false
-		p.gateway, p.turn, p.announced, listed[n.ID] = gateway, n.Turn, time.Now(), true
-	}
-	for _, p := range l.peers {
-		if p.gateway == gateway && p.alive && !listed[p.id] {
-			p.alive, p.since, changed = false, time.Now(), true
-		}
-	}
-	return changed
-}
-
-// expireAttached marks the nodes as failed whose gateway has been silent for longer than limit. It reports whether
-// there were any, and whether nodes of other gateways are left.
-func (l *peerList) expireAttached(limit time.Duration) (changed, left bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, p := range l.peers {
-		switch {
-		case p.gateway == "" || p.gateway == l.self || !p.alive:
-		case time.Since(p.announced) > limit:
-			p.alive, p.since, changed = false, time.Now(), true
-		default:
-			left = true
-		}
-	}
-	return changed, left
 }

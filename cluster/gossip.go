@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/memberlist"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/telemetry"
@@ -87,7 +88,7 @@ func (c *Cluster) openGossip() error {
 	d := delegate{c}
 	conf.Delegate, conf.Events, conf.Alive, conf.Merge, conf.Ping = d, d, d, d, d
 	c.gossip.emptyPacket = emptyPacket(conf)
-	conf.Logger = telemetry.GossipLogger(c.log, c.warnings.reportGossip)
+	conf.Logger = telemetry.GossipLogger(c.log, c.reportGossip)
 	if p := c.cfg.Timing.GossipProbe; p > 0 {
 		conf.ProbeInterval, conf.ProbeTimeout = p, p/2
 		conf.GossipInterval = min(conf.GossipInterval, p)
@@ -205,11 +206,11 @@ func (c *Cluster) publishMeta(urgent bool) {
 	}
 	leader, _ := c.Leader()
 	var addrs []string
-	for _, n := range c.peers.all() {
-		if n.id == leader && n.id != c.cfg.ID && n.alive {
-			addrs = append([]string{n.gossip}, addrs...)
-		} else if n.id != c.cfg.ID && n.alive && !n.isLight() {
-			addrs = append(addrs, n.gossip)
+	for _, n := range c.peers.All() {
+		if n.ID == leader && n.ID != c.cfg.ID && n.Alive {
+			addrs = append([]string{n.Gossip}, addrs...)
+		} else if n.ID != c.cfg.ID && n.Alive && !n.IsLight() {
+			addrs = append(addrs, n.Gossip)
 		}
 	}
 	for _, addr := range addrs[:min(len(addrs), joinBatch)] {
@@ -221,17 +222,17 @@ func (c *Cluster) publishMeta(urgent bool) {
 
 // updateSelf updates this node's own entry in the peer list.
 func (c *Cluster) updateSelf() {
-	c.peers.update(c.cfg.ID, c.gossip.addr, c.ownMeta(), true)
+	c.peers.Update(c.cfg.ID, c.gossip.addr, c.ownMeta(), true)
 	loops.Notify(c.gossip.peersChanged)
 }
 
 // watchPeers reacts to changes of the peer list: it adopts the cluster id, saves addresses and
 // wakes the loops that depend on the members.
 func (c *Cluster) watchPeers(ctx context.Context) {
-	var saved []savedPeer
+	var saved []membership.SavedPeer
 	var savedAt time.Time
-	save := func(peers []savedPeer) {
-		if err := saveJSON(&c.cfg, peersFile, peers); err != nil {
+	save := func(peers []membership.SavedPeer) {
+		if err := membership.SaveJSON(&c.cfg, membership.PeersFile, peers); err != nil {
 			// The next round tries again, in a minute at the latest.
 			c.log.Warn("cannot save the addresses of other nodes", "err", err)
 			return
@@ -239,15 +240,15 @@ func (c *Cluster) watchPeers(ctx context.Context) {
 		saved, savedAt = peers, time.Now()
 	}
 	defer func() {
-		if next := c.savedPeers(c.peers.all()); !slices.Equal(next, saved) {
+		if next := c.savedPeers(c.peers.All()); !slices.Equal(next, saved) {
 			save(next)
 		}
 	}()
 	cleanup := time.NewTicker(time.Minute)
 	defer cleanup.Stop()
-	sameAddress := func(a, b savedPeer) bool { a.Committed = b.Committed; return a == b }
+	sameAddress := func(a, b membership.SavedPeer) bool { a.Committed = b.Committed; return a == b }
 	for {
-		peers := c.peers.all()
+		peers := c.peers.All()
 		c.adoptFromGossip(peers)
 		next := c.savedPeers(peers)
 		if !slices.EqualFunc(next, saved, sameAddress) ||
@@ -274,14 +275,14 @@ func (c *Cluster) watchPeers(ctx context.Context) {
 
 // savedPeers returns the peers in the form of peers.json, without this node and temporary ones. A light
 // node saves only what it needs to find the cluster, so that it seldom writes.
-func (c *Cluster) savedPeers(peers []peer) []savedPeer {
-	var saved []savedPeer
+func (c *Cluster) savedPeers(peers []membership.Peer) []membership.SavedPeer {
+	var saved []membership.SavedPeer
 	r := c.role.roster.Load()
 	for _, n := range peers {
-		if n.id == c.cfg.ID || n.Addr == "" || n.isTemporary() || r != nil && len(r.Servers) > 0 && !r.lists(n.id) {
+		if n.ID == c.cfg.ID || n.Addr == "" || n.IsTemporary() || r != nil && len(r.Servers) > 0 && !r.lists(n.ID) {
 			continue
 		}
-		p := savedPeer{ID: n.id, Name: n.Name, Gossip: n.gossip, Addr: n.Addr, Light: n.isLight()}
+		p := membership.SavedPeer{ID: n.ID, Name: n.Name, Gossip: n.Gossip, Addr: n.Addr, Light: n.IsLight()}
 		if r == nil {
 			p.Committed = n.Committed
 		}
@@ -293,16 +294,16 @@ func (c *Cluster) savedPeers(peers []peer) []savedPeer {
 // removeStalePeers forgets nodes that have been gone for long and are not members of raft.
 func (c *Cluster) removeStalePeers() {
 	roles := c.roles()
-	for _, n := range c.peers.all() {
+	for _, n := range c.peers.All() {
 		keep := stalePeerAge
 		if c.isLightMember(n) {
 			keep = c.cfg.Timing.Forget
-		} else if n.isTemporary() {
+		} else if n.IsTemporary() {
 			keep = staleTemporaryAge
 		}
-		if _, ok := roles[n.id]; !ok && n.id != c.cfg.ID && n.status() != Alive && time.Since(n.since) > keep {
-			c.peers.remove(n.id)
-			c.links.forget(n.id)
+		if _, ok := roles[n.ID]; !ok && n.ID != c.cfg.ID && n.Status() != membership.Alive && time.Since(n.Since) > keep {
+			c.peers.Remove(n.ID)
+			c.links.forget(n.ID)
 		}
 	}
 }

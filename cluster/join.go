@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/secret"
 )
@@ -71,12 +72,12 @@ func (c *Cluster) usedSecret() (s secret.Secret) {
 
 // checkName returns an error if another live node had this node's name first.
 func (c *Cluster) checkName() error {
-	for _, n := range c.peers.all() {
-		if n.Name != c.cfg.Name || n.id == c.cfg.ID || n.status() != Alive || !n.seen || n.isInvited() {
+	for _, n := range c.peers.All() {
+		if n.Name != c.cfg.Name || n.ID == c.cfg.ID || n.Status() != membership.Alive || !n.Seen || n.IsInvited() {
 			continue
 		}
 		own := c.clusterID()
-		if own == uuid.Nil && n.Cluster == uuid.Nil && c.cfg.ID < n.id {
+		if own == uuid.Nil && n.Cluster == uuid.Nil && c.cfg.ID < n.ID {
 			continue // both are new, and the other one gives way
 		}
 		if own != uuid.Nil && n.Cluster == uuid.Nil {
@@ -129,7 +130,7 @@ func (c *Cluster) rejoinLoop(ctx context.Context) {
 				continue
 			}
 			answered = true
-			if c.peers.markAnswered("", addr) {
+			if c.peers.MarkAnswered("", addr) {
 				loops.Notify(c.gossip.peersChanged)
 			}
 			c.markJoined()
@@ -160,18 +161,18 @@ func (c *Cluster) WaitingReason() string {
 	others := slices.DeleteFunc(slices.Clone(c.cfg.Join), func(addr string) bool {
 		return addr == c.cfg.GossipAddr || addr == c.gossip.addr
 	})
-	return waitingReason(c.peers.all(), c.cfg.ID, c.cfg.BootstrapExpect, others)
+	return waitingReason(c.peers.All(), c.cfg.ID, c.cfg.BootstrapExpect, others)
 }
 
 // waitingReason implements WaitingReason for the node self. peers are the nodes that it knows, and
 // join holds the join addresses of the others.
-func waitingReason(peers []peer, self string, expect int, join []string) string {
+func waitingReason(peers []membership.Peer, self string, expect int, join []string) string {
 	reached, founders := false, 0
 	for _, n := range peers {
-		if n.status() != Alive {
+		if n.Status() != membership.Alive {
 			continue
 		}
-		reached = reached || n.id != self
+		reached = reached || n.ID != self
 		if int(n.Expect) == expect {
 			founders++
 		}
@@ -213,13 +214,13 @@ func (c *Cluster) markJoined() {
 func (c *Cluster) unreachedAddrs(ctx context.Context) []string {
 	roles := c.roles()
 	var known, alive []string
-	for _, n := range c.peers.all() {
-		_, member := roles[n.id]
+	for _, n := range c.peers.All() {
+		_, member := roles[n.ID]
 		switch {
-		case n.alive:
-			alive = append(alive, n.gossip)
-		case n.gossip != "" && (member || !n.seen && !n.isLight()):
-			known = append(known, n.gossip)
+		case n.Alive:
+			alive = append(alive, n.Gossip)
+		case n.Gossip != "" && (member || !n.Seen && !n.IsLight()):
+			known = append(known, n.Gossip)
 		}
 	}
 	var addrs []string

@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/simnet"
@@ -82,7 +83,7 @@ func TestBootstrapInterrupted(t *testing.T) {
 					cfg.Join = addrs
 				}
 				if i == 0 {
-					dir := filepath.Join(cfg.Dir, raftDir)
+					dir := filepath.Join(cfg.Dir, membership.RaftDir)
 					err := os.MkdirAll(dir, 0o700)
 					store, err2 := raftstore.Open(raftstore.Config{Dir: dir})
 					if err := errors.Join(err, err2); err != nil {
@@ -346,20 +347,22 @@ func TestLoadAndInfoAreGossiped(t *testing.T) {
 
 // TestWaitingReason: a node that is not in a cluster explains why, and what to do about it.
 func TestWaitingReason(t *testing.T) {
-	up := func(id string, expect byte) peer { return peer{id: id, alive: true, Meta: wire.Meta{Expect: expect}} }
+	up := func(id string, expect byte) membership.Peer {
+		return membership.Peer{ID: id, Alive: true, Meta: wire.Meta{Expect: expect}}
+	}
 	for name, c := range map[string]struct {
-		peers  []peer
+		peers  []membership.Peer
 		expect int
 		join   []string
 		want   string
 	}{
-		"no node at the join address": {[]peer{up("a", 0)}, 0, []string{"127.0.0.1:7000"},
+		"no node at the join address": {[]membership.Peer{up("a", 0)}, 0, []string{"127.0.0.1:7000"},
 			"cannot reach 127.0.0.1:7000: --join needs the gossip address (--gossip) of a running node with the same secret"},
-		"the first founder": {[]peer{up("a", 3)}, 3, []string{"b:1", "c:1"},
+		"the first founder": {[]membership.Peer{up("a", 3)}, 3, []string{"b:1", "c:1"},
 			"waiting for 2 more nodes to bootstrap the cluster (--bootstrap-expect 3); cannot reach b:1, c:1: --join needs the gossip address (--gossip) of a running node with the same secret"},
-		"one founder missing": {[]peer{up("a", 3), up("b", 3), {id: "c"}}, 3, []string{"b:1", "c:1"}, "waiting for 1 more node to bootstrap the cluster (--bootstrap-expect 3)"},
-		"all founders":        {[]peer{up("a", 2), up("b", 2)}, 2, []string{"b:1"}, "the nodes are bootstrapping the cluster; if this takes longer than a few seconds, check their logs"},
-		"no node bootstraps":  {[]peer{up("a", 0), up("b", 0)}, 0, []string{"b:1"}, "no node at b:1 is in a cluster yet: start one without --join, or all with --bootstrap-expect"},
+		"one founder missing": {[]membership.Peer{up("a", 3), up("b", 3), {ID: "c"}}, 3, []string{"b:1", "c:1"}, "waiting for 1 more node to bootstrap the cluster (--bootstrap-expect 3)"},
+		"all founders":        {[]membership.Peer{up("a", 2), up("b", 2)}, 2, []string{"b:1"}, "the nodes are bootstrapping the cluster; if this takes longer than a few seconds, check their logs"},
+		"no node bootstraps":  {[]membership.Peer{up("a", 0), up("b", 0)}, 0, []string{"b:1"}, "no node at b:1 is in a cluster yet: start one without --join, or all with --bootstrap-expect"},
 	} {
 		if got := waitingReason(c.peers, "a", c.expect, c.join); got != c.want {
 			t.Errorf("%s: got %q, want %q", name, got, c.want)

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -128,7 +129,7 @@ func (c *Cluster) awaitReady(ctx context.Context, e *epoch) {
 func (c *Cluster) leadsAlone() bool {
 	last := c.raft.LastIndex()
 	return slices.Equal(c.Voters(), []string{c.cfg.ID}) &&
-		!slices.ContainsFunc(c.peers.all(), func(n peer) bool { return n.Committed > last })
+		!slices.ContainsFunc(c.peers.All(), func(n membership.Peer) bool { return n.Committed > last })
 }
 
 // campaign starts an ordinary election now, unless this node has heard from a leader. Raft has no method for
@@ -290,7 +291,7 @@ func (c *Cluster) transferCandidates(ctx context.Context, accept func(id string)
 	var wg sync.WaitGroup
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if server.Suffrage != raft.Voter || id == c.cfg.ID || s.peers[id].status() != Alive {
+		if server.Suffrage != raft.Voter || id == c.cfg.ID || s.peers[id].Status() != membership.Alive {
 			continue
 		}
 		if accept != nil && !accept(id) {
@@ -307,8 +308,8 @@ func (c *Cluster) transferCandidates(ctx context.Context, accept func(id string)
 	wg.Wait()
 	var ids []string
 	for _, n := range s.sorted() {
-		if _, ok := indexes[n.id]; ok {
-			ids = append(ids, n.id)
+		if _, ok := indexes[n.ID]; ok {
+			ids = append(ids, n.ID)
 		}
 	}
 	slices.SortStableFunc(ids, func(a, b string) int { return int(indexes[b]) - int(indexes[a]) })

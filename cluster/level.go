@@ -10,6 +10,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -44,18 +45,18 @@ type UpgradeStatus struct {
 
 // UpgradeStatus returns the state of a cluster upgrade, as this node sees it.
 func (c *Cluster) UpgradeStatus() UpgradeStatus {
-	peers := make(map[string]peer)
+	peers := make(map[string]membership.Peer)
 	members := slices.Clone(c.servers())
-	for _, n := range c.peers.all() {
-		peers[n.id] = n
-		if c.allowsLight() && c.isLightMember(n) && !hasServer(members, n.id) {
-			members = append(members, raft.Server{ID: raft.ServerID(n.id)}) // it reads records of the log's level, too
+	for _, n := range c.peers.All() {
+		peers[n.ID] = n
+		if c.allowsLight() && c.isLightMember(n) && !hasServer(members, n.ID) {
+			members = append(members, raft.Server{ID: raft.ServerID(n.ID)}) // it reads records of the log's level, too
 		}
 	}
 	return planUpgrade(c.logLevel(), members, peers, c.cfg.Levels.Delay)
 }
 
-func planUpgrade(level uint32, servers []raft.Server, peers map[string]peer, delay time.Duration) UpgradeStatus {
+func planUpgrade(level uint32, servers []raft.Server, peers map[string]membership.Peer, delay time.Duration) UpgradeStatus {
 	u := UpgradeStatus{Level: level, Next: level}
 	for _, server := range servers {
 		if uint32(peers[string(server.ID)].Max) > level {

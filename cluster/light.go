@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/rpc"
@@ -200,9 +201,9 @@ func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
 // informants returns two random nodes that may know the leader.
 func (c *Cluster) informants() []string {
 	var ids []string
-	for _, n := range c.peers.all() {
-		if n.id != c.cfg.ID && n.alive && !n.isLight() && n.Cluster != uuid.Nil {
-			ids = append(ids, n.id)
+	for _, n := range c.peers.All() {
+		if n.ID != c.cfg.ID && n.Alive && !n.IsLight() && n.Cluster != uuid.Nil {
+			ids = append(ids, n.ID)
 		}
 	}
 	if len(ids) == 0 { // after a split, gossip takes seconds to find them again
@@ -273,8 +274,8 @@ func (c *Cluster) takeRoster(r, last *roster) error {
 
 // switchRole makes this a light node with a roster, or with nil a node that holds the log.
 func (c *Cluster) switchRole(r *roster) error {
-	own := identity{Cluster: c.clusterID(), Former: c.formerClusters, Light: r != nil, Removed: c.removed.Load()}
-	if err := saveJSON(&c.cfg, identityFile, own); err != nil {
+	own := membership.Identity{Cluster: c.clusterID(), Former: c.formerClusters, Light: r != nil, Removed: c.removed.Load()}
+	if err := membership.SaveJSON(&c.cfg, membership.IdentityFile, own); err != nil {
 		c.fatal(fmt.Errorf("save the role of this node: %w", err))
 		return err
 	}
@@ -405,44 +406,44 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 
 // admitLight accepts a node as a light node, or returns why it cannot be one now.
 func (c *Cluster) admitLight(id string, request rosterRequest, attached bool) error {
-	n := c.peers.get(id)
+	n := c.peers.Get(id)
 	if !attached && (n.Boot < request.Boot || n.Cluster != c.clusterID()) {
 		// In a large cluster, gossip takes seconds to bring the news. After an error, the node asks again.
 		_, _ = c.gossip.list.Join([]string{request.Gossip})
-		n = c.peers.get(id)
+		n = c.peers.Get(id)
 	}
 	switch {
-	case n.Boot != request.Boot || n.Cluster != c.clusterID() || n.isRemoved():
+	case n.Boot != request.Boot || n.Cluster != c.clusterID() || n.IsRemoved():
 		return errNoRole
-	case n.isAdmitted():
+	case n.IsAdmitted():
 		return nil
-	case attached && n.gateway == "", request.Unreachable:
+	case attached && n.Gateway == "", request.Unreachable:
 		return errNoRole
 	}
 	s := c.clusterView()
 	if s.holders == 0 {
 		u := c.UpgradeStatus()
-		if n.isTemporary() && (u.Next == u.Level || len(u.BlockedBy) > 0 || time.Now().Before(u.RaiseAt)) {
+		if n.IsTemporary() && (u.Next == u.Level || len(u.BlockedBy) > 0 || time.Now().Before(u.RaiseAt)) {
 			return errTooEarly
 		}
 		return errNoRole
 	}
-	if s.nameTaken(n) || !n.isLight() && s.shouldHoldLog(n) {
+	if s.nameTaken(n) || !n.IsLight() && s.shouldHoldLog(n) {
 		return errNoRole // reconcile stops it, or adds it
 	}
-	c.peers.markAdmitted(id, n.Boot)
+	c.peers.MarkAdmitted(id, n.Boot)
 	return nil
 }
 
 // isLightMember reports whether a node that does not hold the log is a member.
-func (c *Cluster) isLightMember(n peer) bool {
-	return (n.isLight() || n.isAdmitted()) && !n.isRemoved() && (n.status() == Alive || c.cfg.Remembers(n.id))
+func (c *Cluster) isLightMember(n membership.Peer) bool {
+	return (n.IsLight() || n.IsAdmitted()) && !n.IsRemoved() && (n.Status() == membership.Alive || c.cfg.Remembers(n.ID))
 }
 
 // DialTunnel opens a connection to the listener that Tunnels returns on another node. It goes through the
 // cluster port, and is protected like calls. Its errors are definite.
 func (c *Cluster) DialTunnel(ctx context.Context, id string) (net.Conn, error) {
-	addr, ok := c.peers.addr(id)
+	addr, ok := c.peers.Addr(id)
 	if !ok {
 		return nil, fmt.Errorf("%w: %w: %s", wire.ErrUnreachable, wire.ErrUnknownMember, id)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
@@ -161,15 +162,15 @@ const msgLogLength byte = 1
 // sendLogLength tells the other nodes that hold the log how long this one's is. As metadata, that would reach
 // each light node several times. If there are none, it sends nothing and returns false.
 func (c *Cluster) sendLogLength() bool {
-	if !c.allowsLight() || !slices.ContainsFunc(c.peers.all(), peer.isLight) {
+	if !c.allowsLight() || !slices.ContainsFunc(c.peers.All(), membership.Peer.IsLight) {
 		return false
 	}
 	cluster := c.clusterID()
 	msg := append([]byte{msgLogLength}, cluster[:]...)
 	msg = append(binary.BigEndian.AppendUint64(msg, c.committed()), c.cfg.ID...)
 	for _, server := range c.servers() {
-		if n := c.peers.get(string(server.ID)); n.alive && n.id != c.cfg.ID {
-			to := memberlist.Address{Addr: n.gossip, Name: gossipName(n.id, n.Boot)}
+		if n := c.peers.Get(string(server.ID)); n.Alive && n.ID != c.cfg.ID {
+			to := memberlist.Address{Addr: n.Gossip, Name: gossipName(n.ID, n.Boot)}
 			_ = c.gossip.list.SendToAddress(to, msg) // it is repeated after Timing.AnnounceLog
 		}
 	}
@@ -181,7 +182,7 @@ func (d delegate) NotifyMsg(msg []byte) {
 	if len(msg) <= 1+16+8 || msg[0] != msgLogLength || [16]byte(msg[1:17]) != d.c.clusterID() {
 		return
 	}
-	if d.c.peers.recordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:])) {
+	if d.c.peers.RecordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:])) {
 		loops.Notify(d.c.gossip.peersChanged)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
@@ -42,7 +43,7 @@ func waitCommitted(t *testing.T, others []*testNode, n *testNode, index uint64) 
 	t.Helper()
 	for _, other := range others {
 		eventually(t, fmt.Sprintf("%s knows that %s has entry %d", other.cfg.Name, n.cfg.Name, index), func() bool {
-			return other.peers.committed(n.cfg.ID) >= index
+			return other.peers.Committed(n.cfg.ID) >= index
 		})
 	}
 }
@@ -135,7 +136,7 @@ func TestAppliedEntryIsNotReplaced(t *testing.T) {
 	rest[0].Close()
 	lead.Close()
 	for i, n := range rest {
-		if err := os.Remove(copies[i] + "/" + peersFile); err != nil { // so that they know nothing of each other's logs
+		if err := os.Remove(copies[i] + "/" + membership.PeersFile); err != nil { // so that they know nothing of each other's logs
 			t.Fatal(err)
 		}
 		n.cfg.Join = gossipAddrs(rest)
@@ -163,7 +164,7 @@ func TestEntriesLostForGood(t *testing.T) {
 	lead := leader(t, nodes)
 	waitMembers(t, lead, 4)
 	for _, n := range nodes {
-		other.peers.update(n.cfg.ID, n.gossip.addr, wire.Meta{Boot: n.cfg.Boot, Addr: n.addr, Committed: 1e6}, true)
+		other.peers.Update(n.cfg.ID, n.gossip.addr, wire.Meta{Boot: n.cfg.Boot, Addr: n.addr, Committed: 1e6}, true)
 	}
 	rest := followers(nodes, lead)
 	var connecting sync.WaitGroup
@@ -194,7 +195,7 @@ func TestLogOfFormerNodeAtThisAddress(t *testing.T) {
 		return cfg
 	})
 	n, other := nodes[0], nodes[1]
-	other.peers.update("former", "127.0.0.1:1", wire.Meta{Addr: n.addr, Committed: 1e6}, true)
+	other.peers.Update("former", "127.0.0.1:1", wire.Meta{Addr: n.addr, Committed: 1e6}, true)
 	if _, err := other.Probe(t.Context(), "former"); !errors.Is(err, ErrReplaced) {
 		t.Errorf("Probe = %v, want %v", err, ErrReplaced)
 	}

@@ -4,15 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -20,15 +18,15 @@ import (
 const votePause = 100 * time.Millisecond
 
 // MemberStatus is a member's state as seen by gossip.
-type MemberStatus string
+type MemberStatus = membership.Status
 
 // Role is a member's part in keeping the log.
 type Role string
 
 const (
-	Alive  MemberStatus = "alive"  // answers gossip, or has only just stopped
-	Failed MemberStatus = "failed" // stopped answering, or was not heard from since this node started
-	Left   MemberStatus = "left"   // announced its shutdown
+	Alive  = membership.Alive  // answers gossip, or has only just stopped
+	Failed = membership.Failed // stopped answering, or was not heard from since this node started
+	Left   = membership.Left   // announced its shutdown
 
 	Voter    Role = "voter"    // counts for the majority
 	Nonvoter Role = "nonvoter" // receives the log but does not vote
@@ -62,28 +60,28 @@ func (c *Cluster) Members() []Member {
 	roles := c.roles()
 	leader, _ := c.Leader()
 	var members []Member
-	for _, n := range c.peers.all() {
-		role, ok := roles[n.id]
+	for _, n := range c.peers.All() {
+		role, ok := roles[n.ID]
 		switch {
 		case ok:
 		case c.isLightMember(n):
 			role = Light
-		case n.isLight() && n.status() != Alive:
+		case n.IsLight() && n.Status() != membership.Alive:
 			continue // removed or forgotten
 		default:
 			role = None
 		}
-		delete(roles, n.id)
-		if role == None && !n.seen {
+		delete(roles, n.ID)
+		if role == None && !n.Seen {
 			continue // only known from peers.json, and not a member any more
 		}
-		members = append(members, Member{ID: n.id, Name: n.Name, GossipAddr: n.gossip, Addr: n.Addr,
-			Info: slices.Clone(n.Info), Boot: n.Boot, Load: n.Load, Status: n.status(), Since: n.since, Role: role,
-			Leader: n.id == leader, Temporary: n.isTemporary(), Invited: n.isInvited(), Unreachable: n.isUnreachable(),
-			Attached: n.gateway != "" || n.id == c.cfg.ID && c.IsAttached()})
+		members = append(members, Member{ID: n.ID, Name: n.Name, GossipAddr: n.Gossip, Addr: n.Addr,
+			Info: slices.Clone(n.Info), Boot: n.Boot, Load: n.Load, Status: n.Status(), Since: n.Since, Role: role,
+			Leader: n.ID == leader, Temporary: n.IsTemporary(), Invited: n.IsInvited(), Unreachable: n.IsUnreachable(),
+			Attached: n.Gateway != "" || n.ID == c.cfg.ID && c.IsAttached()})
 	}
 	for id, role := range roles { // in raft's configuration, but never heard from, so the name is unknown
-		members = append(members, Member{ID: id, Name: id, Status: Failed, Role: role, Leader: id == leader})
+		members = append(members, Member{ID: id, Name: id, Status: membership.Failed, Role: role, Leader: id == leader})
 	}
 	slices.SortFunc(members, func(a, b Member) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
@@ -127,7 +125,7 @@ func (c *Cluster) IsVoter(id string) bool { return c.roles()[id] == Voter }
 
 // IsMember reports whether the node with the given id is a member, in any role.
 func (c *Cluster) IsMember(id string) bool {
-	return hasServer(c.servers(), id) || c.isLightMember(c.peers.get(id))
+	return hasServer(c.servers(), id) || c.isLightMember(c.peers.Get(id))
 }
 
 // AwaitsVote reports whether this node is still waiting for its vote. Once that is over, it returns
@@ -170,7 +168,7 @@ func (c *Cluster) handleVote(ctx context.Context, from string, _ []byte) ([]byte
 		return []byte{0}, nil
 	}
 	for _, id := range voters {
-		if id == c.cfg.ID || s.peers[id].status() != Alive {
+		if id == c.cfg.ID || s.peers[id].Status() != membership.Alive {
 			continue
 		}
 		if last, err := c.lastIndexOf(ctx, id); err != nil || last < c.changes.index.Load() {
@@ -235,248 +233,4 @@ func (c *Cluster) membersByVote() (voters, nonvoters []string) {
 		}
 	}
 	return voters, nonvoters
-}
-
-// peerList holds what this node knows about every node it has ever met, alive or not. memberlist
-// forgets a dead node after half a minute; this list does not. No method calls anything else while
-// it holds the lock, so memberlist's delegates may use the list although they run under
-// memberlist's own lock.
-type peerList struct {
-	self string
-
-	mu    sync.RWMutex
-	peers map[string]*peer // guarded by mu; by node id
-}
-
-// peer is what gossip last reported about a node.
-type peer struct {
-	id     string
-	gossip string // address
-	wire.Meta
-	alive        bool
-	since        time.Time // when alive last changed
-	refused      bool      // its process has stopped, so it is not alive; gossip has yet to notice
-	seen         bool      // gossip has reported it since this node started; false means known from peers.json only
-	removedBoot  uint64    // the boot that was removed from the cluster; 0 means none
-	admittedBoot uint64    // the boot that this node, as the leader, has accepted as a light node; 0 means none
-
-	gateway   string    // id of the node to which this boot is attached, or last was; "" means that it gossips
-	turn      uint64    // see NodeEntry.Turn
-	announced time.Time // when its gateway last listed it
-}
-
-func (p peer) isInvited() bool { return p.Flags&wire.FlagInvited != 0 }
-
-func (p peer) isUnreachable() bool { return p.Flags&wire.FlagUnreachable != 0 }
-
-func (p peer) isLight() bool { return p.Flags&wire.FlagLight != 0 }
-
-func (p peer) isTemporary() bool { return p.Flags&wire.FlagTemporary != 0 }
-
-func (p peer) needsLog() bool { return p.Flags&wire.FlagNeedsLog != 0 }
-
-// isAdmitted reports whether this node has accepted the current boot as a light node.
-func (p peer) isAdmitted() bool { return p.admittedBoot != 0 && p.admittedBoot == p.Boot }
-
-// isRemoved reports whether the node was removed, and has not restarted since.
-func (p peer) isRemoved() bool { return p.removedBoot != 0 && p.removedBoot >= p.Boot }
-
-func (p peer) status() MemberStatus {
-	switch {
-	case p.alive && p.Flags&wire.FlagLeaving == 0:
-		return Alive
-	case p.Flags&wire.FlagLeaving != 0:
-		return Left
-	}
-	return Failed
-}
-
-func newPeerList(self string) *peerList { return &peerList{self: self, peers: make(map[string]*peer)} }
-
-// update records what gossip reports about a node. It ignores late news about an earlier boot.
-func (l *peerList) update(id, gossip string, m wire.Meta, alive bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	p := l.peers[id]
-	if p == nil {
-		p = &peer{id: id}
-		l.peers[id] = p
-	}
-	if m.Boot < p.Boot || m.Boot == p.Boot && p.gateway != "" {
-		return
-	}
-	p.gateway, p.turn = "", 0
-	if !p.seen || p.alive != alive || p.Boot != m.Boot {
-		p.since = time.Now()
-	}
-	m.Committed = max(m.Committed, p.Committed) // it reports less if it has lost entries
-	p.gossip, p.Meta, p.alive, p.seen, p.refused = gossip, m, alive, true, false
-}
-
-// recordLevel records the level from a node's hello. Gossip may still report the level of the build
-// that ran there before.
-func (l *peerList) recordLevel(h wire.Hello) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if p := l.peers[h.ID]; p != nil && h.Boot >= p.Boot {
-		p.Max = h.Max
-	}
-}
-
-// recordCommitted records up to which index a node's log is committed. It reports whether that is news.
-func (l *peerList) recordCommitted(id string, index uint64) (changed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if p := l.peers[id]; p != nil && index > p.Committed {
-		p.Committed, changed = index, true
-	}
-	return changed
-}
-
-// markGone records that gossip lost contact with one boot of a node, or that the node left.
-func (l *peerList) markGone(id string, boot uint64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if p := l.peers[id]; p != nil && p.Boot == boot && p.gateway == "" {
-		if p.alive {
-			p.alive, p.since = false, time.Now()
-		}
-		p.refused = false
-	}
-}
-
-// markRefused records that one boot of a node has stopped, which gossip takes seconds to notice: its
-// address refuses connections, and nothing shows that its process still runs. It reports whether the
-// list changed.
-func (l *peerList) markRefused(id string, boot uint64) (changed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	p := l.peers[id]
-	if p == nil || !p.alive || p.Boot != boot || id == l.self || p.gateway != "" {
-		return false
-	}
-	p.alive, p.since, p.refused = false, time.Now(), true
-	return true
-}
-
-// markAnswered reverts markRefused because the node with that id or gossip address did answer: a
-// firewall may have rejected everything for a while. It reports whether the list changed.
-func (l *peerList) markAnswered(id, gossip string) (changed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	for _, p := range l.peers {
-		if p.refused && (p.id == id || p.gossip == gossip) {
-			p.alive, p.since, p.refused, changed = true, time.Now(), false, true
-		}
-	}
-	return changed
-}
-
-// addKnown adds a member from peers.json or from raft's configuration, unless it is in the list.
-func (l *peerList) addKnown(s savedPeer) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.peers[s.ID] == nil && s.ID != l.self {
-		m := wire.Meta{Name: s.Name, Addr: s.Addr, Committed: s.Committed}
-		if s.Light {
-			m.Flags = wire.FlagLight
-		}
-		l.peers[s.ID] = &peer{id: s.ID, gossip: s.Gossip, Meta: m, since: time.Now()}
-	}
-}
-
-// markRemoved records whether the current boot of a node was removed from the cluster. Gossip may
-// report it as alive for some time.
-func (l *peerList) markRemoved(id string, removed bool) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if p := l.peers[id]; p != nil {
-		p.removedBoot = 0
-		if removed {
-			p.removedBoot = p.Boot
-		}
-	}
-}
-
-func (l *peerList) markAdmitted(id string, boot uint64) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if p := l.peers[id]; p != nil {
-		p.admittedBoot = boot
-	}
-}
-
-// get returns a copy of a peer, or the zero value if there is none.
-func (l *peerList) get(id string) peer {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	if p := l.peers[id]; p != nil {
-		return *p
-	}
-	return peer{}
-}
-
-func (l *peerList) remove(id string) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	delete(l.peers, id)
-}
-
-// addr returns the address of a node's cluster port. For an attached node, it returns a text that changes with
-// its connection.
-func (l *peerList) addr(id string) (string, bool) {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	p := l.peers[id]
-	if p != nil && p.gateway != "" {
-		return fmt.Sprintf("%s/%d.%d", p.gateway, p.Boot, p.turn), true
-	}
-	if p == nil || p.Addr == "" {
-		return "", false
-	}
-	return p.Addr, true
-}
-
-// committed returns the highest index up to which a node's log is known to be committed, or 0.
-func (l *peerList) committed(id string) uint64 {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	if p := l.peers[id]; p != nil {
-		return p.Meta.Committed
-	}
-	return 0
-}
-
-func (l *peerList) isAlive(id string) bool {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	p := l.peers[id]
-	return p != nil && p.alive
-}
-
-// witnesses returns what the list knows about a node, and some other nodes that may reach it.
-func (l *peerList) witnesses(id string) (about peer, others []string) {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	for _, p := range l.peers { // in random order
-		switch {
-		case p.id == id:
-			about = *p
-		case p.id != l.self && p.alive && !p.isLight() && len(others) < maxWitnesses:
-			others = append(others, p.id)
-		}
-	}
-	return about, others
-}
-
-// all returns copies of all peers, sorted by id.
-func (l *peerList) all() []peer {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	peers := make([]peer, 0, len(l.peers))
-	for _, p := range l.peers {
-		peers = append(peers, *p)
-	}
-	slices.SortFunc(peers, func(a, b peer) int { return strings.Compare(a.id, b.id) })
-	return peers
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/hashicorp/raft"
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/rpc"
 )
 
@@ -65,7 +66,7 @@ func newMetrics(c *Cluster, registry prometheus.Registerer) *metrics {
 	electionsWon := prometheus.NewCounterFunc(prometheus.CounterOpts{
 		Name: "pytasks_raft_elections_won_total", Help: "Times that this node became the leader.",
 	}, func() float64 { return float64(c.leadership.won.Load()) })
-	m.all = append(c.gauges(), m.calls, m.serves, m.propose, m.store, m.appended, c.warnings.authFailures, electionsWon)
+	m.all = append(c.gauges(), m.calls, m.serves, m.propose, m.store, m.appended, c.warnings.Failures, electionsWon)
 	return m
 }
 
@@ -207,10 +208,10 @@ func (m *memberCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge := func(desc *prometheus.Desc, n int, labels ...string) {
 		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(n), labels...)
 	}
-	count := map[MemberStatus]int{Alive: 0, Failed: 0, Left: 0}
+	count := map[membership.Status]int{membership.Alive: 0, membership.Failed: 0, membership.Left: 0}
 	voters, alive := 0, 0
 	for _, member := range m.c.Members() {
-		if member.Temporary && member.Status != Alive {
+		if member.Temporary && member.Status != membership.Alive {
 			continue
 		}
 		count[member.Status]++
@@ -218,7 +219,7 @@ func (m *memberCollector) Collect(ch chan<- prometheus.Metric) {
 			continue
 		}
 		voters++
-		if member.Status == Alive {
+		if member.Status == membership.Alive {
 			alive++
 		}
 	}

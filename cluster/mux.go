@@ -150,7 +150,7 @@ func (c *Cluster) handleConn(ctx context.Context, raw net.Conn) {
 		c.serveConn(ctx, conn, from, accepted)
 		return
 	case otherCluster(err):
-		c.warnings.authFailed("calls", raw.RemoteAddr().String()+": "+err.Error())
+		c.warnings.AuthFailed("calls", raw.RemoteAddr().String()+": "+err.Error())
 	default:
 		c.log.Debug("connection refused", "addr", raw.RemoteAddr(), "err", err)
 	}
@@ -244,7 +244,7 @@ func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, from c
 		return h, false
 	}
 	answer := wire.Hello{
-		Levels: c.levels(), Cluster: c.clusterID(), ID: c.cfg.ID, Boot: c.cfg.Boot, Known: c.peers.committed(h.ID),
+		Levels: c.levels(), Cluster: c.clusterID(), ID: c.cfg.ID, Boot: c.cfg.Boot, Known: c.peers.Committed(h.ID),
 	}
 	refusal := c.checkHello(proto, h)
 	if refusal != nil {
@@ -264,7 +264,7 @@ func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadl
 	conn.SetDeadline(deadline)
 	own := wire.Hello{
 		Levels: c.levels(), Cluster: c.clusterID(), ID: c.cfg.ID, Boot: c.cfg.Boot, Expect: expect,
-		Known: c.peers.committed(expect),
+		Known: c.peers.Committed(expect),
 	}
 	if err := wire.WriteHello(conn, proto, own); err != nil {
 		return nil, wire.Hello{}, err
@@ -278,7 +278,7 @@ func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadl
 		return nil, h, rpc.NewError(h.Refused, h.Reason)
 	}
 	if !relayed {
-		c.peers.recordLevel(h)
+		c.peers.RecordLevel(h)
 		c.checkForLostEntries(h)
 	}
 	if h.Max < c.levels().Current {

@@ -9,24 +9,21 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
 )
 
-// maxFormer is how many former clusters a node remembers.
-const maxFormer = 16
-
 // Offline gives access to the files of a node that is not running. The caller must hold the lock
 // that keeps the node from starting.
 type Offline struct {
 	c        *Cluster
-	identity identity
+	identity membership.Identity
 	last     raft.Configuration
 }
 
@@ -51,13 +48,13 @@ type Peer struct {
 // for the directory.
 func OpenOffline(dir, id string, log *slog.Logger) (*Offline, error) {
 	log = cmp.Or(log, slog.New(slog.DiscardHandler))
-	if err := raftstore.CheckExists(filepath.Join(dir, raftDir)); err != nil {
+	if err := raftstore.CheckExists(filepath.Join(dir, membership.RaftDir)); err != nil {
 		return nil, fmt.Errorf("no raft log: %w", err)
 	}
 	cfg := settings.Config{Dir: dir, ID: id, Logger: log}
 	settings.SetDefaults(&cfg)
-	o := &Offline{c: &Cluster{cfg: cfg, log: cfg.Logger, peers: newPeerList(id)}}
-	if err := loadJSON(dir, identityFile, &o.identity); err != nil {
+	o := &Offline{c: &Cluster{cfg: cfg, log: cfg.Logger, peers: membership.NewPeers(id)}}
+	if err := membership.LoadJSON(dir, membership.IdentityFile, &o.identity); err != nil {
 		return nil, err
 	}
 	if o.identity.Light {
@@ -137,9 +134,9 @@ func (o *Offline) State() (*OfflineState, error) {
 		}
 		f.LastIndex, f.LastTerm = last, entry.Term
 	}
-	peers := map[string]peer{}
-	for _, n := range o.c.peers.all() {
-		peers[n.id] = n
+	peers := map[string]membership.Peer{}
+	for _, n := range o.c.peers.All() {
+		peers[n.ID] = n
 	}
 	for _, s := range o.last.Servers {
 		id := string(s.ID)
@@ -180,11 +177,11 @@ func (o *Offline) Recover(fsm raft.FSM, applied func() uint64) (id string, err e
 	if err := c.checkData(raft.DefaultConfig()); err != nil {
 		return "", err
 	}
-	next := o.identity.successor()
-	if err := saveJSON(&c.cfg, identityFile, next); err != nil {
+	next := o.identity.Successor()
+	if err := membership.SaveJSON(&c.cfg, membership.IdentityFile, next); err != nil {
 		return "", fmt.Errorf("save the cluster's id: %w", err)
 	}
-	if err := os.Remove(filepath.Join(c.cfg.Dir, peersFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(c.cfg.Dir, membership.PeersFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("remove the addresses of the old members: %w", err)
 	}
 	if err := o.rebuild(fsm, applied); err != nil {
@@ -247,12 +244,6 @@ func (o *Offline) rebuild(fsm raft.FSM, applied func() uint64) error {
 	return s.Log.DeleteRange(first, last)
 }
 
-// successor returns the identity of a new cluster that replaces this one.
-func (own identity) successor() identity {
-	former := append(slices.Clone(own.Former), own.Cluster)
-	return identity{Cluster: uuid.New(), Former: former[max(0, len(former)-maxFormer):]}
-}
-
 // soleMember returns the configuration of a cluster of one node. The id serves as its address: the
 // node does not need its own address, and the leader replaces it as soon as the node leads.
 func soleMember(id string) raft.Configuration {
@@ -273,21 +264,21 @@ func noTransport() raft.Transport {
 func CreateFromSnapshot(dir, id, former string, index, term uint64, state func(io.Writer) error, log *slog.Logger) (
 	cluster string, err error,
 ) {
-	own := identity{}
+	own := membership.Identity{}
 	if own.Cluster, err = uuid.Parse(former); err != nil {
 		return "", fmt.Errorf("invalid id %q of the old cluster: %w", former, err)
 	}
-	next := own.successor()
+	next := own.Successor()
 	if index == 0 || term == 0 {
 		return "", fmt.Errorf("snapshot with index %d and term %d: both must be at least 1", index, term)
 	}
 	cfg := settings.Config{Dir: dir, ID: id, Logger: log}
 	settings.SetDefaults(&cfg)
-	if err := os.MkdirAll(filepath.Join(dir, raftDir), 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Join(dir, membership.RaftDir), 0o700); err != nil {
 		return "", fmt.Errorf("cluster directory: %w", err)
 	}
 	s, err := raftstore.Open(raftstore.Config{
-		Dir: filepath.Join(dir, raftDir), Logger: cfg.Logger, RaftLogger: telemetry.RaftLogger(cfg.Logger),
+		Dir: filepath.Join(dir, membership.RaftDir), Logger: cfg.Logger, RaftLogger: telemetry.RaftLogger(cfg.Logger),
 	})
 	if err != nil {
 		return "", err
@@ -311,7 +302,7 @@ func CreateFromSnapshot(dir, id, former string, index, term uint64, state func(i
 	if err := s.SetOwner(id); err != nil {
 		return "", err
 	}
-	if err := saveJSON(&cfg, identityFile, next); err != nil {
+	if err := membership.SaveJSON(&cfg, membership.IdentityFile, next); err != nil {
 		return "", fmt.Errorf("save the cluster's id: %w", err)
 	}
 	return next.Cluster.String(), nil

@@ -11,6 +11,8 @@ import (
 	"testing"
 
 	"github.com/google/uuid"
+
+	"pytasks/cluster/internal/membership"
 )
 
 // offline opens the files of a stopped node until the end of the test.
@@ -34,7 +36,7 @@ func recoverNode(t *testing.T, n *testNode, join ...*testNode) *testNode {
 	if err := o.Close(); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := os.Stat(filepath.Join(n.cfg.Dir, peersFile)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(n.cfg.Dir, membership.PeersFile)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the addresses of the old members are still there: %v", err)
 	}
 	cfg := n.cfg
@@ -106,11 +108,11 @@ func TestRecoverAgain(t *testing.T) {
 	propose(t, leader(t, []*testNode{a}), "one")
 	ids := []string{a.ID()}
 	a.Close()
-	var own identity
-	if err := loadJSON(a.cfg.Dir, identityFile, &own); err != nil {
+	var own membership.Identity
+	if err := membership.LoadJSON(a.cfg.Dir, membership.IdentityFile, &own); err != nil {
 		t.Fatal(err)
 	}
-	if err := saveJSON(&a.cfg, identityFile, own.successor()); err != nil { // the first attempt was interrupted after this
+	if err := membership.SaveJSON(&a.cfg, membership.IdentityFile, own.Successor()); err != nil { // the first attempt was interrupted after this
 		t.Fatal(err)
 	}
 	for range 2 {
@@ -122,7 +124,7 @@ func TestRecoverAgain(t *testing.T) {
 		ids = append(ids, a.ID())
 		a.Close()
 	}
-	if err := loadJSON(a.cfg.Dir, identityFile, &own); err != nil || len(own.Former) != 3 || own.Former[0].String() != ids[0] {
+	if err := membership.LoadJSON(a.cfg.Dir, membership.IdentityFile, &own); err != nil || len(own.Former) != 3 || own.Former[0].String() != ids[0] {
 		t.Errorf("former clusters: %v, %v; want three, starting with %s", own.Former, err, ids[0])
 	}
 }
@@ -175,7 +177,7 @@ func TestCreateFromSnapshot(t *testing.T) {
 	if _, err := CreateFromSnapshot(dir, "id", former, 700, 9, func(io.Writer) error { return broken }, nil); !errors.Is(err, broken) {
 		t.Errorf("a state that cannot be read: got %v, want %v", err, broken)
 	}
-	if _, err := os.Stat(filepath.Join(dir, identityFile)); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(filepath.Join(dir, membership.IdentityFile)); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("the node has an identity although this failed: %v", err)
 	}
 }

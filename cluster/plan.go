@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"pytasks/cluster/internal/membership"
 )
 
 // change is one step towards the raft configuration that plan wants.
@@ -38,9 +40,9 @@ func (a action) String() string {
 // clusterView is the input of plan.
 type clusterView struct {
 	self     string
-	servers  []raft.Server   // raft's configuration
-	peers    map[string]peer // as reported by gossip; by id
-	caughtUp map[string]bool // non-voters that have the log and all blobs, so they may vote
+	servers  []raft.Server              // raft's configuration
+	peers    map[string]membership.Peer // as reported by gossip; by id
+	caughtUp map[string]bool            // non-voters that have the log and all blobs, so they may vote
 	now      time.Time
 	max      int           // maximum number of voters
 	holders  int           // how many nodes should hold the log; 0 means all
@@ -84,7 +86,7 @@ func planPromotion(s clusterView) change {
 	}
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if server.Suffrage != raft.Voter && s.caughtUp[id] && s.peers[id].status() == Alive {
+		if server.Suffrage != raft.Voter && s.caughtUp[id] && s.peers[id].Status() == membership.Alive {
 			return change{action: addVoter, id: id, addr: string(server.Address), why: "it has caught up"}
 		}
 	}
@@ -97,7 +99,7 @@ func planLeaving(s clusterView) change {
 	voters, _ := s.voters()
 	staying := 0
 	for _, id := range voters {
-		if id == s.self || s.peers[id].status() == Alive {
+		if id == s.self || s.peers[id].Status() == membership.Alive {
 			staying++
 		}
 	}
@@ -105,7 +107,7 @@ func planLeaving(s clusterView) change {
 		return change{}
 	}
 	for _, id := range voters {
-		if id != s.self && s.peers[id].status() == Left {
+		if id != s.self && s.peers[id].Status() == membership.Left {
 			return change{action: demote, id: id, why: "it is shutting down, and the others can go on without its vote"}
 		}
 	}
@@ -115,20 +117,20 @@ func planLeaving(s clusterView) change {
 func planAddress(s clusterView) change {
 	for _, server := range s.servers {
 		n, ok := s.peers[string(server.ID)]
-		if !ok || !n.alive || n.Addr == "" || n.Addr == string(server.Address) {
+		if !ok || !n.Alive || n.Addr == "" || n.Addr == string(server.Address) {
 			continue
 		}
-		c := change{action: addNonvoter, id: n.id, addr: n.Addr, why: "its address changed"}
+		c := change{action: addNonvoter, id: n.ID, addr: n.Addr, why: "its address changed"}
 		if server.Suffrage == raft.Voter {
 			c.action = addVoter
 		}
 		// Two members swapped addresses: use the id as a temporary address, because nodes are found
 		// by id anyway.
 		if _, taken := s.serverAt(n.Addr); taken {
-			if string(server.Address) == n.id {
+			if string(server.Address) == n.ID {
 				continue // waits until the other member has moved
 			}
-			c.addr = n.id
+			c.addr = n.ID
 		}
 		return c
 	}
@@ -137,23 +139,23 @@ func planAddress(s clusterView) change {
 
 func planNewcomer(s clusterView) change {
 	for _, n := range s.sorted() {
-		if !n.alive || n.status() != Alive || n.Addr == "" || !s.sameCluster(n) || s.configured(n.id) {
+		if !n.Alive || n.Status() != membership.Alive || n.Addr == "" || !s.sameCluster(n) || s.configured(n.ID) {
 			continue
 		}
 		if !s.shouldHoldLog(n) || s.nameTaken(n) || uint32(n.Max) < s.level {
 			continue
 		}
-		if n.isRemoved() {
+		if n.IsRemoved() {
 			continue
 		}
 		old, taken := s.serverAt(n.Addr)
-		if !taken && n.isLight() {
-			return change{action: addNonvoter, id: n.id, addr: n.Addr, why: "too few nodes hold the log"}
+		if !taken && n.IsLight() {
+			return change{action: addNonvoter, id: n.ID, addr: n.Addr, why: "too few nodes hold the log"}
 		}
 		if !taken {
-			return change{action: addNonvoter, id: n.id, addr: n.Addr, why: "it joined"}
+			return change{action: addNonvoter, id: n.ID, addr: n.Addr, why: "it joined"}
 		}
-		if id := string(old.ID); !s.peers[id].alive && (old.Suffrage != raft.Voter || s.safeWithout(id)) {
+		if id := string(old.ID); !s.peers[id].Alive && (old.Suffrage != raft.Voter || s.safeWithout(id)) {
 			return change{action: remove, id: id, why: "a new node has its address", replaced: true}
 		}
 	}
@@ -186,7 +188,7 @@ func (s clusterView) demotion(voters []string, gone bool, why string) change {
 func planForget(s clusterView) change {
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if n := s.peers[id]; server.Suffrage != raft.Voter && !n.alive && s.now.Sub(n.since) > s.forget {
+		if n := s.peers[id]; server.Suffrage != raft.Voter && !n.Alive && s.now.Sub(n.Since) > s.forget {
 			return change{action: remove, id: id, why: "it has been gone for too long"}
 		}
 	}
@@ -198,9 +200,9 @@ func planForget(s clusterView) change {
 func planRelief(s clusterView) change {
 	live, last := 0, ""
 	for _, server := range s.servers {
-		if id := string(server.ID); s.peers[id].status() == Alive {
+		if id := string(server.ID); s.peers[id].Status() == membership.Alive {
 			live++
-			if server.Suffrage != raft.Voter && !s.peers[id].needsLog() {
+			if server.Suffrage != raft.Voter && !s.peers[id].NeedsLog() {
 				last = id
 			}
 		}
@@ -214,29 +216,29 @@ func planRelief(s clusterView) change {
 // shouldHoldLog reports whether a node that is not in raft's configuration is wanted there. A newcomer takes
 // the place of a member that is down at once. A light node waits until that is gone, or each restart would
 // copy the whole state.
-func (s clusterView) shouldHoldLog(n peer) bool {
-	if n.isTemporary() {
+func (s clusterView) shouldHoldLog(n membership.Peer) bool {
+	if n.IsTemporary() {
 		return false
 	}
-	holders, isNew := 0, !n.isLight() && !n.isAdmitted()
+	holders, isNew := 0, !n.IsLight() && !n.IsAdmitted()
 	for _, server := range s.servers {
 		if string(server.Address) == n.Addr {
 			return true
 		}
-		if id := string(server.ID); !s.gone(id) && (!isNew || s.peers[id].status() == Alive) {
+		if id := string(server.ID); !s.gone(id) && (!isNew || s.peers[id].Status() == membership.Alive) {
 			holders++
 		}
 	}
-	return s.holders == 0 || holders < s.holders || n.needsLog()
+	return s.holders == 0 || holders < s.holders || n.NeedsLog()
 }
 
 // sorted returns the peers by id, so that plan is deterministic.
-func (s clusterView) sorted() []peer {
-	peers := make([]peer, 0, len(s.peers))
+func (s clusterView) sorted() []membership.Peer {
+	peers := make([]membership.Peer, 0, len(s.peers))
 	for _, n := range s.peers {
 		peers = append(peers, n)
 	}
-	slices.SortFunc(peers, func(a, b peer) int { return strings.Compare(a.id, b.id) })
+	slices.SortFunc(peers, func(a, b membership.Peer) int { return strings.Compare(a.ID, b.ID) })
 	return peers
 }
 
@@ -280,7 +282,7 @@ func (s clusterView) voters() (ids []string, live int) {
 // gone reports whether a member has been down for longer than a restart takes.
 func (s clusterView) gone(id string) bool {
 	n := s.peers[id]
-	return id != s.self && !n.alive && s.now.Sub(n.since) > s.dead
+	return id != s.self && !n.Alive && s.now.Sub(n.Since) > s.dead
 }
 
 // safeWithout reports whether a majority of the other voters is alive now.
@@ -292,7 +294,7 @@ func (s clusterView) safeWithout(id string) bool {
 			continue
 		}
 		rest++
-		if voter == s.self || s.peers[voter].alive {
+		if voter == s.self || s.peers[voter].Alive {
 			alive++
 		}
 	}
@@ -312,10 +314,10 @@ func (s clusterView) serverAt(addr string) (raft.Server, bool) {
 
 // nameTaken reports whether another live member has the newcomer's name. If that member's address
 // now belongs to the newcomer, the member is dead, even if gossip has not noticed yet.
-func (s clusterView) nameTaken(newcomer peer) bool {
+func (s clusterView) nameTaken(newcomer membership.Peer) bool {
 	for id, n := range s.peers {
-		if id != newcomer.id && n.Name == newcomer.Name && n.Addr != newcomer.Addr &&
-			n.status() == Alive && (s.configured(id) || n.isAdmitted()) {
+		if id != newcomer.ID && n.Name == newcomer.Name && n.Addr != newcomer.Addr &&
+			n.Status() == membership.Alive && (s.configured(id) || n.IsAdmitted()) {
 			return true
 		}
 	}
@@ -324,4 +326,4 @@ func (s clusterView) nameTaken(newcomer peer) bool {
 
 // sameCluster reports whether a node has adopted this cluster's id. Until then it refuses raft
 // connections.
-func (s clusterView) sameCluster(n peer) bool { return n.Cluster == s.peers[s.self].Cluster }
+func (s clusterView) sameCluster(n membership.Peer) bool { return n.Cluster == s.peers[s.self].Cluster }

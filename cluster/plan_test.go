@@ -11,6 +11,7 @@ import (
 	"github.com/hashicorp/raft"
 	"pgregory.net/rapid"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -19,7 +20,7 @@ import (
 // cleanly a second ago), gone (long enough to be replaced), lost (for days) or ok (up and caught
 // up). The first node is the leader. Addresses are "at-"+id unless changed afterwards.
 func scene(words string) clusterView {
-	s := clusterView{peers: make(map[string]peer), caughtUp: make(map[string]bool), now: time.Now(), max: 5,
+	s := clusterView{peers: make(map[string]membership.Peer), caughtUp: make(map[string]bool), now: time.Now(), max: 5,
 		dead: 30 * time.Second, forget: 72 * time.Hour}
 	for word := range strings.FieldsSeq(words) {
 		parts := strings.Split(word, ":")
@@ -45,8 +46,8 @@ var home = uuid.New()
 // with sets the state of a node.
 func (s clusterView) with(id, state string) clusterView {
 	age := map[string]time.Duration{"up": 0, "ok": 0, "down": time.Second, "left": time.Second, "gone": time.Minute, "lost": 80 * time.Hour}
-	n := peer{id: id, Meta: wire.Meta{Cluster: home, Name: "name-" + id, Addr: "at-" + id},
-		alive: state == "up" || state == "ok", since: s.now.Add(-age[state]), seen: true}
+	n := membership.Peer{ID: id, Meta: wire.Meta{Cluster: home, Name: "name-" + id, Addr: "at-" + id},
+		Alive: state == "up" || state == "ok", Since: s.now.Add(-age[state]), Seen: true}
 	if state == "left" {
 		n.Flags = wire.FlagLeaving
 	}
@@ -65,12 +66,12 @@ func TestPlan(t *testing.T) {
 		{name: "newcomer", words: "a:V:up b:-:up", want: addNonvoter, id: "b"},
 		{name: "removed, but gossip still reports it as alive", words: "a:V:up b:-:up", alter: func(s *clusterView) {
 			n := s.peers["b"]
-			n.Boot, n.removedBoot = 2, 2
+			n.Boot, n.RemovedBoot = 2, 2
 			s.peers["b"] = n
 		}},
 		{name: "removed and started again", words: "a:V:up b:-:up", alter: func(s *clusterView) {
 			n := s.peers["b"]
-			n.Boot, n.removedBoot = 3, 2
+			n.Boot, n.RemovedBoot = 3, 2
 			s.peers["b"] = n
 		}, want: addNonvoter, id: "b"},
 		{name: "newcomer that is down", words: "a:V:up b:-:down"},
@@ -206,7 +207,7 @@ func TestPlanInvariants(t *testing.T) {
 				}
 				before := s.String()
 				voters, _ := s.voters()
-				spared := s.peers[step.id].status() != Alive || len(voters) > s.max
+				spared := s.peers[step.id].Status() != Alive || len(voters) > s.max
 				s.apply(step)
 				after, _ := s.voters()
 				switch {
@@ -233,16 +234,16 @@ func TestPlanInvariants(t *testing.T) {
 func (s *clusterView) handle(id, event string) {
 	n, known := s.peers[id]
 	switch {
-	case event == "start" && !n.alive:
+	case event == "start" && !n.Alive:
 		*s = s.with(id, "up")
-	case event == "catch up" && n.alive:
+	case event == "catch up" && n.Alive:
 		s.caughtUp[id] = true
-	case event == "stop" && n.alive:
+	case event == "stop" && n.Alive:
 		*s = s.with(id, "left")
-	case event == "die" && n.alive:
+	case event == "die" && n.Alive:
 		*s = s.with(id, "down")
-	case event == "stay away" && known && !n.alive:
-		n.since = s.now.Add(-time.Minute)
+	case event == "stay away" && known && !n.Alive:
+		n.Since = s.now.Add(-time.Minute)
 		s.peers[id] = n
 	case event == "remove" && id != s.self && s.configured(id) && s.safeWithout(id):
 		s.apply(change{action: remove, id: id})
@@ -253,7 +254,7 @@ func (s *clusterView) handle(id, event string) {
 // elect makes a live voter the leader if there is a majority, and reports whether there is one.
 func (s *clusterView) elect() bool {
 	voters, _ := s.voters()
-	alive := slices.DeleteFunc(slices.Clone(voters), func(id string) bool { return s.peers[id].status() != Alive })
+	alive := slices.DeleteFunc(slices.Clone(voters), func(id string) bool { return s.peers[id].Status() != Alive })
 	if len(alive) < majority(len(voters)) {
 		return false
 	}
@@ -267,7 +268,7 @@ func (s *clusterView) elect() bool {
 func (s *clusterView) alive(voters bool) (n int) {
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if s.peers[id].status() == Alive && (server.Suffrage == raft.Voter || !voters && s.caughtUp[id]) {
+		if s.peers[id].Status() == Alive && (server.Suffrage == raft.Voter || !voters && s.caughtUp[id]) {
 			n++
 		}
 	}
@@ -279,7 +280,7 @@ func (s *clusterView) alive(voters bool) (n int) {
 func (s *clusterView) stable() bool {
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if up := s.peers[id].status() == Alive; !up && !s.gone(id) || up && server.Suffrage != raft.Voter && !s.caughtUp[id] {
+		if up := s.peers[id].Status() == Alive; !up && !s.gone(id) || up && server.Suffrage != raft.Voter && !s.caughtUp[id] {
 			return false
 		}
 	}
@@ -291,7 +292,7 @@ func (s clusterView) String() string {
 	var words []string
 	for _, server := range s.servers {
 		id := string(server.ID)
-		state := string(s.peers[id].status())
+		state := string(s.peers[id].Status())
 		if s.gone(id) {
 			state = "gone"
 		}

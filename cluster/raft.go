@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
@@ -127,7 +128,7 @@ func (c *Cluster) checkData(conf *raft.Config) error {
 		}
 		if last > 1 || snapshot > 0 {
 			return fmt.Errorf("%s is missing in %s, but raft data exist: restore it, or give the node an empty data "+
-				"directory", identityFile, c.cfg.Dir)
+				"directory", membership.IdentityFile, c.cfg.Dir)
 		}
 		// The node stopped after it bootstrapped its cluster and before it saved an id. No other
 		// node has seen that cluster yet.
@@ -152,7 +153,7 @@ type resolver struct{ c *Cluster }
 // ServerAddr returns "id@host:port". It never fails, because raft would then use an address without
 // an id.
 func (r resolver) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
-	addr, _ := r.c.peers.addr(string(id))
+	addr, _ := r.c.peers.Addr(string(id))
 	if string(id) == r.c.cfg.ID {
 		addr = r.c.addr
 	}

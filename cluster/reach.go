@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -87,7 +88,7 @@ func (c *Cluster) watchReach(ctx context.Context) (attach bool) {
 
 // mayAttach reports whether the level of the cluster allows attached nodes.
 func (c *Cluster) mayAttach() bool {
-	return slices.ContainsFunc(c.peers.all(), func(n peer) bool { return uint32(n.Current) >= c.cfg.Levels.Attach })
+	return slices.ContainsFunc(c.peers.All(), func(n membership.Peer) bool { return uint32(n.Current) >= c.cfg.Levels.Attach })
 }
 
 func (c *Cluster) setUnreachable(problem string) {
@@ -123,7 +124,7 @@ func (c *Cluster) checkReach(ctx context.Context) (problem string, known bool) {
 		case errors.Is(err, wire.ErrNoMethod), err == nil && len(answer) == 0: // an older release cannot tell
 			return "", true
 		case err == nil:
-			problem = fmt.Sprintf("%s cannot connect to %s: %s", c.peers.get(id).Name, c.addr, answer)
+			problem = fmt.Sprintf("%s cannot connect to %s: %s", c.peers.Get(id).Name, c.addr, answer)
 		}
 	}
 	return problem, problem != ""

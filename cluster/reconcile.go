@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -86,15 +87,15 @@ type memberChanges struct {
 // clusterView collects the input of plan.
 func (c *Cluster) clusterView() clusterView {
 	s := clusterView{
-		self: c.cfg.ID, servers: c.servers(), peers: make(map[string]peer), now: time.Now(),
+		self: c.cfg.ID, servers: c.servers(), peers: make(map[string]membership.Peer), now: time.Now(),
 		max: c.cfg.MaxVoters, dead: c.cfg.Timing.Dead, forget: c.cfg.Timing.Forget, level: uint32(c.levels().Current),
 	}
 	if c.allowsLight() {
 		s.holders = c.cfg.Holders
 	}
 	c.addServersToPeers()
-	for _, n := range c.peers.all() {
-		s.peers[n.id] = n
+	for _, n := range c.peers.All() {
+		s.peers[n.ID] = n
 	}
 	return s
 }
@@ -113,7 +114,7 @@ func (c *Cluster) servers() []raft.Server {
 func (c *Cluster) addServersToPeers() {
 	for _, server := range c.servers() {
 		id := string(server.ID)
-		c.peers.addKnown(savedPeer{ID: id, Name: id, Addr: strings.TrimPrefix(string(server.Address), id)})
+		c.peers.AddKnown(membership.SavedPeer{ID: id, Name: id, Addr: strings.TrimPrefix(string(server.Address), id)})
 	}
 }
 
@@ -124,23 +125,23 @@ func (c *Cluster) addServersToPeers() {
 func (c *Cluster) askNewcomers(ctx context.Context, s clusterView) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
-	newcomers := slices.DeleteFunc(s.sorted(), func(n peer) bool {
-		return n.status() != Alive || !s.sameCluster(n) || s.configured(n.id) || !n.isRemoved() && !s.shouldHoldLog(n)
+	newcomers := slices.DeleteFunc(s.sorted(), func(n membership.Peer) bool {
+		return n.Status() != membership.Alive || !s.sameCluster(n) || s.configured(n.ID) || !n.IsRemoved() && !s.shouldHoldLog(n)
 	})
 	for _, n := range newcomers {
 		wg.Go(func() {
-			if n.isRemoved() {
+			if n.IsRemoved() {
 				_ = c.stopNode(ctx, n)
 				return
 			}
-			if _, err := c.callShort(ctx, n.id, wire.MethodApplied, nil); err != nil {
-				if c.warnings.due("newcomer") {
-					c.log.Warn("a node that is not a member does not answer; it is added when it does", "node", n.id,
+			if _, err := c.callShort(ctx, n.ID, wire.MethodApplied, nil); err != nil {
+				if c.warnings.Due("newcomer") {
+					c.log.Warn("a node that is not a member does not answer; it is added when it does", "node", n.ID,
 						"name", n.Name, "addr", n.Addr, "err", err)
 				}
 				mu.Lock()
 				defer mu.Unlock()
-				delete(s.peers, n.id)
+				delete(s.peers, n.ID)
 			}
 		})
 	}
@@ -151,11 +152,11 @@ func (c *Cluster) askNewcomers(ctx context.Context, s clusterView) {
 // if both start at the same time.
 func (c *Cluster) refuseDuplicateNames(ctx context.Context, s clusterView, refused map[string]bool) {
 	for _, n := range s.peers {
-		isNew := n.status() == Alive && !s.configured(n.id) && !n.isAdmitted()
-		if isNew && s.sameCluster(n) && s.nameTaken(n) && !refused[n.id] {
-			_, err := c.callShort(ctx, n.id, wire.MethodStop, []byte(wire.ErrNameTaken.Code()))
-			refused[n.id] = err == nil
-			c.log.Warn("node not added: another live member has the same name", "node", n.id, "name", n.Name,
+		isNew := n.Status() == membership.Alive && !s.configured(n.ID) && !n.IsAdmitted()
+		if isNew && s.sameCluster(n) && s.nameTaken(n) && !refused[n.ID] {
+			_, err := c.callShort(ctx, n.ID, wire.MethodStop, []byte(wire.ErrNameTaken.Code()))
+			refused[n.ID] = err == nil
+			c.log.Warn("node not added: another live member has the same name", "node", n.ID, "name", n.Name,
 				"addr", n.Addr, "err", err)
 		}
 	}
@@ -170,7 +171,7 @@ func (c *Cluster) caughtUp(ctx context.Context, s clusterView) (ready map[string
 	ready = make(map[string]bool)
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if server.Suffrage == raft.Voter || s.peers[id].status() != Alive {
+		if server.Suffrage == raft.Voter || s.peers[id].Status() != membership.Alive {
 			continue
 		}
 		wg.Go(func() {
@@ -258,7 +259,7 @@ func (c *Cluster) applyChange(ctx context.Context, step change, servers []raft.S
 	case remove:
 		_ = c.cfg.Fault.At("cluster.remove.after")
 	case relieve:
-		c.peers.markAdmitted(step.id, c.peers.get(step.id).Boot)
+		c.peers.MarkAdmitted(step.id, c.peers.Get(step.id).Boot)
 		_, _ = c.callShort(ctx, step.id, wire.MethodRelieved, nil) // otherwise it notices when raft falls silent
 	}
 	c.log.Info("membership changed", "change", step.action, "node", step.id, "why", step.why)
@@ -292,7 +293,7 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 	if voters, _ := s.voters(); slices.Contains(voters, id) && !s.safeWithout(id) {
 		return fmt.Errorf("remove %q: %w", id, wire.ErrUnsafe)
 	}
-	c.peers.markRemoved(id, true) // before it is true, because reconcile would add the node again at once
+	c.peers.MarkRemoved(id, true) // before it is true, because reconcile would add the node again at once
 	var err error
 	if s.configured(id) {
 		err = c.applyChange(ctx, change{action: remove, id: id, why: "requested"}, s.servers)
@@ -301,7 +302,7 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 	case errors.Is(err, errMembersChanged):
 		return c.remove(ctx, id)
 	case errors.Is(err, wire.ErrCopying):
-		c.peers.markRemoved(id, false)
+		c.peers.MarkRemoved(id, false)
 		c.log.Info("member not removed yet", "node", id, "err", err)
 		return wire.ErrCopying
 	case err != nil:
@@ -310,13 +311,13 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 	switch removed := s.peers[id]; {
 	case id == c.cfg.ID:
 		c.removed.Store(true) // raft shuts itself down; see watchRaft
-	case removed.alive:
+	case removed.Alive:
 		if err := c.stopNode(ctx, removed); err != nil && !errors.Is(err, wire.ErrUnknown) && !errors.Is(err, wire.ErrRefused) {
 			c.log.Warn("could not tell the removed node to stop, will retry; if it restarts before that, it joins "+
 				"as a new member", "node", id, "err", err)
 		}
-	case !removed.refused: // gossip knows that it is dead
-		c.peers.remove(id)
+	case !removed.Refused: // gossip knows that it is dead
+		c.peers.Remove(id)
 		loops.Notify(c.gossip.peersChanged)
 	}
 	return nil
@@ -324,10 +325,10 @@ func (c *Cluster) remove(ctx context.Context, id string) error {
 
 // stopNode tells one boot of a node that it was removed. If the node does not answer soon, reconcile
 // tells it again.
-func (c *Cluster) stopNode(ctx context.Context, n peer) error {
+func (c *Cluster) stopNode(ctx context.Context, n membership.Peer) error {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
 	defer cancel()
-	_, err := c.Call(ctx, n.id, wire.MethodStop, strconv.AppendUint(nil, n.Boot, 10))
+	_, err := c.Call(ctx, n.ID, wire.MethodStop, strconv.AppendUint(nil, n.Boot, 10))
 	return err
 }
 
@@ -351,7 +352,7 @@ func (c *Cluster) handleStop(_ context.Context, from string, body []byte) ([]byt
 // stopRemoved marks the data as removed from the cluster and stops the process.
 func (c *Cluster) stopRemoved() {
 	c.removed.Store(true)
-	if err := saveJSON(&c.cfg, identityFile, identity{Cluster: c.clusterID(), Removed: true}); err != nil {
+	if err := membership.SaveJSON(&c.cfg, membership.IdentityFile, membership.Identity{Cluster: c.clusterID(), Removed: true}); err != nil {
 		c.log.Warn("cannot mark the data as removed", "err", err)
 	}
 	c.fatal(wire.ErrRemoved)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/secret"
 )
 
@@ -105,7 +106,7 @@ func TestLostLogIsDetected(t *testing.T) {
 		t.Errorf("a state ahead of its log: got %v", err)
 	}
 	cfg.FSM = nil
-	if err := os.Remove(filepath.Join(cfg.Dir, identityFile)); err != nil {
+	if err := os.Remove(filepath.Join(cfg.Dir, membership.IdentityFile)); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := tryOpen(t, cfg); err == nil || !strings.Contains(err.Error(), "cluster.json is missing") {

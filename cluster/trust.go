@@ -5,17 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"log/slog"
 	"net"
 	"os"
 	"slices"
 	"strings"
-	"sync"
 	"syscall"
-	"time"
 
 	"github.com/hashicorp/memberlist"
-	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
@@ -26,8 +22,6 @@ const (
 	// maxHandshakes is how many connections may be in their handshake at once. It limits what
 	// connections from outside the cluster can cost.
 	maxHandshakes = 256
-	// warnEvery is how often the same warning is logged.
-	warnEvery = time.Minute
 )
 
 // caller is what is certain about the other end of an accepted connection.
@@ -61,7 +55,7 @@ func (c *Cluster) secureDialled(conn net.Conn, expect string) (net.Conn, error) 
 	secure := tls.Client(rpc.BelowTLS(conn), c.cfg.Identity.Client())
 	if err := secure.Handshake(); err != nil { // the connection has a deadline
 		if otherCluster(err) {
-			c.warnings.authFailed("dials", conn.RemoteAddr().String()+": "+err.Error())
+			c.warnings.AuthFailed("dials", conn.RemoteAddr().String()+": "+err.Error())
 		}
 		return conn, err
 	}
@@ -131,84 +125,17 @@ func (c *Cluster) reportJoinFailure(err error) {
 	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) ||
 		strings.HasSuffix(strings.TrimSpace(text), "EOF") || strings.Contains(text, "connection reset")
 	if hungUp || secretMismatch(text) {
-		c.warnings.authFailed("join", text)
+		c.warnings.AuthFailed("join", text)
 	}
 	c.log.Debug("join failed", "err", err)
 }
 
-// warnings limits how often warnings about other nodes are logged, and counts nodes that fail to
-// authenticate.
-type warnings struct {
-	log *slog.Logger
-
-	mu           sync.Mutex
-	last         map[string]time.Time // when each subject was last logged; guarded by mu
-	suppressed   map[string]int       // failures since then that were not logged; guarded by mu
-	authFailures *prometheus.CounterVec
-}
-
-func newWarnings(log *slog.Logger) *warnings {
-	authFailures := prometheus.NewCounterVec(prometheus.CounterOpts{
-		Name: "pytasks_cluster_strangers_total",
-		Help: "Failures because one side has another secret or none: gossip and calls from others; dials and joins " +
-			"by this node.",
-	}, []string{"what"})
-	for _, what := range []string{"gossip", "calls", "dials", "join"} {
-		authFailures.WithLabelValues(what) // so that the series exists from the start
-	}
-	return &warnings{
-		log: log, last: map[string]time.Time{}, suppressed: map[string]int{}, authFailures: authFailures,
-	}
-}
-
 // reportGossip logs a warning if a log line of memberlist says that another node has a different secret,
 // or none. It returns whether it did.
-func (w *warnings) reportGossip(line string) bool {
+func (c *Cluster) reportGossip(line string) bool {
 	if !secretMismatch(line) {
 		return false
 	}
-	w.authFailed("gossip", line)
+	c.warnings.AuthFailed("gossip", line)
 	return true
-}
-
-// due reports whether it is time to log a warning about a subject again. If so, it resets the time.
-func (w *warnings) due(what string) bool {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	now := time.Now()
-	due := now.Sub(w.last[what]) >= warnEvery
-	if due {
-		w.last[what] = now
-	}
-	return due
-}
-
-// authFailed counts and logs a failed authentication. what is "gossip" or "calls" if another node
-// tried to reach this one, "dials" if a node that this one dialled is not in its cluster, and
-// "join" if another node did not let this one join.
-func (w *warnings) authFailed(what, text string) {
-	w.authFailures.WithLabelValues(what).Inc()
-	due := w.due(what)
-	w.mu.Lock()
-	skipped := w.suppressed[what]
-	if due {
-		w.suppressed[what] = 0
-	} else {
-		w.suppressed[what]++
-	}
-	w.mu.Unlock()
-	if !due {
-		w.log.Debug("authentication between nodes failed", "what", what, "err", text)
-		return
-	}
-	message := "a node with another secret, or with none, tried to connect to this node"
-	switch what {
-	case "dials":
-		message = "the node at a member's address has another secret, or none"
-	case "join":
-		message = "a node closed the connection when this one tried to join: check that --join uses its gossip port, " +
-			"not its HTTP or cluster port, and that both nodes have the same --secret-file; without one, both must run as the " +
-			"same user on the same machine"
-	}
-	w.log.Warn(message, "what", what, "err", text, "left_out", skipped)
 }

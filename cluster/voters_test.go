@@ -418,7 +418,7 @@ func TestAllRestartAtOtherAddresses(t *testing.T) {
 	waitEntry(t, again, "after")
 	eventually(t, "the configuration has the new addresses", func() bool {
 		for _, server := range lead.raft.GetConfiguration().Configuration().Servers {
-			if addr, ok := lead.peers.addr(string(server.ID)); !ok || addr != string(server.Address) {
+			if addr, ok := lead.peers.Addr(string(server.ID)); !ok || addr != string(server.Address) {
 				return false
 			}
 		}
