@@ -4,76 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"net"
-	"slices"
-	"strings"
-	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
-	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
-
-// clusterID returns the id of this node's cluster, or uuid.Nil if it has none yet.
-func (c *Cluster) clusterID() uuid.UUID {
-	if id := c.cluster.Load(); id != nil {
-		return *id
-	}
-	return uuid.Nil
-}
-
-// adopt makes id the id of this node's cluster. That never changes afterwards.
-func (c *Cluster) adopt(id uuid.UUID) error {
-	c.identityMu.Lock()
-	defer c.identityMu.Unlock()
-	own := c.clusterID()
-	if own == id {
-		return nil
-	}
-	if own != uuid.Nil {
-		return fmt.Errorf("this node belongs to cluster %s, not to %s: %w", own, id, wire.ErrForeignCluster)
-	}
-	_ = c.cfg.Fault.At("cluster.identity.before")
-	if err := membership.SaveJSON(&c.cfg, membership.IdentityFile, membership.Identity{Cluster: id, Light: c.IsLight()}); err != nil {
-		return fmt.Errorf("save the cluster's id: %w", err)
-	}
-	c.cluster.Store(&id)
-	c.log.Info("joined cluster", "cluster", id)
-	c.updateSelf()
-	loops.Notify(c.gossip.metaChanged)
-	return nil
-}
-
-// adoptFromGossip joins the cluster that a live peer belongs to.
-func (c *Cluster) adoptFromGossip(peers []membership.Peer) {
-	if c.clusterID() != uuid.Nil {
-		return
-	}
-	for _, n := range peers {
-		if n.Status() == membership.Alive && n.Cluster != uuid.Nil {
-			if err := c.adopt(n.Cluster); err != nil {
-				c.fatal(err)
-			}
-			return
-		}
-	}
-}
-
-// bootstrapAlone bootstraps a cluster of only this node, before raft starts.
-func (c *Cluster) bootstrapAlone(conf raft.Config, trans raft.Transport) error {
-	self := raft.Server{ID: raft.ServerID(c.cfg.ID), Address: raft.ServerAddress(c.addr)}
-	servers := raft.Configuration{Servers: []raft.Server{self}}
-	s := c.store
-	if err := raft.BootstrapCluster(&conf, s.Log, s.Stable, s.Snapshots, trans, servers); err != nil {
-		return fmt.Errorf("bootstrap: %w", err)
-	}
-	return c.adopt(uuid.New())
-}
 
 // runBootstrap waits until the expected number of nodes, the founders, know each other. The one with
 // the lowest id then contacts all join addresses and asks every founder for permission to bootstrap
@@ -130,43 +68,6 @@ func (c *Cluster) foundersToLead() []membership.Peer {
 		return nil
 	}
 	return founders
-}
-
-// contactJoinAddrs contacts all join addresses, so that this node knows every node that is running.
-// It returns an error if half of the addresses or more are silent, because the nodes there could
-// bootstrap another cluster. A refused connection does not count as silence: no node runs there
-// yet, and when one starts, it will find this node.
-func (c *Cluster) contactJoinAddrs(ctx context.Context) error {
-	addrs := c.resolve(ctx, c.cfg.Join)
-	own, _, _ := net.SplitHostPort(c.gossip.addr)
-	// A name may resolve to both IPv4 and IPv6, but nodes listen on only one of them.
-	addrs = slices.DeleteFunc(addrs, func(addr string) bool {
-		host, _, _ := net.SplitHostPort(addr)
-		return strings.Contains(host, ":") != strings.Contains(own, ":")
-	})
-	var silentAddrs atomic.Int32
-	var wg sync.WaitGroup
-	for _, addr := range addrs {
-		wg.Go(func() {
-			if _, err := c.gossip.list.Join([]string{addr}); err != nil && silent(err) {
-				silentAddrs.Add(1)
-			}
-		})
-	}
-	wg.Wait()
-	if all, answered := len(addrs)+1, len(addrs)+1-int(silentAddrs.Load()); answered < majority(all) {
-		return fmt.Errorf("only %d of the %d addresses in --join answer, but more than half must, or the others could "+
-			"bootstrap a second cluster: start them, or remove them from --join", answered, all)
-	}
-	return nil
-}
-
-// silent reports whether nothing answered at an address, not even with a refusal. It searches the
-// text of the error, because memberlist does not wrap errors.
-func silent(err error) bool {
-	text := err.Error()
-	return slices.ContainsFunc([]string{"timeout", "timed out", "deadline exceeded", "unreachable", "no route to host"},
-		func(part string) bool { return strings.Contains(text, part) })
 }
 
 // founders returns the n nodes that may bootstrap a cluster: the live ones that expect n nodes,

@@ -5,9 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
-	"os"
-	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -234,57 +231,6 @@ func (c *Cluster) register() error {
 	return nil
 }
 
-// loadFiles reads the identity and the known peers that earlier runs saved.
-func (c *Cluster) loadFiles() error {
-	if err := os.MkdirAll(filepath.Join(c.cfg.Dir, membership.RaftDir), 0o700); err != nil {
-		return fmt.Errorf("cluster directory: %w", err)
-	}
-	var own membership.Identity
-	if err := membership.LoadJSON(c.cfg.Dir, membership.IdentityFile, &own); err != nil {
-		return err
-	}
-	if own.Removed {
-		return fmt.Errorf("%w: to add this machine again, start it with an empty data directory", wire.ErrRemoved)
-	}
-	if own.Cluster != uuid.Nil && c.cfg.Invitation == nil { // a credential also holds in a restored cluster
-		c.cluster.Store(&own.Cluster)
-	}
-	c.formerClusters = own.Former
-	if c.cfg.Temporary && own.Cluster != uuid.Nil && !own.Light {
-		return errors.New("this data directory holds the cluster's log, so its node cannot be --temporary: " +
-			"start it without that flag, or with an empty data directory")
-	}
-	if own.Light || c.cfg.Temporary {
-		c.role.roster.Store(&roster{})
-	}
-	var peers []membership.SavedPeer
-	if err := membership.LoadJSON(c.cfg.Dir, membership.PeersFile, &peers); err != nil {
-		c.log.Warn("cannot read the saved addresses of other nodes; gossip will find them again", "err", err)
-	}
-	for _, p := range peers {
-		c.peers.AddKnown(p)
-	}
-	return nil
-}
-
-// advertised returns the address that other nodes use to reach the cluster port.
-func (c *Cluster) advertised() string {
-	host, port, err := net.SplitHostPort(c.mux.listener.Addr().String())
-	if err != nil {
-		return c.mux.listener.Addr().String()
-	}
-	if ip := net.ParseIP(host); ip == nil || ip.IsUnspecified() {
-		host, _, _ = net.SplitHostPort(c.gossip.addr)
-	}
-	if configured, _, _ := net.SplitHostPort(c.cfg.Addr); configured != "" && net.ParseIP(configured) == nil {
-		host = configured // a host name stays valid when the IP changes
-	}
-	if c.cfg.Advertise != "" {
-		host = c.cfg.Advertise
-	}
-	return net.JoinHostPort(host, port)
-}
-
 // Addrs returns the addresses that other nodes use: for gossip and for the cluster port.
 func (c *Cluster) Addrs() (gossip, cluster string) { return c.gossip.addr, c.addr }
 
@@ -294,16 +240,6 @@ func (c *Cluster) ID() string {
 		return id.String()
 	}
 	return ""
-}
-
-// fatal reports, once, that the process must stop.
-func (c *Cluster) fatal(err error) {
-	c.fatalOnce.Do(func() {
-		c.log.Error("this node must stop", "err", err)
-		if c.cfg.Fatal != nil {
-			go c.cfg.Fatal(err) // in a goroutine, because it may call Close
-		}
-	})
 }
 
 // Leave announces that this node is shutting down on purpose. It returns when the announcement is
@@ -379,12 +315,17 @@ func (c *Cluster) Close() error {
 	return c.closeErr
 }
 
-// finishProposals refuses new proposals and waits for those in flight, as long as a leader without a
-// majority needs to step down. Without this wait, raft would never answer proposals that its
-// shutdown catches between commit and apply.
-func (c *Cluster) finishProposals() {
-	select {
-	case <-c.gate.close():
-	case <-time.After(2 * c.cfg.Timing.Lease):
+// Gateways returns the addresses at which a node can attach or redeem an invitation, those of live nodes first.
+func (c *Cluster) Gateways() []string {
+	var alive, down []string
+	for _, server := range c.servers() {
+		switch n := c.peers.Get(string(server.ID)); {
+		case n.Addr == "":
+		case n.Status() == membership.Alive:
+			alive = append(alive, n.Addr)
+		default:
+			down = append(down, n.Addr)
+		}
 	}
+	return append(alive, down...)
 }

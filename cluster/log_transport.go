@@ -3,7 +3,7 @@ package cluster
 import (
 	"context"
 	"fmt"
-	"math"
+	"io"
 	"net"
 	"strings"
 	"sync"
@@ -12,138 +12,14 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
-	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
-	"pytasks/cluster/telemetry"
 )
 
 const (
 	raftTimeout   = 10 * time.Second // timeout of one call between two nodes
 	snapshotScale = 16 << 20         // bytes of a snapshot that may take one raftTimeout
 )
-
-// openRaft starts raft with its existing data, as a new cluster of one node, or empty until another
-// node adds it.
-func (c *Cluster) openRaft() (err error) {
-	defer func() {
-		if p := recover(); p != nil { // raft panics if it cannot read an entry
-			err = fmt.Errorf("open raft in %s: %v", c.cfg.Dir, p)
-			if text := fmt.Sprint(p); !strings.Contains(text, raftstore.Advice) {
-				err = fmt.Errorf("%w: %s", err, raftstore.Advice)
-			}
-		}
-	}()
-	c.transport = raft.NewNetworkTransportWithConfig(&raft.NetworkTransportConfig{
-		ServerAddressProvider: resolver{c},
-		Logger:                telemetry.RaftLogger(c.log),
-		Stream:                stream{c},
-		MaxPool:               3,
-		Timeout:               raftTimeout,
-	})
-	c.transport.TimeoutScale = snapshotScale
-
-	t := c.cfg.Timing
-	conf := raft.DefaultConfig()
-	conf.LocalID = raft.ServerID(c.cfg.ID)
-	conf.HeartbeatTimeout, conf.ElectionTimeout = c.raftTimeouts()
-	conf.LeaderLeaseTimeout = t.Lease
-	conf.CommitTimeout = t.Commit
-	conf.MaxAppendEntries = 64
-	conf.TrailingLogs = c.cfg.TrailingLogs
-	conf.SnapshotThreshold = math.MaxUint64 // never: runSnapshots takes the snapshots, based on bytes
-	conf.SnapshotInterval = time.Hour
-	conf.NoLegacyTelemetry = true
-	conf.Logger = telemetry.RaftLogger(c.log)
-
-	s := c.store
-	if err := c.claimStore(); err != nil {
-		return err
-	}
-	exists, err := c.hasRaftData()
-	if err != nil {
-		return fmt.Errorf("check for raft data: %w", err)
-	}
-	switch {
-	case exists:
-		if err := c.checkData(conf); err != nil {
-			return err
-		}
-	case len(c.cfg.Join) == 0 && c.cfg.BootstrapExpect <= 1 && !c.IsLight():
-		if err := c.bootstrapAlone(*conf, c.transport); err != nil {
-			return err
-		}
-	}
-	if err := s.LoadHistory(); err != nil {
-		return err
-	}
-	s.RaftStarts()
-	transport := raftTransport{NetworkTransport: c.transport, c: c, requests: make(chan raft.RPC), history: s.History}
-	if c.raft, err = raft.NewRaft(conf, c.cfg.FSM, s.Log, s.Stable, s.Snapshots, transport); err != nil {
-		return fmt.Errorf("open raft in %s: %w", c.cfg.Dir, err)
-	}
-	c.wg.Go(transport.receive)
-	c.wg.Go(func() { c.saveCommitted(c.life) })
-	c.addServersToPeers()
-	return nil
-}
-
-// claimStore checks that the log belongs to this node and was not lost.
-func (c *Cluster) claimStore() error {
-	return c.store.Claim(c.cfg.ID, c.clusterID() != uuid.Nil || c.cfg.Applied() > 0)
-}
-
-// hasRaftData reports whether raft has data from an earlier start. To bootstrap a cluster, raft first
-// saves its term, and then the members. If the node was killed in between, hasRaftData deletes the term,
-// because raft would refuse to bootstrap the cluster again. That is safe: a node without a cluster id
-// has not voted.
-func (c *Cluster) hasRaftData() (bool, error) {
-	s := c.store
-	exists, err := raft.HasExistingState(s.Log, s.Stable, s.Snapshots)
-	if err != nil || !exists || c.clusterID() != uuid.Nil || c.cfg.Applied() > 0 {
-		return exists, err
-	}
-	_, last, err := s.Span()
-	if err != nil || last > 0 {
-		return true, err
-	}
-	if snapshot, err := s.NewestSnapshot(); err != nil || snapshot > 0 {
-		return true, err
-	}
-	return false, s.Stable.SetUint64([]byte("CurrentTerm"), 0)
-}
-
-// checkData checks that the identity, log, snapshots and state belong together. It also decides
-// whether raft restores its newest snapshot, or whether the state machine's own store is recent
-// enough.
-func (c *Cluster) checkData(conf *raft.Config) error {
-	if c.clusterID() == uuid.Nil {
-		_, last, err := c.store.Span()
-		if err != nil {
-			return err
-		}
-		snapshot, err := c.store.NewestSnapshot()
-		if err != nil {
-			return err
-		}
-		if last > 1 || snapshot > 0 {
-			return fmt.Errorf("%s is missing in %s, but raft data exist: restore it, or give the node an empty data "+
-				"directory", membership.IdentityFile, c.cfg.Dir)
-		}
-		// The node stopped after it bootstrapped its cluster and before it saved an id. No other
-		// node has seen that cluster yet.
-		if err := c.adopt(uuid.New()); err != nil {
-			return err
-		}
-	}
-	applied := c.cfg.Applied()
-	snapshot, err := c.store.Check(applied)
-	if err != nil {
-		return err
-	}
-	conf.NoSnapshotRestoreOnStart = applied >= snapshot
-	return nil
-}
 
 // resolver finds the address of a raft member by its id. It puts the id in front of the address, so
 // that the connection can name the node it wants. Otherwise a new node at an old address could
@@ -196,14 +72,6 @@ func (stream) Close() error { return nil }
 
 // Addr returns the advertised address.
 func (s stream) Addr() net.Addr { return addr(s.c.addr) }
-
-type addr string
-
-// Network returns "tcp".
-func (addr) Network() string { return "tcp" }
-
-// String returns host:port.
-func (a addr) String() string { return string(a) }
 
 // raftTransport is raft's transport with three differences:
 //
@@ -336,3 +204,35 @@ func (p *pipeline) forward() {
 		}
 	}
 }
+
+// AppendEntries sends entries or a heartbeat to a follower.
+func (t raftTransport) AppendEntries(
+	id raft.ServerID, target raft.ServerAddress, request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse,
+) error {
+	if request.PrevLogEntry > 0 || len(request.Entries) > 0 {
+		request.Leader = t.c.store.History().Encode()
+	}
+	return t.NetworkTransport.AppendEntries(id, target, request, answer)
+}
+
+// AppendEntries sends entries without waiting for the answer. The first ones carry the history again, because
+// a new leader may open the pipeline before it has written an entry of its own.
+func (p *pipeline) AppendEntries(
+	request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse,
+) (raft.AppendFuture, error) {
+	if p.history != nil && len(request.Entries) > 0 {
+		request.Leader, p.history = p.history().Encode(), nil
+	}
+	return p.AppendPipeline.AppendEntries(request, answer)
+}
+
+// InstallSnapshot sends a snapshot to a follower.
+func (t raftTransport) InstallSnapshot(
+	id raft.ServerID, target raft.ServerAddress, request *raft.InstallSnapshotRequest,
+	answer *raft.InstallSnapshotResponse, data io.Reader,
+) error {
+	request.Leader = t.c.store.History().Encode()
+	return t.NetworkTransport.InstallSnapshot(id, target, request, answer, data)
+}
+
+//lint:file-ignore SA1019 the field Leader is deprecated, which is why it is free

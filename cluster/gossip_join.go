@@ -2,11 +2,16 @@ package cluster
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"io"
 	"math/rand/v2"
 	"net"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
 	"time"
 
 	"github.com/google/uuid"
@@ -256,4 +261,66 @@ func (c *Cluster) resolve(ctx context.Context, hostports []string) []string {
 		}
 	}
 	return addrs
+}
+
+// contactJoinAddrs contacts all join addresses, so that this node knows every node that is running.
+// It returns an error if half of the addresses or more are silent, because the nodes there could
+// bootstrap another cluster. A refused connection does not count as silence: no node runs there
+// yet, and when one starts, it will find this node.
+func (c *Cluster) contactJoinAddrs(ctx context.Context) error {
+	addrs := c.resolve(ctx, c.cfg.Join)
+	own, _, _ := net.SplitHostPort(c.gossip.addr)
+	// A name may resolve to both IPv4 and IPv6, but nodes listen on only one of them.
+	addrs = slices.DeleteFunc(addrs, func(addr string) bool {
+		host, _, _ := net.SplitHostPort(addr)
+		return strings.Contains(host, ":") != strings.Contains(own, ":")
+	})
+	var silentAddrs atomic.Int32
+	var wg sync.WaitGroup
+	for _, addr := range addrs {
+		wg.Go(func() {
+			if _, err := c.gossip.list.Join([]string{addr}); err != nil && silent(err) {
+				silentAddrs.Add(1)
+			}
+		})
+	}
+	wg.Wait()
+	if all, answered := len(addrs)+1, len(addrs)+1-int(silentAddrs.Load()); answered < majority(all) {
+		return fmt.Errorf("only %d of the %d addresses in --join answer, but more than half must, or the others could "+
+			"bootstrap a second cluster: start them, or remove them from --join", answered, all)
+	}
+	return nil
+}
+
+// silent reports whether nothing answered at an address, not even with a refusal. It searches the
+// text of the error, because memberlist does not wrap errors.
+func silent(err error) bool {
+	text := err.Error()
+	return slices.ContainsFunc([]string{"timeout", "timed out", "deadline exceeded", "unreachable", "no route to host"},
+		func(part string) bool { return strings.Contains(text, part) })
+}
+
+const (
+	// maxHandshakes is how many connections may be in their handshake at once. It limits what
+	// connections from outside the cluster can cost.
+	maxHandshakes = 256
+)
+
+// secretMismatch reports whether a log line of memberlist is about a node with another secret or
+// none.
+func secretMismatch(line string) bool {
+	return slices.ContainsFunc([]string{"decrypt", "Decrypt", "not encrypted", "is encrypted and"},
+		func(part string) bool { return strings.Contains(line, part) })
+}
+
+// reportJoinFailure logs why another node did not accept this one. A node with another secret
+// closes the connection without giving a reason.
+func (c *Cluster) reportJoinFailure(err error) {
+	text := err.Error()
+	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) ||
+		strings.HasSuffix(strings.TrimSpace(text), "EOF") || strings.Contains(text, "connection reset")
+	if hungUp || secretMismatch(text) {
+		c.warnings.AuthFailed("join", text)
+	}
+	c.log.Debug("join failed", "err", err)
 }

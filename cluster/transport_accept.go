@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -15,102 +14,23 @@ import (
 	"pytasks/cluster/rpc"
 )
 
-// mux accepts connections on the cluster port and routes them to raft, the call server or a tunnel,
-// depending on their first byte. It keeps track of every open connection, including outgoing ones,
-// so that Close can end them all.
-type mux struct {
-	listener net.Listener
-	raft     chan net.Conn // connections for raft, after their hello
-	tunnels  *tunnelListener
-
-	mu    sync.Mutex
-	conns map[net.Conn]struct{} // guarded by mu; nil after close
-}
-
-func newMux(listener net.Listener) *mux {
-	return &mux{
-		listener: listener, raft: make(chan net.Conn), tunnels: newTunnelListener(), conns: make(map[net.Conn]struct{}),
+// advertised returns the address that other nodes use to reach the cluster port.
+func (c *Cluster) advertised() string {
+	host, port, err := net.SplitHostPort(c.mux.listener.Addr().String())
+	if err != nil {
+		return c.mux.listener.Addr().String()
 	}
-}
-
-// track registers conn until it is closed. It returns false if the mux is closed.
-func (m *mux) track(conn net.Conn) (net.Conn, bool) {
-	m.mu.Lock()
-	defer m.mu.Unlock()
-	if m.conns == nil {
-		conn.Close()
-		return nil, false
+	if ip := net.ParseIP(host); ip == nil || ip.IsUnspecified() {
+		host, _, _ = net.SplitHostPort(c.gossip.addr)
 	}
-	m.conns[conn] = struct{}{}
-	return &trackedConn{Conn: conn, mux: m}, true
-}
-
-func (m *mux) close() {
-	m.tunnels.Close()
-	if m.listener != nil {
-		m.listener.Close()
+	if configured, _, _ := net.SplitHostPort(c.cfg.Addr); configured != "" && net.ParseIP(configured) == nil {
+		host = configured // a host name stays valid when the IP changes
 	}
-	m.mu.Lock()
-	conns := m.conns
-	m.conns = nil
-	m.mu.Unlock()
-	for conn := range conns {
-		conn.Close()
+	if c.cfg.Advertise != "" {
+		host = c.cfg.Advertise
 	}
+	return net.JoinHostPort(host, port)
 }
-
-// pendingHandshakes holds the connections whose handshake is not finished. When it is full, the
-// oldest one is closed. Members finish in milliseconds, so silent connections from elsewhere cannot
-// keep them out.
-type pendingHandshakes struct {
-	mu    sync.Mutex
-	conns []net.Conn // guarded by mu; the oldest first, at most maxHandshakes
-}
-
-func (p *pendingHandshakes) add(conn net.Conn) {
-	p.mu.Lock()
-	p.conns = append(p.conns, conn)
-	var oldest net.Conn
-	if len(p.conns) > maxHandshakes {
-		oldest = p.conns[0]
-		p.conns = slices.Delete(p.conns, 0, 1)
-	}
-	p.mu.Unlock()
-	if oldest != nil {
-		oldest.Close()
-	}
-}
-
-func (p *pendingHandshakes) remove(conn net.Conn) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if i := slices.Index(p.conns, conn); i >= 0 {
-		p.conns = slices.Delete(p.conns, i, i+1)
-	}
-}
-
-type trackedConn struct {
-	net.Conn
-	mux *mux
-}
-
-// Close closes the connection and unregisters it.
-func (t *trackedConn) Close() error {
-	t.mux.mu.Lock()
-	delete(t.mux.conns, t.Conn)
-	t.mux.mu.Unlock()
-	return t.Conn.Close()
-}
-
-// bufferedConn reads through the buffer that was used for the hello, because the buffer may already
-// hold later bytes.
-type bufferedConn struct {
-	net.Conn
-	r *bufio.Reader
-}
-
-// Read reads from the buffer first.
-func (b *bufferedConn) Read(p []byte) (int, error) { return b.r.Read(p) }
 
 // accept accepts connections until the listener is closed.
 func (c *Cluster) accept(ctx context.Context) {
@@ -199,17 +119,6 @@ func (c *Cluster) serveConn(ctx context.Context, conn net.Conn, from caller, acc
 	conn.Close()
 }
 
-// mayUse reports whether the caller may begin a connection with this byte.
-func (from caller) mayUse(proto byte) bool {
-	switch {
-	case from.visitor:
-		return proto == wire.ProtoRedeem || proto == wire.ProtoAttach
-	case proto == wire.ProtoCall || proto == wire.ProtoTunnel:
-		return true
-	}
-	return !from.relayed && (proto == wire.ProtoRaft || proto == wire.ProtoAttach || proto == wire.ProtoRoute)
-}
-
 // checkHello decides whether this node may accept the connection. Raft requires the same cluster,
 // because an answer counts as a write to this node's disk. Calls also work for nodes without a
 // cluster.
@@ -256,34 +165,54 @@ func (c *Cluster) answerHello(conn net.Conn, proto byte, r *bufio.Reader, from c
 	return h, wire.WriteHello(conn, 0, answer) == nil && refusal == nil
 }
 
-// exchangeHellos introduces this node on a new connection and returns the answer. It leaves no
-// deadline on the connection.
-func (c *Cluster) exchangeHellos(conn net.Conn, proto byte, expect string, deadline time.Time, relayed bool) (
-	*bufio.Reader, wire.Hello, error,
-) {
-	conn.SetDeadline(deadline)
-	own := wire.Hello{
-		Levels: c.levels(), Cluster: c.clusterID(), ID: c.cfg.ID, Boot: c.cfg.Boot, Expect: expect,
-		Known: c.peers.Committed(expect),
+// serve answers the calls of a node until its connection ends.
+func (c *Cluster) serve(ctx context.Context, conn net.Conn, r *bufio.Reader, who caller) {
+	from := who.id
+	if who.relayed {
+		ctx = context.WithValue(ctx, relayedKey{}, true)
 	}
-	if err := wire.WriteHello(conn, proto, own); err != nil {
-		return nil, wire.Hello{}, err
+	defer c.links.addIncoming(from)()
+	used, err := rpc.Serve(ctx, conn, r, c.cfg.Timing.Keepalive,
+		func(ctx context.Context, name, body []byte) ([]byte, error) {
+			if who.invited {
+				m, err := c.invitedMethod(from, string(name))
+				if err != nil {
+					return nil, err
+				}
+				return c.handle(ctx, m, from, body)
+			}
+			m, ok := c.methods[string(name)]
+			if !ok {
+				return nil, fmt.Errorf("%w: %q", wire.ErrNoMethod, name)
+			}
+			return c.handle(ctx, m, from, body)
+		})
+	if used && c.life.Err() == nil { // an unused connection was only a Probe
+		c.log.Debug("link from node ended", "node", from, "err", err)
+		c.linkDown(from)
 	}
-	r := bufio.NewReaderSize(conn, 64<<10)
-	h, err := wire.ReadHello(r)
-	if err != nil {
-		return nil, h, err
+}
+
+// Tunnels returns the listener for the connections that other nodes open with DialTunnel.
+func (c *Cluster) Tunnels() net.Listener { return c.mux.tunnels }
+
+// OwnInvitedMethods returns the methods of this package that invited nodes may call.
+func (c *Cluster) OwnInvitedMethods() []string { return []string{wire.MethodRead, wire.MethodRoster} }
+
+// invitedMethod returns the method that an invited node has called, or ErrForbidden.
+func (c *Cluster) invitedMethod(from, name string) (*method, error) {
+	run := c.cfg.InvitedHandlers[name]
+	switch {
+	case !c.admits(from):
+		return nil, fmt.Errorf("node %s has no credential: %w", from, wire.ErrUnreachable)
+	case slices.Contains(c.OwnInvitedMethods(), name):
+		return c.methods[name], nil
+	case run == nil:
+		return nil, fmt.Errorf("%w: %q", wire.ErrForbidden, name)
 	}
-	if h.Refused != "" {
-		return nil, h, rpc.NewError(h.Refused, h.Reason)
-	}
-	if !relayed {
-		c.peers.RecordLevel(h)
-		c.checkForLostEntries(h)
-	}
-	if h.Max < c.levels().Current {
-		// A build that does not know levels does not refuse this itself.
-		return nil, h, fmt.Errorf("node %s: %w", h.ID, wire.ErrOutdated)
-	}
-	return r, h, conn.SetDeadline(time.Time{})
+	return &method{name, run}, nil
+}
+
+func (c *Cluster) admits(id string) bool {
+	return c.cfg.Visitors != nil && c.cfg.Visitors.IsAdmitted(id)
 }

@@ -5,16 +5,11 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
-	"slices"
 	"strconv"
 	"time"
 
-	"github.com/hashicorp/memberlist"
 	"github.com/hashicorp/raft"
 
-	"pytasks/cluster/internal/loops"
-	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
@@ -32,14 +27,6 @@ const (
 	// electionCheck is how long mayVoteFor waits for the voters. It must be shorter than an election.
 	electionCheck = 300 * time.Millisecond
 )
-
-// committed returns the highest index up to which this node's log is committed and on disk.
-func (c *Cluster) committed() uint64 {
-	if c.raft == nil { // gossip starts first
-		return 0
-	}
-	return c.raft.CommitIndex()
-}
 
 // checkForLostEntries compares this node's log with what another node knows about it.
 func (c *Cluster) checkForLostEntries(h wire.Hello) {
@@ -155,38 +142,6 @@ func (c *Cluster) handleLogEnd(context.Context, string, []byte) ([]byte, error) 
 	return binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, term), index), nil
 }
 
-// msgLogLength is the first byte of a gossip message with the cluster's id, the length of a node's log and the
-// node's id. The top of this file has its purpose.
-const msgLogLength byte = 1
-
-// sendLogLength tells the other nodes that hold the log how long this one's is. As metadata, that would reach
-// each light node several times. If there are none, it sends nothing and returns false.
-func (c *Cluster) sendLogLength() bool {
-	if !c.allowsLight() || !slices.ContainsFunc(c.peers.All(), membership.Peer.IsLight) {
-		return false
-	}
-	cluster := c.clusterID()
-	msg := append([]byte{msgLogLength}, cluster[:]...)
-	msg = append(binary.BigEndian.AppendUint64(msg, c.committed()), c.cfg.ID...)
-	for _, server := range c.servers() {
-		if n := c.peers.Get(string(server.ID)); n.Alive && n.ID != c.cfg.ID {
-			to := memberlist.Address{Addr: n.Gossip, Name: gossipName(n.ID, n.Boot)}
-			_ = c.gossip.list.SendToAddress(to, msg) // it is repeated after Timing.AnnounceLog
-		}
-	}
-	return true
-}
-
-// NotifyMsg receives what sendLogLength has sent, and ignores other messages.
-func (d delegate) NotifyMsg(msg []byte) {
-	if len(msg) <= 1+16+8 || msg[0] != msgLogLength || [16]byte(msg[1:17]) != d.c.clusterID() {
-		return
-	}
-	if d.c.peers.RecordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:])) {
-		loops.Notify(d.c.gossip.peersChanged)
-	}
-}
-
 // If no running node knows that a disk went back, the cluster can elect a leader that
 // lacks committed entries. Raft would let it overwrite the last copy of them. So a leader sends the history of
 // its log with its first entries and with each snapshot, and a follower stops if its own committed entries do
@@ -199,36 +154,6 @@ func (d delegate) NotifyMsg(msg []byte) {
 
 // saveCommittedEvery is how long it takes at most until the disk knows that an entry is committed.
 const saveCommittedEvery = time.Second
-
-// AppendEntries sends entries or a heartbeat to a follower.
-func (t raftTransport) AppendEntries(
-	id raft.ServerID, target raft.ServerAddress, request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse,
-) error {
-	if request.PrevLogEntry > 0 || len(request.Entries) > 0 {
-		request.Leader = t.c.store.History().Encode()
-	}
-	return t.NetworkTransport.AppendEntries(id, target, request, answer)
-}
-
-// AppendEntries sends entries without waiting for the answer. The first ones carry the history again, because
-// a new leader may open the pipeline before it has written an entry of its own.
-func (p *pipeline) AppendEntries(
-	request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse,
-) (raft.AppendFuture, error) {
-	if p.history != nil && len(request.Entries) > 0 {
-		request.Leader, p.history = p.history().Encode(), nil
-	}
-	return p.AppendPipeline.AppendEntries(request, answer)
-}
-
-// InstallSnapshot sends a snapshot to a follower.
-func (t raftTransport) InstallSnapshot(
-	id raft.ServerID, target raft.ServerAddress, request *raft.InstallSnapshotRequest,
-	answer *raft.InstallSnapshotResponse, data io.Reader,
-) error {
-	request.Leader = t.c.store.History().Encode()
-	return t.NetworkTransport.InstallSnapshot(id, target, request, answer, data)
-}
 
 // checkLeader returns an error, and stops the node, if a request comes from a leader that lacks committed entries.
 func (c *Cluster) checkLeader(request any) error {

@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"time"
@@ -163,12 +164,6 @@ const (
 	packetHeader, packetEncryption = 2, 29
 )
 
-// UntilBeat returns the time until the next multiple of period since Open. Loops that use it wake the process
-// together.
-func (c *Cluster) UntilBeat(period time.Duration) time.Duration {
-	return period - time.Since(c.opened)%period
-}
-
 // emptyPacket returns how many bytes fit into a gossip packet.
 func emptyPacket(conf *memberlist.Config) int {
 	if conf.EncryptionEnabled() {
@@ -207,3 +202,13 @@ func (d delegate) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {
 
 // AckPayload returns nothing: the answer to a probe carries no data.
 func (delegate) AckPayload() []byte { return nil }
+
+// NotifyMsg receives what sendLogLength has sent, and ignores other messages.
+func (d delegate) NotifyMsg(msg []byte) {
+	if len(msg) <= 1+16+8 || msg[0] != msgLogLength || [16]byte(msg[1:17]) != d.c.clusterID() {
+		return
+	}
+	if d.c.peers.RecordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:])) {
+		loops.Notify(d.c.gossip.peersChanged)
+	}
+}

@@ -2,15 +2,12 @@ package cluster
 
 import (
 	"context"
-	"crypto/sha256"
 	"crypto/tls"
-	"crypto/x509"
 	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -21,6 +18,23 @@ import (
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
+
+// attachRequest is the first message of an attached node.
+type attachRequest struct {
+	wire.NodeEntry
+	Credential []byte `json:"credential,omitempty"` // of an invited node
+	// AsksForLeader makes this only a question, which fails unless the gateway knows a leader.
+	AsksForLeader bool `json:"asks_for_leader,omitempty"`
+}
+
+// holderList is what a gateway tells its nodes: who holds the log, the gateway itself first.
+type holderList []wire.NodeEntry
+
+// announcement lists all nodes that are attached to its sender.
+type announcement struct {
+	wire.Version
+	Nodes []wire.NodeEntry `json:"nodes"`
+}
 
 // A visitor is a caller without the cluster's secret: a machine that redeems an invitation, or an invited node.
 // It knows the cluster by the fingerprint of an authority, and asks for a TLS protocol of its own. Such a
@@ -37,84 +51,6 @@ const (
 	// dialStagger is how long a node waits for one address before it also tries the next.
 	dialStagger = 300 * time.Millisecond
 )
-
-// Methods returns the names of all methods that this node serves, sorted.
-func (c *Cluster) Methods() []string { return slices.Sorted(maps.Keys(c.methods)) }
-
-// OwnInvitedMethods returns the methods of this package that invited nodes may call.
-func (c *Cluster) OwnInvitedMethods() []string { return []string{wire.MethodRead, wire.MethodRoster} }
-
-// invitedMethod returns the method that an invited node has called, or ErrForbidden.
-func (c *Cluster) invitedMethod(from, name string) (*method, error) {
-	run := c.cfg.InvitedHandlers[name]
-	switch {
-	case !c.admits(from):
-		return nil, fmt.Errorf("node %s has no credential: %w", from, wire.ErrUnreachable)
-	case slices.Contains(c.OwnInvitedMethods(), name):
-		return c.methods[name], nil
-	case run == nil:
-		return nil, fmt.Errorf("%w: %q", wire.ErrForbidden, name)
-	}
-	return &method{name, run}, nil
-}
-
-func (c *Cluster) admits(id string) bool {
-	return c.cfg.Visitors != nil && c.cfg.Visitors.IsAdmitted(id)
-}
-
-// invitedConn is a tunnel that an invited node has opened.
-type invitedConn struct {
-	net.Conn
-	id string
-}
-
-// InvitedCaller returns the id of the node that has opened a connection of Tunnels, if that is an invited node.
-func InvitedCaller(conn net.Conn) (id string, ok bool) {
-	if invited, ok := conn.(*invitedConn); ok {
-		return invited.id, true
-	}
-	return "", false
-}
-
-// serverTLS returns the configuration for accepting connections of members and of visitors.
-func (c *Cluster) serverTLS() *tls.Config {
-	config := c.cfg.Identity.Server()
-	if c.cfg.Visitors == nil {
-		return config
-	}
-	config = config.Clone()
-	config.GetConfigForClient = func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
-		if !slices.Equal(hello.SupportedProtos, []string{visitorProtocol}) {
-			return nil, nil
-		}
-		return &tls.Config{
-			MinVersion: tls.VersionTLS13, NextProtos: []string{visitorProtocol}, SessionTicketsDisabled: true,
-			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.cfg.Visitors.Certificate() },
-		}, nil
-	}
-	return config
-}
-
-// visitorTLS returns the configuration with which a visitor opens connections.
-func visitorTLS(authority [32]byte) *tls.Config {
-	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{visitorProtocol},
-		InsecureSkipVerify: true, // VerifyConnection checks the certificate
-		VerifyConnection: func(s tls.ConnectionState) error {
-			chain := s.PeerCertificates
-			if s.NegotiatedProtocol != visitorProtocol || len(chain) != 2 ||
-				sha256.Sum256(chain[1].RawSubjectPublicKeyInfo) != authority {
-				return wire.ErrWrongAuthority
-			}
-			roots := x509.NewCertPool()
-			roots.AddCert(chain[1])
-			if _, err := chain[0].Verify(x509.VerifyOptions{Roots: roots}); err != nil {
-				return fmt.Errorf("%w; check the clocks of both machines", err)
-			}
-			return nil
-		},
-	}
-}
 
 // reply is the answer to a request to redeem or to attach.
 type reply struct {
@@ -189,18 +125,6 @@ func Redeem(ctx context.Context, network settings.Network, addrs []string, autho
 	}
 	defer conn.Close()
 	return ask(ctx, conn, wire.ProtoRedeem, request)
-}
-
-// serveRedeem answers Redeem.
-func (c *Cluster) serveRedeem(ctx context.Context, conn net.Conn) {
-	var request []byte
-	if readMessage(conn, maxGreeting, &request) != nil || len(request) > maxRedeem {
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
-	defer cancel()
-	answer, err := c.cfg.Visitors.Redeem(ctx, request)
-	_ = writeReply(conn, answer, err) // the caller asks again
 }
 
 func shuffled(addrs []string) []string {

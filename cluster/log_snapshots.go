@@ -2,16 +2,11 @@ package cluster
 
 import (
 	"context"
-	"path/filepath"
-	"sync/atomic"
 	"time"
 
 	"github.com/hashicorp/raft"
 
-	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
-	"pytasks/cluster/raftstore"
-	"pytasks/cluster/telemetry"
 )
 
 const (
@@ -20,28 +15,6 @@ const (
 	snapshotPause    = 1
 	maxSnapshotPause = 64
 )
-
-// snapshotDue holds what decides whether to take a snapshot.
-type snapshotDue struct {
-	bytes   atomic.Int64 // appended to the log since the last snapshot
-	entries atomic.Int64 // the same
-	needed  atomic.Bool  // the last snapshot failed, or one is damaged
-}
-
-// openStore opens raft's log and snapshots.
-func (c *Cluster) openStore() (*raftstore.Store, error) {
-	return raftstore.Open(raftstore.Config{
-		Dir: filepath.Join(c.cfg.Dir, membership.RaftDir), KeepOld: c.logLevel() <= 1, OpenLog: c.cfg.OpenLog,
-		HangTimeout: c.cfg.Timing.StoreHang, Load: c.cfg.MachineLoad, Applied: c.cfg.Applied,
-		Fatal: c.fatal, Fault: c.cfg.Fault, Logger: c.log, RaftLogger: telemetry.RaftLogger(c.log),
-		OnAppend: func(entries int, bytes int64, took time.Duration) {
-			c.snapshotDue.bytes.Add(bytes)
-			c.snapshotDue.entries.Add(int64(entries))
-			c.metrics.stored(bytes, took)
-		},
-		OnDamage: func() { c.snapshotDue.needed.Store(true) },
-	})
-}
 
 // runSnapshots takes a snapshot whenever the log has grown enough since the last one. Raft's own
 // trigger only counts entries. With large entries that allows gigabytes of log, and with small ones

@@ -3,36 +3,17 @@ package cluster
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"time"
 
 	"github.com/hashicorp/raft"
 
-	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
 // levelEvery is how often a node checks whether the level of its log has risen.
 const levelEvery = 200 * time.Millisecond
-
-func (c *Cluster) levels() wire.Levels {
-	return wire.Levels{Current: byte(max(c.logLevel(), c.raising.Load())), Max: byte(max(1, c.cfg.Levels.Max))}
-}
-
-// logLevel returns the level of the log, up to the last entry applied on this node.
-func (c *Cluster) logLevel() uint32 {
-	if c.cfg.Levels.Current == nil {
-		return 1
-	}
-	return c.cfg.Levels.Current()
-}
-
-// allowsLight reports whether the level of the log allows light nodes.
-func (c *Cluster) allowsLight() bool {
-	return c.cfg.Levels.Light > 0 && c.logLevel() >= c.cfg.Levels.Light
-}
 
 // UpgradeStatus tells the current and the next level of the log, and what the cluster is waiting
 // for.
@@ -111,40 +92,4 @@ func (c *Cluster) raiseOnce(ctx context.Context) {
 		return
 	}
 	c.log.Info("cluster level raised", "level", u.Next)
-}
-
-// followLevel watches the level of the log. When it rises, followLevel announces it to the other
-// nodes and records it for older builds that may be started here later.
-func (c *Cluster) followLevel(ctx context.Context) {
-	ticker := time.NewTicker(levelEvery)
-	defer ticker.Stop()
-	for announced := byte(1); ; {
-		if now := c.levels().Current; now != announced {
-			announced = now
-			if err := c.store.SetOwner(logOwner(c.cfg.ID, now)); err != nil {
-				c.log.Warn("cannot record the cluster level in the raft log", "err", err)
-			}
-			if !c.IsLight() { // the others learn the level from the nodes that hold the log
-				loops.Notify(c.gossip.metaChanged)
-			}
-		}
-		if min(uint32(announced), c.logLevel()) >= c.cfg.Levels.Max {
-			return // this build cannot go higher
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-ticker.C:
-		}
-	}
-}
-
-// logOwner returns what raft.db records as its owner. Releases that do not know levels would apply
-// a log above level 1 incorrectly. They start only if the owner is exactly their id, and otherwise
-// show the owner in their error.
-func logOwner(id string, level byte) string {
-	if level <= 1 {
-		return id
-	}
-	return fmt.Sprintf("%s at cluster level %d, which needs a newer release of pytasks", id, level)
 }

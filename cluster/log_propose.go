@@ -5,7 +5,6 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -74,91 +73,7 @@ func classify(err error) error {
 	return wire.Unknown("propose", err)
 }
 
-// proposalGate counts proposals in flight. It refuses new ones during a transfer of leadership and
-// after Close.
-type proposalGate struct {
-	mu       sync.Mutex
-	inFlight int           // guarded by mu
-	paused   bool          // guarded by mu
-	closed   bool          // guarded by mu
-	idle     chan struct{} // closed when no proposal is in flight; nil if nothing waits for that; guarded by mu
-}
-
-// enter admits a proposal, which must call leave when it is done. It returns ErrNotLeader while the
-// gate is paused, and ErrClosed after close.
-func (g *proposalGate) enter() error {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	switch {
-	case g.closed:
-		return wire.ErrClosed
-	case g.paused:
-		return wire.ErrNotLeader
-	}
-	g.inFlight++
-	return nil
-}
-
-func (g *proposalGate) leave() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if g.inFlight--; g.inFlight == 0 && g.idle != nil {
-		close(g.idle)
-		g.idle = nil
-	}
-}
-
-// pause refuses new proposals until resume is called. The returned channel is closed when no
-// proposal is in flight any more.
-func (g *proposalGate) pause() <-chan struct{} {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.paused = true
-	return g.whenIdle()
-}
-
-func (g *proposalGate) resume() {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.paused = false
-}
-
-// close refuses new proposals for good. It returns the same channel as pause.
-func (g *proposalGate) close() <-chan struct{} {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	g.closed = true
-	return g.whenIdle()
-}
-
-// whenIdle returns a channel that is closed when no proposal is in flight. The caller holds mu.
-func (g *proposalGate) whenIdle() <-chan struct{} {
-	if g.idle == nil {
-		g.idle = make(chan struct{})
-	}
-	idle := g.idle
-	if g.inFlight == 0 {
-		close(g.idle)
-		g.idle = nil
-	}
-	return idle
-}
-
 const readTimeout = 5 * time.Second // for one round, independent of its callers' contexts
-
-// rounds lets concurrent readers share one request to the leader. A reader only joins a round that
-// has not started: the answer of a running round may be older than the read.
-type rounds struct {
-	mu      sync.Mutex
-	next    *round // guarded by mu: the next round, which readers can still join; nil means none
-	running bool   // guarded by mu
-}
-
-type round struct {
-	done  chan struct{}
-	index uint64
-	err   error
-}
 
 // ReadIndex returns an index for a linearizable read: a state that has applied it (see
 // Config.Applied) contains every entry committed before the call. It works on any node. The leader
@@ -173,42 +88,6 @@ func (c *Cluster) ReadIndex(ctx context.Context) (uint64, error) {
 		return r.index, r.err
 	case <-ctx.Done():
 		return 0, fmt.Errorf("read index: %w", context.Cause(ctx))
-	}
-}
-
-func (c *Cluster) joinRound() *round {
-	rs := &c.reads
-	rs.mu.Lock()
-	defer rs.mu.Unlock()
-	if rs.next == nil {
-		rs.next = &round{done: make(chan struct{})}
-	}
-	r := rs.next
-	if !rs.running {
-		if c.life.Err() != nil {
-			return nil
-		}
-		rs.running = true
-		c.wg.Go(c.runRounds)
-	}
-	return r
-}
-
-func (c *Cluster) runRounds() {
-	rs := &c.reads
-	for {
-		rs.mu.Lock()
-		r := rs.next
-		rs.next = nil
-		rs.running = r != nil
-		rs.mu.Unlock()
-		if r == nil {
-			return
-		}
-		ctx, cancel := context.WithTimeout(c.life, readTimeout)
-		r.index, r.err = c.askReadIndex(ctx)
-		cancel()
-		close(r.done)
 	}
 }
 
@@ -288,4 +167,14 @@ func readError(err error) error {
 		return fmt.Errorf("read index: %w", err)
 	}
 	return fmt.Errorf("read index: %w: %w", wire.ErrNotLeader, err)
+}
+
+// CallLeader calls a method on the current leader. It returns ErrNoLeader at once if no leader is
+// known. The called node may have just lost the leadership, so its handler must check.
+func (c *Cluster) CallLeader(ctx context.Context, name string, body []byte) ([]byte, error) {
+	id, known := c.Leader()
+	if !known {
+		return nil, wire.ErrNoLeader
+	}
+	return c.Call(ctx, id, name, body)
 }

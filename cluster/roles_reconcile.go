@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"slices"
 	"strconv"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -100,24 +99,6 @@ func (c *Cluster) clusterView() clusterView {
 	return s
 }
 
-// servers returns raft's newest configuration, committed or not.
-func (c *Cluster) servers() []raft.Server {
-	if r := c.role.roster.Load(); r != nil {
-		return r.Servers
-	}
-	return c.raft.GetConfiguration().Configuration().Servers
-}
-
-// addServersToPeers adds raft's members to the peer list, unless they are in it. For a member that
-// gossip has never reported, the time it has been gone counts from now. Its address in raft's
-// configuration may be a placeholder, which equals the id; see planAddress and soleMember.
-func (c *Cluster) addServersToPeers() {
-	for _, server := range c.servers() {
-		id := string(server.ID)
-		c.peers.AddKnown(membership.SavedPeer{ID: id, Name: id, Addr: strings.TrimPrefix(string(server.Address), id)})
-	}
-}
-
 // askNewcomers asks the nodes that should get the log, and are alive according to gossip, whether they run. It
 // removes the others from the view: gossip needs seconds to notice that a node has died, and the next
 // leader would add a dead node again that was removed in the meantime. A node that this leader has
@@ -188,18 +169,6 @@ func (c *Cluster) caughtUp(ctx context.Context, s clusterView) (ready map[string
 	}
 	wg.Wait()
 	return ready, behind
-}
-
-// handleApplied returns the index that this node has applied, or ErrRemoved if the node is stopping
-// because it was removed.
-func (c *Cluster) handleApplied(context.Context, string, []byte) ([]byte, error) {
-	if c.removed.Load() {
-		return nil, wire.ErrRemoved
-	}
-	if c.cfg.Temporary {
-		return nil, errTooEarly // only a leader of an older release asks, in order to add this node
-	}
-	return binary.BigEndian.AppendUint64(nil, max(c.cfg.Applied(), c.raft.AppliedIndex())), nil
 }
 
 // applyChange makes one change, unless the configuration is no longer the one that the decision was
@@ -330,30 +299,4 @@ func (c *Cluster) stopNode(ctx context.Context, n membership.Peer) error {
 	defer cancel()
 	_, err := c.Call(ctx, n.ID, wire.MethodStop, strconv.AppendUint(nil, n.Boot, 10))
 	return err
-}
-
-// handleStop stops this node: it was removed, or was not added because its name is taken.
-func (c *Cluster) handleStop(_ context.Context, from string, body []byte) ([]byte, error) {
-	if leader, known := c.Leader(); known && leader != from {
-		return nil, fmt.Errorf("node %s is not the leader here: %w", from, wire.ErrNotLeader)
-	}
-	if string(body) == wire.ErrNameTaken.Code() {
-		c.fatal(fmt.Errorf("name %q is %w; choose another --name", c.cfg.Name, wire.ErrNameTaken))
-		return nil, nil
-	}
-	// The previous release sends no boot number.
-	if boot, err := strconv.ParseUint(string(body), 10, 64); err == nil && boot != c.cfg.Boot {
-		return nil, nil // an earlier boot was removed; this one joins again
-	}
-	c.stopRemoved()
-	return nil, nil
-}
-
-// stopRemoved marks the data as removed from the cluster and stops the process.
-func (c *Cluster) stopRemoved() {
-	c.removed.Store(true)
-	if err := membership.SaveJSON(&c.cfg, membership.IdentityFile, membership.Identity{Cluster: c.clusterID(), Removed: true}); err != nil {
-		c.log.Warn("cannot mark the data as removed", "err", err)
-	}
-	c.fatal(wire.ErrRemoved)
 }

@@ -254,18 +254,6 @@ func (s clusterView) needsVoters() bool {
 	return live < votersOf(members, s.max)
 }
 
-// votersOf returns how many of n live members should vote: both of two, so that an answer is on
-// both disks, otherwise the largest odd number up to limit.
-func votersOf(n, limit int) int {
-	if n = min(n, limit); n > 2 {
-		n -= (n + 1) % 2
-	}
-	return n
-}
-
-// majority returns how many of n voters make a majority.
-func majority(n int) int { return n/2 + 1 }
-
 // voters returns the ids of the voters, and how many of them are not gone.
 func (s clusterView) voters() (ids []string, live int) {
 	for _, server := range s.servers {

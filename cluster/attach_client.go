@@ -58,53 +58,12 @@ type uplink struct {
 	gateway string // node id
 }
 
-// attachRequest is the first message of an attached node.
-type attachRequest struct {
-	wire.NodeEntry
-	Credential []byte `json:"credential,omitempty"` // of an invited node
-	// AsksForLeader makes this only a question, which fails unless the gateway knows a leader.
-	AsksForLeader bool `json:"asks_for_leader,omitempty"`
-}
-
-// holderList is what a gateway tells its nodes: who holds the log, the gateway itself first.
-type holderList []wire.NodeEntry
-
-// IsAttached reports whether this node reaches the cluster, and is reached, only through one outgoing connection.
-func (c *Cluster) IsAttached() bool { return c.attachment.on.Load() }
-
 // Gateway returns the id of the node to which this one is attached now, or "".
 func (c *Cluster) Gateway() string {
 	if u := c.attachment.uplink.Load(); u != nil {
 		return u.gateway
 	}
 	return ""
-}
-
-// Gateways returns the addresses at which a node can attach or redeem an invitation, those of live nodes first.
-func (c *Cluster) Gateways() []string {
-	var alive, down []string
-	for _, server := range c.servers() {
-		switch n := c.peers.Get(string(server.ID)); {
-		case n.Addr == "":
-		case n.Status() == membership.Alive:
-			alive = append(alive, n.Addr)
-		default:
-			down = append(down, n.Addr)
-		}
-	}
-	return append(alive, down...)
-}
-
-// leaveGossip turns a temporary node that gossips into an attached one.
-func (c *Cluster) leaveGossip() {
-	select {
-	case c.leaveLock <- struct{}{}:
-	case <-c.life.Done(): // Close holds the lock, and waits for this goroutine
-		return
-	}
-	c.attachment.on.Store(true)
-	_ = c.gossip.list.Shutdown() // it fails only to close its ports
-	<-c.leaveLock
 }
 
 // stayAttached keeps a connection to a gateway until ctx ends.

@@ -32,14 +32,6 @@ type reach struct {
 	doubt   chan struct{}          // capacity 1: the network may have changed
 }
 
-// Unreachable returns why the other nodes cannot connect to this one, or "" if they can.
-func (c *Cluster) Unreachable() string {
-	if problem := c.reach.problem.Load(); problem != nil {
-		return *problem
-	}
-	return ""
-}
-
 // watchReach checks that this node can be reached, until ctx ends or the node must attach. It returns true then.
 func (c *Cluster) watchReach(ctx context.Context) (attach bool) {
 	first := true

@@ -54,12 +54,6 @@ type downlink struct {
 	meta         wire.Meta // guarded by gateway.mu
 }
 
-// announcement lists all nodes that are attached to its sender.
-type announcement struct {
-	wire.Version
-	Nodes []wire.NodeEntry `json:"nodes"`
-}
-
 func (g *gateway) downlink(id string) *downlink {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -387,4 +381,16 @@ func (c *Cluster) handleAttached(_ context.Context, from string, body []byte) ([
 		loops.Notify(g.changed)
 	}
 	return nil, nil
+}
+
+// serveRedeem answers Redeem.
+func (c *Cluster) serveRedeem(ctx context.Context, conn net.Conn) {
+	var request []byte
+	if readMessage(conn, maxGreeting, &request) != nil || len(request) > maxRedeem {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
+	defer cancel()
+	answer, err := c.cfg.Visitors.Redeem(ctx, request)
+	_ = writeReply(conn, answer, err) // the caller asks again
 }
