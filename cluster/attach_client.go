@@ -19,16 +19,12 @@ import (
 	"pytasks/cluster/internal/wire"
 )
 
-// An attached node is a temporary node that does not gossip, and accepts no connections. It keeps one connection
-// to a node with the log, its gateway. Each connection that it would open or accept is a stream in that one, so
-// calls, probes and tunnels work as on any light node. This file has the attached node's side, and gateway.go
-// the other one.
-
 // leaderlessGateway is how long an attached node finds no leader before it looks for another gateway. Its own
 // may be cut off from the others.
 const leaderlessGateway = 2 * time.Second
 
-var errNoGateway = errors.New("this node has no connection to the cluster at the moment")
+// goodbyeTimeout is how long a node that leaves waits for its gateway.
+const goodbyeTimeout = 3 * time.Second
 
 // betterGateway is why a node ends a connection that works.
 type betterGateway struct{ addr string }
@@ -37,17 +33,39 @@ func (e *betterGateway) Error() string {
 	return "this gateway knows no leader, but " + e.addr + " does"
 }
 
-// attachment is the state of this node's connection to its gateway.
-type attachment struct {
-	on      atomic.Bool            // this node has stopped gossiping, or never began; it stays set
+// attachClient is an attached node's side of the connection to its gateway.
+type attachClient struct {
+	membership.Local
+	net     attachNet
+	log     attachLog
+	gateway *gateway // this node's own, which serves the streams that arrive
+
 	uplink  atomic.Pointer[uplink] // nil while there is no connection
 	problem atomic.Pointer[string] // why the last attempt failed
-	meta    loops.Signal           // this node's metadata has changed
+	leaving chan struct{}          // capacity 1
 }
 
-// lastProblem returns a colon and why the last attempt to attach failed, or "".
-func (a *attachment) lastProblem() string {
-	if problem := a.problem.Load(); problem != nil {
+// newClient returns a client without a connection. own is the gateway of the same node.
+func newClient(own *gateway) *attachClient {
+	return &attachClient{Local: own.Local, net: own.net, log: own.log, gateway: own, leaving: make(chan struct{}, 1)}
+}
+
+// OpenRoute opens a relayed connection: through its gateway if this node is attached. ctx must have a deadline.
+func (c *attachClient) OpenRoute(ctx context.Context, way wire.Route) (net.Conn, error) {
+	if !c.Self.IsAttached() {
+		return c.gateway.openRoute(ctx, way)
+	}
+	return beginRoute(ctx, way, 0, func() (net.Conn, error) {
+		if u := c.uplink.Load(); u != nil {
+			return u.Open()
+		}
+		return nil, wire.ErrNoGateway
+	})
+}
+
+// LastProblem returns a colon and why the last attempt to attach failed, or "".
+func (c *attachClient) LastProblem() string {
+	if problem := c.problem.Load(); problem != nil {
 		return ": " + strings.ReplaceAll(*problem, "\n", "; ")
 	}
 	return ""
@@ -59,15 +77,15 @@ type uplink struct {
 }
 
 // Gateway returns the id of the node to which this one is attached now, or "".
-func (c *Cluster) Gateway() string {
-	if u := c.attachment.uplink.Load(); u != nil {
+func (c *attachClient) Gateway() string {
+	if u := c.uplink.Load(); u != nil {
 		return u.gateway
 	}
 	return ""
 }
 
-// stayAttached keeps a connection to a gateway until ctx ends.
-func (c *Cluster) stayAttached(ctx context.Context) {
+// Run keeps a connection to a gateway until ctx ends.
+func (c *attachClient) Run(ctx context.Context) {
 	last, first, pause := "", "", redialMin
 	for turn := uint64(1); ctx.Err() == nil; turn++ {
 		began := time.Now()
@@ -77,19 +95,19 @@ func (c *Cluster) stayAttached(ctx context.Context) {
 			first = better.addr
 		}
 		switch {
-		case ctx.Err() != nil || c.gossip.leaving.Load():
+		case ctx.Err() != nil || c.Self.IsLeaving():
 			return
 		case errors.Is(err, wire.ErrRemoved), errors.Is(err, wire.ErrOutdated), errors.Is(err, wire.ErrNameTaken),
 			errors.Is(err, wire.ErrForeignCluster):
-			c.fatal(err)
+			c.Self.Fatal(err)
 			return
 		case gateway != "":
 			last = gateway
-			c.log.Info("connection to the cluster ended, reconnecting", "gateway", c.peers.Get(gateway).Name, "err", err)
-		case c.warnings.Due("attach"):
-			c.log.Warn("cannot connect to the cluster, will retry", "err", err)
+			c.Logger.Info("connection to the cluster ended, reconnecting", "gateway", c.Peers.Get(gateway).Name, "err", err)
+		case c.Warnings.Due("attach"):
+			c.Logger.Warn("cannot connect to the cluster, will retry", "err", err)
 		}
-		c.attachment.problem.Store(new(err.Error()))
+		c.problem.Store(new(err.Error()))
 		if time.Since(began) > redialMax && gateway != "" {
 			pause = redialMin
 		}
@@ -100,24 +118,24 @@ func (c *Cluster) stayAttached(ctx context.Context) {
 
 // gatewayAddrs returns the addresses to try. After the address first, which may be "", comes the leader, which saves
 // a hop. last is the id of the gateway whose connection has just ended.
-func (c *Cluster) gatewayAddrs(first, last string) []string {
+func (c *attachClient) gatewayAddrs(first, last string) []string {
 	var addrs, down []string
-	for _, n := range c.peers.All() {
+	for _, n := range c.Peers.All() {
 		switch {
-		case n.ID == c.cfg.ID || n.Addr == "" || n.IsLight():
+		case n.ID == c.Cfg.ID || n.Addr == "" || n.IsLight():
 		case n.Status() == membership.Alive:
 			addrs = append(addrs, n.Addr)
 		default:
 			down = append(down, n.Addr)
 		}
 	}
-	if c.cfg.Invitation != nil { // these may lead through a proxy
-		down = append(down, c.cfg.Invitation.Addrs...)
+	if c.Cfg.Invitation != nil { // these may lead through a proxy
+		down = append(down, c.Cfg.Invitation.Addrs...)
 	}
-	leader, _ := c.Leader()
+	leader, _ := c.log.Leader()
 	var ordered []string
-	avoid := c.peers.Get(last).Addr
-	for _, addr := range slices.Concat([]string{first, c.peers.Get(leader).Addr}, shuffled(addrs), shuffled(down)) {
+	avoid := c.Peers.Get(last).Addr
+	for _, addr := range slices.Concat([]string{first, c.Peers.Get(leader).Addr}, shuffled(addrs), shuffled(down)) {
 		if addr != "" && addr != avoid && !slices.Contains(ordered, addr) {
 			ordered = append(ordered, addr)
 		}
@@ -130,13 +148,13 @@ func (c *Cluster) gatewayAddrs(first, last string) []string {
 
 // attach connects to a gateway, and serves the connection until it ends. It returns the gateway's id, or "" if
 // none has accepted this node, and always an error.
-func (c *Cluster) attach(ctx context.Context, turn uint64, addrs []string) (gateway string, err error) {
-	m := c.ownMeta()
-	request := attachRequest{NodeEntry: wire.NodeEntry{ID: c.cfg.ID, Meta: m.Encode(), Turn: turn}}
-	if c.cfg.Invitation != nil {
-		request.Credential = c.cfg.Invitation.Credential
+func (c *attachClient) attach(ctx context.Context, turn uint64, addrs []string) (gateway string, err error) {
+	m := c.Self.Meta()
+	request := attachRequest{NodeEntry: wire.NodeEntry{ID: c.Cfg.ID, Meta: m.Encode(), Turn: turn}}
+	if c.Cfg.Invitation != nil {
+		request.Credential = c.Cfg.Invitation.Credential
 	}
-	conn, err := dialAny(ctx, c.cfg.Network, addrs, c.gatewayTLS())
+	conn, err := dialAny(ctx, c.Cfg.Network, addrs, c.gatewayTLS())
 	if err != nil {
 		return "", err
 	}
@@ -149,31 +167,30 @@ func (c *Cluster) attach(ctx context.Context, turn uint64, addrs []string) (gate
 	if err := json.Unmarshal(body, &holders); err != nil || len(holders) == 0 {
 		return "", fmt.Errorf("%s has sent no valid list of nodes", conn.RemoteAddr())
 	}
-	u := &uplink{Session: streams.New(conn, true, c.cfg.Timing.Keepalive), gateway: holders[0].ID}
+	u := &uplink{Session: streams.New(conn, true, c.Cfg.Timing.Keepalive), gateway: holders[0].ID}
 	defer context.AfterFunc(ctx, func() { u.Close(wire.ErrClosed) })()
 	c.takeHolders(holders)
-	c.wg.Go(func() { c.talkToGateway(u) })
-	c.attachment.uplink.Store(u)
-	c.links.retryNow()
-	c.log.Info("attached to the cluster", "gateway", c.peers.Get(u.gateway).Name, "addr", conn.RemoteAddr())
-	err = u.Run(func(stream net.Conn) { c.serveRoute(ctx, stream, nil) })
-	c.attachment.uplink.Store(nil)
+	c.Life.Go(func() { c.talkToGateway(u) })
+	c.uplink.Store(u)
+	c.net.RetryNow()
+	c.Logger.Info("attached to the cluster", "gateway", c.Peers.Get(u.gateway).Name, "addr", conn.RemoteAddr())
+	err = u.Run(func(stream net.Conn) { c.gateway.serveRoute(ctx, stream, nil) })
+	c.uplink.Store(nil)
 	return u.gateway, err
 }
 
 // talkToGateway exchanges what gossip would carry, until the connection ends. It ends a connection that leads
 // to no leader.
-func (c *Cluster) talkToGateway(u *uplink) {
+func (c *attachClient) talkToGateway(u *uplink) {
 	control, err := u.Open()
 	if err != nil {
 		return
 	}
 	defer control.Close()
-	changed := c.attachment.meta.Wait()
 	if writeMessage(control, 0, wire.Route{}) != nil {
 		return
 	}
-	c.wg.Go(func() {
+	c.Life.Go(func() {
 		for {
 			var holders holderList
 			if err := readMessage(control, maxMessage, &holders); err != nil {
@@ -185,22 +202,21 @@ func (c *Cluster) talkToGateway(u *uplink) {
 	})
 	var leaderless <-chan time.Time // nil blocks forever
 	for {
-		elected := c.LeaderChanged()
-		if _, known := c.Leader(); known {
+		elected := c.log.LeaderChanged()
+		if _, known := c.log.Leader(); known {
 			leaderless = nil
 		} else if leaderless == nil {
 			leaderless = time.After(leaderlessGateway)
 		}
 		select {
 		case <-elected:
-		case <-changed:
-			changed = c.attachment.meta.Wait()
-			m := c.ownMeta()
+		case <-c.leaving:
+			m := c.Self.Meta()
 			_ = writeMessage(control, 0, m.Encode()) // the reader notices a broken stream
 		case <-leaderless:
 			leaderless = nil
 			addr := c.findGatewayWithLeader(u.gateway)
-			if _, known := c.Leader(); addr != "" && !known {
+			if _, known := c.log.Leader(); addr != "" && !known {
 				u.Close(&betterGateway{addr})
 			}
 		case <-u.Done():
@@ -211,17 +227,17 @@ func (c *Cluster) talkToGateway(u *uplink) {
 
 // findGatewayWithLeader returns the address of another gateway that knows a leader, or "". Without one, a new
 // connection would only break the requests that work without a leader.
-func (c *Cluster) findGatewayWithLeader(current string) string {
+func (c *attachClient) findGatewayWithLeader(current string) string {
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	ctx, cancel := context.WithTimeout(c.life, dialTimeout)
+	ctx, cancel := context.WithTimeout(c.Life, dialTimeout)
 	defer cancel()
-	own := c.peers.Get(current).Addr
+	own := c.Peers.Get(current).Addr
 	addrs := slices.DeleteFunc(c.gatewayAddrs("", ""), func(addr string) bool { return addr == own })
 	answers := make(chan string, len(addrs))
 	for _, addr := range addrs {
 		asking.Go(func() {
-			conn, err := dialTLS(ctx, c.cfg.Network, addr, c.gatewayTLS())
+			conn, err := dialTLS(ctx, c.Cfg.Network, addr, c.gatewayTLS())
 			if err == nil {
 				defer conn.Close()
 				_, err = ask(ctx, conn, wire.ProtoAttach, attachRequest{AsksForLeader: true})
@@ -241,43 +257,42 @@ func (c *Cluster) findGatewayWithLeader(current string) string {
 }
 
 // gatewayTLS returns the configuration for connections to a gateway, or nil if they have no TLS.
-func (c *Cluster) gatewayTLS() *tls.Config {
+func (c *attachClient) gatewayTLS() *tls.Config {
 	switch {
-	case c.cfg.Invitation != nil:
-		return visitorTLS(c.cfg.Invitation.Authority)
-	case c.cfg.Identity != nil:
-		return c.cfg.Identity.Client()
+	case c.Cfg.Invitation != nil:
+		return visitorTLS(c.Cfg.Invitation.Authority)
+	case c.Cfg.Identity != nil:
+		return c.Cfg.Identity.Client()
 	}
 	return nil
 }
 
 // takeHolders replaces what this node knows about the others.
-func (c *Cluster) takeHolders(holders holderList) {
+func (c *attachClient) takeHolders(holders holderList) {
 	for _, h := range holders {
 		if m, err := wire.DecodeMeta(h.Meta); err == nil {
-			c.peers.Update(h.ID, h.Gossip, m, !h.Down)
+			c.Peers.Update(h.ID, h.Gossip, m, !h.Down)
 		}
 	}
-	for _, n := range c.peers.All() {
-		if n.ID != c.cfg.ID && !slices.ContainsFunc(holders, func(h wire.NodeEntry) bool { return h.ID == n.ID }) {
-			c.peers.Remove(n.ID)
+	for _, n := range c.Peers.All() {
+		if n.ID != c.Cfg.ID && !slices.ContainsFunc(holders, func(h wire.NodeEntry) bool { return h.ID == n.ID }) {
+			c.Peers.Remove(n.ID)
 		}
 	}
-	c.adoptFromGossip(c.peers.All())
-	loops.Notify(c.gossip.peersChanged)
+	c.Self.AdoptFrom(c.Peers.All())
 }
 
-// leaveGateway announces that this node leaves. The gateway confirms that by ending the connection.
-func (c *Cluster) leaveGateway() error {
-	u := c.attachment.uplink.Load()
+// Leave announces that this node leaves. The gateway confirms that by ending the connection.
+func (c *attachClient) Leave() error {
+	u := c.uplink.Load()
 	if u == nil {
-		return errNoGateway
+		return wire.ErrNoGateway
 	}
-	c.publishMeta(true)
+	loops.Notify(c.leaving)
 	select {
 	case <-u.Done():
 		return nil
-	case <-time.After(leaveTimeout):
+	case <-time.After(goodbyeTimeout):
 		return errors.New("the gateway does not answer")
 	}
 }

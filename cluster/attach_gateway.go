@@ -17,13 +17,11 @@ import (
 	"github.com/google/uuid"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/streams"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
-
-// Each node with the log is a gateway for attached nodes; see attach.go. It relays their connections, vouches for
-// who they are, and tells the other nodes with the log that they are alive.
 
 const (
 	// maxAttached is how many nodes can attach to one gateway. Others try the next one.
@@ -31,6 +29,7 @@ const (
 	// announcePeriods is after how many keepalive periods a gateway repeats its announcement, and silentAnnouncements
 	// how many may be missing before its nodes count as failed.
 	announcePeriods, silentAnnouncements = 2, 3
+	announceDebounce                     = 20 * time.Millisecond // changes within this time are announced together
 )
 
 var (
@@ -38,8 +37,13 @@ var (
 	errSuperseded    = errors.New("the node has connected again")
 )
 
-// gateway holds the connections of the nodes that are attached to this one.
+// gateway holds the connections of the nodes that are attached to this one. It relays their connections,
+// vouches for who they are, and tells the other nodes with the log that they are alive.
 type gateway struct {
+	membership.Local
+	net attachNet
+	log attachLog
+
 	mu        sync.Mutex
 	downlinks map[string]*downlink    // guarded by mu; by node id
 	heard     map[string]wire.Version // guarded by mu; the last announcement of each gateway, by id
@@ -54,43 +58,66 @@ type downlink struct {
 	meta         wire.Meta // guarded by gateway.mu
 }
 
+// newGateway returns a gateway without nodes.
+func newGateway(local membership.Local, net attachNet, log attachLog) *gateway {
+	return &gateway{
+		Local: local, net: net, log: log,
+		downlinks: map[string]*downlink{}, heard: map[string]wire.Version{}, changed: make(chan struct{}, 1),
+	}
+}
+
+// Serve serves a connection that redeems, attaches or is relayed; see transport.Hooks.
+func (g *gateway) Serve(ctx context.Context, proto byte, conn net.Conn, from caller, accepted func()) {
+	switch proto {
+	case wire.ProtoRedeem:
+		g.serveRedeem(ctx, conn)
+	case wire.ProtoAttach:
+		g.serveAttached(ctx, conn, from, accepted)
+	default:
+		accepted()
+		g.serveRoute(ctx, conn, nil)
+		return
+	}
+	conn.Close()
+}
+
 func (g *gateway) downlink(id string) *downlink {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.downlinks[id]
 }
 
-func (c *Cluster) canBeGateway() bool {
-	return c.cfg.Levels.Attach > 0 && c.logLevel() >= c.cfg.Levels.Attach && !c.IsLight() && c.inOwnLog()
+func (g *gateway) canBeGateway() bool {
+	return g.Cfg.Levels.Attach > 0 && g.Self.LogLevel() >= g.Cfg.Levels.Attach && !g.Self.IsLight() && g.log.InOwnLog()
 }
 
 // serveAttached serves the connection of an attached node until it ends. accepted is called once the node is known.
-func (c *Cluster) serveAttached(ctx context.Context, conn net.Conn, from caller, accepted func()) {
+func (g *gateway) serveAttached(ctx context.Context, conn net.Conn, from caller, accepted func()) {
 	var request attachRequest
 	if readMessage(conn, maxGreeting, &request) != nil {
 		return
 	}
 	if request.AsksForLeader {
 		var err error
-		if _, known := c.Leader(); !known || !c.canBeGateway() {
+		if _, known := g.log.Leader(); !known || !g.canBeGateway() {
 			err = errNoGatewayHere
 		}
 		_ = writeReply(conn, nil, err)
 		return
 	}
 	d := &downlink{id: request.ID, invited: from.visitor}
-	err := c.admitAttached(ctx, d, request, from)
+	err := g.admitAttached(ctx, d, request, from)
 	var holders []byte
 	if err == nil {
-		holders, err = json.Marshal(c.holders())
+		holders, err = json.Marshal(g.holders())
 	}
 	if writeReply(conn, holders, err) != nil || err != nil {
-		c.log.Debug("node not attached", "addr", conn.RemoteAddr(), "err", err)
+		g.Logger.Debug("node not attached", "addr", conn.RemoteAddr(), "err", err)
 		return
 	}
 	accepted()
-	d.Session = streams.New(conn, false, c.cfg.Timing.Keepalive)
-	c.changeDownlinks(func(all map[string]*downlink) {
+	d.Session = streams.New(conn, false, g.Cfg.Timing.Keepalive)
+	g.changeDownlinks(func(all map[string]*downlink) {
 		if old := all[d.id]; old != nil && d.Before(old.Version) {
 			d.Close(errSuperseded)
 			return
@@ -99,52 +126,52 @@ func (c *Cluster) serveAttached(ctx context.Context, conn net.Conn, from caller,
 		}
 		all[d.id] = d
 	})
-	err = d.Run(func(stream net.Conn) { c.serveRoute(ctx, stream, d) })
-	c.changeDownlinks(func(all map[string]*downlink) {
+	err = d.Run(func(stream net.Conn) { g.serveRoute(ctx, stream, d) })
+	g.changeDownlinks(func(all map[string]*downlink) {
 		if all[d.id] == d {
 			delete(all, d.id)
 		}
 	})
-	c.log.Debug("attached node disconnected", "node", d.id, "err", err)
+	g.Logger.Debug("attached node disconnected", "node", d.id, "err", err)
 }
 
 // admitAttached fills in d, or returns why the node cannot attach here.
-func (c *Cluster) admitAttached(ctx context.Context, d *downlink, request attachRequest, from caller) error {
+func (g *gateway) admitAttached(ctx context.Context, d *downlink, request attachRequest, from caller) error {
 	m, err := wire.DecodeMeta(request.Meta)
 	if err != nil || d.id == "" || len(d.id) > wire.MaxName || m.Name == "" || len(m.Name) > wire.MaxName || len(m.Info) > wire.MaxInfo ||
 		from.id != "" && from.id != d.id {
 		return errors.New("the request to attach is invalid")
 	}
-	c.gateway.mu.Lock()
-	full := len(c.gateway.downlinks) >= maxAttached
-	c.gateway.mu.Unlock()
-	if full || !c.canBeGateway() || c.gossip.leaving.Load() {
+	g.mu.Lock()
+	full := len(g.downlinks) >= maxAttached
+	g.mu.Unlock()
+	if full || !g.canBeGateway() || g.Self.IsLeaving() {
 		return errNoGatewayHere
 	}
 	if d.invited {
 		ctx, cancel := context.WithTimeout(ctx, visitTimeout)
 		defer cancel()
-		if err := c.cfg.Visitors.Authenticate(ctx, d.id, request.Credential); err != nil {
+		if err := g.Cfg.Visitors.Authenticate(ctx, d.id, request.Credential); err != nil {
 			return err
 		}
 	}
-	if m.Cluster != uuid.Nil && m.Cluster != c.clusterID() {
+	if m.Cluster != uuid.Nil && m.Cluster != g.Self.ClusterID() {
 		return fmt.Errorf("%w, which a restored or recovered one has replaced: start this node again", wire.ErrForeignCluster)
 	}
-	if err := m.CheckSupports(c.levels()); err != nil {
+	if err := m.CheckSupports(g.Self.Levels()); err != nil {
 		return err
 	}
-	for _, n := range c.peers.All() {
+	for _, n := range g.Peers.All() {
 		if n.ID == d.id && (!n.IsTemporary() || d.invited && !n.IsInvited()) {
 			return fmt.Errorf("%w: another kind of node has the id %s", wire.ErrForbidden, d.id)
 		}
-		if d.invited && n.Name == m.Name && !n.IsTemporary() && (n.Alive || c.IsMember(n.ID)) {
+		if d.invited && n.Name == m.Name && !n.IsTemporary() && (n.Alive || g.IsMember(g.log.Servers(), n.ID)) {
 			return fmt.Errorf("name %q is %w; choose another --name", m.Name, wire.ErrNameTaken)
 		}
 	}
 	// The rest of the metadata would let the node influence elections, upgrades or the choice of voters.
 	d.meta = wire.Meta{
-		Levels: wire.Levels{Current: c.levels().Current, Max: m.Max}, Cluster: c.clusterID(), Boot: m.Boot, Name: m.Name,
+		Levels: wire.Levels{Current: g.Self.Levels().Current, Max: m.Max}, Cluster: g.Self.ClusterID(), Boot: m.Boot, Name: m.Name,
 		Info: m.Info, Flags: wire.FlagLight | wire.FlagTemporary | m.Flags&wire.FlagLeaving,
 	}
 	if d.invited {
@@ -155,14 +182,11 @@ func (c *Cluster) admitAttached(ctx context.Context, d *downlink, request attach
 }
 
 // changeDownlinks changes the attached nodes, and shows the result in the peer list at once.
-func (c *Cluster) changeDownlinks(change func(map[string]*downlink)) {
-	g := &c.gateway
+func (g *gateway) changeDownlinks(change func(map[string]*downlink)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(g.downlinks)
-	if c.peers.SetAttached(c.cfg.ID, g.entries()) {
-		loops.Notify(c.gossip.peersChanged)
-	}
+	g.Peers.SetAttached(g.Cfg.ID, g.entries())
 	loops.Notify(g.changed)
 }
 
@@ -177,16 +201,16 @@ func (g *gateway) entries() []wire.NodeEntry {
 }
 
 // holders returns the nodes with the log, without the metadata that changes all the time.
-func (c *Cluster) holders() holderList {
-	ids := []string{c.cfg.ID}
-	for _, server := range c.servers() {
-		if id := string(server.ID); id != c.cfg.ID {
+func (g *gateway) holders() holderList {
+	ids := []string{g.Cfg.ID}
+	for _, server := range g.log.Servers() {
+		if id := string(server.ID); id != g.Cfg.ID {
 			ids = append(ids, id)
 		}
 	}
 	var list holderList
 	for _, id := range ids {
-		n := c.peers.Get(id)
+		n := g.Peers.Get(id)
 		n.Committed, n.Load = 0, 0
 		list = append(list, wire.NodeEntry{ID: id, Meta: n.Encode(), Gossip: n.Gossip, Down: !n.Alive})
 	}
@@ -194,21 +218,21 @@ func (c *Cluster) holders() holderList {
 }
 
 // talkToAttached is the other end of talkToGateway.
-func (c *Cluster) talkToAttached(control net.Conn, d *downlink) {
-	c.wg.Go(func() {
+func (g *gateway) talkToAttached(control net.Conn, d *downlink) {
+	g.Life.Go(func() {
 		var encoded []byte
 		for readMessage(control, maxGreeting, &encoded) == nil {
 			if m, err := wire.DecodeMeta(encoded); err == nil && m.Flags&wire.FlagLeaving != 0 {
-				c.changeDownlinks(func(map[string]*downlink) { d.meta.Flags |= wire.FlagLeaving })
-				loops.Sleep(c.life, 2*peersDebounce) // so that runGateway announces it
-				d.Close(wire.ErrClosed)              // leaveGateway waits for this
+				g.changeDownlinks(func(map[string]*downlink) { d.meta.Flags |= wire.FlagLeaving })
+				loops.Sleep(g.Life, 2*announceDebounce) // so that Run announces it
+				d.Close(wire.ErrClosed)                 // leaveGateway waits for this
 				return
 			}
 		}
 	})
 	for sent := []byte(nil); ; {
-		changed := c.MembersChanged()
-		holders, err := json.Marshal(c.holders())
+		changed := g.Peers.Changed()
+		holders, err := json.Marshal(g.holders())
 		if err == nil && !bytes.Equal(holders, sent) {
 			sent, err = holders, writeMessage(control, 0, json.RawMessage(holders))
 		}
@@ -225,7 +249,7 @@ func (c *Cluster) talkToAttached(control net.Conn, d *downlink) {
 
 // serveRoute serves a relayed connection, or passes it on. d is the attached node that has sent it, or nil if a
 // node with the secret vouches for the route.
-func (c *Cluster) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
+func (g *gateway) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
 	conn.SetDeadline(time.Now().Add(wire.HelloTimeout))
 	var way wire.Route
 	if readMessage(conn, maxGreeting, &way) != nil {
@@ -235,18 +259,18 @@ func (c *Cluster) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
 	if d != nil {
 		way.From, way.Invited = d.id, d.invited
 	}
-	if way.To == c.cfg.ID {
-		c.serveConn(ctx, conn, caller{id: way.From, relayed: true, invited: way.Invited}, func() {})
+	if way.To == g.Cfg.ID {
+		g.net.ServeConn(ctx, conn, caller{id: way.From, relayed: true, invited: way.Invited}, func() {})
 		return
 	}
 	defer conn.Close()
 	conn.SetDeadline(time.Time{})
 	switch {
 	case d != nil && way.To == "":
-		c.talkToAttached(conn, d)
-	case d != nil && hasServer(c.servers(), way.To), !way.Invited && c.gateway.downlink(way.To) != nil:
+		g.talkToAttached(conn, d)
+	case d != nil && g.log.Servers().Has(way.To), !way.Invited && g.downlink(way.To) != nil:
 		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
-		next, err := c.openRoute(ctx, way)
+		next, err := g.openRoute(ctx, way)
 		if cancel(); err == nil {
 			next.SetDeadline(time.Time{})
 			splice(conn, next)
@@ -267,27 +291,25 @@ func splice(a, b net.Conn) {
 	back.Wait()
 }
 
-// openRoute opens a relayed connection. Its errors are ErrUnreachable, because a gateway cannot tell whether a
-// process has stopped. ctx must have a deadline.
-func (c *Cluster) openRoute(ctx context.Context, way wire.Route) (conn net.Conn, err error) {
-	proto := byte(0)
-	switch u, d := c.attachment.uplink.Load(), c.gateway.downlink(way.To); {
-	case u != nil:
-		conn, err = u.Open()
-	case c.IsAttached():
-		err = errNoGateway
-	case d != nil:
-		conn, err = d.Open()
-	default:
-		next := c.peers.Get(way.To)
-		if next.Gateway != "" && (!next.Alive || next.Gateway == c.cfg.ID) {
-			return nil, fmt.Errorf("node %s is not connected: %w", way.To, wire.ErrUnreachable)
-		} else if next.Gateway != "" {
-			next = c.peers.Get(next.Gateway)
-		}
-		conn, err = c.dialDirect(ctx, next.ID, next.Addr)
-		proto = wire.ProtoRoute
+// openRoute opens a relayed connection to a node that is attached here, or through its gateway.
+func (g *gateway) openRoute(ctx context.Context, way wire.Route) (net.Conn, error) {
+	if d := g.downlink(way.To); d != nil {
+		return beginRoute(ctx, way, 0, d.Open)
 	}
+	next := g.Peers.Get(way.To)
+	if next.Gateway != "" && (!next.Alive || next.Gateway == g.Cfg.ID) {
+		return nil, fmt.Errorf("node %s is not connected: %w", way.To, wire.ErrUnreachable)
+	} else if next.Gateway != "" {
+		next = g.Peers.Get(next.Gateway)
+	}
+	dial := func() (net.Conn, error) { return g.net.DialDirect(ctx, next.ID, next.Addr) }
+	return beginRoute(ctx, way, wire.ProtoRoute, dial)
+}
+
+// beginRoute opens a connection, and says where it leads. Its errors are ErrUnreachable, because a gateway
+// cannot tell whether a process has stopped. ctx must have a deadline.
+func beginRoute(ctx context.Context, way wire.Route, proto byte, open func() (net.Conn, error)) (net.Conn, error) {
+	conn, err := open()
 	if err == nil {
 		deadline, _ := ctx.Deadline()
 		conn.SetDeadline(deadline)
@@ -301,10 +323,10 @@ func (c *Cluster) openRoute(ctx context.Context, way wire.Route) (conn net.Conn,
 	return conn, nil
 }
 
-// runGateway announces the attached nodes, and ends the connections that must not go on. It rests while the
+// Run announces the attached nodes, and ends the connections that must not go on. It rests while the
 // cluster has no attached nodes.
-func (c *Cluster) runGateway(ctx context.Context) {
-	g, period := &c.gateway, announcePeriods*c.cfg.Timing.Keepalive
+func (g *gateway) Run(ctx context.Context) {
+	period := announcePeriods * g.Cfg.Timing.Keepalive
 	var announced time.Time // when this node last had nodes to announce
 	var last []wire.NodeEntry
 	var due <-chan time.Time // nil blocks forever
@@ -314,7 +336,7 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-g.changed:
-			loops.Sleep(ctx, peersDebounce)
+			loops.Sleep(ctx, announceDebounce)
 		case <-due:
 			due, repeat = nil, true
 		}
@@ -322,10 +344,10 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		downlinks, nodes := slices.Collect(maps.Values(g.downlinks)), g.entries()
 		g.mu.Unlock()
 		for _, d := range downlinks {
-			switch n := c.peers.Get(d.id); {
+			switch n := g.Peers.Get(d.id); {
 			case d.Before(wire.Version{Boot: n.Boot, Turn: n.Turn}):
 				d.Close(errSuperseded)
-			case d.invited && !c.admits(d.id), !c.canBeGateway():
+			case d.invited && !g.Cfg.Visitors.IsAdmitted(d.id), !g.canBeGateway():
 				d.Close(errNoGatewayHere)
 			}
 		}
@@ -334,13 +356,10 @@ func (c *Cluster) runGateway(ctx context.Context) {
 		}
 		recent := time.Since(announced) < silentAnnouncements*period
 		if recent && (repeat || !sameEntries(nodes, last)) {
-			c.sendAnnouncement(ctx, announcement{wire.Version{Boot: c.cfg.Boot, Turn: turn}, nodes})
+			g.sendAnnouncement(ctx, announcement{wire.Version{Boot: g.Cfg.Boot, Turn: turn}, nodes})
 			last = nodes
 		}
-		changed, others := c.peers.ExpireAttached(silentAnnouncements * period)
-		if changed {
-			loops.Notify(c.gossip.peersChanged)
-		}
+		others := g.Peers.ExpireAttached(silentAnnouncements * period)
 		if due == nil && (recent || others) {
 			due = time.After(period)
 		}
@@ -354,43 +373,42 @@ func sameEntries(a, b []wire.NodeEntry) bool {
 }
 
 // sendAnnouncement does not wait for the answers, so that a silent node does not delay the news for the others.
-func (c *Cluster) sendAnnouncement(ctx context.Context, a announcement) {
+func (g *gateway) sendAnnouncement(ctx context.Context, a announcement) {
 	body, err := json.Marshal(a)
-	for _, server := range c.servers() {
-		if id := string(server.ID); id != c.cfg.ID && err == nil {
-			c.wg.Go(func() { _, _ = c.callShort(ctx, id, wire.MethodAttached, body) }) // it is repeated
+	for _, server := range g.log.Servers() {
+		if id := string(server.ID); id != g.Cfg.ID && err == nil {
+			g.Life.Go(func() { _, _ = g.net.CallShort(ctx, id, wire.MethodAttached, body) }) // it is repeated
 		}
 	}
 }
 
-func (c *Cluster) handleAttached(_ context.Context, from string, body []byte) ([]byte, error) {
+// HandleAttached receives the announcement of another gateway.
+func (g *gateway) HandleAttached(_ context.Context, from string, body []byte) ([]byte, error) {
 	var a announcement
 	if err := json.Unmarshal(body, &a); err != nil {
 		return nil, fmt.Errorf("decode the list of attached nodes: %w", err)
 	}
-	g := &c.gateway
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if a.Before(g.heard[from]) {
 		return nil, nil
 	}
 	g.heard[from] = a.Version
-	if c.peers.SetAttached(from, a.Nodes) {
-		c.links.retryNow()
-		loops.Notify(c.gossip.peersChanged)
+	if g.Peers.SetAttached(from, a.Nodes) {
+		g.net.RetryNow()
 		loops.Notify(g.changed)
 	}
 	return nil, nil
 }
 
 // serveRedeem answers Redeem.
-func (c *Cluster) serveRedeem(ctx context.Context, conn net.Conn) {
+func (g *gateway) serveRedeem(ctx context.Context, conn net.Conn) {
 	var request []byte
 	if readMessage(conn, maxGreeting, &request) != nil || len(request) > maxRedeem {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, visitTimeout)
 	defer cancel()
-	answer, err := c.cfg.Visitors.Redeem(ctx, request)
+	answer, err := g.Cfg.Visitors.Redeem(ctx, request)
 	_ = writeReply(conn, answer, err) // the caller asks again
 }

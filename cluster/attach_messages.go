@@ -14,10 +14,29 @@ import (
 	"sync"
 	"time"
 
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
+
+// attachNet is what this package needs of the connections between nodes.
+type attachNet interface {
+	CallShort(ctx context.Context, id, name string, body []byte) ([]byte, error)
+	CallQuietly(ctx context.Context, id, name string, body []byte) ([]byte, error)
+	DialDirect(ctx context.Context, expect, addr string) (net.Conn, error)
+	ServeConn(ctx context.Context, conn net.Conn, from caller, accepted func())
+	RetryNow()
+}
+
+// attachLog is what this package needs of the log.
+type attachLog interface {
+	Leader() (id string, known bool)
+	LeaderChanged() <-chan struct{}
+	Servers() membership.Servers
+	InOwnLog() bool
+	Informants() []string
+}
 
 // attachRequest is the first message of an attached node.
 type attachRequest struct {
@@ -36,13 +55,7 @@ type announcement struct {
 	Nodes []wire.NodeEntry `json:"nodes"`
 }
 
-// A visitor is a caller without the cluster's secret: a machine that redeems an invitation, or an invited node.
-// It knows the cluster by the fingerprint of an authority, and asks for a TLS protocol of its own. Such a
-// connection can only redeem or attach.
-
 const (
-	visitorProtocol = "pytasks-visitor/1"
-
 	maxGreeting = 8 << 10  // bytes of a message from a caller that may be anybody
 	maxMessage  = 96 << 10 // bytes of a message from a node with the secret
 	maxRedeem   = 4 << 10  // bytes of a request for Visitors.Redeem
@@ -114,11 +127,10 @@ func readMessage(r io.Reader, limit uint32, message any) error {
 	return json.Unmarshal(text, message)
 }
 
-// Redeem passes a request to Visitors.Redeem on the first of addrs that answers, and returns its answer. It
-// sends the request only to a node with a certificate of the authority. The error is ErrUnreachable if there was
-// none, together with ErrWrongAuthority if another cluster answered. After ErrUnknown, the request may have run.
-func Redeem(ctx context.Context, network settings.Network, addrs []string, authority [32]byte, request []byte) ([]byte, error) {
-	network = settings.WithDefaults(network)
+// redeem passes a request to Visitors.Redeem on the first of addrs that has a certificate of the authority.
+func redeem(ctx context.Context, network settings.Network, addrs []string, authority [32]byte, request []byte) (
+	[]byte, error,
+) {
 	conn, err := dialAny(ctx, network, shuffled(addrs), visitorTLS(authority))
 	if err != nil {
 		return nil, err

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"slices"
-	"sync/atomic"
 	"time"
 
 	"pytasks/cluster/internal/loops"
@@ -23,54 +22,79 @@ const (
 	reachTimeout = 1500 * time.Millisecond
 	// A node checks again after reachEvery, or after reachRetry if it is in doubt.
 	reachEvery, reachRetry = time.Minute, 2 * time.Second
+	// firstReachRetry is the pause while no node has answered yet.
+	firstReachRetry = 250 * time.Millisecond
+	reachWitnesses  = 2 // nodes that are asked to call back
 )
 
-// reach is what this node knows about whether others can connect to it.
-type reach struct {
-	problem atomic.Pointer[string] // nil means that they can, or that it is not known
-	checked chan struct{}          // closed after the first check
-	doubt   chan struct{}          // capacity 1: the network may have changed
+// reachGossip is what a reach needs of gossip.
+type reachGossip interface {
+	Close() error
 }
 
-// watchReach checks that this node can be reached, until ctx ends or the node must attach. It returns true then.
-func (c *Cluster) watchReach(ctx context.Context) (attach bool) {
+// reach checks whether others can connect to this node.
+type reach struct {
+	membership.Local
+	net    attachNet
+	log    attachLog
+	gossip reachGossip
+
+	checked chan struct{} // closed after the first check
+	doubt   chan struct{} // capacity 1: the network may have changed
+}
+
+// newReach returns a reach that has not checked yet.
+func newReach(local membership.Local, net attachNet, log attachLog, gossip reachGossip) *reach {
+	return &reach{
+		Local: local, net: net, log: log, gossip: gossip, checked: make(chan struct{}), doubt: make(chan struct{}, 1),
+	}
+}
+
+// Checked returns a channel that is closed after the first check.
+func (r *reach) Checked() <-chan struct{} { return r.checked }
+
+// Doubt asks for another check, because the network may have changed.
+func (r *reach) Doubt() { loops.Notify(r.doubt) }
+
+// Watch checks that this node can be reached, until ctx ends or the node must attach. It returns true then.
+func (r *reach) Watch(ctx context.Context) (attach bool) {
 	first := true
 	defer func() {
 		if first {
-			close(c.reach.checked)
+			close(r.checked)
 		}
 	}()
 	for ctx.Err() == nil {
-		members := c.MembersChanged()
-		problem, known := c.checkReach(ctx)
+		members := r.Peers.Changed()
+		problem, known := r.checkReach(ctx)
 		if ctx.Err() != nil {
 			break
 		}
-		if problem != "" && c.cfg.Temporary && c.mayAttach() && !c.gossip.leaving.Load() {
-			c.log.Info("other nodes cannot connect to this one, so it uses only an outgoing connection", "why", problem)
-			c.reach.problem.Store(nil)
-			c.leaveGossip()
+		if problem != "" && r.Cfg.Temporary && r.mayAttach() && !r.Self.IsLeaving() {
+			r.Logger.Info("other nodes cannot connect to this one, so it uses only an outgoing connection", "why", problem)
+			r.Self.MarkAttached()
+			_ = r.gossip.Close() // it fails only to close its ports
 			return true
 		}
 		if known {
-			c.setUnreachable(problem)
+			r.setUnreachable(problem)
 		}
 		if first && !known {
 			select {
 			case <-members:
-			case <-time.After(maxSearchPause):
+			case <-time.After(firstReachRetry):
 			case <-ctx.Done():
 			}
 			continue
 		} else if first {
 			first = false
-			close(c.reach.checked)
+			close(r.checked)
 		}
-		loops.Sleep(ctx, c.UntilBeat(reachRetry))
+		loops.Sleep(ctx, r.Self.UntilBeat(reachRetry))
 		if known && problem == "" {
 			select {
-			case <-c.reach.doubt:
-			case <-time.After(c.UntilBeat(reachEvery)):
+			case <-r.doubt:
+			case <-time.After(r.Self.UntilBeat(reachEvery)):
 			case <-ctx.Done():
 			}
 		}
@@ -79,54 +103,49 @@ func (c *Cluster) watchReach(ctx context.Context) (attach bool) {
 }
 
 // mayAttach reports whether the level of the cluster allows attached nodes.
-func (c *Cluster) mayAttach() bool {
-	return slices.ContainsFunc(c.peers.All(), func(n membership.Peer) bool { return uint32(n.Current) >= c.cfg.Levels.Attach })
+func (r *reach) mayAttach() bool {
+	return slices.ContainsFunc(r.Peers.All(), func(n membership.Peer) bool { return uint32(n.Current) >= r.Cfg.Levels.Attach })
 }
 
-func (c *Cluster) setUnreachable(problem string) {
-	before := c.Unreachable()
-	c.reach.problem.Store(&problem)
-	switch {
-	case (before == "") == (problem == ""):
-		return
+func (r *reach) setUnreachable(problem string) {
+	switch changed := r.Self.SetUnreachable(problem); {
+	case !changed:
 	case problem == "":
-		c.log.Info("other nodes can connect to this one again")
+		r.Logger.Info("other nodes can connect to this one again")
 	default:
-		c.log.Warn("other nodes cannot connect to this one, so it gets no work; open its ports, correct --advertise, "+
+		r.Logger.Warn("other nodes cannot connect to this one, so it gets no work; open its ports, correct --advertise, "+
 			"or start it with --temporary", "why", problem)
 	}
-	c.updateSelf()
-	loops.Notify(c.gossip.metaChanged)
 }
 
 // checkReach asks the leader and another node to call back. One that succeeds is enough. known is false if the
 // answers prove nothing.
-func (c *Cluster) checkReach(ctx context.Context) (problem string, known bool) {
-	witnesses := c.informants()
-	if leader, ok := c.Leader(); leader == c.cfg.ID {
+func (r *reach) checkReach(ctx context.Context) (problem string, known bool) {
+	witnesses := r.log.Informants()
+	if leader, ok := r.log.Leader(); leader == r.Cfg.ID {
 		return "", true
 	} else if ok {
 		witnesses = append([]string{leader}, slices.DeleteFunc(witnesses, func(id string) bool { return id == leader })...)
 	}
-	for _, id := range witnesses[:min(len(witnesses), maxWitnesses)] {
+	for _, id := range witnesses[:min(len(witnesses), reachWitnesses)] {
 		ctx, cancel := context.WithTimeout(ctx, 2*reachTimeout)
-		answer, err := c.call(ctx, id, wire.MethodReach, []byte(c.addr))
+		answer, err := r.net.CallQuietly(ctx, id, wire.MethodReach, []byte(r.Self.Addr))
 		cancel()
 		switch {
 		case errors.Is(err, wire.ErrNoMethod), err == nil && len(answer) == 0: // an older release cannot tell
 			return "", true
 		case err == nil:
-			problem = fmt.Sprintf("%s cannot connect to %s: %s", c.peers.Get(id).Name, c.addr, answer)
+			problem = fmt.Sprintf("%s cannot connect to %s: %s", r.Peers.Get(id).Name, r.Self.Addr, answer)
 		}
 	}
 	return problem, problem != ""
 }
 
-// handleReach connects to the caller at the address in body. It answers why that failed, or nothing.
-func (c *Cluster) handleReach(ctx context.Context, from string, body []byte) ([]byte, error) {
+// HandleReach connects to the caller at the address in body. It answers why that failed, or nothing.
+func (r *reach) HandleReach(ctx context.Context, from string, body []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
-	conn, err := c.dialDirect(ctx, from, string(body))
+	conn, err := r.net.DialDirect(ctx, from, string(body))
 	var failed *dialError
 	switch {
 	case err == nil:

@@ -20,7 +20,6 @@ import (
 	"testing"
 	"time"
 
-	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -81,7 +80,7 @@ func (d *doorman) invited(t *testing.T, name string, nodes ...*testNode) (Config
 	cfg.Secrets, cfg.Visitors = nil, nil
 	cfg.Invitation = &Invitation{Authority: d.authority, Credential: []byte(cfg.ID)}
 	for _, n := range nodes {
-		cfg.Invitation.Addrs = append(cfg.Invitation.Addrs, n.addr)
+		cfg.Invitation.Addrs = append(cfg.Invitation.Addrs, n.local.Self.Addr)
 	}
 	cfg.Network.Listen = func(string) (net.Listener, error) { return nil, errors.New("an invited node opens no port") }
 	cfg.Network.Dial = func(ctx context.Context, addr string) (net.Conn, error) {
@@ -203,7 +202,7 @@ func TestInvitedNodeNeedsOneConnection(t *testing.T) {
 func TestInvitedNodeIsConfined(t *testing.T) {
 	t.Parallel()
 	d := newDoorman(t)
-	nodes := trioOf(t, d.config)
+	nodes, log := loggedTrio(t, d.config)
 	cfg, _ := d.invited(t, "guest", nodes[0])
 	guest := open(t, cfg)
 	waitAttached(t, guest, nodes)
@@ -216,7 +215,7 @@ func TestInvitedNodeIsConfined(t *testing.T) {
 				t.Errorf("%s on %s: err = %v, want %v", name, n.cfg.Name, err, ErrForbidden)
 			}
 		}
-		own := wire.Hello{Levels: guest.levels(), Cluster: guest.clusterID(), ID: cfg.ID, Boot: 1, Known: 1 << 60}
+		own := wire.Hello{Levels: guest.local.Self.Levels(), Cluster: guest.local.Self.ClusterID(), ID: cfg.ID, Boot: 1, Known: 1 << 60}
 		voter := own
 		voter.ID = nodes[2].cfg.ID
 		for what, c := range map[string]struct {
@@ -230,7 +229,7 @@ func TestInvitedNodeIsConfined(t *testing.T) {
 			"a route of its own":                    {wire.ProtoRoute, own, false},
 		} {
 			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			conn, err := guest.openRoute(ctx, wire.Route{From: c.hello.ID, To: n.cfg.ID})
+			conn, err := guest.client.OpenRoute(ctx, wire.Route{From: c.hello.ID, To: n.cfg.ID})
 			if cancel(); err != nil {
 				t.Fatal(err)
 			}
@@ -240,16 +239,17 @@ func TestInvitedNodeIsConfined(t *testing.T) {
 			}
 			conn.Close()
 		}
-		if n.lostEntries.Load() || n.recoveredUpTo.Load() != 0 {
+		if log.count(olderDisk) > 0 {
 			t.Errorf("%s believes the invited node that its log was longer", n.cfg.Name)
 		}
 	}
 	for _, proto := range []byte{wire.ProtoCall, wire.ProtoRaft, wire.ProtoTunnel} {
-		conn, err := dialAny(t.Context(), guest.cfg.Network, []string{nodes[0].addr}, visitorTLS(d.authority))
+		conn, err := tls.Dial("tcp", nodes[0].local.Self.Addr, visitorTLS(d.authority))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, _, err := guest.exchangeHellos(conn, proto, "", time.Now().Add(time.Minute), true); err == nil {
+		_ = wire.WriteHello(conn, proto, wire.Hello{Levels: guest.local.Self.Levels(), Cluster: guest.local.Self.ClusterID(), ID: cfg.ID})
+		if _, err := wire.ReadHello(bufio.NewReader(conn)); err == nil {
 			t.Errorf("a visitor got a connection of kind %c", proto)
 		}
 		conn.Close()
@@ -277,14 +277,14 @@ func TestRedeem(t *testing.T) {
 	t.Parallel()
 	d := newDoorman(t)
 	n := open(t, d.config(t, "a"))
-	addrs := []string{lasting(t, "nobody").Addr, n.addr}
+	addrs := []string{lasting(t, "nobody").Addr, n.local.Self.Addr}
 	if got, err := Redeem(t.Context(), Network{}, addrs, d.authority, []byte("ann")); string(got) != "welcome, ann" {
 		t.Errorf("Redeem = %q, %v", got, err)
 	}
 	if _, err := Redeem(t.Context(), Network{}, addrs, newDoorman(t).authority, nil); !errors.Is(err, ErrWrongAuthority) {
 		t.Errorf("another authority: err = %v, want %v", err, ErrWrongAuthority)
 	}
-	if _, err := Redeem(t.Context(), Network{}, addrs, d.authority, make([]byte, maxRedeem+1)); err == nil {
+	if _, err := Redeem(t.Context(), Network{}, addrs, d.authority, make([]byte, 4<<10+1)); err == nil {
 		t.Error("a request above the limit was answered")
 	}
 }
@@ -307,7 +307,7 @@ func TestUnreachableNodes(t *testing.T) {
 		t.Error("a temporary node that others can reach has left gossip")
 	}
 	eventually(t, "the others know that d is unreachable", func() bool { return memberOf(nodes[0], ordinary.cfg.ID).Unreachable })
-	if why := ordinary.Unreachable(); !strings.Contains(why, ordinary.addr) || nodes[0].IsMember(ordinary.cfg.ID) {
+	if why := ordinary.Unreachable(); !strings.Contains(why, ordinary.local.Self.Addr) || nodes[0].IsMember(ordinary.cfg.ID) {
 		t.Errorf("Unreachable = %q, want its address, and the node must not be a member", why)
 	}
 	later.Store(true)
@@ -317,6 +317,6 @@ func TestUnreachableNodes(t *testing.T) {
 	})
 
 	opened.Store(false)
-	loops.Notify(server.reach.doubt)
+	server.reach.Doubt()
 	waitAttached(t, server, nodes)
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/google/uuid"
@@ -13,35 +14,59 @@ import (
 	"pytasks/cluster/internal/wire"
 )
 
-// runBootstrap waits until the expected number of nodes, the founders, know each other. The one with
+// founderNet is what a founder needs of the connections between nodes.
+type founderNet interface {
+	CallShort(ctx context.Context, id, name string, body []byte) ([]byte, error)
+}
+
+// founderGossip is what a founder needs of gossip.
+type founderGossip interface {
+	ContactJoinAddrs(ctx context.Context) error
+}
+
+// founderLog is what a founder needs of the log.
+type founderLog interface {
+	Bootstrap(voters membership.Servers) error
+	Campaign()
+}
+
+// founder is this node's part in creating a cluster.
+type founder struct {
+	membership.Local
+	net    founderNet
+	gossip founderGossip
+	log    founderLog
+
+	mu        sync.Mutex
+	grantedTo string // guarded by mu: id of the only node that may bootstrap the cluster
+}
+
+// newFounder returns a founder that has given its permission to nobody.
+func newFounder(local membership.Local, net founderNet, gossip founderGossip, log founderLog) *founder {
+	return &founder{Local: local, net: net, gossip: gossip, log: log}
+}
+
+// Run waits until the expected number of nodes, the founders, know each other. The one with
 // the lowest id then contacts all join addresses and asks every founder for permission to bootstrap
 // the cluster. A founder permits that to only one node at a time. So only one node can have the
 // permission of all founders, and that node bootstraps the cluster.
 //
 // Two groups that cannot see each other could bootstrap two clusters. So a group must reach more
 // than half of the join addresses; of two groups with the same addresses, only one can.
-func (c *Cluster) runBootstrap(ctx context.Context) {
+func (f *founder) Run(ctx context.Context) {
 	returned := map[string]bool{} // ids of the nodes to which this node has returned their permission
-	for c.clusterID() == uuid.Nil {
+	for f.Self.ClusterID() == uuid.Nil {
+		changed := f.Peers.Changed()
+		if len(f.foundersToLead()) == 0 {
+			f.returnPermissions(ctx, returned)
+		} else if err := f.bootstrap(ctx, returned); err != nil {
+			f.Logger.Info("cannot bootstrap the cluster yet", "err", err)
+		}
 		select {
 		case <-ctx.Done():
 			return
-		case <-c.wakeBootstrap:
-		case <-time.After(c.cfg.Timing.Reconcile):
-		}
-		if len(c.foundersToLead()) == 0 {
-			c.returnPermissions(ctx, returned)
-			continue
-		}
-		err := c.contactJoinAddrs(ctx)
-		if founders := c.foundersToLead(); err == nil && len(founders) > 0 {
-			for _, n := range founders {
-				delete(returned, n.ID)
-			}
-			err = c.bootstrap(ctx, founders)
-		}
-		if err != nil {
-			c.log.Info("cannot bootstrap the cluster yet", "err", err)
+		case <-changed:
+		case <-time.After(f.Cfg.Timing.Reconcile):
 		}
 	}
 }
@@ -49,12 +74,12 @@ func (c *Cluster) runBootstrap(ctx context.Context) {
 // returnPermissions is called when another node should bootstrap the cluster, and needs the permission of
 // all founders. If this node was killed and started again, it does not know who gave it permission before.
 // So it calls every node. It adds those that answer to returned, and tries the others again next time.
-func (c *Cluster) returnPermissions(ctx context.Context, returned map[string]bool) {
-	for _, n := range c.peers.All() {
+func (f *founder) returnPermissions(ctx context.Context, returned map[string]bool) {
+	for _, n := range f.Peers.All() {
 		if returned[n.ID] || n.Status() != membership.Alive {
 			continue
 		}
-		if _, err := c.callShort(ctx, n.ID, wire.MethodYield, nil); err == nil || errors.Is(err, wire.ErrNoMethod) {
+		if _, err := f.net.CallShort(ctx, n.ID, wire.MethodYield, nil); err == nil || errors.Is(err, wire.ErrNoMethod) {
 			returned[n.ID] = true
 		}
 	}
@@ -62,9 +87,9 @@ func (c *Cluster) returnPermissions(ctx context.Context, returned map[string]boo
 
 // foundersToLead returns the founders if this node should bootstrap the cluster with them,
 // otherwise nil.
-func (c *Cluster) foundersToLead() []membership.Peer {
-	founders := founders(c.peers.All(), c.cfg.BootstrapExpect)
-	if len(founders) == 0 || founders[0].ID != c.cfg.ID {
+func (f *founder) foundersToLead() []membership.Peer {
+	founders := founders(f.Peers.All(), f.Cfg.BootstrapExpect)
+	if len(founders) == 0 || founders[0].ID != f.Cfg.ID {
 		return nil
 	}
 	return founders
@@ -91,67 +116,74 @@ func founders(peers []membership.Peer, n int) []membership.Peer {
 	return found[:n]
 }
 
-// bootstrap creates the cluster if every founder permits it.
-func (c *Cluster) bootstrap(ctx context.Context, founders []membership.Peer) error {
-	for _, n := range founders {
-		if _, err := c.callShort(ctx, n.ID, wire.MethodGrant, nil); err != nil {
-			return fmt.Errorf("ask %q for permission to bootstrap the cluster: %w", n.Name, err)
-		}
-	}
-	var servers raft.Configuration
-	for _, n := range founders[:votersOf(len(founders), c.cfg.MaxVoters)] {
-		server := raft.Server{ID: raft.ServerID(n.ID), Address: raft.ServerAddress(n.Addr)}
-		servers.Servers = append(servers.Servers, server)
-	}
-	if err := c.raft.BootstrapCluster(servers).Error(); err != nil {
-		return fmt.Errorf("bootstrap: %w", err)
-	}
-	id := uuid.New()
-	if err := c.adopt(id); err != nil {
-		c.fatal(err) // the next start adopts an id
+// bootstrap creates the cluster if every founder permits it. It deletes those that it asks from returned.
+func (f *founder) bootstrap(ctx context.Context, returned map[string]bool) error {
+	err := f.gossip.ContactJoinAddrs(ctx)
+	founders := f.foundersToLead()
+	if err != nil || len(founders) == 0 {
 		return err
 	}
 	for _, n := range founders {
-		if _, err := c.callShort(ctx, n.ID, wire.MethodAdopt, id[:]); err != nil {
-			c.log.Debug("founder will learn the cluster id from gossip", "node", n.ID, "err", err)
+		delete(returned, n.ID)
+		if _, err := f.net.CallShort(ctx, n.ID, wire.MethodGrant, nil); err != nil {
+			return fmt.Errorf("ask %q for permission to bootstrap the cluster: %w", n.Name, err)
 		}
 	}
-	c.campaign() // no other node has the configuration yet
+	var servers membership.Servers
+	for _, n := range founders[:membership.VotersOf(len(founders), f.Cfg.MaxVoters)] {
+		server := raft.Server{ID: raft.ServerID(n.ID), Address: raft.ServerAddress(n.Addr)}
+		servers = append(servers, server)
+	}
+	if err := f.log.Bootstrap(servers); err != nil {
+		return fmt.Errorf("bootstrap: %w", err)
+	}
+	id := uuid.New()
+	if err := f.Self.Adopt(id); err != nil {
+		f.Self.Fatal(err) // the next start adopts an id
+		return err
+	}
+	for _, n := range founders {
+		if _, err := f.net.CallShort(ctx, n.ID, wire.MethodAdopt, id[:]); err != nil {
+			f.Logger.Debug("founder will learn the cluster id from gossip", "node", n.ID, "err", err)
+		}
+	}
+	f.log.Campaign() // no other node has the configuration yet
 	return nil
 }
 
-// handleGrant lets the caller bootstrap the cluster. It refuses all other callers until this one
+// HandleGrant lets the caller bootstrap the cluster. It refuses all other callers until this one
 // returns the permission or this node restarts.
-func (c *Cluster) handleGrant(_ context.Context, from string, _ []byte) ([]byte, error) {
-	c.identityMu.Lock()
-	defer c.identityMu.Unlock()
+func (f *founder) HandleGrant(_ context.Context, from string, _ []byte) ([]byte, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
 	switch {
-	case c.clusterID() != uuid.Nil:
-		return nil, fmt.Errorf("%q is in cluster %s: %w", c.cfg.Name, c.clusterID(), wire.ErrForeignCluster)
-	case c.cfg.BootstrapExpect == 0:
-		return nil, fmt.Errorf("%q was started without --bootstrap-expect", c.cfg.Name)
-	case c.grantedTo != "" && c.grantedTo != from:
+	case f.Self.ClusterID() != uuid.Nil:
+		return nil, fmt.Errorf("%q is in cluster %s: %w", f.Cfg.Name, f.Self.ClusterID(), wire.ErrForeignCluster)
+	case f.Cfg.BootstrapExpect == 0:
+		return nil, fmt.Errorf("%q was started without --bootstrap-expect", f.Cfg.Name)
+	case f.grantedTo != "" && f.grantedTo != from:
 		return nil, fmt.Errorf("%q lets node %s bootstrap the cluster; restart %[1]q if that node is gone for good",
-			c.cfg.Name, c.grantedTo)
+			f.Cfg.Name, f.grantedTo)
 	}
-	c.grantedTo = from
+	f.grantedTo = from
 	return nil, nil
 }
 
-// handleYield takes back the permission from the caller.
-func (c *Cluster) handleYield(_ context.Context, from string, _ []byte) ([]byte, error) {
-	c.identityMu.Lock()
-	defer c.identityMu.Unlock()
-	if c.grantedTo == from {
-		c.grantedTo = ""
+// HandleYield takes back the permission from the caller.
+func (f *founder) HandleYield(_ context.Context, from string, _ []byte) ([]byte, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.grantedTo == from {
+		f.grantedTo = ""
 	}
 	return nil, nil
 }
 
-func (c *Cluster) handleAdopt(_ context.Context, _ string, body []byte) ([]byte, error) {
+// HandleAdopt takes the id of the cluster that the caller has created.
+func (f *founder) HandleAdopt(_ context.Context, _ string, body []byte) ([]byte, error) {
 	id, err := uuid.FromBytes(body)
 	if err != nil || id == uuid.Nil {
 		return nil, fmt.Errorf("adopt: bad cluster id")
 	}
-	return nil, c.adopt(id)
+	return nil, f.Self.Adopt(id)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -28,7 +29,7 @@ func pair(t testing.TB, handlers map[string]Handler) (a, b *testNode) {
 	cfg := lasting(t, "b")
 	cfg.Join, cfg.Handlers = gossipAddrs([]*testNode{a}), handlers
 	b = open(t, cfg)
-	eventually(t, "a knows b", func() bool { _, ok := a.peers.Addr(b.cfg.ID); return ok })
+	eventually(t, "a knows b", func() bool { _, ok := a.local.Peers.Addr(b.cfg.ID); return ok })
 	return a, b
 }
 
@@ -211,7 +212,7 @@ func TestSilentLinkIsNoticed(t *testing.T) {
 		return nil, nil
 	}}
 	b := open(t, cfg)
-	eventually(t, "a knows b", func() bool { _, ok := a.peers.Addr(b.cfg.ID); return ok })
+	eventually(t, "a knows b", func() bool { _, ok := a.local.Peers.Addr(b.cfg.ID); return ok })
 	result := make(chan error, 1)
 	go func() {
 		_, err := a.Call(t.Context(), b.cfg.ID, "hang", nil)
@@ -246,7 +247,7 @@ func TestGarbageOnTheClusterPort(t *testing.T) {
 	_, addr := b.Addrs()
 	hello := func(proto byte) []byte {
 		var sent bytes.Buffer
-		if err := wire.WriteHello(&sent, proto, wire.Hello{Cluster: b.clusterID(), ID: "x", Expect: b.cfg.ID}); err != nil {
+		if err := wire.WriteHello(&sent, proto, wire.Hello{Cluster: b.local.Self.ClusterID(), ID: "x", Expect: b.cfg.ID}); err != nil {
 			t.Fatal(err)
 		}
 		return sent.Bytes()
@@ -301,4 +302,58 @@ func BenchmarkCall(b *testing.B) {
 			}
 		})
 	})
+}
+
+// TestSilentConnections: the number of silent connections is limited, the oldest is closed first,
+// and members still get through.
+func TestSilentConnections(t *testing.T) {
+	const limit = 256 // of connections in their handshake
+	nodes := []*testNode{open(t, config(t, "a"))}
+	leader(t, nodes)
+	_, addr := nodes[0].Addrs()
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	t.Cleanup(func() { close(stop); <-stopped })
+	full := make(chan struct{})
+	go func() { // keeps as many silent connections open as the port allows
+		defer close(stopped)
+		var silent []net.Conn
+		for {
+			conn, err := net.Dial("tcp", addr)
+			if err != nil {
+				t.Error(err)
+				return
+			}
+			defer conn.Close()
+			if silent = append(silent, conn); len(silent) < 2*limit {
+				continue
+			} else if len(silent) == 2*limit {
+				close(full)
+			}
+			ended := make(chan struct{})
+			go func() {
+				silent[len(silent)-limit].Read(make([]byte, 1))
+				close(ended)
+			}()
+			select {
+			case <-ended:
+			case <-stop:
+				return
+			}
+		}
+	}()
+	<-full
+	for len(nodes) < 3 { // each new node dials the leader, and the leader dials it
+		nodes = append(nodes, joining(t, nodes, fmt.Sprint("b", len(nodes))))
+	}
+	waitVoters(t, nodes, 3)
+}
+
+// TestMethodNames pins the names of the methods, which nodes of other releases call.
+func TestMethodNames(t *testing.T) {
+	want := []string{"cluster.adopt", "cluster.attached", "cluster.blobs", "cluster.bye", "cluster.end", "cluster.grant",
+		"cluster.last", "cluster.ping", "cluster.place", "cluster.reach", "cluster.read", "cluster.relieved",
+		"cluster.remove", "cluster.roster", "cluster.vote", "cluster.yield", "propose"}
+	if got := open(t, config(t, "a")).Methods(); !slices.Equal(got, want) {
+		t.Errorf("methods %q, want %q", got, want)
+	}
 }

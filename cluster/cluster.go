@@ -4,21 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"log/slog"
-	"strings"
+	"slices"
 	"sync"
-	"sync/atomic"
-	"time"
 
-	"github.com/google/uuid"
-	"github.com/hashicorp/raft"
-	"golang.org/x/sync/singleflight"
+	"github.com/prometheus/client_golang/prometheus"
 
-	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
-	"pytasks/cluster/raftstore"
 )
 
 // These types configure Open. "go doc -all ./cluster/internal/settings" describes their fields.
@@ -34,239 +27,178 @@ type (
 	Visitors   = settings.Visitors
 )
 
-// Cluster is this node's membership in the cluster.
+// Cluster is this node's membership in the cluster. It connects the parts, each of which uses only those
+// above it in this list.
 type Cluster struct {
-	cfg     settings.Config
-	log     *slog.Logger
-	metrics *metrics
-	methods map[string]*method // fixed after Open
-	addr    string             // advertised address of the cluster port
+	local      membership.Local
+	transport  *carrier
+	log        *raftLog
+	gossip     *gossiper
+	founder    *founder
+	gateway    *gateway
+	client     *attachClient
+	reach      *reach
+	blobs      *copier
+	reconciler *reconciler
+	follower   *follower
 
-	life context.Context // ends when Close begins; independent of callers' contexts
-	end  context.CancelFunc
-	wg   sync.WaitGroup
-
-	mux        *mux
-	links      linkTable
-	peers      *membership.Peers
-	gossip     gossip
-	attachment attachment
-	gateway    gateway
-	reach      reach
-	stopChecks singleflight.Group // by node id and boot; see hasStopped
-
-	warnings   *membership.Warnings
-	handshakes pendingHandshakes
-
-	store        *raftstore.Store
-	snapshotDue  snapshotDue
-	raft         *raft.Raft
-	transport    *raft.NetworkTransport
-	leadership   leadership
-	role         role
-	reads        rounds
-	gate         proposalGate
-	transferring sync.Mutex // held during a transfer of leadership
-	changes      memberChanges
-
-	cluster        atomic.Pointer[uuid.UUID] // id of this node's cluster; nil means none yet
-	identityMu     sync.Mutex
-	grantedTo      string      // guarded by identityMu: id of the only node that may bootstrap the cluster
-	formerClusters []uuid.UUID // clusters that this one was recovered or restored from; fixed after Open
-	joined         atomic.Bool
-	raising        atomic.Uint32 // level that raise may have proposed for the log; 0 means none
-	noVoteAwaited  atomic.Bool   // see AwaitsVote
-	lostEntries    atomic.Bool   // this node lost log entries and has not caught up yet; see lostentries.go
-	recoveredUpTo  atomic.Uint64 // this node lost entries up to this index, and has caught up since; 0 means none
-	lastForeign    atomic.Pointer[foreignContact]
-	removed        atomic.Bool // this node was removed from the cluster and is stopping
-
-	membersChanged loops.Signal
-	wakeBootstrap  chan struct{} // capacity 1
-	wakeReconcile  chan struct{} // capacity 1
-	wakeRecovery   chan uint64   // capacity 1; receives the length that the log had before it lost entries
-	leaveLock      chan struct{} // capacity 1; held while memberlist leaves or shuts down
-	fatalOnce      sync.Once
-	closeOnce      sync.Once
-	closeErr       error
-	opened         time.Time
+	registered []prometheus.Collector
+	closeOnce  sync.Once
+	closeErr   error
 }
 
 // Open binds the ports and starts gossip, raft and the call server. It tries to contact the join
 // addresses for at most five seconds, so that it can fail at once if the name is taken or the nodes
 // there belong to another cluster. It does not wait for a leader. ctx applies to Open only; Close
 // stops what Open started.
-func Open(ctx context.Context, cfg settings.Config) (_ *Cluster, err error) {
+func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 	settings.SetDefaults(&cfg)
 	if err := settings.Validate(&cfg); err != nil {
 		return nil, err
 	}
-	c := &Cluster{
-		cfg: cfg, log: cfg.Logger, peers: membership.NewPeers(cfg.ID), mux: newMux(nil), warnings: membership.NewWarnings(cfg.Logger),
-		wakeBootstrap: make(chan struct{}, 1), wakeReconcile: make(chan struct{}, 1), leaveLock: make(chan struct{}, 1),
-		wakeRecovery: make(chan uint64, 1), opened: time.Now(),
-	}
-	c.links.slots, c.links.incoming = make(map[string]*linkSlot), make(map[string]int)
-	c.gossip.peersChanged = make(chan struct{}, 1)
-	c.gossip.metaChanged = make(chan struct{}, 1)
-	c.gossip.loadChanged = make(chan struct{}, 1)
-	c.role.doubt = make(chan struct{}, 1)
-	c.gateway.downlinks, c.gateway.heard = make(map[string]*downlink), make(map[string]wire.Version)
-	c.gateway.changed = make(chan struct{}, 1)
-	c.reach.checked, c.reach.doubt = make(chan struct{}), make(chan struct{}, 1)
-	c.changes.busy = make(chan struct{}, 1)
-	c.life, c.end = context.WithCancel(context.Background())
-	defer func() {
-		if err != nil {
-			c.Close()
-		}
-	}()
-	if err := c.register(); err != nil {
+	local, err := membership.Open(&cfg)
+	if err != nil {
 		return nil, err
 	}
-	if err := c.loadFiles(); err != nil {
+	store, err := openStore(local)
+	if err != nil {
 		return nil, err
 	}
-	if c.store, err = c.openStore(); err != nil {
+	c := connect(local, store)
+	if err := c.start(ctx); err != nil {
+		c.Close()
 		return nil, err
 	}
-	c.metrics = newMetrics(c, cfg.Registry)
-	if err := c.openPorts(); err != nil {
-		return nil, err
-	}
-	if err := c.openRaft(); err != nil {
-		return nil, err
-	}
-	if err := c.metrics.register(); err != nil {
-		return nil, err
-	}
-	c.updateSelf()
-	// This sends a message if another node has already found this one. Slow gossip must not make Open fail.
-	c.publishMeta(false)
-	c.start()
-	if err := c.joinAtStart(ctx); err != nil {
-		return nil, err
-	}
-	if c.leadsAlone() {
-		c.campaign()
-	}
-	c.wg.Go(func() { c.runBootstrap(c.life) }) // only now, because joining may have found an existing cluster
 	return c, nil
 }
 
-// openPorts binds the cluster port and starts gossip. An invited node has neither.
-func (c *Cluster) openPorts() (err error) {
-	if c.cfg.Invitation != nil {
-		c.attachment.on.Store(true)
-		c.mux.listener = newTunnelListener() // nothing ever arrives
-		return nil
+// connect creates the parts. None of them runs yet.
+func connect(local membership.Local, store *logStore) *Cluster {
+	c := &Cluster{local: local, transport: newCarrier(local)}
+	c.log = newLog(store, c.transport)
+	c.gossip = newGossip(local, c.transport, c.log)
+	c.founder = newFounder(local, c.transport, c.gossip, c.log)
+	c.gateway = newGateway(local, c.transport, c.log)
+	c.client = newClient(c.gateway)
+	c.reach = newReach(local, c.transport, c.log, c.gossip)
+	c.blobs = newCopier(local, c.transport)
+	c.reconciler = newReconciler(local, c.transport, c.log, c.gossip, c.blobs)
+	c.follower = newFollower(local, c.transport, c.log, c.reach)
+
+	c.transport.Hooks = hooks{
+		OpenRoute: c.client.OpenRoute,
+		Gateway:   c.gateway.Serve,
+		OnHello:   c.log.CheckForLostEntries,
+		OnRefused: func(id string) { c.gossip.HasStopped(id) },
 	}
-	if c.mux.listener, err = c.cfg.Network.Listen(c.cfg.Addr); err != nil {
-		return settings.ListenError("--cluster", c.cfg.Addr, err)
-	}
-	if err := c.openGossip(); err != nil {
-		return err
-	}
-	if c.addr = c.advertised(); len(c.addr) > wire.MaxAddr {
-		return fmt.Errorf("advertised address %q has more than %d bytes", c.addr, wire.MaxAddr)
-	}
-	return nil
+	c.transport.Handle(local.Cfg.Handlers)
+	c.transport.Handle(map[string]Handler{
+		wire.MethodRead:      c.log.HandleRead,
+		wire.MethodLastIndex: c.log.HandleLastIndex,
+		wire.MethodLogEnd:    c.log.HandleLogEnd,
+		wire.MethodPing:      c.gossip.HandlePing,
+		wire.MethodGrant:     c.founder.HandleGrant,
+		wire.MethodYield:     c.founder.HandleYield,
+		wire.MethodAdopt:     c.founder.HandleAdopt,
+		wire.MethodAttached:  c.gateway.HandleAttached,
+		wire.MethodReach:     c.reach.HandleReach,
+		wire.MethodBlobs:     c.blobs.HandleBlobs,
+		wire.MethodRemove:    c.reconciler.HandleRemove,
+		wire.MethodVote:      c.reconciler.HandleVote,
+		wire.MethodRoster:    c.reconciler.HandleRoster,
+		wire.MethodApplied:   c.follower.HandleApplied,
+		wire.MethodStop:      c.follower.HandleStop,
+		wire.MethodRelieved:  c.follower.HandleRelieved,
+	})
+	return c
 }
 
-// start runs the background loops.
-func (c *Cluster) start() {
-	c.wg.Go(func() { c.accept(c.life) })
-	c.wg.Go(func() { c.announce(c.life) })
-	c.wg.Go(func() { c.watchPeers(c.life) })
-	c.wg.Go(func() { c.watchRaft(c.life) })
-	c.wg.Go(func() { c.rejoinLoop(c.life) })
-	c.wg.Go(func() { c.runSnapshots(c.life) })
-	c.wg.Go(func() { c.followLevel(c.life) })
-	c.wg.Go(func() { c.awaitVote(c.life) })
-	c.wg.Go(func() { c.recoverLostEntries(c.life) })
-	c.wg.Go(func() { c.Lead(c.life, c.reconcile) })
-	if c.cfg.Levels.Light > 0 {
-		c.wg.Go(func() { c.followRole(c.life) })
+// start opens the ports, runs the parts and joins the other nodes.
+func (c *Cluster) start(ctx context.Context) error {
+	cfg, life := c.local.Cfg, c.local.Life
+	if cfg.Invitation == nil { // an invited node has no ports
+		if err := c.openPorts(); err != nil {
+			return err
+		}
 	}
-	if c.cfg.Levels.Attach > 0 {
-		c.wg.Go(func() { c.runGateway(c.life) })
-		c.wg.Go(func() {
-			if c.IsAttached() || c.watchReach(c.life) {
-				c.stayAttached(c.life)
+	if err := c.log.Start(); err != nil {
+		return err
+	}
+	if err := c.registerMetrics(); err != nil {
+		return err
+	}
+	c.gossip.Start()
+	if cfg.Invitation == nil {
+		life.Start(c.transport.Run)
+	}
+	life.Go(func() { c.local.Watch(life, c.log.Servers, c.transport.Forget) })
+	life.Go(func() { c.log.Lead(life, c.reconciler.Run) })
+	life.Start(c.follower.AwaitVote)
+	if cfg.Levels.Light > 0 {
+		life.Start(c.follower.FollowRole)
+	}
+	if cfg.Levels.Attach > 0 {
+		life.Start(c.gateway.Run)
+		life.Go(func() {
+			if c.IsAttached() || c.reach.Watch(life) {
+				c.client.Run(life)
 			}
 		})
 	}
+	if err := c.gossip.JoinAtStart(ctx); err != nil {
+		return err
+	}
+	// These come last, because joining may have found an existing cluster, or a longer log.
+	if c.log.LeadsAlone() {
+		c.log.Campaign()
+	}
+	life.Start(c.founder.Run)
+	return nil
 }
 
-// register collects the configured handlers and this package's own.
-func (c *Cluster) register() error {
-	c.methods = make(map[string]*method)
-	for name, run := range c.cfg.Handlers {
-		if strings.HasPrefix(name, "cluster.") {
-			return fmt.Errorf("method %q: names with the prefix cluster. are reserved", name)
-		}
-		c.methods[name] = &method{name, run}
+// openPorts binds the cluster port and starts memberlist.
+func (c *Cluster) openPorts() error {
+	if err := c.transport.Listen(); err != nil {
+		return err
 	}
-	own := map[string]settings.Handler{
-		wire.MethodGrant:     c.handleGrant,
-		wire.MethodYield:     c.handleYield,
-		wire.MethodAdopt:     c.handleAdopt,
-		wire.MethodRead:      c.handleRead,
-		wire.MethodApplied:   c.handleApplied,
-		wire.MethodRemove:    c.handleRemove,
-		wire.MethodStop:      c.handleStop,
-		wire.MethodLastIndex: c.handleLastIndex,
-		wire.MethodVote:      c.handleVote,
-		wire.MethodLogEnd:    c.handleLogEnd,
-		wire.MethodBlobs:     c.handleBlobs,
-		wire.MethodPing:      c.handlePing,
-		wire.MethodRoster:    c.handleRoster,
-		wire.MethodRelieved:  c.handleRelieved,
-		wire.MethodReach:     c.handleReach,
-		wire.MethodAttached:  c.handleAttached,
+	if err := c.gossip.Open(); err != nil {
+		return err
 	}
-	for name, run := range own {
-		c.methods[name] = &method{name, run}
+	self := c.local.Self
+	if self.Addr = c.transport.Advertised(); len(self.Addr) > wire.MaxAddr {
+		return fmt.Errorf("advertised address %q has more than %d bytes", self.Addr, wire.MaxAddr)
 	}
 	return nil
 }
 
-// Addrs returns the addresses that other nodes use: for gossip and for the cluster port.
-func (c *Cluster) Addrs() (gossip, cluster string) { return c.gossip.addr, c.addr }
-
-// ID returns the id of the cluster, or "" if this node does not belong to one yet.
-func (c *Cluster) ID() string {
-	if id := c.clusterID(); id != uuid.Nil {
-		return id.String()
+func (c *Cluster) registerMetrics() error {
+	if c.local.Cfg.Registry == nil {
+		return nil
 	}
-	return ""
+	own := []prometheus.Collector{c.local.Warnings.Failures, &memberCollector{c.Members}}
+	for _, collector := range slices.Concat(own, c.transport.Metrics(), c.log.Metrics()) {
+		if err := c.local.Cfg.Registry.Register(collector); err != nil {
+			return fmt.Errorf("register metrics: %w", err)
+		}
+		c.registered = append(c.registered, collector)
+	}
+	return nil
 }
 
 // Leave announces that this node is shutting down on purpose. It returns when the announcement is
 // out or ctx ends. The raft configuration stays as it is, because a restart does not remove a node.
 func (c *Cluster) Leave(ctx context.Context) error {
-	if c.life.Err() != nil {
+	c.local.Self.MarkLeaving()
+	done := make(chan error, 1)
+	if !c.local.Life.TryGo(func() {
+		err := c.gossip.Leave()
+		if err == nil && c.IsAttached() {
+			err = c.client.Leave()
+		}
+		done <- err
+	}) {
 		return wire.ErrClosed
 	}
-	c.gossip.leaving.Store(true)
-	c.updateSelf()
-	done := make(chan error, 1)
-	go func() { // Close waits for it through leaveLock
-		c.leaveLock <- struct{}{}
-		defer func() { <-c.leaveLock }()
-		if c.life.Err() != nil {
-			done <- wire.ErrClosed
-			return
-		}
-		if c.IsAttached() {
-			done <- c.leaveGateway()
-			return
-		}
-		// Publish the leaving flag before memberlist's own leave message: its delegate cannot tell
-		// a node that left from one that failed.
-		c.publishMeta(true)
-		done <- c.gossip.list.Leave(leaveTimeout)
-	}()
 	select {
 	case err := <-done:
 		return err
@@ -279,53 +211,14 @@ func (c *Cluster) Leave(ctx context.Context) error {
 // announce the shutdown; call Leave first.
 func (c *Cluster) Close() error {
 	c.closeOnce.Do(func() {
-		c.finishProposals()
-		if c.transport != nil {
-			c.transport.Close()
+		c.log.Drain()
+		c.local.Life.Stop()
+		c.closeErr = errors.Join(c.log.Stop(c.transport.Close), c.gossip.Close())
+		c.local.Life.Wait()
+		c.closeErr = errors.Join(c.closeErr, c.log.Store.Close())
+		for _, collector := range c.registered {
+			c.local.Cfg.Registry.Unregister(collector)
 		}
-		c.end()
-		c.leaveLock <- struct{}{} // memberlist's Leave must not run after its Shutdown
-		defer func() { <-c.leaveLock }()
-		var stopped raft.Future
-		if c.raft != nil {
-			stopped = c.raft.Shutdown()
-		}
-		c.mux.close() // before waiting for raft: its calls may take their whole timeout
-		if c.transport != nil {
-			c.transport.CloseStreams()
-		}
-		if stopped != nil {
-			c.closeErr = stopped.Error()
-		}
-		if c.gossip.list != nil {
-			c.closeErr = errors.Join(c.closeErr, c.gossip.list.Shutdown())
-		}
-		for _, mu := range []*sync.Mutex{&c.links.mu, &c.reads.mu} {
-			// Code that starts a goroutine under this lock has either seen that c.life ended, or its
-			// goroutine is in c.wg by now.
-			mu.Lock()
-			mu.Unlock() //lint:ignore SA2001 only waits for the current holder
-		}
-		c.wg.Wait()
-		if c.store != nil {
-			c.closeErr = errors.Join(c.closeErr, c.store.Close())
-		}
-		c.metrics.unregister()
 	})
 	return c.closeErr
-}
-
-// Gateways returns the addresses at which a node can attach or redeem an invitation, those of live nodes first.
-func (c *Cluster) Gateways() []string {
-	var alive, down []string
-	for _, server := range c.servers() {
-		switch n := c.peers.Get(string(server.ID)); {
-		case n.Addr == "":
-		case n.Status() == membership.Alive:
-			alive = append(alive, n.Addr)
-		default:
-			down = append(down, n.Addr)
-		}
-	}
-	return append(alive, down...)
 }

@@ -29,7 +29,7 @@ func usedNode(t *testing.T) (Config, *memory) {
 	for i := range 50 {
 		propose(t, a, fmt.Sprintf("entry %02d", i))
 		if i == 24 || i == 49 {
-			if err := a.raft.Snapshot().Error(); err != nil {
+			if err := a.log.Raft.Snapshot().Error(); err != nil {
 				t.Fatal(err)
 			}
 		}

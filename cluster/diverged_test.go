@@ -23,7 +23,7 @@ func extendLog(t *testing.T, nodes []*testNode, name string, entries int, compac
 	}
 	waitEntry(t, nodes, fmt.Sprint(name, entries-1))
 	for _, n := range nodes {
-		eventually(t, n.cfg.Name+" has a snapshot", func() bool { return !compact || n.raft.Snapshot().Error() == nil })
+		eventually(t, n.cfg.Name+" has a snapshot", func() bool { return !compact || n.log.Raft.Snapshot().Error() == nil })
 	}
 }
 
@@ -58,18 +58,18 @@ func TestLostEntriesAreKept(t *testing.T) {
 			a, b := restart(t, nodes[0], ""), restart(t, nodes[1], "")
 			extendLog(t, []*testNode{a, b}, "lost", 3, tt.compacted)
 			eventually(t, "the disk of a knows what is committed", func() bool {
-				return !tt.stateLost || a.store.Committed() >= a.fsm.applied()
+				return !tt.stateLost || a.log.Store.Committed() >= a.fsm.applied()
 			})
 			a.Close()
 			b.Close()
 
-			term := a.raft.CurrentTerm()
+			term := a.log.Raft.CurrentTerm()
 			if !tt.sameTerm {
 				term++
 			}
 			rest := []*testNode{restart(t, b, old), restart(t, nodes[2], "")}
-			for lead := leader(t, rest); lead.raft.CurrentTerm() < term; lead = leader(t, rest) {
-				_ = lead.raft.LeadershipTransfer().Error() // if it fails, the loop tries again
+			for lead := leader(t, rest); lead.log.Raft.CurrentTerm() < term; lead = leader(t, rest) {
+				_ = lead.log.Raft.LeadershipTransfer().Error() // if it fails, the loop tries again
 			}
 			extendLog(t, rest, "new", 10, tt.snapshot)
 
@@ -119,7 +119,7 @@ func TestSnapshotReplacesUncommittedEntries(t *testing.T) {
 	for _, n := range rest {
 		n.Close()
 	}
-	if lead.raft.Apply([]byte("uncommitted"), 0).Error() == nil {
+	if lead.log.Raft.Apply([]byte("uncommitted"), 0).Error() == nil {
 		t.Fatal("an entry was committed without a majority")
 	}
 	lead.Close()

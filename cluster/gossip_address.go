@@ -20,7 +20,7 @@ import (
 // it reaches the other nodes. memberlist cannot change an address within one boot, so the node's owner must
 // open it again when NewAddress reports one.
 
-// lookupTimeout limits the time that FindRoute spends on host names.
+// lookupTimeout limits the time that findRoute spends on host names.
 const lookupTimeout = 2 * time.Second
 
 // addresses chooses the IP addresses for memberlist, which accepts no host names.
@@ -70,16 +70,16 @@ func (a addresses) resolve(host string) (net.IP, error) {
 	return ips[max(0, slices.IndexFunc(ips, net.IP.IsGlobalUnicast))], nil
 }
 
-// Route says how this machine reaches some nodes.
-type Route struct {
+// netRoute says how this machine reaches some nodes.
+type netRoute struct {
 	Remote  string // the first of them that is on another machine; "" means none is known to be
 	Unknown bool   // the name of one of them does not resolve
 	Source  string // the IP address from which this machine reaches another machine; "" means there is no route
 	Local   string // the same for those on this machine, a loopback address only if there is no other
 }
 
-// FindRoute asks the kernel for the route to addrs, which are host:port. It sends nothing to them.
-func FindRoute(addrs []string) (r Route) {
+// findRoute asks the kernel for the route to addrs, which are host:port. It sends nothing to them.
+func findRoute(addrs []string) (r netRoute) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	for _, addr := range addrs {
@@ -121,30 +121,19 @@ func sourceFor(from, to netip.Addr) string {
 // isOwn reports whether this machine has an address. Binding alone would not tell, because of ip_nonlocal_bind.
 func isOwn(ip netip.Addr) bool { return sourceFor(ip, ip) != "" }
 
-// SavedAddrs returns the gossip addresses of the nodes that the node with this Config.Dir has met.
-func SavedAddrs(dir string) (addrs []string) {
-	var peers []membership.SavedPeer
-	_ = membership.LoadJSON(dir, membership.PeersFile, &peers) // Open reports it
-	for _, p := range peers {
-		if p.Gossip != "" {
-			addrs = append(addrs, p.Gossip)
-		}
-	}
-	return addrs
-}
-
-// foundAddress is an address that the node has found itself.
-type foundAddress struct {
-	ip      netip.Addr
-	guessed bool // there were nodes to reach, but no route to them yet, as when a machine boots
+// ownAddress is the address that the node has found itself. It is fixed once gossip is open.
+type ownAddress struct {
+	local   membership.Local
+	ip      netip.Addr // zero if the address was given
+	guessed bool       // there were nodes to reach, but no route to them yet, as when a machine boots
 }
 
 var errNoAddress = errors.New("this machine has no network address that other nodes could use; " +
 	"start the node when the network is up, or set --advertise")
 
 // findAddress chooses and records the address of this boot.
-func (c *Cluster) findAddress() (string, error) {
-	route := c.routeToOthers()
+func (a *ownAddress) findAddress() (string, error) {
+	route := a.routeToOthers()
 	others := route.Remote != "" || route.Unknown
 	text := cmp.Or(route.Source, likelyIP())
 	if text == "" && others {
@@ -152,19 +141,19 @@ func (c *Cluster) findAddress() (string, error) {
 	}
 	text = cmp.Or(text, "127.0.0.1")
 	ip, err := netip.ParseAddr(text)
-	c.gossip.found = foundAddress{ip: ip, guessed: ip.IsLoopback() || others && route.Source == ""}
+	a.ip, a.guessed = ip, ip.IsLoopback() || others && route.Source == ""
 	return text, err
 }
 
 // routeToOthers returns the route to the join addresses, or else to the nodes that this one has met.
-func (c *Cluster) routeToOthers() Route {
-	addrs := slices.Clone(c.cfg.Join)
-	for _, n := range c.peers.All() {
-		if n.ID != c.cfg.ID && n.Gossip != "" {
+func (a *ownAddress) routeToOthers() netRoute {
+	addrs := slices.Clone(a.local.Cfg.Join)
+	for _, n := range a.local.Peers.All() {
+		if n.ID != a.local.Cfg.ID && n.Gossip != "" {
 			addrs = append(addrs, n.Gossip)
 		}
 	}
-	return FindRoute(addrs)
+	return findRoute(addrs)
 }
 
 // likelyIP returns the address at which other machines most likely reach this one, or "" if it has none.
@@ -182,23 +171,20 @@ func likelyIP() string {
 }
 
 // FoundAddress reports whether this node has found its address itself, so that NewAddress may return one.
-func (c *Cluster) FoundAddress() bool { return c.gossip.found.ip.IsValid() }
+func (a *ownAddress) FoundAddress() bool { return a.ip.IsValid() }
 
-// NewAddress returns the IP address that this node should have instead of the one that it has found, or "" if
-// it should keep that. A node keeps an address for as long as its machine has it, unless it was a guess. It
-// also keeps it while the network is down.
-func (c *Cluster) NewAddress() string {
-	found := c.gossip.found
-	gone := found.ip.IsValid() && !isOwn(found.ip)
-	if !gone && !found.guessed {
+// NewAddress returns the IP address that this node should have instead of the one that it has found, or "".
+func (a *ownAddress) NewAddress() string {
+	gone := a.ip.IsValid() && !isOwn(a.ip)
+	if !gone && !a.guessed {
 		return ""
 	}
-	route := c.routeToOthers()
+	route := a.routeToOthers()
 	next := route.Source
-	if route.Remote == "" && (gone || found.ip.IsLoopback()) {
+	if route.Remote == "" && (gone || a.ip.IsLoopback()) {
 		next = likelyIP()
 	}
-	if next == found.ip.String() {
+	if next == a.ip.String() {
 		return ""
 	}
 	return next

@@ -10,57 +10,55 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
 
-	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
 // delegate receives memberlist's callbacks. Most run under memberlist's lock, so they only update
 // the peer list, signal the change and return.
-type delegate struct{ c *Cluster }
+type delegate struct{ *gossiper }
 
 // NodeMeta returns this node's metadata for gossip.
-func (d delegate) NodeMeta(int) []byte {
-	m := d.c.ownMeta()
+func (g delegate) NodeMeta(int) []byte {
+	m := g.Self.Meta()
+	m.Committed = g.log.Committed()
 	return m.Encode()
 }
 
 // NotifyJoin records a node that is now alive.
-func (d delegate) NotifyJoin(n *memberlist.Node) { d.update(n) }
+func (g delegate) NotifyJoin(n *memberlist.Node) { g.update(n) }
 
 // NotifyUpdate records a node's new metadata.
-func (d delegate) NotifyUpdate(n *memberlist.Node) { d.update(n) }
+func (g delegate) NotifyUpdate(n *memberlist.Node) { g.update(n) }
 
-func (d delegate) update(n *memberlist.Node) {
+func (g delegate) update(n *memberlist.Node) {
 	m, err := wire.DecodeMeta(n.Meta)
 	id, _, ok := splitGossipName(n.Name)
-	if err != nil || !ok || id == d.c.cfg.ID || d.c.IsAttached() {
+	if err != nil || !ok || id == g.Cfg.ID || g.Self.IsAttached() {
 		return // NotifyAlive has logged the reason; updateSelf maintains this node's own entry
 	}
-	d.c.peers.Update(id, n.Address(), m, true)
-	loops.Notify(d.c.gossip.peersChanged)
+	g.Peers.Update(id, n.Address(), m, true)
 }
 
 // NotifyLeave records a node that failed or left.
-func (d delegate) NotifyLeave(n *memberlist.Node) {
+func (g delegate) NotifyLeave(n *memberlist.Node) {
 	id, boot, ok := splitGossipName(n.Name)
-	if !ok || id == d.c.cfg.ID || d.c.IsAttached() {
+	if !ok || id == g.Cfg.ID || g.Self.IsAttached() {
 		return
 	}
-	d.c.peers.MarkGone(id, boot)
-	loops.Notify(d.c.gossip.peersChanged)
+	g.Peers.MarkGone(id, boot)
 }
 
 // NotifyAlive rejects nodes that cannot be in this node's cluster.
-func (d delegate) NotifyAlive(n *memberlist.Node) error { return d.check(n) }
+func (g delegate) NotifyAlive(n *memberlist.Node) error { return g.check(n) }
 
 // NotifyMerge rejects an exchange with members of another cluster.
-func (d delegate) NotifyMerge(nodes []*memberlist.Node) error {
+func (g delegate) NotifyMerge(nodes []*memberlist.Node) error {
 	for _, n := range nodes {
 		if n.State != memberlist.StateAlive && n.State != memberlist.StateSuspect {
 			continue
 		}
-		if err := d.check(n); err != nil {
+		if err := g.check(n); err != nil {
 			return err
 		}
 	}
@@ -68,7 +66,7 @@ func (d delegate) NotifyMerge(nodes []*memberlist.Node) error {
 }
 
 // check returns an error if a node cannot be in this node's cluster.
-func (d delegate) check(n *memberlist.Node) error {
+func (g delegate) check(n *memberlist.Node) error {
 	m, err := wire.DecodeMeta(n.Meta)
 	if err != nil {
 		return err
@@ -77,58 +75,49 @@ func (d delegate) check(n *memberlist.Node) error {
 	if !ok || boot != m.Boot {
 		return fmt.Errorf("node name %q does not consist of an id and the boot number %d", n.Name, m.Boot)
 	}
-	if id == d.c.cfg.ID {
+	if id == g.Cfg.ID {
 		return nil
 	}
-	own := d.c.clusterID()
+	own := g.Self.ClusterID()
 	if own == uuid.Nil || m.Cluster == uuid.Nil || m.Cluster == own {
-		return d.c.checkLevels(m, n.Address())
+		return g.checkLevels(m, n.Address())
 	}
-	if slices.Contains(d.c.formerClusters, m.Cluster) {
-		return d.c.refuseFormer(m, n.Address())
+	if slices.Contains(g.Self.Former, m.Cluster) {
+		return g.refuseFormer(m, n.Address())
 	}
 	err = fmt.Errorf("node %q at %s belongs to cluster %s, this node to %s: %w; keep one cluster, and "+
 		"restart the nodes of the other with empty data directories (after `pytasks cluster recover` or "+
 		"`pytasks snapshot restore`, keep the new one)",
 		m.Name, n.Address(), m.Cluster, own, wire.ErrForeignCluster)
-	d.c.lastForeign.Store(&foreignContact{m.Name, err, time.Now()}) // memberlist does not wrap errors
-	if d.c.warnings.Due("foreign") {
-		d.c.log.Warn("met a node of another cluster", "err", err)
+	g.lastForeign.Store(&foreignContact{m.Name, err, time.Now()}) // memberlist does not wrap errors
+	if g.Warnings.Due("foreign") {
+		g.Logger.Warn("met a node of another cluster", "err", err)
 	}
 	return err
 }
 
 // checkLevels returns an error if the other node's build, or this node's own, is too old for the
 // cluster.
-func (c *Cluster) checkLevels(m wire.Meta, addr string) error {
-	own := c.levels()
+func (g *gossiper) checkLevels(m wire.Meta, addr string) error {
+	own := g.Self.Levels()
 	if err := own.CheckSupports(m.Levels); err != nil {
-		c.lastForeign.Store(&foreignContact{err: err})
-		c.fatal(err)
+		g.lastForeign.Store(&foreignContact{err: err})
+		g.Self.Fatal(err)
 		return err
 	}
 	if m.Max >= own.Current {
 		return nil
 	}
-	if c.warnings.Due("outdated release") {
-		c.log.Warn("a node runs a release that is too old for this cluster; upgrade it to the release of the others",
+	if g.Warnings.Due("outdated release") {
+		g.Logger.Warn("a node runs a release that is too old for this cluster; upgrade it to the release of the others",
 			"name", m.Name, "addr", addr, "level", own.Current)
 	}
 	return fmt.Errorf("node %q at %s: %w", m.Name, addr, wire.ErrOutdated)
 }
 
-// foreignContact records the last node met by gossip that cannot be in the same cluster as this
-// one.
-type foreignContact struct {
-	name string // "" means it is in the same cluster, but this node's build is too old for that cluster
-	err  error
-	at   time.Time
-}
-
-// ForeignNode returns the name of a node that has the same secret but belongs to another cluster,
-// if gossip met one in the last minute, else "".
-func (c *Cluster) ForeignNode() string {
-	if met := c.lastForeign.Load(); met != nil && time.Since(met.at) < membership.WarnEvery {
+// ForeignNode returns the name of a node of another cluster that gossip met in the last minute, or "".
+func (g *gossiper) ForeignNode() string {
+	if met := g.lastForeign.Load(); met != nil && time.Since(met.at) < membership.WarnEvery {
 		return met.name
 	}
 	return ""
@@ -136,11 +125,11 @@ func (c *Cluster) ForeignNode() string {
 
 // refuseFormer refuses a node that is still in the cluster from which this one was recovered or
 // restored. This node need not stop because of that.
-func (c *Cluster) refuseFormer(m wire.Meta, addr string) error {
+func (g *gossiper) refuseFormer(m wire.Meta, addr string) error {
 	err := fmt.Errorf("node %q at %s is still in cluster %s, which %s replaces: %w",
-		m.Name, addr, m.Cluster, c.clusterID(), wire.ErrForeignCluster)
-	if c.warnings.Due("outdated") {
-		c.log.Warn("a node still runs in the cluster that this one replaces; restart it with an empty data directory",
+		m.Name, addr, m.Cluster, g.Self.ClusterID(), wire.ErrForeignCluster)
+	if g.Warnings.Due("outdated") {
+		g.Logger.Warn("a node still runs in the cluster that this one replaces; restart it with an empty data directory",
 			"name", m.Name, "addr", addr, "cluster", m.Cluster)
 	}
 	return err
@@ -174,41 +163,39 @@ func emptyPacket(conf *memberlist.Config) int {
 
 // rest blocks a loop of memberlist for up to some probe intervals if this node is light. News about members
 // ends the rest.
-func (c *Cluster) rest(intervals time.Duration) {
-	news := c.MembersChanged()
-	if !c.IsLight() || c.gossip.leaving.Load() {
+func (g *gossiper) rest(intervals time.Duration) {
+	news := g.Peers.Changed()
+	if !g.Self.IsLight() || g.Self.IsLeaving() {
 		return
 	}
 	select {
-	case <-time.After(c.UntilBeat(intervals * cmp.Or(c.cfg.Timing.GossipProbe, time.Second))):
+	case <-time.After(g.Self.UntilBeat(intervals * cmp.Or(g.Cfg.Timing.GossipProbe, time.Second))):
 	case <-news:
-	case <-c.life.Done():
+	case <-g.Life.Done():
 	}
 }
 
 // GetBroadcasts returns nothing: no message is for all nodes. If the whole packet is free, the caller is the
 // gossip loop, and it has nothing to tell. Probes and their answers must not wait, and take up a part.
-func (d delegate) GetBroadcasts(_, free int) [][]byte {
-	if free == d.c.gossip.emptyPacket {
-		d.c.rest(1) // not longer, because the node may have to refute a suspicion
+func (g delegate) GetBroadcasts(_, free int) [][]byte {
+	if free == g.emptyPacket {
+		g.rest(1) // not longer, because the node may have to refute a suspicion
 	}
 	return nil
 }
 
 // NotifyPingComplete rests between two probes.
-func (d delegate) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {
-	d.c.rest(lightProbeRest)
+func (g delegate) NotifyPingComplete(*memberlist.Node, time.Duration, []byte) {
+	g.rest(lightProbeRest)
 }
 
 // AckPayload returns nothing: the answer to a probe carries no data.
 func (delegate) AckPayload() []byte { return nil }
 
 // NotifyMsg receives what sendLogLength has sent, and ignores other messages.
-func (d delegate) NotifyMsg(msg []byte) {
-	if len(msg) <= 1+16+8 || msg[0] != msgLogLength || [16]byte(msg[1:17]) != d.c.clusterID() {
+func (g delegate) NotifyMsg(msg []byte) {
+	if len(msg) <= 1+16+8 || msg[0] != msgLogLength || [16]byte(msg[1:17]) != g.Self.ClusterID() {
 		return
 	}
-	if d.c.peers.RecordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:])) {
-		loops.Notify(d.c.gossip.peersChanged)
-	}
+	g.Peers.RecordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:]))
 }

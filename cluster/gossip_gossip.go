@@ -10,37 +10,68 @@ import (
 	"time"
 
 	"github.com/hashicorp/memberlist"
+	"golang.org/x/sync/singleflight"
 
 	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/wire"
 )
 
 const (
 	announceEvery = 500 * time.Millisecond // minimum time between two announcements of this node's load
 	gossipTimeout = 3 * time.Second        // for TCP exchanges; Close may have to wait for one
+	joinBatch     = 3                      // addresses contacted at a time after the start
 	leaveTimeout  = 3 * time.Second        // for announcing that this node leaves
-	peersDebounce = 20 * time.Millisecond  // peer changes within this time are handled together
-	stalePeerAge  = time.Hour              // when a dead node that is not a member of raft is forgotten
-	// staleTemporaryAge is the same for temporary nodes, of which thousands may come and go in an hour.
-	staleTemporaryAge = time.Minute
-	// savePeersEvery is how often a node saves what it knows about the logs of the others. It saves new
-	// addresses at once.
-	savePeersEvery = 10 * time.Second
 )
 
-// gossip holds the state of memberlist on this node.
-type gossip struct {
-	list    *memberlist.Memberlist
-	addr    string // advertised host:port
-	load    atomic.Uint32
-	leaving atomic.Bool
+// gossipNet is what gossip needs of the connections between nodes.
+type gossipNet interface {
+	Call(ctx context.Context, id, name string, body []byte) ([]byte, error)
+	Greet(ctx context.Context, id, addr string) (wire.Hello, error)
+	HasIncoming(id string) bool
+}
 
-	emptyPacket int          // bytes; see GetBroadcasts
-	found       foundAddress // zero if the address was given; fixed after Open
+// gossipLog is what gossip needs of the log.
+type gossipLog interface {
+	Leader() (id string, known bool)
+	Servers() membership.Servers
+	Committed() uint64
+}
 
-	// These channels have capacity 1; see notify.
-	peersChanged chan struct{} // the peer list changed
-	metaChanged  chan struct{} // this node's metadata changed, except for its load
-	loadChanged  chan struct{} // this node's load changed
+// gossiper runs memberlist on this node.
+type gossiper struct {
+	membership.Local
+	net gossipNet
+	log gossipLog
+
+	// These are fixed after Open.
+	list        *memberlist.Memberlist // nil on an invited node
+	emptyPacket int                    // bytes; see GetBroadcasts
+	ownAddress
+
+	joined      atomic.Bool
+	lastForeign atomic.Pointer[foreignContact]
+	stopChecks  singleflight.Group // by node id and boot; see HasStopped
+	leaveLock   chan struct{}      // capacity 1; held while memberlist leaves or shuts down
+}
+
+// foreignContact records the last node met by gossip that cannot be in the same cluster as this
+// one.
+type foreignContact struct {
+	name string // "" means it is in the same cluster, but this node's build is too old for that cluster
+	err  error
+	at   time.Time
+}
+
+// newGossip returns gossip that is not open yet.
+func newGossip(local membership.Local, net gossipNet, log gossipLog) *gossiper {
+	own := ownAddress{local: local}
+	return &gossiper{Local: local, net: net, log: log, ownAddress: own, leaveLock: make(chan struct{}, 1)}
+}
+
+// Join exchanges the whole state with the node at a gossip address.
+func (g *gossiper) Join(addr string) error {
+	_, err := g.list.Join([]string{addr})
+	return err
 }
 
 // gossipName returns the node's name in memberlist, which is different after each restart. If a
@@ -60,36 +91,36 @@ func splitGossipName(name string) (id string, boot uint64, ok bool) {
 
 // announce publishes this node's metadata when it changes: the load and the length of the log at limited
 // rates, everything else at once.
-func (c *Cluster) announce(ctx context.Context) {
+func (g *gossiper) announce(ctx context.Context) {
 	var next time.Time
 	announced := uint64(0) // the length of the log
 	for {
 		urgent := false
 		var logDue <-chan time.Time // nil blocks forever
-		if !c.IsLight() {
-			logDue = time.After(c.cfg.Timing.AnnounceLog)
+		if !g.Self.IsLight() {
+			logDue = time.After(g.Cfg.Timing.AnnounceLog)
 		}
 		select {
 		case <-ctx.Done():
 			return
 		case <-logDue:
-			if c.sendLogLength() || announced == c.committed() {
+			if g.sendLogLength() || announced == g.log.Committed() {
 				continue
 			}
-		case <-c.gossip.metaChanged:
+		case <-g.Self.MetaChanged:
 			urgent = true
-		case <-c.gossip.loadChanged:
+		case <-g.Self.LoadChanged:
 			select {
 			case <-ctx.Done():
 				return
-			case <-c.gossip.metaChanged:
+			case <-g.Self.MetaChanged:
 				urgent = true
 			case <-time.After(time.Until(next)):
 			}
 		}
-		announced = c.committed()
-		c.updateSelf()
-		c.publishMeta(urgent)
+		announced = g.log.Committed()
+		g.Self.Refresh()
+		g.publishMeta(urgent)
 		next = time.Now().Add(announceEvery)
 	}
 }
@@ -98,28 +129,27 @@ func (c *Cluster) announce(ctx context.Context) {
 // only a few times, often twice to the same node. One in twenty messages does not reach every node
 // until the next full exchange. So for urgent changes, the node also exchanges its state with some
 // members directly.
-func (c *Cluster) publishMeta(urgent bool) {
-	if c.IsAttached() {
-		c.attachment.meta.Broadcast()
+func (g *gossiper) publishMeta(urgent bool) {
+	if g.Self.IsAttached() {
 		return
 	}
 	// Queues the update; the error only means that it was not sent within this time.
-	c.gossip.list.UpdateNode(time.Millisecond)
+	g.list.UpdateNode(time.Millisecond)
 	if !urgent {
 		return
 	}
-	leader, _ := c.Leader()
+	leader, _ := g.log.Leader()
 	var addrs []string
-	for _, n := range c.peers.All() {
-		if n.ID == leader && n.ID != c.cfg.ID && n.Alive {
+	for _, n := range g.Peers.All() {
+		if n.ID == leader && n.ID != g.Cfg.ID && n.Alive {
 			addrs = append([]string{n.Gossip}, addrs...)
-		} else if n.ID != c.cfg.ID && n.Alive && !n.IsLight() {
+		} else if n.ID != g.Cfg.ID && n.Alive && !n.IsLight() {
 			addrs = append(addrs, n.Gossip)
 		}
 	}
 	for _, addr := range addrs[:min(len(addrs), joinBatch)] {
-		if _, err := c.gossip.list.Join([]string{addr}); err != nil {
-			c.log.Debug("exchange failed", "addr", addr, "err", err)
+		if err := g.Join(addr); err != nil {
+			g.Logger.Debug("exchange failed", "addr", addr, "err", err)
 		}
 	}
 }
@@ -130,17 +160,17 @@ const msgLogLength byte = 1
 
 // sendLogLength tells the other nodes that hold the log how long this one's is. As metadata, that would reach
 // each light node several times. If there are none, it sends nothing and returns false.
-func (c *Cluster) sendLogLength() bool {
-	if !c.allowsLight() || !slices.ContainsFunc(c.peers.All(), membership.Peer.IsLight) {
+func (g *gossiper) sendLogLength() bool {
+	if !g.Self.AllowsLight() || !slices.ContainsFunc(g.Peers.All(), membership.Peer.IsLight) {
 		return false
 	}
-	cluster := c.clusterID()
+	cluster := g.Self.ClusterID()
 	msg := append([]byte{msgLogLength}, cluster[:]...)
-	msg = append(binary.BigEndian.AppendUint64(msg, c.committed()), c.cfg.ID...)
-	for _, server := range c.servers() {
-		if n := c.peers.Get(string(server.ID)); n.Alive && n.ID != c.cfg.ID {
+	msg = append(binary.BigEndian.AppendUint64(msg, g.log.Committed()), g.Cfg.ID...)
+	for _, server := range g.log.Servers() {
+		if n := g.Peers.Get(string(server.ID)); n.Alive && n.ID != g.Cfg.ID {
 			to := memberlist.Address{Addr: n.Gossip, Name: gossipName(n.ID, n.Boot)}
-			_ = c.gossip.list.SendToAddress(to, msg) // it is repeated after Timing.AnnounceLog
+			_ = g.list.SendToAddress(to, msg) // it is repeated after Timing.AnnounceLog
 		}
 	}
 	return true

@@ -24,33 +24,29 @@ import (
 
 const (
 	firstJoinTimeout = 5 * time.Second       // how long Open waits for the first contact
-	joinBatch        = 3                     // addresses contacted per attempt after the start
 	joinBackoff      = 30 * time.Millisecond // first pause between attempts until one succeeds
 )
 
-// joinAtStart contacts all join addresses at once. It returns when one has answered, all have
+// JoinAtStart contacts all join addresses at once. It returns when one has answered, all have
 // failed, or time is up. It returns an error only if waiting does not help: the name is taken, or
 // the others belong to another cluster.
-func (c *Cluster) joinAtStart(ctx context.Context) error {
+func (g *gossiper) JoinAtStart(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, firstJoinTimeout)
 	defer cancel()
-	addrs := c.resolve(ctx, c.cfg.Join)
+	addrs := g.resolve(ctx, g.Cfg.Join)
 	results := make(chan error, len(addrs))
-	foreign, mismatch, used := false, false, c.usedSecret()
+	foreign, mismatch, used := false, false, g.usedSecret()
 	for _, addr := range addrs {
-		c.wg.Go(func() {
-			_, err := c.gossip.list.Join([]string{addr})
-			results <- err
-		})
+		g.Life.Go(func() { results <- g.Join(addr) })
 	}
 	for range addrs {
 		select {
 		case err := <-results:
 			if err == nil {
-				c.joined.Store(true)
-				return c.checkName()
+				g.joined.Store(true)
+				return g.checkName()
 			}
-			c.reportJoinFailure(err)
+			g.reportJoinFailure(err)
 			text := err.Error() // memberlist does not wrap errors
 			foreign = foreign || strings.Contains(text, wire.ErrForeignCluster.Error()) || strings.Contains(text, wire.ErrOutdated.Error())
 			mismatch = mismatch || secretMismatch(text)
@@ -58,40 +54,40 @@ func (c *Cluster) joinAtStart(ctx context.Context) error {
 			return nil
 		}
 	}
-	if met := c.lastForeign.Load(); foreign && met != nil {
+	if met := g.lastForeign.Load(); foreign && met != nil {
 		return met.err
 	}
 	if mismatch {
-		c.cfg.OnMismatch(used)
+		g.Cfg.OnMismatch(used)
 	}
 	return nil
 }
 
 // usedSecret returns the secret that this node uses, or the zero value if it has none.
-func (c *Cluster) usedSecret() (s secret.Secret) {
-	if c.cfg.Secrets != nil {
-		s = c.cfg.Secrets.Current()
+func (g *gossiper) usedSecret() (s secret.Secret) {
+	if g.Cfg.Secrets != nil {
+		s = g.Cfg.Secrets.Current()
 	}
 	return s
 }
 
 // checkName returns an error if another live node had this node's name first.
-func (c *Cluster) checkName() error {
-	for _, n := range c.peers.All() {
-		if n.Name != c.cfg.Name || n.ID == c.cfg.ID || n.Status() != membership.Alive || !n.Seen || n.IsInvited() {
+func (g *gossiper) checkName() error {
+	for _, n := range g.Peers.All() {
+		if n.Name != g.Cfg.Name || n.ID == g.Cfg.ID || n.Status() != membership.Alive || !n.Seen || n.IsInvited() {
 			continue
 		}
-		own := c.clusterID()
-		if own == uuid.Nil && n.Cluster == uuid.Nil && c.cfg.ID < n.ID {
+		own := g.Self.ClusterID()
+		if own == uuid.Nil && n.Cluster == uuid.Nil && g.Cfg.ID < n.ID {
 			continue // both are new, and the other one gives way
 		}
 		if own != uuid.Nil && n.Cluster == uuid.Nil {
 			continue // the other one is new
 		}
-		if n.Addr == c.addr {
+		if n.Addr == g.Self.Addr {
 			continue // its process has stopped, because this one has its port
 		}
-		return fmt.Errorf("name %q is %w at %s; choose another --name", c.cfg.Name, wire.ErrNameTaken, n.Addr)
+		return fmt.Errorf("name %q is %w at %s; choose another --name", g.Cfg.Name, wire.ErrNameTaken, n.Addr)
 	}
 	return nil
 }
@@ -99,74 +95,65 @@ func (c *Cluster) checkName() error {
 // rejoinLoop contacts the join addresses until one answers. After that it regularly contacts every
 // known member that is not alive. memberlist alone never heals a partition that lasts longer than
 // it remembers dead nodes.
-func (c *Cluster) rejoinLoop(ctx context.Context) {
+func (g *gossiper) rejoinLoop(ctx context.Context) {
 	pause, logged := joinBackoff, ""
 	for {
 		wait := pause
 		// If this node has found its address itself, the others may know only an earlier one.
-		if c.joined.Load() || len(c.cfg.Join) == 0 && !c.FoundAddress() {
-			wait = c.cfg.Timing.Rejoin
+		if g.joined.Load() || len(g.Cfg.Join) == 0 && !g.FoundAddress() {
+			wait = g.Cfg.Timing.Rejoin
 		}
-		select {
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, wait+rand.N(wait/5+1)) {
 			return
-		case <-time.After(wait + rand.N(wait/5+1)):
 		}
-		if c.gossip.leaving.Load() || c.IsAttached() {
+		if g.Self.IsLeaving() || g.Self.IsAttached() {
 			continue
 		}
-		pause = min(2*pause, c.cfg.Timing.Rejoin)
-		addrs := c.unreachedAddrs(ctx)
+		pause = min(2*pause, g.Cfg.Timing.Rejoin)
+		addrs := g.unreachedAddrs(ctx)
 		if len(addrs) == 0 { // every known node is alive, so one of them has contacted this node
-			c.markJoined()
+			g.markJoined()
 		}
-		if len(addrs) > joinBatch && c.joined.Load() {
+		if len(addrs) > joinBatch && g.joined.Load() {
 			rand.Shuffle(len(addrs), func(i, j int) { addrs[i], addrs[j] = addrs[j], addrs[i] })
 			addrs = addrs[:joinBatch]
 		}
-		answered, mismatch, used := false, false, c.usedSecret()
+		answered, mismatch, used := false, false, g.usedSecret()
 		for _, addr := range addrs {
 			if ctx.Err() != nil {
 				return
 			}
-			if _, err := c.gossip.list.Join([]string{addr}); err != nil {
-				c.reportJoinFailure(err)
+			if err := g.Join(addr); err != nil {
+				g.reportJoinFailure(err)
 				mismatch = mismatch || secretMismatch(err.Error())
 				continue
 			}
 			answered = true
-			if c.peers.MarkAnswered("", addr) {
-				loops.Notify(c.gossip.peersChanged)
-			}
-			c.markJoined()
+			g.Peers.MarkAnswered("", addr)
+			g.markJoined()
 		}
 		if mismatch && !answered {
-			c.cfg.OnMismatch(used)
+			g.Cfg.OnMismatch(used)
 		}
-		loops.Notify(c.wakeBootstrap)
-		early := time.Since(c.opened) <= min(firstJoinTimeout, c.cfg.Timing.Rejoin)
-		if reason := c.WaitingReason(); reason != logged && !early {
+		early := time.Since(g.Self.Opened) <= min(firstJoinTimeout, g.Cfg.Timing.Rejoin)
+		if reason := g.WaitingReason(); reason != logged && !early {
 			logged = reason
 			if reason != "" {
-				c.log.Warn("this node is not in a cluster yet", "reason", reason)
+				g.Logger.Warn("this node is not in a cluster yet", "reason", reason)
 			}
 		}
 	}
 }
 
-// WaitingReason returns why this node is not in a cluster yet and what to do about it, or "" if it
-// is in one.
-func (c *Cluster) WaitingReason() string {
-	if c.clusterID() != uuid.Nil {
+// WaitingReason returns why this node is not in a cluster yet, or "" if it is in one.
+func (g *gossiper) WaitingReason() string {
+	if g.Self.ClusterID() != uuid.Nil {
 		return ""
 	}
-	if c.IsAttached() {
-		return "connecting to the cluster" + c.attachment.lastProblem()
-	}
-	others := slices.DeleteFunc(slices.Clone(c.cfg.Join), func(addr string) bool {
-		return addr == c.cfg.GossipAddr || addr == c.gossip.addr
+	others := slices.DeleteFunc(slices.Clone(g.Cfg.Join), func(addr string) bool {
+		return addr == g.Cfg.GossipAddr || addr == g.Self.GossipAddr
 	})
-	return waitingReason(c.peers.All(), c.cfg.ID, c.cfg.BootstrapExpect, others)
+	return waitingReason(g.Peers.All(), g.Cfg.ID, g.Cfg.BootstrapExpect, others)
 }
 
 // waitingReason implements WaitingReason for the node self. peers are the nodes that it knows, and
@@ -206,30 +193,29 @@ func waitingReason(peers []membership.Peer, self string, expect int, join []stri
 }
 
 // markJoined records the first contact and then checks that this node's name is free.
-func (c *Cluster) markJoined() {
-	if c.joined.Swap(true) {
+func (g *gossiper) markJoined() {
+	if g.joined.Swap(true) {
 		return
 	}
-	if err := c.checkName(); err != nil {
-		c.fatal(err)
+	if err := g.checkName(); err != nil {
+		g.Self.Fatal(err)
 	}
 }
 
 // unreachedAddrs returns the gossip addresses of join hosts and known members that are not alive.
-func (c *Cluster) unreachedAddrs(ctx context.Context) []string {
-	roles := c.roles()
+func (g *gossiper) unreachedAddrs(ctx context.Context) []string {
+	servers := g.log.Servers()
 	var known, alive []string
-	for _, n := range c.peers.All() {
-		_, member := roles[n.ID]
+	for _, n := range g.Peers.All() {
 		switch {
 		case n.Alive:
 			alive = append(alive, n.Gossip)
-		case n.Gossip != "" && (member || !n.Seen && !n.IsLight()):
+		case n.Gossip != "" && (servers.Has(n.ID) || !n.Seen && !n.IsLight()):
 			known = append(known, n.Gossip)
 		}
 	}
 	var addrs []string
-	for _, addr := range append(c.resolve(ctx, c.cfg.Join), known...) {
+	for _, addr := range append(g.resolve(ctx, g.Cfg.Join), known...) {
 		if !slices.Contains(alive, addr) && !slices.Contains(addrs, addr) {
 			addrs = append(addrs, addr)
 		}
@@ -239,7 +225,7 @@ func (c *Cluster) unreachedAddrs(ctx context.Context) []string {
 
 // resolve turns host:port pairs into IP addresses. It returns all addresses of a name, but not this
 // node's own.
-func (c *Cluster) resolve(ctx context.Context, hostports []string) []string {
+func (g *gossiper) resolve(ctx context.Context, hostports []string) []string {
 	var addrs []string
 	for _, hostport := range hostports {
 		host, port, err := net.SplitHostPort(hostport)
@@ -250,12 +236,12 @@ func (c *Cluster) resolve(ctx context.Context, hostports []string) []string {
 		ips, err := net.DefaultResolver.LookupIPAddr(ctx, host)
 		cancel()
 		if err != nil {
-			c.log.Debug("join address does not resolve", "addr", hostport, "err", err)
+			g.Logger.Debug("join address does not resolve", "addr", hostport, "err", err)
 			continue
 		}
 		for _, ip := range ips {
 			addr := net.JoinHostPort(ip.String(), port)
-			if addr != c.gossip.addr && !slices.Contains(addrs, addr) {
+			if addr != g.Self.GossipAddr && !slices.Contains(addrs, addr) {
 				addrs = append(addrs, addr)
 			}
 		}
@@ -263,13 +249,13 @@ func (c *Cluster) resolve(ctx context.Context, hostports []string) []string {
 	return addrs
 }
 
-// contactJoinAddrs contacts all join addresses, so that this node knows every node that is running.
+// ContactJoinAddrs contacts all join addresses, so that this node knows every node that is running.
 // It returns an error if half of the addresses or more are silent, because the nodes there could
 // bootstrap another cluster. A refused connection does not count as silence: no node runs there
 // yet, and when one starts, it will find this node.
-func (c *Cluster) contactJoinAddrs(ctx context.Context) error {
-	addrs := c.resolve(ctx, c.cfg.Join)
-	own, _, _ := net.SplitHostPort(c.gossip.addr)
+func (g *gossiper) ContactJoinAddrs(ctx context.Context) error {
+	addrs := g.resolve(ctx, g.Cfg.Join)
+	own, _, _ := net.SplitHostPort(g.Self.GossipAddr)
 	// A name may resolve to both IPv4 and IPv6, but nodes listen on only one of them.
 	addrs = slices.DeleteFunc(addrs, func(addr string) bool {
 		host, _, _ := net.SplitHostPort(addr)
@@ -279,13 +265,13 @@ func (c *Cluster) contactJoinAddrs(ctx context.Context) error {
 	var wg sync.WaitGroup
 	for _, addr := range addrs {
 		wg.Go(func() {
-			if _, err := c.gossip.list.Join([]string{addr}); err != nil && silent(err) {
+			if err := g.Join(addr); err != nil && silent(err) {
 				silentAddrs.Add(1)
 			}
 		})
 	}
 	wg.Wait()
-	if all, answered := len(addrs)+1, len(addrs)+1-int(silentAddrs.Load()); answered < majority(all) {
+	if all, answered := len(addrs)+1, len(addrs)+1-int(silentAddrs.Load()); answered < membership.Majority(all) {
 		return fmt.Errorf("only %d of the %d addresses in --join answer, but more than half must, or the others could "+
 			"bootstrap a second cluster: start them, or remove them from --join", answered, all)
 	}
@@ -300,12 +286,6 @@ func silent(err error) bool {
 		func(part string) bool { return strings.Contains(text, part) })
 }
 
-const (
-	// maxHandshakes is how many connections may be in their handshake at once. It limits what
-	// connections from outside the cluster can cost.
-	maxHandshakes = 256
-)
-
 // secretMismatch reports whether a log line of memberlist is about a node with another secret or
 // none.
 func secretMismatch(line string) bool {
@@ -315,12 +295,12 @@ func secretMismatch(line string) bool {
 
 // reportJoinFailure logs why another node did not accept this one. A node with another secret
 // closes the connection without giving a reason.
-func (c *Cluster) reportJoinFailure(err error) {
+func (g *gossiper) reportJoinFailure(err error) {
 	text := err.Error()
 	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) ||
 		strings.HasSuffix(strings.TrimSpace(text), "EOF") || strings.Contains(text, "connection reset")
 	if hungUp || secretMismatch(text) {
-		c.warnings.AuthFailed("join", text)
+		g.Warnings.AuthFailed("join", text)
 	}
-	c.log.Debug("join failed", "err", err)
+	g.Logger.Debug("join failed", "err", err)
 }

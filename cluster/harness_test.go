@@ -29,7 +29,7 @@ func TestMain(m *testing.M) {
 		// And if raft shuts down while it changes the members, it may never answer the request for that.
 		unanswered := goleak.IgnoreTopFunction("github.com/hashicorp/raft.(*deferError).Error")
 		var err error
-		for deadline := time.Now().Add(10 * gossipTimeout); time.Now().Before(deadline); {
+		for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); {
 			if err = goleak.Find(unanswered); err == nil {
 				break
 			}

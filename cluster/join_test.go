@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"pytasks/cluster/internal/membership"
-	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/simnet"
 	"pytasks/node/test/ports"
@@ -107,29 +106,24 @@ func TestBootstrapInterrupted(t *testing.T) {
 func TestFounderIsReplaced(t *testing.T) {
 	addrs := ports.Free(t, 4)
 	nodes := make([]*testNode, len(addrs))
-	grant := func(n *testNode, id string) {
-		n.identityMu.Lock()
-		defer n.identityMu.Unlock()
-		n.grantedTo = id
-	}
+	const gone = "a node that is gone"
 	for _, i := range []int{3, 2, 1, 0} {
 		cfg := config(t, fmt.Sprint("node-", i))
 		cfg.ID = fmt.Sprintf("00000000-0000-4000-8000-00000000000%d", i)
 		cfg.GossipAddr, cfg.Join, cfg.BootstrapExpect = addrs[i], addrs[1:], 3
+		log := logged(&cfg)
 		nodes[i] = open(t, cfg)
 		switch i {
 		case 3:
-			grant(nodes[3], "a node that is gone")
+			nodes[3].founder.HandleGrant(t.Context(), gone, nil)
 		case 1:
 			eventually(t, "node-2 permits node-1 to bootstrap the cluster", func() bool {
-				nodes[2].identityMu.Lock()
-				defer nodes[2].identityMu.Unlock()
-				return nodes[2].grantedTo == cfg.ID
+				return log.count("lets node "+gone) > 0 // node-3 is asked after node-2
 			})
 		}
 	}
 	eventually(t, "node-1 knows of node-0", func() bool { return len(nodes[1].Members()) == 4 })
-	grant(nodes[3], "") // as if node-3 had restarted
+	nodes[3].founder.HandleYield(t.Context(), gone, nil) // as if node-3 had restarted
 	leader(t, nodes)
 }
 
@@ -144,7 +138,7 @@ func TestFounderRestarts(t *testing.T) {
 		cfg.GossipAddr, cfg.Join, cfg.BootstrapExpect = addrs[i], addrs, 3
 		nodes = append(nodes, open(t, cfg))
 		if i == 2 {
-			_, err := nodes[0].handleGrant(t.Context(), "00000000-0000-4000-8000-000000000001", nil) // before it was killed
+			_, err := nodes[0].founder.HandleGrant(t.Context(), "00000000-0000-4000-8000-000000000001", nil) // before it was killed
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -219,14 +213,14 @@ func TestPermissionForOneNode(t *testing.T) {
 		from string
 		ok   bool
 	}{{"x", true}, {"y", false}, {"x", true}} {
-		if _, err := a.handleGrant(t.Context(), test.from, nil); (err == nil) != test.ok {
+		if _, err := a.founder.HandleGrant(t.Context(), test.from, nil); (err == nil) != test.ok {
 			t.Errorf("%s asks for permission: got %v", test.from, err)
 		}
 	}
 	never := config(t, "b")
 	never.Join = ports.Free(t, 1)
 	b := open(t, never)
-	if _, err := b.handleGrant(t.Context(), "x", nil); err == nil {
+	if _, err := b.founder.HandleGrant(t.Context(), "x", nil); err == nil {
 		t.Error("a node without BootstrapExpect permits another one to bootstrap the cluster")
 	}
 }
@@ -255,7 +249,7 @@ func TestSameNameAtTheSameTime(t *testing.T) {
 	cfg := config(t, "b")
 	cfg.Join = ports.Free(t, 1)
 	second := open(t, cfg)
-	if _, err := a.gossip.list.Join(gossipAddrs([]*testNode{second})); err != nil {
+	if err := a.gossip.Join(second.local.Self.GossipAddr); err != nil {
 		t.Fatal(err)
 	}
 	select {
@@ -345,31 +339,6 @@ func TestLoadAndInfoAreGossiped(t *testing.T) {
 	})
 }
 
-// TestWaitingReason: a node that is not in a cluster explains why, and what to do about it.
-func TestWaitingReason(t *testing.T) {
-	up := func(id string, expect byte) membership.Peer {
-		return membership.Peer{ID: id, Alive: true, Meta: wire.Meta{Expect: expect}}
-	}
-	for name, c := range map[string]struct {
-		peers  []membership.Peer
-		expect int
-		join   []string
-		want   string
-	}{
-		"no node at the join address": {[]membership.Peer{up("a", 0)}, 0, []string{"127.0.0.1:7000"},
-			"cannot reach 127.0.0.1:7000: --join needs the gossip address (--gossip) of a running node with the same secret"},
-		"the first founder": {[]membership.Peer{up("a", 3)}, 3, []string{"b:1", "c:1"},
-			"waiting for 2 more nodes to bootstrap the cluster (--bootstrap-expect 3); cannot reach b:1, c:1: --join needs the gossip address (--gossip) of a running node with the same secret"},
-		"one founder missing": {[]membership.Peer{up("a", 3), up("b", 3), {ID: "c"}}, 3, []string{"b:1", "c:1"}, "waiting for 1 more node to bootstrap the cluster (--bootstrap-expect 3)"},
-		"all founders":        {[]membership.Peer{up("a", 2), up("b", 2)}, 2, []string{"b:1"}, "the nodes are bootstrapping the cluster; if this takes longer than a few seconds, check their logs"},
-		"no node bootstraps":  {[]membership.Peer{up("a", 0), up("b", 0)}, 0, []string{"b:1"}, "no node at b:1 is in a cluster yet: start one without --join, or all with --bootstrap-expect"},
-	} {
-		if got := waitingReason(c.peers, "a", c.expect, c.join); got != c.want {
-			t.Errorf("%s: got %q, want %q", name, got, c.want)
-		}
-	}
-}
-
 // TestJoinUnreachable: a node that cannot reach any other node logs that.
 func TestJoinUnreachable(t *testing.T) {
 	cfg := config(t, "a")
@@ -386,7 +355,7 @@ func TestLogWaiting(t *testing.T) {
 	log := logged(&cfg)
 	n := open(t, cfg)
 	eventually(t, "the warning", func() bool { return log.count("waiting for 2 more nodes") > 0 })
-	eventually(t, "several more attempts to join", func() bool { return time.Since(n.opened) > 5*cfg.Timing.Rejoin })
+	eventually(t, "several more attempts to join", func() bool { return time.Since(n.local.Self.Opened) > 5*cfg.Timing.Rejoin })
 	if got := log.count("waiting for 2 more nodes"); got != 1 {
 		t.Errorf("logged it %d times, want once", got)
 	}

@@ -160,24 +160,3 @@ func TestReadIndexCoversCommittedEntries(t *testing.T) {
 	eventually(t, "a non-voter", func() bool { return len(leader(t, nodes).Status().Nonvoters) == 1 })
 	check(append(nodes, spare))
 }
-
-func TestRoundsAreShared(t *testing.T) {
-	a := open(t, config(t, "a"))
-	leader(t, []*testNode{a})
-	want := propose(t, a, "x")
-	a.reads.mu.Lock()
-	a.reads.running = true // a round is running
-	a.reads.mu.Unlock()
-	first, second := a.joinRound(), a.joinRound()
-	if first != second {
-		t.Error("two readers that arrived during one round do not share the next")
-	}
-	a.wg.Go(a.runRounds)
-	<-first.done
-	if first.err != nil || first.index < want {
-		t.Errorf("got %d, %v, want at least %d", first.index, first.err, want)
-	}
-	if third := a.joinRound(); third == first {
-		t.Error("a reader joined a finished round")
-	}
-}

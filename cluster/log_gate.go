@@ -3,7 +3,9 @@ package cluster
 import (
 	"context"
 	"sync"
+	"time"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -77,9 +79,14 @@ func (g *proposalGate) whenIdle() <-chan struct{} {
 	return idle
 }
 
+const readTimeout = 5 * time.Second // for one round, independent of its callers' contexts
+
 // rounds lets concurrent readers share one request to the leader. A reader only joins a round that
 // has not started: the answer of a running round may be older than the read.
 type rounds struct {
+	life *loops.Group
+	ask  func(context.Context) (uint64, error)
+
 	mu      sync.Mutex
 	next    *round // guarded by mu: the next round, which readers can still join; nil means none
 	running bool   // guarded by mu
@@ -91,26 +98,20 @@ type round struct {
 	err   error
 }
 
-func (c *Cluster) joinRound() *round {
-	rs := &c.reads
+// join returns the round that answers a reader, or nil if the node is closing.
+func (rs *rounds) join() *round {
 	rs.mu.Lock()
 	defer rs.mu.Unlock()
 	if rs.next == nil {
 		rs.next = &round{done: make(chan struct{})}
 	}
-	r := rs.next
-	if !rs.running {
-		if c.life.Err() != nil {
-			return nil
-		}
-		rs.running = true
-		c.wg.Go(c.runRounds)
+	if rs.running = rs.running || rs.life.TryGo(rs.run); !rs.running {
+		return nil
 	}
-	return r
+	return rs.next
 }
 
-func (c *Cluster) runRounds() {
-	rs := &c.reads
+func (rs *rounds) run() {
 	for {
 		rs.mu.Lock()
 		r := rs.next
@@ -120,8 +121,8 @@ func (c *Cluster) runRounds() {
 		if r == nil {
 			return
 		}
-		ctx, cancel := context.WithTimeout(c.life, readTimeout)
-		r.index, r.err = c.askReadIndex(ctx)
+		ctx, cancel := context.WithTimeout(rs.life, readTimeout)
+		r.index, r.err = rs.ask(ctx)
 		cancel()
 		close(r.done)
 	}

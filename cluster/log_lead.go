@@ -8,7 +8,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
@@ -17,7 +16,7 @@ import (
 var errLeadershipLost = errors.New("leadership lost")
 
 // watchRaft follows raft's leadership and state until ctx ends.
-func (c *Cluster) watchRaft(ctx context.Context) {
+func (l *raftLog) watchRaft(ctx context.Context) {
 	observations := make(chan raft.Observation, 64)
 	observer := raft.NewObserver(observations, false, func(o *raft.Observation) bool {
 		switch o.Data.(type) {
@@ -26,63 +25,64 @@ func (c *Cluster) watchRaft(ctx context.Context) {
 		}
 		return false
 	})
-	c.raft.RegisterObserver(observer)
-	defer c.raft.DeregisterObserver(observer)
+	l.Raft.RegisterObserver(observer)
+	defer l.Raft.DeregisterObserver(observer)
 	ticker := time.NewTicker(time.Second) // raft may drop observations
 	defer ticker.Stop()
 	for {
 		select {
 		case <-ctx.Done():
-			c.endEpoch()
-			c.leadership.changed.Broadcast()
-			c.membersChanged.Broadcast()
+			l.endEpoch()
+			l.leadership.changed.Broadcast()
+			l.Peers.Broadcast()
 			return
-		case elected := <-c.raft.LeaderCh():
-			c.endEpoch() // after two elections in a row, the leadership was lost and regained
+		case elected := <-l.Raft.LeaderCh():
+			l.endEpoch() // after two elections in a row, the leadership was lost and regained
 			if elected {
-				c.startEpoch(ctx)
+				l.startEpoch(ctx)
 			}
-			c.leadership.changed.Broadcast()
+			l.leadership.changed.Broadcast()
 		case <-observations:
-			c.leadership.changed.Broadcast()
+			l.leadership.changed.Broadcast()
 		case <-ticker.C:
-			c.whileLight(ctx)
+			l.Self.WhileLight(ctx)
 		}
-		if c.raft.State() == raft.Shutdown && ctx.Err() == nil {
-			c.endEpoch()
-			c.stopRemoved()
+		if l.Raft.State() == raft.Shutdown && ctx.Err() == nil {
+			l.endEpoch()
+			l.Self.StopRemoved()
 			return
 		}
 	}
 }
 
 // endEpoch ends the current epoch, if there is one.
-func (c *Cluster) endEpoch() {
-	if e := c.leadership.current; e != nil {
-		c.leadership.current = nil
-		c.leadership.ready.CompareAndSwap(e, nil)
+func (l *raftLog) endEpoch() {
+	if e := l.leadership.current; e != nil {
+		l.leadership.current = nil
+		l.leadership.ready.CompareAndSwap(e, nil)
 		e.end()
-		c.leadership.ready.CompareAndSwap(e, nil) // awaitReady may have run in between
-		c.log.Info("leadership lost", "term", e.term)
+		l.leadership.ready.CompareAndSwap(e, nil) // awaitReady may have run in between
+		l.Logger.Info("leadership lost", "term", e.term)
 	}
 }
 
 // startEpoch begins an epoch. The node is ready to lead once it has applied everything that earlier
 // leaders committed.
-func (c *Cluster) startEpoch(ctx context.Context) {
-	e := &epoch{term: c.raft.CurrentTerm(), over: make(chan struct{})}
-	c.leadership.current = e
-	c.wg.Go(func() { c.awaitReady(ctx, e) })
+func (l *raftLog) startEpoch(ctx context.Context) {
+	e := &epoch{term: l.Raft.CurrentTerm()}
+	e.over, e.end = context.WithCancel(context.Background())
+	l.leadership.current = e
+	l.Life.Go(func() { l.awaitReady(ctx, e) })
 }
 
-func (c *Cluster) awaitReady(ctx context.Context, e *epoch) {
+func (l *raftLog) awaitReady(ctx context.Context, e *epoch) {
 	for {
-		err := awaitFuture(ctx, c.raft.Barrier(0))
-		if err == nil && c.stillLeads(e) {
+		err := awaitFuture(ctx, l.Raft.Barrier(0))
+		if err == nil && l.stillLeads(e) {
 			break
 		}
 		select {
-		case <-e.over:
+		case <-e.over.Done():
 			return
 		case <-ctx.Done():
 			return
@@ -90,79 +90,61 @@ func (c *Cluster) awaitReady(ctx context.Context, e *epoch) {
 		case <-time.After(10 * time.Millisecond):
 		}
 	}
-	c.leadership.ready.Store(e)
-	select {
-	case <-e.over:
-		c.leadership.ready.CompareAndSwap(e, nil)
+	l.leadership.ready.Store(e)
+	if e.over.Err() != nil {
+		l.leadership.ready.CompareAndSwap(e, nil)
 		return
-	default:
 	}
-	c.leadership.won.Add(1)
-	c.log.Info("this node is the leader", "term", e.term)
-	c.leadership.changed.Broadcast()
-	loops.Notify(c.wakeReconcile)
+	l.leadership.won.Add(1)
+	l.Logger.Info("this node is the leader", "term", e.term)
+	l.leadership.changed.Broadcast()
 }
 
-// leadsAlone reports whether this node is the only voter. It does not believe its own log if another node
+// LeadsAlone reports whether this node is the only voter. It does not believe its own log if another node
 // is known to have a longer one: its disk may have gone back to the time when it was alone.
-func (c *Cluster) leadsAlone() bool {
-	last := c.raft.LastIndex()
-	return slices.Equal(c.Voters(), []string{c.cfg.ID}) &&
-		!slices.ContainsFunc(c.peers.All(), func(n membership.Peer) bool { return n.Committed > last })
+func (l *raftLog) LeadsAlone() bool {
+	last := l.Raft.LastIndex()
+	return slices.Equal(l.Servers().Voters(), []string{l.Cfg.ID}) &&
+		!slices.ContainsFunc(l.Peers.All(), func(n membership.Peer) bool { return n.Committed > last })
 }
 
-// campaign starts an ordinary election now, unless this node has heard from a leader. Raft has no method for
+// Campaign starts an ordinary election now, unless this node has heard from a leader. Raft has no method for
 // that, but its heartbeat timer fires whenever the timeout gets shorter.
-func (c *Cluster) campaign() {
-	for _, extra := range []time.Duration{1, 0} {
-		_ = c.reloadRaft(func(conf *raft.ReloadableConfig) { // after an error, the timer fires as usual
-			heartbeat, election := c.raftTimeouts()
-			conf.HeartbeatTimeout, conf.ElectionTimeout = heartbeat+extra, election+extra
-		})
-	}
+func (l *raftLog) Campaign() {
+	_ = l.setTimeouts(1) // after an error, the timer fires as usual
+	_ = l.setTimeouts(0)
 }
 
-// Lead runs fn each time this node becomes the leader and is ready, until ctx ends. The context of
-// fn ends when the node loses the leadership, even if it regains it at once. Lead waits for fn to
-// return before it runs fn again. If fn returns an error while the node is the leader, Lead returns
-// it.
-func (c *Cluster) Lead(ctx context.Context, fn func(ctx context.Context, term uint64) error) error {
+// Lead runs fn once for each epoch, until ctx ends or fn fails while the node leads.
+func (l *raftLog) Lead(ctx context.Context, fn func(ctx context.Context, term uint64) error) error {
 	for {
-		changed := c.leadership.changed.Wait()
-		e := c.leadership.ready.Load()
+		changed := l.leadership.changed.Wait()
+		e := l.leadership.ready.Load()
 		if e == nil {
 			select {
 			case <-changed:
 				continue
 			case <-ctx.Done():
 				return context.Cause(ctx)
-			case <-c.life.Done():
+			case <-l.Life.Done():
 				return wire.ErrClosed
 			}
 		}
-		if err := c.leadOnce(ctx, e, fn); err != nil {
+		if err := l.leadOnce(ctx, e, fn); err != nil {
 			return err
 		}
 		select {
-		case <-e.over: // fn may return before its epoch ends, but runs only once per epoch
+		case <-e.over.Done(): // fn may return before its epoch ends, but runs only once per epoch
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
 	}
 }
 
-func (c *Cluster) leadOnce(ctx context.Context, e *epoch, fn func(context.Context, uint64) error) error {
+func (l *raftLog) leadOnce(ctx context.Context, e *epoch, fn func(context.Context, uint64) error) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	done := make(chan struct{})
-	defer close(done)
-	go func() { // ends with fn
-		select {
-		case <-e.over:
-			cancel(errLeadershipLost)
-		case <-done:
-		}
-	}()
+	defer context.AfterFunc(e.over, func() { cancel(errLeadershipLost) })()
 	err := fn(ctx, e.term)
 	if ctx.Err() != nil {
 		return nil // the leadership or the caller's ctx ended; Lead checks which
@@ -181,4 +163,35 @@ func awaitFuture(ctx context.Context, f raft.Future) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
+}
+
+// Change changes raft's configuration, and returns the index of that entry. addr is the address of a node
+// that is added. After an error, the change may still take effect. ctx must have a deadline.
+func (l *raftLog) Change(ctx context.Context, change raft.ConfigurationChangeCommand, id, addr string) (uint64, error) {
+	deadline, _ := ctx.Deadline()
+	timeout := max(time.Until(deadline), time.Millisecond)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	if e := l.leadership.ready.Load(); e != nil {
+		defer context.AfterFunc(e.over, cancel)()
+	}
+	var f raft.IndexFuture
+	switch server := raft.ServerID(id); change {
+	case raft.AddNonvoter:
+		f = l.Raft.AddNonvoter(server, raft.ServerAddress(addr), 0, timeout)
+	case raft.AddVoter:
+		f = l.Raft.AddVoter(server, raft.ServerAddress(addr), 0, timeout)
+	case raft.DemoteVoter:
+		f = l.Raft.DemoteVoter(server, 0, timeout)
+	default:
+		f = l.Raft.RemoveServer(server, 0, timeout)
+	}
+	err := awaitFuture(ctx, f)
+	if err == nil {
+		return f.Index(), nil
+	}
+	if change == raft.RemoveServer && id == l.Cfg.ID && l.Raft.State() == raft.Shutdown {
+		return l.LastIndex(), nil // raft may not answer the request that shuts it down
+	}
+	return 0, err
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/raftstore"
 )
@@ -28,48 +29,46 @@ const (
 	electionCheck = 300 * time.Millisecond
 )
 
-// checkForLostEntries compares this node's log with what another node knows about it.
-func (c *Cluster) checkForLostEntries(h wire.Hello) {
-	last := c.raft.LastIndex()
-	if h.Cluster != c.clusterID() || h.Known <= max(last, c.recoveredUpTo.Load()) || c.lostEntries.Swap(true) {
+// CheckForLostEntries compares this node's log with what another node knows about it.
+func (l *raftLog) CheckForLostEntries(h wire.Hello) {
+	last := l.Raft.LastIndex()
+	if h.Cluster != l.Self.ClusterID() || h.Known <= max(last, l.recoveredUpTo.Load()) || l.lostEntries.Swap(true) {
 		return
 	}
-	c.log.Warn("the disk of this node went back to an older copy; this node does not vote until it has fetched the "+
+	l.Logger.Warn("the disk of this node went back to an older copy; this node does not vote until it has fetched the "+
 		"missing log entries", "last", last, "before", h.Known, "node", h.ID)
-	c.wakeRecovery <- h.Known // does not block: recoverLostEntries has received the last one
+	l.wakeRecovery <- h.Known // does not block: recoverLostEntries has received the last one
 }
 
 // recoverLostEntries waits until a node that lost entries has caught up with a leader. Then the node may vote again.
-func (c *Cluster) recoverLostEntries(ctx context.Context) {
+func (l *raftLog) recoverLostEntries(ctx context.Context) {
 	for {
 		var known uint64
 		select {
-		case known = <-c.wakeRecovery:
+		case known = <-l.wakeRecovery:
 		case <-ctx.Done():
 			return
 		}
-		c.whileLight(ctx)
-		index, err := c.ReadIndex(ctx) // later entries are new, so this node cannot have lost them
-		for err != nil || c.cfg.Applied() < index {
-			select {
-			case <-time.After(catchUpPoll):
-			case <-ctx.Done():
+		l.Self.WhileLight(ctx)
+		index, err := l.ReadIndex(ctx) // later entries are new, so this node cannot have lost them
+		for err != nil || l.Cfg.Applied() < index {
+			if !loops.Sleep(ctx, catchUpPoll) {
 				return
 			}
 			if err != nil {
-				index, err = c.ReadIndex(ctx)
+				index, err = l.ReadIndex(ctx)
 			}
 		}
-		c.log.Info("this node has caught up with the leader again")
+		l.Logger.Info("this node has caught up with the leader again")
 		// If the log is still shorter than before, the whole cluster has lost these entries. Other nodes may go on
-		// reporting the old length, so checkForLostEntries has to ignore it from now on.
-		c.recoveredUpTo.Store(known)
-		c.lostEntries.Store(false)
+		// reporting the old length, so CheckForLostEntries has to ignore it from now on.
+		l.recoveredUpTo.Store(known)
+		l.lostEntries.Store(false)
 	}
 }
 
-// LostEntries reports whether this node's disk went back to an older copy, and the node has not caught up yet.
-func (c *Cluster) LostEntries() bool { return c.lostEntries.Load() && !c.IsLight() }
+// LostEntries reports whether this node holds the log, has lost entries, and has not caught up yet.
+func (l *raftLog) LostEntries() bool { return l.lostEntries.Load() && !l.Self.IsLight() }
 
 // errLostEntries is why this node does not ask for votes.
 var errLostEntries = errors.New("this node's disk went back to an older copy, and others may have newer log entries")
@@ -95,17 +94,17 @@ func candidateOf(request any) (candidate logEnd, ok bool) {
 // lost log entries, all voters must answer, and none may have a newer log than the candidate. Then no voter has
 // more entries than the candidate, so waiting for the lost ones would not help. This happens if the disks of all
 // nodes are restored from copies of different age.
-func (c *Cluster) mayVoteFor(candidate logEnd) bool {
-	if !c.lostEntries.Load() {
+func (l *raftLog) mayVoteFor(candidate logEnd) bool {
+	if !l.lostEntries.Load() {
 		return true
 	}
-	ctx, cancel := context.WithTimeout(c.life, electionCheck)
+	ctx, cancel := context.WithTimeout(l.Life, electionCheck)
 	defer cancel()
-	voters := c.Voters()
+	voters := l.Servers().Voters()
 	answers := make(chan bool, len(voters))
 	for _, id := range voters {
 		go func() { // ends with ctx
-			end, err := c.logEndOf(ctx, id)
+			end, err := l.logEndOf(ctx, id)
 			answers <- err == nil && (end.term < candidate.term || end.term == candidate.term && end.index <= candidate.index)
 		}()
 	}
@@ -117,8 +116,8 @@ func (c *Cluster) mayVoteFor(candidate logEnd) bool {
 	return true
 }
 
-func (c *Cluster) logEndOf(ctx context.Context, id string) (logEnd, error) {
-	answer, err := c.Call(ctx, id, wire.MethodLogEnd, nil)
+func (l *raftLog) logEndOf(ctx context.Context, id string) (logEnd, error) {
+	answer, err := l.net.Call(ctx, id, wire.MethodLogEnd, nil)
 	if err != nil {
 		return logEnd{}, err
 	}
@@ -128,9 +127,9 @@ func (c *Cluster) logEndOf(ctx context.Context, id string) (logEnd, error) {
 	return logEnd{id, binary.BigEndian.Uint64(answer), binary.BigEndian.Uint64(answer[8:])}, nil
 }
 
-// handleLogEnd returns the term and the index of the last entry in this node's log.
-func (c *Cluster) handleLogEnd(context.Context, string, []byte) ([]byte, error) {
-	stats := c.raft.Stats()
+// HandleLogEnd returns the term and the index of the last entry in this node's log.
+func (l *raftLog) HandleLogEnd(context.Context, string, []byte) ([]byte, error) {
+	stats := l.Raft.Stats()
 	number := func(name string) uint64 {
 		n, _ := strconv.ParseUint(stats[name], 10, 64) // raft has no other access to the term
 		return n
@@ -156,55 +155,53 @@ func (c *Cluster) handleLogEnd(context.Context, string, []byte) ([]byte, error) 
 const saveCommittedEvery = time.Second
 
 // checkLeader returns an error, and stops the node, if a request comes from a leader that lacks committed entries.
-func (c *Cluster) checkLeader(request any) error {
+func (l *raftLog) checkLeader(request any) error {
 	switch r := request.(type) {
 	case *raft.AppendEntriesRequest:
-		return c.checkHistory(r.Term, raftstore.DecodeHistory(r.Leader))
+		return l.checkHistory(r.Term, raftstore.DecodeHistory(r.Leader))
 	case *raft.InstallSnapshotRequest:
 		history := raftstore.DecodeHistory(r.Leader)
 		if history == nil { // an earlier release
 			history = raftstore.History{{Term: r.LastLogTerm, First: r.LastLogIndex, Last: r.LastLogIndex}}
 		}
-		return c.checkHistory(r.Term, history)
+		return l.checkHistory(r.Term, history)
 	}
 	return nil
 }
 
 // checkHistory is checkLeader for the history of the leader of a term. nil means that it has sent none.
-func (c *Cluster) checkHistory(term uint64, history raftstore.History) error {
+func (l *raftLog) checkHistory(term uint64, history raftstore.History) error {
 	if history == nil {
 		return nil
 	}
 	// Read this before the term: a leader need not have what was committed after its term.
-	committed := max(c.committed(), c.cfg.Applied(), c.store.Committed())
-	if term < c.raft.CurrentTerm() {
+	committed := max(l.Committed(), l.Cfg.Applied(), l.Store.Committed())
+	if term < l.Raft.CurrentTerm() {
 		return nil // raft refuses the request
 	}
-	err := c.store.CheckLeader(history, committed)
+	err := l.Store.CheckLeader(history, committed)
 	if err != nil {
-		c.fatal(err)
+		l.Self.Fatal(err)
 	}
 	return err
 }
 
 // saveCommitted writes to the disk how far the log is committed, until ctx ends.
-func (c *Cluster) saveCommitted(ctx context.Context) {
+func (l *raftLog) saveCommitted(ctx context.Context) {
 	for {
-		select {
-		case <-time.After(saveCommittedEvery):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, saveCommittedEvery) {
 			return
 		}
-		committed := c.committed()
-		if err := c.store.SaveCommitted(committed); err != nil {
-			c.log.Debug("commit index not saved", "err", err) // if the disk has failed, the next append stops the node
+		committed := l.Committed()
+		if err := l.Store.SaveCommitted(committed); err != nil {
+			l.Logger.Debug("commit index not saved", "err", err) // if the disk has failed, the next append stops the node
 		}
-		c.whileLight(ctx)
-		if committed < c.raft.LastIndex() {
+		l.Self.WhileLight(ctx)
+		if committed < l.Raft.LastIndex() {
 			continue
 		}
 		select {
-		case <-c.store.Appended():
+		case <-l.Store.Appended():
 		case <-ctx.Done():
 			return
 		}

@@ -19,14 +19,14 @@ const (
 // runSnapshots takes a snapshot whenever the log has grown enough since the last one. Raft's own
 // trigger only counts entries. With large entries that allows gigabytes of log, and with small ones
 // it writes the whole state every few seconds.
-func (c *Cluster) runSnapshots(ctx context.Context) {
+func (l *raftLog) runSnapshots(ctx context.Context) {
 	unsized := int64(0) // entries from earlier boots, whose sizes are unknown
-	if first, last, err := c.store.Span(); err == nil && last > 0 {
-		newest, _ := c.store.NewestSnapshot()
+	if first, last, err := l.Store.Span(); err == nil && last > 0 {
+		newest, _ := l.Store.NewestSnapshot()
 		unsized = int64(last - min(last, max(newest, first)))
-		c.snapshotDue.entries.Add(unsized)
+		l.Store.due.entries.Add(unsized)
 	}
-	ticker := time.NewTicker(c.cfg.Timing.SnapshotCheck)
+	ticker := time.NewTicker(l.Cfg.Timing.SnapshotCheck)
 	defer ticker.Stop()
 	wait, pause := 0, snapshotPause // in ticks
 	for {
@@ -34,35 +34,35 @@ func (c *Cluster) runSnapshots(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-ticker.C:
-			c.whileLight(ctx)
+			l.Self.WhileLight(ctx)
 		}
-		bytes, entries := c.snapshotDue.bytes.Load(), c.snapshotDue.entries.Load()
-		maxBytes, maxEntries := snapshotAfter(&c.cfg)
-		due := bytes >= maxBytes || entries >= maxEntries || c.snapshotDue.needed.Load()
+		bytes, entries := l.Store.due.bytes.Load(), l.Store.due.entries.Load()
+		maxBytes, maxEntries := snapshotAfter(l.Cfg)
+		due := bytes >= maxBytes || entries >= maxEntries || l.Store.due.needed.Load()
 		wait--
 		if wait > 0 || !due {
 			continue
 		}
 		start := time.Now()
-		c.snapshotDue.needed.Store(false)
-		err := c.reloadRaft(func(conf *raft.ReloadableConfig) {
-			conf.TrailingLogs = trailingLogs(c.cfg.TrailingLogs, maxBytes, bytes, entries-unsized)
+		l.Store.due.needed.Store(false)
+		err := l.reloadRaft(func(conf *raft.ReloadableConfig) {
+			conf.TrailingLogs = trailingLogs(l.Cfg.TrailingLogs, maxBytes, bytes, entries-unsized)
 		})
 		if err == nil {
-			err = c.raft.Snapshot().Error()
+			err = l.Raft.Snapshot().Error()
 		}
 		if err != nil {
-			c.snapshotDue.needed.Store(true)
+			l.Store.due.needed.Store(true)
 			wait, pause = pause, min(2*pause, maxSnapshotPause)
 			if pause > 4*snapshotPause { // raft often refuses for a moment; this error persists
-				c.log.Warn("cannot take a snapshot, so the log keeps growing; will retry", "err", err)
+				l.Logger.Warn("cannot take a snapshot, so the log keeps growing; will retry", "err", err)
 			}
 			continue
 		}
 		wait, pause, unsized = 0, snapshotPause, 0
-		c.snapshotDue.bytes.Add(-bytes)
-		c.snapshotDue.entries.Add(-entries)
-		c.log.Info("snapshot taken", "bytes_logged", bytes, "entries_logged", entries, "took", time.Since(start))
+		l.Store.due.bytes.Add(-bytes)
+		l.Store.due.entries.Add(-entries)
+		l.Logger.Info("snapshot taken", "bytes_logged", bytes, "entries_logged", entries, "took", time.Since(start))
 	}
 }
 

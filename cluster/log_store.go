@@ -8,47 +8,66 @@ import (
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
+	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
 )
 
-// snapshotDue holds what decides whether to take a snapshot.
-type snapshotDue struct {
-	bytes   atomic.Int64 // appended to the log since the last snapshot
-	entries atomic.Int64 // the same
-	needed  atomic.Bool  // the last snapshot failed, or one is damaged
+// logStore is the log and the snapshots on this node's disk.
+type logStore struct {
+	membership.Local
+	*raftstore.Store
+	due struct { // decides whether to take a snapshot
+		bytes   atomic.Int64 // appended to the log since the last snapshot
+		entries atomic.Int64 // the same
+		needed  atomic.Bool  // the last snapshot failed, or one is damaged
+	}
+	appendSeconds prometheus.Histogram
+	appendedBytes prometheus.Counter
 }
 
 // openStore opens raft's log and snapshots.
-func (c *Cluster) openStore() (*raftstore.Store, error) {
-	return raftstore.Open(raftstore.Config{
-		Dir: filepath.Join(c.cfg.Dir, membership.RaftDir), KeepOld: c.logLevel() <= 1, OpenLog: c.cfg.OpenLog,
-		HangTimeout: c.cfg.Timing.StoreHang, Load: c.cfg.MachineLoad, Applied: c.cfg.Applied,
-		Fatal: c.fatal, Fault: c.cfg.Fault, Logger: c.log, RaftLogger: telemetry.RaftLogger(c.log),
-		OnAppend: func(entries int, bytes int64, took time.Duration) {
-			c.snapshotDue.bytes.Add(bytes)
-			c.snapshotDue.entries.Add(int64(entries))
-			c.metrics.stored(bytes, took)
-		},
-		OnDamage: func() { c.snapshotDue.needed.Store(true) },
+func openStore(local membership.Local) (s *logStore, err error) {
+	cfg := local.Cfg
+	s = &logStore{Local: local}
+	s.appendSeconds = histogram("pytasks_raft_store_seconds", "Duration of an append to the log on disk.")
+	s.appendedBytes = prometheus.NewCounter(prometheus.CounterOpts{
+		Name: "pytasks_raft_appended_bytes_total", Help: "Size of the entries that this node has appended to its log.",
 	})
+	s.Store, err = raftstore.Open(raftstore.Config{
+		Dir: filepath.Join(cfg.Dir, membership.RaftDir), KeepOld: s.Self.LogLevel() <= 1, OpenLog: cfg.OpenLog,
+		HangTimeout: cfg.Timing.StoreHang, Load: cfg.MachineLoad, Applied: cfg.Applied,
+		Fatal: s.Self.Fatal, Fault: cfg.Fault, Logger: s.Logger, RaftLogger: telemetry.RaftLogger(s.Logger),
+		OnAppend: func(entries int, bytes int64, took time.Duration) {
+			s.due.bytes.Add(bytes)
+			s.due.entries.Add(int64(entries))
+			s.appendSeconds.Observe(took.Seconds())
+			s.appendedBytes.Add(float64(bytes))
+		},
+		OnDamage: func() { s.due.needed.Store(true) },
+	})
+	return s, err
 }
 
-// claimStore checks that the log belongs to this node and was not lost.
-func (c *Cluster) claimStore() error {
-	return c.store.Claim(c.cfg.ID, c.clusterID() != uuid.Nil || c.cfg.Applied() > 0)
+func histogram(name, help string) prometheus.Histogram {
+	buckets := prometheus.ExponentialBuckets(0.0001, 2.5, 14) // 0.1 ms to 15 s
+	return prometheus.NewHistogram(prometheus.HistogramOpts{Name: name, Help: help, Buckets: buckets})
+}
+
+// CheckOwner checks that the log belongs to this node and was not lost.
+func (s *logStore) CheckOwner() error {
+	return s.Claim(s.Cfg.ID, s.Self.ClusterID() != uuid.Nil || s.Cfg.Applied() > 0)
 }
 
 // hasRaftData reports whether raft has data from an earlier start. To bootstrap a cluster, raft first
 // saves its term, and then the members. If the node was killed in between, hasRaftData deletes the term,
 // because raft would refuse to bootstrap the cluster again. That is safe: a node without a cluster id
 // has not voted.
-func (c *Cluster) hasRaftData() (bool, error) {
-	s := c.store
+func (s *logStore) hasRaftData() (bool, error) {
 	exists, err := raft.HasExistingState(s.Log, s.Stable, s.Snapshots)
-	if err != nil || !exists || c.clusterID() != uuid.Nil || c.cfg.Applied() > 0 {
+	if err != nil || !exists || s.Self.ClusterID() != uuid.Nil || s.Cfg.Applied() > 0 {
 		return exists, err
 	}
 	_, last, err := s.Span()
@@ -61,31 +80,31 @@ func (c *Cluster) hasRaftData() (bool, error) {
 	return false, s.Stable.SetUint64([]byte("CurrentTerm"), 0)
 }
 
-// checkData checks that the identity, log, snapshots and state belong together. It also decides
+// CheckData checks that the identity, log, snapshots and state belong together. It also decides
 // whether raft restores its newest snapshot, or whether the state machine's own store is recent
 // enough.
-func (c *Cluster) checkData(conf *raft.Config) error {
-	if c.clusterID() == uuid.Nil {
-		_, last, err := c.store.Span()
+func (s *logStore) CheckData(conf *raft.Config) error {
+	if s.Self.ClusterID() == uuid.Nil {
+		_, last, err := s.Span()
 		if err != nil {
 			return err
 		}
-		snapshot, err := c.store.NewestSnapshot()
+		snapshot, err := s.NewestSnapshot()
 		if err != nil {
 			return err
 		}
 		if last > 1 || snapshot > 0 {
 			return fmt.Errorf("%s is missing in %s, but raft data exist: restore it, or give the node an empty data "+
-				"directory", membership.IdentityFile, c.cfg.Dir)
+				"directory", membership.IdentityFile, s.Cfg.Dir)
 		}
 		// The node stopped after it bootstrapped its cluster and before it saved an id. No other
 		// node has seen that cluster yet.
-		if err := c.adopt(uuid.New()); err != nil {
+		if err := s.Self.Adopt(uuid.New()); err != nil {
 			return err
 		}
 	}
-	applied := c.cfg.Applied()
-	snapshot, err := c.store.Check(applied)
+	applied := s.Cfg.Applied()
+	snapshot, err := s.Check(applied)
 	if err != nil {
 		return err
 	}

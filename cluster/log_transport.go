@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"fmt"
 	"io"
 	"net"
@@ -21,57 +20,37 @@ const (
 	snapshotScale = 16 << 20         // bytes of a snapshot that may take one raftTimeout
 )
 
-// resolver finds the address of a raft member by its id. It puts the id in front of the address, so
-// that the connection can name the node it wants. Otherwise a new node at an old address could
-// answer for the old node.
-type resolver struct{ c *Cluster }
+// stream opens and accepts raft's connections, over the cluster port.
+type stream struct {
+	net.Listener
+	l *raftLog
+}
 
-// ServerAddr returns "id@host:port". It never fails, because raft would then use an address without
-// an id.
-func (r resolver) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
-	addr, _ := r.c.peers.Addr(string(id))
-	if string(id) == r.c.cfg.ID {
-		addr = r.c.addr
+// ServerAddr returns "id@host:port", so that the connection can name the node it wants. Otherwise a new
+// node at an old address could answer for the old node. It never fails, because raft would then use an
+// address without an id.
+func (s stream) ServerAddr(id raft.ServerID) (raft.ServerAddress, error) {
+	addr, _ := s.l.Peers.Addr(string(id))
+	if string(id) == s.l.Cfg.ID {
+		addr = s.l.Self.Addr
 	}
 	return raft.ServerAddress(string(id) + "@" + addr), nil
 }
 
-// stream opens and accepts raft's connections, over the cluster port and with a hello.
-type stream struct{ c *Cluster }
-
-// Accept returns the next connection for raft.
-func (s stream) Accept() (net.Conn, error) {
-	select {
-	case conn := <-s.c.mux.raft:
-		return conn, nil
-	case <-s.c.life.Done():
-		return nil, net.ErrClosed
-	}
-}
-
-// Dial connects to an address made by resolver.
-func (s stream) Dial(target raft.ServerAddress, timeout time.Duration) (net.Conn, error) {
+// Dial connects to an address made by ServerAddr.
+func (s stream) Dial(target raft.ServerAddress, _ time.Duration) (net.Conn, error) {
 	id, addr, ok := strings.Cut(string(target), "@")
 	switch {
 	case !ok || addr == "":
 		return nil, fmt.Errorf("%w: no address for %s", wire.ErrUnknownMember, target)
-	case s.c.clusterID() == uuid.Nil:
+	case s.l.Self.ClusterID() == uuid.Nil:
 		return nil, fmt.Errorf("%w: this node has no cluster yet", wire.ErrUnreachable)
 	}
-	ctx, cancel := context.WithTimeout(s.c.life, min(timeout, dialTimeout))
-	defer cancel()
-	conn, r, _, err := s.c.dialNode(ctx, wire.ProtoRaft, id, addr)
-	if err != nil {
-		return nil, err
-	}
-	return &bufferedConn{Conn: conn, r: r}, nil
+	return s.l.net.DialRaft(id, addr)
 }
 
-// Close does nothing: the mux owns the listener.
-func (stream) Close() error { return nil }
-
 // Addr returns the advertised address.
-func (s stream) Addr() net.Addr { return addr(s.c.addr) }
+func (s stream) Addr() net.Addr { return wire.Addr(s.l.Self.Addr) }
 
 // raftTransport is raft's transport with three differences:
 //
@@ -82,7 +61,7 @@ func (s stream) Addr() net.Addr { return addr(s.c.addr) }
 //     but no entries, and Shutdown waits for the sender.
 type raftTransport struct {
 	*raft.NetworkTransport
-	c        *Cluster
+	l        *raftLog
 	requests chan raft.RPC
 	history  func() raftstore.History // see lostentries.go; nil means that pipelines send none
 }
@@ -97,18 +76,18 @@ func (t raftTransport) receive() {
 		select {
 		case request := <-t.NetworkTransport.Consumer():
 			if diverged == nil {
-				diverged = t.c.checkLeader(request.Command)
+				diverged = t.l.checkLeader(request.Command)
 			}
 			if diverged != nil {
 				request.Respond(nil, raftstore.ErrDiverged)
 				continue
 			}
-			if candidate, ok := candidateOf(request.Command); ok && t.c.lostEntries.Load() {
-				t.c.wg.Go(func() { t.checkCandidate(request, candidate) }) // it waits for other nodes
+			if candidate, ok := candidateOf(request.Command); ok && t.l.lostEntries.Load() {
+				t.l.Life.Go(func() { t.checkCandidate(request, candidate) }) // it waits for other nodes
 				continue
 			}
 			t.pass(request)
-		case <-t.c.life.Done():
+		case <-t.l.Life.Done():
 			return
 		}
 	}
@@ -117,17 +96,17 @@ func (t raftTransport) receive() {
 func (t raftTransport) pass(request raft.RPC) {
 	select {
 	case t.requests <- request:
-	case <-t.c.life.Done():
+	case <-t.l.Life.Done():
 	}
 }
 
 // checkCandidate passes a request for a vote to raft, or refuses it if mayVoteFor does not allow it.
 func (t raftTransport) checkCandidate(request raft.RPC, candidate logEnd) {
-	if t.c.mayVoteFor(candidate) {
+	if t.l.mayVoteFor(candidate) {
 		t.pass(request)
 		return
 	}
-	header, term := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}, t.c.raft.CurrentTerm()
+	header, term := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}, t.l.Raft.CurrentTerm()
 	if _, pre := request.Command.(*raft.RequestPreVoteRequest); pre {
 		request.Respond(&raft.RequestPreVoteResponse{RPCHeader: header, Term: term}, nil)
 		return
@@ -139,7 +118,7 @@ func (t raftTransport) checkCandidate(request raft.RPC, candidate logEnd) {
 func (t raftTransport) RequestVote(
 	id raft.ServerID, target raft.ServerAddress, request *raft.RequestVoteRequest, answer *raft.RequestVoteResponse,
 ) error {
-	if candidate, _ := candidateOf(request); !t.c.mayVoteFor(candidate) {
+	if candidate, _ := candidateOf(request); !t.l.mayVoteFor(candidate) {
 		return errLostEntries
 	}
 	return t.NetworkTransport.RequestVote(id, target, request, answer)
@@ -149,7 +128,7 @@ func (t raftTransport) RequestVote(
 func (t raftTransport) RequestPreVote(
 	id raft.ServerID, target raft.ServerAddress, request *raft.RequestPreVoteRequest, answer *raft.RequestPreVoteResponse,
 ) error {
-	if candidate, _ := candidateOf(request); !t.c.mayVoteFor(candidate) {
+	if candidate, _ := candidateOf(request); !t.l.mayVoteFor(candidate) {
 		return errLostEntries
 	}
 	return t.NetworkTransport.RequestPreVote(id, target, request, answer)
@@ -210,7 +189,7 @@ func (t raftTransport) AppendEntries(
 	id raft.ServerID, target raft.ServerAddress, request *raft.AppendEntriesRequest, answer *raft.AppendEntriesResponse,
 ) error {
 	if request.PrevLogEntry > 0 || len(request.Entries) > 0 {
-		request.Leader = t.c.store.History().Encode()
+		request.Leader = t.l.Store.History().Encode()
 	}
 	return t.NetworkTransport.AppendEntries(id, target, request, answer)
 }
@@ -231,7 +210,7 @@ func (t raftTransport) InstallSnapshot(
 	id raft.ServerID, target raft.ServerAddress, request *raft.InstallSnapshotRequest,
 	answer *raft.InstallSnapshotResponse, data io.Reader,
 ) error {
-	request.Leader = t.c.store.History().Encode()
+	request.Leader = t.l.Store.History().Encode()
 	return t.NetworkTransport.InstallSnapshot(id, target, request, answer, data)
 }
 

@@ -43,7 +43,7 @@ func waitCommitted(t *testing.T, others []*testNode, n *testNode, index uint64) 
 	t.Helper()
 	for _, other := range others {
 		eventually(t, fmt.Sprintf("%s knows that %s has entry %d", other.cfg.Name, n.cfg.Name, index), func() bool {
-			return other.peers.Committed(n.cfg.ID) >= index
+			return other.local.Peers.Get(n.cfg.ID).Committed >= index
 		})
 	}
 }
@@ -84,7 +84,7 @@ func TestOlderDisk(t *testing.T) {
 	for _, entry := range []string{"before the copy", "after the copy", "newest", "last"} {
 		waitEntry(t, nodes, entry)
 	}
-	eventually(t, "the node with the older disk has caught up", func() bool { return !restored.lostEntries.Load() })
+	eventually(t, "the node with the older disk has caught up", func() bool { return !restored.LostEntries() })
 }
 
 // TestAllDisksOlder: the disks of all nodes go back to copies from different times. The nodes
@@ -100,7 +100,7 @@ func TestAllDisksOlder(t *testing.T) {
 		entry := fmt.Sprint("entry ", i)
 		proposeToLeader(t, nodes, entry)
 		waitEntry(t, nodes, entry)
-		index := nodes[i].raft.AppliedIndex()
+		index := nodes[i].log.Raft.AppliedIndex()
 		for _, other := range followers(nodes, nodes[i]) {
 			waitCommitted(t, []*testNode{other}, nodes[i], index)
 		}
@@ -164,7 +164,7 @@ func TestEntriesLostForGood(t *testing.T) {
 	lead := leader(t, nodes)
 	waitMembers(t, lead, 4)
 	for _, n := range nodes {
-		other.peers.Update(n.cfg.ID, n.gossip.addr, wire.Meta{Boot: n.cfg.Boot, Addr: n.addr, Committed: 1e6}, true)
+		other.local.Peers.Update(n.cfg.ID, n.local.Self.GossipAddr, wire.Meta{Boot: n.cfg.Boot, Addr: n.local.Self.Addr, Committed: 1e6}, true)
 	}
 	rest := followers(nodes, lead)
 	var connecting sync.WaitGroup
@@ -189,17 +189,20 @@ func TestEntriesLostForGood(t *testing.T) {
 // TestLogOfFormerNodeAtThisAddress: a node has the address that another one had before. Others still look for
 // that one here, and tell it how long its log was. That says nothing about the log of this node.
 func TestLogOfFormerNodeAtThisAddress(t *testing.T) {
-	nodes := trioOf(t, func(t testing.TB, name string) Config {
+	nodes, log := loggedTrio(t, func(t testing.TB, name string) Config {
 		cfg := config(t, name)
 		cfg.Secrets = nil // otherwise the certificate already shows that it is another node
 		return cfg
 	})
 	n, other := nodes[0], nodes[1]
-	other.peers.Update("former", "127.0.0.1:1", wire.Meta{Addr: n.addr, Committed: 1e6}, true)
+	other.local.Peers.Update("former", "127.0.0.1:1", wire.Meta{Addr: n.local.Self.Addr, Committed: 1e6}, true)
 	if _, err := other.Probe(t.Context(), "former"); !errors.Is(err, ErrReplaced) {
 		t.Errorf("Probe = %v, want %v", err, ErrReplaced)
 	}
-	if n.LostEntries() || n.recoveredUpTo.Load() > 0 {
+	if log.count(olderDisk) > 0 {
 		t.Error("the node takes the former node's log for its own")
 	}
 }
+
+// olderDisk is in the log of a node that believes that it has lost entries.
+const olderDisk = "went back to an older copy"

@@ -5,6 +5,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"pytasks/cluster/internal/membership"
 )
 
@@ -48,14 +50,20 @@ type Member struct {
 
 // Members returns every node that gossip or raft knows, sorted by name.
 func (c *Cluster) Members() []Member {
-	roles := c.roles()
+	roles := map[string]Role{}
+	for _, s := range c.log.Servers() {
+		roles[string(s.ID)] = Nonvoter
+		if s.Suffrage == raft.Voter {
+			roles[string(s.ID)] = Voter
+		}
+	}
 	leader, _ := c.Leader()
 	var members []Member
-	for _, n := range c.peers.All() {
+	for _, n := range c.local.Peers.All() {
 		role, ok := roles[n.ID]
 		switch {
 		case ok:
-		case c.isLightMember(n):
+		case c.local.IsLightMember(n):
 			role = Light
 		case n.IsLight() && n.Status() != membership.Alive:
 			continue // removed or forgotten
@@ -69,7 +77,7 @@ func (c *Cluster) Members() []Member {
 		members = append(members, Member{ID: n.ID, Name: n.Name, GossipAddr: n.Gossip, Addr: n.Addr,
 			Info: slices.Clone(n.Info), Boot: n.Boot, Load: n.Load, Status: n.Status(), Since: n.Since, Role: role,
 			Leader: n.ID == leader, Temporary: n.IsTemporary(), Invited: n.IsInvited(), Unreachable: n.IsUnreachable(),
-			Attached: n.Gateway != "" || n.ID == c.cfg.ID && c.IsAttached()})
+			Attached: n.Gateway != "" || n.ID == c.local.Cfg.ID && c.IsAttached()})
 	}
 	for id, role := range roles { // in raft's configuration, but never heard from, so the name is unknown
 		members = append(members, Member{ID: id, Name: id, Status: membership.Failed, Role: role, Leader: id == leader})
@@ -82,15 +90,13 @@ func (c *Cluster) Members() []Member {
 
 // MembersChanged returns a channel that is closed when the result of Members may have changed. Get
 // the channel before you call Members, and get a new one after each change.
-func (c *Cluster) MembersChanged() <-chan struct{} { return c.membersChanged.Wait() }
+func (c *Cluster) MembersChanged() <-chan struct{} { return c.local.Peers.Changed() }
 
 // IsVoter reports whether the node with the given id is a voter.
-func (c *Cluster) IsVoter(id string) bool { return c.roles()[id] == Voter }
+func (c *Cluster) IsVoter(id string) bool { return slices.Contains(c.Voters(), id) }
 
 // IsMember reports whether the node with the given id is a member, in any role.
-func (c *Cluster) IsMember(id string) bool {
-	return hasServer(c.servers(), id) || c.isLightMember(c.peers.Get(id))
-}
+func (c *Cluster) IsMember(id string) bool { return c.local.IsMember(c.log.Servers(), id) }
 
 // Status describes the log and raft as this node sees them.
 type Status struct {
@@ -107,22 +113,33 @@ type Status struct {
 
 // Status returns the current status.
 func (c *Cluster) Status() Status {
-	s := Status{Term: c.raft.CurrentTerm(), CommitIndex: c.raft.CommitIndex(), LastIndex: c.raft.LastIndex(),
-		Applied: c.cfg.Applied()}
-	if c.cluster.Load() != nil {
-		s.ClusterID = c.clusterID().String()
-	}
-	if r := c.role.roster.Load(); r != nil {
+	own := c.log.Raft
+	s := Status{ClusterID: c.ID(), Term: own.CurrentTerm(), CommitIndex: own.CommitIndex(), LastIndex: own.LastIndex(),
+		Applied: c.local.Cfg.Applied()}
+	if r := c.local.Self.Roster(); r != nil {
 		s = Status{ClusterID: s.ClusterID, Term: r.Term}
 	}
 	s.Leader, _ = c.Leader()
-	s.SnapshotIndex, _ = c.store.NewestSnapshot()
-	s.Voters, s.Nonvoters = c.membersByVote()
+	s.SnapshotIndex, _ = c.log.Store.NewestSnapshot()
+	servers := c.log.Servers()
+	s.Voters, s.Nonvoters = servers.Voters(), servers.Nonvoters()
 	return s
 }
 
 // Voters returns the node ids of the voters. Unlike Status it does not read the disk.
-func (c *Cluster) Voters() []string {
-	voters, _ := c.membersByVote()
-	return voters
+func (c *Cluster) Voters() []string { return c.log.Servers().Voters() }
+
+// Gateways returns the addresses at which a node can attach or redeem an invitation, those of live nodes first.
+func (c *Cluster) Gateways() []string {
+	var alive, down []string
+	for _, server := range c.log.Servers() {
+		switch n := c.local.Peers.Get(string(server.ID)); {
+		case n.Addr == "":
+		case n.Status() == membership.Alive:
+			alive = append(alive, n.Addr)
+		default:
+			down = append(down, n.Addr)
+		}
+	}
+	return append(alive, down...)
 }

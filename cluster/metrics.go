@@ -1,58 +1,13 @@
 package cluster
 
 import (
-	"fmt"
-	"time"
-
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/cluster/internal/membership"
 )
 
-// register publishes the metrics. Call it after raft has started.
-func (m *metrics) register() error {
-	if m == nil {
-		return nil
-	}
-	for _, collector := range m.all {
-		if err := m.registry.Register(collector); err != nil {
-			return fmt.Errorf("register metrics: %w", err)
-		}
-		m.registered = append(m.registered, collector)
-	}
-	return nil
-}
-
-func (m *metrics) unregister() {
-	if m == nil {
-		return
-	}
-	for _, collector := range m.registered {
-		m.registry.Unregister(collector)
-	}
-}
-
-func (m *metrics) served(method string, took time.Duration) {
-	if m != nil {
-		m.serves.WithLabelValues(method).Observe(took.Seconds())
-	}
-}
-
-func (m *metrics) proposed(took time.Duration) {
-	if m != nil {
-		m.propose.Observe(took.Seconds())
-	}
-}
-
-func (m *metrics) stored(bytes int64, took time.Duration) {
-	if m != nil {
-		m.store.Observe(took.Seconds())
-		m.appended.Add(float64(bytes))
-	}
-}
-
 // memberCollector counts the members when the metrics are read.
-type memberCollector struct{ c *Cluster }
+type memberCollector struct{ members func() []Member }
 
 var (
 	memberDesc = prometheus.NewDesc("pytasks_cluster_members",
@@ -77,7 +32,7 @@ func (m *memberCollector) Collect(ch chan<- prometheus.Metric) {
 	}
 	count := map[membership.Status]int{membership.Alive: 0, membership.Failed: 0, membership.Left: 0}
 	voters, alive := 0, 0
-	for _, member := range m.c.Members() {
+	for _, member := range m.members() {
 		if member.Temporary && member.Status != membership.Alive {
 			continue
 		}

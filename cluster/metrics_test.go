@@ -1,13 +1,11 @@
 package cluster
 
 import (
-	"fmt"
 	"testing"
 
 	gometrics "github.com/hashicorp/go-metrics"
 	"github.com/prometheus/client_golang/prometheus"
 
-	"pytasks/cluster/rpc"
 	"pytasks/cluster/telemetry"
 )
 
@@ -41,15 +39,15 @@ func shown(t testing.TB, r *prometheus.Registry) map[string]float64 {
 // TestGauges: when a voter dies, there is one live voter less, and a follower reports how long it
 // has not heard from the leader.
 func TestGauges(t *testing.T) {
-	nodes := trio(t)
+	nodes := trioOf(t, func(t testing.TB, name string) Config {
+		cfg := config(t, name)
+		cfg.Registry = prometheus.NewRegistry()
+		return cfg
+	})
 	lead := leader(t, nodes)
 	propose(t, lead, "x")
 	waitEntry(t, nodes, "x")
-	gauges := func(n *testNode) map[string]float64 {
-		r := prometheus.NewRegistry()
-		r.MustRegister(n.gauges()...)
-		return shown(t, r)
-	}
+	gauges := func(n *testNode) map[string]float64 { return shown(t, n.cfg.Registry.(*prometheus.Registry)) }
 	sum := map[string]float64{}
 	for _, n := range nodes {
 		g := gauges(n)
@@ -80,30 +78,6 @@ func TestGauges(t *testing.T) {
 	eventually(t, "no leader is known", func() bool { return gauges(rest[1])["pytasks_raft_leader_known"] == 0 })
 	before := gauges(rest[1])["pytasks_raft_last_contact_seconds"]
 	eventually(t, "the time since the last contact grows", func() bool { return gauges(rest[1])["pytasks_raft_last_contact_seconds"] > before })
-}
-
-// TestCodesBounded: error codes from other nodes cannot create an unlimited number of time series.
-func TestCodesBounded(t *testing.T) {
-	r := prometheus.NewRegistry()
-	a := open(t, config(t, "a"))
-	m := newMetrics(a.Cluster, r)
-	if err := r.Register(m.calls); err != nil {
-		t.Fatal(err)
-	}
-	for i := range 3 * maxCodes {
-		m.called("m", rpc.NewError(fmt.Sprint("code ", i), ""))
-		m.called("m", nil)
-		m.called("m", ErrNoLeader)
-	}
-	got := shown(t, r)
-	for name, want := range map[string]float64{"ok m": 3 * maxCodes, "no_leader m": 3 * maxCodes, "code 0 m": 1, "other m": 2*maxCodes + 1} {
-		if v := got["pytasks_cluster_calls_total "+name]; v != want {
-			t.Errorf("%s counts %v, want %v", name, v, want)
-		}
-	}
-	if len(got) != maxCodes+2 { // plus "ok" and "other"
-		t.Errorf("%d series, want %d", len(got), maxCodes+2)
-	}
 }
 
 // TestLibraryMetricNames: the keys in the list are those that raft and memberlist use.

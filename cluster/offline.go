@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -22,7 +21,7 @@ import (
 // Offline gives access to the files of a node that is not running. The caller must hold the lock
 // that keeps the node from starting.
 type Offline struct {
-	c        *Cluster
+	store    *logStore // nil after Close
 	identity membership.Identity
 	last     raft.Configuration
 }
@@ -47,24 +46,23 @@ type Peer struct {
 // OpenOffline opens the files of the node with the given id, without changing them. See Config.Dir
 // for the directory.
 func OpenOffline(dir, id string, log *slog.Logger) (*Offline, error) {
-	log = cmp.Or(log, slog.New(slog.DiscardHandler))
 	if err := raftstore.CheckExists(filepath.Join(dir, membership.RaftDir)); err != nil {
 		return nil, fmt.Errorf("no raft log: %w", err)
 	}
 	cfg := settings.Config{Dir: dir, ID: id, Logger: log}
 	settings.SetDefaults(&cfg)
-	o := &Offline{c: &Cluster{cfg: cfg, log: cfg.Logger, peers: membership.NewPeers(id)}}
+	o := &Offline{}
 	if err := membership.LoadJSON(dir, membership.IdentityFile, &o.identity); err != nil {
 		return nil, err
 	}
 	if o.identity.Light {
 		return nil, errors.New("this is a light node, which does not hold the log: use the data directory of a voter")
 	}
-	if err := o.c.loadFiles(); err != nil {
+	local, err := membership.Open(&cfg)
+	if err != nil {
 		return nil, err
 	}
-	var err error
-	if o.c.store, err = o.c.openStore(); err != nil {
+	if o.store, err = openStore(local); err != nil {
 		return nil, err
 	}
 	if o.last, err = o.configuration(); err != nil {
@@ -75,11 +73,11 @@ func OpenOffline(dir, id string, log *slog.Logger) (*Offline, error) {
 
 // Close closes the files. It is safe to call twice.
 func (o *Offline) Close() error {
-	if o.c.store == nil {
+	if o.store == nil {
 		return nil
 	}
-	err := o.c.store.Close()
-	o.c.store = nil
+	err := o.store.Close()
+	o.store = nil
 	return err
 }
 
@@ -87,20 +85,20 @@ func (o *Offline) Close() error {
 // raft uses.
 func (o *Offline) configuration() (conf raft.Configuration, err error) {
 	from := uint64(1)
-	list, err := o.c.store.Snapshots.List()
+	list, err := o.store.Snapshots.List()
 	if err != nil {
 		return conf, fmt.Errorf("list snapshots: %w", err)
 	}
 	if len(list) > 0 {
 		conf, from = list[0].Configuration, list[0].Index+1
 	}
-	first, last, err := o.c.store.Span()
+	first, last, err := o.store.Span()
 	if err != nil {
 		return conf, err
 	}
 	for index := max(first, from, 1); index <= last; index++ {
 		var entry raft.Log
-		if err := o.c.store.Log.GetLog(index, &entry); err != nil {
+		if err := o.store.Log.GetLog(index, &entry); err != nil {
 			return conf, fmt.Errorf("read entry %d of the raft log: %w", index, err)
 		}
 		if entry.Type == raft.LogConfiguration {
@@ -116,32 +114,28 @@ func (o *Offline) State() (*OfflineState, error) {
 	if o.identity.Cluster != uuid.Nil {
 		f.Cluster = o.identity.Cluster.String()
 	}
-	list, err := o.c.store.Snapshots.List()
+	list, err := o.store.Snapshots.List()
 	if err != nil {
 		return nil, fmt.Errorf("list snapshots: %w", err)
 	}
 	if len(list) > 0 {
 		f.SnapshotIndex, f.LastIndex, f.LastTerm = list[0].Index, list[0].Index, list[0].Term
 	}
-	_, last, err := o.c.store.Span()
+	_, last, err := o.store.Span()
 	if err != nil {
 		return nil, err
 	}
 	if last > f.LastIndex {
 		var entry raft.Log
-		if err := o.c.store.Log.GetLog(last, &entry); err != nil {
+		if err := o.store.Log.GetLog(last, &entry); err != nil {
 			return nil, fmt.Errorf("read entry %d of the raft log: %w", last, err)
 		}
 		f.LastIndex, f.LastTerm = last, entry.Term
 	}
-	peers := map[string]membership.Peer{}
-	for _, n := range o.c.peers.All() {
-		peers[n.ID] = n
-	}
 	for _, s := range o.last.Servers {
 		id := string(s.ID)
 		p := Peer{ID: id, Name: id, Addr: string(s.Address)}
-		if n, ok := peers[id]; ok {
+		if n := o.store.Peers.Get(id); n.ID != "" {
 			p.Name, p.Addr = n.Name, n.Addr
 		}
 		if s.Suffrage == raft.Voter {
@@ -169,19 +163,19 @@ func (o *Offline) Recover(fsm raft.FSM, applied func() uint64) (id string, err e
 		return "", errors.New("the node was in no cluster yet, so there is nothing to recover: start it, with --join if " +
 			"other nodes run")
 	}
-	c := o.c
-	c.cfg.FSM, c.cfg.Applied = fsm, applied
-	if err := c.claimStore(); err != nil {
+	cfg := o.store.Cfg
+	cfg.Applied = applied
+	if err := o.store.CheckOwner(); err != nil {
 		return "", err
 	}
-	if err := c.checkData(raft.DefaultConfig()); err != nil {
+	if err := o.store.CheckData(raft.DefaultConfig()); err != nil {
 		return "", err
 	}
 	next := o.identity.Successor()
-	if err := membership.SaveJSON(&c.cfg, membership.IdentityFile, next); err != nil {
+	if err := membership.SaveJSON(cfg, membership.IdentityFile, next); err != nil {
 		return "", fmt.Errorf("save the cluster's id: %w", err)
 	}
-	if err := os.Remove(filepath.Join(c.cfg.Dir, membership.PeersFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := os.Remove(filepath.Join(cfg.Dir, membership.PeersFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return "", fmt.Errorf("remove the addresses of the old members: %w", err)
 	}
 	if err := o.rebuild(fsm, applied); err != nil {
@@ -194,7 +188,7 @@ func (o *Offline) Recover(fsm raft.FSM, applied func() uint64) (id string, err e
 // configurations in the log no longer count. It does what raft.RecoverCluster does, but also
 // supports a state machine that stores its own state and may not need the existing snapshot.
 func (o *Offline) rebuild(fsm raft.FSM, applied func() uint64) error {
-	s := o.c.store
+	s := o.store
 	found, err := o.State()
 	if err != nil {
 		return err
@@ -231,7 +225,7 @@ func (o *Offline) rebuild(fsm raft.FSM, applied func() uint64) error {
 	}
 	defer snap.Release()
 	sink, err := s.Snapshots.Create(raft.SnapshotVersionMax, found.LastIndex, found.LastTerm,
-		soleMember(o.c.cfg.ID), found.LastIndex, noTransport())
+		soleMember(o.store.Cfg.ID), found.LastIndex, noTransport())
 	if err != nil {
 		return fmt.Errorf("write the snapshot: %w", err)
 	}

@@ -207,7 +207,7 @@ func TestPlanInvariants(t *testing.T) {
 				}
 				before := s.String()
 				voters, _ := s.voters()
-				spared := s.peers[step.id].Status() != Alive || len(voters) > s.max
+				spared := s.peers[step.id].Status() != membership.Alive || len(voters) > s.max
 				s.apply(step)
 				after, _ := s.voters()
 				switch {
@@ -215,15 +215,15 @@ func TestPlanInvariants(t *testing.T) {
 					t.Fatalf("%s %s of %s loses the majority", step.action, step.id, before)
 				case len(after) < len(voters) && !spared:
 					t.Fatalf("%s %s of %s takes the vote of a live voter", step.action, step.id, before)
-				case majority(len(after)) < min(majority(len(voters)), majority(votersOf(s.alive(false), s.max))):
-					t.Fatalf("%s %s of %s: an answer is on %d disks now", step.action, step.id, before, majority(len(after)))
+				case membership.Majority(len(after)) < min(membership.Majority(len(voters)), membership.Majority(membership.VotersOf(s.alive(false), s.max))):
+					t.Fatalf("%s %s of %s: an answer is on %d disks now", step.action, step.id, before, membership.Majority(len(after)))
 				}
 			}
 			if s.stable() {
 				voters, _ := s.voters()
-				want := votersOf(s.alive(false), s.max)
-				if got := s.alive(true) - majority(len(voters)); got < want-majority(want) {
-					t.Fatalf("%s tolerates %d failures, want %d", s, got, want-majority(want))
+				want := membership.VotersOf(s.alive(false), s.max)
+				if got := s.alive(true) - membership.Majority(len(voters)); got < want-membership.Majority(want) {
+					t.Fatalf("%s tolerates %d failures, want %d", s, got, want-membership.Majority(want))
 				}
 			}
 		}
@@ -254,8 +254,8 @@ func (s *clusterView) handle(id, event string) {
 // elect makes a live voter the leader if there is a majority, and reports whether there is one.
 func (s *clusterView) elect() bool {
 	voters, _ := s.voters()
-	alive := slices.DeleteFunc(slices.Clone(voters), func(id string) bool { return s.peers[id].Status() != Alive })
-	if len(alive) < majority(len(voters)) {
+	alive := slices.DeleteFunc(slices.Clone(voters), func(id string) bool { return s.peers[id].Status() != membership.Alive })
+	if len(alive) < membership.Majority(len(voters)) {
 		return false
 	}
 	if !slices.Contains(alive, s.self) {
@@ -268,7 +268,7 @@ func (s *clusterView) elect() bool {
 func (s *clusterView) alive(voters bool) (n int) {
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if s.peers[id].Status() == Alive && (server.Suffrage == raft.Voter || !voters && s.caughtUp[id]) {
+		if s.peers[id].Status() == membership.Alive && (server.Suffrage == raft.Voter || !voters && s.caughtUp[id]) {
 			n++
 		}
 	}
@@ -280,7 +280,7 @@ func (s *clusterView) alive(voters bool) (n int) {
 func (s *clusterView) stable() bool {
 	for _, server := range s.servers {
 		id := string(server.ID)
-		if up := s.peers[id].Status() == Alive; !up && !s.gone(id) || up && server.Suffrage != raft.Voter && !s.caughtUp[id] {
+		if up := s.peers[id].Status() == membership.Alive; !up && !s.gone(id) || up && server.Suffrage != raft.Voter && !s.caughtUp[id] {
 			return false
 		}
 	}
@@ -321,4 +321,80 @@ func (s *clusterView) apply(step change) {
 		kept = append(kept, server)
 	}
 	s.servers = kept
+}
+
+// Four nodes should hold the log, and three vote. The node x has the given flags.
+func TestPlanLightNodes(t *testing.T) {
+	const three = "a:V:up b:V:up c:V:up "
+	for _, test := range []struct {
+		name, words string
+		flags       byte
+		want        action
+		id          string
+	}{
+		{name: "room for a newcomer", words: three + "x:-:up", want: addNonvoter, id: "x"},
+		{name: "no room", words: three + "d:N:up x:-:up"},
+		{name: "a newcomer stands in at once", words: three + "d:N:down x:-:up", want: addNonvoter, id: "x"},
+		{name: "a light node waits out a restart", words: three + "d:N:down x:-:up", flags: wire.FlagLight},
+		{name: "and then stands in", words: three + "d:N:gone x:-:up", flags: wire.FlagLight, want: addNonvoter, id: "x"},
+		{name: "a temporary one never does", words: "a:V:up x:-:up", flags: wire.FlagLight | wire.FlagTemporary},
+		{name: "one that makes backups gets the log", words: three + "d:N:up x:-:up", flags: wire.FlagNeedsLog, want: addNonvoter, id: "x"},
+		{name: "and keeps it", words: three + "d:N:up x:N:up", flags: wire.FlagNeedsLog, want: relieve, id: "d"},
+		{name: "the lost one is back", words: three + "d:N:up x:N:up", want: relieve, id: "x"},
+		{name: "not while it is down", words: three + "d:N:gone x:N:up"},
+		{name: "not while a voter is missing", words: "a:V:up b:V:up c:N:up d:N:up x:N:up"},
+	} {
+		s := scene(test.words)
+		s.max, s.holders = 3, 4
+		x := s.peers["x"]
+		x.Flags = test.flags
+		s.peers["x"] = x
+		if got := plan(s); got.action != test.want || got.id != test.id {
+			t.Errorf("%s: got %v %q, want %v %q", test.name, got.action, got.id, test.want, test.id)
+		}
+	}
+}
+
+func TestPlanUpgrade(t *testing.T) {
+	now := time.Now().Truncate(time.Second)
+	for _, test := range []struct {
+		name  string
+		words string
+		max   map[string]byte  // default 2
+		since map[string]int64 // how many seconds ago a node was upgraded
+		level uint32
+		want  string // next level, members that block it, seconds until it is raised
+	}{
+		{name: "new cluster", words: "a:V:up b:N:up", level: 1, want: "2 [] 0"},
+		{name: "an old voter", words: "a:V:up b:V:up", max: map[string]byte{"b": 1}, level: 1, want: "2 [b] 0"},
+		{name: "an old non-voter", words: "a:V:up b:N:up", max: map[string]byte{"b": 1}, level: 1, want: "2 [b] 0"},
+		{name: "an old node that is no member", words: "a:V:up b:-:up", max: map[string]byte{"b": 1}, level: 1, want: "2 [] 0"},
+		{name: "one that is down, after it was upgraded", words: "a:V:up b:V:down", level: 1, want: "2 [] 0"},
+		{name: "one that was not heard from yet", words: "a:V:up b:V:down", max: map[string]byte{"b": 0}, level: 1, want: "2 [b] 0"},
+		{name: "upgraded recently", words: "a:V:up b:V:up", since: map[string]int64{"a": 90, "b": 10}, level: 1, want: "2 [] 50"},
+		{name: "done", words: "a:V:up b:V:up", level: 2, want: "2 [] 0"},
+		{name: "one level at a time", words: "a:V:up b:V:up", max: map[string]byte{"a": 4, "b": 3}, level: 1, want: "2 [] 0"},
+	} {
+		t.Run(test.name, func(t *testing.T) {
+			s := scene(test.words)
+			for id, n := range s.peers {
+				n.Max = 2
+				if max, ok := test.max[id]; ok {
+					n.Max = max
+				}
+				if ago, ok := test.since[id]; ok {
+					n.Upgraded = now.Unix() - ago
+				}
+				s.peers[id] = n
+			}
+			u := planUpgrade(test.level, s.servers, s.peers, time.Minute)
+			left := 0
+			if !u.RaiseAt.IsZero() {
+				left = int(u.RaiseAt.Sub(now).Seconds())
+			}
+			if got := fmt.Sprintf("%d %v %d", u.Next, u.BlockedBy, left); got != test.want {
+				t.Errorf("got %s, want %s", got, test.want)
+			}
+		})
+	}
 }

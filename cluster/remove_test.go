@@ -160,9 +160,9 @@ func (r *removals) check() {
 	}
 	eventually(r, "exactly the running nodes are members", func() bool {
 		for _, n := range r.running {
-			roles := n.roles()
+			servers := n.log.Servers()
 			for _, other := range r.running {
-				if roles[other.cfg.ID] == "" || len(roles) != len(r.running) {
+				if !servers.Has(other.cfg.ID) || len(servers) != len(r.running) {
 					return false
 				}
 			}

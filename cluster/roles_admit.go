@@ -5,46 +5,42 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
-	"time"
 
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
-// handleRoster answers with the roster as soon as it differs from the caller's. A caller that is not on it
+// HandleRoster answers with the roster as soon as it differs from the caller's. A caller that is not on it
 // is a light node from then on.
-func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([]byte, error) {
+func (rc *reconciler) HandleRoster(ctx context.Context, from string, body []byte) ([]byte, error) {
 	var request rosterRequest
 	if err := json.Unmarshal(body, &request); err != nil {
 		return nil, fmt.Errorf("decode request for the roster: %w", err)
 	}
 	for {
-		elected, changed := c.LeaderChanged(), c.changes.made.Wait()
-		if !c.IsLeader() {
-			leader, _ := c.Leader()
-			if leader == c.cfg.ID {
+		elected, changed := rc.log.LeaderChanged(), rc.changes.made.Wait()
+		if !rc.log.IsLeader() {
+			leader, _ := rc.log.Leader()
+			if leader == rc.Cfg.ID {
 				return nil, wire.ErrNotLeader // not ready yet
 			}
-			return json.Marshal(roster{Leader: leader})
+			return json.Marshal(membership.Roster{Leader: leader})
 		}
-		r := &roster{
-			Leader: c.cfg.ID, Term: c.raft.CurrentTerm(), LastIndex: c.raft.LastIndex(), Applied: c.cfg.Applied(),
-			Servers: c.servers(),
-		}
-		if r.version() != request.Known {
-			if !r.lists(from) {
-				if err := c.admitLight(from, request, isRelayed(ctx)); err != nil {
+		r := rc.log.Roster()
+		if r.Version() != request.Known {
+			if !r.Servers.Has(from) {
+				if err := rc.admitLight(from, request, isRelayed(ctx)); err != nil {
 					return nil, err
 				}
 			}
-			if request.HasLog && !r.lists(from) {
+			if request.HasLog && !r.Servers.Has(from) {
 				// The caller puts its raft to rest, so a leader that was replaced must not tell it to.
-				if _, err := c.ReadIndex(ctx); err != nil {
+				if _, err := rc.log.ReadIndex(ctx); err != nil {
 					return nil, err
 				}
 			}
 			if request.HasLog {
-				r.History = c.store.History().Encode()
+				r.History = rc.log.History()
 			}
 			return json.Marshal(r)
 		}
@@ -58,25 +54,24 @@ func (c *Cluster) handleRoster(ctx context.Context, from string, body []byte) ([
 }
 
 // admitLight accepts a node as a light node, or returns why it cannot be one now.
-func (c *Cluster) admitLight(id string, request rosterRequest, attached bool) error {
-	n := c.peers.Get(id)
-	if !attached && (n.Boot < request.Boot || n.Cluster != c.clusterID()) {
+func (rc *reconciler) admitLight(id string, request rosterRequest, attached bool) error {
+	n := rc.Peers.Get(id)
+	if !attached && (n.Boot < request.Boot || n.Cluster != rc.Self.ClusterID()) {
 		// In a large cluster, gossip takes seconds to bring the news. After an error, the node asks again.
-		_, _ = c.gossip.list.Join([]string{request.Gossip})
-		n = c.peers.Get(id)
+		_ = rc.gossip.Join(request.Gossip)
+		n = rc.Peers.Get(id)
 	}
 	switch {
-	case n.Boot != request.Boot || n.Cluster != c.clusterID() || n.IsRemoved():
+	case n.Boot != request.Boot || n.Cluster != rc.Self.ClusterID() || n.IsRemoved():
 		return errNoRole
 	case n.IsAdmitted():
 		return nil
 	case attached && n.Gateway == "", request.Unreachable:
 		return errNoRole
 	}
-	s := c.clusterView()
+	s := rc.clusterView()
 	if s.holders == 0 {
-		u := c.UpgradeStatus()
-		if n.IsTemporary() && (u.Next == u.Level || len(u.BlockedBy) > 0 || time.Now().Before(u.RaiseAt)) {
+		if n.IsTemporary() && !rc.UpgradeStatus().due() {
 			return errTooEarly
 		}
 		return errNoRole
@@ -84,19 +79,19 @@ func (c *Cluster) admitLight(id string, request rosterRequest, attached bool) er
 	if s.nameTaken(n) || !n.IsLight() && s.shouldHoldLog(n) {
 		return errNoRole // reconcile stops it, or adds it
 	}
-	c.peers.MarkAdmitted(id, n.Boot)
+	rc.Peers.MarkAdmitted(id, n.Boot)
 	return nil
 }
 
-// handleVote answers 0 when the caller is a voter, or if there are enough voters without it.
+// HandleVote answers 0 when the caller is a voter, or if there are enough voters without it.
 // Otherwise it answers 1: wait. All live voters must know that the caller is a voter before it gets
 // a 0. If the leader died earlier, they would refuse to elect the caller, and the cluster might
 // need it as its leader.
-func (c *Cluster) handleVote(ctx context.Context, from string, _ []byte) ([]byte, error) {
-	if !c.IsLeader() {
+func (rc *reconciler) HandleVote(ctx context.Context, from string, _ []byte) ([]byte, error) {
+	if !rc.log.IsLeader() {
 		return nil, wire.ErrNotLeader
 	}
-	s := c.clusterView()
+	s := rc.clusterView()
 	voters, _ := s.voters()
 	if !slices.Contains(voters, from) {
 		if !s.configured(from) || s.needsVoters() {
@@ -105,10 +100,10 @@ func (c *Cluster) handleVote(ctx context.Context, from string, _ []byte) ([]byte
 		return []byte{0}, nil
 	}
 	for _, id := range voters {
-		if id == c.cfg.ID || s.peers[id].Status() != membership.Alive {
+		if id == rc.Cfg.ID || s.peers[id].Status() != membership.Alive {
 			continue
 		}
-		if last, err := c.lastIndexOf(ctx, id); err != nil || last < c.changes.index.Load() {
+		if last, err := rc.log.LastIndexOf(ctx, id); err != nil || last < rc.changes.index.Load() {
 			return []byte{1}, nil
 		}
 	}

@@ -15,112 +15,133 @@ import (
 	"github.com/google/uuid"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
 
 // votePause is how long a node waits at most before it asks for its vote again.
 const votePause = 100 * time.Millisecond
 
-// AwaitsVote reports whether this node is still waiting for its vote. Once that is over, it returns
-// false until the node restarts.
-func (c *Cluster) AwaitsVote() bool { return !c.noVoteAwaited.Load() }
-
-// awaitVote asks the leader whether this node has to wait for its vote, until the answer is no. The
-// node's own log cannot tell, because the node may have lost its vote while it was down. A node asks
-// as soon as it starts: right after a leader has died, no other node could answer.
-func (c *Cluster) awaitVote(ctx context.Context) {
-	for {
-		answer, err := c.CallLeader(ctx, wire.MethodVote, nil)
-		oldLeader := errors.Is(err, wire.ErrNoMethod) // its release cannot tell
-		if oldLeader || c.IsLight() || err == nil && !slices.Equal(answer, []byte{1}) {
-			c.noVoteAwaited.Store(true)
-			return
-		}
-		select {
-		case <-ctx.Done():
-			return
-		case <-time.After(loops.PollPause(c.opened, votePause)):
-		}
-	}
-}
-
-// handleApplied returns the index that this node has applied, or ErrRemoved if the node is stopping
-// because it was removed.
-func (c *Cluster) handleApplied(context.Context, string, []byte) ([]byte, error) {
-	if c.removed.Load() {
-		return nil, wire.ErrRemoved
-	}
-	if c.cfg.Temporary {
-		return nil, errTooEarly // only a leader of an older release asks, in order to add this node
-	}
-	return binary.BigEndian.AppendUint64(nil, max(c.cfg.Applied(), c.raft.AppliedIndex())), nil
-}
-
-// handleStop stops this node: it was removed, or was not added because its name is taken.
-func (c *Cluster) handleStop(_ context.Context, from string, body []byte) ([]byte, error) {
-	if leader, known := c.Leader(); known && leader != from {
-		return nil, fmt.Errorf("node %s is not the leader here: %w", from, wire.ErrNotLeader)
-	}
-	if string(body) == wire.ErrNameTaken.Code() {
-		c.fatal(fmt.Errorf("name %q is %w; choose another --name", c.cfg.Name, wire.ErrNameTaken))
-		return nil, nil
-	}
-	// The previous release sends no boot number.
-	if boot, err := strconv.ParseUint(string(body), 10, 64); err == nil && boot != c.cfg.Boot {
-		return nil, nil // an earlier boot was removed; this one joins again
-	}
-	c.stopRemoved()
-	return nil, nil
-}
-
-// A light node is a member that does not hold the log. Raft does not know it, so it gets from a roster what
-// raft tells the others: who leads and who votes. This file has the side of the node that asks for the roster,
-// then the leader's side, and then the tunnels for a light node's requests.
-
 const (
 	// The pause between two attempts to find the leader grows from the first to the second.
 	minSearchPause, maxSearchPause = 20 * time.Millisecond, 250 * time.Millisecond
 	// promotionPoll is how often a light node that receives the log checks whether it has caught up.
 	promotionPoll = 250 * time.Millisecond
-	// dormantTimeout replaces raft's timeouts on a light node, where each of them would only wake the process.
-	dormantTimeout = time.Hour
+	// searchTimeout limits one such attempt, and maxHints how many named leaders it asks in a row.
+	searchTimeout, maxHints = 3 * time.Second, 3
 )
 
-// role is what this node knows about being a light node.
-type role struct {
-	roster  atomic.Pointer[roster] // the latest; nil unless this is a light node
-	doubt   chan struct{}          // capacity 1: the leader or the role may have changed
-	changed loops.Signal           // this node became a light node, or stopped being one
-	reload  sync.Mutex             // held while raft's settings are changed
+// followerLog is what a follower needs of the log.
+type followerLog interface {
+	Leader() (id string, known bool)
+	LeaderChanged() <-chan struct{}
+	CallLeader(ctx context.Context, name string, body []byte) ([]byte, error)
+	Informants() []string
+	InOwnLog() bool
+	LastIndex() uint64
+	Applied() uint64
+	TakeRoster(r, last *membership.Roster) error
+	ForgetLeader()
 }
 
-// followRole asks the leader for this node's role whenever raft does not show that it holds the log.
-func (c *Cluster) followRole(ctx context.Context) {
-	if c.cfg.Levels.Attach > 0 && c.cfg.Invitation == nil { // a node must not get work before it can deliver it
+// followerReach is what a follower needs of the check that others can connect to this node.
+type followerReach interface {
+	Checked() <-chan struct{}
+	Doubt()
+}
+
+// follower is every node's side: it asks the leader for its role, and obeys.
+type follower struct {
+	membership.Local
+	net   rolesNet
+	log   followerLog
+	reach followerReach
+
+	doubt         chan struct{} // capacity 1: the leader or the role may have changed
+	noVoteAwaited atomic.Bool
+}
+
+// newFollower returns a follower that awaits its vote.
+func newFollower(local membership.Local, net rolesNet, log followerLog, reach followerReach) *follower {
+	return &follower{Local: local, net: net, log: log, reach: reach, doubt: make(chan struct{}, 1)}
+}
+
+// AwaitsVote reports whether AwaitVote has yet to get a no.
+func (f *follower) AwaitsVote() bool { return !f.noVoteAwaited.Load() }
+
+// AwaitVote asks the leader whether this node has to wait for its vote, until the answer is no. The
+// node's own log cannot tell, because the node may have lost its vote while it was down. A node asks
+// as soon as it starts: right after a leader has died, no other node could answer.
+func (f *follower) AwaitVote(ctx context.Context) {
+	for {
+		answer, err := f.log.CallLeader(ctx, wire.MethodVote, nil)
+		oldLeader := errors.Is(err, wire.ErrNoMethod) // its release cannot tell
+		if oldLeader || f.Self.IsLight() || err == nil && !slices.Equal(answer, []byte{1}) {
+			f.noVoteAwaited.Store(true)
+			return
+		}
+		if !loops.Sleep(ctx, loops.PollPause(f.Self.Opened, votePause)) {
+			return
+		}
+	}
+}
+
+// HandleApplied returns the index that this node has applied, or ErrRemoved if the node is stopping
+// because it was removed.
+func (f *follower) HandleApplied(context.Context, string, []byte) ([]byte, error) {
+	if f.Self.IsRemoved() {
+		return nil, wire.ErrRemoved
+	}
+	if f.Cfg.Temporary {
+		return nil, errTooEarly // only a leader of an older release asks, in order to add this node
+	}
+	return binary.BigEndian.AppendUint64(nil, f.log.Applied()), nil
+}
+
+// HandleStop stops this node: it was removed, or was not added because its name is taken.
+func (f *follower) HandleStop(_ context.Context, from string, body []byte) ([]byte, error) {
+	if leader, known := f.log.Leader(); known && leader != from {
+		return nil, fmt.Errorf("node %s is not the leader here: %w", from, wire.ErrNotLeader)
+	}
+	if string(body) == wire.ErrNameTaken.Code() {
+		f.Self.Fatal(fmt.Errorf("name %q is %w; choose another --name", f.Cfg.Name, wire.ErrNameTaken))
+		return nil, nil
+	}
+	// The previous release sends no boot number.
+	if boot, err := strconv.ParseUint(string(body), 10, 64); err == nil && boot != f.Cfg.Boot {
+		return nil, nil // an earlier boot was removed; this one joins again
+	}
+	f.Self.StopRemoved()
+	return nil, nil
+}
+
+// FollowRole asks the leader for this node's role whenever raft does not show that it holds the log.
+func (f *follower) FollowRole(ctx context.Context) {
+	if f.Cfg.Levels.Attach > 0 && f.Cfg.Invitation == nil { // a node must not get work before it can deliver it
 		select {
-		case <-c.reach.checked:
+		case <-f.reach.Checked():
 		case <-ctx.Done():
 		}
 	}
-	var last *roster // the answer to the last request; nil if it failed
+	var last *membership.Roster // the answer to the last request; nil if it failed
 	for pause := minSearchPause; ctx.Err() == nil; {
-		if c.awaitDoubt(ctx); ctx.Err() != nil {
+		if f.awaitDoubt(ctx); ctx.Err() != nil {
 			return
 		}
-		r, err := c.askRoster(ctx, last)
+		r, err := f.askRoster(ctx, last)
 		if err == nil {
-			err = c.takeRoster(r, last)
+			err = f.log.TakeRoster(r, last)
 		}
 		switch {
 		case errors.Is(err, errTooEarly):
-			c.fatal(errTooEarly)
+			f.Self.Fatal(errTooEarly)
 			return
 		case err != nil:
 			last = nil
-			loops.Notify(c.reach.doubt)
+			f.reach.Doubt()
 			loops.Sleep(ctx, pause)
 			pause = min(2*pause, maxSearchPause)
-		case r.lists(c.cfg.ID):
+		case r.Servers.Has(f.Cfg.ID):
 			last, pause = r, minSearchPause
 			loops.Sleep(ctx, promotionPoll)
 		default:
@@ -130,15 +151,15 @@ func (c *Cluster) followRole(ctx context.Context) {
 }
 
 // awaitDoubt waits for as long as this node gets the log from a leader.
-func (c *Cluster) awaitDoubt(ctx context.Context) {
+func (f *follower) awaitDoubt(ctx context.Context) {
 	for {
-		changed := c.LeaderChanged()
-		if _, known := c.Leader(); !known || c.IsLight() || !c.inOwnLog() {
+		changed := f.log.LeaderChanged()
+		if _, known := f.log.Leader(); !known || f.Self.IsLight() || !f.log.InOwnLog() {
 			return
 		}
 		select {
 		case <-changed:
-		case <-c.role.doubt:
+		case <-f.doubt:
 			return
 		case <-ctx.Done():
 			return
@@ -148,14 +169,14 @@ func (c *Cluster) awaitDoubt(ctx context.Context) {
 
 // askRoster returns the leader's roster. If last says that this node is light, the leader answers when the
 // roster changes.
-func (c *Cluster) askRoster(ctx context.Context, last *roster) (*roster, error) {
-	if c.clusterID() == uuid.Nil {
+func (f *follower) askRoster(ctx context.Context, last *membership.Roster) (*membership.Roster, error) {
+	if f.Self.ClusterID() == uuid.Nil {
 		return nil, wire.ErrNoLeader
 	}
-	if last == nil || last.lists(c.cfg.ID) {
-		r, err := c.findRoster(ctx)
+	if last == nil || last.Servers.Has(f.Cfg.ID) {
+		r, err := f.findRoster(ctx)
 		if err != nil {
-			c.forgetLeader()
+			f.log.ForgetLeader()
 		}
 		return r, err
 	}
@@ -165,22 +186,22 @@ func (c *Cluster) askRoster(ctx context.Context, last *roster) (*roster, error) 
 	defer cancel()
 	watching.Go(func() {
 		select {
-		case <-c.role.doubt: // the connection to a silent leader breaks only after seconds
+		case <-f.doubt: // the connection to a silent leader breaks only after seconds
 			cancel()
 		case <-ctx.Done():
 		}
 	})
-	return c.callRoster(ctx, last.Leader, last.version())
+	return f.callRoster(ctx, last.Leader, last.Version())
 }
 
 // findRoster asks the last leader and two other nodes at once, because any of them may be silent. Nodes that
 // do not lead name the leader.
-func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+func (f *follower) findRoster(ctx context.Context) (*membership.Roster, error) {
+	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	type answer struct {
 		from   string
-		roster *roster
+		roster *membership.Roster
 		err    error
 	}
 	answers, asking := make(chan answer), map[string]bool{}
@@ -190,8 +211,8 @@ func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
 				continue
 			}
 			asking[id] = true
-			c.wg.Go(func() {
-				r, err := c.callRoster(ctx, id, "")
+			f.Life.Go(func() {
+				r, err := f.callRoster(ctx, id, "")
 				select {
 				case answers <- answer{id, r, err}:
 				case <-ctx.Done():
@@ -199,8 +220,8 @@ func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
 			})
 		}
 	}
-	leader, _ := c.Leader()
-	ask(append(c.informants(), leader)...)
+	leader, _ := f.log.Leader()
+	ask(append(f.log.Informants(), leader)...)
 	again := time.NewTicker(maxSearchPause)
 	defer again.Stop()
 	for hints := 0; len(asking) > 0; {
@@ -208,18 +229,18 @@ func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
 		case a := <-answers:
 			delete(asking, a.from)
 			switch {
-			case errors.Is(a.err, errTooEarly), errors.Is(a.err, wire.ErrNoMethod) && c.cfg.Temporary:
+			case errors.Is(a.err, errTooEarly), errors.Is(a.err, wire.ErrNoMethod) && f.Cfg.Temporary:
 				return nil, errTooEarly
 			case a.err != nil:
 			case a.roster.Leader == a.from:
 				return a.roster, nil
-			case hints < joinBatch: // two nodes may name each other for a moment
+			case hints < maxHints: // two nodes may name each other for a moment
 				hints++
 				ask(a.roster.Leader)
 			}
 		case <-again.C:
 			hints = 0
-			ask(c.informants()...)
+			ask(f.log.Informants()...)
 		case <-ctx.Done():
 			return nil, wire.ErrNoLeader
 		}
@@ -227,32 +248,31 @@ func (c *Cluster) findRoster(ctx context.Context) (*roster, error) {
 	return nil, wire.ErrNoLeader
 }
 
-func (c *Cluster) callRoster(ctx context.Context, id, known string) (*roster, error) {
+func (f *follower) callRoster(ctx context.Context, id, known string) (*membership.Roster, error) {
 	request, err := json.Marshal(rosterRequest{
-		Boot: c.cfg.Boot, Gossip: c.gossip.addr, Known: known, HasLog: c.raft.LastIndex() > 0,
-		Unreachable: c.Unreachable() != "",
+		Boot: f.Cfg.Boot, Gossip: f.Self.GossipAddr, Known: known, HasLog: f.log.LastIndex() > 0,
+		Unreachable: f.Self.Unreachable() != "",
 	})
 	if err != nil {
 		return nil, err
 	}
-	answer, err := c.call(ctx, id, wire.MethodRoster, request)
+	answer, err := f.net.CallQuietly(ctx, id, wire.MethodRoster, request)
 	if err != nil {
 		return nil, err
 	}
-	r := new(roster)
+	r := new(membership.Roster)
 	return r, json.Unmarshal(answer, r)
 }
 
-// DoubtLeader makes a light node check who leads. Call it when the leader does not answer in time. On other
-// nodes it does nothing, because raft notices that by itself.
-func (c *Cluster) DoubtLeader() {
-	if c.IsLight() {
-		loops.Notify(c.role.doubt)
+// DoubtLeader makes a light node check who leads.
+func (f *follower) DoubtLeader() {
+	if f.Self.IsLight() {
+		loops.Notify(f.doubt)
 	}
 }
 
-// handleRelieved makes this node ask for its role, because the leader no longer sends it the log.
-func (c *Cluster) handleRelieved(context.Context, string, []byte) ([]byte, error) {
-	loops.Notify(c.role.doubt)
+// HandleRelieved makes this node ask for its role, because the leader no longer sends it the log.
+func (f *follower) HandleRelieved(context.Context, string, []byte) ([]byte, error) {
+	loops.Notify(f.doubt)
 	return nil, nil
 }

@@ -37,10 +37,18 @@ func (a action) String() string {
 	return [...]string{"nothing", "add as non-voter", "make voter", "make non-voter", "remove", "make light"}[a]
 }
 
+// command returns what raft does for an action.
+func (a action) command() raft.ConfigurationChangeCommand {
+	return [...]raft.ConfigurationChangeCommand{
+		addNonvoter: raft.AddNonvoter, addVoter: raft.AddVoter, demote: raft.DemoteVoter,
+		remove: raft.RemoveServer, relieve: raft.RemoveServer,
+	}[a]
+}
+
 // clusterView is the input of plan.
 type clusterView struct {
 	self     string
-	servers  []raft.Server              // raft's configuration
+	servers  membership.Servers         // raft's configuration
 	peers    map[string]membership.Peer // as reported by gossip; by id
 	caughtUp map[string]bool            // non-voters that have the log and all blobs, so they may vote
 	now      time.Time
@@ -103,7 +111,7 @@ func planLeaving(s clusterView) change {
 			staying++
 		}
 	}
-	if staying >= majority(len(voters)) || staying < majority(len(voters)-1) {
+	if staying >= membership.Majority(len(voters)) || staying < membership.Majority(len(voters)-1) {
 		return change{}
 	}
 	for _, id := range voters {
@@ -251,7 +259,7 @@ func (s clusterView) needsVoters() bool {
 		}
 	}
 	_, live := s.voters()
-	return live < votersOf(members, s.max)
+	return live < membership.VotersOf(members, s.max)
 }
 
 // voters returns the ids of the voters, and how many of them are not gone.
@@ -286,10 +294,10 @@ func (s clusterView) safeWithout(id string) bool {
 			alive++
 		}
 	}
-	return alive >= majority(rest)
+	return alive >= membership.Majority(rest)
 }
 
-func (s clusterView) configured(id string) bool { return hasServer(s.servers, id) }
+func (s clusterView) configured(id string) bool { return s.servers.Has(id) }
 
 func (s clusterView) serverAt(addr string) (raft.Server, bool) {
 	for _, server := range s.servers {

@@ -1,6 +1,10 @@
 package cluster
 
-import "pytasks/cluster/rpc"
+import (
+	"context"
+
+	"pytasks/cluster/rpc"
+)
 
 var (
 	errTooEarly = rpc.NewError("too_early", "--temporary works only once the upgrade of the cluster is complete; "+
@@ -15,4 +19,11 @@ type rosterRequest struct {
 	HasLog bool   `json:"has_log"` // the caller holds the log, or once did
 	// Unreachable is set if others cannot connect to the caller. Gossip may take longer to say so.
 	Unreachable bool `json:"unreachable,omitempty"`
+}
+
+// rolesNet is what this package needs of the connections between nodes.
+type rolesNet interface {
+	Call(ctx context.Context, id, name string, body []byte) ([]byte, error)
+	CallShort(ctx context.Context, id, name string, body []byte) ([]byte, error)
+	CallQuietly(ctx context.Context, id, name string, body []byte) ([]byte, error)
 }

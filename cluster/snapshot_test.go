@@ -15,16 +15,6 @@ import (
 	"pytasks/cluster/secret"
 )
 
-func TestLargeStatesGetFewerSnapshots(t *testing.T) {
-	for size, factor := range map[int64]int64{0: 1, 4000: 1, 40_000: 10} {
-		cfg := Config{SnapshotBytes: 1000, SnapshotEntries: 20, StateSize: func() int64 { return size }}
-		if bytes, entries := snapshotAfter(&cfg); bytes != 1000*factor || entries != 20*factor {
-			t.Errorf("a state of %d bytes: after %d bytes or %d entries, want %d or %d",
-				size, bytes, entries, 1000*factor, 20*factor)
-		}
-	}
-}
-
 func TestSnapshotByEntriesAndBytes(t *testing.T) {
 	for _, test := range []struct {
 		name  string
@@ -46,7 +36,7 @@ func TestSnapshotByEntriesAndBytes(t *testing.T) {
 				propose(t, a, fmt.Sprintf("%d %s", i, strings.Repeat("x", 100)))
 			}
 			eventually(t, "a snapshot", func() bool { return a.Status().SnapshotIndex >= 20 })
-			eventually(t, "a shorter log", func() bool { first, _, _ := a.store.Span(); return first > 1 })
+			eventually(t, "a shorter log", func() bool { first, _, _ := a.log.Store.Span(); return first > 1 })
 		})
 	}
 }
@@ -130,7 +120,7 @@ func TestSnapshotReachesANewNode(t *testing.T) {
 	for i := range 60 {
 		propose(t, a, fmt.Sprint("entry ", i))
 	}
-	eventually(t, "a short log", func() bool { first, _, _ := a.store.Span(); return first > 10 })
+	eventually(t, "a short log", func() bool { first, _, _ := a.log.Store.Span(); return first > 10 })
 	b := joining(t, []*testNode{a}, "b")
 	waitEntry(t, []*testNode{b}, "entry 0")
 	waitEntry(t, []*testNode{b}, "entry 59")
@@ -205,22 +195,5 @@ func TestLogIsBoundedByBytes(t *testing.T) {
 	for i := range 60 {
 		propose(t, a, fmt.Sprintf("%d %s", i, strings.Repeat("x", 1000)))
 	}
-	eventually(t, "a shorter log", func() bool { first, _, _ := a.store.Span(); return first > 10 })
-}
-
-func TestTrailing(t *testing.T) {
-	for _, test := range []struct {
-		name           string
-		bytes, entries int64
-		want           uint64
-	}{
-		{"nothing appended", 0, 0, 10_240},
-		{"small entries", 64 << 20, 200_000, 10_240},
-		{"large entries", 72 << 20, 3, 2},
-		{"one entry above the limit", 80 << 20, 1, 1},
-	} {
-		if got := trailingLogs(10_240, 64<<20, test.bytes, test.entries); got != test.want {
-			t.Errorf("%s: %d entries stay, want %d", test.name, got, test.want)
-		}
-	}
+	eventually(t, "a shorter log", func() bool { first, _, _ := a.log.Store.Span(); return first > 10 })
 }

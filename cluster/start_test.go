@@ -54,8 +54,7 @@ func TestFoundWhileStarting(t *testing.T) {
 		return slowGossip{transport, released}, err
 	}
 	cfg.Registry = hookedRegistry{prometheus.NewRegistry(), func() {
-		n, _ := a.gossip.list.Join([]string{cfg.GossipAddr}) // fails until b listens
-		found = found || n > 0
+		found = found || a.gossip.Join(cfg.GossipAddr) == nil // fails until b listens
 	}}
 	b, err := tryOpen(t, cfg)
 	close(released)

@@ -63,7 +63,7 @@ func TestRefusedConnections(t *testing.T) {
 	runs("b answers gossip")
 
 	network.Cut("10.0.0.1", "10.0.0.2")
-	eventually(t, "b's connection to a breaks", func() bool { return !a.links.hasIncoming(b.cfg.ID) })
+	eventually(t, "b's connection to a breaks", func() bool { return !a.transport.HasIncoming(b.cfg.ID) })
 	runs("c reaches b")
 
 	network.Host("10.0.0.2").Crash()

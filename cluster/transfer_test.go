@@ -127,49 +127,8 @@ func TestTransferToTheDead(t *testing.T) {
 	if _, err := lead.TransferLeadership(t.Context(), func(id string) bool { return id == dead.cfg.ID }); !errors.Is(err, ErrNoSuccessor) {
 		t.Errorf("got %v, want %v", err, ErrNoSuccessor)
 	}
-	// The same for a candidate that dies after it was chosen.
-	start := time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
-	defer cancel()
-	if err := lead.transferTo(ctx, lead.leadership.ready.Load(), dead.cfg.ID); err == nil {
-		t.Error("the leadership was transferred to a dead node")
-	}
-	if took := time.Since(start); took >= raftTimeout {
-		t.Errorf("it took %v to notice that the node is dead", took)
-	}
 	propose(t, lead, "after")
 	if id, err := lead.TransferLeadership(t.Context(), nil); err != nil || id != other.cfg.ID {
 		t.Errorf("got %s, %v; want %s", id, err, other.cfg.ID)
-	}
-}
-
-// TestProposalGate: a paused gate lets running proposals finish and refuses new ones until it
-// resumes. A closed gate stays closed.
-func TestProposalGate(t *testing.T) {
-	var g proposalGate
-	if err := g.enter(); err != nil {
-		t.Fatal(err)
-	}
-	idle := g.pause()
-	select {
-	case <-idle:
-		t.Error("idle although a proposal is in flight")
-	default:
-	}
-	if err := g.enter(); !errors.Is(err, ErrNotLeader) {
-		t.Errorf("got %v, want %v", err, ErrNotLeader)
-	}
-	g.leave()
-	<-idle
-	<-g.pause()
-	g.resume()
-	if err := g.enter(); err != nil {
-		t.Error(err)
-	}
-	g.leave()
-	<-g.close()
-	g.resume()
-	if err := g.enter(); !errors.Is(err, ErrClosed) {
-		t.Errorf("got %v, want %v", err, ErrClosed)
 	}
 }

@@ -5,28 +5,22 @@ import (
 	"net"
 	"slices"
 	"sync"
+
+	"pytasks/cluster/internal/wire"
 )
 
-// mux accepts connections on the cluster port and routes them to raft, the call server or a tunnel,
-// depending on their first byte. It keeps track of every open connection, including outgoing ones,
-// so that Close can end them all.
-type mux struct {
-	listener net.Listener
-	raft     chan net.Conn // connections for raft, after their hello
-	tunnels  *tunnelListener
+// maxHandshakes is how many connections may be in their handshake at once. It limits what connections
+// from outside the cluster can cost.
+const maxHandshakes = 256
 
+// openConns holds every open connection, including outgoing ones, so that Close can end them all.
+type openConns struct {
 	mu    sync.Mutex
 	conns map[net.Conn]struct{} // guarded by mu; nil after close
 }
 
-func newMux(listener net.Listener) *mux {
-	return &mux{
-		listener: listener, raft: make(chan net.Conn), tunnels: newTunnelListener(), conns: make(map[net.Conn]struct{}),
-	}
-}
-
-// track registers conn until it is closed. It returns false if the mux is closed.
-func (m *mux) track(conn net.Conn) (net.Conn, bool) {
+// track registers conn until it is closed. It returns false after close.
+func (m *openConns) track(conn net.Conn) (net.Conn, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if m.conns == nil {
@@ -34,14 +28,10 @@ func (m *mux) track(conn net.Conn) (net.Conn, bool) {
 		return nil, false
 	}
 	m.conns[conn] = struct{}{}
-	return &trackedConn{Conn: conn, mux: m}, true
+	return &trackedConn{Conn: conn, owner: m}, true
 }
 
-func (m *mux) close() {
-	m.tunnels.Close()
-	if m.listener != nil {
-		m.listener.Close()
-	}
+func (m *openConns) close() {
 	m.mu.Lock()
 	conns := m.conns
 	m.conns = nil
@@ -83,14 +73,14 @@ func (p *pendingHandshakes) remove(conn net.Conn) {
 
 type trackedConn struct {
 	net.Conn
-	mux *mux
+	owner *openConns
 }
 
 // Close closes the connection and unregisters it.
 func (t *trackedConn) Close() error {
-	t.mux.mu.Lock()
-	delete(t.mux.conns, t.Conn)
-	t.mux.mu.Unlock()
+	t.owner.mu.Lock()
+	delete(t.owner.conns, t.Conn)
+	t.owner.mu.Unlock()
 	return t.Conn.Close()
 }
 
@@ -104,18 +94,18 @@ type bufferedConn struct {
 // Read reads from the buffer first.
 func (b *bufferedConn) Read(p []byte) (int, error) { return b.r.Read(p) }
 
-// tunnelListener receives its connections from the mux.
-type tunnelListener struct {
+// queue is a listener for one kind of the connections that the cluster port accepts.
+type queue struct {
 	conns  chan net.Conn
 	closed chan struct{}
 	once   sync.Once
 }
 
-func newTunnelListener() *tunnelListener {
-	return &tunnelListener{conns: make(chan net.Conn), closed: make(chan struct{})}
+func newQueue() *queue {
+	return &queue{conns: make(chan net.Conn), closed: make(chan struct{})}
 }
 
-func (l *tunnelListener) deliver(conn net.Conn) {
+func (l *queue) deliver(conn net.Conn) {
 	select {
 	case l.conns <- conn:
 	case <-l.closed:
@@ -123,7 +113,7 @@ func (l *tunnelListener) deliver(conn net.Conn) {
 	}
 }
 
-func (l *tunnelListener) isClosed() bool {
+func (l *queue) isClosed() bool {
 	select {
 	case <-l.closed:
 		return true
@@ -133,7 +123,7 @@ func (l *tunnelListener) isClosed() bool {
 }
 
 // Accept returns the next connection.
-func (l *tunnelListener) Accept() (net.Conn, error) {
+func (l *queue) Accept() (net.Conn, error) {
 	select {
 	case conn := <-l.conns:
 		return conn, nil
@@ -143,21 +133,13 @@ func (l *tunnelListener) Accept() (net.Conn, error) {
 }
 
 // Close refuses further connections. It is safe to call twice.
-func (l *tunnelListener) Close() error {
+func (l *queue) Close() error {
 	l.once.Do(func() { close(l.closed) })
 	return nil
 }
 
-// Addr returns a placeholder: tunnels have no address of their own.
-func (*tunnelListener) Addr() net.Addr { return addr("tunnel") }
-
-type addr string
-
-// Network returns "tcp".
-func (addr) Network() string { return "tcp" }
-
-// String returns host:port.
-func (a addr) String() string { return string(a) }
+// Addr returns a placeholder: a queue has no address of its own.
+func (*queue) Addr() net.Addr { return wire.Addr("tunnel") }
 
 // invitedConn is a tunnel that an invited node has opened.
 type invitedConn struct {
@@ -165,10 +147,29 @@ type invitedConn struct {
 	id string
 }
 
-// InvitedCaller returns the id of the node that has opened a connection of Tunnels, if that is an invited node.
-func InvitedCaller(conn net.Conn) (id string, ok bool) {
+// invitedCaller returns the id of the node that has opened a connection of Tunnels, if that is an invited node.
+func invitedCaller(conn net.Conn) (id string, ok bool) {
 	if invited, ok := conn.(*invitedConn); ok {
 		return invited.id, true
 	}
 	return "", false
+}
+
+// caller is what is certain about the other end of an accepted connection.
+type caller struct {
+	id      string // from its certificate or its route; "" means that there is none
+	visitor bool   // it has not shown that it has the secret
+	relayed bool   // the connection is to or from an attached node
+	invited bool   // it is relayed, and comes from an invited node
+}
+
+// mayUse reports whether the caller may begin a connection with this byte.
+func (from caller) mayUse(proto byte) bool {
+	switch {
+	case from.visitor:
+		return proto == wire.ProtoRedeem || proto == wire.ProtoAttach
+	case proto == wire.ProtoCall || proto == wire.ProtoTunnel:
+		return true
+	}
+	return !from.relayed && (proto == wire.ProtoRaft || proto == wire.ProtoAttach || proto == wire.ProtoRoute)
 }

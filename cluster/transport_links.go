@@ -40,8 +40,8 @@ func (t *linkTable) addIncoming(id string) (done func()) {
 	}
 }
 
-// forget drops the slot of a node, unless it is in use.
-func (t *linkTable) forget(id string) {
+// Forget drops the slot of a node, unless it is in use.
+func (t *linkTable) Forget(id string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if slot := t.slots[id]; slot != nil && slot.client == nil && slot.dialing == nil {
@@ -49,8 +49,8 @@ func (t *linkTable) forget(id string) {
 	}
 }
 
-// retryNow ends the pauses after failed dials, because there is a new way to reach the nodes.
-func (t *linkTable) retryNow() {
+// RetryNow ends the pauses after failed dials, because there is a new way to reach the nodes.
+func (t *linkTable) RetryNow() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, slot := range t.slots {
@@ -58,7 +58,8 @@ func (t *linkTable) retryNow() {
 	}
 }
 
-func (t *linkTable) hasIncoming(id string) bool {
+// HasIncoming reports whether a node has a connection open over which it calls this one.
+func (t *linkTable) HasIncoming(id string) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.incoming[id] > 0

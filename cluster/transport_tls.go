@@ -16,31 +16,16 @@ import (
 	"pytasks/cluster/secret"
 )
 
-// caller is what is certain about the other end of an accepted connection.
-type caller struct {
-	id      string // from its certificate or its route; "" means that there is none
-	visitor bool   // it has not shown that it has the secret; see visitors.go
-	relayed bool   // the connection is to or from an attached node
-	invited bool   // it is relayed, and comes from an invited node
-}
-
-// mayUse reports whether the caller may begin a connection with this byte.
-func (from caller) mayUse(proto byte) bool {
-	switch {
-	case from.visitor:
-		return proto == wire.ProtoRedeem || proto == wire.ProtoAttach
-	case proto == wire.ProtoCall || proto == wire.ProtoTunnel:
-		return true
-	}
-	return !from.relayed && (proto == wire.ProtoRaft || proto == wire.ProtoAttach || proto == wire.ProtoRoute)
-}
+// visitorProtocol is the TLS protocol for which a caller without the secret asks. Such a connection can
+// only redeem or attach.
+const visitorProtocol = "pytasks-visitor/1"
 
 // secureAccepted starts TLS on an accepted connection. Without an identity, it returns the connection unchanged.
-func (c *Cluster) secureAccepted(conn net.Conn) (net.Conn, caller, error) {
-	if c.cfg.Identity == nil {
+func (t *carrier) secureAccepted(conn net.Conn) (net.Conn, caller, error) {
+	if t.Cfg.Identity == nil {
 		return conn, caller{}, nil
 	}
-	secure := tls.Server(rpc.BelowTLS(conn), c.serverTLS())
+	secure := tls.Server(rpc.BelowTLS(conn), t.serverTLS())
 	if err := secure.Handshake(); err != nil { // the connection has a deadline
 		return nil, caller{}, err
 	}
@@ -51,14 +36,14 @@ func (c *Cluster) secureAccepted(conn net.Conn) (net.Conn, caller, error) {
 
 // secureDialled starts TLS on a connection to the expected node; "" accepts any node. After an
 // error it returns the original connection.
-func (c *Cluster) secureDialled(conn net.Conn, expect string) (net.Conn, error) {
-	if c.cfg.Identity == nil {
+func (t *carrier) secureDialled(conn net.Conn, expect string) (net.Conn, error) {
+	if t.Cfg.Identity == nil {
 		return conn, nil
 	}
-	secure := tls.Client(rpc.BelowTLS(conn), c.cfg.Identity.Client())
+	secure := tls.Client(rpc.BelowTLS(conn), t.Cfg.Identity.Client())
 	if err := secure.Handshake(); err != nil { // the connection has a deadline
 		if otherCluster(err) {
-			c.warnings.AuthFailed("dials", conn.RemoteAddr().String()+": "+err.Error())
+			t.Warnings.AuthFailed("dials", conn.RemoteAddr().String()+": "+err.Error())
 		}
 		return conn, err
 	}
@@ -80,9 +65,9 @@ func otherCluster(err error) bool {
 }
 
 // serverTLS returns the configuration for accepting connections of members and of visitors.
-func (c *Cluster) serverTLS() *tls.Config {
-	config := c.cfg.Identity.Server()
-	if c.cfg.Visitors == nil {
+func (t *carrier) serverTLS() *tls.Config {
+	config := t.Cfg.Identity.Server()
+	if t.Cfg.Visitors == nil {
 		return config
 	}
 	config = config.Clone()
@@ -92,7 +77,7 @@ func (c *Cluster) serverTLS() *tls.Config {
 		}
 		return &tls.Config{
 			MinVersion: tls.VersionTLS13, NextProtos: []string{visitorProtocol}, SessionTicketsDisabled: true,
-			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return c.cfg.Visitors.Certificate() },
+			GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return t.Cfg.Visitors.Certificate() },
 		}, nil
 	}
 	return config

@@ -9,14 +9,12 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"slices"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
 	"github.com/google/uuid"
-	"github.com/hashicorp/memberlist"
 
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/secret"
@@ -65,8 +63,7 @@ func TestTrustOtherSecret(t *testing.T) {
 			_, addr := a.Addrs()
 			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 			defer cancel()
-			if conn, _, _, err := stranger.dialNode(ctx, wire.ProtoCall, "", addr); err == nil {
-				conn.Close()
+			if _, err := stranger.transport.Greet(ctx, "", addr); err == nil {
 				t.Error("a node with another secret can call")
 			}
 			if n := len(a.Members()); n != 1 {
@@ -126,8 +123,7 @@ func TestTrustWarnings(t *testing.T) {
 		want int
 	}{{"a member that stops", 0}, {"a node with another secret", 1}} {
 		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		if conn, _, _, err := a.dialNode(ctx, wire.ProtoCall, "", l.Addr().String()); err == nil {
-			conn.Close()
+		if _, err := a.transport.Greet(ctx, "", l.Addr().String()); err == nil {
 			t.Errorf("%s was accepted as a member", test.name)
 		}
 		cancel()
@@ -153,10 +149,7 @@ func TestTrustIdentity(t *testing.T) {
 		b := open(t, cfg)
 		ctx, cancel := context.WithTimeout(t.Context(), 2*time.Second)
 		defer cancel()
-		conn, _, _, err := b.dialNode(ctx, wire.ProtoCall, expect, addr)
-		if err == nil {
-			conn.Close()
-		}
+		_, err := b.transport.Greet(ctx, expect, addr)
 		return err
 	}
 	if err := dial(func(cfg *Config) {}, a.cfg.ID); err != nil {
@@ -178,48 +171,6 @@ func TestTrustIdentity(t *testing.T) {
 	}
 }
 
-// TestFollowKeys: keys can be removed at any position, and while memberlist reads them (the race
-// detector checks that).
-func TestFollowKeys(t *testing.T) {
-	a, b, c, d := secret.New(), secret.New(), secret.New(), secret.New()
-	keyring, err := memberlist.NewKeyring(nil, a.GossipKey())
-	if err != nil {
-		t.Fatal(err)
-	}
-	stop, stopped := make(chan struct{}), make(chan struct{})
-	go func() {
-		defer close(stopped)
-		for {
-			select {
-			case <-stop:
-				return
-			default:
-				for _, key := range keyring.GetKeys() {
-					_ = key[0]
-				}
-			}
-		}
-	}()
-	for _, all := range [][]secret.Secret{{a, b, c, d}, {a, d}, {d, a, b}, {d, b}, {b}, {b, a, c}, {c}} {
-		followKeys(keyring, all)
-		keys := keyring.GetKeys()
-		if len(keys) != len(all) {
-			t.Errorf("%d keys for %d secrets", len(keys), len(all))
-			continue
-		}
-		for i, s := range all {
-			if !slices.ContainsFunc(keys, func(key []byte) bool { return bytes.Equal(key, s.GossipKey()) }) {
-				t.Errorf("the key of secret %d of %d is missing", i, len(all))
-			}
-		}
-		if !bytes.Equal(keys[0], all[0].GossipKey()) {
-			t.Error("the key in use is not that of the first secret")
-		}
-	}
-	close(stop)
-	<-stopped
-}
-
 // TestTrustRotation: the nodes change to another secret one after the other. No proposal fails and
 // no node is lost. Afterwards the old secret does not work any more.
 func TestTrustRotation(t *testing.T) {
@@ -227,7 +178,6 @@ func TestTrustRotation(t *testing.T) {
 	old, next := testSecret(), secret.New()
 	stop := make(chan struct{})
 	var wg sync.WaitGroup
-	var calling sync.Mutex // no call runs while its connection is closed
 	count := 0
 	wg.Go(func() {
 		for {
@@ -236,9 +186,7 @@ func TestTrustRotation(t *testing.T) {
 				return
 			default:
 			}
-			calling.Lock()
 			_, err := nodes[1].CallLeader(t.Context(), "propose", []byte(fmt.Sprint("during ", count)))
-			calling.Unlock()
 			if err != nil {
 				t.Errorf("proposal %d: %v", count, err)
 				return
@@ -254,9 +202,11 @@ func TestTrustRotation(t *testing.T) {
 	for _, step := range steps {
 		for _, n := range nodes {
 			step(n)
-			calling.Lock()
-			n.breakLinks() // so that new connections use the current secrets
-			calling.Unlock()
+			for _, other := range followers(nodes, n) {
+				if _, err := n.Probe(t.Context(), other.cfg.ID); err != nil { // a new connection uses the current secrets
+					t.Errorf("new connection from %s to %s: %v", n.cfg.Name, other.cfg.Name, err)
+				}
+			}
 			if _, err := n.CallLeader(t.Context(), "propose", []byte("between")); err != nil {
 				t.Errorf("between: %v", err)
 			}
@@ -296,17 +246,6 @@ func TestTrustRotation(t *testing.T) {
 	waitVoters(t, append(nodes, open(t, retrying)), 5)
 }
 
-// breakLinks closes this node's connections to the nodes that it calls.
-func (n *testNode) breakLinks() {
-	n.links.mu.Lock()
-	defer n.links.mu.Unlock()
-	for _, slot := range n.links.slots {
-		if slot.client != nil {
-			slot.client.Close(errMoved)
-		}
-	}
-}
-
 // TestTrustGarbage: invalid data end their connection and nothing else, with secrets and without.
 func TestTrustGarbage(t *testing.T) {
 	for _, plain := range []bool{false, true} {
@@ -322,7 +261,7 @@ func TestTrustGarbage(t *testing.T) {
 			_, _ = rand.Read(noise)
 			hello := func(id string, proto byte) []byte {
 				var b bytes.Buffer
-				_ = wire.WriteHello(&b, proto, wire.Hello{Cluster: a.clusterID(), ID: id, Boot: 1, Expect: a.cfg.ID})
+				_ = wire.WriteHello(&b, proto, wire.Hello{Cluster: a.local.Self.ClusterID(), ID: id, Boot: 1, Expect: a.cfg.ID})
 				return b.Bytes()
 			}
 			me := uuid.NewString()
@@ -363,4 +302,15 @@ func TestTrustGarbage(t *testing.T) {
 			}
 		})
 	}
+}
+
+// loggedTrio is trioOf, and collects the logs of all three nodes.
+func loggedTrio(t testing.TB, config func(t testing.TB, name string) Config) ([]*testNode, *logBuffer) {
+	t.Helper()
+	log := &logBuffer{}
+	return trioOf(t, func(t testing.TB, name string) Config {
+		cfg := config(t, name)
+		cfg.Logger = slog.New(slog.NewTextHandler(log, nil))
+		return cfg
+	}), log
 }

@@ -83,9 +83,6 @@ func TestRemovingADeadVoterKeepsTheOthers(t *testing.T) {
 	if err := lead.Remove(t.Context(), dead.cfg.ID); err != nil {
 		t.Fatalf("Remove: %v", err)
 	}
-	if next := plan(lead.clusterView()); next.action != noChange {
-		t.Errorf("the leader plans to %s %s", next.action, next.id)
-	}
 	rest := followers(nodes, dead)
 	index := propose(t, lead, "x")
 	for _, n := range rest {
@@ -144,12 +141,12 @@ func TestRestartWithAnOldConfiguration(t *testing.T) {
 	b := open(t, cfg)
 	waitVoters(t, []*testNode{a, b}, 2)
 
-	a.changes.busy <- struct{}{} // a changes no members until b is gone
+	propose(t, a, "both vote")
+	b.transport.Close() // b gets no more entries, but still gossips
 	if err := b.Leave(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	b.Close()
-	<-a.changes.busy
 	eventually(t, "a is the only voter", func() bool { return len(a.Status().Voters) == 1 })
 
 	cfg = b.cfg
@@ -166,7 +163,7 @@ func TestRestartWithAnOldConfiguration(t *testing.T) {
 func TestVoteIsKnownWhenTheLeaderDies(t *testing.T) {
 	nodes := trioOf(t, patient)
 	for _, n := range nodes {
-		eventually(t, n.cfg.Name+" has learned of its vote", n.noVoteAwaited.Load)
+		eventually(t, n.cfg.Name+" has learned of its vote", func() bool { return !n.AwaitsVote() })
 	}
 	lead := leader(t, nodes)
 	lead.Close()
@@ -417,8 +414,8 @@ func TestAllRestartAtOtherAddresses(t *testing.T) {
 	waitEntry(t, again, "before")
 	waitEntry(t, again, "after")
 	eventually(t, "the configuration has the new addresses", func() bool {
-		for _, server := range lead.raft.GetConfiguration().Configuration().Servers {
-			if addr, ok := lead.peers.Addr(string(server.ID)); !ok || addr != string(server.Address) {
+		for _, server := range lead.log.Raft.GetConfiguration().Configuration().Servers {
+			if addr, ok := lead.local.Peers.Addr(string(server.ID)); !ok || addr != string(server.Address) {
 				return false
 			}
 		}

@@ -25,6 +25,7 @@ func (s *Signal) Wait() <-chan struct{} {
 	return s.ch
 }
 
+// Broadcast wakes all goroutines that wait.
 func (s *Signal) Broadcast() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -49,9 +50,57 @@ func PollPause(start time.Time, most time.Duration) time.Duration {
 	return min(max(time.Since(start)/4, 2*time.Millisecond), most)
 }
 
-func Sleep(ctx context.Context, d time.Duration) {
+// Sleep waits for d. It returns false if ctx ends first.
+func Sleep(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-time.After(d):
+		return true
 	case <-ctx.Done():
+		return false
 	}
 }
+
+// Group owns the goroutines of a node. As a context, it ends with Stop.
+type Group struct {
+	context.Context
+	cancel context.CancelFunc
+	mu     sync.Mutex // orders TryGo and Stop
+	wg     sync.WaitGroup
+}
+
+// NewGroup returns a group that runs until Stop.
+func NewGroup() *Group {
+	ctx, cancel := context.WithCancel(context.Background())
+	return &Group{Context: ctx, cancel: cancel}
+}
+
+// Go starts f. Call it before Stop, or from a goroutine of the group.
+func (g *Group) Go(f func()) { g.wg.Go(f) }
+
+// TryGo is Go for all other callers. After Stop, it returns false and starts nothing.
+func (g *Group) TryGo(f func()) bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.Err() != nil {
+		return false
+	}
+	g.wg.Go(f)
+	return true
+}
+
+// Start runs each loop until Stop.
+func (g *Group) Start(loops ...func(context.Context)) {
+	for _, loop := range loops {
+		g.wg.Go(func() { loop(g) })
+	}
+}
+
+// Stop ends the context.
+func (g *Group) Stop() {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.cancel()
+}
+
+// Wait returns when all goroutines have ended.
+func (g *Group) Wait() { g.wg.Wait() }

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -25,7 +26,9 @@ const (
 // it holds the lock, so memberlist's delegates may use the list although they run under
 // memberlist's own lock.
 type Peers struct {
-	self string
+	self    string
+	dirty   chan struct{} // capacity 1: the list has changed; Watch then signals changed
+	changed loops.Signal
 
 	mu    sync.RWMutex
 	peers map[string]*Peer // guarded by mu; by node id
@@ -74,7 +77,24 @@ func (p Peer) Status() Status {
 	return Failed
 }
 
-func NewPeers(self string) *Peers { return &Peers{self: self, peers: make(map[string]*Peer)} }
+// NewPeers returns an empty list for the node with the id self.
+func NewPeers(self string) *Peers {
+	return &Peers{self: self, dirty: make(chan struct{}, 1), peers: make(map[string]*Peer)}
+}
+
+// Changed returns a channel that is closed when the members may have changed.
+func (l *Peers) Changed() <-chan struct{} { return l.changed.Wait() }
+
+// Broadcast signals Changed, because the roles of the members have changed.
+func (l *Peers) Broadcast() { l.changed.Broadcast() }
+
+// setAlive changes whether a peer is alive. The caller holds mu.
+func (l *Peers) setAlive(p *Peer, alive bool) {
+	if p.Alive != alive {
+		p.Alive, p.Since = alive, time.Now()
+	}
+	loops.Notify(l.dirty)
+}
 
 // Update records what gossip reports about a node. It ignores late news about an earlier boot.
 func (l *Peers) Update(id, gossip string, m wire.Meta, alive bool) {
@@ -94,6 +114,7 @@ func (l *Peers) Update(id, gossip string, m wire.Meta, alive bool) {
 	}
 	m.Committed = max(m.Committed, p.Committed) // it reports less if it has lost entries
 	p.Gossip, p.Meta, p.Alive, p.Seen, p.Refused = gossip, m, alive, true, false
+	loops.Notify(l.dirty)
 }
 
 // RecordLevel records the level from a node's hello. Gossip may still report the level of the build
@@ -106,14 +127,14 @@ func (l *Peers) RecordLevel(h wire.Hello) {
 	}
 }
 
-// RecordCommitted records up to which index a node's log is committed. It reports whether that is news.
-func (l *Peers) RecordCommitted(id string, index uint64) (changed bool) {
+// RecordCommitted records up to which index a node's log is committed.
+func (l *Peers) RecordCommitted(id string, index uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if p := l.peers[id]; p != nil && index > p.Committed {
-		p.Committed, changed = index, true
+		p.Committed = index
+		loops.Notify(l.dirty)
 	}
-	return changed
 }
 
 // MarkGone records that gossip lost contact with one boot of a node, or that the node left.
@@ -121,38 +142,33 @@ func (l *Peers) MarkGone(id string, boot uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if p := l.peers[id]; p != nil && p.Boot == boot && p.Gateway == "" {
-		if p.Alive {
-			p.Alive, p.Since = false, time.Now()
-		}
+		l.setAlive(p, false)
 		p.Refused = false
 	}
 }
 
 // MarkRefused records that one boot of a node has stopped, which gossip takes seconds to notice: its
-// address refuses connections, and nothing shows that its process still runs. It reports whether the
-// list changed.
-func (l *Peers) MarkRefused(id string, boot uint64) (changed bool) {
+// address refuses connections, and nothing shows that its process still runs.
+func (l *Peers) MarkRefused(id string, boot uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	p := l.peers[id]
-	if p == nil || !p.Alive || p.Boot != boot || id == l.self || p.Gateway != "" {
-		return false
+	if p := l.peers[id]; p != nil && p.Alive && p.Boot == boot && id != l.self && p.Gateway == "" {
+		p.Refused = true
+		l.setAlive(p, false)
 	}
-	p.Alive, p.Since, p.Refused = false, time.Now(), true
-	return true
 }
 
 // MarkAnswered reverts MarkRefused because the node with that id or gossip address did answer: a
-// firewall may have rejected everything for a while. It reports whether the list changed.
-func (l *Peers) MarkAnswered(id, gossip string) (changed bool) {
+// firewall may have rejected everything for a while.
+func (l *Peers) MarkAnswered(id, gossip string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range l.peers {
 		if p.Refused && (p.ID == id || p.Gossip == gossip) {
-			p.Alive, p.Since, p.Refused, changed = true, time.Now(), false, true
+			p.Refused = false
+			l.setAlive(p, true)
 		}
 	}
-	return changed
 }
 
 // AddKnown adds a member from peers.json or from raft's configuration, unless it is in the list.
@@ -165,6 +181,16 @@ func (l *Peers) AddKnown(s SavedPeer) {
 			m.Flags = wire.FlagLight
 		}
 		l.peers[s.ID] = &Peer{ID: s.ID, Gossip: s.Gossip, Meta: m, Since: time.Now()}
+	}
+}
+
+// AddServers adds raft's members to the list, unless they are in it. For a member that
+// gossip has never reported, the time it has been gone counts from now. Its address in raft's
+// configuration may be a placeholder, which equals the id; see roles.planAddress.
+func (l *Peers) AddServers(servers Servers) {
+	for _, server := range servers {
+		id := string(server.ID)
+		l.AddKnown(SavedPeer{ID: id, Name: id, Addr: strings.TrimPrefix(string(server.Address), id)})
 	}
 }
 
@@ -203,6 +229,7 @@ func (l *Peers) Remove(id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	delete(l.peers, id)
+	loops.Notify(l.dirty)
 }
 
 // Addr returns the address of a node's cluster port. For an attached node, it returns a text that changes with
@@ -218,23 +245,6 @@ func (l *Peers) Addr(id string) (string, bool) {
 		return "", false
 	}
 	return p.Addr, true
-}
-
-// Committed returns the highest index up to which a node's log is known to be committed, or 0.
-func (l *Peers) Committed(id string) uint64 {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	if p := l.peers[id]; p != nil {
-		return p.Meta.Committed
-	}
-	return 0
-}
-
-func (l *Peers) IsAlive(id string) bool {
-	l.mu.RLock()
-	defer l.mu.RUnlock()
-	p := l.peers[id]
-	return p != nil && p.Alive
 }
 
 // Witnesses returns what the list knows about a node, and some other nodes that may reach it.
@@ -291,22 +301,25 @@ func (l *Peers) SetAttached(gateway string, nodes []wire.NodeEntry) (changed boo
 			p.Alive, p.Since, changed = false, time.Now(), true
 		}
 	}
+	if changed {
+		loops.Notify(l.dirty)
+	}
 	return changed
 }
 
 // ExpireAttached marks the nodes as failed whose gateway has been silent for longer than limit. It reports whether
-// there were any, and whether nodes of other gateways are left.
-func (l *Peers) ExpireAttached(limit time.Duration) (changed, left bool) {
+// nodes of other gateways are left.
+func (l *Peers) ExpireAttached(limit time.Duration) (left bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, p := range l.peers {
 		switch {
 		case p.Gateway == "" || p.Gateway == l.self || !p.Alive:
 		case time.Since(p.announced) > limit:
-			p.Alive, p.Since, changed = false, time.Now(), true
+			l.setAlive(p, false)
 		default:
 			left = true
 		}
 	}
-	return changed, left
+	return left
 }

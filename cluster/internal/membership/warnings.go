@@ -22,7 +22,7 @@ type Warnings struct {
 	Failures   *prometheus.CounterVec
 }
 
-func NewWarnings(log *slog.Logger) *Warnings {
+func newWarnings(log *slog.Logger) *Warnings {
 	authFailures := prometheus.NewCounterVec(prometheus.CounterOpts{
 		Name: "pytasks_cluster_strangers_total",
 		Help: "Failures because one side has another secret or none: gossip and calls from others; dials and joins " +

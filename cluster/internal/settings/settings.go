@@ -278,6 +278,9 @@ func Validate(cfg *Config) error {
 		if len(method) == 0 || len(method) > 255 {
 			return fmt.Errorf("method %q: use 1 to 255 bytes", method)
 		}
+		if strings.HasPrefix(method, "cluster.") {
+			return fmt.Errorf("method %q: names with the prefix cluster. are reserved", method)
+		}
 	}
 	return nil
 }

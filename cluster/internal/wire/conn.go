@@ -150,3 +150,23 @@ type Route struct {
 	To      string `json:"to,omitempty"`      // "" opens the stream for metadata between a node and its gateway
 	Invited bool   `json:"invited,omitempty"` // From is an invited node
 }
+
+// Index decodes the result of a call that answers with an index.
+func Index(answer []byte, err error) (uint64, error) {
+	if err != nil {
+		return 0, err
+	}
+	if len(answer) != 8 {
+		return 0, fmt.Errorf("answer of %d bytes", len(answer))
+	}
+	return binary.BigEndian.Uint64(answer), nil
+}
+
+// Addr is a host:port as a net.Addr.
+type Addr string
+
+// Network returns "tcp".
+func (Addr) Network() string { return "tcp" }
+
+// String returns host:port.
+func (a Addr) String() string { return string(a) }

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"errors"
 	"fmt"
 
 	"pytasks/cluster/rpc"
@@ -37,3 +38,6 @@ var (
 func Unknown(doing string, err error) error {
 	return fmt.Errorf("%s: %w: %w", doing, ErrUnknown, err)
 }
+
+// ErrNoGateway means that an attached node has no connection to a gateway.
+var ErrNoGateway = errors.New("this node has no connection to the cluster at the moment")

@@ -1,0 +1,100 @@
+package cluster
+
+import (
+	"fmt"
+	"net"
+	"testing"
+
+	"github.com/prometheus/client_golang/prometheus"
+
+	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/settings"
+	"pytasks/cluster/internal/wire"
+	"pytasks/cluster/rpc"
+)
+
+// testLocal returns a node without a cluster, whose configuration alter may change.
+func testLocal(t testing.TB, id string, alter func(*settings.Config)) membership.Local {
+	t.Helper()
+	cfg := &settings.Config{Dir: t.TempDir(), ID: id, Name: id, Boot: 1, Addr: "127.0.0.1:0"}
+	alter(cfg)
+	settings.SetDefaults(cfg)
+	local, err := membership.Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return local
+}
+
+// TestPendingHandshakes: when the list is full, the oldest connection is closed. Finished
+// handshakes are removed.
+func TestPendingHandshakes(t *testing.T) {
+	var p pendingHandshakes
+	conns := make([]*closable, maxHandshakes+2)
+	for i := range conns {
+		conns[i] = &closable{}
+		p.add(conns[i])
+		if i == 1 {
+			p.remove(conns[0])
+		}
+	}
+	for i, conn := range conns {
+		if want := i == 1; conn.closed != want {
+			t.Errorf("connection %d closed: %v, want %v", i, conn.closed, want)
+		}
+	}
+	if len(p.conns) != maxHandshakes {
+		t.Errorf("%d connections are kept, want %d", len(p.conns), maxHandshakes)
+	}
+}
+
+type closable struct {
+	net.Conn
+	closed bool
+}
+
+func (c *closable) Close() error {
+	c.closed = true
+	return nil
+}
+
+// TestConnectionOfAnOldBuild: raft sends nothing to a build that cannot apply it, even if gossip
+// has not noticed the old build yet.
+func TestConnectionOfAnOldBuild(t *testing.T) {
+	c := newCarrier(testLocal(t, "a", func(cfg *settings.Config) {
+		cfg.Levels = settings.Levels{Max: 2, Current: func() uint32 { return 2 }}
+	}))
+	for _, test := range []struct {
+		levels wire.Levels
+		want   *rpc.Error
+	}{{wire.Levels{Current: 1, Max: 1}, wire.ErrOutdated}, {wire.Levels{Current: 1, Max: 2}, nil}, {wire.Levels{Current: 2, Max: 3}, nil}, {wire.Levels{Current: 3, Max: 3}, wire.ErrOutdated}} {
+		if got := c.checkHello(wire.ProtoCall, wire.Hello{Levels: test.levels}); got != test.want {
+			t.Errorf("%+v: got %v, want %v", test.levels, got, test.want)
+		}
+	}
+}
+
+// TestCodesBounded: error codes from other nodes cannot create an unlimited number of time series.
+func TestCodesBounded(t *testing.T) {
+	m := newCallMetrics()
+	for i := range 3 * maxCodes {
+		m.called("m", rpc.NewError(fmt.Sprint("code ", i), ""))
+		m.called("m", nil)
+		m.called("m", wire.ErrNoLeader)
+	}
+	r := prometheus.NewRegistry()
+	r.MustRegister(m.calls)
+	families, _ := r.Gather()
+	got := map[string]float64{}
+	for _, series := range families[0].Metric {
+		got[series.Label[0].GetValue()+" "+series.Label[1].GetValue()] = series.Counter.GetValue()
+	}
+	for name, want := range map[string]float64{"ok m": 3 * maxCodes, "no_leader m": 3 * maxCodes, "code 0 m": 1, "other m": 2*maxCodes + 1} {
+		if v := got[name]; v != want {
+			t.Errorf("%s counts %v, want %v", name, v, want)
+		}
+	}
+	if len(got) != maxCodes+2 { // plus "ok" and "other"
+		t.Errorf("%d series, want %d", len(got), maxCodes+2)
+	}
+}
