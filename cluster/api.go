@@ -9,6 +9,7 @@ import (
 
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
+	"pytasks/cluster/internal/transport"
 )
 
 // ID returns the id of the cluster, or "" if this node does not belong to one yet.
@@ -90,7 +91,7 @@ func (c *Cluster) CallLeader(ctx context.Context, name string, body []byte) ([]b
 func (c *Cluster) Methods() []string { return c.transport.Methods() }
 
 // OwnInvitedMethods returns the methods of this package that invited nodes may call.
-func (c *Cluster) OwnInvitedMethods() []string { return invitedMethods() }
+func (c *Cluster) OwnInvitedMethods() []string { return transport.InvitedMethods() }
 
 // Probe opens a new connection to the node and returns the boot number of the process that answers.
 // A new boot number proves that the node restarted. ErrRefused means that the node's process has
@@ -180,7 +181,7 @@ type UpgradeStatus = upgradeStatus
 func (c *Cluster) UpgradeStatus() UpgradeStatus { return c.reconciler.UpgradeStatus() }
 
 // InvitedCaller returns the id of the node that has opened a connection of Tunnels, if that is an invited node.
-func InvitedCaller(conn net.Conn) (id string, ok bool) { return invitedCaller(conn) }
+func InvitedCaller(conn net.Conn) (id string, ok bool) { return transport.InvitedCaller(conn) }
 
 // SavedAddrs returns the gossip addresses of the nodes that the node with this Config.Dir has met.
 func SavedAddrs(dir string) (addrs []string) {

@@ -16,6 +16,7 @@ import (
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/streams"
+	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -86,7 +87,7 @@ func (c *attachClient) Gateway() string {
 
 // Run keeps a connection to a gateway until ctx ends.
 func (c *attachClient) Run(ctx context.Context) {
-	last, first, pause := "", "", redialMin
+	last, first, pause := "", "", transport.RedialMin
 	for turn := uint64(1); ctx.Err() == nil; turn++ {
 		began := time.Now()
 		gateway, err := c.attach(ctx, turn, c.gatewayAddrs(first, last))
@@ -108,11 +109,11 @@ func (c *attachClient) Run(ctx context.Context) {
 			c.Logger.Warn("cannot connect to the cluster, will retry", "err", err)
 		}
 		c.problem.Store(new(err.Error()))
-		if time.Since(began) > redialMax && gateway != "" {
-			pause = redialMin
+		if time.Since(began) > transport.RedialMax && gateway != "" {
+			pause = transport.RedialMin
 		}
 		loops.Sleep(ctx, pause)
-		pause = min(2*pause, redialMax)
+		pause = min(2*pause, transport.RedialMax)
 	}
 }
 
@@ -230,7 +231,7 @@ func (c *attachClient) talkToGateway(u *uplink) {
 func (c *attachClient) findGatewayWithLeader(current string) string {
 	var asking sync.WaitGroup
 	defer asking.Wait()
-	ctx, cancel := context.WithTimeout(c.Life, dialTimeout)
+	ctx, cancel := context.WithTimeout(c.Life, transport.DialTimeout)
 	defer cancel()
 	own := c.Peers.Get(current).Addr
 	addrs := slices.DeleteFunc(c.gatewayAddrs("", ""), func(addr string) bool { return addr == own })
@@ -260,7 +261,7 @@ func (c *attachClient) findGatewayWithLeader(current string) string {
 func (c *attachClient) gatewayTLS() *tls.Config {
 	switch {
 	case c.Cfg.Invitation != nil:
-		return visitorTLS(c.Cfg.Invitation.Authority)
+		return transport.VisitorTLS(c.Cfg.Invitation.Authority)
 	case c.Cfg.Identity != nil:
 		return c.Cfg.Identity.Client()
 	}

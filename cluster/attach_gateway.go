@@ -19,6 +19,7 @@ import (
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/streams"
+	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
@@ -67,7 +68,7 @@ func newGateway(local membership.Local, net attachNet, log attachLog) *gateway {
 }
 
 // Serve serves a connection that redeems, attaches or is relayed; see transport.Hooks.
-func (g *gateway) Serve(ctx context.Context, proto byte, conn net.Conn, from caller, accepted func()) {
+func (g *gateway) Serve(ctx context.Context, proto byte, conn net.Conn, from transport.Caller, accepted func()) {
 	switch proto {
 	case wire.ProtoRedeem:
 		g.serveRedeem(ctx, conn)
@@ -92,7 +93,7 @@ func (g *gateway) canBeGateway() bool {
 }
 
 // serveAttached serves the connection of an attached node until it ends. accepted is called once the node is known.
-func (g *gateway) serveAttached(ctx context.Context, conn net.Conn, from caller, accepted func()) {
+func (g *gateway) serveAttached(ctx context.Context, conn net.Conn, from transport.Caller, accepted func()) {
 	var request attachRequest
 	if readMessage(conn, maxGreeting, &request) != nil {
 		return
@@ -105,7 +106,7 @@ func (g *gateway) serveAttached(ctx context.Context, conn net.Conn, from caller,
 		_ = writeReply(conn, nil, err)
 		return
 	}
-	d := &downlink{id: request.ID, invited: from.visitor}
+	d := &downlink{id: request.ID, invited: from.Visitor}
 	err := g.admitAttached(ctx, d, request, from)
 	var holders []byte
 	if err == nil {
@@ -136,10 +137,10 @@ func (g *gateway) serveAttached(ctx context.Context, conn net.Conn, from caller,
 }
 
 // admitAttached fills in d, or returns why the node cannot attach here.
-func (g *gateway) admitAttached(ctx context.Context, d *downlink, request attachRequest, from caller) error {
+func (g *gateway) admitAttached(ctx context.Context, d *downlink, request attachRequest, from transport.Caller) error {
 	m, err := wire.DecodeMeta(request.Meta)
 	if err != nil || d.id == "" || len(d.id) > wire.MaxName || m.Name == "" || len(m.Name) > wire.MaxName || len(m.Info) > wire.MaxInfo ||
-		from.id != "" && from.id != d.id {
+		from.ID != "" && from.ID != d.id {
 		return errors.New("the request to attach is invalid")
 	}
 	g.mu.Lock()
@@ -260,7 +261,7 @@ func (g *gateway) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
 		way.From, way.Invited = d.id, d.invited
 	}
 	if way.To == g.Cfg.ID {
-		g.net.ServeConn(ctx, conn, caller{id: way.From, relayed: true, invited: way.Invited}, func() {})
+		g.net.ServeConn(ctx, conn, transport.Caller{ID: way.From, Relayed: true, Invited: way.Invited}, func() {})
 		return
 	}
 	defer conn.Close()
@@ -269,7 +270,7 @@ func (g *gateway) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
 	case d != nil && way.To == "":
 		g.talkToAttached(conn, d)
 	case d != nil && g.log.Servers().Has(way.To), !way.Invited && g.downlink(way.To) != nil:
-		ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+		ctx, cancel := context.WithTimeout(ctx, transport.DialTimeout)
 		next, err := g.openRoute(ctx, way)
 		if cancel(); err == nil {
 			next.SetDeadline(time.Time{})

@@ -16,6 +16,7 @@ import (
 
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
+	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/rpc"
 )
@@ -25,7 +26,7 @@ type attachNet interface {
 	CallShort(ctx context.Context, id, name string, body []byte) ([]byte, error)
 	CallQuietly(ctx context.Context, id, name string, body []byte) ([]byte, error)
 	DialDirect(ctx context.Context, expect, addr string) (net.Conn, error)
-	ServeConn(ctx context.Context, conn net.Conn, from caller, accepted func())
+	ServeConn(ctx context.Context, conn net.Conn, from transport.Caller, accepted func())
 	RetryNow()
 }
 
@@ -131,7 +132,7 @@ func readMessage(r io.Reader, limit uint32, message any) error {
 func redeem(ctx context.Context, network settings.Network, addrs []string, authority [32]byte, request []byte) (
 	[]byte, error,
 ) {
-	conn, err := dialAny(ctx, network, shuffled(addrs), visitorTLS(authority))
+	conn, err := dialAny(ctx, network, shuffled(addrs), transport.VisitorTLS(authority))
 	if err != nil {
 		return nil, err
 	}
@@ -190,7 +191,7 @@ func dialAny(ctx context.Context, network settings.Network, addrs []string, conf
 }
 
 func dialTLS(ctx context.Context, network settings.Network, addr string, config *tls.Config) (net.Conn, error) {
-	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	ctx, cancel := context.WithTimeout(ctx, transport.DialTimeout)
 	defer cancel()
 	conn, err := network.Dial(ctx, addr)
 	if err != nil || config == nil {

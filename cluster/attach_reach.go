@@ -10,6 +10,7 @@ import (
 
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -146,7 +147,7 @@ func (r *reach) HandleReach(ctx context.Context, from string, body []byte) ([]by
 	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
 	conn, err := r.net.DialDirect(ctx, from, string(body))
-	var failed *dialError
+	var failed *transport.DialError
 	switch {
 	case err == nil:
 		conn.Close()

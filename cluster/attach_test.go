@@ -20,6 +20,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -244,7 +245,7 @@ func TestInvitedNodeIsConfined(t *testing.T) {
 		}
 	}
 	for _, proto := range []byte{wire.ProtoCall, wire.ProtoRaft, wire.ProtoTunnel} {
-		conn, err := tls.Dial("tcp", nodes[0].local.Self.Addr, visitorTLS(d.authority))
+		conn, err := tls.Dial("tcp", nodes[0].local.Self.Addr, transport.VisitorTLS(d.authority))
 		if err != nil {
 			t.Fatal(err)
 		}

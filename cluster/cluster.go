@@ -11,6 +11,7 @@ import (
 
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
+	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -31,7 +32,7 @@ type (
 // above it in this list.
 type Cluster struct {
 	local      membership.Local
-	transport  *carrier
+	transport  *transport.Transport
 	log        *raftLog
 	gossip     *gossiper
 	founder    *founder
@@ -74,7 +75,7 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 
 // connect creates the parts. None of them runs yet.
 func connect(local membership.Local, store *logStore) *Cluster {
-	c := &Cluster{local: local, transport: newCarrier(local)}
+	c := &Cluster{local: local, transport: transport.New(local)}
 	c.log = newLog(store, c.transport)
 	c.gossip = newGossip(local, c.transport, c.log)
 	c.founder = newFounder(local, c.transport, c.gossip, c.log)
@@ -85,7 +86,7 @@ func connect(local membership.Local, store *logStore) *Cluster {
 	c.reconciler = newReconciler(local, c.transport, c.log, c.gossip, c.blobs)
 	c.follower = newFollower(local, c.transport, c.log, c.reach)
 
-	c.transport.Hooks = hooks{
+	c.transport.Hooks = transport.Hooks{
 		OpenRoute: c.client.OpenRoute,
 		Gateway:   c.gateway.Serve,
 		OnHello:   c.log.CheckForLostEntries,

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
 )
 
@@ -29,7 +30,7 @@ func (rc *reconciler) HandleRoster(ctx context.Context, from string, body []byte
 		r := rc.log.Roster()
 		if r.Version() != request.Known {
 			if !r.Servers.Has(from) {
-				if err := rc.admitLight(from, request, isRelayed(ctx)); err != nil {
+				if err := rc.admitLight(from, request, transport.IsRelayed(ctx)); err != nil {
 					return nil, err
 				}
 			}

@@ -1,4 +1,4 @@
-package cluster
+package transport
 
 import (
 	"fmt"
@@ -61,7 +61,7 @@ func (c *closable) Close() error {
 // TestConnectionOfAnOldBuild: raft sends nothing to a build that cannot apply it, even if gossip
 // has not noticed the old build yet.
 func TestConnectionOfAnOldBuild(t *testing.T) {
-	c := newCarrier(testLocal(t, "a", func(cfg *settings.Config) {
+	c := New(testLocal(t, "a", func(cfg *settings.Config) {
 		cfg.Levels = settings.Levels{Max: 2, Current: func() uint32 { return 2 }}
 	}))
 	for _, test := range []struct {

@@ -1,4 +1,4 @@
-package cluster
+package transport
 
 import (
 	"bufio"
@@ -147,29 +147,29 @@ type invitedConn struct {
 	id string
 }
 
-// invitedCaller returns the id of the node that has opened a connection of Tunnels, if that is an invited node.
-func invitedCaller(conn net.Conn) (id string, ok bool) {
+// InvitedCaller returns the id of the node that has opened a connection of Tunnels, if that is an invited node.
+func InvitedCaller(conn net.Conn) (id string, ok bool) {
 	if invited, ok := conn.(*invitedConn); ok {
 		return invited.id, true
 	}
 	return "", false
 }
 
-// caller is what is certain about the other end of an accepted connection.
-type caller struct {
-	id      string // from its certificate or its route; "" means that there is none
-	visitor bool   // it has not shown that it has the secret
-	relayed bool   // the connection is to or from an attached node
-	invited bool   // it is relayed, and comes from an invited node
+// Caller is what is certain about the other end of an accepted connection.
+type Caller struct {
+	ID      string // from its certificate or its route; "" means that there is none
+	Visitor bool   // it has not shown that it has the secret
+	Relayed bool   // the connection is to or from an attached node
+	Invited bool   // it is relayed, and comes from an invited node
 }
 
 // mayUse reports whether the caller may begin a connection with this byte.
-func (from caller) mayUse(proto byte) bool {
+func (from Caller) mayUse(proto byte) bool {
 	switch {
-	case from.visitor:
+	case from.Visitor:
 		return proto == wire.ProtoRedeem || proto == wire.ProtoAttach
 	case proto == wire.ProtoCall || proto == wire.ProtoTunnel:
 		return true
 	}
-	return !from.relayed && (proto == wire.ProtoRaft || proto == wire.ProtoAttach || proto == wire.ProtoRoute)
+	return !from.Relayed && (proto == wire.ProtoRaft || proto == wire.ProtoAttach || proto == wire.ProtoRoute)
 }
