@@ -10,6 +10,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/raftlog"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
@@ -33,7 +34,7 @@ type (
 type Cluster struct {
 	local      membership.Local
 	transport  *transport.Transport
-	log        *raftLog
+	log        *raftlog.Log
 	gossip     *gossiper
 	founder    *founder
 	gateway    *gateway
@@ -61,7 +62,7 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err != nil {
 		return nil, err
 	}
-	store, err := openStore(local)
+	store, err := raftlog.OpenStore(local)
 	if err != nil {
 		return nil, err
 	}
@@ -74,9 +75,9 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 }
 
 // connect creates the parts. None of them runs yet.
-func connect(local membership.Local, store *logStore) *Cluster {
+func connect(local membership.Local, store *raftlog.Store) *Cluster {
 	c := &Cluster{local: local, transport: transport.New(local)}
-	c.log = newLog(store, c.transport)
+	c.log = raftlog.New(store, c.transport)
 	c.gossip = newGossip(local, c.transport, c.log)
 	c.founder = newFounder(local, c.transport, c.gossip, c.log)
 	c.gateway = newGateway(local, c.transport, c.log)

@@ -13,6 +13,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/raftlog"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/raftstore"
 	"pytasks/cluster/telemetry"
@@ -21,7 +22,7 @@ import (
 // Offline gives access to the files of a node that is not running. The caller must hold the lock
 // that keeps the node from starting.
 type Offline struct {
-	store    *logStore // nil after Close
+	store    *raftlog.Store // nil after Close
 	identity membership.Identity
 	last     raft.Configuration
 }
@@ -62,7 +63,7 @@ func OpenOffline(dir, id string, log *slog.Logger) (*Offline, error) {
 	if err != nil {
 		return nil, err
 	}
-	if o.store, err = openStore(local); err != nil {
+	if o.store, err = raftlog.OpenStore(local); err != nil {
 		return nil, err
 	}
 	if o.last, err = o.configuration(); err != nil {

@@ -1,4 +1,4 @@
-package cluster
+package raftlog
 
 import (
 	"fmt"
@@ -15,8 +15,8 @@ import (
 	"pytasks/cluster/telemetry"
 )
 
-// logStore is the log and the snapshots on this node's disk.
-type logStore struct {
+// Store is the log and the snapshots on this node's disk.
+type Store struct {
 	membership.Local
 	*raftstore.Store
 	due struct { // decides whether to take a snapshot
@@ -28,10 +28,10 @@ type logStore struct {
 	appendedBytes prometheus.Counter
 }
 
-// openStore opens raft's log and snapshots.
-func openStore(local membership.Local) (s *logStore, err error) {
+// OpenStore opens raft's log and snapshots.
+func OpenStore(local membership.Local) (s *Store, err error) {
 	cfg := local.Cfg
-	s = &logStore{Local: local}
+	s = &Store{Local: local}
 	s.appendSeconds = histogram("pytasks_raft_store_seconds", "Duration of an append to the log on disk.")
 	s.appendedBytes = prometheus.NewCounter(prometheus.CounterOpts{
 		Name: "pytasks_raft_appended_bytes_total", Help: "Size of the entries that this node has appended to its log.",
@@ -57,7 +57,7 @@ func histogram(name, help string) prometheus.Histogram {
 }
 
 // CheckOwner checks that the log belongs to this node and was not lost.
-func (s *logStore) CheckOwner() error {
+func (s *Store) CheckOwner() error {
 	return s.Claim(s.Cfg.ID, s.Self.ClusterID() != uuid.Nil || s.Cfg.Applied() > 0)
 }
 
@@ -65,7 +65,7 @@ func (s *logStore) CheckOwner() error {
 // saves its term, and then the members. If the node was killed in between, hasRaftData deletes the term,
 // because raft would refuse to bootstrap the cluster again. That is safe: a node without a cluster id
 // has not voted.
-func (s *logStore) hasRaftData() (bool, error) {
+func (s *Store) hasRaftData() (bool, error) {
 	exists, err := raft.HasExistingState(s.Log, s.Stable, s.Snapshots)
 	if err != nil || !exists || s.Self.ClusterID() != uuid.Nil || s.Cfg.Applied() > 0 {
 		return exists, err
@@ -83,7 +83,7 @@ func (s *logStore) hasRaftData() (bool, error) {
 // CheckData checks that the identity, log, snapshots and state belong together. It also decides
 // whether raft restores its newest snapshot, or whether the state machine's own store is recent
 // enough.
-func (s *logStore) CheckData(conf *raft.Config) error {
+func (s *Store) CheckData(conf *raft.Config) error {
 	if s.Self.ClusterID() == uuid.Nil {
 		_, last, err := s.Span()
 		if err != nil {

@@ -1,4 +1,4 @@
-package cluster
+package raftlog
 
 import (
 	"context"
@@ -30,7 +30,7 @@ const (
 )
 
 // CheckForLostEntries compares this node's log with what another node knows about it.
-func (l *raftLog) CheckForLostEntries(h wire.Hello) {
+func (l *Log) CheckForLostEntries(h wire.Hello) {
 	last := l.Raft.LastIndex()
 	if h.Cluster != l.Self.ClusterID() || h.Known <= max(last, l.recoveredUpTo.Load()) || l.lostEntries.Swap(true) {
 		return
@@ -41,7 +41,7 @@ func (l *raftLog) CheckForLostEntries(h wire.Hello) {
 }
 
 // recoverLostEntries waits until a node that lost entries has caught up with a leader. Then the node may vote again.
-func (l *raftLog) recoverLostEntries(ctx context.Context) {
+func (l *Log) recoverLostEntries(ctx context.Context) {
 	for {
 		var known uint64
 		select {
@@ -68,7 +68,7 @@ func (l *raftLog) recoverLostEntries(ctx context.Context) {
 }
 
 // LostEntries reports whether this node holds the log, has lost entries, and has not caught up yet.
-func (l *raftLog) LostEntries() bool { return l.lostEntries.Load() && !l.Self.IsLight() }
+func (l *Log) LostEntries() bool { return l.lostEntries.Load() && !l.Self.IsLight() }
 
 // errLostEntries is why this node does not ask for votes.
 var errLostEntries = errors.New("this node's disk went back to an older copy, and others may have newer log entries")
@@ -94,7 +94,7 @@ func candidateOf(request any) (candidate logEnd, ok bool) {
 // lost log entries, all voters must answer, and none may have a newer log than the candidate. Then no voter has
 // more entries than the candidate, so waiting for the lost ones would not help. This happens if the disks of all
 // nodes are restored from copies of different age.
-func (l *raftLog) mayVoteFor(candidate logEnd) bool {
+func (l *Log) mayVoteFor(candidate logEnd) bool {
 	if !l.lostEntries.Load() {
 		return true
 	}
@@ -116,7 +116,7 @@ func (l *raftLog) mayVoteFor(candidate logEnd) bool {
 	return true
 }
 
-func (l *raftLog) logEndOf(ctx context.Context, id string) (logEnd, error) {
+func (l *Log) logEndOf(ctx context.Context, id string) (logEnd, error) {
 	answer, err := l.net.Call(ctx, id, wire.MethodLogEnd, nil)
 	if err != nil {
 		return logEnd{}, err
@@ -128,7 +128,7 @@ func (l *raftLog) logEndOf(ctx context.Context, id string) (logEnd, error) {
 }
 
 // HandleLogEnd returns the term and the index of the last entry in this node's log.
-func (l *raftLog) HandleLogEnd(context.Context, string, []byte) ([]byte, error) {
+func (l *Log) HandleLogEnd(context.Context, string, []byte) ([]byte, error) {
 	stats := l.Raft.Stats()
 	number := func(name string) uint64 {
 		n, _ := strconv.ParseUint(stats[name], 10, 64) // raft has no other access to the term
@@ -155,7 +155,7 @@ func (l *raftLog) HandleLogEnd(context.Context, string, []byte) ([]byte, error) 
 const saveCommittedEvery = time.Second
 
 // checkLeader returns an error, and stops the node, if a request comes from a leader that lacks committed entries.
-func (l *raftLog) checkLeader(request any) error {
+func (l *Log) checkLeader(request any) error {
 	switch r := request.(type) {
 	case *raft.AppendEntriesRequest:
 		return l.checkHistory(r.Term, raftstore.DecodeHistory(r.Leader))
@@ -170,7 +170,7 @@ func (l *raftLog) checkLeader(request any) error {
 }
 
 // checkHistory is checkLeader for the history of the leader of a term. nil means that it has sent none.
-func (l *raftLog) checkHistory(term uint64, history raftstore.History) error {
+func (l *Log) checkHistory(term uint64, history raftstore.History) error {
 	if history == nil {
 		return nil
 	}
@@ -187,7 +187,7 @@ func (l *raftLog) checkHistory(term uint64, history raftstore.History) error {
 }
 
 // saveCommitted writes to the disk how far the log is committed, until ctx ends.
-func (l *raftLog) saveCommitted(ctx context.Context) {
+func (l *Log) saveCommitted(ctx context.Context) {
 	for {
 		if !loops.Sleep(ctx, saveCommittedEvery) {
 			return

@@ -1,4 +1,4 @@
-package cluster
+package raftlog
 
 import (
 	"pytasks/cluster/internal/membership"
@@ -7,7 +7,7 @@ import (
 )
 
 // ForgetLeader records that a light node knows no leader.
-func (l *raftLog) ForgetLeader() {
+func (l *Log) ForgetLeader() {
 	if old := l.Self.Roster(); old != nil && old.Leader != "" {
 		r := *old
 		r.Leader = ""
@@ -17,7 +17,7 @@ func (l *raftLog) ForgetLeader() {
 }
 
 // TakeRoster gives this node the role that r names. last is the answer before r, or nil.
-func (l *raftLog) TakeRoster(r, last *membership.Roster) error {
+func (l *Log) TakeRoster(r, last *membership.Roster) error {
 	old, term := l.Self.Roster(), l.Raft.CurrentTerm()
 	if len(r.Servers) == 0 || old != nil && r.Term < old.Term && old.Leader != "" {
 		return wire.ErrNotLeader // its author no longer leads
@@ -54,7 +54,7 @@ func (l *raftLog) TakeRoster(r, last *membership.Roster) error {
 }
 
 // Roster returns the roster of this node, which must be the leader.
-func (l *raftLog) Roster() *membership.Roster {
+func (l *Log) Roster() *membership.Roster {
 	return &membership.Roster{
 		Leader: l.Cfg.ID, Term: l.Raft.CurrentTerm(), LastIndex: l.LastIndex(), Applied: l.Cfg.Applied(),
 		Servers: l.Servers(),
@@ -62,4 +62,4 @@ func (l *raftLog) Roster() *membership.Roster {
 }
 
 // History returns the history of this node's log, for Roster.History.
-func (l *raftLog) History() []byte { return l.Store.History().Encode() }
+func (l *Log) History() []byte { return l.Store.History().Encode() }

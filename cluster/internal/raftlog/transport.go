@@ -1,4 +1,4 @@
-package cluster
+package raftlog
 
 import (
 	"fmt"
@@ -23,7 +23,7 @@ const (
 // stream opens and accepts raft's connections, over the cluster port.
 type stream struct {
 	net.Listener
-	l *raftLog
+	l *Log
 }
 
 // ServerAddr returns "id@host:port", so that the connection can name the node it wants. Otherwise a new
@@ -61,7 +61,7 @@ func (s stream) Addr() net.Addr { return wire.Addr(s.l.Self.Addr) }
 //     but no entries, and Shutdown waits for the sender.
 type raftTransport struct {
 	*raft.NetworkTransport
-	l        *raftLog
+	l        *Log
 	requests chan raft.RPC
 	history  func() raftstore.History // see lostentries.go; nil means that pipelines send none
 }
