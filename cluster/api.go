@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/internal/gossip"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/transport"
@@ -196,10 +197,10 @@ func SavedAddrs(dir string) (addrs []string) {
 }
 
 // Route says how this machine reaches some nodes.
-type Route = netRoute
+type Route = gossip.Route
 
 // FindRoute asks the kernel for the route to addrs, which are host:port. It sends nothing to them.
-func FindRoute(addrs []string) (r Route) { return findRoute(addrs) }
+func FindRoute(addrs []string) (r Route) { return gossip.FindRoute(addrs) }
 
 // Redeem passes a request to Visitors.Redeem on the first of addrs that answers, and returns its answer. It
 // sends the request only to a node with a certificate of the authority. The error is ErrUnreachable if there was

@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/internal/gossip"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/raftlog"
 	"pytasks/cluster/internal/settings"
@@ -35,7 +36,7 @@ type Cluster struct {
 	local      membership.Local
 	transport  *transport.Transport
 	log        *raftlog.Log
-	gossip     *gossiper
+	gossip     *gossip.Gossip
 	founder    *founder
 	gateway    *gateway
 	client     *attachClient
@@ -78,7 +79,7 @@ func Open(ctx context.Context, cfg Config) (*Cluster, error) {
 func connect(local membership.Local, store *raftlog.Store) *Cluster {
 	c := &Cluster{local: local, transport: transport.New(local)}
 	c.log = raftlog.New(store, c.transport)
-	c.gossip = newGossip(local, c.transport, c.log)
+	c.gossip = gossip.New(local, c.transport, c.log)
 	c.founder = newFounder(local, c.transport, c.gossip, c.log)
 	c.gateway = newGateway(local, c.transport, c.log)
 	c.client = newClient(c.gateway)

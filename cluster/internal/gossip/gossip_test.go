@@ -1,4 +1,4 @@
-package cluster
+package gossip
 
 import (
 	"bytes"
@@ -204,7 +204,7 @@ func FuzzDelegate(f *testing.F) {
 			t.Fatal(err)
 		}
 		c.Peers.Update("self", "127.0.0.1:9", wire.Meta{Name: "self"}, true)
-		d := delegate{newGossip(c, nil, nil)}
+		d := delegate{New(c, nil, nil)}
 		n := &memberlist.Node{Name: name, Addr: net.IP(addr), Port: 1, Meta: raw}
 		if d.NotifyAlive(n) == nil && d.NotifyMerge([]*memberlist.Node{n}) == nil {
 			d.NotifyJoin(n)

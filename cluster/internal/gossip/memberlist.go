@@ -1,22 +1,27 @@
-package cluster
+package gossip
 
 import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"net"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
 
 	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
+	"pytasks/cluster/secret"
+	"pytasks/cluster/telemetry"
 )
 
 // delegate receives memberlist's callbacks. Most run under memberlist's lock, so they only update
 // the peer list, signal the change and return.
-type delegate struct{ *gossiper }
+type delegate struct{ *Gossip }
 
 // NodeMeta returns this node's metadata for gossip.
 func (g delegate) NodeMeta(int) []byte {
@@ -98,7 +103,7 @@ func (g delegate) check(n *memberlist.Node) error {
 
 // checkLevels returns an error if the other node's build, or this node's own, is too old for the
 // cluster.
-func (g *gossiper) checkLevels(m wire.Meta, addr string) error {
+func (g *Gossip) checkLevels(m wire.Meta, addr string) error {
 	own := g.Self.Levels()
 	if err := own.CheckSupports(m.Levels); err != nil {
 		g.lastForeign.Store(&foreignContact{err: err})
@@ -116,7 +121,7 @@ func (g *gossiper) checkLevels(m wire.Meta, addr string) error {
 }
 
 // ForeignNode returns the name of a node of another cluster that gossip met in the last minute, or "".
-func (g *gossiper) ForeignNode() string {
+func (g *Gossip) ForeignNode() string {
 	if met := g.lastForeign.Load(); met != nil && time.Since(met.at) < membership.WarnEvery {
 		return met.name
 	}
@@ -125,7 +130,7 @@ func (g *gossiper) ForeignNode() string {
 
 // refuseFormer refuses a node that is still in the cluster from which this one was recovered or
 // restored. This node need not stop because of that.
-func (g *gossiper) refuseFormer(m wire.Meta, addr string) error {
+func (g *Gossip) refuseFormer(m wire.Meta, addr string) error {
 	err := fmt.Errorf("node %q at %s is still in cluster %s, which %s replaces: %w",
 		m.Name, addr, m.Cluster, g.Self.ClusterID(), wire.ErrForeignCluster)
 	if g.Warnings.Due("outdated") {
@@ -163,7 +168,7 @@ func emptyPacket(conf *memberlist.Config) int {
 
 // rest blocks a loop of memberlist for up to some probe intervals if this node is light. News about members
 // ends the rest.
-func (g *gossiper) rest(intervals time.Duration) {
+func (g *Gossip) rest(intervals time.Duration) {
 	news := g.Peers.Changed()
 	if !g.Self.IsLight() || g.Self.IsLeaving() {
 		return
@@ -198,4 +203,103 @@ func (g delegate) NotifyMsg(msg []byte) {
 		return
 	}
 	g.Peers.RecordCommitted(string(msg[25:]), binary.BigEndian.Uint64(msg[17:]))
+}
+
+// Open binds the gossip address and starts memberlist. It does not contact other nodes yet.
+func (g *Gossip) Open() error {
+	host, portText, err := net.SplitHostPort(g.Cfg.GossipAddr)
+	if err != nil {
+		return err
+	}
+	port, err := strconv.Atoi(portText)
+	if err != nil {
+		return fmt.Errorf("gossip address %q: the port is not a number", g.Cfg.GossipAddr)
+	}
+	machine := addresses{lookup: net.LookupIP, detect: g.findAddress, log: g.Logger}
+	clusterHost, _, _ := net.SplitHostPort(g.Cfg.Addr)
+	bind, advertise, err := machine.forGossip(host, g.Cfg.Advertise, clusterHost)
+	if err != nil {
+		return err
+	}
+	conf := memberlist.DefaultLANConfig()
+	if net.ParseIP(bind).IsLoopback() {
+		conf = memberlist.DefaultLocalConfig()
+	}
+	conf.Name = gossipName(g.Cfg.ID, g.Cfg.Boot)
+	conf.BindAddr, conf.BindPort = bind, port
+	conf.AdvertiseAddr, conf.AdvertisePort = advertise, port
+	conf.TCPTimeout = gossipTimeout
+	conf.RetransmitMult = 4
+	// Messages have about 100 bytes, and compressing them costs as much as all the rest of gossip.
+	conf.EnableCompression = false
+	conf.PushPullInterval = 10 * time.Second
+	conf.DeadNodeReclaimTime = 15 * time.Second
+	conf.SuspicionMaxTimeoutMult = 2 // with more, the last of three nodes shows the dead ones as alive for 20 s
+	if err := g.encryptGossip(conf); err != nil {
+		return err
+	}
+	d := delegate{g}
+	conf.Delegate, conf.Events, conf.Alive, conf.Merge, conf.Ping = d, d, d, d, d
+	g.emptyPacket = emptyPacket(conf)
+	conf.Logger = telemetry.GossipLogger(g.Logger, g.reportGossip)
+	if p := g.Cfg.Timing.GossipProbe; p > 0 {
+		conf.ProbeInterval, conf.ProbeTimeout = p, p/2
+		conf.GossipInterval = min(conf.GossipInterval, p)
+		conf.DeadNodeReclaimTime = 3 * p
+	}
+	if g.Cfg.Network.Gossip != nil {
+		if conf.Transport, err = g.Cfg.Network.Gossip(g.Cfg.GossipAddr, g.Logger); err != nil {
+			return fmt.Errorf("open gossip transport: %w", err)
+		}
+	}
+	if g.list, err = memberlist.Create(conf); err != nil {
+		return settings.ListenError("--gossip", g.Cfg.GossipAddr, err)
+	}
+	g.Self.GossipAddr = g.list.LocalNode().Address()
+	return nil
+}
+
+// encryptGossip encrypts gossip with the key of the current secret and accepts the keys of all
+// others. It follows changes of the ring.
+func (g *Gossip) encryptGossip(conf *memberlist.Config) error {
+	if g.Cfg.Secrets == nil {
+		return nil
+	}
+	keyring, err := memberlist.NewKeyring(nil, g.Cfg.Secrets.Current().GossipKey())
+	if err != nil {
+		return fmt.Errorf("encrypt gossip: %w", err)
+	}
+	conf.Keyring, conf.GossipVerifyIncoming, conf.GossipVerifyOutgoing = keyring, true, true
+	g.Cfg.Secrets.Watch(func(all []secret.Secret) { followKeys(keyring, all) })
+	return nil
+}
+
+// followKeys updates the keyring to the keys of the given secrets. It adds a key before using it,
+// and switches to the new primary key before removing old ones.
+func followKeys(keyring *memberlist.Keyring, all []secret.Secret) {
+	for _, s := range all {
+		_ = keyring.AddKey(s.GossipKey()) // the length is always valid
+	}
+	_ = keyring.UseKey(all[0].GossipKey())
+	if len(keyring.GetKeys()) == len(all) {
+		return
+	}
+	// memberlist reads the slice of keys while RemoveKey shifts it, so only the last key may be
+	// removed. UseKey moves a key to the front. After this loop, the unwanted keys are at the end.
+	for _, s := range slices.Backward(all) {
+		_ = keyring.UseKey(s.GossipKey())
+	}
+	for _, key := range slices.Backward(keyring.GetKeys()[len(all):]) {
+		_ = keyring.RemoveKey(key)
+	}
+}
+
+// reportGossip logs a warning if a log line of memberlist says that another node has a different secret,
+// or none. It returns whether it did.
+func (g *Gossip) reportGossip(line string) bool {
+	if !secretMismatch(line) {
+		return false
+	}
+	g.Warnings.AuthFailed("gossip", line)
+	return true
 }

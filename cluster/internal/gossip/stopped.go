@@ -1,4 +1,4 @@
-package cluster
+package gossip
 
 import (
 	"context"
@@ -20,7 +20,7 @@ const (
 )
 
 // Probe returns the boot number of the process that answers at a node's address.
-func (g *gossiper) Probe(ctx context.Context, id string) (boot uint64, err error) {
+func (g *Gossip) Probe(ctx context.Context, id string) (boot uint64, err error) {
 	if id == g.Cfg.ID {
 		return g.Cfg.Boot, nil
 	}
@@ -47,7 +47,7 @@ func (g *gossiper) Probe(ctx context.Context, id string) (boot uint64, err error
 // That alone does not prove it, because firewalls refuse connections, too. A process that still runs
 // answers gossip, or it has a connection to this node open. Other nodes are asked as well, because a
 // firewall may reject only this one. If the process has stopped, the peer list shows it.
-func (g *gossiper) HasStopped(id string) bool {
+func (g *Gossip) HasStopped(id string) bool {
 	n, witnesses := g.Peers.Witnesses(id, maxWitnesses)
 	stopped, _, _ := g.stopChecks.Do(gossipName(id, n.Boot), func() (any, error) {
 		if n.Gossip == "" || g.Self.IsAttached() {
@@ -85,7 +85,7 @@ func (g *gossiper) HasStopped(id string) bool {
 
 // ping returns an error if a node does not answer gossip. target is its gossip name, which is "" for
 // any node, then @ and its gossip address.
-func (g *gossiper) ping(target string) error {
+func (g *Gossip) ping(target string) error {
 	if g.Self.IsAttached() {
 		return wire.ErrNoGateway
 	}
@@ -95,6 +95,6 @@ func (g *gossiper) ping(target string) error {
 }
 
 // HandlePing pings a node for the caller.
-func (g *gossiper) HandlePing(_ context.Context, _ string, body []byte) ([]byte, error) {
+func (g *Gossip) HandlePing(_ context.Context, _ string, body []byte) ([]byte, error) {
 	return nil, g.ping(string(body))
 }

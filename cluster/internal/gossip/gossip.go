@@ -1,4 +1,6 @@
-package cluster
+// Package gossip finds the other nodes and tells whether they are alive. It runs memberlist, publishes
+// this node's metadata, and records what it hears in membership.Peers.
+package gossip
 
 import (
 	"context"
@@ -23,25 +25,25 @@ const (
 	leaveTimeout  = 3 * time.Second        // for announcing that this node leaves
 )
 
-// gossipNet is what gossip needs of the connections between nodes.
-type gossipNet interface {
+// Transport is what gossip needs of the connections between nodes.
+type Transport interface {
 	Call(ctx context.Context, id, name string, body []byte) ([]byte, error)
 	Greet(ctx context.Context, id, addr string) (wire.Hello, error)
 	HasIncoming(id string) bool
 }
 
-// gossipLog is what gossip needs of the log.
-type gossipLog interface {
+// Log is what gossip needs of the log.
+type Log interface {
 	Leader() (id string, known bool)
 	Servers() membership.Servers
 	Committed() uint64
 }
 
-// gossiper runs memberlist on this node.
-type gossiper struct {
+// Gossip runs memberlist on this node.
+type Gossip struct {
 	membership.Local
-	net gossipNet
-	log gossipLog
+	net Transport
+	log Log
 
 	// These are fixed after Open.
 	list        *memberlist.Memberlist // nil on an invited node
@@ -62,14 +64,14 @@ type foreignContact struct {
 	at   time.Time
 }
 
-// newGossip returns gossip that is not open yet.
-func newGossip(local membership.Local, net gossipNet, log gossipLog) *gossiper {
+// New returns gossip that is not open yet.
+func New(local membership.Local, net Transport, log Log) *Gossip {
 	own := ownAddress{local: local}
-	return &gossiper{Local: local, net: net, log: log, ownAddress: own, leaveLock: make(chan struct{}, 1)}
+	return &Gossip{Local: local, net: net, log: log, ownAddress: own, leaveLock: make(chan struct{}, 1)}
 }
 
 // Join exchanges the whole state with the node at a gossip address.
-func (g *gossiper) Join(addr string) error {
+func (g *Gossip) Join(addr string) error {
 	_, err := g.list.Join([]string{addr})
 	return err
 }
@@ -91,7 +93,7 @@ func splitGossipName(name string) (id string, boot uint64, ok bool) {
 
 // announce publishes this node's metadata when it changes: the load and the length of the log at limited
 // rates, everything else at once.
-func (g *gossiper) announce(ctx context.Context) {
+func (g *Gossip) announce(ctx context.Context) {
 	var next time.Time
 	announced := uint64(0) // the length of the log
 	for {
@@ -129,7 +131,7 @@ func (g *gossiper) announce(ctx context.Context) {
 // only a few times, often twice to the same node. One in twenty messages does not reach every node
 // until the next full exchange. So for urgent changes, the node also exchanges its state with some
 // members directly.
-func (g *gossiper) publishMeta(urgent bool) {
+func (g *Gossip) publishMeta(urgent bool) {
 	if g.Self.IsAttached() {
 		return
 	}
@@ -160,7 +162,7 @@ const msgLogLength byte = 1
 
 // sendLogLength tells the other nodes that hold the log how long this one's is. As metadata, that would reach
 // each light node several times. If there are none, it sends nothing and returns false.
-func (g *gossiper) sendLogLength() bool {
+func (g *Gossip) sendLogLength() bool {
 	if !g.Self.AllowsLight() || !slices.ContainsFunc(g.Peers.All(), membership.Peer.IsLight) {
 		return false
 	}
@@ -174,4 +176,37 @@ func (g *gossiper) sendLogLength() bool {
 		}
 	}
 	return true
+}
+
+// Leave announces that this node is leaving, unless it is attached.
+func (g *Gossip) Leave() error {
+	g.leaveLock <- struct{}{}
+	defer func() { <-g.leaveLock }()
+	switch {
+	case g.Life.Err() != nil:
+		return wire.ErrClosed
+	case g.Self.IsAttached():
+		return nil
+	}
+	// Publish the leaving flag before memberlist's own leave message: its delegate cannot tell
+	// a node that left from one that failed.
+	g.publishMeta(true)
+	return g.list.Leave(leaveTimeout)
+}
+
+// Close stops memberlist. Call it after Life has ended, or the node has attached. It is safe to call twice.
+func (g *Gossip) Close() error {
+	g.leaveLock <- struct{}{} // memberlist's Leave must not run after its Shutdown
+	defer func() { <-g.leaveLock }()
+	if g.list == nil {
+		return nil
+	}
+	return g.list.Shutdown()
+}
+
+// secretMismatch reports whether a log line of memberlist is about a node with another secret or
+// none.
+func secretMismatch(line string) bool {
+	return slices.ContainsFunc([]string{"decrypt", "Decrypt", "not encrypted", "is encrypted and"},
+		func(part string) bool { return strings.Contains(line, part) })
 }

@@ -1,4 +1,4 @@
-package cluster
+package gossip
 
 import (
 	"context"
@@ -30,7 +30,7 @@ const (
 // JoinAtStart contacts all join addresses at once. It returns when one has answered, all have
 // failed, or time is up. It returns an error only if waiting does not help: the name is taken, or
 // the others belong to another cluster.
-func (g *gossiper) JoinAtStart(ctx context.Context) error {
+func (g *Gossip) JoinAtStart(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, firstJoinTimeout)
 	defer cancel()
 	addrs := g.resolve(ctx, g.Cfg.Join)
@@ -64,7 +64,7 @@ func (g *gossiper) JoinAtStart(ctx context.Context) error {
 }
 
 // usedSecret returns the secret that this node uses, or the zero value if it has none.
-func (g *gossiper) usedSecret() (s secret.Secret) {
+func (g *Gossip) usedSecret() (s secret.Secret) {
 	if g.Cfg.Secrets != nil {
 		s = g.Cfg.Secrets.Current()
 	}
@@ -72,7 +72,7 @@ func (g *gossiper) usedSecret() (s secret.Secret) {
 }
 
 // checkName returns an error if another live node had this node's name first.
-func (g *gossiper) checkName() error {
+func (g *Gossip) checkName() error {
 	for _, n := range g.Peers.All() {
 		if n.Name != g.Cfg.Name || n.ID == g.Cfg.ID || n.Status() != membership.Alive || !n.Seen || n.IsInvited() {
 			continue
@@ -95,7 +95,7 @@ func (g *gossiper) checkName() error {
 // rejoinLoop contacts the join addresses until one answers. After that it regularly contacts every
 // known member that is not alive. memberlist alone never heals a partition that lasts longer than
 // it remembers dead nodes.
-func (g *gossiper) rejoinLoop(ctx context.Context) {
+func (g *Gossip) rejoinLoop(ctx context.Context) {
 	pause, logged := joinBackoff, ""
 	for {
 		wait := pause
@@ -146,7 +146,7 @@ func (g *gossiper) rejoinLoop(ctx context.Context) {
 }
 
 // WaitingReason returns why this node is not in a cluster yet, or "" if it is in one.
-func (g *gossiper) WaitingReason() string {
+func (g *Gossip) WaitingReason() string {
 	if g.Self.ClusterID() != uuid.Nil {
 		return ""
 	}
@@ -193,7 +193,7 @@ func waitingReason(peers []membership.Peer, self string, expect int, join []stri
 }
 
 // markJoined records the first contact and then checks that this node's name is free.
-func (g *gossiper) markJoined() {
+func (g *Gossip) markJoined() {
 	if g.joined.Swap(true) {
 		return
 	}
@@ -203,7 +203,7 @@ func (g *gossiper) markJoined() {
 }
 
 // unreachedAddrs returns the gossip addresses of join hosts and known members that are not alive.
-func (g *gossiper) unreachedAddrs(ctx context.Context) []string {
+func (g *Gossip) unreachedAddrs(ctx context.Context) []string {
 	servers := g.log.Servers()
 	var known, alive []string
 	for _, n := range g.Peers.All() {
@@ -225,7 +225,7 @@ func (g *gossiper) unreachedAddrs(ctx context.Context) []string {
 
 // resolve turns host:port pairs into IP addresses. It returns all addresses of a name, but not this
 // node's own.
-func (g *gossiper) resolve(ctx context.Context, hostports []string) []string {
+func (g *Gossip) resolve(ctx context.Context, hostports []string) []string {
 	var addrs []string
 	for _, hostport := range hostports {
 		host, port, err := net.SplitHostPort(hostport)
@@ -253,7 +253,7 @@ func (g *gossiper) resolve(ctx context.Context, hostports []string) []string {
 // It returns an error if half of the addresses or more are silent, because the nodes there could
 // bootstrap another cluster. A refused connection does not count as silence: no node runs there
 // yet, and when one starts, it will find this node.
-func (g *gossiper) ContactJoinAddrs(ctx context.Context) error {
+func (g *Gossip) ContactJoinAddrs(ctx context.Context) error {
 	addrs := g.resolve(ctx, g.Cfg.Join)
 	own, _, _ := net.SplitHostPort(g.Self.GossipAddr)
 	// A name may resolve to both IPv4 and IPv6, but nodes listen on only one of them.
@@ -286,16 +286,9 @@ func silent(err error) bool {
 		func(part string) bool { return strings.Contains(text, part) })
 }
 
-// secretMismatch reports whether a log line of memberlist is about a node with another secret or
-// none.
-func secretMismatch(line string) bool {
-	return slices.ContainsFunc([]string{"decrypt", "Decrypt", "not encrypted", "is encrypted and"},
-		func(part string) bool { return strings.Contains(line, part) })
-}
-
 // reportJoinFailure logs why another node did not accept this one. A node with another secret
 // closes the connection without giving a reason.
-func (g *gossiper) reportJoinFailure(err error) {
+func (g *Gossip) reportJoinFailure(err error) {
 	text := err.Error()
 	hungUp := errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) ||
 		strings.HasSuffix(strings.TrimSpace(text), "EOF") || strings.Contains(text, "connection reset")
@@ -303,4 +296,11 @@ func (g *gossiper) reportJoinFailure(err error) {
 		g.Warnings.AuthFailed("join", text)
 	}
 	g.Logger.Debug("join failed", "err", err)
+}
+
+// Start publishes this node's metadata, and keeps it and the contact to the others up until Life ends.
+func (g *Gossip) Start() {
+	g.Self.Refresh()
+	g.publishMeta(false) // sends a message if another node has already found this one, but does not wait for it
+	g.Life.Start(g.announce, g.rejoinLoop)
 }

@@ -1,4 +1,4 @@
-package cluster
+package gossip
 
 import (
 	"cmp"
@@ -20,7 +20,7 @@ import (
 // it reaches the other nodes. memberlist cannot change an address within one boot, so the node's owner must
 // open it again when NewAddress reports one.
 
-// lookupTimeout limits the time that findRoute spends on host names.
+// lookupTimeout limits the time that FindRoute spends on host names.
 const lookupTimeout = 2 * time.Second
 
 // addresses chooses the IP addresses for memberlist, which accepts no host names.
@@ -70,16 +70,16 @@ func (a addresses) resolve(host string) (net.IP, error) {
 	return ips[max(0, slices.IndexFunc(ips, net.IP.IsGlobalUnicast))], nil
 }
 
-// netRoute says how this machine reaches some nodes.
-type netRoute struct {
+// Route says how this machine reaches some nodes.
+type Route struct {
 	Remote  string // the first of them that is on another machine; "" means none is known to be
 	Unknown bool   // the name of one of them does not resolve
 	Source  string // the IP address from which this machine reaches another machine; "" means there is no route
 	Local   string // the same for those on this machine, a loopback address only if there is no other
 }
 
-// findRoute asks the kernel for the route to addrs, which are host:port. It sends nothing to them.
-func findRoute(addrs []string) (r netRoute) {
+// FindRoute asks the kernel for the route to addrs, which are host:port. It sends nothing to them.
+func FindRoute(addrs []string) (r Route) {
 	ctx, cancel := context.WithTimeout(context.Background(), lookupTimeout)
 	defer cancel()
 	for _, addr := range addrs {
@@ -146,14 +146,14 @@ func (a *ownAddress) findAddress() (string, error) {
 }
 
 // routeToOthers returns the route to the join addresses, or else to the nodes that this one has met.
-func (a *ownAddress) routeToOthers() netRoute {
+func (a *ownAddress) routeToOthers() Route {
 	addrs := slices.Clone(a.local.Cfg.Join)
 	for _, n := range a.local.Peers.All() {
 		if n.ID != a.local.Cfg.ID && n.Gossip != "" {
 			addrs = append(addrs, n.Gossip)
 		}
 	}
-	return findRoute(addrs)
+	return FindRoute(addrs)
 }
 
 // likelyIP returns the address at which other machines most likely reach this one, or "" if it has none.
