@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/internal/bootstrap"
 	"pytasks/cluster/internal/gossip"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/raftlog"
@@ -37,7 +38,7 @@ type Cluster struct {
 	transport  *transport.Transport
 	log        *raftlog.Log
 	gossip     *gossip.Gossip
-	founder    *founder
+	founder    *bootstrap.Founder
 	gateway    *gateway
 	client     *attachClient
 	reach      *reach
@@ -80,7 +81,7 @@ func connect(local membership.Local, store *raftlog.Store) *Cluster {
 	c := &Cluster{local: local, transport: transport.New(local)}
 	c.log = raftlog.New(store, c.transport)
 	c.gossip = gossip.New(local, c.transport, c.log)
-	c.founder = newFounder(local, c.transport, c.gossip, c.log)
+	c.founder = bootstrap.New(local, c.transport, c.gossip, c.log)
 	c.gateway = newGateway(local, c.transport, c.log)
 	c.client = newClient(c.gateway)
 	c.reach = newReach(local, c.transport, c.log, c.gossip)

@@ -1,4 +1,5 @@
-package cluster
+// Package bootstrap lets nodes that start together create exactly one cluster.
+package bootstrap
 
 import (
 	"context"
@@ -14,36 +15,36 @@ import (
 	"pytasks/cluster/internal/wire"
 )
 
-// founderNet is what a founder needs of the connections between nodes.
-type founderNet interface {
+// Transport is what a founder needs of the connections between nodes.
+type Transport interface {
 	CallShort(ctx context.Context, id, name string, body []byte) ([]byte, error)
 }
 
-// founderGossip is what a founder needs of gossip.
-type founderGossip interface {
+// Gossip is what a founder needs of gossip.
+type Gossip interface {
 	ContactJoinAddrs(ctx context.Context) error
 }
 
-// founderLog is what a founder needs of the log.
-type founderLog interface {
+// Log is what a founder needs of the log.
+type Log interface {
 	Bootstrap(voters membership.Servers) error
 	Campaign()
 }
 
-// founder is this node's part in creating a cluster.
-type founder struct {
+// Founder is this node's part in creating a cluster.
+type Founder struct {
 	membership.Local
-	net    founderNet
-	gossip founderGossip
-	log    founderLog
+	net    Transport
+	gossip Gossip
+	log    Log
 
 	mu        sync.Mutex
 	grantedTo string // guarded by mu: id of the only node that may bootstrap the cluster
 }
 
-// newFounder returns a founder that has given its permission to nobody.
-func newFounder(local membership.Local, net founderNet, gossip founderGossip, log founderLog) *founder {
-	return &founder{Local: local, net: net, gossip: gossip, log: log}
+// New returns a founder that has given its permission to nobody.
+func New(local membership.Local, net Transport, gossip Gossip, log Log) *Founder {
+	return &Founder{Local: local, net: net, gossip: gossip, log: log}
 }
 
 // Run waits until the expected number of nodes, the founders, know each other. The one with
@@ -53,7 +54,7 @@ func newFounder(local membership.Local, net founderNet, gossip founderGossip, lo
 //
 // Two groups that cannot see each other could bootstrap two clusters. So a group must reach more
 // than half of the join addresses; of two groups with the same addresses, only one can.
-func (f *founder) Run(ctx context.Context) {
+func (f *Founder) Run(ctx context.Context) {
 	returned := map[string]bool{} // ids of the nodes to which this node has returned their permission
 	for f.Self.ClusterID() == uuid.Nil {
 		changed := f.Peers.Changed()
@@ -74,7 +75,7 @@ func (f *founder) Run(ctx context.Context) {
 // returnPermissions is called when another node should bootstrap the cluster, and needs the permission of
 // all founders. If this node was killed and started again, it does not know who gave it permission before.
 // So it calls every node. It adds those that answer to returned, and tries the others again next time.
-func (f *founder) returnPermissions(ctx context.Context, returned map[string]bool) {
+func (f *Founder) returnPermissions(ctx context.Context, returned map[string]bool) {
 	for _, n := range f.Peers.All() {
 		if returned[n.ID] || n.Status() != membership.Alive {
 			continue
@@ -87,7 +88,7 @@ func (f *founder) returnPermissions(ctx context.Context, returned map[string]boo
 
 // foundersToLead returns the founders if this node should bootstrap the cluster with them,
 // otherwise nil.
-func (f *founder) foundersToLead() []membership.Peer {
+func (f *Founder) foundersToLead() []membership.Peer {
 	founders := founders(f.Peers.All(), f.Cfg.BootstrapExpect)
 	if len(founders) == 0 || founders[0].ID != f.Cfg.ID {
 		return nil
@@ -117,7 +118,7 @@ func founders(peers []membership.Peer, n int) []membership.Peer {
 }
 
 // bootstrap creates the cluster if every founder permits it. It deletes those that it asks from returned.
-func (f *founder) bootstrap(ctx context.Context, returned map[string]bool) error {
+func (f *Founder) bootstrap(ctx context.Context, returned map[string]bool) error {
 	err := f.gossip.ContactJoinAddrs(ctx)
 	founders := f.foundersToLead()
 	if err != nil || len(founders) == 0 {
@@ -153,7 +154,7 @@ func (f *founder) bootstrap(ctx context.Context, returned map[string]bool) error
 
 // HandleGrant lets the caller bootstrap the cluster. It refuses all other callers until this one
 // returns the permission or this node restarts.
-func (f *founder) HandleGrant(_ context.Context, from string, _ []byte) ([]byte, error) {
+func (f *Founder) HandleGrant(_ context.Context, from string, _ []byte) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	switch {
@@ -170,7 +171,7 @@ func (f *founder) HandleGrant(_ context.Context, from string, _ []byte) ([]byte,
 }
 
 // HandleYield takes back the permission from the caller.
-func (f *founder) HandleYield(_ context.Context, from string, _ []byte) ([]byte, error) {
+func (f *Founder) HandleYield(_ context.Context, from string, _ []byte) ([]byte, error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	if f.grantedTo == from {
@@ -180,7 +181,7 @@ func (f *founder) HandleYield(_ context.Context, from string, _ []byte) ([]byte,
 }
 
 // HandleAdopt takes the id of the cluster that the caller has created.
-func (f *founder) HandleAdopt(_ context.Context, _ string, body []byte) ([]byte, error) {
+func (f *Founder) HandleAdopt(_ context.Context, _ string, body []byte) ([]byte, error) {
 	id, err := uuid.FromBytes(body)
 	if err != nil || id == uuid.Nil {
 		return nil, fmt.Errorf("adopt: bad cluster id")
