@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/internal/blobs"
 	"pytasks/cluster/internal/bootstrap"
 	"pytasks/cluster/internal/gossip"
 	"pytasks/cluster/internal/membership"
@@ -42,7 +43,7 @@ type Cluster struct {
 	gateway    *gateway
 	client     *attachClient
 	reach      *reach
-	blobs      *copier
+	blobs      *blobs.Copier
 	reconciler *reconciler
 	follower   *follower
 
@@ -85,7 +86,7 @@ func connect(local membership.Local, store *raftlog.Store) *Cluster {
 	c.gateway = newGateway(local, c.transport, c.log)
 	c.client = newClient(c.gateway)
 	c.reach = newReach(local, c.transport, c.log, c.gossip)
-	c.blobs = newCopier(local, c.transport)
+	c.blobs = blobs.New(local, c.transport)
 	c.reconciler = newReconciler(local, c.transport, c.log, c.gossip, c.blobs)
 	c.follower = newFollower(local, c.transport, c.log, c.reach)
 

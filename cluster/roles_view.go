@@ -7,6 +7,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/blobs"
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 )
@@ -40,7 +41,7 @@ type reconciler struct {
 	net     rolesNet
 	log     leaderLog
 	gossip  rolesGossip
-	blobs   *copier
+	blobs   *blobs.Copier
 	changes memberChanges
 }
 
@@ -52,7 +53,7 @@ type memberChanges struct {
 }
 
 // newReconciler returns a reconciler. Call Run whenever this node leads.
-func newReconciler(local membership.Local, net rolesNet, log leaderLog, gossip rolesGossip, blobs *copier) *reconciler {
+func newReconciler(local membership.Local, net rolesNet, log leaderLog, gossip rolesGossip, blobs *blobs.Copier) *reconciler {
 	rc := &reconciler{Local: local, net: net, log: log, gossip: gossip, blobs: blobs}
 	rc.changes.busy = make(chan struct{}, 1)
 	return rc

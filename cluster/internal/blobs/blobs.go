@@ -1,4 +1,6 @@
-package cluster
+// Package blobs keeps the large values next to the log on as many disks as the entries that refer to
+// them, although voters come and go. Config.FetchBlobs does the copying.
+package blobs
 
 import (
 	"context"
@@ -17,33 +19,33 @@ const (
 	blobsRetry   = 5 * time.Second // when a non-voter that could not fetch all blobs may try again
 )
 
-// copierNet is what a copier needs of the connections between nodes.
-type copierNet interface {
+// Transport is what a copier needs of the connections between nodes.
+type Transport interface {
 	Call(ctx context.Context, id, name string, body []byte) ([]byte, error)
 }
 
-// copier makes nodes fetch all blobs. Only one goroutine at a time may call NextVoter and Stop.
-type copier struct {
+// Copier makes nodes fetch all blobs. Only one goroutine at a time may call NextVoter and Stop.
+type Copier struct {
 	membership.Local
 	// Fetched receives a value when it is worth calling NextVoter again.
 	Fetched chan struct{}
 
-	net     copierNet
+	net     Transport
 	id      string               // the non-voter that fetches all blobs now; "" means none
 	fetched chan error           // capacity 1; receives the result; nil if id is ""
 	cancel  context.CancelFunc   // ends the fetching
 	failed  map[string]time.Time // when a non-voter last failed to fetch them, by id
 }
 
-// newCopier returns a copier that has asked no node yet.
-func newCopier(local membership.Local, net copierNet) *copier {
-	return &copier{Local: local, Fetched: make(chan struct{}, 1), net: net, failed: map[string]time.Time{}}
+// New returns a copier that has asked no node yet.
+func New(local membership.Local, net Transport) *Copier {
+	return &Copier{Local: local, Fetched: make(chan struct{}, 1), net: net, failed: map[string]time.Time{}}
 }
 
 // NextVoter returns one of the candidates that has all blobs and may vote now, or "". Only one of them fetches
 // at a time, because a large cluster has many more nodes than voters, and the blobs may fill a disk. Fetching
 // can take hours, so NextVoter does not wait for it.
-func (c *copier) NextVoter(ctx context.Context, candidates []string) string {
+func (c *Copier) NextVoter(ctx context.Context, candidates []string) string {
 	select {
 	case err := <-c.fetched:
 		id := c.id
@@ -66,7 +68,7 @@ func (c *copier) NextVoter(ctx context.Context, candidates []string) string {
 	return ""
 }
 
-func (c *copier) start(ctx context.Context, id string) {
+func (c *Copier) start(ctx context.Context, id string) {
 	ctx, cancel := context.WithCancel(ctx)
 	fetched := make(chan error, 1)
 	c.id, c.fetched, c.cancel = id, fetched, cancel
@@ -81,7 +83,7 @@ func (c *copier) start(ctx context.Context, id string) {
 }
 
 // Stop ends the fetching, for example because the voter that was missing is back.
-func (c *copier) Stop() {
+func (c *Copier) Stop() {
 	if c.id != "" {
 		c.cancel()
 		c.id, c.fetched = "", nil
@@ -95,7 +97,7 @@ func (c *copier) Stop() {
 // two of the remaining three do. This matters for a node that shuts down. It must give up its vote while it is
 // still running, or the others may have no majority. But a removal always waits, because a node that became a
 // voter a few seconds ago may still lack the newest blobs.
-func (c *copier) Spread(ctx context.Context, voters []string, id string, demoted bool) error {
+func (c *Copier) Spread(ctx context.Context, voters []string, id string, demoted bool) error {
 	ctx, cancel := context.WithTimeout(ctx, blobsTimeout)
 	defer cancel()
 	wasVoter := slices.Contains(voters, id)
@@ -119,7 +121,7 @@ func (c *copier) Spread(ctx context.Context, voters []string, id string, demoted
 }
 
 // fetchBlobs makes a node fetch all blobs that it lacks, and returns when it has them.
-func (c *copier) fetchBlobs(ctx context.Context, id string) error {
+func (c *Copier) fetchBlobs(ctx context.Context, id string) error {
 	_, err := c.net.Call(ctx, id, wire.MethodBlobs, nil)
 	if errors.Is(err, wire.ErrNoMethod) { // an older release
 		return nil
@@ -128,7 +130,7 @@ func (c *copier) fetchBlobs(ctx context.Context, id string) error {
 }
 
 // HandleBlobs fetches all blobs that this node lacks.
-func (c *copier) HandleBlobs(ctx context.Context, _ string, _ []byte) ([]byte, error) {
+func (c *Copier) HandleBlobs(ctx context.Context, _ string, _ []byte) ([]byte, error) {
 	c.Self.WhileLight(ctx) // the leader asks for this before it gives a vote
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
