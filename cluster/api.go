@@ -7,6 +7,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/internal/attach"
 	"pytasks/cluster/internal/gossip"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
@@ -206,5 +207,5 @@ func FindRoute(addrs []string) (r Route) { return gossip.FindRoute(addrs) }
 // sends the request only to a node with a certificate of the authority. The error is ErrUnreachable if there was
 // none, together with ErrWrongAuthority if another cluster answered. After ErrUnknown, the request may have run.
 func Redeem(ctx context.Context, network Network, addrs []string, authority [32]byte, request []byte) ([]byte, error) {
-	return redeem(ctx, settings.WithDefaults(network), addrs, authority, request)
+	return attach.Redeem(ctx, settings.WithDefaults(network), addrs, authority, request)
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
+	"pytasks/cluster/internal/attach"
 	"pytasks/cluster/internal/blobs"
 	"pytasks/cluster/internal/bootstrap"
 	"pytasks/cluster/internal/gossip"
@@ -40,9 +41,9 @@ type Cluster struct {
 	log        *raftlog.Log
 	gossip     *gossip.Gossip
 	founder    *bootstrap.Founder
-	gateway    *gateway
-	client     *attachClient
-	reach      *reach
+	gateway    *attach.Gateway
+	client     *attach.Client
+	reach      *attach.Reach
 	blobs      *blobs.Copier
 	reconciler *reconciler
 	follower   *follower
@@ -83,9 +84,9 @@ func connect(local membership.Local, store *raftlog.Store) *Cluster {
 	c.log = raftlog.New(store, c.transport)
 	c.gossip = gossip.New(local, c.transport, c.log)
 	c.founder = bootstrap.New(local, c.transport, c.gossip, c.log)
-	c.gateway = newGateway(local, c.transport, c.log)
-	c.client = newClient(c.gateway)
-	c.reach = newReach(local, c.transport, c.log, c.gossip)
+	c.gateway = attach.NewGateway(local, c.transport, c.log)
+	c.client = attach.NewClient(c.gateway)
+	c.reach = attach.NewReach(local, c.transport, c.log, c.gossip)
 	c.blobs = blobs.New(local, c.transport)
 	c.reconciler = newReconciler(local, c.transport, c.log, c.gossip, c.blobs)
 	c.follower = newFollower(local, c.transport, c.log, c.reach)

@@ -1,4 +1,12 @@
-package cluster
+// Package attach connects nodes that accept no connections.
+//
+// An attached node is a temporary node that does not gossip. Its [Client] keeps one connection to the
+// [Gateway] of a node with the log. Each connection that it would open or accept is a stream in that
+// one, so calls, probes and tunnels work as on any light node. [Reach] finds out that a node must attach.
+//
+// A visitor is a caller without the cluster's secret: a machine that redeems an invitation, or an
+// invited node. It knows the cluster by the fingerprint of an authority, and can only redeem or attach.
+package attach
 
 import (
 	"bytes"
@@ -38,12 +46,12 @@ var (
 	errSuperseded    = errors.New("the node has connected again")
 )
 
-// gateway holds the connections of the nodes that are attached to this one. It relays their connections,
+// Gateway holds the connections of the nodes that are attached to this one. It relays their connections,
 // vouches for who they are, and tells the other nodes with the log that they are alive.
-type gateway struct {
+type Gateway struct {
 	membership.Local
-	net attachNet
-	log attachLog
+	net Transport
+	log Log
 
 	mu        sync.Mutex
 	downlinks map[string]*downlink    // guarded by mu; by node id
@@ -59,16 +67,16 @@ type downlink struct {
 	meta         wire.Meta // guarded by gateway.mu
 }
 
-// newGateway returns a gateway without nodes.
-func newGateway(local membership.Local, net attachNet, log attachLog) *gateway {
-	return &gateway{
+// NewGateway returns a gateway without nodes.
+func NewGateway(local membership.Local, net Transport, log Log) *Gateway {
+	return &Gateway{
 		Local: local, net: net, log: log,
 		downlinks: map[string]*downlink{}, heard: map[string]wire.Version{}, changed: make(chan struct{}, 1),
 	}
 }
 
 // Serve serves a connection that redeems, attaches or is relayed; see transport.Hooks.
-func (g *gateway) Serve(ctx context.Context, proto byte, conn net.Conn, from transport.Caller, accepted func()) {
+func (g *Gateway) Serve(ctx context.Context, proto byte, conn net.Conn, from transport.Caller, accepted func()) {
 	switch proto {
 	case wire.ProtoRedeem:
 		g.serveRedeem(ctx, conn)
@@ -82,18 +90,18 @@ func (g *gateway) Serve(ctx context.Context, proto byte, conn net.Conn, from tra
 	conn.Close()
 }
 
-func (g *gateway) downlink(id string) *downlink {
+func (g *Gateway) downlink(id string) *downlink {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.downlinks[id]
 }
 
-func (g *gateway) canBeGateway() bool {
+func (g *Gateway) canBeGateway() bool {
 	return g.Cfg.Levels.Attach > 0 && g.Self.LogLevel() >= g.Cfg.Levels.Attach && !g.Self.IsLight() && g.log.InOwnLog()
 }
 
 // serveAttached serves the connection of an attached node until it ends. accepted is called once the node is known.
-func (g *gateway) serveAttached(ctx context.Context, conn net.Conn, from transport.Caller, accepted func()) {
+func (g *Gateway) serveAttached(ctx context.Context, conn net.Conn, from transport.Caller, accepted func()) {
 	var request attachRequest
 	if readMessage(conn, maxGreeting, &request) != nil {
 		return
@@ -137,7 +145,7 @@ func (g *gateway) serveAttached(ctx context.Context, conn net.Conn, from transpo
 }
 
 // admitAttached fills in d, or returns why the node cannot attach here.
-func (g *gateway) admitAttached(ctx context.Context, d *downlink, request attachRequest, from transport.Caller) error {
+func (g *Gateway) admitAttached(ctx context.Context, d *downlink, request attachRequest, from transport.Caller) error {
 	m, err := wire.DecodeMeta(request.Meta)
 	if err != nil || d.id == "" || len(d.id) > wire.MaxName || m.Name == "" || len(m.Name) > wire.MaxName || len(m.Info) > wire.MaxInfo ||
 		from.ID != "" && from.ID != d.id {
@@ -183,7 +191,7 @@ func (g *gateway) admitAttached(ctx context.Context, d *downlink, request attach
 }
 
 // changeDownlinks changes the attached nodes, and shows the result in the peer list at once.
-func (g *gateway) changeDownlinks(change func(map[string]*downlink)) {
+func (g *Gateway) changeDownlinks(change func(map[string]*downlink)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	change(g.downlinks)
@@ -192,7 +200,7 @@ func (g *gateway) changeDownlinks(change func(map[string]*downlink)) {
 }
 
 // entries describes the attached nodes. mu is held.
-func (g *gateway) entries() []wire.NodeEntry {
+func (g *Gateway) entries() []wire.NodeEntry {
 	var nodes []wire.NodeEntry
 	for _, d := range g.downlinks {
 		nodes = append(nodes, wire.NodeEntry{ID: d.id, Meta: d.meta.Encode(), Turn: d.Turn})
@@ -202,7 +210,7 @@ func (g *gateway) entries() []wire.NodeEntry {
 }
 
 // holders returns the nodes with the log, without the metadata that changes all the time.
-func (g *gateway) holders() holderList {
+func (g *Gateway) holders() holderList {
 	ids := []string{g.Cfg.ID}
 	for _, server := range g.log.Servers() {
 		if id := string(server.ID); id != g.Cfg.ID {
@@ -219,7 +227,7 @@ func (g *gateway) holders() holderList {
 }
 
 // talkToAttached is the other end of talkToGateway.
-func (g *gateway) talkToAttached(control net.Conn, d *downlink) {
+func (g *Gateway) talkToAttached(control net.Conn, d *downlink) {
 	g.Life.Go(func() {
 		var encoded []byte
 		for readMessage(control, maxGreeting, &encoded) == nil {
@@ -250,7 +258,7 @@ func (g *gateway) talkToAttached(control net.Conn, d *downlink) {
 
 // serveRoute serves a relayed connection, or passes it on. d is the attached node that has sent it, or nil if a
 // node with the secret vouches for the route.
-func (g *gateway) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
+func (g *Gateway) serveRoute(ctx context.Context, conn net.Conn, d *downlink) {
 	conn.SetDeadline(time.Now().Add(wire.HelloTimeout))
 	var way wire.Route
 	if readMessage(conn, maxGreeting, &way) != nil {
@@ -293,7 +301,7 @@ func splice(a, b net.Conn) {
 }
 
 // openRoute opens a relayed connection to a node that is attached here, or through its gateway.
-func (g *gateway) openRoute(ctx context.Context, way wire.Route) (net.Conn, error) {
+func (g *Gateway) openRoute(ctx context.Context, way wire.Route) (net.Conn, error) {
 	if d := g.downlink(way.To); d != nil {
 		return beginRoute(ctx, way, 0, d.Open)
 	}
@@ -326,7 +334,7 @@ func beginRoute(ctx context.Context, way wire.Route, proto byte, open func() (ne
 
 // Run announces the attached nodes, and ends the connections that must not go on. It rests while the
 // cluster has no attached nodes.
-func (g *gateway) Run(ctx context.Context) {
+func (g *Gateway) Run(ctx context.Context) {
 	period := announcePeriods * g.Cfg.Timing.Keepalive
 	var announced time.Time // when this node last had nodes to announce
 	var last []wire.NodeEntry
@@ -374,7 +382,7 @@ func sameEntries(a, b []wire.NodeEntry) bool {
 }
 
 // sendAnnouncement does not wait for the answers, so that a silent node does not delay the news for the others.
-func (g *gateway) sendAnnouncement(ctx context.Context, a announcement) {
+func (g *Gateway) sendAnnouncement(ctx context.Context, a announcement) {
 	body, err := json.Marshal(a)
 	for _, server := range g.log.Servers() {
 		if id := string(server.ID); id != g.Cfg.ID && err == nil {
@@ -384,7 +392,7 @@ func (g *gateway) sendAnnouncement(ctx context.Context, a announcement) {
 }
 
 // HandleAttached receives the announcement of another gateway.
-func (g *gateway) HandleAttached(_ context.Context, from string, body []byte) ([]byte, error) {
+func (g *Gateway) HandleAttached(_ context.Context, from string, body []byte) ([]byte, error) {
 	var a announcement
 	if err := json.Unmarshal(body, &a); err != nil {
 		return nil, fmt.Errorf("decode the list of attached nodes: %w", err)
@@ -403,7 +411,7 @@ func (g *gateway) HandleAttached(_ context.Context, from string, body []byte) ([
 }
 
 // serveRedeem answers Redeem.
-func (g *gateway) serveRedeem(ctx context.Context, conn net.Conn) {
+func (g *Gateway) serveRedeem(ctx context.Context, conn net.Conn) {
 	var request []byte
 	if readMessage(conn, maxGreeting, &request) != nil || len(request) > maxRedeem {
 		return

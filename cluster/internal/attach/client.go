@@ -1,4 +1,4 @@
-package cluster
+package attach
 
 import (
 	"context"
@@ -34,25 +34,25 @@ func (e *betterGateway) Error() string {
 	return "this gateway knows no leader, but " + e.addr + " does"
 }
 
-// attachClient is an attached node's side of the connection to its gateway.
-type attachClient struct {
+// Client is an attached node's side of the connection to its gateway.
+type Client struct {
 	membership.Local
-	net     attachNet
-	log     attachLog
-	gateway *gateway // this node's own, which serves the streams that arrive
+	net     Transport
+	log     Log
+	gateway *Gateway // this node's own, which serves the streams that arrive
 
 	uplink  atomic.Pointer[uplink] // nil while there is no connection
 	problem atomic.Pointer[string] // why the last attempt failed
 	leaving chan struct{}          // capacity 1
 }
 
-// newClient returns a client without a connection. own is the gateway of the same node.
-func newClient(own *gateway) *attachClient {
-	return &attachClient{Local: own.Local, net: own.net, log: own.log, gateway: own, leaving: make(chan struct{}, 1)}
+// NewClient returns a client without a connection. own is the gateway of the same node.
+func NewClient(own *Gateway) *Client {
+	return &Client{Local: own.Local, net: own.net, log: own.log, gateway: own, leaving: make(chan struct{}, 1)}
 }
 
 // OpenRoute opens a relayed connection: through its gateway if this node is attached. ctx must have a deadline.
-func (c *attachClient) OpenRoute(ctx context.Context, way wire.Route) (net.Conn, error) {
+func (c *Client) OpenRoute(ctx context.Context, way wire.Route) (net.Conn, error) {
 	if !c.Self.IsAttached() {
 		return c.gateway.openRoute(ctx, way)
 	}
@@ -65,7 +65,7 @@ func (c *attachClient) OpenRoute(ctx context.Context, way wire.Route) (net.Conn,
 }
 
 // LastProblem returns a colon and why the last attempt to attach failed, or "".
-func (c *attachClient) LastProblem() string {
+func (c *Client) LastProblem() string {
 	if problem := c.problem.Load(); problem != nil {
 		return ": " + strings.ReplaceAll(*problem, "\n", "; ")
 	}
@@ -78,7 +78,7 @@ type uplink struct {
 }
 
 // Gateway returns the id of the node to which this one is attached now, or "".
-func (c *attachClient) Gateway() string {
+func (c *Client) Gateway() string {
 	if u := c.uplink.Load(); u != nil {
 		return u.gateway
 	}
@@ -86,7 +86,7 @@ func (c *attachClient) Gateway() string {
 }
 
 // Run keeps a connection to a gateway until ctx ends.
-func (c *attachClient) Run(ctx context.Context) {
+func (c *Client) Run(ctx context.Context) {
 	last, first, pause := "", "", transport.RedialMin
 	for turn := uint64(1); ctx.Err() == nil; turn++ {
 		began := time.Now()
@@ -119,7 +119,7 @@ func (c *attachClient) Run(ctx context.Context) {
 
 // gatewayAddrs returns the addresses to try. After the address first, which may be "", comes the leader, which saves
 // a hop. last is the id of the gateway whose connection has just ended.
-func (c *attachClient) gatewayAddrs(first, last string) []string {
+func (c *Client) gatewayAddrs(first, last string) []string {
 	var addrs, down []string
 	for _, n := range c.Peers.All() {
 		switch {
@@ -149,7 +149,7 @@ func (c *attachClient) gatewayAddrs(first, last string) []string {
 
 // attach connects to a gateway, and serves the connection until it ends. It returns the gateway's id, or "" if
 // none has accepted this node, and always an error.
-func (c *attachClient) attach(ctx context.Context, turn uint64, addrs []string) (gateway string, err error) {
+func (c *Client) attach(ctx context.Context, turn uint64, addrs []string) (gateway string, err error) {
 	m := c.Self.Meta()
 	request := attachRequest{NodeEntry: wire.NodeEntry{ID: c.Cfg.ID, Meta: m.Encode(), Turn: turn}}
 	if c.Cfg.Invitation != nil {
@@ -182,7 +182,7 @@ func (c *attachClient) attach(ctx context.Context, turn uint64, addrs []string) 
 
 // talkToGateway exchanges what gossip would carry, until the connection ends. It ends a connection that leads
 // to no leader.
-func (c *attachClient) talkToGateway(u *uplink) {
+func (c *Client) talkToGateway(u *uplink) {
 	control, err := u.Open()
 	if err != nil {
 		return
@@ -228,7 +228,7 @@ func (c *attachClient) talkToGateway(u *uplink) {
 
 // findGatewayWithLeader returns the address of another gateway that knows a leader, or "". Without one, a new
 // connection would only break the requests that work without a leader.
-func (c *attachClient) findGatewayWithLeader(current string) string {
+func (c *Client) findGatewayWithLeader(current string) string {
 	var asking sync.WaitGroup
 	defer asking.Wait()
 	ctx, cancel := context.WithTimeout(c.Life, transport.DialTimeout)
@@ -258,7 +258,7 @@ func (c *attachClient) findGatewayWithLeader(current string) string {
 }
 
 // gatewayTLS returns the configuration for connections to a gateway, or nil if they have no TLS.
-func (c *attachClient) gatewayTLS() *tls.Config {
+func (c *Client) gatewayTLS() *tls.Config {
 	switch {
 	case c.Cfg.Invitation != nil:
 		return transport.VisitorTLS(c.Cfg.Invitation.Authority)
@@ -269,7 +269,7 @@ func (c *attachClient) gatewayTLS() *tls.Config {
 }
 
 // takeHolders replaces what this node knows about the others.
-func (c *attachClient) takeHolders(holders holderList) {
+func (c *Client) takeHolders(holders holderList) {
 	for _, h := range holders {
 		if m, err := wire.DecodeMeta(h.Meta); err == nil {
 			c.Peers.Update(h.ID, h.Gossip, m, !h.Down)
@@ -284,7 +284,7 @@ func (c *attachClient) takeHolders(holders holderList) {
 }
 
 // Leave announces that this node leaves. The gateway confirms that by ending the connection.
-func (c *attachClient) Leave() error {
+func (c *Client) Leave() error {
 	u := c.uplink.Load()
 	if u == nil {
 		return wire.ErrNoGateway

@@ -1,4 +1,4 @@
-package cluster
+package attach
 
 import (
 	"context"
@@ -21,8 +21,8 @@ import (
 	"pytasks/cluster/rpc"
 )
 
-// attachNet is what this package needs of the connections between nodes.
-type attachNet interface {
+// Transport is what this package needs of the connections between nodes.
+type Transport interface {
 	CallShort(ctx context.Context, id, name string, body []byte) ([]byte, error)
 	CallQuietly(ctx context.Context, id, name string, body []byte) ([]byte, error)
 	DialDirect(ctx context.Context, expect, addr string) (net.Conn, error)
@@ -30,8 +30,8 @@ type attachNet interface {
 	RetryNow()
 }
 
-// attachLog is what this package needs of the log.
-type attachLog interface {
+// Log is what this package needs of the log.
+type Log interface {
 	Leader() (id string, known bool)
 	LeaderChanged() <-chan struct{}
 	Servers() membership.Servers
@@ -128,8 +128,8 @@ func readMessage(r io.Reader, limit uint32, message any) error {
 	return json.Unmarshal(text, message)
 }
 
-// redeem passes a request to Visitors.Redeem on the first of addrs that has a certificate of the authority.
-func redeem(ctx context.Context, network settings.Network, addrs []string, authority [32]byte, request []byte) (
+// Redeem passes a request to Visitors.Redeem on the first of addrs that has a certificate of the authority.
+func Redeem(ctx context.Context, network settings.Network, addrs []string, authority [32]byte, request []byte) (
 	[]byte, error,
 ) {
 	conn, err := dialAny(ctx, network, shuffled(addrs), transport.VisitorTLS(authority))

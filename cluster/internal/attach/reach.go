@@ -1,4 +1,4 @@
-package cluster
+package attach
 
 import (
 	"context"
@@ -28,37 +28,37 @@ const (
 	reachWitnesses  = 2 // nodes that are asked to call back
 )
 
-// reachGossip is what a reach needs of gossip.
-type reachGossip interface {
+// Gossip is what a reach needs of gossip.
+type Gossip interface {
 	Close() error
 }
 
-// reach checks whether others can connect to this node.
-type reach struct {
+// Reach checks whether others can connect to this node.
+type Reach struct {
 	membership.Local
-	net    attachNet
-	log    attachLog
-	gossip reachGossip
+	net    Transport
+	log    Log
+	gossip Gossip
 
 	checked chan struct{} // closed after the first check
 	doubt   chan struct{} // capacity 1: the network may have changed
 }
 
-// newReach returns a reach that has not checked yet.
-func newReach(local membership.Local, net attachNet, log attachLog, gossip reachGossip) *reach {
-	return &reach{
+// NewReach returns a reach that has not checked yet.
+func NewReach(local membership.Local, net Transport, log Log, gossip Gossip) *Reach {
+	return &Reach{
 		Local: local, net: net, log: log, gossip: gossip, checked: make(chan struct{}), doubt: make(chan struct{}, 1),
 	}
 }
 
 // Checked returns a channel that is closed after the first check.
-func (r *reach) Checked() <-chan struct{} { return r.checked }
+func (r *Reach) Checked() <-chan struct{} { return r.checked }
 
 // Doubt asks for another check, because the network may have changed.
-func (r *reach) Doubt() { loops.Notify(r.doubt) }
+func (r *Reach) Doubt() { loops.Notify(r.doubt) }
 
 // Watch checks that this node can be reached, until ctx ends or the node must attach. It returns true then.
-func (r *reach) Watch(ctx context.Context) (attach bool) {
+func (r *Reach) Watch(ctx context.Context) (attach bool) {
 	first := true
 	defer func() {
 		if first {
@@ -104,11 +104,11 @@ func (r *reach) Watch(ctx context.Context) (attach bool) {
 }
 
 // mayAttach reports whether the level of the cluster allows attached nodes.
-func (r *reach) mayAttach() bool {
+func (r *Reach) mayAttach() bool {
 	return slices.ContainsFunc(r.Peers.All(), func(n membership.Peer) bool { return uint32(n.Current) >= r.Cfg.Levels.Attach })
 }
 
-func (r *reach) setUnreachable(problem string) {
+func (r *Reach) setUnreachable(problem string) {
 	switch changed := r.Self.SetUnreachable(problem); {
 	case !changed:
 	case problem == "":
@@ -121,7 +121,7 @@ func (r *reach) setUnreachable(problem string) {
 
 // checkReach asks the leader and another node to call back. One that succeeds is enough. known is false if the
 // answers prove nothing.
-func (r *reach) checkReach(ctx context.Context) (problem string, known bool) {
+func (r *Reach) checkReach(ctx context.Context) (problem string, known bool) {
 	witnesses := r.log.Informants()
 	if leader, ok := r.log.Leader(); leader == r.Cfg.ID {
 		return "", true
@@ -143,7 +143,7 @@ func (r *reach) checkReach(ctx context.Context) (problem string, known bool) {
 }
 
 // HandleReach connects to the caller at the address in body. It answers why that failed, or nothing.
-func (r *reach) HandleReach(ctx context.Context, from string, body []byte) ([]byte, error) {
+func (r *Reach) HandleReach(ctx context.Context, from string, body []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, reachTimeout)
 	defer cancel()
 	conn, err := r.net.DialDirect(ctx, from, string(body))
