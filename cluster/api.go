@@ -10,6 +10,7 @@ import (
 	"pytasks/cluster/internal/attach"
 	"pytasks/cluster/internal/gossip"
 	"pytasks/cluster/internal/membership"
+	"pytasks/cluster/internal/roles"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/transport"
 )
@@ -177,7 +178,7 @@ func (c *Cluster) AwaitsVote() bool { return c.follower.AwaitsVote() }
 func (c *Cluster) Remove(ctx context.Context, id string) error { return c.reconciler.Remove(ctx, id) }
 
 // UpgradeStatus tells the current and the next level of the log, and what the cluster is waiting for.
-type UpgradeStatus = upgradeStatus
+type UpgradeStatus = roles.UpgradeStatus
 
 // UpgradeStatus returns the state of a cluster upgrade, as this node sees it.
 func (c *Cluster) UpgradeStatus() UpgradeStatus { return c.reconciler.UpgradeStatus() }

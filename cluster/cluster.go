@@ -15,6 +15,7 @@ import (
 	"pytasks/cluster/internal/gossip"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/raftlog"
+	"pytasks/cluster/internal/roles"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/transport"
 	"pytasks/cluster/internal/wire"
@@ -45,8 +46,8 @@ type Cluster struct {
 	client     *attach.Client
 	reach      *attach.Reach
 	blobs      *blobs.Copier
-	reconciler *reconciler
-	follower   *follower
+	reconciler *roles.Reconciler
+	follower   *roles.Follower
 
 	registered []prometheus.Collector
 	closeOnce  sync.Once
@@ -88,8 +89,8 @@ func connect(local membership.Local, store *raftlog.Store) *Cluster {
 	c.client = attach.NewClient(c.gateway)
 	c.reach = attach.NewReach(local, c.transport, c.log, c.gossip)
 	c.blobs = blobs.New(local, c.transport)
-	c.reconciler = newReconciler(local, c.transport, c.log, c.gossip, c.blobs)
-	c.follower = newFollower(local, c.transport, c.log, c.reach)
+	c.reconciler = roles.NewReconciler(local, c.transport, c.log, c.gossip, c.blobs)
+	c.follower = roles.NewFollower(local, c.transport, c.log, c.reach)
 
 	c.transport.Hooks = transport.Hooks{
 		OpenRoute: c.client.OpenRoute,

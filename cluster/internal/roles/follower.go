@@ -1,4 +1,4 @@
-package cluster
+package roles
 
 import (
 	"context"
@@ -17,6 +17,7 @@ import (
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
+	"pytasks/cluster/rpc"
 )
 
 // votePause is how long a node waits at most before it asks for its vote again.
@@ -31,8 +32,8 @@ const (
 	searchTimeout, maxHints = 3 * time.Second, 3
 )
 
-// followerLog is what a follower needs of the log.
-type followerLog interface {
+// FollowerLog is what a follower needs of the log.
+type FollowerLog interface {
 	Leader() (id string, known bool)
 	LeaderChanged() <-chan struct{}
 	CallLeader(ctx context.Context, name string, body []byte) ([]byte, error)
@@ -44,35 +45,35 @@ type followerLog interface {
 	ForgetLeader()
 }
 
-// followerReach is what a follower needs of the check that others can connect to this node.
-type followerReach interface {
+// Reach is what a follower needs of the check that others can connect to this node.
+type Reach interface {
 	Checked() <-chan struct{}
 	Doubt()
 }
 
-// follower is every node's side: it asks the leader for its role, and obeys.
-type follower struct {
+// Follower is every node's side: it asks the leader for its role, and obeys.
+type Follower struct {
 	membership.Local
-	net   rolesNet
-	log   followerLog
-	reach followerReach
+	net   Transport
+	log   FollowerLog
+	reach Reach
 
 	doubt         chan struct{} // capacity 1: the leader or the role may have changed
 	noVoteAwaited atomic.Bool
 }
 
-// newFollower returns a follower that awaits its vote.
-func newFollower(local membership.Local, net rolesNet, log followerLog, reach followerReach) *follower {
-	return &follower{Local: local, net: net, log: log, reach: reach, doubt: make(chan struct{}, 1)}
+// NewFollower returns a follower that awaits its vote.
+func NewFollower(local membership.Local, net Transport, log FollowerLog, reach Reach) *Follower {
+	return &Follower{Local: local, net: net, log: log, reach: reach, doubt: make(chan struct{}, 1)}
 }
 
 // AwaitsVote reports whether AwaitVote has yet to get a no.
-func (f *follower) AwaitsVote() bool { return !f.noVoteAwaited.Load() }
+func (f *Follower) AwaitsVote() bool { return !f.noVoteAwaited.Load() }
 
 // AwaitVote asks the leader whether this node has to wait for its vote, until the answer is no. The
 // node's own log cannot tell, because the node may have lost its vote while it was down. A node asks
 // as soon as it starts: right after a leader has died, no other node could answer.
-func (f *follower) AwaitVote(ctx context.Context) {
+func (f *Follower) AwaitVote(ctx context.Context) {
 	for {
 		answer, err := f.log.CallLeader(ctx, wire.MethodVote, nil)
 		oldLeader := errors.Is(err, wire.ErrNoMethod) // its release cannot tell
@@ -88,7 +89,7 @@ func (f *follower) AwaitVote(ctx context.Context) {
 
 // HandleApplied returns the index that this node has applied, or ErrRemoved if the node is stopping
 // because it was removed.
-func (f *follower) HandleApplied(context.Context, string, []byte) ([]byte, error) {
+func (f *Follower) HandleApplied(context.Context, string, []byte) ([]byte, error) {
 	if f.Self.IsRemoved() {
 		return nil, wire.ErrRemoved
 	}
@@ -99,7 +100,7 @@ func (f *follower) HandleApplied(context.Context, string, []byte) ([]byte, error
 }
 
 // HandleStop stops this node: it was removed, or was not added because its name is taken.
-func (f *follower) HandleStop(_ context.Context, from string, body []byte) ([]byte, error) {
+func (f *Follower) HandleStop(_ context.Context, from string, body []byte) ([]byte, error) {
 	if leader, known := f.log.Leader(); known && leader != from {
 		return nil, fmt.Errorf("node %s is not the leader here: %w", from, wire.ErrNotLeader)
 	}
@@ -116,7 +117,7 @@ func (f *follower) HandleStop(_ context.Context, from string, body []byte) ([]by
 }
 
 // FollowRole asks the leader for this node's role whenever raft does not show that it holds the log.
-func (f *follower) FollowRole(ctx context.Context) {
+func (f *Follower) FollowRole(ctx context.Context) {
 	if f.Cfg.Levels.Attach > 0 && f.Cfg.Invitation == nil { // a node must not get work before it can deliver it
 		select {
 		case <-f.reach.Checked():
@@ -151,7 +152,7 @@ func (f *follower) FollowRole(ctx context.Context) {
 }
 
 // awaitDoubt waits for as long as this node gets the log from a leader.
-func (f *follower) awaitDoubt(ctx context.Context) {
+func (f *Follower) awaitDoubt(ctx context.Context) {
 	for {
 		changed := f.log.LeaderChanged()
 		if _, known := f.log.Leader(); !known || f.Self.IsLight() || !f.log.InOwnLog() {
@@ -169,7 +170,7 @@ func (f *follower) awaitDoubt(ctx context.Context) {
 
 // askRoster returns the leader's roster. If last says that this node is light, the leader answers when the
 // roster changes.
-func (f *follower) askRoster(ctx context.Context, last *membership.Roster) (*membership.Roster, error) {
+func (f *Follower) askRoster(ctx context.Context, last *membership.Roster) (*membership.Roster, error) {
 	if f.Self.ClusterID() == uuid.Nil {
 		return nil, wire.ErrNoLeader
 	}
@@ -196,7 +197,7 @@ func (f *follower) askRoster(ctx context.Context, last *membership.Roster) (*mem
 
 // findRoster asks the last leader and two other nodes at once, because any of them may be silent. Nodes that
 // do not lead name the leader.
-func (f *follower) findRoster(ctx context.Context) (*membership.Roster, error) {
+func (f *Follower) findRoster(ctx context.Context) (*membership.Roster, error) {
 	ctx, cancel := context.WithTimeout(ctx, searchTimeout)
 	defer cancel()
 	type answer struct {
@@ -248,7 +249,7 @@ func (f *follower) findRoster(ctx context.Context) (*membership.Roster, error) {
 	return nil, wire.ErrNoLeader
 }
 
-func (f *follower) callRoster(ctx context.Context, id, known string) (*membership.Roster, error) {
+func (f *Follower) callRoster(ctx context.Context, id, known string) (*membership.Roster, error) {
 	request, err := json.Marshal(rosterRequest{
 		Boot: f.Cfg.Boot, Gossip: f.Self.GossipAddr, Known: known, HasLog: f.log.LastIndex() > 0,
 		Unreachable: f.Self.Unreachable() != "",
@@ -265,14 +266,36 @@ func (f *follower) callRoster(ctx context.Context, id, known string) (*membershi
 }
 
 // DoubtLeader makes a light node check who leads.
-func (f *follower) DoubtLeader() {
+func (f *Follower) DoubtLeader() {
 	if f.Self.IsLight() {
 		loops.Notify(f.doubt)
 	}
 }
 
 // HandleRelieved makes this node ask for its role, because the leader no longer sends it the log.
-func (f *follower) HandleRelieved(context.Context, string, []byte) ([]byte, error) {
+func (f *Follower) HandleRelieved(context.Context, string, []byte) ([]byte, error) {
 	loops.Notify(f.doubt)
 	return nil, nil
+}
+
+var (
+	errTooEarly = rpc.NewError("too_early", "--temporary works only once the upgrade of the cluster is complete; "+
+		"`pytasks cluster status` shows what is missing")
+	errNoRole = rpc.NewError("no_role", "the leader has not given this node a role yet")
+)
+
+type rosterRequest struct {
+	Boot   uint64 `json:"boot"`
+	Gossip string `json:"gossip"`  // address of the caller
+	Known  string `json:"known"`   // version of the roster that the caller has; "" means none
+	HasLog bool   `json:"has_log"` // the caller holds the log, or once did
+	// Unreachable is set if others cannot connect to the caller. Gossip may take longer to say so.
+	Unreachable bool `json:"unreachable,omitempty"`
+}
+
+// Transport is what this package needs of the connections between nodes.
+type Transport interface {
+	Call(ctx context.Context, id, name string, body []byte) ([]byte, error)
+	CallShort(ctx context.Context, id, name string, body []byte) ([]byte, error)
+	CallQuietly(ctx context.Context, id, name string, body []byte) ([]byte, error)
 }
