@@ -24,7 +24,7 @@ import (
 // may be cut off from the others.
 const leaderlessGateway = 2 * time.Second
 
-// goodbyeTimeout is how long a node that leaves waits for its gateway.
+// goodbyeTimeout is how long a node that leaves waits for its gateway, which may wait for a CallShort.
 const goodbyeTimeout = 3 * time.Second
 
 // betterGateway is why a node ends a connection that works.

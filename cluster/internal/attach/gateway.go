@@ -56,6 +56,7 @@ type Gateway struct {
 	mu        sync.Mutex
 	downlinks map[string]*downlink    // guarded by mu; by node id
 	heard     map[string]wire.Version // guarded by mu; the last announcement of each gateway, by id
+	turn      uint64                  // guarded by mu; of this gateway's last announcement
 	changed   chan struct{}           // capacity 1: there is something to announce, or to expire
 }
 
@@ -233,8 +234,9 @@ func (g *Gateway) talkToAttached(control net.Conn, d *downlink) {
 		for readMessage(control, maxGreeting, &encoded) == nil {
 			if m, err := wire.DecodeMeta(encoded); err == nil && m.Flags&wire.FlagLeaving != 0 {
 				g.changeDownlinks(func(map[string]*downlink) { d.meta.Flags |= wire.FlagLeaving })
-				loops.Sleep(g.Life, 2*announceDebounce) // so that Run announces it
-				d.Close(wire.ErrClosed)                 // leaveGateway waits for this
+				// Otherwise the others may hear first that the node is gone, and take it for failed.
+				g.announce(g.Life, g.nextAnnouncement()).Wait()
+				d.Close(wire.ErrClosed) // Client.Leave waits for this
 				return
 			}
 		}
@@ -339,7 +341,7 @@ func (g *Gateway) Run(ctx context.Context) {
 	var announced time.Time // when this node last had nodes to announce
 	var last []wire.NodeEntry
 	var due <-chan time.Time // nil blocks forever
-	for turn := uint64(1); ; turn++ {
+	for {
 		repeat := false
 		select {
 		case <-ctx.Done():
@@ -350,7 +352,7 @@ func (g *Gateway) Run(ctx context.Context) {
 			due, repeat = nil, true
 		}
 		g.mu.Lock()
-		downlinks, nodes := slices.Collect(maps.Values(g.downlinks)), g.entries()
+		downlinks := slices.Collect(maps.Values(g.downlinks))
 		g.mu.Unlock()
 		for _, d := range downlinks {
 			switch n := g.Peers.Get(d.id); {
@@ -360,13 +362,14 @@ func (g *Gateway) Run(ctx context.Context) {
 				d.Close(errNoGatewayHere)
 			}
 		}
-		if len(nodes) > 0 {
+		a := g.nextAnnouncement()
+		if len(a.Nodes) > 0 {
 			announced = time.Now()
 		}
 		recent := time.Since(announced) < silentAnnouncements*period
-		if recent && (repeat || !sameEntries(nodes, last)) {
-			g.sendAnnouncement(ctx, announcement{wire.Version{Boot: g.Cfg.Boot, Turn: turn}, nodes})
-			last = nodes
+		if recent && (repeat || !sameEntries(a.Nodes, last)) {
+			g.announce(ctx, a)
+			last = a.Nodes
 		}
 		others := g.Peers.ExpireAttached(silentAnnouncements * period)
 		if due == nil && (recent || others) {
@@ -381,14 +384,32 @@ func sameEntries(a, b []wire.NodeEntry) bool {
 	})
 }
 
-// sendAnnouncement does not wait for the answers, so that a silent node does not delay the news for the others.
-func (g *Gateway) sendAnnouncement(ctx context.Context, a announcement) {
-	body, err := json.Marshal(a)
+// nextAnnouncement lists the nodes that are attached now.
+func (g *Gateway) nextAnnouncement() announcement {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.turn++
+	return announcement{wire.Version{Boot: g.Cfg.Boot, Turn: g.turn}, g.entries()}
+}
+
+// announce sends a to the other nodes with the log. It does not wait, so that a silent node does not delay the
+// news for the others. The result waits for the calls to live nodes.
+func (g *Gateway) announce(ctx context.Context, a announcement) (live *sync.WaitGroup) {
+	live = new(sync.WaitGroup)
+	body, _ := json.Marshal(a) // cannot fail
 	for _, server := range g.log.Servers() {
-		if id := string(server.ID); id != g.Cfg.ID && err == nil {
-			g.Life.Go(func() { _, _ = g.net.CallShort(ctx, id, wire.MethodAttached, body) }) // it is repeated
+		id := string(server.ID)
+		call := func() { _, _ = g.net.CallShort(ctx, id, wire.MethodAttached, body) } // it is repeated
+		switch {
+		case id == g.Cfg.ID:
+		case g.Peers.Get(id).Alive:
+			live.Add(1)
+			g.Life.Go(func() { defer live.Done(); call() })
+		default:
+			g.Life.Go(call)
 		}
 	}
+	return live
 }
 
 // HandleAttached receives the announcement of another gateway.
