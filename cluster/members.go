@@ -66,7 +66,7 @@ func (c *Cluster) Members() []Member {
 		case ok:
 		case c.local.IsLightMember(n):
 			role = Light
-		case n.IsLight() && n.Status() != membership.Alive:
+		case n.IsLight() && n.Status() != Alive:
 			continue // removed or forgotten
 		default:
 			role = None
@@ -81,7 +81,7 @@ func (c *Cluster) Members() []Member {
 			Attached: n.Gateway != "" || n.ID == c.local.Cfg.ID && c.IsAttached()})
 	}
 	for id, role := range roles { // in raft's configuration, but never heard from, so the name is unknown
-		members = append(members, Member{ID: id, Name: id, Status: membership.Failed, Role: role, Leader: id == leader})
+		members = append(members, Member{ID: id, Name: id, Status: Failed, Role: role, Leader: id == leader})
 	}
 	slices.SortFunc(members, func(a, b Member) int {
 		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.ID, b.ID))
@@ -136,7 +136,7 @@ func (c *Cluster) Gateways() []string {
 	for _, server := range c.log.Servers() {
 		switch n := c.local.Peers.Get(string(server.ID)); {
 		case n.Addr == "":
-		case n.Status() == membership.Alive:
+		case n.Status() == Alive:
 			alive = append(alive, n.Addr)
 		default:
 			down = append(down, n.Addr)
@@ -145,48 +145,24 @@ func (c *Cluster) Gateways() []string {
 	return append(alive, down...)
 }
 
-// memberCollector counts the members when the metrics are read.
-type memberCollector struct{ members func() []Member }
-
-var (
-	memberDesc = prometheus.NewDesc("pytasks_cluster_members",
-		"Members that this node knows, by status. Temporary nodes count only while they are alive.", []string{"status"}, nil)
-	voterDesc = prometheus.NewDesc("pytasks_cluster_voters",
-		"Voting members, as this node sees it. The cluster works while more than half of them are alive.", nil, nil)
-	aliveDesc = prometheus.NewDesc("pytasks_cluster_voters_alive",
-		"Voting members that are alive, as this node sees it.", nil, nil)
-)
-
-// Describe implements prometheus.Collector.
-func (*memberCollector) Describe(ch chan<- *prometheus.Desc) {
-	ch <- memberDesc
-	ch <- voterDesc
-	ch <- aliveDesc
-}
-
-// Collect implements prometheus.Collector.
-func (m *memberCollector) Collect(ch chan<- prometheus.Metric) {
-	gauge := func(desc *prometheus.Desc, n int, labels ...string) {
-		ch <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, float64(n), labels...)
+// memberGauges returns the metrics that count the members.
+func (c *Cluster) memberGauges() (all []prometheus.Collector) {
+	gauge := func(name, help string, labels prometheus.Labels, counts func(Member) bool) {
+		opts := prometheus.GaugeOpts{Name: name, Help: help, ConstLabels: labels}
+		all = append(all, prometheus.NewGaugeFunc(opts, func() float64 {
+			return float64(len(slices.DeleteFunc(c.Members(), func(m Member) bool { return !counts(m) })))
+		}))
 	}
-	count := map[membership.Status]int{membership.Alive: 0, membership.Failed: 0, membership.Left: 0}
-	voters, alive := 0, 0
-	for _, member := range m.members() {
-		if member.Temporary && member.Status != membership.Alive {
-			continue
-		}
-		count[member.Status]++
-		if member.Role != Voter {
-			continue
-		}
-		voters++
-		if member.Status == membership.Alive {
-			alive++
-		}
+	for _, status := range []MemberStatus{Alive, Failed, Left} {
+		gauge("pytasks_cluster_members",
+			"Members that this node knows, by status. Temporary nodes count only while they are alive.",
+			prometheus.Labels{"status": string(status)},
+			func(m Member) bool { return m.Status == status && (status == Alive || !m.Temporary) })
 	}
-	for status, n := range count {
-		gauge(memberDesc, n, string(status))
-	}
-	gauge(voterDesc, voters)
-	gauge(aliveDesc, alive)
+	gauge("pytasks_cluster_voters",
+		"Voting members, as this node sees it. The cluster works while more than half of them are alive.", nil,
+		func(m Member) bool { return m.Role == Voter })
+	gauge("pytasks_cluster_voters_alive", "Voting members that are alive, as this node sees it.", nil,
+		func(m Member) bool { return m.Role == Voter && m.Status == Alive })
+	return all
 }

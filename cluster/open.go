@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/prometheus/client_golang/prometheus"
-
 	"pytasks/cluster/internal/attach"
 	"pytasks/cluster/internal/blobs"
 	"pytasks/cluster/internal/bootstrap"
@@ -148,7 +146,7 @@ func (c *Cluster) registerMetrics() error {
 	if c.local.Cfg.Registry == nil {
 		return nil
 	}
-	own := []prometheus.Collector{c.local.Warnings.Failures, &memberCollector{c.Members}}
+	own := append(c.memberGauges(), c.local.Warnings.Failures)
 	for _, collector := range slices.Concat(own, c.transport.Metrics(), c.log.Metrics()) {
 		if err := c.local.Cfg.Registry.Register(collector); err != nil {
 			return fmt.Errorf("register metrics: %w", err)

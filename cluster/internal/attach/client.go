@@ -104,7 +104,8 @@ func (c *Client) Run(ctx context.Context) {
 			return
 		case gateway != "":
 			last = gateway
-			c.Logger.Info("connection to the cluster ended, reconnecting", "gateway", c.Peers.Get(gateway).Name, "err", err)
+			c.Logger.Info("connection to the cluster ended, reconnecting",
+				"gateway", c.Peers.Get(gateway).Name, "err", err)
 		case c.Warnings.Due("attach"):
 			c.Logger.Warn("cannot connect to the cluster, will retry", "err", err)
 		}

@@ -65,7 +65,7 @@ type downlink struct {
 	id           string
 	invited      bool
 	wire.Version           // of the connection
-	meta         wire.Meta // guarded by gateway.mu
+	meta         wire.Meta // guarded by Gateway.mu
 }
 
 // NewGateway returns a gateway without nodes.
@@ -148,8 +148,8 @@ func (g *Gateway) serveAttached(ctx context.Context, conn net.Conn, from transpo
 // admitAttached fills in d, or returns why the node cannot attach here.
 func (g *Gateway) admitAttached(ctx context.Context, d *downlink, request attachRequest, from transport.Caller) error {
 	m, err := wire.DecodeMeta(request.Meta)
-	if err != nil || d.id == "" || len(d.id) > wire.MaxName || m.Name == "" || len(m.Name) > wire.MaxName || len(m.Info) > wire.MaxInfo ||
-		from.ID != "" && from.ID != d.id {
+	if err != nil || d.id == "" || len(d.id) > wire.MaxName || m.Name == "" || len(m.Name) > wire.MaxName ||
+		len(m.Info) > wire.MaxInfo || from.ID != "" && from.ID != d.id {
 		return errors.New("the request to attach is invalid")
 	}
 	g.mu.Lock()
@@ -166,7 +166,8 @@ func (g *Gateway) admitAttached(ctx context.Context, d *downlink, request attach
 		}
 	}
 	if m.Cluster != uuid.Nil && m.Cluster != g.Self.ClusterID() {
-		return fmt.Errorf("%w, which a restored or recovered one has replaced: start this node again", wire.ErrForeignCluster)
+		return fmt.Errorf("%w, which a restored or recovered one has replaced: start this node again",
+			wire.ErrForeignCluster)
 	}
 	if err := m.CheckSupports(g.Self.Levels()); err != nil {
 		return err
@@ -181,8 +182,8 @@ func (g *Gateway) admitAttached(ctx context.Context, d *downlink, request attach
 	}
 	// The rest of the metadata would let the node influence elections, upgrades or the choice of voters.
 	d.meta = wire.Meta{
-		Levels: wire.Levels{Current: g.Self.Levels().Current, Max: m.Max}, Cluster: g.Self.ClusterID(), Boot: m.Boot, Name: m.Name,
-		Info: m.Info, Flags: wire.FlagLight | wire.FlagTemporary | m.Flags&wire.FlagLeaving,
+		Levels: wire.Levels{Current: g.Self.Levels().Current, Max: m.Max}, Cluster: g.Self.ClusterID(),
+		Boot: m.Boot, Name: m.Name, Info: m.Info, Flags: wire.FlagLight | wire.FlagTemporary | m.Flags&wire.FlagLeaving,
 	}
 	if d.invited {
 		d.meta.Flags |= wire.FlagInvited
@@ -356,7 +357,7 @@ func (g *Gateway) Run(ctx context.Context) {
 		g.mu.Unlock()
 		for _, d := range downlinks {
 			switch n := g.Peers.Get(d.id); {
-			case d.Before(wire.Version{Boot: n.Boot, Turn: n.Turn}):
+			case d.Before(n.Version()):
 				d.Close(errSuperseded)
 			case d.invited && !g.Cfg.Visitors.IsAdmitted(d.id), !g.canBeGateway():
 				d.Close(errNoGatewayHere)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"slices"
+	"sync"
 	"time"
 
 	"pytasks/cluster/internal/loops"
@@ -59,12 +60,8 @@ func (r *Reach) Doubt() { loops.Notify(r.doubt) }
 
 // Watch checks that this node can be reached, until ctx ends or the node must attach. It returns true then.
 func (r *Reach) Watch(ctx context.Context) (attach bool) {
-	first := true
-	defer func() {
-		if first {
-			close(r.checked)
-		}
-	}()
+	first, checked := true, sync.OnceFunc(func() { close(r.checked) })
+	defer checked()
 	for ctx.Err() == nil {
 		members := r.Peers.Changed()
 		problem, known := r.checkReach(ctx)
@@ -81,23 +78,14 @@ func (r *Reach) Watch(ctx context.Context) (attach bool) {
 			r.setUnreachable(problem)
 		}
 		if first && !known {
-			select {
-			case <-members:
-			case <-time.After(firstReachRetry):
-			case <-ctx.Done():
-			}
+			loops.SleepUnless(ctx, firstReachRetry, members)
 			continue
-		} else if first {
-			first = false
-			close(r.checked)
 		}
+		first = false
+		checked()
 		loops.Sleep(ctx, r.Self.UntilBeat(reachRetry))
 		if known && problem == "" {
-			select {
-			case <-r.doubt:
-			case <-time.After(r.Self.UntilBeat(reachEvery)):
-			case <-ctx.Done():
-			}
+			loops.SleepUnless(ctx, r.Self.UntilBeat(reachEvery), r.doubt)
 		}
 	}
 	return false
@@ -105,7 +93,8 @@ func (r *Reach) Watch(ctx context.Context) (attach bool) {
 
 // mayAttach reports whether the level of the cluster allows attached nodes.
 func (r *Reach) mayAttach() bool {
-	return slices.ContainsFunc(r.Peers.All(), func(n membership.Peer) bool { return uint32(n.Current) >= r.Cfg.Levels.Attach })
+	allows := func(n membership.Peer) bool { return uint32(n.Current) >= r.Cfg.Levels.Attach }
+	return slices.ContainsFunc(r.Peers.All(), allows)
 }
 
 func (r *Reach) setUnreachable(problem string) {
@@ -126,7 +115,7 @@ func (r *Reach) checkReach(ctx context.Context) (problem string, known bool) {
 	if leader, ok := r.log.Leader(); leader == r.Cfg.ID {
 		return "", true
 	} else if ok {
-		witnesses = append([]string{leader}, slices.DeleteFunc(witnesses, func(id string) bool { return id == leader })...)
+		witnesses = slices.Insert(slices.DeleteFunc(witnesses, func(id string) bool { return id == leader }), 0, leader)
 	}
 	for _, id := range witnesses[:min(len(witnesses), reachWitnesses)] {
 		ctx, cancel := context.WithTimeout(ctx, 2*reachTimeout)

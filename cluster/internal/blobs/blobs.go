@@ -27,9 +27,7 @@ type Transport interface {
 // Copier makes nodes fetch all blobs. Only one goroutine at a time may call NextVoter and Stop.
 type Copier struct {
 	membership.Local
-	// Fetched receives a value when it is worth calling NextVoter again.
-	Fetched chan struct{}
-
+	wake    chan struct{} // capacity 1; see Fetched
 	net     Transport
 	id      string               // the non-voter that fetches all blobs now; "" means none
 	fetched chan error           // capacity 1; receives the result; nil if id is ""
@@ -39,8 +37,11 @@ type Copier struct {
 
 // New returns a copier that has asked no node yet.
 func New(local membership.Local, net Transport) *Copier {
-	return &Copier{Local: local, Fetched: make(chan struct{}, 1), net: net, failed: map[string]time.Time{}}
+	return &Copier{Local: local, wake: make(chan struct{}, 1), net: net, failed: map[string]time.Time{}}
 }
+
+// Fetched receives a value when it is worth calling NextVoter again.
+func (c *Copier) Fetched() <-chan struct{} { return c.wake }
 
 // NextVoter returns one of the candidates that has all blobs and may vote now, or "". Only one of them fetches
 // at a time, because a large cluster has many more nodes than voters, and the blobs may fill a disk. Fetching
@@ -78,7 +79,7 @@ func (c *Copier) start(ctx context.Context, id string) {
 			err = c.fetchBlobs(ctx, id)
 		}
 		fetched <- err
-		loops.Notify(c.Fetched)
+		loops.Notify(c.wake)
 	})
 }
 

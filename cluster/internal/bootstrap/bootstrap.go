@@ -6,11 +6,11 @@ import (
 	"errors"
 	"fmt"
 	"sync"
-	"time"
 
 	"github.com/google/uuid"
 	"github.com/hashicorp/raft"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/wire"
 )
@@ -63,11 +63,8 @@ func (f *Founder) Run(ctx context.Context) {
 		} else if err := f.bootstrap(ctx, returned); err != nil {
 			f.Logger.Info("cannot bootstrap the cluster yet", "err", err)
 		}
-		select {
-		case <-ctx.Done():
+		if !loops.SleepUnless(ctx, f.Cfg.Timing.Reconcile, changed) {
 			return
-		case <-changed:
-		case <-time.After(f.Cfg.Timing.Reconcile):
 		}
 	}
 }

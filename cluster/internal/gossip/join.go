@@ -48,7 +48,8 @@ func (g *Gossip) JoinAtStart(ctx context.Context) error {
 			}
 			g.reportJoinFailure(err)
 			text := err.Error() // memberlist does not wrap errors
-			foreign = foreign || strings.Contains(text, wire.ErrForeignCluster.Error()) || strings.Contains(text, wire.ErrOutdated.Error())
+			foreign = foreign || strings.Contains(text, wire.ErrForeignCluster.Error()) ||
+				strings.Contains(text, wire.ErrOutdated.Error())
 			mismatch = mismatch || secretMismatch(text)
 		case <-ctx.Done():
 			return nil
@@ -230,7 +231,7 @@ func (g *Gossip) resolve(ctx context.Context, hostports []string) []string {
 	for _, hostport := range hostports {
 		host, port, err := net.SplitHostPort(hostport)
 		if err != nil {
-			continue // validate has already checked this
+			continue // settings.Validate has already checked this
 		}
 		ctx, cancel := context.WithTimeout(ctx, gossipTimeout)
 		ips, err := net.DefaultResolver.LookupIPAddr(ctx, host)

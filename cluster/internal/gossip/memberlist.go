@@ -12,6 +12,7 @@ import (
 	"github.com/google/uuid"
 	"github.com/hashicorp/memberlist"
 
+	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
@@ -40,7 +41,7 @@ func (g delegate) update(n *memberlist.Node) {
 	m, err := wire.DecodeMeta(n.Meta)
 	id, _, ok := splitGossipName(n.Name)
 	if err != nil || !ok || id == g.Cfg.ID || g.Self.IsAttached() {
-		return // NotifyAlive has logged the reason; updateSelf maintains this node's own entry
+		return // NotifyAlive has logged the reason; Self.Refresh maintains this node's own entry
 	}
 	g.Peers.Update(id, n.Address(), m, true)
 }
@@ -170,13 +171,8 @@ func emptyPacket(conf *memberlist.Config) int {
 // ends the rest.
 func (g *Gossip) rest(intervals time.Duration) {
 	news := g.Peers.Changed()
-	if !g.Self.IsLight() || g.Self.IsLeaving() {
-		return
-	}
-	select {
-	case <-time.After(g.Self.UntilBeat(intervals * cmp.Or(g.Cfg.Timing.GossipProbe, time.Second))):
-	case <-news:
-	case <-g.Life.Done():
+	if g.Self.IsLight() && !g.Self.IsLeaving() {
+		loops.SleepUnless(g.Life, g.Self.UntilBeat(intervals*cmp.Or(g.Cfg.Timing.GossipProbe, time.Second)), news)
 	}
 }
 

@@ -38,7 +38,8 @@ func (g *Gossip) Probe(ctx context.Context, id string) (boot uint64, err error) 
 		}
 		return h.Boot, fmt.Errorf("probe %s at %s: %w", id, addr, wire.ErrReplaced)
 	case errors.Is(err, wire.ErrRefused) && !g.HasStopped(id):
-		return 0, fmt.Errorf("probe %s: %s refuses connections, but the node may still run: %w", id, addr, wire.ErrUnreachable)
+		return 0, fmt.Errorf("probe %s: %s refuses connections, but the node may still run: %w",
+			id, addr, wire.ErrUnreachable)
 	}
 	return 0, fmt.Errorf("probe %s: %w", id, err)
 }

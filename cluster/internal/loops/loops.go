@@ -51,13 +51,17 @@ func PollPause(start time.Time, most time.Duration) time.Duration {
 }
 
 // Sleep waits for d. It returns false if ctx ends first.
-func Sleep(ctx context.Context, d time.Duration) bool {
+func Sleep(ctx context.Context, d time.Duration) bool { return SleepUnless(ctx, d, nil) }
+
+// SleepUnless is Sleep, but returns early when it can receive from wake.
+func SleepUnless(ctx context.Context, d time.Duration, wake <-chan struct{}) bool {
 	select {
 	case <-time.After(d):
-		return true
+	case <-wake:
 	case <-ctx.Done():
 		return false
 	}
+	return true
 }
 
 // Group owns the goroutines of a node. As a context, it ends with Stop.

@@ -115,7 +115,8 @@ func (l *Local) savedPeers(peers []Peer) []SavedPeer {
 	var saved []SavedPeer
 	r := l.Self.Roster()
 	for _, n := range peers {
-		if n.ID == l.Cfg.ID || n.Addr == "" || n.IsTemporary() || r != nil && len(r.Servers) > 0 && !r.Servers.Has(n.ID) {
+		if n.ID == l.Cfg.ID || n.Addr == "" || n.IsTemporary() ||
+			r != nil && len(r.Servers) > 0 && !r.Servers.Has(n.ID) {
 			continue
 		}
 		p := SavedPeer{ID: n.ID, Name: n.Name, Gossip: n.Gossip, Addr: n.Addr, Light: n.IsLight()}

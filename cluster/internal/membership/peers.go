@@ -51,15 +51,15 @@ type Peer struct {
 	announced time.Time // when its gateway last listed it
 }
 
-func (p Peer) IsInvited() bool { return p.Flags&wire.FlagInvited != 0 }
-
+// IsInvited and the next methods report the flags in the metadata.
+func (p Peer) IsInvited() bool     { return p.Flags&wire.FlagInvited != 0 }
 func (p Peer) IsUnreachable() bool { return p.Flags&wire.FlagUnreachable != 0 }
+func (p Peer) IsLight() bool       { return p.Flags&wire.FlagLight != 0 }
+func (p Peer) IsTemporary() bool   { return p.Flags&wire.FlagTemporary != 0 }
+func (p Peer) NeedsLog() bool      { return p.Flags&wire.FlagNeedsLog != 0 }
 
-func (p Peer) IsLight() bool { return p.Flags&wire.FlagLight != 0 }
-
-func (p Peer) IsTemporary() bool { return p.Flags&wire.FlagTemporary != 0 }
-
-func (p Peer) NeedsLog() bool { return p.Flags&wire.FlagNeedsLog != 0 }
+// Version returns the version of an attached node's last connection.
+func (p Peer) Version() wire.Version { return wire.Version{Boot: p.Boot, Turn: p.Turn} }
 
 // IsAdmitted reports whether this node has accepted the current boot as a light node.
 func (p Peer) IsAdmitted() bool { return p.admittedBoot != 0 && p.admittedBoot == p.Boot }
@@ -67,6 +67,7 @@ func (p Peer) IsAdmitted() bool { return p.admittedBoot != 0 && p.admittedBoot =
 // IsRemoved reports whether the node was removed, and has not restarted since.
 func (p Peer) IsRemoved() bool { return p.RemovedBoot != 0 && p.RemovedBoot >= p.Boot }
 
+// Status returns whether the node is alive, has failed or has left.
 func (p Peer) Status() Status {
 	switch {
 	case p.Alive && p.Flags&wire.FlagLeaving == 0:
@@ -207,6 +208,7 @@ func (l *Peers) MarkRemoved(id string, removed bool) {
 	}
 }
 
+// MarkAdmitted records that this node, as the leader, has accepted one boot of a node as a light node.
 func (l *Peers) MarkAdmitted(id string, boot uint64) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -225,6 +227,7 @@ func (l *Peers) Get(id string) Peer {
 	return Peer{}
 }
 
+// Remove forgets a node.
 func (l *Peers) Remove(id string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -282,7 +285,7 @@ func (l *Peers) SetAttached(gateway string, nodes []wire.NodeEntry) (changed boo
 	for _, n := range nodes {
 		m, err := wire.DecodeMeta(n.Meta)
 		p := l.peers[n.ID]
-		if err != nil || p != nil && (wire.Version{Boot: m.Boot, Turn: n.Turn}).Before(wire.Version{Boot: p.Boot, Turn: p.Turn}) {
+		if err != nil || p != nil && (wire.Version{Boot: m.Boot, Turn: n.Turn}).Before(p.Version()) {
 			continue
 		}
 		if p == nil {
@@ -292,7 +295,8 @@ func (l *Peers) SetAttached(gateway string, nodes []wire.NodeEntry) (changed boo
 		if !p.Alive || p.Boot != m.Boot {
 			p.Since = time.Now()
 		}
-		changed = changed || !p.Alive || p.Gateway != gateway || p.Boot != m.Boot || p.Turn != n.Turn || p.Flags != m.Flags
+		changed = changed || !p.Alive || p.Gateway != gateway ||
+			p.Boot != m.Boot || p.Turn != n.Turn || p.Flags != m.Flags
 		p.Meta, p.Gossip, p.Alive, p.Seen, p.Refused = m, "", true, true, false
 		p.Gateway, p.Turn, p.announced, listed[n.ID] = gateway, n.Turn, time.Now(), true
 	}

@@ -80,23 +80,13 @@ func (s *Self) Meta() wire.Meta {
 	if m.Cluster == uuid.Nil {
 		m.Expect = byte(s.cfg.BootstrapExpect)
 	}
-	if s.leaving.Load() {
-		m.Flags |= wire.FlagLeaving
-	}
-	if s.IsLight() {
-		m.Flags |= wire.FlagLight
-	}
-	if s.cfg.NeedsLog {
-		m.Flags |= wire.FlagNeedsLog
-	}
-	if s.cfg.Temporary {
-		m.Flags |= wire.FlagTemporary
-	}
-	if s.cfg.Invitation != nil {
-		m.Flags |= wire.FlagInvited
-	}
-	if s.Unreachable() != "" {
-		m.Flags |= wire.FlagUnreachable
+	for flag, set := range map[byte]bool{
+		wire.FlagLeaving: s.IsLeaving(), wire.FlagLight: s.IsLight(), wire.FlagUnreachable: s.Unreachable() != "",
+		wire.FlagNeedsLog: s.cfg.NeedsLog, wire.FlagTemporary: s.cfg.Temporary, wire.FlagInvited: s.cfg.Invitation != nil,
+	} {
+		if set {
+			m.Flags |= flag
+		}
 	}
 	return m
 }

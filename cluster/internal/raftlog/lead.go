@@ -85,13 +85,9 @@ func (l *Log) awaitReady(ctx context.Context, e *epoch) {
 		if err == nil && l.stillLeads(e) {
 			break
 		}
-		select {
-		case <-e.over.Done():
-			return
-		case <-ctx.Done():
-			return
 		// Retry, or stop when the epoch ends; raft reports that within its lease.
-		case <-time.After(10 * time.Millisecond):
+		if !loops.Sleep(e.over, 10*time.Millisecond) || ctx.Err() != nil {
+			return
 		}
 	}
 	l.leadership.ready.Store(e)

@@ -396,7 +396,7 @@ func (l *Log) HandleRead(ctx context.Context, _ string, _ []byte) ([]byte, error
 }
 
 // verifiedIndex confirms that this node is the leader and that its state contains everything
-// Committed before the call. To do so, it sends an empty entry through the log. Then it returns the
+// committed before the call. To do so, it sends an empty entry through the log. Then it returns the
 // index that the state machine has applied.
 //
 // Raft's commit index would be wrong: it also counts entries that state machines never see, so a

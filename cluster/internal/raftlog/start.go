@@ -25,7 +25,8 @@ const levelEvery = 200 * time.Millisecond
 func New(store *Store, net Transport) *Log {
 	l := &Log{Local: store.Local, Store: store, net: net, wakeRecovery: make(chan uint64, 1)}
 	l.reads.life, l.reads.ask = l.Life, l.askReadIndex
-	l.proposeSeconds = histogram("pytasks_raft_propose_seconds", "Time from a proposal until the leader has applied it.")
+	l.proposeSeconds = histogram("pytasks_raft_propose_seconds",
+		"Time from a proposal until the leader has applied it.")
 	return l
 }
 
@@ -63,16 +64,16 @@ func (l *Log) Start() (err error) {
 	conf.Logger = telemetry.RaftLogger(l.Logger)
 
 	s := l.Store
-	if err := l.Store.CheckOwner(); err != nil {
+	if err := s.CheckOwner(); err != nil {
 		return err
 	}
-	exists, err := l.Store.hasRaftData()
+	exists, err := s.hasRaftData()
 	if err != nil {
 		return fmt.Errorf("check for raft data: %w", err)
 	}
 	switch {
 	case exists:
-		if err := l.Store.CheckData(conf); err != nil {
+		if err := s.CheckData(conf); err != nil {
 			return err
 		}
 	case len(l.Cfg.Join) == 0 && l.Cfg.BootstrapExpect <= 1 && !l.Self.IsLight():
@@ -113,8 +114,6 @@ func (l *Log) Bootstrap(voters membership.Servers) error {
 // followLevel watches the level of the log. When it rises, followLevel announces it to the other
 // nodes and records it for older builds that may be started here later.
 func (l *Log) followLevel(ctx context.Context) {
-	ticker := time.NewTicker(levelEvery)
-	defer ticker.Stop()
 	for announced := byte(1); ; {
 		if now := l.Self.Levels().Current; now != announced {
 			announced = now
@@ -128,10 +127,8 @@ func (l *Log) followLevel(ctx context.Context) {
 		if min(uint32(announced), l.Self.LogLevel()) >= l.Cfg.Levels.Max {
 			return // this build cannot go higher
 		}
-		select {
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, levelEvery) {
 			return
-		case <-ticker.C:
 		}
 	}
 }

@@ -1,6 +1,7 @@
 package roles
 
 import (
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -147,7 +148,7 @@ func planAddress(s clusterView) change {
 
 func planNewcomer(s clusterView) change {
 	for _, n := range s.sorted() {
-		if !n.Alive || n.Status() != membership.Alive || n.Addr == "" || !s.sameCluster(n) || s.configured(n.ID) {
+		if !n.Alive || n.Status() != membership.Alive || n.Addr == "" || !s.sameCluster(n) || s.servers.Has(n.ID) {
 			continue
 		}
 		if !s.shouldHoldLog(n) || s.nameTaken(n) || uint32(n.Max) < s.level {
@@ -242,12 +243,7 @@ func (s clusterView) shouldHoldLog(n membership.Peer) bool {
 
 // sorted returns the peers by id, so that plan is deterministic.
 func (s clusterView) sorted() []membership.Peer {
-	peers := make([]membership.Peer, 0, len(s.peers))
-	for _, n := range s.peers {
-		peers = append(peers, n)
-	}
-	slices.SortFunc(peers, func(a, b membership.Peer) int { return strings.Compare(a.ID, b.ID) })
-	return peers
+	return slices.SortedFunc(maps.Values(s.peers), func(a, b membership.Peer) int { return strings.Compare(a.ID, b.ID) })
 }
 
 // needsVoters reports whether a non-voter gets a vote as soon as it has caught up.
@@ -264,15 +260,8 @@ func (s clusterView) needsVoters() bool {
 
 // voters returns the ids of the voters, and how many of them are not gone.
 func (s clusterView) voters() (ids []string, live int) {
-	for _, server := range s.servers {
-		if server.Suffrage == raft.Voter {
-			ids = append(ids, string(server.ID))
-			if !s.gone(string(server.ID)) {
-				live++
-			}
-		}
-	}
-	return ids, live
+	ids = s.servers.Voters()
+	return ids, len(slices.DeleteFunc(slices.Clone(ids), s.gone))
 }
 
 // gone reports whether a member has been down for longer than a restart takes.
@@ -297,8 +286,6 @@ func (s clusterView) safeWithout(id string) bool {
 	return alive >= membership.Majority(rest)
 }
 
-func (s clusterView) configured(id string) bool { return s.servers.Has(id) }
-
 func (s clusterView) serverAt(addr string) (raft.Server, bool) {
 	for _, server := range s.servers {
 		if string(server.Address) == addr {
@@ -313,7 +300,7 @@ func (s clusterView) serverAt(addr string) (raft.Server, bool) {
 func (s clusterView) nameTaken(newcomer membership.Peer) bool {
 	for id, n := range s.peers {
 		if id != newcomer.ID && n.Name == newcomer.Name && n.Addr != newcomer.Addr &&
-			n.Status() == membership.Alive && (s.configured(id) || n.IsAdmitted()) {
+			n.Status() == membership.Alive && (s.servers.Has(id) || n.IsAdmitted()) {
 			return true
 		}
 	}

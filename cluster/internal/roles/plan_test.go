@@ -245,7 +245,7 @@ func (s *clusterView) handle(id, event string) {
 	case event == "stay away" && known && !n.Alive:
 		n.Since = s.now.Add(-time.Minute)
 		s.peers[id] = n
-	case event == "remove" && id != s.self && s.configured(id) && s.safeWithout(id):
+	case event == "remove" && id != s.self && s.servers.Has(id) && s.safeWithout(id):
 		s.apply(change{action: remove, id: id})
 		delete(s.peers, id)
 	}
@@ -302,7 +302,7 @@ func (s clusterView) String() string {
 }
 
 func (s *clusterView) apply(step change) {
-	if step.action == addNonvoter && !s.configured(step.id) {
+	if step.action == addNonvoter && !s.servers.Has(step.id) {
 		s.servers = append(s.servers, raft.Server{ID: raft.ServerID(step.id), Address: raft.ServerAddress(step.addr), Suffrage: raft.Nonvoter})
 		return
 	}

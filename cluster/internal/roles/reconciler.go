@@ -18,7 +18,6 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"pytasks/cluster/internal/blobs"
 	"pytasks/cluster/internal/loops"
 	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/transport"
@@ -48,13 +47,21 @@ type Gossip interface {
 	Join(addr string) error
 }
 
+// Blobs is what a reconciler needs in order to keep the large values on the voters.
+type Blobs interface {
+	NextVoter(ctx context.Context, candidates []string) string
+	Fetched() <-chan struct{}
+	Stop()
+	Spread(ctx context.Context, voters []string, id string, demoted bool) error
+}
+
 // Reconciler is the leader's side: it gives the nodes their roles, and raises the level of the log.
 type Reconciler struct {
 	membership.Local
 	net     Transport
 	log     LeaderLog
 	gossip  Gossip
-	blobs   *blobs.Copier
+	blobs   Blobs
 	changes memberChanges
 }
 
@@ -66,7 +73,7 @@ type memberChanges struct {
 }
 
 // NewReconciler returns a reconciler. Call Run whenever this node leads.
-func NewReconciler(local membership.Local, net Transport, log LeaderLog, gossip Gossip, blobs *blobs.Copier) *Reconciler {
+func NewReconciler(local membership.Local, net Transport, log LeaderLog, gossip Gossip, blobs Blobs) *Reconciler {
 	rc := &Reconciler{Local: local, net: net, log: log, gossip: gossip, blobs: blobs}
 	rc.changes.busy = make(chan struct{}, 1)
 	return rc
@@ -76,7 +83,8 @@ func NewReconciler(local membership.Local, net Transport, log LeaderLog, gossip 
 func (rc *Reconciler) clusterView() clusterView {
 	s := clusterView{
 		self: rc.Cfg.ID, servers: rc.log.Servers(), peers: make(map[string]membership.Peer), now: time.Now(),
-		max: rc.Cfg.MaxVoters, dead: rc.Cfg.Timing.Dead, forget: rc.Cfg.Timing.Forget, level: uint32(rc.Self.Levels().Current),
+		max: rc.Cfg.MaxVoters, dead: rc.Cfg.Timing.Dead, forget: rc.Cfg.Timing.Forget,
+		level: uint32(rc.Self.Levels().Current),
 	}
 	if rc.Self.AllowsLight() {
 		s.holders = rc.Cfg.Holders
@@ -135,7 +143,7 @@ func (rc *Reconciler) Run(ctx context.Context, _ uint64) error {
 			return nil
 		case <-time.After(pause):
 		case <-members:
-		case <-rc.blobs.Fetched:
+		case <-rc.blobs.Fetched():
 		}
 	}
 }
@@ -152,7 +160,8 @@ func (rc *Reconciler) askNewcomers(ctx context.Context, s clusterView) {
 	var wg sync.WaitGroup
 	var mu sync.Mutex
 	newcomers := slices.DeleteFunc(s.sorted(), func(n membership.Peer) bool {
-		return n.Status() != membership.Alive || !s.sameCluster(n) || s.configured(n.ID) || !n.IsRemoved() && !s.shouldHoldLog(n)
+		return n.Status() != membership.Alive || !s.sameCluster(n) || s.servers.Has(n.ID) ||
+			!n.IsRemoved() && !s.shouldHoldLog(n)
 	})
 	for _, n := range newcomers {
 		wg.Go(func() {
@@ -178,7 +187,7 @@ func (rc *Reconciler) askNewcomers(ctx context.Context, s clusterView) {
 // if both start at the same time.
 func (rc *Reconciler) refuseDuplicateNames(ctx context.Context, s clusterView, refused map[string]bool) {
 	for _, n := range s.peers {
-		isNew := n.Status() == membership.Alive && !s.configured(n.ID) && !n.IsAdmitted()
+		isNew := n.Status() == membership.Alive && !s.servers.Has(n.ID) && !n.IsAdmitted()
 		if isNew && s.sameCluster(n) && s.nameTaken(n) && !refused[n.ID] {
 			_, err := rc.net.CallShort(ctx, n.ID, wire.MethodStop, []byte(wire.ErrNameTaken.Code()))
 			refused[n.ID] = err == nil
@@ -273,9 +282,9 @@ func (rc *Reconciler) remove(ctx context.Context, id string) error {
 	if voters, _ := s.voters(); slices.Contains(voters, id) && !s.safeWithout(id) {
 		return fmt.Errorf("remove %q: %w", id, wire.ErrUnsafe)
 	}
-	rc.Peers.MarkRemoved(id, true) // before it is true, because reconcile would add the node again at once
+	rc.Peers.MarkRemoved(id, true) // before it is true, because Run would add the node again at once
 	var err error
-	if s.configured(id) {
+	if s.servers.Has(id) {
 		err = rc.applyChange(ctx, change{action: remove, id: id, why: "requested"}, s.servers)
 	}
 	switch {
@@ -292,7 +301,8 @@ func (rc *Reconciler) remove(ctx context.Context, id string) error {
 	case id == rc.Cfg.ID:
 		rc.Self.MarkRemoved() // raft shuts itself down, and the log then stops the node
 	case removed.Alive:
-		if err := rc.stopNode(ctx, removed); err != nil && !errors.Is(err, wire.ErrUnknown) && !errors.Is(err, wire.ErrRefused) {
+		err := rc.stopNode(ctx, removed)
+		if err != nil && !errors.Is(err, wire.ErrUnknown) && !errors.Is(err, wire.ErrRefused) {
 			rc.Logger.Warn("could not tell the removed node to stop, will retry; if it restarts before that, it joins "+
 				"as a new member", "node", id, "err", err)
 		}
@@ -302,7 +312,7 @@ func (rc *Reconciler) remove(ctx context.Context, id string) error {
 	return nil
 }
 
-// stopNode tells one boot of a node that it was removed. If the node does not answer soon, reconcile
+// stopNode tells one boot of a node that it was removed. If the node does not answer soon, Run
 // tells it again.
 func (rc *Reconciler) stopNode(ctx context.Context, n membership.Peer) error {
 	ctx, cancel := context.WithTimeout(ctx, stopTimeout)
@@ -338,7 +348,9 @@ func (rc *Reconciler) UpgradeStatus() UpgradeStatus {
 	return planUpgrade(rc.Self.LogLevel(), members, peers, rc.Cfg.Levels.Delay)
 }
 
-func planUpgrade(level uint32, servers membership.Servers, peers map[string]membership.Peer, delay time.Duration) UpgradeStatus {
+func planUpgrade(
+	level uint32, servers membership.Servers, peers map[string]membership.Peer, delay time.Duration,
+) UpgradeStatus {
 	u := UpgradeStatus{Level: level, Next: level}
 	for _, server := range servers {
 		if uint32(peers[string(server.ID)].Max) > level {
@@ -462,7 +474,7 @@ func (rc *Reconciler) admitLight(id string, request rosterRequest, attached bool
 		return errNoRole
 	}
 	if s.nameTaken(n) || !n.IsLight() && s.shouldHoldLog(n) {
-		return errNoRole // reconcile stops it, or adds it
+		return errNoRole // Run stops it, or adds it
 	}
 	rc.Peers.MarkAdmitted(id, n.Boot)
 	return nil
@@ -479,7 +491,7 @@ func (rc *Reconciler) HandleVote(ctx context.Context, from string, _ []byte) ([]
 	s := rc.clusterView()
 	voters, _ := s.voters()
 	if !slices.Contains(voters, from) {
-		if !s.configured(from) || s.needsVoters() {
+		if !s.servers.Has(from) || s.needsVoters() {
 			return []byte{1}, nil
 		}
 		return []byte{0}, nil

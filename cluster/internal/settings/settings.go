@@ -29,7 +29,7 @@ type Handler func(ctx context.Context, from string, body []byte) ([]byte, error)
 
 // Config configures Open. A field is required unless its comment says what its zero value means.
 type Config struct {
-	// Dir holds this package's files: raft/ (log and snapshots), cluster.json and peers.json. The
+	// Dir holds the cluster's files: raft/ (log and snapshots), cluster.json and peers.json. The
 	// directory must exist, and the caller must hold a lock that keeps other processes out of it.
 	Dir string
 	// ID is the node's permanent id (a UUID), at most 64 bytes. The caller stores it with the data.
@@ -170,7 +170,7 @@ type Timing struct {
 	Dead      time.Duration // when a failed voter is replaced; 30 s
 	Forget    time.Duration // when a failed non-voter is removed; 72 h
 	Rejoin    time.Duration // how often a node contacts known members that are not alive; 10 s
-	// AnnounceLog is how often a node tells the others how long its log is; 5 s. See lostentries.go.
+	// AnnounceLog is how often a node tells the others how long its log is; 5 s. See package raftlog.
 	AnnounceLog time.Duration
 	// Keepalive is how often an idle connection is pinged; 1 s. A connection without traffic for
 	// five times that long counts as broken.

@@ -13,7 +13,7 @@ import (
 	"github.com/google/uuid"
 )
 
-// Methods that this package serves itself. Their names on the wire must not change.
+// These are the methods that every node serves itself.
 const (
 	MethodGrant     = "cluster.grant"    // asks the node for permission to bootstrap the cluster
 	MethodYield     = "cluster.yield"    // returns that permission, so that the node can give it to another one
@@ -25,7 +25,7 @@ const (
 	MethodBlobs     = "cluster.blobs"    // makes the node fetch every blob; answers when it has them
 	MethodVote      = "cluster.vote"     // asks whether the caller is still waiting for its vote: 1 or 0
 	MethodRemove    = "cluster.remove"   // removes a member; body: its id
-	MethodPing      = "cluster.ping"     // asks whether a node answers gossip; body: see ping
+	MethodPing      = "cluster.ping"     // asks whether a node answers gossip; body: name@address
 	MethodRoster    = "cluster.roster"   // returns who leads and who holds the log; body: a rosterRequest
 	MethodRelieved  = "cluster.relieved" // tells a node that it no longer gets the log
 	MethodReach     = "cluster.reach"    // asks the node to connect to the caller; body: the address
@@ -38,8 +38,8 @@ const (
 	ProtoRaft   byte = 'R'
 	ProtoCall   byte = 'C'
 	ProtoTunnel byte = 'T'
-	ProtoAttach byte = 'A' // see attach.go
-	ProtoRoute  byte = 'V' // see route
+	ProtoAttach byte = 'A' // see package attach
+	ProtoRoute  byte = 'V' // see Route
 	ProtoRedeem byte = 'I' // see Redeem
 
 	maxHello     = 1024
@@ -47,7 +47,7 @@ const (
 )
 
 // Hello is the first message of a connection, in both directions. If the answering side refuses the
-// connection, it fills in refused and reason. As in meta, later builds may add fields at the end.
+// connection, it fills in Refused and Reason. As in Meta, later builds may add fields at the end.
 type Hello struct {
 	Levels
 	Cluster uuid.UUID // uuid.Nil means not in a cluster yet
@@ -140,6 +140,7 @@ type Version struct {
 	Turn uint64 `json:"turn"`
 }
 
+// Before reports whether v is older than w.
 func (v Version) Before(w Version) bool {
 	return v.Boot < w.Boot || v.Boot == w.Boot && v.Turn < w.Turn
 }

@@ -39,7 +39,7 @@ type Meta struct {
 	Committed uint64 // its log is committed up to this index
 }
 
-// Encode returns at most maxMeta bytes for any configuration that passes Config.validate.
+// Encode returns at most maxMeta bytes for any configuration that passes settings.Validate.
 func (m *Meta) Encode() []byte {
 	b := make([]byte, 0, maxMeta)
 	b = append(b, m.Current)
@@ -55,6 +55,7 @@ func (m *Meta) Encode() []byte {
 	return binary.BigEndian.AppendUint64(b, m.Committed)
 }
 
+// DecodeMeta reads what Encode has written, in this release or another one.
 func DecodeMeta(b []byte) (m Meta, err error) {
 	const fixed = 1 + 16 + 8 + 3
 	if len(b) < fixed {
