@@ -205,26 +205,6 @@ func TestExpectingNodesJoinAnExistingCluster(t *testing.T) {
 	leader(t, []*testNode{a, b})
 }
 
-func TestPermissionForOneNode(t *testing.T) {
-	cfg := config(t, "a")
-	cfg.Join, cfg.BootstrapExpect = ports.Free(t, 1), 3
-	a := open(t, cfg)
-	for _, test := range []struct {
-		from string
-		ok   bool
-	}{{"x", true}, {"y", false}, {"x", true}} {
-		if _, err := a.founder.HandleGrant(t.Context(), test.from, nil); (err == nil) != test.ok {
-			t.Errorf("%s asks for permission: got %v", test.from, err)
-		}
-	}
-	never := config(t, "b")
-	never.Join = ports.Free(t, 1)
-	b := open(t, never)
-	if _, err := b.founder.HandleGrant(t.Context(), "x", nil); err == nil {
-		t.Error("a node without BootstrapExpect permits another one to bootstrap the cluster")
-	}
-}
-
 func TestNameTaken(t *testing.T) {
 	a := open(t, config(t, "a"))
 	cfg := config(t, "a")

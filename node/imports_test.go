@@ -39,6 +39,22 @@ func TestImportOrder(t *testing.T) {
 	}
 }
 
+// TestClusterParts checks that the parts of cluster.Cluster know each other only through their own interfaces.
+func TestClusterParts(t *testing.T) {
+	const internal = "pytasks/cluster/internal/"
+	shared := []string{"loops", "wire", "settings", "membership"}
+	also := map[string][]string{"attach": {"streams", "transport"}, "roles": {"transport"}}
+	for _, p := range modulePackages(t) {
+		part, isPart := strings.CutPrefix(p.ImportPath, internal)
+		allowed := slices.Concat(shared, also[part])
+		for _, imported := range p.Imports {
+			if other, ok := strings.CutPrefix(imported, internal); isPart && ok && !slices.Contains(allowed, other) {
+				t.Errorf("%s imports %s, want only %v", p.ImportPath, imported, allowed)
+			}
+		}
+	}
+}
+
 // TestTaskpacksCoreIsSmall checks that package taskpacks imports only the standard library, because
 // pack authors use it in their own programs.
 func TestTaskpacksCoreIsSmall(t *testing.T) {

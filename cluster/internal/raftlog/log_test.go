@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"pytasks/cluster/internal/loops"
+	"pytasks/cluster/internal/membership"
 	"pytasks/cluster/internal/settings"
 	"pytasks/cluster/internal/wire"
 	"pytasks/cluster/simnet"
@@ -218,4 +219,84 @@ func TestPipelineCloseWakesSender(t *testing.T) {
 		p.Close()
 		<-ended
 	})
+}
+
+// testLocal returns a node without a cluster, and ends its goroutines with the test.
+func testLocal(t *testing.T, cfg settings.Config) membership.Local {
+	t.Helper()
+	cfg.Dir, cfg.Name, cfg.Boot = t.TempDir(), cfg.ID, 1
+	settings.SetDefaults(&cfg)
+	local, err := membership.Open(&cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	local.Self.Refresh()
+	t.Cleanup(func() {
+		local.Life.Stop()
+		local.Life.Wait()
+	})
+	return local
+}
+
+// nobody is a transport on which no other node answers.
+type nobody struct {
+	Transport
+	net.Listener
+}
+
+func (nobody) CallShort(context.Context, string, string, []byte) ([]byte, error) {
+	return nil, wire.ErrUnreachable
+}
+
+func (n nobody) RaftConns() net.Listener { return n.Listener }
+
+// leading returns the log of a cluster of one node, once that leads.
+func leading(t *testing.T) *Log {
+	t.Helper()
+	store, err := OpenStore(testLocal(t, settings.Config{ID: "a", FSM: &raft.MockFSM{}, Applied: func() uint64 { return 0 }}))
+	if err != nil {
+		t.Fatal(err)
+	}
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l := New(store, nobody{Listener: listener})
+	l.Self.Addr = listener.Addr().String()
+	if err := l.Start(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() {
+		l.Drain()
+		l.Life.Stop()
+		l.Stop(func() {})
+		l.Life.Wait()
+		store.Close()
+	})
+	l.Campaign()
+	for changed := l.LeaderChanged(); !l.IsLeader(); changed = l.LeaderChanged() {
+		<-changed
+	}
+	return l
+}
+
+// TestCandidateDies: a candidate that dies after it was chosen ends the transfer, and the leader goes on.
+func TestCandidateDies(t *testing.T) {
+	l := leading(t)
+	if err := l.transferTo(t.Context(), l.leadership.ready.Load(), "dead"); !errors.Is(err, wire.ErrUnreachable) {
+		t.Errorf("got %v, want %v", err, wire.ErrUnreachable)
+	}
+	if _, index, err := l.Propose(t.Context(), []byte("x")); err != nil || index != l.LastIndex() {
+		t.Errorf("Propose = %d, %v, want entry %d", index, err, l.LastIndex())
+	}
+}
+
+func TestLeadsAlone(t *testing.T) {
+	l := leading(t)
+	for _, ahead := range []uint64{0, 1} {
+		l.Peers.Update("b", "", wire.Meta{Committed: l.LastIndex() + ahead}, true)
+		if got, want := l.LeadsAlone(), ahead == 0; got != want {
+			t.Errorf("another log is %d entries longer: got %v, want %v", ahead, got, want)
+		}
+	}
 }

@@ -1,6 +1,8 @@
 package transport
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net"
 	"testing"
@@ -13,16 +15,20 @@ import (
 	"pytasks/cluster/rpc"
 )
 
-// testLocal returns a node without a cluster, whose configuration alter may change.
-func testLocal(t testing.TB, id string, alter func(*settings.Config)) membership.Local {
+// testLocal returns a node without a cluster, and ends its goroutines with the test.
+func testLocal(t *testing.T, cfg settings.Config) membership.Local {
 	t.Helper()
-	cfg := &settings.Config{Dir: t.TempDir(), ID: id, Name: id, Boot: 1, Addr: "127.0.0.1:0"}
-	alter(cfg)
-	settings.SetDefaults(cfg)
-	local, err := membership.Open(cfg)
+	cfg.Dir, cfg.Name, cfg.Boot = t.TempDir(), cfg.ID, 1
+	settings.SetDefaults(&cfg)
+	local, err := membership.Open(&cfg)
 	if err != nil {
 		t.Fatal(err)
 	}
+	local.Self.Refresh()
+	t.Cleanup(func() {
+		local.Life.Stop()
+		local.Life.Wait()
+	})
 	return local
 }
 
@@ -61,9 +67,8 @@ func (c *closable) Close() error {
 // TestConnectionOfAnOldBuild: raft sends nothing to a build that cannot apply it, even if gossip
 // has not noticed the old build yet.
 func TestConnectionOfAnOldBuild(t *testing.T) {
-	c := New(testLocal(t, "a", func(cfg *settings.Config) {
-		cfg.Levels = settings.Levels{Max: 2, Current: func() uint32 { return 2 }}
-	}))
+	levels := settings.Levels{Max: 2, Current: func() uint32 { return 2 }}
+	c := New(testLocal(t, settings.Config{ID: "a", Levels: levels}))
 	for _, test := range []struct {
 		levels wire.Levels
 		want   *rpc.Error
@@ -96,5 +101,52 @@ func TestCodesBounded(t *testing.T) {
 	}
 	if len(got) != maxCodes+2 { // plus "ok" and "other"
 		t.Errorf("%d series, want %d", len(got), maxCodes+2)
+	}
+}
+
+// listening returns a transport with the method "who", and the hellos that it accepts.
+func listening(t *testing.T, id string) (*Transport, chan wire.Hello) {
+	t.Helper()
+	n, hellos := New(testLocal(t, settings.Config{ID: id, Addr: "127.0.0.1:0"})), make(chan wire.Hello, 10)
+	n.Hooks = Hooks{OnHello: func(h wire.Hello) { hellos <- h }, OnRefused: func(string) {}}
+	n.Handle(map[string]settings.Handler{
+		"who": func(_ context.Context, from string, _ []byte) ([]byte, error) { return []byte(from), nil },
+	})
+	if err := n.Listen(); err != nil {
+		t.Fatal(err)
+	}
+	n.Life.Start(n.Run)
+	t.Cleanup(func() {
+		n.Life.Stop()
+		n.Close()
+	})
+	return n, hellos
+}
+
+func TestCallsShareOneLink(t *testing.T) {
+	a, _ := listening(t, "a")
+	b, hellos := listening(t, "b")
+	a.Peers.Update("b", "", wire.Meta{Addr: b.Advertised(), Committed: 7}, true)
+	for range 3 {
+		if got, err := a.Call(t.Context(), "b", "who", nil); err != nil || string(got) != "a" {
+			t.Fatalf("got %q, %v, want a", got, err)
+		}
+	}
+	if h := <-hellos; h.ID != "a" || h.Known != 7 || len(hellos) > 0 || !b.HasIncoming("a") {
+		t.Errorf("got %+v and %d more hellos, want one open connection from a, which knows of entry 7", h, len(hellos))
+	}
+}
+
+func TestConnectionsAreRefused(t *testing.T) {
+	a, _ := listening(t, "a")
+	b, hellos := listening(t, "b")
+	if h, err := a.Greet(t.Context(), "former", b.Advertised()); !errors.Is(err, wire.ErrReplaced) || h.ID != "b" {
+		t.Errorf("for another node: got %v from %q, want %v from b", err, h.ID, wire.ErrReplaced)
+	}
+	if _, err := a.DialRaft("b", b.Advertised()); !errors.Is(err, wire.ErrForeignCluster) {
+		t.Errorf("raft without a cluster: got %v, want %v", err, wire.ErrForeignCluster)
+	}
+	if len(hellos) > 0 {
+		t.Error("a refused hello has reached OnHello")
 	}
 }
