@@ -9,7 +9,7 @@
 //     [Cluster.CallLeader].
 //
 // It chooses the voters itself (both of two nodes, otherwise an odd number, at most five by
-// default; see plan.go), updates the addresses of members that move, and runs leader-only work
+// default), updates the addresses of members that move, and runs leader-only work
 // through [Cluster.Lead]. It does not know what the entries mean: it has no tasks, queues or users,
 // and it imports no package of this module outside its own folder.
 //
@@ -36,26 +36,22 @@
 //
 // # Where to start reading
 //
-// Start with config.go and cluster.go (Open and Close). Then read by subject:
+// open.go connects, starts and stops the parts, and [Cluster] forwards to them. offline.go has the files
+// of a stopped node. Each part is a package in internal/, owns its state, and declares what it needs of
+// those above it in this list:
 //
-//   - the log: log.go (proposals and reads), raft.go
-//   - calls: call.go (one connection to each node), package rpc (calls on a connection)
-//   - connections: mux.go (accepts them, and checks who is there), trust.go (TLS)
-//   - members: gossip.go, delegate.go, members.go
-//   - forming a cluster: join.go, bootstrap.go
-//   - leadership and voters: lead.go, plan.go (decides), reconcile.go (acts), lostentries.go
-//     (who may not vote)
-//   - members without the log: light.go, delegate.go (how they rest)
-//   - nodes that accept no connections: reach.go (finds out), attach.go (their side), gateway.go
-//     (the other side), visitors.go (callers without the secret)
-//   - large values next to the log: blobs.go (who has to have them), package blob
-//   - upgrades: level.go
-//   - disk: disk.go (the node's identity, and when to take a snapshot), package raftstore (log and
-//     snapshots)
-//   - files of a stopped node: offline.go
-//   - metrics: metrics.go, package telemetry (logs and metrics of raft and memberlist)
+//   - membership: this node's identity, and what it knows about the others
+//   - transport: the cluster port, TLS, and one link to each node for calls (on package rpc)
+//   - raftlog: proposals, reads, leadership, snapshots and lost entries (on package raftstore)
+//   - gossip: memberlist, joining, addresses, and whether a process has stopped
+//   - bootstrap: how founders create one cluster
+//   - attach: nodes that accept no connections, their gateways, and callers without the secret
+//   - blobs: which nodes must have the large values next to the log
+//   - roles: who votes, holds the log or is light, and when the level rises
+//
+// All of them use settings (the configuration), wire (formats and errors) and loops (waiting).
 //
 // Package secret holds the cluster secret and its certificates, package blob stores large files next
-// to the log, package disk detects failing disks, and package simnet simulates a network for tests.
-// DECISIONS.md says why things are as they are.
+// to the log, package disk detects failing disks, package telemetry has the logs and metrics of raft and
+// memberlist, and package simnet simulates a network for tests. DECISIONS.md says why things are as they are.
 package cluster
