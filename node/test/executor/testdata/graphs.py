@@ -10,6 +10,7 @@ import tempfile
 import threading
 import time
 import unittest
+import zipfile
 from concurrent.futures import CancelledError
 from unittest import mock
 
@@ -166,6 +167,14 @@ class CollectionTest(unittest.TestCase):
         with contextlib.redirect_stderr(io.StringIO()) as err:
             dask.compute([dask.delayed(np.random.rand)() for _ in range(2)])
         self.assertIn("all draw the same numbers", err.getvalue())
+
+    def test_file_that_a_library_misses(self):
+        with tempfile.TemporaryDirectory() as folder, contextlib.ExitStack() as stack:
+            stack.callback(os.chdir, os.getcwd())
+            os.chdir(folder)
+            zipfile.ZipFile("chunk.zip", "w").close()
+            with self.assertWarnsRegex(RuntimeWarning, "looked for chunk.zip"):
+                dask.delayed(zipfile.is_zipfile)("chunk.zip").compute()
 
     def test_shuffles(self):
         import dask.dataframe  # here, so that workers start sooner

@@ -21,6 +21,7 @@ MACHINE = ("/proc/", "/sys/", "/dev/", "/run/")
 SYSTEM = ("/etc/", "/usr/", "/lib", "/bin/", "/sbin/", "/var/", "/opt/")  # where libraries try many paths
 PLAIN = ("os", "posixpath", "genericpath", "glob", "pathlib")  # modules that look only where they are told to
 UNRELATED = ("importlib", "_frozen_importlib", "linecache", "inspect", "tempfile", "pytasks")
+CALLERS = ("pytasks._executor.", "pytasks._dask.")  # these modules of ours call the functions of the program
 # These functions give the same answer for an empty folder as for none.
 INDIFFERENT = (
     "walk", "_walk", "fwalk", "glob", "rglob", "select_from", "_select_from", "realpath", "_joinrealpath", "resolve",
@@ -158,7 +159,7 @@ class Lookups:
         library = ""
         while frame is not None and not self.pack.modules.contains(frame.f_globals.get("__file__")):
             name = module_of(frame)
-            if name == RUNNER or frame.f_globals.get("__name__", "").startswith("pytasks._executor."):
+            if name == RUNNER or frame.f_globals.get("__name__", "").startswith(CALLERS):
                 break  # it has called the function
             if name in UNRELATED:
                 return name
