@@ -7,7 +7,7 @@ import weakref
 from typing import Any, Iterable, List, Optional
 
 from .._calls import inputs
-from .._calls.submission import write_object
+from .._calls.submission import without_start, write_object
 from .._values.failures import RunCancelled
 from .output import MAX_FOLLOWED, LogPrinter
 from .run import Run
@@ -19,7 +19,7 @@ def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite]) -> 
     if earlier is not None:
         release = request.release if str(request.release).startswith("script+") else None
         earlier.cancel_outdated(future.queue, request.type, release)
-        described = "%s %s %s" % (request.type, request.release, write_object(request.args))
+        described = "%s %s %s" % (request.type, request.release, without_start(write_object(request.args)))
         described += " intermediate" if "readers" in request.options else ""  # such a task has no result to reuse
         key = earlier.key_for(described.encode(errors="surrogatepass"))
     inputs.hold(future, inputs.OwnTask(run, request, release), key, rewrite)
