@@ -406,8 +406,8 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 			return nil, err
 		}
 		group := workerGroup(spec, call.Owner, args)
-		if spec.Settings && call.Concurrency > 1 {
-			group += settingsDigest(args)
+		if spec.Settings {
+			group += settingsGroup(args, call.Concurrency > 1)
 		}
 		result, err := p.pool.CallFor(ctx, group, process.Request{
 			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: cmp.Or(call.Type, spec.Name),
@@ -444,15 +444,24 @@ func workerGroup(spec *taskpacks.Spec, owner string, args json.RawMessage) strin
 	return owner + " " + string(name)
 }
 
-// settingsDigest returns a text that differs if calls of a script set other global variables. Such calls cannot run
-// in one process at the same time.
-func settingsDigest(args json.RawMessage) string {
-	for key, value := range rawjson.Members(args) {
-		if string(key) == taskpacks.SettingsKey {
-			return fmt.Sprintf(" %x", sha256.Sum256(value))
+// settingsGroup returns a text that differs if calls of a script cannot use the same worker: they come from other
+// starts of a program, whose state must not meet. Calls that share a process also need the same global variables.
+func settingsGroup(args json.RawMessage, isShared bool) string {
+	var parts []byte
+	for key, settings := range rawjson.Members(args) {
+		if string(key) != taskpacks.SettingsKey {
+			continue
+		}
+		for name, value := range rawjson.Members(settings) {
+			if isShared || string(name) == "$start" || string(name) == "tables" {
+				parts = append(append(parts, name...), value...)
+			}
 		}
 	}
-	return ""
+	if parts == nil {
+		return ""
+	}
+	return fmt.Sprintf(" %x", sha256.Sum256(parts))
 }
 
 // Systems limit the size of each variable of a process, and of all together.

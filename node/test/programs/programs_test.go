@@ -1,6 +1,7 @@
 package programs
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -15,10 +16,14 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // run runs tests in Python against a node of their own.
 func run(t *testing.T, caller, worker string, args ...string) {
 	t.Helper()
-	node := harness.StartCluster(t, 1, "--python", worker)[0]
+	shared := t.TempDir() // a disk that the programs and the tasks have in common
+	if err := errors.Join(os.Chmod(shared, 0o755), os.Chmod(filepath.Dir(shared), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	node := harness.StartCluster(t, 1, "--python", worker, "--task-read", shared)[0]
 	cmd := exec.CommandContext(t.Context(), caller, append([]string{"-B"}, args...)...)
 	cmd.Dir = "testdata"
-	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+node.URL, "PYTASKS_BIN="+harness.Program(t),
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+node.URL, "PYTASKS_BIN="+harness.Program(t), "SHARED_DISK="+shared,
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Fatalf("%v\n%s", err, out)

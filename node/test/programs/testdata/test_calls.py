@@ -159,7 +159,7 @@ class Scripts(ProgramTest):
         """})
         output, warnings = self.python("own.py")
         self.assertEqual(output, "['generator', 'models']")
-        self.assertIn("its own copy of the random generator generator", warnings)
+        self.assertIn("its own copy of the random generator in generator", warnings)
 
     def test_class_in_a_library(self):
         self.write({

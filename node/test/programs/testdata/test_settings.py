@@ -1,5 +1,7 @@
 """A @task sees the variables that its caller has, or the caller is told which one differs."""
 
+import os
+import textwrap
 import unittest
 
 from tools import ProgramTest
@@ -246,7 +248,7 @@ class Changes(ProgramTest):
             if __name__ == "__main__":
                 print(len(SQUARES), work.submit(1).info()["args"])
         """})
-        self.assertEqual(self.quiet("plain.py"), "3 {'n': 1}")
+        self.assertRegex(self.quiet("plain.py"), r"^3 {'n': 1, '\$settings': {'\$start': '\w+'}}$")
 
     def test_what_is_no_data(self):
         self.write({"objects.py": """
@@ -383,6 +385,93 @@ class Changes(ProgramTest):
             """,
         })
         self.assertEqual(self.quiet("start.py"), "[5, 25]")
+
+
+class Starts(ProgramTest):
+    """A second start of a program finds the workers of the first."""
+
+    def setUp(self):
+        super().setUp()
+        self.path = os.path.join(os.environ["SHARED_DISK"], self.id())
+
+    def start_twice(self, source, first="1", second="2"):
+        """Returns the output of two starts. A file that the node can read has another text for each."""
+        self.write({"job.py": "PATH = %r\n%s" % (self.path, textwrap.dedent(source))})
+        outputs = []
+        for text in first, second:
+            self.write({self.path: text})
+            outputs.append(self.quiet("job.py"))
+        return outputs
+
+    def test_state_ends_with_the_program(self):
+        outputs = self.start_twice("""
+            import functools, pathlib, subprocess, threading
+            from pytasks import task
+            class Model:
+                def __init__(self): self.lock, self.rate = threading.Lock(), pathlib.Path(PATH).read_text()
+            RATE, MODEL, OUTPUT = pathlib.Path(PATH).read_text(), Model(), subprocess.getoutput("cat " + PATH)
+            calls = []
+            @functools.lru_cache
+            def lazy(): return pathlib.Path(PATH).read_text()
+            @task
+            def work():
+                calls.append(1)
+                return [RATE + MODEL.rate + OUTPUT + lazy(), len(calls)]
+            @task
+            def outer(): return lazy() + inner.remote()
+            @task
+            def inner(): return lazy()
+            if __name__ == "__main__":
+                print(*work.remote(), outer.remote())
+        """)
+        self.assertEqual(outputs, ["1111 1 11", "2222 1 22"])
+
+    def test_file_changes_while_the_program_runs(self):
+        outputs = self.start_twice("""
+            import pathlib
+            from pytasks import task
+            RATE = pathlib.Path(PATH).read_text()
+            @task
+            def work(): return RATE
+            if __name__ == "__main__":
+                pathlib.Path(PATH).write_text("later")
+                print(work.remote())
+        """)
+        self.assertEqual(outputs, ["1", "2"])
+
+    def test_earlier_results_count_while_the_file_is_the_same(self):
+        source = """
+            import os, pathlib, pytasks
+            TEXT = pathlib.Path(PATH).read_text()
+            @pytasks.task
+            def work(): return "%%s %%s" %% (TEXT[0], os.urandom(8).hex())
+            if __name__ == "__main__":
+                print(work.options(%s).remote())
+        """
+        for option in "cache=True", "run='rates'":
+            for size in 1, 2 << 20:
+                with self.subTest(option, size=size):
+                    first, second = self.start_twice(source % option, "1" * size, "1" * size)
+                    self.assertEqual(first, second)
+                    self.write({self.path: "2" * size})
+                    self.assertEqual([first[0], self.quiet("job.py")[0]], ["1", "2"])
+
+    def test_script_without_state_keeps_its_workers(self):
+        first, second = self.start_twice("""
+            import dataclasses, os
+            from pytasks import task
+            HOUR = 60 * 60
+            @dataclasses.dataclass
+            class Shape:
+                size: int = HOUR
+            @task(retry_on=[OSError])
+            def work(): return os.getpid() + Shape().size
+            if __name__ == "__main__":
+                future = work.submit()
+                print(future.result(), future.info()["args"])
+        """)
+        self.assertEqual(first, second)
+        self.assertRegex(first, " {}$")
 
 
 if __name__ == "__main__":

@@ -43,7 +43,7 @@ class ProgramsTest(unittest.TestCase):
         files = {name + ".py": "mine = True\n" for name in names}
         files["queue.py"] = """
 import sys
-early = set(sys.modules)
+early = (*sys.modules,)
 import random
 import pytasks
 import json

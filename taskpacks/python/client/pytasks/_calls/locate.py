@@ -58,8 +58,7 @@ def settings_for(task, queue):
         if task not in script.settings:
             from .settings import Settings
 
-            cells = script.notebook and script.notebook.definitions
-            script.settings[task] = Settings(task, script.release, script.origins, cells)
+            script.settings[task] = Settings(task, script)
         if script.notebook and script.notebook.definitions.literals and not script.notebook.sends_values:
             script.notebook.sends_values = queue.nodes.takes_tags()
         settings = script.settings[task]

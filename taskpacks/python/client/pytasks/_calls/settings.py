@@ -1,8 +1,10 @@
 """The settings of a call of a @task in a script or notebook: the variables that it uses and that differ on a worker.
 
-They are the argument $settings. So the cache, retries and schedules have them, and a sweep needs only one script. Most
-calls have none. It is an object with these members:
+They are the argument $settings. So the cache and retries have them, and a sweep needs only one script. Many calls have
+none. It is an object with these members:
 
+    $start   names this start of the program, if the script may hold state; nodes keep separate workers for each
+    tables   a digest of the large values that the import reads from files; nodes keep separate workers for it, too
     values   by "MODULE:NAME": what Packer writes, and an id that changes with it
     views    the arrays among the values that share memory, each with its offset and strides there
     again    statements of the import that the worker runs again with these values, because their results are no data
@@ -23,9 +25,9 @@ from typing import AbstractSet, Any, Callable
 from .._base.json_text import JSONError
 from .._base.notices import tell
 from .._base.runtime import original
-from .._checks.process_state import Setters, check_assigned, check_seeds
+from .._checks.process_state import Setters, check_assigned, check_process, sends_command_line
 from .._program import hooks
-from .._program.classifier import Kind, check_files, classify, has_metaclass, is_stale
+from .._program.classifier import LARGE, Kind, classify, has_metaclass, is_stale
 from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origin, Origins, is_code
@@ -33,16 +35,20 @@ from .._program.reach import (
     MAX_ITEMS, Markers, Reach, Variable, attributes_of, markers_in, nans_in, read_code, sources_of,
 )
 from .._program.values import (
-    fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_namespace, is_per_process, is_proxy,
-    literal, looks_secret, memory_of, parts_of, reference_to, secret_in, snapshot,
+    Fingerprint, fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_namespace, is_per_process,
+    is_proxy, literal, looks_secret, memory_of, parts_of, reference_to, secret_in, snapshot,
 )
 from .._program.views import address_of, bounds_of, is_array, overlapping
 from .._source.sources import UNSET, Scope, in_order, is_own, main_frames
-from .._source.statements import CURRENT, DEFINITIONS, changed_by, configures, names_in, same_scope, tree_hash
+from .._source.statements import (
+    CURRENT, DEFINITIONS, changed_by, configures, may_hold_state, names_in, parse_again, same_scope, tree_hash,
+)
 from .._transport.features import advice_for
 from .._values import exact
 from .._values.plain import encode
+from .submission import START
 
+THIS_START = os.urandom(16).hex()
 SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
 UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
 LOCAL_TIME = frozenset((
@@ -54,9 +60,14 @@ LOCAL_TIME = frozenset((
 class Settings:
     """Follows the settings of one task while the program runs."""
 
-    def __init__(self, task: Any, release: str, origins: Origins, cells: Definitions | None) -> None:
-        """task is a pytasks._api.task.Task. cells are the definitions in its script, if it is from a notebook."""
-        self.task, self.release, self.origins, self.cells = task, release, origins, cells
+    def __init__(self, task: Any, script: Any) -> None:
+        """task is a pytasks._api.task.Task, and script its pytasks._program.script.Script."""
+        self.task, self.release = task, script.release
+        self.origins: Origins = script.origins
+        self.cells: Definitions | None = script.notebook and script.notebook.definitions
+        modules = (parse_again(content) for path, content in script.files.items() if path.endswith(".py"))
+        self.has_state = any(map(may_hold_state, modules))
+        self.contents: dict[str, Fingerprint | None] = {}  # of the data that the import has read from files
         self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
         self.look: Look | None = None
         self.text, self.nodes, self.written_at = "", None, 0.0
@@ -97,6 +108,7 @@ class Look:
         if self.cells is not None:
             self.reach.add_closures(self.main, self.cells.computed)
         self.values: dict[str, dict[str, Any]] = {}
+        self.read: dict[str, Fingerprint] = {}  # the data that the import has read from files, and that nothing changes
         self.again: dict[int, tuple[Scope, ast.stmt]] = {}
         self.argv: Variable | None = None  # if the functions read it
         self.inputs = Origin()  # what those statements read from outside
@@ -118,12 +130,14 @@ class Look:
         self.packer.markers = {**markers_in(own), **nans_in(self.reach)} if self.differing else {}
         for variable in filter(None, self.differing):  # only now are all uses of its attributes known
             self.add_value(variable)
-            if self.key_of(variable) in self.values or type(variable.value) in (list, dict, set):
+            key = self.key_of(variable)
+            if key not in self.read and (key in self.values or type(variable.value) in (list, dict, set)):
                 self.watch(variable)
         sent = {self.key_of(item): item for item in self.differing if item and self.key_of(item) in self.values}
         self.views = views_in(sent)
         self.check_environment()
-        check_sharing(self.fn, self.reach, self.origins, list(sent.values()), self.explained)
+        check_writes(self.fn.__name__, self.reach, self.origins, list(sent.values()))
+        check_process(self.main, self.reach, self.origins, set(sent.values()), self.explained)
         self.setters = settings.setters_for(self.reach)
         self.libraries = self.follow_options()
         self.options = self.libraries.values
@@ -138,7 +152,7 @@ class Look:
         return options
 
     def is_empty(self) -> bool:
-        return not self.differing and not self.options
+        return not self.differing and not self.options and not self.settings.has_state
 
     def is_outdated(self) -> bool:
         if self.reach.is_outdated() or self.libraries.read() is not self.options:
@@ -203,9 +217,26 @@ class Look:
         elif kind is Kind.LOCAL:
             return self.is_changed(variable, by_name=True)
         elif kind is Kind.COMPUTED:
-            is_random = self.origins.of_variable(variable).chance and not is_code(value)
-            return is_random or self.is_changed(variable) or self.origins.is_changed_through_other(variable)
+            origin = self.origins.of_variable(variable)
+            if origin.chance and not is_code(value) or self.is_changed(variable):
+                return True
+            return self.origins.is_changed_through_other(variable) or origin.files and self.follow_file(variable)
         return False
+
+    def follow_file(self, variable: Variable) -> bool:
+        """Notes a value that the import has read from a file, and reports whether it is small enough to send. Workers
+        read a large table themselves, and so they do with secrets and with what is no data."""
+        key, contents = self.key_of(variable), self.settings.contents
+        if key not in contents:
+            try:
+                Packer(self.main, self.origins.is_sent).pack(variable.name, variable.value)
+                contents[key] = fingerprint(variable.value)
+            except NotData:
+                contents[key] = None
+        content = contents[key]
+        if content is not None:
+            self.read[key] = content
+        return content is not None and content.size < LARGE
 
     def is_side_effect(self, variable: Variable) -> bool:
         """Reports whether a function of the import gives a variable its value, and does so on the worker too."""
@@ -355,21 +386,17 @@ class Look:
 
     def check_environment(self) -> None:
         check_assigned()
-        if self.cells is None and len(sys.argv) > 1 and self.reach.reads_command_line():
-            if has_secret_option(sys.argv):
-                tell("%s reads sys.argv, which is not sent, because an option looks like a secret: use secrets= in"
-                     " @task" % self.fn.__name__)
-            else:
-                self.argv = Variable(vars(sys), ("argv",), sys.argv)
-                self.differing.append(self.argv)
-                self.watch(self.argv)
+        if self.cells is None and len(sys.argv) > 1 and sends_command_line(self.reach):
+            self.argv = Variable(vars(sys), ("argv",), sys.argv)
+            self.differing.append(self.argv)
+            self.watch(self.argv)
         for name in sorted(self.origins.environment_of(self.reach.functions) - self.secrets):
             if name in os.environ and not MACHINE_VARIABLE.fullmatch(name):
                 tell('%s reads the environment variable %s, and does not get your value: read it at the top level of'
                      ' the file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
 
     def write(self, nodes: Any) -> str:
-        if not self.values and not self.again and not self.argv and not self.options:
+        if not self.values and not self.again and not self.argv and not self.options and not self.settings.has_state:
             return ""
         if not nodes.takes_tags():
             self.explain_loss(nodes)
@@ -379,7 +406,12 @@ class Look:
 
     def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
         values = {key: {"id": digest(encode(packed, key, upload)), **packed} for key, packed in self.values.items()}
-        members: dict[str, Any] = {"values": dict(sorted(values.items()))}
+        members: dict[str, Any] = {START: THIS_START} if self.settings.has_state else {}
+        tables = sorted((key, content.digest.hex()) for key, content in self.read.items() if key not in values)
+        if tables:
+            members["tables"] = digest(json.dumps(tables))
+        if values or self.again or self.argv or self.options:
+            members["values"] = dict(sorted(values.items()))
         if self.views:
             members["views"] = self.views
         if self.again:
@@ -534,19 +566,6 @@ def views_in(sent: dict[str, Variable]) -> list[dict[str, Any]]:
             for key, variable in sorted(sent.items()) if id(variable.value) in ids
         }})
     return sorted(views, key=lambda view: list(view["arrays"]))
-
-
-def check_sharing(
-    fn: Any, reach: Reach, origins: Origins, sent: list[Variable], explained: list[Variable | None],
-) -> None:
-    """Warns about what local calls of a task share with the program or with each other. The user has a warning about
-    the explained variables already."""
-    known = {*sent, *explained}
-    own = [variable for variable in reach.variables.values() if variable not in known]
-    for variable in own:
-        check_files(variable)
-    check_writes(fn.__name__, reach, origins, sent)
-    check_seeds(fn.__name__, fn.__globals__, reach, origins, own)
 
 
 def check_writes(task: str, reach: Reach, origins: Origins, sent: list[Variable]) -> None:

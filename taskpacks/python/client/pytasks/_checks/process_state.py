@@ -2,7 +2,8 @@
 
 - Environment variables that it has assigned, and that the node decides for its workers.
 - Settings that it makes in libraries that options.py and plots.py do not know.
-- Seeds of a generator from which a @task draws. Local calls share its one stream of numbers.
+- Seeds of a generator from which the functions draw. Local calls share its one stream of numbers.
+- Files that it has opened for writing, and its command line.
 
 A setting is an assignment to something in a library, a call of a setter or of a method of a library's dict or list, or
 a with block such as mp.workdps(50). Workers do not get it, which matters if the functions may use that library."""
@@ -16,13 +17,14 @@ import os
 import re
 import sys
 import types
-from typing import Any, Iterable, Iterator
+from typing import Any, Container, Iterable, Iterator
 
 from .._base import runtime
 from .._base.notices import tell
+from .._program.classifier import check_files
 from .._program.origins import Origins
 from .._program.reach import Reach, Variable, attributes_of, read_code
-from .._program.values import parts_of
+from .._program.values import has_secret_option, parts_of
 from .._source.sources import (
     UNSET, Scope, Source, cell_of, file_of, imports_in, is_own, main_block, main_frames, own_scopes, read,
 )
@@ -30,6 +32,31 @@ from .._source.statements import Chain, called, chain_of, configures, key_of, ru
 
 DECIDED = re.compile(r"PATH|\w+_VISIBLE_DEVICES")
 ADVICE = {"PATH": "set it inside the function, or start commands by their full paths"}
+
+
+def check_process(
+    main: Scope, reach: Reach, origins: Origins, sent: Container[Variable], explained: Container[object] = (),
+) -> None:
+    """Warns about the files and generators that local calls share with the program. The workers get copies of the sent
+    variables, and import the others. The user has a warning about the explained ones already."""
+    check_seeds(main, reach, origins)
+    for variable in reach.variables.values():
+        if variable not in explained:
+            check_generator(variable, reach, origins, variable in sent)
+            if variable not in sent:
+                check_files(variable)
+
+
+def sends_command_line(reach: Reach) -> bool:
+    """Reports whether the functions read sys.argv, and it may travel."""
+    for fn in reach.functions:
+        chains = read_code(fn.__code__)[0]
+        if any(chain[:2] == ("sys", "argv") or chain[0] == "argv" or "parse_args" in chain for chain in chains):
+            if not has_secret_option(sys.argv):
+                return True
+            tell("%s reads sys.argv, which is not sent, because an option looks like a secret: pass the others as"
+                 " arguments, or use @task(secrets=[...])" % fn.__name__)
+    return False
 
 
 def check_assigned() -> None:
@@ -272,25 +299,38 @@ def package_of(value: Any) -> str:
 
 SEEDERS = frozenset(("seed", "setstate", "set_state"))
 MAKERS = frozenset(("Random", "RandomState", "default_rng", "PCG64", "PCG64DXSM", "MT19937", "Philox", "SFC64", "seed"))
-SAME = "%s draws from %s, which has the same seed on each worker, so calls repeat numbers: pass a seed to each call"
+LOST_SEED = "%s draws from %s, but workers do not continue the numbers of your seed: pass a seed to each call"
 
 
-def check_seeds(task: str, main: Scope, reach: Reach, origins: Origins, own: Iterable[Variable]) -> None:
-    """main is the scope of the task. own are the variables that the worker's import makes."""
-    chains = [(fn.__globals__, chain) for fn in reach.functions for chain in read_code(fn.__code__)[0]]
-    used = [(module_of(scope, chain), chain[-1]) for scope, chain in chains]
-    drawn = {module for module, _ in used if module} - {module for module, name in used if name in SEEDERS}
-    for module in sorted(drawn):
-        if is_seeded(module, origins, main, origins.source(main).local):
-            tell("%s draws random numbers, and does not get your seed: pass a seed to each call" % task)
-        elif any(is_seeded(module, origins, scope, origins.source(scope).imported) for scope in reach.scopes.values()):
-            tell(SAME % (task, module))
-    for variable in own:
-        if not variable.is_guess and any(map(is_generator, parts_of(variable.value))) and not is_reset(variable, reach):
-            makers = origins.source(variable.scope).makers_of(variable.path[0])
-            calls = calls_in(origins, variable.scope, [part_for(variable.path[0], node) for node in makers])
-            if any(called(call) in MAKERS and has_fixed_seed(origins, scope, call) for scope, call in calls):
-                tell(SAME % (task, "the random generator in " + variable.name))
+def check_seeds(main: Scope, reach: Reach, origins: Origins) -> None:
+    """Warns if the functions draw from a global generator that only the rest of the program seeds."""
+    used = [
+        (module_of(fn.__globals__, chain), chain[-1], fn.__name__)
+        for fn in reach.functions for chain in read_code(fn.__code__)[0]
+    ]
+    drawn = {module: user for module, _, user in used if module}
+    for module in sorted(drawn.keys() - {module for module, name, _ in used if name in SEEDERS}):
+        sources = [origins.source(scope) for scope in (main, *own_scopes()) if is_mine(scope)]
+        if any(is_seeded(module, origins, source.scope, source.imported + source.local) for source in sources):
+            tell(LOST_SEED % (drawn[module], module))
+
+
+def check_draw(name: str, module: str) -> None:
+    """Warns about a draw that a worker has seen, as in DataFrame.sample. Only NumPy shows whether it has a seed."""
+    bits = getattr(generator_of(sys.modules.get(module), "get_state"), "_bit_generator", None)
+    if getattr(bits, "_seed_seq", UNSET) is None and not runtime.current().id:
+        tell(LOST_SEED % (name, module))
+
+
+def check_generator(variable: Variable, reach: Reach, origins: Origins, is_sent: bool) -> None:
+    """Warns if a variable has a generator that starts with the same state on each worker."""
+    if variable.is_guess or not any(map(is_generator, parts_of(variable.value))) or is_reset(variable, reach):
+        return
+    makers = origins.source(variable.scope).makers_of(variable.path[0])
+    calls = calls_in(origins, variable.scope, [part_for(variable.path[0], node) for node in makers])
+    if is_sent or any(called(call) in MAKERS and has_fixed_seed(origins, scope, call) for scope, call in calls):
+        tell("each worker gets its own copy of the random generator in %s, so they draw the same numbers: pass a seed"
+             " to each call" % variable.name)
 
 
 def part_for(name: str, node: ast.stmt) -> ast.AST:

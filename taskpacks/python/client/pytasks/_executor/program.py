@@ -22,16 +22,14 @@ from .._base import runtime
 from .._base.module_names import NOTEBOOK
 from .._base.notices import tell
 from .._checks.hashes import check_calls
-from .._checks.process_state import Setters, is_generator
+from .._checks.process_state import Setters, check_process, sends_command_line
 from .._program import script, state, views
-from .._program.classifier import Kind, check_files, classify, is_stale
+from .._program.classifier import LARGE, Kind, classify, is_stale
 from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, sources_of
-from .._program.values import (
-    fingerprint, has_secret_option, is_immutable, is_per_process, looks_secret, parts_of, secret_in,
-)
+from .._program.values import fingerprint, is_immutable, is_per_process, looks_secret, parts_of, secret_in
 from .._source import own_modules
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
@@ -41,7 +39,6 @@ from .jobs import Code
 from .pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
 from .store import Store, size_of
 
-LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
 MAX_PROGRAMS = 64  # how many are kept for the next call
 
 
@@ -88,15 +85,12 @@ class Program:
         copied = {id(variable.value) for variable in self.sent if not is_immutable(variable.value)}
         self.sent += [table for table in self.tables if not copied.isdisjoint(map(id, parts_of(table.value)))]
         sent = set(self.sent)
-        own = [variable for variable in self.reach.variables.values() if variable not in sent]
-        self.markers, self.nans = markers_in(own), nans_in(self.reach)
-        for variable in own:
-            check_files(variable)
+        self.markers = markers_in(variable for variable in self.reach.variables.values() if variable not in sent)
+        self.nans = nans_in(self.reach)
+        check_process(self.main, self.reach, self.origins, sent)
         self.setters = Setters(self.origins, self.reach, getattr(self.definitions, "copied", set()), False)
         self.environment = self.read_environment()
-        self.sends_argv = self.reach.reads_command_line() and not has_secret_option(sys.argv)
-        if self.reach.reads_command_line() and not self.sends_argv:
-            tell("sys.argv is not sent, because an option looks like a secret: pass the others as arguments")
+        self.sends_argv = sends_command_line(self.reach)
 
     def is_outdated(self) -> bool:
         """Reports whether the program has other code now, or variables that may lead to other code."""
@@ -211,9 +205,6 @@ class Program:
             tell("%s is not sent, because it looks like a secret, and others can read the arguments of tasks: pass it"
                  " as an argument if that is fine, or use @task(secrets=[...])" % secret)
             return False
-        if is_generator(value):
-            tell("each worker gets its own copy of the random generator %s, so they draw the same numbers: pass a"
-                 " seed to each call" % variable.name)
         if kind is Kind.NEW:
             return True
         content = fingerprint(value)

@@ -20,6 +20,7 @@ from .origins import Origins
 from .reach import Variable, attributes_of
 from .values import is_per_process, is_proxy, parts_of, reference_to
 
+LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
 WRITES = frozenset(("write", "writelines", "truncate", "buffer", "fileno"))
 # Classes whose instances hold none of the program's data, so that any other one does as well.
 TOOL_NAME = re.compile(

@@ -35,7 +35,7 @@ CHANCE = re.compile(
     r"random|rand[nib].*|rand|urandom|choices?|shuffle|sample|uniform|normal|uuid[14]|token_(hex|bytes|urlsafe)"
     r"|time|time_ns|now|utcnow|today|strftime|exists|is_?file|is_?dir|i?glob|rglob|listdir|iterdir"
 )
-READS_FILE = re.compile(r"open|read.*|load.*|fromfile|genfromtxt|connect")
+READS_FILE = re.compile(r"open|read.*|load.*|fromfile|genfromtxt|connect|urlopen")
 
 
 class Origin:

@@ -136,10 +136,6 @@ class Reach:
             return True
         return bool(self.undefined) and any(name in scope for scope, name in self.undefined)
 
-    def reads_command_line(self) -> bool:
-        chains = {chain for fn in self.functions for chain in read_code(fn.__code__)[0]}
-        return any(chain[:2] == ("sys", "argv") or chain[0] == "argv" or "parse_args" in chain for chain in chains)
-
     def lines(self) -> frozenset[int]:
         """Returns the first lines of the functions."""
         return frozenset(fn.__code__.co_firstlineno for fn in self.functions)
