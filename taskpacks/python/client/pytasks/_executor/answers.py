@@ -16,7 +16,7 @@ from typing import Any, Callable, Dict, List, Optional, Set, Tuple
 from .._base import runtime
 from .._base.unread_calls import log
 from .._checks.missed import Differences
-from .._checks.process_state import check_assigned
+from .._checks.process_state import check_assigned, check_draw
 from .._environment.versions import SEND_YOURS, explain_import
 from .._values.failures import TaskFailed, failure_of
 from .envelope import RECORD, Answer, Failure, handle_record, unseal
@@ -133,6 +133,7 @@ class Reader:
             )
         for stream in notes.get("streams", ()):
             generator = stream.rpartition(" ")[0]
+            check_draw(name, generator)
             if stream in self.streams and self.is_new(generator):
                 warnings.warn(
                     "several workers have drawn the same random numbers from %s, because each has started with the same"
