@@ -153,10 +153,10 @@ bench: build ## measure the speed of clusters on this machine
 bench-environments: build ## measure what it costs to send the packages of a program to the nodes
 	$(BENCH_PYTHON) deploy/bench/environments.py --out $(BUILD) $(ENVIRONMENTS_FLAGS)
 
-# To select: make compare COMPARE_FLAGS="--rows noop call --systems pytasks pool". See deploy/bench/compare.py --help.
-compare: build ## compare with NATS, a process pool, Celery, Dask and the previous release
+# To select: make compare COMPARE_FLAGS="--rows noop:pool submit:ray". See deploy/bench/compare.py --help.
+compare: build ## compare with NATS, a process pool, Celery, Dask, Ray, HyperQueue and earlier releases
 	@.ci/install compare
-	$(BENCH_PYTHON) deploy/bench/compare.py --out $(BUILD) $(COMPARE_FLAGS)
+	python=$$(python3 -B .ci/tools.py compare) && "$$python" deploy/bench/compare.py --out $(BUILD) $(COMPARE_FLAGS)
 
 growth: build ## measure how cost grows with the number of tasks, users, schedules and streams, and with graphs
 	$(BENCH_PYTHON) deploy/bench/growth.py --out $(BUILD) $(GROWTH_FLAGS)

@@ -1,7 +1,9 @@
 """Gets uv, Pythons and the libraries of .ci/libraries.lock for the tests. It needs no root.
 
-    install   makes the environment with the libraries, unless it is up to date
-    lock      writes the newest releases of .ci/libraries.in into the lock file
+    install        makes the environment with the libraries, unless it is up to date
+    lock           writes the newest releases of .ci/libraries.in into the lock file
+    compare        makes the environment of .ci/compare.lock, and prints the path of its Python
+    lock compare   writes the newest releases of .ci/compare.in into that file
 
 Everything is in pytasks-test in the user's cache folder. A Python that the machine lacks comes from conda-forge if
 micromamba is installed, and from uv otherwise.
@@ -110,10 +112,10 @@ def environment(name: str, pins: Path) -> Path:
     return program
 
 
-def lock_newest(pins: Path) -> None:
+def lock_newest(pins: Path, wanted: Path = WANTED) -> None:
     """Writes versions and hashes for all platforms. Unlike uv.lock, this format names no index."""
     run(uv(), "pip", "compile", "-q", "--upgrade", "--universal", "--generate-hashes", "--no-header", "--no-annotate",
-        "--python", python(LIBRARY_PYTHON).path, "--output-file", pins, WANTED)
+        "--python", python(LIBRARY_PYTHON).path, "--output-file", pins, wanted)
 
 
 def main(arguments: List[str]) -> None:
@@ -125,6 +127,10 @@ def main(arguments: List[str]) -> None:
             environment("libraries", LOCK)
         elif arguments == ["lock"]:
             lock_newest(LOCK)
+        elif arguments == ["compare"]:
+            print(environment("compare", CI / "compare.lock"))
+        elif arguments == ["lock", "compare"]:
+            lock_newest(CI / "compare.lock", CI / "compare.in")
         else:
             sys.exit(__doc__)
 

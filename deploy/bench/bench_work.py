@@ -1,8 +1,9 @@
 """The Python tasks, the same for all systems."""
 
 import itertools
+import os
 import time
-from typing import Any
+from typing import Any, Callable
 
 CALLS = itertools.count()
 
@@ -48,6 +49,13 @@ def first(x: int) -> int:
     if next(CALLS):
         raise RuntimeError("this call did not start a new worker")
     return 2 * x
+
+
+def save(path: str, function: Callable[[int], int], x: int) -> None:
+    """Makes a call for a system that returns no results. The file appears when it is complete."""
+    with open(path + ".new", "w") as file:
+        file.write(str(function(x)))
+    os.rename(path + ".new", path)
 
 
 def negate(value: Any) -> Any:

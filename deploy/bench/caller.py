@@ -14,22 +14,22 @@ import statistics
 import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
-from functools import partial
 from importlib import import_module
-from operator import methodcaller
 from typing import Any, Callable
 
 import bench_work
-from jobs import Jobs
+from jobs import Jobs, check_doubles
 from rows import CPUS
 
 SHARED_CALLS = 200
 
 
 def connect(system: str, url: str) -> Any:
-    """Returns an executor, or something that has the tasks as attributes."""
+    """Returns an executor, a class of peers.py, or something that has the tasks as attributes."""
     if system == "pool":
         return ProcessPoolExecutor(CPUS, multiprocessing.get_context("spawn"))
+    if system in ("ray", "hq"):
+        return getattr(import_module("peers"), "Ray" if system == "ray" else "HyperQueue")()
     if system in ("dask", "scatter"):
         client = import_module("distributed").Client
         return client(url) if url else client(
@@ -42,24 +42,22 @@ def connect(system: str, url: str) -> Any:
     return import_module("pytasks").Executor() if system == "executor" else import_module("main")  # celery or task
 
 
-def run(submit: Callable[[int], Any], result: Callable[[Any], int], tasks: int, pause: float | None) -> list[float]:
+def run(submit: Callable[[int], Any], gather: Callable[[Any], Any], tasks: int, pause: float | None) -> list[float]:
     """Returns the seconds in all, and for a call. With a pause, even of 0, each call waits for its result."""
-    results, calls = [], []
+    results: list[int] = []
+    calls = []
     start = time.perf_counter()
     if pause is None:
-        futures = [submit(x) for x in range(tasks)]
-        results = [result(future) for future in futures]
+        results = gather([submit(x) for x in range(tasks)])
     else:
         for x in range(tasks):
             if pause:
                 time.sleep(pause)
             begin = time.perf_counter()
-            results.append(result(submit(x)))
+            results += gather([submit(x)])
             calls.append(time.perf_counter() - begin)
     took = time.perf_counter() - start
-    for x, got in enumerate(results):
-        if got != 2 * x:
-            raise ValueError(f"task {x} returned {got!r}, want {2 * x}")
+    check_doubles(results, tasks)
     return [took, statistics.median(calls or [0])]
 
 
@@ -71,13 +69,8 @@ class Calls:
         return str(self.client.scheduler.address)
 
     def run(self, function: str, tasks: int, pause: float | None = None) -> list[float]:
-        if self.system == "celery":
-            return run(getattr(self.client, function).delay, methodcaller("get"), tasks, pause)
-        if self.system in ("pack", "task"):
-            return run(getattr(self.client, function).submit, methodcaller("result"), tasks, pause)
-        options = {"pure": False} if self.system == "dask" else {}  # or Dask remembers the results of earlier calls
-        submit = partial(self.client.submit, getattr(bench_work, function), **options)
-        return run(submit, methodcaller("result"), tasks, pause)
+        jobs = Jobs(self.system, self.client)
+        return run(jobs.submitter(function), jobs.gather, tasks, pause)
 
     def job(self, name: str, *args: object) -> Any:
         return getattr(Jobs(self.system, self.client), name)(*args)
@@ -124,7 +117,9 @@ class Calls:
 
 
 if __name__ == "__main__":
+    answers = os.fdopen(os.dup(1), "w")
+    os.dup2(2, 1)  # some systems print
     calls = Calls(*sys.argv[1:])
     for line in sys.stdin:
         method, *args = json.loads(line)
-        print(json.dumps(getattr(calls, method)(*args)), flush=True)
+        print(json.dumps(getattr(calls, method)(*args)), file=answers, flush=True)

@@ -12,6 +12,7 @@ import argparse
 import math
 import os
 import platform
+import shutil
 import sys
 import time
 from pathlib import Path
@@ -21,15 +22,15 @@ import systems
 from harness import (
     CPUS, Caller, Cluster, Failure, Table, attempt, family, import_pyplot, log, new_parser, program, rounded, save,
     take_turns, within)
-from rows import DEFAULT_ROWS, GOALS, NAMES, RELEASE, ROWS, Row
+from rows import COMMITS, DEFAULT_ROWS, GOALS, NAMES, PEERS, ROWS, Row
 
 MARGIN = 1.25  # a run aims at this multiple of --seconds, so that few runs are too short
 SEARCH_RUNS = 3  # after which the search for the shortest efficient task ends, if it has results on both sides
 DISTURBED = 0.1  # cores that other programs may use during a run before the report mentions it
-COLORS = {"pytasks": "#1f6fb4", "other": "#7fbf9b", "release": "#a6c8e4"}
+COLORS = {"pytasks": "#1f6fb4", "other": "#7fbf9b", "release": "#a6c8e4", "0.3.0": "#a6c8e4"}
 FOREIGN = "other programs, cores"
 LEGEND = """The ratio is the median of pytasks divided by that of the system. CPU includes the clients.
-pytasks is faster if the ratio of rates is above 1, or that of times below 1. A goal is such a ratio."""
+pytasks is faster if the ratio of rates is above 1, or that of times or memory below 1. A goal is such a ratio."""
 
 
 def measure(run: systems.Run, row: Row, seconds: float, earlier: dict[str, float]) -> dict[str, float]:
@@ -66,6 +67,28 @@ def shortest_efficient(cost: Callable[[float], float]) -> float:
     return work
 
 
+def watched(row: Row, get_value: Callable[[], float]) -> dict[str, float]:
+    """Returns the cells for a value, and for what other programs have used while it was measured."""
+    start, before = time.monotonic(), [sum(family(root).values()) for root in (os.getpid(), 0)]
+    value = get_value()
+    own, everything = (sum(family(root).values()) - cpu for root, cpu in zip((os.getpid(), 0), before))
+    return {row.unit: value, FOREIGN: max(0, everything - own) / (time.monotonic() - start)}
+
+
+def measure_start(name: str, cluster: Cluster, row: Row) -> dict[str, float]:
+    """Starts a system twice with empty folders. The first start loads its files from the disk, and gets its client."""
+    def first_result(processes: Cluster) -> float:
+        begin = time.perf_counter()
+        systems.start_python(name, processes, row).ask("run", row.function, 1)
+        return 1000 * (time.perf_counter() - begin)
+
+    with Cluster(cluster.program, cluster.folder.parent) as rehearsal:
+        first_result(rehearsal)
+        if name not in PEERS:
+            shutil.copytree(rehearsal.folder / "client", cluster.folder / "client")
+    return watched(row, lambda: first_result(cluster))
+
+
 def measure_job(caller: Caller, row: Row) -> dict[str, float]:
     def run(*args: object) -> float:
         took = caller.ask("job", row.job[0], *args)
@@ -80,26 +103,27 @@ def measure_job(caller: Caller, row: Row) -> dict[str, float]:
 
     for _ in range(2):  # the first run may end before all workers have started
         run(*row.rehearsal)
-    start, before = time.monotonic(), [sum(family(root).values()) for root in (os.getpid(), 0)]
-    if row.cores:
-        value = shortest_efficient(cost)
-    else:
-        value = run(*row.job[1:])
-    own, everything = (sum(family(root).values()) - cpu for root, cpu in zip((os.getpid(), 0), before))
-    return {row.unit: 1000 * value, FOREIGN: max(0, everything - own) / (time.monotonic() - start)}
+    return watched(row, lambda: 1000 * (shortest_efficient(cost) if row.cores else run(*row.job[1:])))
 
 
 def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float, tables: dict[str, Table],
                  notes: list[str]) -> Iterator[tuple[str, dict[str, float]]]:
     """Starts a system, and yields its cells for each of these rows."""
     key, row = keys[0], ROWS[keys[0]]
+    if row.cold:
+        yield key, measure_start(name, cluster, row)
+        return
+    if row.waiting:
+        caller = systems.start_python(name, cluster, row)
+        yield key, watched(row, lambda: float(caller.ask("job", "memory", row.waiting)))
+        return
     if not row.job:
         run = systems.start(name, cluster, row)
         for key in keys:
             yield key, measure(run, ROWS[key], seconds, tables[key].medians(name))
         return
     caller = systems.start_python(name, cluster, row)
-    lacks = "" if name in row.peers else caller.ask("job", "lacks", row.job[0])
+    lacks = "" if name in PEERS else caller.ask("job", "lacks", row.job[0])
     if lacks == "dask_get":
         notes.append(f"Replaced: {key}, {name}: its client lacks dask_get, so Dask uses an Executor")
     elif lacks:
@@ -108,13 +132,13 @@ def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float, t
     yield key, measure_job(caller, row)
 
 
-def turns(rows: list[str], names: list[str], number: int) -> list[tuple[str, list[str]]]:
-    """Returns each start of a system in a round, with its rows."""
+def turns(plan: dict[str, list[str]], number: int) -> list[tuple[str, list[str]]]:
+    """Returns each start of a system in a round, with its rows. plan has the systems of each row."""
     starts: dict[tuple[str, bool, int, float, str], list[str]] = {}
-    for key in rows:
+    for key, names in plan.items():
         row = ROWS[key]
-        for _, name in take_turns([name for name in names if name in row.systems], [number]):
-            nodes = 0 if name in row.peers else row.nodes
+        for _, name in take_turns(names, [number]):
+            nodes = 0 if name in PEERS else row.nodes
             alone = "" if row.through == "pack" else key
             starts.setdefault((name, bool(row.function), nodes, row.pause, alone), []).append(key)
     return [(start[0], keys) for start, keys in starts.items()]
@@ -129,8 +153,7 @@ def judge(key: str, table: Table) -> Iterator[str]:
         if ours and name != "pytasks":
             ratio = ours[row.unit] / table.medians(name)[row.unit]
             table.add(name, {"ratio": ratio})
-            if key in GOALS and GOALS[key][0] == name:
-                goal = GOALS[key][1]
+            if goal := GOALS.get(key, {}).get(name):
                 bound, met = ("at most", ratio <= goal) if row.latency else ("at least", ratio >= goal)
                 yield f"{'Met' if met else 'Missed'}: {key}, {name}: a ratio of {bound} {goal:g}"
         if foreign > DISTURBED:
@@ -149,8 +172,8 @@ def plot(pyplot: Any, tables: dict[str, Table], file: Path) -> None:
             label, color = NAMES[name], COLORS.get(name, "#bbbbbb")
             panel.barh(label, median, xerr=[[median - low], [high - median]], color=color, capsize=2)
             panel.text(1.11, label, rounded(median), transform=panel.get_yaxis_transform(), ha="right", va="center")
-            if key in GOALS and GOALS[key][0] == name:
-                panel.axvline(GOALS[key][1] * median, color="#c0392b", linestyle="--")
+            if goal := GOALS.get(key, {}).get(name):
+                panel.axvline(goal * median, color="#c0392b", linestyle="--")
         panel.set_title(row.title, loc="left", fontsize="medium", fontweight="bold")
         panel.set_title(f"{row.unit}, {'less' if row.latency else 'more'} is better", loc="right", fontsize="small")
         panel.xaxis.set_major_formatter("{x:,g}")
@@ -160,12 +183,26 @@ def plot(pyplot: Any, tables: dict[str, Table], file: Path) -> None:
     picture.savefig(file)
 
 
+def plan_for(rows: list[str], chosen: set[str]) -> dict[str, list[str]]:
+    """Returns the systems of each row. A row such as noop:pool,dask has only those, and pytasks."""
+    wanted = {}
+    for key, _, only in (text.partition(":") for text in rows):
+        if key not in ROWS:
+            raise ValueError(f"there is no row {key}")
+        wanted[key] = {"pytasks", "other", *only.split(",")} if only else set(ROWS[key].systems)
+        for name in wanted[key].difference(ROWS[key].systems):
+            raise ValueError(f"the row {key} has no system {name}, only {', '.join(ROWS[key].systems)}")
+    plan = {key: [name for name in NAMES if name in chosen & wanted[key]] for key in ROWS if key in wanted}
+    return {key: names for key, names in plan.items() if names}
+
+
 def parse_options() -> argparse.Namespace:
     parser = new_parser(__doc__)
     parser.epilog = "rows:\n" + "".join(f"  {key:10}{row.title}\n" for key, row in ROWS.items())
     parser.epilog += "\nsystems:\n" + "".join(f"  {key:9}{name}\n" for key, name in NAMES.items())
     add = parser.add_argument
-    add("--rows", nargs="+", choices=ROWS, default=DEFAULT_ROWS, metavar="ROW", help="the loads")
+    add("--rows", nargs="+", default=DEFAULT_ROWS, metavar="ROW[:SYSTEM,...]",
+        help="the loads, each against all its systems or only these")
     add("--systems", nargs="+", choices=NAMES, metavar="SYSTEM", help="only these systems")
     add("--rounds", type=within(1, 1000), default=3, help="how often to measure each system")
     add("--seconds", type=within(0.001, 30), default=1.5, help="the least time of a measured run")
@@ -179,16 +216,18 @@ def parse_options() -> argparse.Namespace:
         chosen.add("other")
     elif "other" in chosen:
         parser.error("the system other needs --other")
-    options.rows = [key for key, row in ROWS.items() if key in options.rows and chosen.intersection(row.systems)]
+    try:
+        options.rows = plan_for(options.rows, chosen)
+    except ValueError as error:
+        parser.error(str(error))
     options.notes = []
     if os.geteuid() != 0 and (far := [key for key in options.rows if ROWS[key].far]):
         options.notes = [f"Skipped: {', '.join(far)}: the delay is between network namespaces, which need root"]
-        options.rows = [key for key in options.rows if key not in far]
+        options.rows = {key: names for key, names in options.rows.items() if key not in far}
         log(options.notes[0])
         if not options.rows:
             sys.exit(1)
-    options.systems = [
-        name for name in NAMES if name in chosen and any(name in ROWS[key].systems for key in options.rows)]
+    options.systems = [name for name in NAMES if any(name in names for names in options.rows.values())]
     if not options.rows:
         parser.error("none of these systems takes part in these rows")
     return options
@@ -197,7 +236,7 @@ def parse_options() -> argparse.Namespace:
 def main() -> int:
     options, pyplot = parse_options(), import_pyplot()
     binaries = {name: options.program for name in NAMES}
-    binaries.update(other=options.other, release=systems.PROGRAMS / f"pytasks-{RELEASE}")
+    binaries.update({name: systems.RELEASES / commit for name, commit in COMMITS.items()}, other=options.other)
     notes = [LEGEND, f"machine: {CPUS} CPUs, Linux {platform.release()}, Python {platform.python_version()}"]
     failures: list[str] = []
     for name in options.systems:
@@ -207,11 +246,9 @@ def main() -> int:
         if failures:
             sys.exit(f"To leave {name} out, list the others after --systems.")
 
-    tables = {
-        key: Table(ROWS[key].title, [name for name in options.systems if name in ROWS[key].systems])
-        for key in options.rows}
+    tables = {key: Table(ROWS[key].title, names) for key, names in options.rows.items()}
     for number in range(options.rounds):
-        for name, keys in turns(options.rows, options.systems, number):
+        for name, keys in turns(options.rows, number):
             with attempt(f"{name} in round {number + 1}", failures), Cluster(binaries[name], options.data) as cluster:
                 for key, cells in measure_turn(name, cluster, keys, options.seconds, tables, options.notes):
                     tables[key].add(name, cells)

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import argparse
+import compileall
 import contextlib
 import http.client
 import io
@@ -28,6 +29,10 @@ CPUS = len(os.sched_getaffinity(0))
 TIMEOUT = 120  # seconds for one step
 STOP_TIMEOUT = 5
 KERNEL_THREAD = 0x200000  # among the flags in /proc/PID/stat
+# Runs a command with a network that has only loopback. It also has its own process ids, so all its servers end with it.
+ISOLATED = (
+    "unshare", *(["--map-root-user"] if os.geteuid() else []), "--net", "--pid", "--mount-proc", "--kill-child",
+    "sh", "-c", 'PATH=$PATH:/usr/sbin:/sbin ip link set lo up && exec "$0" "$@"')
 ROLES = ("leader", "voter", "nonvoter", "light")
 
 T = TypeVar("T")
@@ -141,8 +146,8 @@ class Processes(contextlib.ExitStack):
 class Caller:
     """A process of caller.py, which calls Python tasks."""
 
-    def __init__(self, processes: Processes, system: str, url: str = "") -> None:
-        self.processes, command = processes, (sys.executable, "-B", HERE / "caller.py", system, url)
+    def __init__(self, processes: Processes, system: str, url: str = "", prefix: Sequence[str] = ()) -> None:
+        self.processes, command = processes, (*prefix, sys.executable, "-B", HERE / "caller.py", system, url)
         self.process = processes.start(f"caller-{len(processes.started)}", *command, pipe=True)
 
     def ask(self, method: str, *args: object) -> Any:
@@ -238,6 +243,7 @@ class Cluster(Processes):
         if not (self.folder / "client").exists():
             wheel = self.nodes[0].call("GET", "/simple/pytasks/pytasks.whl")
             zipfile.ZipFile(io.BytesIO(wheel)).extractall(self.folder / "client")
+            compileall.compile_dir(self.folder / "client", quiet=2)  # as an installer does
         url = self.follower().url
         with host:
             return Caller(self, system, url)

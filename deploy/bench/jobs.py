@@ -6,6 +6,7 @@ new each time, so that no system has it already.
 
 from __future__ import annotations
 
+import itertools
 import os
 import time
 from functools import partial
@@ -25,11 +26,31 @@ def timed(work: Callable[[], Any], want: Any, same: Callable[[Any, Any], Any] = 
     return took
 
 
+def check_doubles(results: list[int], count: int) -> None:
+    for x, got in itertools.zip_longest(range(count), results):
+        if x is None or got != 2 * x:
+            raise ValueError(f"task {x} of {count} returned {got!r}")
+
+
 class Jobs:
-    """The client is that of Dask, an executor, or for the system task a module with the tasks."""
+    """The client is what caller.connect returns for the system."""
 
     def __init__(self, system: str, client: Any) -> None:
         self.system, self.client = system, client
+
+    def submitter(self, function: str) -> Any:
+        """Returns what starts one call, and gives a future for gather."""
+        if self.system in ("celery", "pack", "task"):
+            return getattr(getattr(self.client, function), "delay" if self.system == "celery" else "submit")
+        if self.system in ("ray", "hq"):
+            return self.client.submitter(getattr(bench_work, function))
+        options = {"pure": False} if self.system == "dask" else {}  # or Dask remembers the results of earlier calls
+        return partial(self.client.submit, getattr(bench_work, function), **options)
+
+    def gather(self, futures: list[Any]) -> list[Any]:
+        if self.system in ("dask", "ray", "hq"):
+            return list(self.client.gather(futures))
+        return [future.get() if self.system == "celery" else future.result() for future in futures]
 
     def map(self, function: str, values: Any) -> list[Any]:
         if self.system == "dask":
@@ -55,6 +76,26 @@ class Jobs:
             except (TypeError, ValueError):
                 return "futures as arguments"
         return ""
+
+    def submits(self, count: int) -> float:
+        submit = self.submitter("double")
+        return timed(lambda: self.gather([submit(x) for x in range(count)]), [2 * x for x in range(count)])
+
+    def memory(self, count: int) -> float:
+        """Submits calls of a second each, and returns the peak RSS of this process in MB. Only the first few finish."""
+        submit = self.submitter("wait")
+        futures = [submit(x) for x in range(count)]
+        check_doubles(self.gather(futures[:2 * CPUS]), 2 * CPUS)
+        while True:  # a thread of the client may still be working on the calls
+            before = time.process_time()
+            time.sleep(1)
+            if time.process_time() - before < 0.2:
+                break
+        for x, future in enumerate(futures if self.system != "ray" else ()):  # Ray's futures cannot say
+            if future.done() and future.result() != 2 * x:
+                raise ValueError(f"task {x} of {count} returned {future.result()!r}")
+        with open("/proc/self/status") as status:
+            return int(status.read().split("VmHWM:")[1].split()[0]) * 1024 / 1e6
 
     def arrays(self, count: int, size: int) -> float:
         """Sends arrays of this many bytes there and back. For Dask, the fastest of its ways counts."""
@@ -87,10 +128,7 @@ class Jobs:
 
     def chain(self, steps: int, seconds: float) -> float:
         """Each step takes the future of the one before it."""
-        if self.system == "dask":
-            submit = partial(self.client.submit, bench_work.step, pure=False)
-        else:
-            submit = self.client.step.submit
+        submit = self.submitter("step")
         first = want = int.from_bytes(os.urandom(3), "big")
         for _ in range(steps):
             want = bench_work.step(0, want)

@@ -6,6 +6,7 @@ import os
 from typing import Any, NamedTuple
 
 RELEASE = "be65e8e4"
+COMMITS = {"release": RELEASE, "0.3.0": "8f963944"}  # of the earlier binaries
 ROUND_TRIP = 0.05  # seconds to a far client or worker
 WORKER_CPUS = 4  # of the only worker in rows with that delay
 CPUS = len(os.sched_getaffinity(0))
@@ -15,12 +16,17 @@ NAMES = {
     "pytasks": "pytasks",
     "other": "the binary of --other",
     "release": f"release {RELEASE}",
+    "0.3.0": "release 0.3.0",
     "task": "pytasks, through @task",
     "nats": "NATS JetStream",
     "pool": "ProcessPoolExecutor",
     "celery": "Celery, Redis not synced",
     "dask": "Dask",
+    "ray": "Ray, three raylets",
+    "hq": "HyperQueue",
 }
+PEERS = ("nats", "pool", "celery", "dask", "ray", "hq")  # the systems that are not pytasks
+PYTHON_PEERS = ("pool", "celery", "dask", "ray")
 
 
 class Row(NamedTuple):
@@ -33,25 +39,22 @@ class Row(NamedTuple):
     batch: int = 1
     pause: float = 0  # seconds before each call, in which the node ends its idle worker
     through: str = "pack"  # how the caller uses pytasks: pack, task or executor
-    against: tuple[str, ...] = ()  # the peers, if they are not the usual ones
+    against: tuple[str, ...] = ()  # the systems beside pytasks and its last release, if they are not the usual ones
     job: tuple[Any, ...] = ()  # a method in jobs.py and its arguments; the value is its time
     rehearsal: tuple[Any, ...] = ()  # smaller arguments, to warm up
     far: str = ""  # "client" or "worker" is ROUND_TRIP away from the rest
     cores: int = 0  # that the job can use; with this, the value is the shortest task that keeps half of them busy
+    cold: bool = False  # the time begins before the first server starts
+    waiting: int = 0  # with this, the value is the memory of a program that has so many unfinished calls
 
     @property
     def unit(self) -> str:
-        return "ms" if self.latency else "tasks/s"
-
-    @property
-    def peers(self) -> tuple[str, ...]:
-        if self.against or self.pause:
-            return self.against
-        return ("pool", "celery", "dask") if self.function else ("nats",)
+        return "MB" if self.waiting else "ms" if self.latency else "tasks/s"
 
     @property
     def systems(self) -> tuple[str, ...]:
-        return ("pytasks", "other", "release", *self.peers)
+        usual = () if self.pause else PYTHON_PEERS if self.function else ("nats",)
+        return ("pytasks", "other", "release", *(self.against or usual))
 
 
 def job(title: str, through: str, call: tuple[Any, ...], rehearsal: tuple[Any, ...], **more: Any) -> Row:
@@ -62,15 +65,22 @@ def job(title: str, through: str, call: tuple[Any, ...], rehearsal: tuple[Any, .
 ROWS = {
     "single": Row("single tasks, 64 clients, three nodes", 3, 1000, clients=64),
     "batch": Row("batches of 100, 16 clients, three nodes", 3, 4800, clients=16, batch=100),
-    "noop": Row("Python no-ops from one thread, three nodes", 3, 200, "double"),
-    "cpu": Row("Python tasks of 5 ms, three nodes", 3, 80, "burn"),
+    "noop": Row("Python no-ops from one thread, three nodes", 3, 200, "double", against=("0.3.0", *PYTHON_PEERS)),
+    "cpu": Row("Python tasks of 5 ms, three nodes", 3, 80, "burn", against=(*PYTHON_PEERS, "hq")),
     "call": Row("one Python call, one node", 1, 30, "double", latency=True),
     "start": Row("a Python worker's start and first call", 1, 10, "first", latency=True, pause=0.1),
     "noop1": Row("Python no-ops from one thread, one node", 1, 200, "double"),
     "cpu1": Row("Python tasks of 5 ms, one node", 1, 80, "burn"),
     "call3": Row("one Python call, three nodes", 3, 30, "double", latency=True),
     "executor": Row(
-        "one call through an Executor, three nodes", 3, 30, "double", True, through="executor", against=("task",)),
+        "one call through an Executor, three nodes", 3, 30, "double", True, through="executor",
+        against=("task", "ray", "hq")),
+    "submit": job(
+        "10,000 calls of Executor.submit, three nodes", "executor", ("submits", 10_000), (500,), against=("ray",)),
+    "first": job(
+        "from nothing to the first result, three nodes", "executor", (), (), against=("dask", "ray", "hq"), cold=True),
+    "memory": job(
+        "a program with 100,000 waiting calls", "executor", (), (), against=("pool", "ray"), waiting=100_000),
     "arrays": job(
         "100 arrays of 100 kB, client 50 ms away", "task", ("arrays", 100, 100_000), (12, 100_000), far="client"),
     "large": job(
@@ -86,20 +96,23 @@ ROWS = {
         cores=CPUS),
 }
 
-# The median of pytasks divided by that of a system: at least this for a rate, and at most this for a time.
+# The median of pytasks divided by that of a system: at least this for a rate, and otherwise at most this.
 GOALS = {
-    "single": ("nats", 2.0),
-    "batch": ("release", 1.57),  # holds for be65e8e4; scale it when RELEASE changes
-    "noop": ("pool", 1.0),
-    "cpu": ("pool", 0.95),
-    "call": ("celery", 0.6),
-    "executor": ("task", 1.0),
-    "arrays": ("dask", 1.0),
-    "large": ("dask", 1.2),
-    "naps": ("dask", 0.6),
-    "array": ("dask", 1.25),
-    "maps": ("pool", 1.3),
-    "chain": ("dask", 0.5),
-    "stencil": ("dask", 0.5),
+    "single": {"nats": 2.0},
+    "batch": {"release": 1.57},  # holds for be65e8e4; scale it when RELEASE changes
+    "noop": {"pool": 1.0, "0.3.0": 1.0},
+    "cpu": {"pool": 0.95},
+    "call": {"celery": 0.6},
+    "executor": {"task": 1.0, "ray": 1.0},
+    "submit": {"ray": 0.5},
+    "first": {"dask": 1.0},
+    "memory": {"pool": 1.0},
+    "arrays": {"dask": 1.0},
+    "large": {"dask": 1.2},
+    "naps": {"dask": 0.6},
+    "array": {"dask": 1.25},
+    "maps": {"pool": 1.3},
+    "chain": {"dask": 0.5},
+    "stencil": {"dask": 0.5},
 }
 DEFAULT_ROWS = [*GOALS, "start"]

@@ -11,11 +11,14 @@ import tempfile
 from pathlib import Path
 from typing import Any, Callable, Sequence
 
-from harness import CPUS, HERE, ROOT, Caller, Cluster, Failure, Processes, output
+from harness import CPUS, HERE, ISOLATED, ROOT, Caller, Cluster, Failure, Processes, output
 from hosts import distant_hosts
-from rows import RELEASE, ROUND_TRIP, WORKER_CPUS, Row
+from rows import COMMITS, PEERS, ROUND_TRIP, WORKER_CPUS, Row
 
 PROGRAMS = ROOT / "build" / "compare"
+RELEASES = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pytasks-test" / "compare-releases"
+PACKAGES = {"dask": "distributed", "ray": "ray", "hq": "hyperqueue"}
+DASK_FLAGS = ("--no-dashboard", "--dashboard-address", "127.0.0.1:0")
 WORK = (HERE / "bench_work.py").read_text()
 PACK = WORK + "from pytasks import task\ndouble, burn, first = map(task, (double, burn, first))\n"
 SCRIPT = WORK + """from pytasks import task
@@ -41,10 +44,12 @@ def prepare(name: str, program: Path) -> str:
     if name == "celery":
         redis = output("redis-server", "--version").split()[2].lstrip("v=")
         return f"{installed('celery')}, redis-py {installed('redis')}, Redis {redis}"
-    if name in ("pool", "dask"):
-        return installed("distributed") if name == "dask" else "standard library"
-    if name == "release" and not program.exists():
-        build_release(program)
+    if name in ("ray", "hq"):
+        output(*ISOLATED, "true")  # without root, it needs user namespaces
+    if name in PEERS:
+        return installed(PACKAGES[name]) if name in PACKAGES else "standard library"
+    if name in COMMITS and not program.exists():
+        build_release(COMMITS[name], program)
     return output(program, "version")
 
 
@@ -52,7 +57,7 @@ def installed(package: str) -> str:
     try:
         return importlib.metadata.version(package)
     except importlib.metadata.PackageNotFoundError:
-        raise Failure(f"{sys.executable} lacks {package}. On Debian: apt-get install python3-{package}") from None
+        raise Failure(f"{sys.executable} lacks {package}. Use make compare, which installs it") from None
 
 
 def go_build(folder: Path, *args: object, **env: str) -> None:
@@ -60,14 +65,14 @@ def go_build(folder: Path, *args: object, **env: str) -> None:
     output("go", "build", "-trimpath", "-buildvcs=false", *args, cwd=folder, env=env)
 
 
-def build_release(program: Path) -> None:
+def build_release(commit: str, program: Path) -> None:
     with tempfile.TemporaryDirectory() as source:
         try:
-            output("git", "archive", "--output", f"{source}/source.tar", RELEASE, cwd=ROOT)
+            output("git", "archive", "--output", f"{source}/source.tar", commit, cwd=ROOT)
         except OSError as error:
             raise Failure(f"this needs a clone with its history: {error}") from None
         output("tar", "-xf", "source.tar", cwd=source)
-        go_build(Path(source), f"-ldflags=-s -w -X pytasks/node.version={RELEASE}", "-o", program, ".")
+        go_build(Path(source), f"-ldflags=-s -w -X pytasks/node.version={commit}", "-o", program, ".")
 
 
 def start(name: str, cluster: Cluster, row: Row) -> Run:
@@ -86,7 +91,15 @@ def start(name: str, cluster: Cluster, row: Row) -> Run:
 def start_python(name: str, cluster: Cluster, row: Row) -> Caller:
     if row.far:
         return start_far(name, cluster, row)
-    if name in row.peers and name != "task":
+    if name == "dask":
+        address = start_scheduler(cluster)
+        for _ in range(CPUS):
+            start_worker(cluster, address, cluster.ip, 1)
+        return Caller(cluster, name, address)
+    if name in ("ray", "hq"):
+        cluster.env["PYTHONPATH"] += f":{HERE}"
+        return Caller(cluster, name, prefix=ISOLATED)
+    if name in PEERS:
         return Caller(cluster, name)
     cluster.grow(row.nodes, *(["--worker-idle=1ms"] if row.pause else []))
     if row.through == "pack":
@@ -102,14 +115,9 @@ def start_far(name: str, cluster: Cluster, row: Row) -> Caller:
     worker, client = (far, near) if row.far == "worker" else (near, far)
     cluster.ip = near.ip
     if name == "dask":
-        address, port = cluster.addresses(1)[0], next(cluster.ports)
-        cluster.env["PYTHONPATH"] += f":{HERE}"
-        python = (sys.executable, "-B", "-m")
-        cluster.start("scheduler", *python, "distributed.cli.dask_scheduler", "--host", address, "--no-dashboard",
-                      "--dashboard-address", f"127.0.0.1:{port}")
+        address = start_scheduler(cluster)
         with worker.entered():
-            cluster.start("worker", *python, "distributed.cli.dask_worker", address, "--host", worker.ip, "--no-nanny",
-                          "--no-dashboard", "--nthreads", WORKER_CPUS)
+            start_worker(cluster, address, worker.ip, WORKER_CPUS)
         with client.entered():
             return Caller(cluster, name, address)
     secret = f"--secret-file={cluster.folder}/secret"
@@ -121,6 +129,19 @@ def start_far(name: str, cluster: Cluster, row: Row) -> Caller:
         cluster.add(1, secret, "--temporary", f"--cpus={WORKER_CPUS}", "--label=bench=worker")
     (cluster.work / "main.py").write_text(SCRIPT.format(where={"bench": "worker"}))
     return cluster.caller(row.through, client.entered())
+
+
+def start_scheduler(processes: Processes) -> str:
+    """Starts that of Dask, and returns its address."""
+    address = processes.addresses(1)[0]
+    processes.env["PYTHONPATH"] += f":{HERE}"
+    processes.start("scheduler", sys.executable, "-m", "distributed.cli.dask_scheduler", "--host", address, *DASK_FLAGS)
+    return address
+
+
+def start_worker(processes: Processes, scheduler: str, ip: str, threads: int) -> None:
+    processes.start(f"worker-{len(processes.started)}", sys.executable, "-B", "-m", "distributed.cli.dask_worker",
+                    scheduler, "--host", ip, "--no-nanny", "--nthreads", threads, *DASK_FLAGS)
 
 
 def install(cluster: Cluster, code: str) -> None:

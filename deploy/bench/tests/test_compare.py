@@ -5,12 +5,13 @@ from __future__ import annotations
 import sys
 import unittest
 from types import SimpleNamespace
+from unittest import mock
 
 import caller
 import compare
 import harness
 import jobs
-from rows import ROWS
+from rows import GOALS, NAMES, ROWS
 
 
 def judged(key: str, foreign: float = 0, **systems: list[float]) -> tuple[harness.Table, list[str]]:
@@ -59,7 +60,7 @@ class Report(unittest.TestCase):
 
 class Runs(unittest.TestCase):
     def test_a_worker_start_has_its_own_node_and_no_peers(self) -> None:
-        self.assertEqual(compare.turns(["call", "start"], ["pytasks", "other", "pool"], 0), [
+        self.assertEqual(compare.turns(compare.plan_for(["call", "start"], {"pytasks", "other", "pool"}), 0), [
             ("pytasks", ["call"]), ("other", ["call"]), ("pool", ["call"]),
             ("pytasks", ["start"]), ("other", ["start"])])
 
@@ -68,11 +69,11 @@ class Runs(unittest.TestCase):
             self.assertIn("--program", harness.output(sys.executable, "-B", harness.HERE / f"{name}.py", "--help"))
 
     def test_systems_take_turns(self) -> None:
-        rows, names = ["single", "noop", "call"], ["pytasks", "nats", "pool"]
+        plan = compare.plan_for(["single", "noop", "call"], {"pytasks", "nats", "pool"})
         single, nats, noop = ("pytasks", ["single"]), ("nats", ["single"]), ("pytasks", ["noop"])
         pool, call = ("pool", ["noop", "call"]), ("pytasks", ["call"])
-        self.assertEqual(compare.turns(rows, names, 0), [single, nats, noop, pool, call])
-        self.assertEqual(compare.turns(rows, names, 1), [nats, single, pool, noop, call])
+        self.assertEqual(compare.turns(plan, 0), [single, nats, noop, pool, call])
+        self.assertEqual(compare.turns(plan, 1), [nats, single, pool, noop, call])
 
     def test_cold_and_short_runs_do_not_count(self) -> None:
         for earlier in ({}, {"tasks": 1000, "seconds": 2}):
@@ -92,7 +93,24 @@ class Runs(unittest.TestCase):
                 self.assertAlmostEqual(compare.shortest_efficient(cost), want, delta=0.1)
 
     def test_each_job_has_its_own_start(self) -> None:
-        self.assertEqual(compare.turns(["large", "naps"], ["dask"], 0), [("dask", ["large"]), ("dask", ["naps"])])
+        plan = compare.plan_for(["large", "naps"], {"dask"})
+        self.assertEqual(compare.turns(plan, 0), [("dask", ["large"]), ("dask", ["naps"])])
+
+    def test_a_row_can_name_its_systems(self) -> None:
+        self.assertEqual(compare.plan_for(["submit:ray", "noop:0.3.0,release"], NAMES.keys() - {"other"}), {
+            "noop": ["pytasks", "release", "0.3.0"], "submit": ["pytasks", "ray"]})
+        with self.assertRaisesRegex(ValueError, "the row maps has no system ray, only pytasks, "):
+            compare.plan_for(["maps:ray"], set(NAMES))
+
+    def test_each_goal_is_against_a_system_of_its_row(self) -> None:
+        for key, goals in GOALS.items():
+            self.assertLessEqual(set(goals), set(ROWS[key].systems), key)
+
+    def test_ray_does_not_start_in_an_open_network(self) -> None:
+        links = {"lo": SimpleNamespace(isup=True), "eth0": SimpleNamespace(isup=True)}
+        with mock.patch.dict(sys.modules, psutil=SimpleNamespace(net_if_stats=lambda: links), ray=None):
+            with self.assertRaisesRegex(SystemExit, "only loopback, not lo, eth0"):
+                caller.connect("ray", "")
 
     def test_jobs_check_their_results(self) -> None:
         with self.assertRaisesRegex(ValueError, r"got \[\[0, 1\]\], want \[\[0, 2\]\]"):
@@ -100,5 +118,7 @@ class Runs(unittest.TestCase):
 
     def test_wrong_results_fail(self) -> None:
         for pause in (None, 0):
-            with self.assertRaisesRegex(ValueError, "task 1 returned 1, want 2"):
-                caller.run(lambda x: x, int, 3, pause)
+            with self.assertRaisesRegex(ValueError, "task 1 of 3 returned 1"):
+                caller.run(lambda x: x, list, 3, pause)
+            with self.assertRaisesRegex(ValueError, "task 0 of 3 returned None"):
+                caller.run(lambda x: x, lambda _: [], 3, pause)
