@@ -68,7 +68,7 @@ if sys.version_info < (3, 8):
     sys.exit("Python %d.%d is too old" % sys.version_info[:2])
 import importlib.machinery, importlib.util, marshal, os, sysconfig
 folder, shared, mode = sys.argv[1:]
-os.nice(10 if mode == "background" else 0)
+os.nice(19 if mode == "background" else 0)  # below the workers
 os.umask(0o022)  # tasks of other users may already have access to the folder
 runner = os.path.join(folder, "runner.%s.pyc" % sys.implementation.cache_tag)
 tree = [] if mode == "main" else os.walk(folder)
