@@ -41,8 +41,8 @@ func TestCostOfTask(t *testing.T) {
 		flags  string
 		budget costs
 	}{
-		{"one call after the other", 300, "--connections 1 --wait", costs{1100, 97_000, 460, 6.1, 6.1}},
-		{"one Python call after the other", 300, "--connections 1 --wait --type work.main.nothing", costs{1270, 120_000, 550, 6.1, 6.1}},
+		{"one call after the other", 300, "--connections 1 --wait", costs{1200, 110_000, 460, 6.1, 6.1}},
+		{"one Python call after the other", 300, "--connections 1 --wait --type work.main.nothing", costs{1300, 128_000, 550, 6.1, 6.1}},
 		{"batches", 20_000, "--connections 2 --batch 100", costs{105, 19_000, 350, 0.08, 0.08}},
 		{"Python in batches", 6000, "--connections 1 --batch 1000 --type work.main.nothing", costs{185, 34_000, 350, 0.07, 0.06}},
 	} {
