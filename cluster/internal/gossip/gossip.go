@@ -157,7 +157,7 @@ func (g *Gossip) publishMeta(urgent bool) {
 }
 
 // msgLogLength is the first byte of a gossip message with the cluster's id, the length of a node's log and the
-// node's id. The top of this file has its purpose.
+// node's id. Package raftlog needs that to notice lost entries.
 const msgLogLength byte = 1
 
 // sendLogLength tells the other nodes that hold the log how long this one's is. As metadata, that would reach

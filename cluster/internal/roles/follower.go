@@ -28,7 +28,7 @@ const (
 	minSearchPause, maxSearchPause = 20 * time.Millisecond, 250 * time.Millisecond
 	// promotionPoll is how often a light node that receives the log checks whether it has caught up.
 	promotionPoll = 250 * time.Millisecond
-	// searchTimeout limits one such attempt, and maxHints how many named leaders it asks in a row.
+	// searchTimeout limits one attempt to find the leader, and maxHints how many hints it follows.
 	searchTimeout, maxHints = 3 * time.Second, 3
 )
 
