@@ -33,10 +33,20 @@ LEGEND = """The ratio is the median of pytasks divided by that of the system. CP
 pytasks is faster if the ratio of rates is above 1, or that of times or memory below 1. A goal is such a ratio."""
 
 
+def wait_until_quiet() -> None:
+    """A system that has just started may still be compiling or importing. Only the row first measures that."""
+    for _ in range(50):
+        before = sum(family(os.getpid()).values())
+        time.sleep(0.3)
+        if sum(family(os.getpid()).values()) - before < 0.3 / 2:
+            return
+
+
 def measure(run: systems.Run, row: Row, seconds: float, earlier: dict[str, float]) -> dict[str, float]:
     """Warms up, and returns the first run that takes long enough. The runs before it find the number of tasks."""
     tasks = math.ceil(earlier["tasks"] / earlier["seconds"] * seconds * MARGIN) if earlier else row.warm_up
     run(row, max(row.warm_up, tasks // 5))
+    wait_until_quiet()
     while True:
         before = [sum(family(root).values()) for root in (os.getpid(), 0)]
         took, median_call = run(row, tasks)
@@ -103,6 +113,7 @@ def measure_job(caller: Caller, row: Row) -> dict[str, float]:
 
     for _ in range(2):  # the first run may end before all workers have started
         run(*row.rehearsal)
+        wait_until_quiet()
     return watched(row, lambda: 1000 * (shortest_efficient(cost) if row.cores else run(*row.job[1:])))
 
 
