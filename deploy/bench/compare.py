@@ -35,6 +35,7 @@ pytasks is faster if the ratio of rates is above 1, or that of times or memory b
 
 def wait_until_quiet() -> None:
     """A system that has just started may still be compiling or importing. Only the row first measures that."""
+    time.sleep(1.5)  # a node begins to compile its runner only then
     for _ in range(50):
         before = sum(family(os.getpid()).values())
         time.sleep(0.3)

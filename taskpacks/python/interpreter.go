@@ -130,6 +130,10 @@ type Interpreters struct {
 	later chan func(context.Context)     // nil unless Run runs; guarded by mu
 }
 
+// compileDelay leaves the CPUs to the first task. A low priority is not enough, because it counts only within a cgroup
+// or a session, and workers have their own.
+const compileDelay = 1500 * time.Millisecond
+
 // Run compiles the runner for new interpreters, until ctx ends. That takes over a second. Without Run, the first pack
 // waits for it. With Run, only the first workers parse the few modules that they import.
 func (i *Interpreters) Run(ctx context.Context) {
@@ -140,7 +144,11 @@ func (i *Interpreters) Run(ctx context.Context) {
 	for {
 		select {
 		case compile := <-later:
-			compile(ctx)
+			select {
+			case <-time.After(compileDelay):
+				compile(ctx)
+			case <-ctx.Done():
+			}
 		case <-ctx.Done():
 			return
 		}

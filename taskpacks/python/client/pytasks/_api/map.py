@@ -1,6 +1,5 @@
 """Many calls of one task."""
 
-import asyncio
 import collections
 import concurrent.futures
 import itertools
@@ -338,6 +337,8 @@ class TaskMap:
         return self
 
     async def __anext__(self):
+        import asyncio
+
         end = object()
         try:
             result = await asyncio.get_running_loop().run_in_executor(None, next, self, end)

@@ -1,6 +1,5 @@
 """The future of a task on the cluster."""
 
-import asyncio
 import concurrent.futures
 import contextlib
 import copy
@@ -356,6 +355,8 @@ class TaskFuture(Future):
         return contextlib.nullcontext() if self.done() else blocking()
 
     def __await__(self):
+        import asyncio  # here, because that is a quarter of the time to import the client
+
         loop = asyncio.get_running_loop()
         done = loop.create_future()
 
