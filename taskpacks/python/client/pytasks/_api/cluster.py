@@ -85,9 +85,9 @@ class Cluster(Tasks):
         chosen = self._chosen() if self._locals or Nodes.eager is not None else self
         if chosen is not self:
             return chosen._queue
-        # Each call comes here several times, and os.environ.get is slow.
+        # Each call comes here several times, and os.environ.get is slow. Calls that share a process have no plain dict.
         known, variables = self._connected, getattr(os.environ, "_data", None)
-        raw = variables and tuple(map(variables.get, ENCODED))
+        raw = type(variables) is dict and tuple(map(variables.get, ENCODED))
         if known is None or not raw or known.raw != raw:
             known = self._connected = self._connect(raw)
         nodes = known.queue.nodes
