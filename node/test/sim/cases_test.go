@@ -140,6 +140,7 @@ func TestLastNode(t *testing.T) {
 			!strings.Contains(p.err.Error(), "the disk fails") {
 			t.Errorf("it ended after %s with %v, want at most %s and the reason", took, p.err, closeTimeout)
 		}
+		time.Sleep(2 * time.Minute) // the end of a real process would also end its drain
 		m.start()
 		w.waitHealthy(time.Minute)
 	})
