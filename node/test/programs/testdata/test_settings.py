@@ -456,6 +456,20 @@ class Starts(ProgramTest):
                     self.write({self.path: "2" * size})
                     self.assertEqual([first[0], self.quiet("job.py")[0]], ["1", "2"])
 
+    def test_earlier_results_end_with_an_object_from_the_file(self):
+        source = """
+            import configparser, os, pytasks
+            CONFIG = configparser.ConfigParser()
+            CONFIG.read(PATH)
+            @pytasks.task(cache=True)
+            def work(): return "%s %s" % (CONFIG["a"]["rate"], os.urandom(8).hex())
+            if __name__ == "__main__":
+                print(work.remote())
+        """
+        first, second = self.start_twice(source, "[a]\nrate=1", "[a]\nrate=1")
+        self.write({self.path: "[a]\nrate=2"})
+        self.assertEqual([first[0], second, self.quiet("job.py")[0]], ["1", first, "2"])
+
     def test_script_without_state_keeps_its_workers(self):
         first, second = self.start_twice("""
             import dataclasses, os

@@ -4,7 +4,7 @@ They are the argument $settings. So the cache and retries have them, and a sweep
 none. It is an object with these members:
 
     $start   names this start of the program, if the script may hold state; nodes keep separate workers for each
-    tables   a digest of the large values that the import reads from files; nodes keep separate workers for it, too
+    tables   a digest of the other values that the import reads from files; nodes keep separate workers for it, too
     values   by "MODULE:NAME": what Packer writes, and an id that changes with it
     views    the arrays among the values that share memory, each with its offset and strides there
     again    statements of the import that the worker runs again with these values, because their results are no data
@@ -67,7 +67,7 @@ class Settings:
         self.cells: Definitions | None = script.notebook and script.notebook.definitions
         modules = (parse_again(content) for path, content in script.files.items() if path.endswith(".py"))
         self.has_state = any(map(may_hold_state, modules))
-        self.contents: dict[str, Fingerprint | None] = {}  # of the data that the import has read from files
+        self.contents: dict[str, tuple[Fingerprint | None, bool]] = {}  # each with whether it is data
         self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
         self.look: Look | None = None
         self.text, self.nodes, self.written_at = "", None, 0.0
@@ -108,7 +108,7 @@ class Look:
         if self.cells is not None:
             self.reach.add_closures(self.main, self.cells.computed)
         self.values: dict[str, dict[str, Any]] = {}
-        self.read: dict[str, Fingerprint] = {}  # the data that the import has read from files, and that nothing changes
+        self.read: dict[str, Fingerprint] = {}  # the values that the import has read from files, and that nothing changes
         self.again: dict[int, tuple[Scope, ast.stmt]] = {}
         self.argv: Variable | None = None  # if the functions read it
         self.inputs = Origin()  # what those statements read from outside
@@ -226,17 +226,17 @@ class Look:
     def follow_file(self, variable: Variable) -> bool:
         """Notes a value that the import has read from a file, and reports whether it is small enough to send. Workers
         read a large table themselves, and so they do with secrets and with what is no data."""
-        key, contents = self.key_of(variable), self.settings.contents
+        key, contents, name, value = self.key_of(variable), self.settings.contents, variable.name, variable.value
         if key not in contents:
             try:
-                Packer(self.main, self.origins.is_sent).pack(variable.name, variable.value)
-                contents[key] = fingerprint(variable.value)
+                Packer(self.main, self.origins.is_sent).pack(name, value)
+                contents[key] = fingerprint(value), True
             except NotData:
-                contents[key] = None
-        content = contents[key]
+                contents[key] = None if secret_in(name, value) else fingerprint(value), False
+        content, is_data = contents[key]
         if content is not None:
             self.read[key] = content
-        return content is not None and content.size < LARGE
+        return is_data and content is not None and content.size < LARGE
 
     def is_side_effect(self, variable: Variable) -> bool:
         """Reports whether a function of the import gives a variable its value, and does so on the worker too."""
