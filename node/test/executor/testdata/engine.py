@@ -74,6 +74,11 @@ def parent(way: str) -> int:
             await asyncio.wrap_future(future)
 
         asyncio.run(main())
+    elif way == "id":
+        id, future = future.id, None
+        while not pytasks.cluster.task(id).done():
+            time.sleep(0.05)
+        future = pytasks.cluster.task(id)
     while not future.done():
         time.sleep(0.01)
     return future.result()
@@ -119,7 +124,7 @@ class MixedFutures(Case):
             future = describe.submit(point, more, File(path))
             more.append("later")
         last = give.submit([future])
-        self.assertFalse(future.running())
+        self.assertEqual((future.running(), future.status), (False, "SCHEDULED"))
         self.open_gate()
         point.result().x = 5
         self.assertEqual(last.result(), [["Point", 3, [4, 1], "then"]])
@@ -137,6 +142,9 @@ class MixedFutures(Case):
         self.assertEqual((unsent.cancel(), own.cancel()), (True, True))
         self.open_gate()
         self.assertRaises(ZeroDivisionError, failed.result)
+        unread = give.submit(failing)
+        self.assertEqual(give.options(after=[own, unread]).remote(2), 2)
+        self.assertEqual((own.status, unread.status, unread.exception()), ("REVOKED", "FAILURE", failing.exception()))
         self.assertRaises(concurrent.futures.CancelledError, cancelled.result)
         self.assertRaises(ZeroDivisionError, pool.submit(abs, give.submit(0)).result)
 
@@ -165,6 +173,10 @@ class ShortCalls(Case):
         futures = [pool.submit(function, n) for n in range(1, 1001) for function in (task_id, step)]
         self.assertEqual([future.result() for future in futures[1::2]], list(range(1, 1001)))
         self.assertLess(len({future.result() for future in futures[::2]}), 500)
+
+    def test_a_limit_counts_each_call(self):
+        pool = self.pool(limit={"key": self.tag, "running": 1})
+        self.assertEqual(len({future.result() for future in [pool.submit(task_id) for _ in range(100)]}), 100)
 
     def together(self, pool, *calls):
         """Submits calls of step that wait for the only worker."""
@@ -254,7 +266,7 @@ class Cancelling(Case):
 
 class Waiting(Case):
     def test_each_way_lends_the_cpus(self):
-        for way in "as_completed", "wait", "callback", "wrap_future", "polling":
+        for way in "as_completed", "wait", "callback", "wrap_future", "id", "polling":
             self.assertEqual(parent.submit(way).result(120), 7, way)
 
 

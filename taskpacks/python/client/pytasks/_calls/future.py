@@ -54,6 +54,7 @@ class TaskFuture(Future):
     _is_earlier = False  # its task is from an earlier start of the run
     _has_printed = False  # it has finished with a log
     _has_output = False  # its result also has what the task has printed, so it is kept even if the task has readers
+    _old_key = ""  # see _runs/calls.py
     _is_started = False  # the cluster has said so
     _lacks_input = False  # it is cancelled because one of its inputs is
 
@@ -211,7 +212,7 @@ class TaskFuture(Future):
     @property
     def id(self) -> str:
         """The task's id. With it, cluster.task(id) finds the task from any program. Right after submit, this
-        waits for a moment until the cluster has the task."""
+        waits for a moment until the cluster has the task. If the call takes the future of a pool, it waits for that."""
         if self._id is None:
             self._wait_until_queued()
             if self._id is None:
@@ -227,6 +228,8 @@ class TaskFuture(Future):
     def status(self) -> str:
         """SCHEDULED, PENDING, STARTED, RETRY, SUCCESS, FAILURE or REVOKED, which means cancelled. A step of a workflow
         can also be SKIPPED."""
+        if self._engine is not None and self._id is None and not self._is_claimed and self.request.inputs:  # it waits here
+            return "SCHEDULED" if not self.done() else "REVOKED" if self.cancelled() else "FAILURE"
         return self._status or status_of(self.info())
 
     @property
@@ -281,7 +284,7 @@ class TaskFuture(Future):
 
     def running(self) -> bool:
         """Asks the cluster whether the task runs right now."""
-        return not self.done() and (self._call is None or self._is_claimed) and self.status == "STARTED"
+        return not self.done() and self.status == "STARTED"
 
     def cancel(self) -> bool:
         """Cancels the task. If its code runs, it is stopped. Returns False if the task has finished."""

@@ -108,10 +108,13 @@ def must_wait(request: Submission) -> bool:
 class OwnTask(Job):
     has_futures = is_eager = is_task = True
 
-    def __init__(self, run: Any, request: Submission, release: Optional[str]) -> None:
+    def __init__(self, run: Any, request: Submission, release: Optional[str], old_key: str) -> None:
         """run is None unless it can be resumed. release is None for an installed pack."""
         super().__init__(run, 1)
-        self.request, self.release = request, release
+        self.request, self.release, self.old_key = request, release, old_key
+
+    def key_with_inputs(self, call: Call) -> str:
+        return self.old_key or super().key_with_inputs(call)
 
     def place_of(self, call: Call) -> Optional[Tuple[Any, int]]:
         place: Optional[Tuple[Any, int]] = self.run.earlier.find(call.key, self.request.type, self.release)

@@ -186,9 +186,17 @@ def ids_of(after: Any) -> list[str]:
     if not all(isinstance(task, (str, TaskFuture)) for task in tasks):
         raise TypeError(
             "after=%.80r: use a TaskFuture, the id of a task, or a list of them. Steps work only inside their"
-            " `with workflow(...)`" % (after,)
+            " `with workflow(...)`, and the future of a pool only as an argument" % (after,)
         )
-    return [task if isinstance(task, str) else task.id for task in tasks]
+    return [task if isinstance(task, str) else task.id for task in tasks if not has_ended_here(task)]
+
+
+def has_ended_here(task: Any) -> bool:
+    """Reports whether a call has ended without a task, because it has waited for an input in this program."""
+    if isinstance(task, str) or task._engine is None:
+        return False
+    task._wait_until_queued()
+    return not task._is_claimed
 
 
 KIND_CONVERTERS: dict[str, Callable[[Any], Any]] = {

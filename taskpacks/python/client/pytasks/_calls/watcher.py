@@ -63,6 +63,7 @@ class Watcher:
         self.held: dict[object, Any] = {}  # futures that must finish even if the program drops them
         self.fetcher = Fetcher(self.nodes)
         self.lends_for: Any = None  # the runtime.Call for which a thread is in lend; guarded by lock
+        self.added_at = 0.0
 
     def add(self, futures: Iterable[Any]) -> None:
         """Waits for the results of futures whose tasks are queued."""
@@ -80,7 +81,7 @@ class Watcher:
                     raise
                 stream = self.streams[0]
             stream.add(watches)
-            call = runtime.runtime.current()
+            call, self.added_at = runtime.runtime.current(), time.monotonic()
             if call is not None and call is not self.lends_for:
                 with contextlib.suppress(RuntimeError):
                     threading.Thread(target=self.lend, args=(call,), name="pytasks lend", daemon=True).start()
@@ -100,8 +101,9 @@ class Watcher:
         def has_calls() -> bool:
             with self.lock:
                 self.forget_dropped()
-                is_current = self.lends_for is call and runtime.runtime.current() is call
-                if self.lends_for is call and not (is_current and any(stream.watches for stream in self.streams)):
+                # A loop around cluster.task(id) drops each of its futures.
+                has_any = any(stream.watches for stream in self.streams) or time.monotonic() - self.added_at < 4 * QUIET
+                if self.lends_for is call and not (has_any and runtime.runtime.current() is call):
                     self.lends_for = None
                 return self.lends_for is call
 

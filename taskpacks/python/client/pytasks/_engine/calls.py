@@ -122,6 +122,10 @@ class Job:
         """Returns the task of an earlier start that has a call, and the position of its key there."""
         return None
 
+    def key_with_inputs(self, call: Call) -> str:
+        """Returns the key of a call whose inputs are available."""
+        return key_of(repr((call.key, [input.origin for input in call.inputs])).encode())
+
     def splits(self, call: Call) -> bool:
         """Reports whether a chunk of the program may be divided before this call, because of its size."""
         return False

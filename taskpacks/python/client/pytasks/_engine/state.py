@@ -146,7 +146,8 @@ class State:
 
     def on_answered(self, event: events.Answered) -> None:
         task, count = event.task, len(event.values)
-        calls, task.is_passable = self.close(task), event.is_passable
+        calls = self.close(task)
+        task.is_passable = event.is_passable and len(calls) == count == 1 and not task.delivered
         if calls and count and event.usage is not None:
             if count < len(calls):  # the chunks were too large, so they grow again from here
                 task.job.cost.measured = 0
@@ -212,7 +213,7 @@ class State:
         if call.stage == HELD:
             del self.held[call]
             if call.key and call.inputs:
-                call.key = key_of(repr((call.key, [input.origin for input in call.inputs])).encode())
+                call.key = call.job.key_with_inputs(call)
         return call
 
     def last_of_chain(self, call: Call) -> Optional[Task]:

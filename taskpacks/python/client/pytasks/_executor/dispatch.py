@@ -113,7 +113,7 @@ class Dispatcher(Adapter):
 
     def has_started(self, task: Task) -> bool:
         sent = task.future
-        return sent is None or bool(sent._has_started())
+        return len(task.calls) == 1 and (sent is None or bool(sent._has_started()))  # of several, nobody knows which
 
     def withdraw(self, task: Task) -> bool:
         sent = task.future

@@ -47,6 +47,12 @@ class Calls(Job):
         place: Optional[Tuple[Any, int]] = self.run.earlier.find(call.key, self.type_for(call), call.code.release)
         return place
 
+    def key_with_inputs(self, call: Call) -> str:
+        """Release 0.4.0 has stored the call under the ids of its inputs."""
+        ids = [getattr(getattr(input.task, "earlier", None), "id", "") for input in call.inputs]
+        old: str = self.run.earlier.key_for(repr((call.key, ids)).encode()) if all(ids) else ""
+        return old if old in self.run.earlier.places else super().key_with_inputs(call)
+
     def splits(self, call: Call) -> bool:
         return type(call.arguments) is Parcel
 

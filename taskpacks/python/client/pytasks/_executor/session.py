@@ -116,7 +116,8 @@ class Session:
         self.closed, self.process, self.wrap = False, os.getpid(), wrap
         self.costs: Dict[str, Cost] = {}  # by the name of the function: an optimiser maps it again and again
         self.submitted: Dict[Any, Calls] = {}  # the jobs of submit, by the name of the function and the keywords
-        self.shares_tasks = False  # whether their calls may
+        # Whether their calls may share tasks. The cluster applies these options to each task.
+        self.shares_tasks = not self.never_chunks and "limit" not in given and "on_abort" not in given
         self.store = Store(inspect, like_joblib)
         self.tracker = CodeTracker(
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment
@@ -135,7 +136,7 @@ class Session:
             self.store.nodes, self.dispatcher.queue = queue.nodes, queue
             exits.wait_at_exit()
             self.store.format = format_of(queue.nodes)
-            self.shares_tasks = level_of(queue.nodes) >= REPORTS_LEVEL and not self.never_chunks
+            self.shares_tasks = self.shares_tasks and level_of(queue.nodes) >= REPORTS_LEVEL
         elif runtime.current().id:
             queue = cluster._queue  # takes the token of the current task
             if runtime.scope() is not None and self.engine.is_idle:

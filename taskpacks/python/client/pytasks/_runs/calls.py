@@ -7,8 +7,9 @@ import weakref
 from typing import Any, Iterable, List, Optional
 
 from .._calls import inputs
-from .._calls.submission import without_start, write_object
+from .._calls.submission import SETTINGS, without_start, write_object
 from .._values.failures import RunCancelled
+from .earlier import Earlier
 from .output import MAX_FOLLOWED, LogPrinter
 from .run import Run
 
@@ -19,10 +20,24 @@ def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite]) -> 
     if earlier is not None:
         release = request.release if str(request.release).startswith("script+") else None
         earlier.cancel_outdated(future.queue, request.type, release)
-        described = "%s %s %s" % (request.type, request.release, without_start(write_object(request.args)))
+        args = {name: without_start(text) if name == SETTINGS else text for name, text in request.args.items()}
+        args = {name: text for name, text in args.items() if (name, text) != (SETTINGS, "{}")}
+        described = "%s %s %s" % (request.type, request.release, write_object(args))
         described += " intermediate" if "readers" in request.options else ""  # such a task has no result to reuse
         key = earlier.key_for(described.encode(errors="surrogatepass"))
-    inputs.hold(future, inputs.OwnTask(run, request, release), key, rewrite)
+        future._old_key = old_key(earlier, request, release, described, key) if rewrite is None else ""
+    inputs.hold(future, inputs.OwnTask(run, request, release, future._old_key), key, rewrite)
+
+
+def old_key(earlier: Earlier, request: Any, release: Optional[str], described: str, key: str) -> str:
+    """Returns the key under which release 0.4.0 has stored a call and all its inputs, or "". It wrote no tokens."""
+    if request.inputs:
+        if not all(one._old_key or one._engine is None for one in request.inputs) or not earlier.tasks:
+            return ""
+        described += "".join(" " + (one._old_key or one.id) for one in request.inputs)
+        key = earlier.key_for(described.encode(errors="surrogatepass"))
+    place = earlier.find(key, request.type, release)
+    return key if place is not None and place[0].token == key and place[0].status != "FAILURE" else ""
 
 
 def join(run: Run, future: Any) -> None:

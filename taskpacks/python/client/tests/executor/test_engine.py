@@ -137,7 +137,7 @@ class World:
         if self.places is not None and not task.earlier and not self.has_faults:
             sent = Sent(str(id(task)), "", "", "SUCCESS", task.keys()[-1])
             self.stored.update({key: (sent, position) for position, key in enumerate(task.keys())})
-        return [events.Answered(task, [0] * count, errors, usage, count == 1)]
+        return [events.Answered(task, [0] * count, errors, usage, count + task.delivered <= 1)]
 
     # ---- The engine's thread ----
 
@@ -217,6 +217,8 @@ class World:
             ready = [task.worker for task in state.tasks if not task.is_finished and not task.calls[0].unfinished
                      and not task.calls[0].error]
             assert len(ready) == len(set(ready)), "two calls may run on one worker"
+        for task, calls in self.sent:  # after a report without values, only the first call has stayed
+            assert not task.is_passable or len(calls) == 1 or task.is_followed and not task.delivered, "a wrong value"
         assert state.broken is None or not state.has_work()
 
     def drain(self):
