@@ -45,7 +45,7 @@ def count(frame, event, _):
 
 def measure(submit):
     sys.setprofile(count)
-    costs = {"call": least_calls(lambda: submit(1).result(), True)}
+    costs = {"call": least_calls(lambda: submit(1).result(600), True)}  # without a timeout, threads race to send it
     futures = [submit(-1)]  # takes the only CPU
     costs["submit"] = least_calls(lambda: futures.append(submit(1)), False)
     sys.setprofile(None)

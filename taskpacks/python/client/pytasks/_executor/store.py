@@ -207,8 +207,8 @@ class Store:
     def place(self, parts: List[Any], shared: bool = False) -> Any:
         """Returns bytes or an Upload with the content of some buffers."""
         size = sum(map(len, parts))
-        if size < SMALL:
-            return b"".join(parts)
+        if size < SMALL:  # always a copy: the pickler's own bytes keep a block of 4 KiB from being used again
+            return b"".join([*parts, b""])
         seen = self.look_up(parts, size)
         copy = seen.copy
         if copy is not None and is_equal(copy[0], parts):
