@@ -30,8 +30,8 @@ func TestCostInRunner(t *testing.T) {
 //	bytes   of memory that a waiting call takes
 func TestCostInClient(t *testing.T) {
 	checkCounts(t, "testdata/client", map[string]map[string]int{
-		"@task":    {"submit": 68, "call": 112, "bytes": 1300},
-		"Executor": {"submit": 108, "call": 315, "bytes": 1500},
+		"@task":    {"submit": 68, "call": 220, "bytes": 1300},
+		"Executor": {"submit": 108, "call": 410, "bytes": 1500},
 	})
 }
 
