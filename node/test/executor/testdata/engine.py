@@ -194,8 +194,8 @@ class ShortCalls(Case):
     def test_a_call_takes_the_result_of_one(self):
         pool = self.pool(1)
         first, slow = self.together(pool, [[1]], [2, self.gate])
-        while not slow.running():
-            time.sleep(0.02)
+        while not first._sent and not first.done():  # with a task of its own, the cluster would pass its result on
+            time.sleep(0.001)
         both = self.pool().submit(repr, [first, slow])
         first.result().append("later")
         self.open_gate()
@@ -203,7 +203,9 @@ class ShortCalls(Case):
 
     def test_a_slow_one_holds_up_no_other(self):
         before, slow, after = self.together(self.pool(1), [1], [2, self.gate], [3])
-        self.assertEqual((before.result(), slow.done()), (1, False))
+        self.assertEqual(before.result(), 1)
+        while not slow.running():
+            time.sleep(0.02)
         self.assertEqual((slow.cancel(), after.cancel()), (False, True))  # after waits for the worker again
         self.open_gate()
         self.assertEqual(slow.result(), 2)
@@ -240,9 +242,12 @@ class Cancelling(Case):
         pool = self.pool(1, cpu=SLOTS)
         ShortCalls.warm(self, pool.submit)
         release, hog = uuid.uuid4().hex, give.options(cpu=SLOTS - 1, priority=9)
-        first = pool.submit(time.sleep, 0.5)
+        first = pool.submit(wait_at, self.gate)
         futures = [pool.submit(step, n) for n in range(1, 51)]
-        hog.submit(1, release)
+        while not first.running():
+            time.sleep(0.02)
+        hog.submit(1, release).id
+        self.open_gate()
         first.result()
         while "PENDING" not in self.statuses():
             time.sleep(0.02)
