@@ -108,7 +108,7 @@ class Look:
         if self.cells is not None:
             self.reach.add_closures(self.main, self.cells.computed)
         self.values: dict[str, dict[str, Any]] = {}
-        self.read: dict[str, Fingerprint] = {}  # the values that the import has read from files, and that nothing changes
+        self.read: dict[str, Fingerprint] = {}  # what the import has read from files, and nothing changes
         self.again: dict[int, tuple[Scope, ast.stmt]] = {}
         self.argv: Variable | None = None  # if the functions read it
         self.inputs = Origin()  # what those statements read from outside
