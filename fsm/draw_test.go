@@ -384,6 +384,9 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 		n.Parent = rapid.SampledFrom([]string{"", "a"}).Draw(rt, "parent")
 		n.LostAfterMs = rapid.SampledFrom([]int64{0, 60_000}).Draw(rt, "lost after")
 	}
+	if m.level >= Level5 {
+		n.ProgramStart = rapid.Uint64Range(0, 1).Draw(rt, "program start")
+	}
 	n.Tags = rapid.SampledFrom([][]string{nil, {"t"}}).Draw(rt, "tags")
 	n.DelayMs = rapid.SampledFrom([]int64{0, 0, 0, 100, 500}).Draw(rt, "delay")
 	n.EtaMs = rapid.SampledFrom([]int64{0, 0, 0, m.clock() + 700, m.clock() - 100}).Draw(rt, "eta")

@@ -347,7 +347,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		Parent: strings.Clone(n.Parent), Trace: record.Detach(n.Trace), Latest: n.Latest, After: record.CloneStrings(n.After),
 		OnAbort: record.Detach(n.OnAbort), Tags: record.CloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
 		RunsCode: n.RunsCode, Protected: n.Protected, LostAfterMs: n.LostAfterMs,
-		Run: strings.Clone(n.Run), Calls: n.Calls, Resume: record.Detach(n.Resume),
+		Run: strings.Clone(n.Run), Calls: n.Calls, Resume: record.Detach(n.Resume), ProgramStart: n.ProgramStart,
 	}
 	if n.Inputs > 0 || n.Readers > 0 {
 		t.Graph = &Graph{Inputs: n.Inputs, Readers: n.Readers}

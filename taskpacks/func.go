@@ -82,6 +82,8 @@ type Call struct {
 
 	Parent      string // the id of the task that submitted this one; "" if none did
 	Traceparent string // the W3C trace context of the submission; may be ""
+	// ProgramStart differs for each start of the caller's program, whose state must not meet. 0 means none.
+	ProgramStart uint64
 
 	// Concurrency is how many calls may share CPU, Memory and GPUs with this one, including itself. 0
 	// means that they are its own.

@@ -16,6 +16,10 @@ const (
 	ValuesExact  = "exact"
 )
 
+// StartHeader names one start of the program that submits tasks, in up to 16 hex digits. The tasks of a script share
+// no workers with those of other starts.
+const StartHeader = "Pytasks-Start"
+
 // Cluster is the answer to GET /cluster.
 type Cluster struct {
 	Leader *string `json:"leader" doc:"Null if no leader is known."`

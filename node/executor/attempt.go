@@ -195,7 +195,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempts()), Node: e.cfg.Node, Env: env, Log: log,
 		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
 		PassedOn: a.task.Step != nil || a.task.Cache != nil,
-		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(),
+		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(), ProgramStart: a.task.ProgramStart,
 		Repeatable: a.isRepeatable(), Concurrency: held.group.Size, Reservation: held.number,
 		CPU: float64(held.group.needs.CPU) / 1000, Memory: held.group.needs.Memory, GPUs: held.gpus,
 		Progress: func(fraction float64, text string) { e.setProgress(a, fraction, mask.hide(text), nil) },

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 
 	"pytasks/taskpacks"
@@ -406,6 +407,9 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 			return nil, err
 		}
 		group := workerGroup(spec, call.Owner, args)
+		if call.ProgramStart != 0 && !spec.RunsCode { // a pool names its workers itself
+			group += " " + strconv.FormatUint(call.ProgramStart, 16)
+		}
 		if spec.Settings {
 			group += settingsGroup(args, call.Concurrency > 1)
 		}
@@ -444,8 +448,8 @@ func workerGroup(spec *taskpacks.Spec, owner string, args json.RawMessage) strin
 	return owner + " " + string(name)
 }
 
-// settingsGroup returns a text that differs if calls of a script cannot use the same worker: they come from other
-// starts of a program, whose state must not meet. Calls that share a process also need the same global variables.
+// settingsGroup returns a text that differs if calls of a script cannot use the same worker: their imports must read
+// other data. Calls that share a process also need the same global variables.
 func settingsGroup(args json.RawMessage, isShared bool) string {
 	var parts []byte
 	for key, settings := range rawjson.Members(args) {
@@ -453,7 +457,7 @@ func settingsGroup(args json.RawMessage, isShared bool) string {
 			continue
 		}
 		for name, value := range rawjson.Members(settings) {
-			if isShared || string(name) == "$start" || string(name) == "tables" {
+			if isShared || string(name) == "tables" {
 				parts = append(append(parts, name...), value...)
 			}
 		}

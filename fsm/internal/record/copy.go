@@ -64,6 +64,7 @@ func CopyTask(r *Task) *Task {
 		Calls:         r.Calls,
 		RunStart:      r.RunStart,
 		Graph:         r.Graph,
+		ProgramStart:  r.ProgramStart,
 		Tagged:        r.Tagged,
 		Latest:        r.Latest,
 		RunsCode:      r.RunsCode,
@@ -134,6 +135,7 @@ func CopyTaskTo(to, r *Task) *Task {
 	to.Calls = r.Calls
 	to.RunStart = r.RunStart
 	to.Graph = r.Graph
+	to.ProgramStart = r.ProgramStart
 	to.Tagged = r.Tagged
 	to.Latest = r.Latest
 	to.RunsCode = r.RunsCode

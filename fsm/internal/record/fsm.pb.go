@@ -1397,13 +1397,15 @@ type NewTask struct {
 	Protected bool `protobuf:"varint,38,opt,name=protected,proto3" json:"protected,omitempty"`
 	// How long an attempt may run without contact to the leader, from MinLostAfter to MaxLostAfter. 0 means a
 	// default, which grows with the time that the attempt has run.
-	LostAfterMs   int64   `protobuf:"varint,39,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`
-	Run           string  `protobuf:"bytes,40,opt,name=run,proto3" json:"run,omitempty"`      // name of the owner's Run, which the first task creates; "" for none
-	Calls         uint32  `protobuf:"varint,41,opt,name=calls,proto3" json:"calls,omitempty"` // how many calls of the run it contains; 0 for a subtask
-	Resume        *Resume `protobuf:"bytes,42,opt,name=resume,proto3" json:"resume,omitempty"`
-	RetryOf       []byte  `protobuf:"bytes,43,opt,name=retry_of,json=retryOf,proto3" json:"retry_of,omitempty"` // key of a finished task whose place it takes in the counts of the run
-	Inputs        uint32  `protobuf:"varint,44,opt,name=inputs,proto3" json:"inputs,omitempty"`                 // this and the next are as in Graph
-	Readers       uint32  `protobuf:"varint,45,opt,name=readers,proto3" json:"readers,omitempty"`
+	LostAfterMs int64   `protobuf:"varint,39,opt,name=lost_after_ms,json=lostAfterMs,proto3" json:"lost_after_ms,omitempty"`
+	Run         string  `protobuf:"bytes,40,opt,name=run,proto3" json:"run,omitempty"`      // name of the owner's Run, which the first task creates; "" for none
+	Calls       uint32  `protobuf:"varint,41,opt,name=calls,proto3" json:"calls,omitempty"` // how many calls of the run it contains; 0 for a subtask
+	Resume      *Resume `protobuf:"bytes,42,opt,name=resume,proto3" json:"resume,omitempty"`
+	RetryOf     []byte  `protobuf:"bytes,43,opt,name=retry_of,json=retryOf,proto3" json:"retry_of,omitempty"` // key of a finished task whose place it takes in the counts of the run
+	Inputs      uint32  `protobuf:"varint,44,opt,name=inputs,proto3" json:"inputs,omitempty"`                 // this and the next are as in Graph
+	Readers     uint32  `protobuf:"varint,45,opt,name=readers,proto3" json:"readers,omitempty"`
+	// Names one start of the caller's program. Tasks of different starts get different workers. 0 for none.
+	ProgramStart  uint64 `protobuf:"fixed64,46,opt,name=program_start,json=programStart,proto3" json:"program_start,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1686,6 +1688,13 @@ func (x *NewTask) GetInputs() uint32 {
 func (x *NewTask) GetReaders() uint32 {
 	if x != nil {
 		return x.Readers
+	}
+	return 0
+}
+
+func (x *NewTask) GetProgramStart() uint64 {
+	if x != nil {
+		return x.ProgramStart
 	}
 	return 0
 }
@@ -7874,8 +7883,9 @@ type Task struct {
 	Run           string                 `protobuf:"bytes,76,opt,name=run,proto3" json:"run,omitempty"`                                       // this and the next two are as in NewTask
 	Resume        *Resume                `protobuf:"bytes,78,opt,name=resume,proto3" json:"resume,omitempty"`
 	Calls         uint32                 `protobuf:"varint,77,opt,name=calls,proto3" json:"calls,omitempty"`
-	RunStart      uint32                 `protobuf:"varint,79,opt,name=run_start,json=runStart,proto3" json:"run_start,omitempty"` // Run.starts when it was queued
-	Graph         *Graph                 `protobuf:"bytes,81,opt,name=graph,proto3" json:"graph,omitempty"`                        // absent unless it has inputs or readers, or makes a value again
+	RunStart      uint32                 `protobuf:"varint,79,opt,name=run_start,json=runStart,proto3" json:"run_start,omitempty"`              // Run.starts when it was queued
+	Graph         *Graph                 `protobuf:"bytes,81,opt,name=graph,proto3" json:"graph,omitempty"`                                     // absent unless it has inputs or readers, or makes a value again
+	ProgramStart  uint64                 `protobuf:"fixed64,82,opt,name=program_start,json=programStart,proto3" json:"program_start,omitempty"` // see NewTask
 	// Small fields stand together, because Go pads each group, and every change of a task copies the struct.
 	Tagged        bool `protobuf:"varint,60,opt,name=tagged,proto3" json:"tagged,omitempty"` // this and the next three are as in NewTask
 	Latest        bool `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
@@ -8322,6 +8332,13 @@ func (x *Task) GetGraph() *Graph {
 		return x.Graph
 	}
 	return nil
+}
+
+func (x *Task) GetProgramStart() uint64 {
+	if x != nil {
+		return x.ProgramStart
+	}
+	return 0
 }
 
 func (x *Task) GetTagged() bool {
@@ -12213,7 +12230,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\x92\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xbd\n" +
 	"\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
@@ -12253,7 +12270,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06resume\x18* \x01(\v2\x13.pytasks.fsm.ResumeB\x04\xc0\x8b$\x04R\x06resume\x12\x1f\n" +
 	"\bretry_of\x18+ \x01(\fB\x04\xc0\x8b$\x04R\aretryOf\x12\x1c\n" +
 	"\x06inputs\x18, \x01(\rB\x04\xc0\x8b$\x04R\x06inputs\x12\x1e\n" +
-	"\areaders\x18- \x01(\rB\x04\xc0\x8b$\x04R\areaders\"<\n" +
+	"\areaders\x18- \x01(\rB\x04\xc0\x8b$\x04R\areaders\x12)\n" +
+	"\rprogram_start\x18. \x01(\x06B\x04\xc0\x8b$\x05R\fprogramStart\"<\n" +
 	"\x06Resume\x12\x18\n" +
 	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
 	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\x84\x01\n" +
@@ -12742,7 +12760,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xe2\x11\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\x87\x12\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -12811,7 +12829,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06resume\x18N \x01(\v2\x13.pytasks.fsm.ResumeR\x06resume\x12\x14\n" +
 	"\x05calls\x18M \x01(\rR\x05calls\x12\x1b\n" +
 	"\trun_start\x18O \x01(\rR\brunStart\x12(\n" +
-	"\x05graph\x18Q \x01(\v2\x12.pytasks.fsm.GraphR\x05graph\x12\x16\n" +
+	"\x05graph\x18Q \x01(\v2\x12.pytasks.fsm.GraphR\x05graph\x12#\n" +
+	"\rprogram_start\x18R \x01(\x06R\fprogramStart\x12\x16\n" +
 	"\x06tagged\x18< \x01(\bR\x06tagged\x12\x16\n" +
 	"\x06latest\x18? \x01(\bR\x06latest\x12\x1b\n" +
 	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +

@@ -1410,6 +1410,14 @@ func (m *NewTask) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.ProgramStart != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.ProgramStart))
+		i--
+		dAtA[i] = 0x2
+		i--
+		dAtA[i] = 0xf1
+	}
 	if m.Readers != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Readers))
 		i--
@@ -7261,6 +7269,14 @@ func (m *Task) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.ProgramStart != 0 {
+		i -= 8
+		binary.LittleEndian.PutUint64(dAtA[i:], uint64(m.ProgramStart))
+		i--
+		dAtA[i] = 0x5
+		i--
+		dAtA[i] = 0x91
+	}
 	if m.Graph != nil {
 		size, err := m.Graph.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -12101,6 +12117,9 @@ func (m *NewTask) SizeVT() (n int) {
 	if m.Readers != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Readers))
 	}
+	if m.ProgramStart != 0 {
+		n += 10
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -14549,6 +14568,9 @@ func (m *Task) SizeVT() (n int) {
 	if m.Graph != nil {
 		l = m.Graph.SizeVT()
 		n += 2 + l + protohelpers.SizeOfVarint(uint64(l))
+	}
+	if m.ProgramStart != 0 {
+		n += 10
 	}
 	n += len(m.unknownFields)
 	return n
@@ -19861,6 +19883,16 @@ func (m *NewTask) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 46:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ProgramStart", wireType)
+			}
+			m.ProgramStart = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.ProgramStart = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -35878,6 +35910,16 @@ func (m *Task) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 82:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ProgramStart", wireType)
+			}
+			m.ProgramStart = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.ProgramStart = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -49298,6 +49340,16 @@ func (m *NewTask) UnmarshalVTUnsafe(dAtA []byte) error {
 					break
 				}
 			}
+		case 46:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ProgramStart", wireType)
+			}
+			m.ProgramStart = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.ProgramStart = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -65579,6 +65631,16 @@ func (m *Task) UnmarshalVTUnsafe(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 82:
+			if wireType != 1 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ProgramStart", wireType)
+			}
+			m.ProgramStart = 0
+			if (iNdEx + 8) > l {
+				return io.ErrUnexpectedEOF
+			}
+			m.ProgramStart = uint64(binary.LittleEndian.Uint64(dAtA[iNdEx:]))
+			iNdEx += 8
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])

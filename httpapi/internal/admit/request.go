@@ -219,6 +219,7 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 		return p
 	}
 	s.setOrigin(r, n)
+	s.setStart(r, n, spec)
 	if s.Task != nil && spec.Priority == nil && !jsonbuf.IsSet(r.Options[wire.OptionPriority]) {
 		// A task often waits for the tasks that it submits, and keeps its memory meanwhile. So these
 		// start before other tasks that may wait as well.

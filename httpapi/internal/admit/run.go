@@ -1,6 +1,7 @@
 package admit
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"encoding/base64"
@@ -80,6 +81,24 @@ func (s *Submitter) setRun(ctx context.Context, r *Request, n *fsm.NewTask, spec
 	}
 	n.Resume.Code = s.rules.ResumeCode(spec, n.Release)
 	return nil
+}
+
+// ReadStart returns the value of wire.StartHeader, or 0 if it is missing or invalid.
+func ReadStart(header map[string][]string) uint64 {
+	for _, text := range header[wire.StartHeader] {
+		if start, err := strconv.ParseUint(text, 16, 64); err == nil {
+			return start
+		}
+	}
+	return 0
+}
+
+// setStart notes which start of a program a task of a script or a pool belongs to. Retries and subtasks
+// inherit that.
+func (s *Submitter) setStart(r *Request, n *fsm.NewTask, spec *taskpacks.Spec) {
+	if (spec.Settings || spec.RunsCode) && (s.rules.State == nil || s.rules.State.Level() >= fsm.Level5) {
+		n.ProgramStart = cmp.Or(s.Start, r.Repeats.GetProgramStart(), s.Task.GetProgramStart())
+	}
 }
 
 // runName reads the option run. The tasks of a batch usually have the same.

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/httpapi"
 	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
@@ -19,6 +20,36 @@ func keyList(n int) string { return "[" + strings.Repeat(resumeKey+",", n-1) + r
 func TestRequestHasAllOptions(t *testing.T) {
 	if got, want := len(admit.Request{}.Options), len(wire.OptionTable); got != want {
 		t.Errorf("Request.Options has %d elements, want %d: name the last option in its type", got, want)
+	}
+}
+
+// level4 is the state of a cluster that has nodes of 0.4.0.
+type level4 struct{ level2 }
+
+func (level4) Level() uint32 { return 4 }
+
+func TestStartHeader(t *testing.T) {
+	for _, tt := range []struct {
+		name, call, header string
+		state              admit.State
+		want               uint64
+	}{
+		{"the header", "shop.plain", "00000000000000ff", nil, 0xff},
+		{"that of the parent", "shop.plain", "", nil, 7},
+		{"an invalid header", "shop.plain", "-1", nil, 7},
+		{"no task of a script", order, "ff", nil, 0},
+		{"during an upgrade", "shop.plain", "ff", level4{}, 0},
+	} {
+		s, catalog := shop(func(o *httpapi.Options) { o.State = tt.state })
+		spec, _, _ := catalog.Spec("shop.plain")
+		spec.Settings = true
+		s.Accounts.Add(t, "ann", nil, []string{"shop.*"})
+		running(s, "p", "shop.plain").ProgramStart = 7
+		w := s.Do("POST", "/run/"+tt.call, "{}", "Authorization", "Bearer task-p", wire.StartHeader, tt.header)
+		apitest.WantStatus(t, w, 200)
+		if got := s.Tasks.Last(t).ProgramStart; got != tt.want {
+			t.Errorf("%s: got the start %d, want %d", tt.name, got, tt.want)
+		}
 	}
 }
 

@@ -25,6 +25,7 @@ import (
 type Submitter struct {
 	*access.Sender
 	Trace *fsm.Trace // from the headers of the request; nil if there is none
+	Start uint64     // see ReadStart
 	rules *Rules
 
 	// files has the sizes of files that the caller may use, by SHA-256. nil if none are known.

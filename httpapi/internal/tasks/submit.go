@@ -38,7 +38,7 @@ func (a *API) RulesOf(c *rest.Call) *admit.Rules {
 // Submitter returns what checks the tasks of a request.
 func (a *API) Submitter(c *rest.Call) *admit.Submitter {
 	by := a.RulesOf(c).For(&c.Sender)
-	by.Trace = admit.ReadTrace(c.Request.Header)
+	by.Trace, by.Start = admit.ReadTrace(c.Request.Header), admit.ReadStart(c.Request.Header)
 	return by
 }
 

@@ -248,7 +248,7 @@ class Changes(ProgramTest):
             if __name__ == "__main__":
                 print(len(SQUARES), work.submit(1).info()["args"])
         """})
-        self.assertRegex(self.quiet("plain.py"), r"^3 {'n': 1, '\$settings': {'\$start': '\w+'}}$")
+        self.assertEqual(self.quiet("plain.py"), "3 {'n': 1}")
 
     def test_what_is_no_data(self):
         self.write({"objects.py": """
@@ -425,6 +425,24 @@ class Starts(ProgramTest):
                 print(*work.remote(), outer.remote())
         """)
         self.assertEqual(outputs, ["1111 1 11", "2222 1 22"])
+
+    def test_each_kind_of_call_has_new_workers(self):
+        outputs = self.start_twice("""
+            import functools, os, pathlib, pytasks
+            @functools.lru_cache
+            def lazy(): return pathlib.Path(PATH).read_text()
+            @pytasks.task
+            def work(salt): return lazy()
+            def nested(salt): return work.remote(salt)
+            if __name__ == "__main__":
+                salt = os.urandom(8).hex()
+                with pytasks.Executor() as pool:
+                    print(pool.submit(nested, salt).result(), end="")
+                with pytasks.workflow("flow"):
+                    step = work.submit(salt)
+                print(work.options(cache=True).remote(salt) + work.options(id=salt).remote(salt) + step.result())
+        """)
+        self.assertEqual(outputs, ["1111", "2222"])
 
     def test_file_changes_while_the_program_runs(self):
         outputs = self.start_twice("""

@@ -13,7 +13,7 @@ from .._calls.arguments import Parameters, Shared, shrink
 from .._calls.future import TaskFuture
 from .._calls.locate import locate, settings_for
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
-from .._calls.submission import SETTINGS, Submission, without_start
+from .._calls.submission import SETTINGS, Submission
 from .._program.script import _scripts as scripts
 from .._runs import calls as in_run, names
 from .._transport.features import refusal
@@ -164,10 +164,7 @@ class RemoteTask:
 
     def current_settings(self):
         """Returns the JSON of the variables that the program has changed and the task uses, or ""."""
-        text = "" if self.task is None or Nodes.eager is not None else settings_for(self.task, self.cluster._queue)
-        if text and ("cache" in self._options or "id" in self._options or "cache" in self.task.spec()):
-            text = without_start(text)  # the cluster compares such a call with those of earlier starts
-        return "" if text == "{}" else text
+        return "" if self.task is None or Nodes.eager is not None else settings_for(self.task, self.cluster._queue)
 
     def current_parameters(self):
         return self.parameters

@@ -15,7 +15,6 @@ from .._engine.future import Future, blocking
 from .._values.failures import ClusterError, RunCancelled, explain_type, failure_of
 from .._values.plain import Tagged
 from .received import Received, readable, without_tags
-from .submission import SETTINGS, START
 
 FINAL = ("SUCCESS", "FAILURE", "REVOKED")
 UNSTARTED = ("SCHEDULED", "PENDING")
@@ -248,10 +247,7 @@ class TaskFuture(Future):
     def args(self) -> dict:
         """The arguments of the task, by name."""
         args = part_of(self._describe(), "args") if self._args is None else self._args
-        args = args.get() if type(args) is Received else args
-        if type(args) is dict and START in args.get(SETTINGS, ()):  # programs pass these arguments to their function
-            return {name: value for name, value in args.items() if name != SETTINGS}
-        return args
+        return args.get() if type(args) is Received else args
 
     def info(self) -> dict:
         """Everything that the cluster knows about the task, as GET /task/:id describes it."""

@@ -3,8 +3,7 @@
 They are the argument $settings. So the cache and retries have them, and a sweep needs only one script. Many calls have
 none. It is an object with these members:
 
-    $start   names this start of the program, if the script may hold state; nodes keep separate workers for each
-    tables   a digest of the other values that the import reads from files; nodes keep separate workers for it, too
+    tables   a digest of the other values that the import reads from files; nodes keep separate workers for it
     values   by "MODULE:NAME": what Packer writes, and an id that changes with it
     views    the arrays among the values that share memory, each with its offset and strides there
     again    statements of the import that the worker runs again with these values, because their results are no data
@@ -46,9 +45,7 @@ from .._source.statements import (
 from .._transport.features import advice_for
 from .._values import exact
 from .._values.plain import encode
-from .submission import START
 
-THIS_START = os.urandom(16).hex()
 SMALL = 4096  # bytes; up to here, keeping a copy is faster than a hash
 UPLOAD_AGAIN = 60  # seconds; the cluster deletes a file that no task refers to
 LOCAL_TIME = frozenset((
@@ -82,6 +79,8 @@ class Settings:
 
     def for_call(self, nodes: Any) -> str:
         """Returns the argument as JSON, or "" if there are no settings. nodes is a pytasks._transport.nodes.Nodes."""
+        if self.has_state:
+            nodes.use_own_workers()
         look = self.look
         if look is None or look.is_outdated():
             look = Look(self)
@@ -152,7 +151,7 @@ class Look:
         return options
 
     def is_empty(self) -> bool:
-        return not self.differing and not self.options and not self.settings.has_state
+        return not self.differing and not self.options and not self.read
 
     def is_outdated(self) -> bool:
         if self.reach.is_outdated() or self.libraries.read() is not self.options:
@@ -396,7 +395,7 @@ class Look:
                      ' the file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
 
     def write(self, nodes: Any) -> str:
-        if not self.values and not self.again and not self.argv and not self.options and not self.settings.has_state:
+        if not self.values and not self.again and not self.argv and not self.options and not self.read:
             return ""
         if not nodes.takes_tags():
             self.explain_loss(nodes)
@@ -406,7 +405,7 @@ class Look:
 
     def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
         values = {key: {"id": digest(encode(packed, key, upload)), **packed} for key, packed in self.values.items()}
-        members: dict[str, Any] = {START: THIS_START} if self.settings.has_state else {}
+        members: dict[str, Any] = {}
         tables = sorted((key, content.digest.hex()) for key, content in self.read.items() if key not in values)
         if tables:
             members["tables"] = digest(json.dumps(tables))

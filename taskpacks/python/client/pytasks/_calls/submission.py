@@ -14,7 +14,6 @@ from .._values.failures import ClusterError
 from .._values.plain import dump
 
 SETTINGS = "$settings"  # the argument that settings.py describes
-START = "$start"  # its member that differs in each start of a program
 ID_SIZE = 40  # about that of an id in a list, in bytes
 
 Members = Dict[str, str]  # of a JSON object: the JSON of each value, by its name
@@ -103,19 +102,12 @@ def post(nodes: Any, calls: list[Submission], workflow: str | None = None) -> An
         stripped += refused.values()
         calls = [without_settings(call) if n in refused else call for n, call in enumerate(calls)]
     for call in stripped:
-        settings = loads(call.args[SETTINGS])
-        if settings.keys() != {START}:
-            explain_loss(call.type, settings, "ask an administrator for the scope packs:write")
+        explain_loss(call.type, loads(call.args[SETTINGS]), "ask an administrator for the scope packs:write")
     return answer
 
 
 def without_settings(call: Submission) -> Submission:
     return call._replace(args={name: text for name, text in call.args.items() if name != SETTINGS})
-
-
-def without_start(text: str) -> str:
-    """Removes the member START from the settings in a text, which then is the same in each start of a program."""
-    return re.sub(r'"\$start":"[0-9a-f]{32}",?', "", text)
 
 
 def explain_loss(type: str, settings: dict[str, Any], advice: str) -> None:

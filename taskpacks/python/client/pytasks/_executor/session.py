@@ -135,6 +135,8 @@ class Session:
             queue = cluster._queue
             self.store.nodes, self.dispatcher.queue = queue.nodes, queue
             exits.wait_at_exit()
+            if not runtime.current().id:
+                queue.nodes.use_own_workers()  # its calls may use a @task
             self.store.format = format_of(queue.nodes)
             self.shares_tasks = self.shares_tasks and level_of(queue.nodes) >= REPORTS_LEVEL
         elif runtime.current().id:

@@ -7,7 +7,7 @@ import weakref
 from typing import Any, Iterable, List, Optional
 
 from .._calls import inputs
-from .._calls.submission import SETTINGS, without_start, write_object
+from .._calls.submission import SETTINGS, write_object
 from .._values.failures import RunCancelled
 from .earlier import Earlier
 from .output import MAX_FOLLOWED, LogPrinter
@@ -20,9 +20,7 @@ def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite]) -> 
     if earlier is not None:
         release = request.release if str(request.release).startswith("script+") else None
         earlier.cancel_outdated(future.queue, request.type, release)
-        args = {name: without_start(text) if name == SETTINGS else text for name, text in request.args.items()}
-        args = {name: text for name, text in args.items() if (name, text) != (SETTINGS, "{}")}
-        described = "%s %s %s" % (request.type, request.release, write_object(args))
+        described = "%s %s %s" % (request.type, request.release, write_object(request.args))
         described += " intermediate" if "readers" in request.options else ""  # such a task has no result to reuse
         key = earlier.key_for(described.encode(errors="surrogatepass"))
         future._old_key = old_key(earlier, request, release, described, key) if rewrite is None else ""

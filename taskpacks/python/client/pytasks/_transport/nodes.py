@@ -133,6 +133,7 @@ LEARN_AFTER = 60  # how often to ask for the addresses of all nodes, in seconds
 IDLE = 30  # how long to keep an idle connection, in seconds
 CUT_OFF = (502, 504)  # what a proxy answers if its connection to the node breaks, or if it has waited long enough
 VALUES = "Pytasks-Values"  # the header with which a client and a node agree on tags
+START, THIS_START = "Pytasks-Start", os.urandom(8).hex()  # see Nodes.use_own_workers
 PLAIN = {VALUES: "plain"}  # for adapters, which have their own ways to write values that JSON lacks
 ASK_AFTER = 1  # how long the answer counts that a cluster takes no tags, in seconds
 WORKED_AFTER = 4  # if an attempt is cut off after so many seconds, the node was probably working on it
@@ -164,6 +165,7 @@ class Nodes:
         self.learned_at = 0.0
         self.preferred = None  # the address that answered last
         self.reached = False  # whether any connection has worked; if not, the address is probably wrong
+        self.start = ""  # the value of the header START, if any
         self.has_tags = False  # whether a node has said that the cluster takes tags
         self.asked_at = None  # when takes_tags last asked for that
         # The error of a call whose takes_tags got no answer, and its time. Until the program has seen it, the next calls
@@ -224,6 +226,10 @@ class Nodes:
         """Decodes the JSON of an answer. Files in it become objects of the class File."""
         answer = decode_answer(text, self)
         return Tagged(answer) if self.has_tags and b'"$pytasks"' in text and type(answer) is dict else answer
+
+    def use_own_workers(self) -> None:
+        """Keeps further tasks of scripts, and their subtasks, away from the workers of other starts of a program."""
+        self.start = THIS_START
 
     def takes_tags(self, max_age=ASK_AFTER):
         """Reports whether the cluster takes exact values. An upgrade changes that, so a no counts for max_age seconds."""
@@ -387,6 +393,8 @@ class Nodes:
         """Sends a request to one node. stall is for a caller that continues a broken upload itself: see exchange.
         Without it, this repeats the request if an old connection turns out to be closed."""
         all_headers = {"Content-Type": "application/json", VALUES: "exact"}
+        if self.start:
+            all_headers[START] = self.start
         token = self.renewal.newest(self.token) or local_token(address)
         if token:
             all_headers["Authorization"] = "Bearer " + token

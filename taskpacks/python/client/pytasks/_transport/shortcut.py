@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 
 from .._base.interruptible import STEP
 from .connection import ANSWER_TIMEOUT
-from .nodes import local_token
+from .nodes import START, local_token
 
 MAX_SIZE = 64 << 10  # of the request, and of the headers of the answer, in bytes
 HEAD = "%s %s HTTP/1.1\r\nHost: %s\r\n%sContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
@@ -37,6 +37,8 @@ def exchange(nodes: Any, method: str, path: str, body: bytes = b"", headers: str
     token = token or recent_local_token(address, int(time.monotonic()))
     if token:
         headers += "Authorization: Bearer %s\r\n" % token
+    if nodes.start:
+        headers += "%s: %s\r\n" % (START, nodes.start)
     connection = nodes.take(address)
     if connection is None:
         return None
