@@ -297,6 +297,10 @@ type RunReport = record.RunReport
 // RunProgram is what a program knows about its run.
 type RunProgram = record.RunProgram
 
+// RunCorrection is what to add to the counts of a run's calls. They are counted by task, but a program may take some
+// calls out of a task, and send them again.
+type RunCorrection = record.RunCorrection
+
 // RunCancel marks a run, so that its new tasks are revoked at once. The sender cancels the others.
 type RunCancel = record.RunCancel
 

@@ -191,7 +191,10 @@ func goldenCommands() []*Command {
 		credentialRemove("id1", true),
 		{Actor: root, Kind: &Command_RunReport{RunReport: &RunReport{
 			Name: "search", StartId: 0x5eed, AgeMs: 1500,
-			Program: &RunProgram{Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300},
+			Program: &RunProgram{
+				Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300,
+				Correction: &RunCorrection{Done: 1, Failed: -2, Cancelled: -3, Running: -4},
+			},
 		}}},
 		{Actor: root, Kind: &Command_RunCancel{RunCancel: &RunCancel{Owner: "ann", Name: "search", Undo: true}}},
 	}
@@ -256,6 +259,7 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"invitation_put": func(c *Command) { c.GetInvitationPut().Invitation.Origin = nil },
 		"requeue":        func(c *Command) { c.GetRequeue().Lost = nil },
+		"run_report":     func(c *Command) { c.GetRunReport().Program.Correction = nil },
 		"cancel":         func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]

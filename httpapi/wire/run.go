@@ -78,6 +78,16 @@ type RunReport struct {
 	Seconds   float64 `json:"seconds,omitempty" doc:"How long ago it began the run."`
 	Preparing float64 `json:"preparing_seconds,omitempty" doc:"How long it has waited until the cluster had its code and packages."`
 	Uploading float64 `json:"uploading_seconds,omitempty" doc:"How long it has uploaded arguments."`
+
+	Correction *RunCorrection `json:"correction,omitempty" doc:"Needs cluster level 5."`
+}
+
+// RunCorrection is what to add to the counts of the calls, after the program has taken some out of their tasks.
+type RunCorrection struct {
+	Done      int64 `json:"done,omitempty"`
+	Failed    int64 `json:"failed,omitempty"`
+	Cancelled int64 `json:"cancelled,omitempty"`
+	Running   int64 `json:"running,omitempty"`
 }
 
 // ResumableTasks is the answer to GET /runs/:name/resume.

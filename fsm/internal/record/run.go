@@ -16,7 +16,12 @@ type Unfinished struct{ Running, Waiting int }
 // Equal reports whether two reports say the same. p may be nil.
 func (p *RunProgram) Equal(other *RunProgram) bool {
 	return p != nil && p.Total == other.Total && p.Reused == other.Reused && p.Failed == other.Failed &&
-		p.Dropped == other.Dropped && p.PreparingMs == other.PreparingMs && p.UploadingMs == other.UploadingMs
+		p.Dropped == other.Dropped && p.PreparingMs == other.PreparingMs && p.UploadingMs == other.UploadingMs &&
+		p.Correction.counts() == other.Correction.counts()
+}
+
+func (c *RunCorrection) counts() [4]int64 {
+	return [...]int64{c.GetDone(), c.GetFailed(), c.GetCancelled(), c.GetRunning()}
 }
 
 // BusyUs returns how long an attempt had its worker.

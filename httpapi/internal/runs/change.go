@@ -1,6 +1,8 @@
 package runs
 
 import (
+	"cmp"
+	"math"
 	"math/rand/v2"
 	"net/url"
 	"time"
@@ -41,7 +43,10 @@ func (a *API) report(c *rest.Call) (any, error) {
 	if !admit.ValidRunName(name) {
 		return nil, problem.BadRequest("The name of a run must be " + admit.RunNameRule)
 	}
+	fix := cmp.Or(body.Correction, &wire.RunCorrection{})
 	for _, n := range []float64{
+		math.Abs(float64(fix.Done)), math.Abs(float64(fix.Failed)),
+		math.Abs(float64(fix.Cancelled)), math.Abs(float64(fix.Running)),
 		float64(body.Total), float64(body.Reused), float64(body.Failed), float64(body.Dropped),
 		body.Seconds * 1000, body.Preparing * 1000, body.Uploading * 1000,
 	} {
@@ -56,6 +61,11 @@ func (a *API) report(c *rest.Call) (any, error) {
 		Total: int64(body.Total), Reused: int64(body.Reused), Failed: int64(body.Failed), Dropped: int64(body.Dropped),
 		PreparingMs: int64(body.Preparing * 1000), UploadingMs: int64(body.Uploading * 1000),
 	}}
+	if *fix != (wire.RunCorrection{}) {
+		cmd.Program.Correction = &fsm.RunCorrection{
+			Done: fix.Done, Failed: fix.Failed, Cancelled: fix.Cancelled, Running: fix.Running,
+		}
+	}
 	if body.Start {
 		cmd.StartId = rand.Uint64() | 1
 	}

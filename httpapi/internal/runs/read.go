@@ -77,6 +77,11 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 		StartedAt: time.UnixMilli(r.StartedMs).UTC(), Usage: tasks.ViewUsage(r.Used),
 	}
 	calls, program := &v.Calls, r.Program
+	fix := program.GetCorrection()
+	calls.Done = max(0, calls.Done+int(fix.GetDone()))
+	calls.Failed = max(0, calls.Failed+int(fix.GetFailed()))
+	calls.Cancelled = max(0, calls.Cancelled+int(fix.GetCancelled()))
+	calls.Running = max(0, calls.Running+int(fix.GetRunning()))
 	calls.Reused = int(program.GetReused())
 	calls.Done += calls.Reused
 	calls.Failed += int(program.GetFailed())

@@ -3,6 +3,7 @@
 import asyncio
 import concurrent.futures
 import dataclasses
+import json
 import os
 import pathlib
 import queue
@@ -37,6 +38,10 @@ def step(value, gate=""):
     wait_at(gate)
     if value == "crash":
         os._exit(1)
+    if value == "grow":
+        held = b"x" * (600 << 20)
+        time.sleep(60)
+        return len(held)
     return 1 / value if value == 0 else value
 
 
@@ -201,23 +206,57 @@ class ShortCalls(Case):
         self.open_gate()
         self.assertEqual(both.result(), "[[1], 2]")
 
+    def counts(self):
+        run = json.loads(pytasks.cluster._queue.nodes.read("GET", "/runs/" + self.tag))
+        return {name: count for name, count in run["calls"].items() if count}
+
+    def wait_for_counts(self, **want):
+        end = time.monotonic() + 60
+        while self.counts() != want and time.monotonic() < end:
+            time.sleep(0.05)
+        self.assertEqual(self.counts(), want)
+
     def test_a_slow_one_holds_up_no_other(self):
-        before, slow, after = self.together(self.pool(1), [1], [2, self.gate], [3])
+        before, slow, after = self.together(self.pool(1, run=self.tag), [1], [2, self.gate], [3])
         self.assertEqual(before.result(), 1)
         while not slow.running():
             time.sleep(0.02)
         self.assertEqual((slow.cancel(), after.cancel()), (False, True))  # after waits for the worker again
+        self.wait_for_counts(total=154, done=152, running=1, cancelled=1)
         self.open_gate()
         self.assertEqual(slow.result(), 2)
+        self.wait_for_counts(total=154, done=153, cancelled=1)
+
+    def test_the_others_go_on_after_one_is_cancelled(self):
+        pool = self.pool(run=self.tag, cpu=SLOTS)
+        self.warm(pool.submit)
+        blocker = give.options(cpu=SLOTS - 0.5).submit(1, self.gate)
+        while not blocker.running():
+            time.sleep(0.02)
+        futures = [pool.submit(step, n) for n in range(1, 201)]
+        while not (shared := [one for one in futures if one._sent and len(one._sent.calls) > 1 and one._sent.future.id]):
+            time.sleep(0.02)
+        self.assertTrue(shared[0].cancel())
+        self.open_gate()
+        self.assertEqual([one.cancelled() or one.result() for one in futures], [
+            one is shared[0] or n for n, one in enumerate(futures, 1)
+        ])
+        self.wait_for_counts(total=350, done=349, cancelled=1)
+
+    def test_only_the_call_fails_that_runs_out_of_memory(self):
+        first, failed, last = self.together(self.pool(1, run=self.tag, memory="300MB"), [1], ["grow"], [3])
+        self.assertEqual((first.result(), failed.exception().reason, last.result()), (1, "memory", 3))
+        self.wait_for_counts(total=154, done=153, failed=1)
 
     def test_a_crash_fails_only_its_call_of_a_pool(self):
-        with pytasks.Pool(1) as pool:
+        with pytasks.Pool(1, run=self.tag) as pool:
             pool.map(step, range(1, 200))
             pool.apply_async(wait_at, [self.gate])
             first, crashed, last = (pool.apply_async(step, [value]) for value in (1, "crash", 3))
             self.open_gate()
             self.assertRaises(BrokenProcessPool, crashed.get)
             self.assertEqual((first.get(), last.get()), (1, 3))
+        self.wait_for_counts(total=203, done=202, failed=1)
 
 
 class Cancelling(Case):

@@ -75,6 +75,7 @@ class Task:
     sent_at = seconds = 0.0  # seconds is how long its calls have taken
     printer: Any = None
     is_followed = False
+    counted = running = 0  # how many futures share it, as the cluster counts them; how many of them it still has
     failed_at: Optional[int] = None  # how many calls of the program had succeeded within its only call
 
     def __init__(self, job: Any, calls: List[Call], earlier: Any = None, positions: Sequence[int] = ()) -> None:

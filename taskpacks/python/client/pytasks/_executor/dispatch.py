@@ -23,7 +23,7 @@ from .._engine.future import Future
 from .._runs.calls import oldest
 from .._runs.run import Run
 from .._transport.features import UPGRADE, refusal
-from .._values.failures import ClusterError, RunCancelled
+from .._values.failures import ClusterError, RunCancelled, TaskFailed
 from . import answers, display, exits, inputs, resume
 from .capacity import cluster_slots
 from .cleanup import Cleaner
@@ -187,6 +187,7 @@ class Dispatcher(Adapter):
             data["live"] = True
         if job.has_futures and len(calls) > 1:
             data["reports"] = True
+            task.counted = task.running = len(calls)
         workers = "%s-%d" % (self.workers, task.worker) if self.engine.state.window.is_pinned else self.workers
         options = {**self.written, "release": encode(code.release)}
         if job.run.is_remote:
@@ -223,8 +224,10 @@ class Dispatcher(Adapter):
         if sent.is_queued():
             task.id, task.future = sent.id, None  # its callback refers to the task
         if task.is_withdrawn:
+            discount(task, sent, None)
             return [*map(events.Cancelled, list(task.withdrawn)), events.Answered(task, [], {})]
         answer, error = self.outcome_of(sent)
+        discount(task, sent, answer)
         is_passable = answer is not None and len(answer.values) == 1 and sent._error() is None
         if task.earlier and (answer or sent._status or getattr(error, "status", 0) == 404):
             answer = resume.usable_part(job.run.earlier, answer, calls, task.positions)
@@ -313,6 +316,8 @@ class Dispatcher(Adapter):
         if errors and weight > len(calls):  # one of the calls that travel together has ended them all
             done, failed = (0, weight) if task.failed_at is None else (task.failed_at, 1)
         task.job.run.ended(done, failed, weight - done - failed, has_task=not task.earlier)
+        if task.counted:
+            task.job.run.correct(done=done, failed=failed)
         task.job.deliver(calls, values, errors)
 
     def fail(self, calls: List[Call], error: BaseException, task: Optional[Task]) -> None:
@@ -324,5 +329,23 @@ class Dispatcher(Adapter):
             if is_dropped:
                 job.run.ended(dropped=weight_of(some))
             else:
-                job.run.ended(failed=weight_of(some), has_task=has_task)
+                job.run.ended(failed=weight_of(some), has_task=has_task and not (task and task.counted))
             job.fail(some, error)
+
+
+def discount(task: Task, sent: Any, answer: Optional[Answer]) -> None:
+    """Takes a finished task of several futures out of the cluster's counts. Its calls count one by one instead, because
+    some may have left it."""
+    if not task.counted:
+        return
+    correct = functools.partial(task.job.run.correct, running=task.counted - task.running)
+    if answer is not None:
+        failed = sum(type(value) is Failure for value in answer.values)
+        correct(done=failed - len(answer.values), failed=-failed)
+    elif task.id and sent.cancelled():
+        correct(cancelled=-task.counted)
+    elif task.id and isinstance(sent._error(), TaskFailed):
+        correct(failed=-task.counted)
+    else:  # it has never got to the cluster, or its outcome is unknown
+        correct()
+        task.counted = 0

@@ -69,7 +69,10 @@ class Overruns:
             return
         self.looked_at = now
         for task in tasks:
-            is_shared = task.job.has_futures and len(task.calls) > 1 and not task.earlier and not task.is_followed
+            if len(task.calls) < task.running and not task.is_finished:
+                task.job.run.correct(running=len(task.calls) - task.running)
+                task.running = len(task.calls)
+            is_shared = task.counted and not task.is_followed
             if is_shared and now - task.sent_at > OVERDUE and task.future.is_queued() and self.room.acquire(False):
                 thread = threading.Thread(target=self.read, args=(task, task.future), name="pytasks early", daemon=True)
                 with contextlib.suppress(RuntimeError):  # the program ends, and waits for all calls anyway

@@ -63,6 +63,7 @@ class Run(Meter):
         self.waited = preparing.seconds(), uploading.seconds()  # before the run
         self.lock = threading.RLock()  # guards the counts
         self.added = self.dropped = self.failed_here = 0  # failed_here are the failures without a task of this start
+        self.correction: Dict[str, int] = {}  # see correct
         self.plans: Dict[object, Optional[int]] = {}  # how many more calls each map has; None if it does not know
         self.planned = 0  # added, and the calls that maps have dropped before they added them
         self.remote: Dict[str, int] = {}  # the counts of the cluster, if the program does not follow all calls
@@ -113,6 +114,15 @@ class Run(Meter):
             if not has_task:
                 self.reused, self.failed_here = self.reused + done, self.failed_here + failed
         if not has_task and not self.is_tracked and self.is_open:
+            tracker.add(self)
+
+    def correct(self, **counts: int) -> None:
+        """Adds to the cluster's counts of done, failed, cancelled and running calls. It counts them by task, and cannot
+        know that some have left theirs."""
+        with self.lock:
+            sums = {name: self.correction.get(name, 0) + counts.get(name, 0) for name in {*self.correction, *counts}}
+            self.correction = {name: count for name, count in sums.items() if count}
+        if not self.is_tracked and self.is_open:
             tracker.add(self)
 
     def count_total(self) -> None:
@@ -185,6 +195,7 @@ class Run(Meter):
             "dropped": 0 if self.is_left else self.dropped,
             "preparing_seconds": round(preparing.seconds() - self.waited[0], 1),
             "uploading_seconds": round(uploading.seconds() - self.waited[1], 1),
+            **({"correction": self.correction} if self.correction else {}),
         }
 
     def is_due(self) -> bool:
