@@ -79,6 +79,12 @@ def parent(way: str) -> int:
             await asyncio.wrap_future(future)
 
         asyncio.run(main())
+    elif way == "spinning":
+        while not future.done():
+            pass
+    elif way == "status":
+        while future.status != "SUCCESS":
+            pass
     elif way == "id":
         id, future = future.id, None
         while not pytasks.cluster.task(id).done():
@@ -310,7 +316,7 @@ class Cancelling(Case):
 
 class Waiting(Case):
     def test_each_way_lends_the_cpus(self):
-        for way in "as_completed", "wait", "callback", "wrap_future", "id", "polling":
+        for way in "as_completed", "wait", "callback", "wrap_future", "id", "polling", "spinning", "status":
             self.assertEqual(parent.submit(way).result(120), 7, way)
 
 

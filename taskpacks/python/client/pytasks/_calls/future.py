@@ -11,7 +11,7 @@ from urllib.parse import quote
 
 from .._base import interruptible
 from .._base.unread_calls import Loss, Reporter, log
-from .._engine.future import Future, blocking
+from .._engine.future import REQUEST, Future, blocking, polled
 from .._values.failures import ClusterError, RunCancelled, explain_type, failure_of
 from .._values.plain import Tagged
 from .received import Received, readable, without_tags
@@ -173,6 +173,7 @@ class TaskFuture(Future):
                 return False
             with contextlib.suppress(ClusterError):
                 if json.loads(self.queue.nodes.read("GET", self._path(), patience=0))["status"] in UNSTARTED:
+                    polled[0] += REQUEST
                     return False
             self._is_started = True
         return True
@@ -258,6 +259,7 @@ class TaskFuture(Future):
         if self._task is None:
             task = self.queue.nodes.request("GET", self._path())
             if task["status"] not in FINAL:
+                polled[0] += REQUEST
                 return task
             self._task = task
         return self._task

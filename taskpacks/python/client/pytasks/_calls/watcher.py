@@ -15,7 +15,7 @@ from typing import Any, Iterable, Iterator
 
 from .._base import runtime
 from .._engine.engine import busy
-from .._engine.future import here
+from .._engine.future import here, polled
 from .._transport.backoff import Backoff
 from .._transport.connection import is_temporary
 from .._transport.finished import MAX_IDS, FinishedTasks
@@ -108,9 +108,9 @@ class Watcher:
                 return self.lends_for is call
 
         def is_quiet() -> bool:
-            used = time.process_time()
+            used = time.process_time() - polled[0]
             time.sleep(QUIET)
-            return time.process_time() - used < QUIET_CPU and has_calls()
+            return time.process_time() - polled[0] - used < QUIET_CPU and has_calls()
 
         while has_calls():
             if is_quiet():

@@ -20,6 +20,10 @@ from .calls import Call, Task
 # In the threads that run done-callbacks, here.hand_over lets the thread's work go on while a callback waits.
 here = threading.local()
 
+# The CPU time that loops around unfinished futures have taken, in seconds. A task that does nothing else is waiting.
+polled = [0.0]
+LOOK, REQUEST = 10e-6, 0.01  # at most so much goes into one look at a future, and into asking the cluster about it
+
 
 def blocking() -> ContextManager[Any]:
     """Returns a context manager for all code that waits for calls. Inside a task, it lends them the task's CPUs."""
@@ -104,7 +108,10 @@ class Future(concurrent.futures.Future):  # type: ignore[type-arg]  # Python 3.8
     # ---- What users call ----
 
     def done(self) -> bool:
-        return self._state != PENDING
+        if self._state != PENDING:
+            return True
+        polled[0] += LOOK
+        return False
 
     def running(self) -> bool:
         """Asks the cluster whether the call has started."""
