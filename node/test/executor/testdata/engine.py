@@ -240,7 +240,7 @@ class ShortCalls(Case):
         while not blocker.running():
             time.sleep(0.02)
         futures = [pool.submit(step, n) for n in range(1, 201)]
-        while not (shared := [one for one in futures if one._sent and len(one._sent.calls) > 1 and one._sent.future.id]):
+        while not (shared := [f for f in futures if f._sent and len(f._sent.calls) > 1 and f._sent.future.id]):
             time.sleep(0.02)
         self.assertTrue(shared[0].cancel())
         self.open_gate()

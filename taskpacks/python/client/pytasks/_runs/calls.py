@@ -7,7 +7,7 @@ import weakref
 from typing import Any, Iterable, List, Optional
 
 from .._calls import inputs
-from .._calls.submission import SETTINGS, write_object
+from .._calls.submission import write_object
 from .._values.failures import RunCancelled
 from .earlier import Earlier
 from .output import MAX_FOLLOWED, LogPrinter
