@@ -157,13 +157,13 @@ func (r *run) waitMore(tasks int) {
 }
 
 // waitMinRate lets the load continue until the average rate is high enough, because few tasks may
-// have been accepted during the fault.
+// have been accepted during the fault. After a long fault, a light load needs long for that.
 func (r *run) waitMinRate() {
 	r.Helper()
 	if r.row.anyRate {
 		return
 	}
-	poll(r, 200*time.Millisecond, 30*time.Second, fmt.Sprintf("%d tasks a second", minRate), func() error {
+	poll(r, 200*time.Millisecond, 2*time.Minute, fmt.Sprintf("%d tasks a second", minRate), func() error {
 		if rate := float64(r.acknowledged()) / time.Since(r.loadStart).Seconds(); rate < minRate*1.05 {
 			return fmt.Errorf("got %.0f", rate)
 		}
