@@ -248,8 +248,8 @@ func (m *model) fresh(t *Task) *Task {
 		Schedule: t.Schedule,
 		Type:     t.Type, Args: t.Args, ArgsBlob: t.ArgsBlob, Priority: t.Priority, Retry: t.Retry, Tags: t.Tags, TimeoutMs: t.TimeoutMs,
 		LostAfterMs: t.LostAfterMs, ProgramStart: t.ProgramStart,
-		Release: t.Release, Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Where: t.Where, Resources: t.Resources, Files: t.Files, Limit: t.Limit, Tagged: t.Tagged,
-		Parent:  t.Parent,
+		Release: t.Release, Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Where: t.Where, Resources: t.Resources,
+		Files: t.Files, Limit: t.Limit, Tagged: t.Tagged, Parent: t.Parent,
 		Expires: t.Expires, Deadline: t.Deadline, Step: t.Step, Order: t.Order,
 	})
 }

@@ -70,7 +70,8 @@ func TestReportedCalls(t *testing.T) {
 		{`{"total":3,"failed":1}`, wire.RunFailure, wire.RunCounts{Total: 3, Done: 2, Failed: 1}},
 		{`{"total":5,"dropped":9}`, wire.RunCancelled, wire.RunCounts{Total: 5, Done: 2, Cancelled: 3}},
 		{`{"total":5,"dropped":1}`, wire.RunRunning, wire.RunCounts{Total: 5, Done: 2, Cancelled: 1, Waiting: 2}},
-		{`{"correction":{"done":-1,"failed":1,"running":-1}}`, wire.RunFailure, wire.RunCounts{Total: 2, Done: 1, Failed: 1}},
+		{`{"correction":{"done":-1,"failed":1,"running":-1}}`,
+			wire.RunFailure, wire.RunCounts{Total: 2, Done: 1, Failed: 1}},
 		{`{"start":true}`, wire.RunRunning, wire.RunCounts{}},
 	} {
 		if got := ask[wire.Run](c.ann, "PUT /runs/r", tt.report); got.Status != tt.status || got.Calls != tt.calls {
