@@ -3,6 +3,7 @@
 import itertools
 import os
 import time
+from importlib import import_module
 from typing import Any, Callable
 
 CALLS = itertools.count()
@@ -60,6 +61,15 @@ def save(path: str, function: Callable[[int], int], x: int) -> None:
 
 def negate(value: Any) -> Any:
     return -value
+
+
+def make(first: int) -> Any:
+    """Returns an array of 8 MB, with little work."""
+    return import_module("numpy").arange(first, first + 1e6)
+
+
+def part(array: Any, i: int, parts: int) -> int:
+    return int(array.reshape(parts, -1)[i].sum())
 
 
 def sample(start: int, array: Any) -> float:

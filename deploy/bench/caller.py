@@ -39,7 +39,8 @@ def connect(system: str, url: str) -> Any:
     if system == "pack":
         return import_module("pytasks").Cluster(url).work.main
     os.environ["PYTASKS_ADDR"] = url
-    return import_module("pytasks").Executor() if system == "executor" else import_module("main")  # celery or task
+    options = {"where": json.loads(os.environ["BENCH_WHERE"])} if "BENCH_WHERE" in os.environ else {}
+    return import_module("pytasks").Executor(**options) if system == "executor" else import_module("main")
 
 
 def run(submit: Callable[[int], Any], gather: Callable[[Any], Any], tasks: int, pause: float | None) -> list[float]:

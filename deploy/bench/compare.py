@@ -20,14 +20,15 @@ from typing import Any, Callable, Iterator
 
 import systems
 from harness import (
-    CPUS, Caller, Cluster, Failure, Table, attempt, family, import_pyplot, log, new_parser, program, rounded, save,
-    take_turns, within)
+    CPUS, Caller, Cluster, Failure, Processes, Table, attempt, family, import_pyplot, log, new_parser, program, rounded,
+    save, take_turns, within)
 from rows import COMMITS, DEFAULT_ROWS, GOALS, NAMES, PEERS, ROWS, Row
 
 MARGIN = 1.25  # a run aims at this multiple of --seconds, so that few runs are too short
 SEARCH_RUNS = 3  # after which the search for the shortest efficient task ends, if it has results on both sides
 DISTURBED = 0.1  # cores that other programs may use during a run before the report mentions it
 COLORS = {"pytasks": "#1f6fb4", "other": "#7fbf9b", "release": "#a6c8e4", "0.3.0": "#a6c8e4"}
+NO_SHA = {"GODEBUG": "cpu.sha=off", "OPENSSL_ia32cap": ":~0x20000000"}  # for Go and for hashlib, on x86
 FOREIGN = "other programs, cores"
 LEGEND = """The ratio is the median of pytasks divided by that of the system. CPU includes the clients.
 pytasks is faster if the ratio of rates is above 1, or that of times or memory below 1. A goal is such a ratio."""
@@ -210,7 +211,7 @@ def plan_for(rows: list[str], chosen: set[str]) -> dict[str, list[str]]:
 
 def parse_options() -> argparse.Namespace:
     parser = new_parser(__doc__)
-    parser.epilog = "rows:\n" + "".join(f"  {key:10}{row.title}\n" for key, row in ROWS.items())
+    parser.epilog = "rows:\n" + "".join(f"  {key:13}{row.title}\n" for key, row in ROWS.items())
     parser.epilog += "\nsystems:\n" + "".join(f"  {key:9}{name}\n" for key, name in NAMES.items())
     add = parser.add_argument
     add("--rows", nargs="+", default=DEFAULT_ROWS, metavar="ROW[:SYSTEM,...]",
@@ -220,7 +221,10 @@ def parse_options() -> argparse.Namespace:
     add("--seconds", type=within(0.001, 30), default=1.5, help="the least time of a measured run")
     add("--other", type=program, help="one more pytasks binary to compare with")
     add("--data", type=Path, default="/var/tmp", help="a folder on the disk to measure")
+    add("--no-sha", action="store_true", help="switch off the SHA instructions of an x86 processor")
     options = parser.parse_args()
+    if options.no_sha and platform.machine() != "x86_64":
+        parser.error("--no-sha needs an x86 processor")
     if not options.data.is_dir():
         parser.error(f"--data {options.data} is not a folder")
     chosen = set(options.systems or NAMES.keys() - {"other"})
@@ -249,7 +253,10 @@ def main() -> int:
     options, pyplot = parse_options(), import_pyplot()
     binaries = {name: options.program for name in NAMES}
     binaries.update({name: systems.RELEASES / commit for name, commit in COMMITS.items()}, other=options.other)
-    notes = [LEGEND, f"machine: {CPUS} CPUs, Linux {platform.release()}, Python {platform.python_version()}"]
+    Processes.variables = NO_SHA if options.no_sha else {}
+    has_sha = {"sha_ni", "sha2"}.intersection(Path("/proc/cpuinfo").read_text().split())
+    sha = f"{'with' if has_sha else 'without'} SHA instructions" + (" (switched off)" if options.no_sha else "")
+    notes = [LEGEND, f"machine: {CPUS} CPUs {sha}, Linux {platform.release()}, Python {platform.python_version()}"]
     failures: list[str] = []
     for name in options.systems:
         log(f"preparing {name}")

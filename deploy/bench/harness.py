@@ -67,6 +67,7 @@ class Processes(contextlib.ExitStack):
     """The processes of one start of a system, in a new folder. They do not see the user's settings."""
 
     ip = "127.0.0.1"  # of the next server
+    variables: dict[str, str] = {}  # for every process, including the workers of nodes
 
     def __init__(self, parent: Path | None = None, keep: bool = False) -> None:
         super().__init__()
@@ -78,7 +79,7 @@ class Processes(contextlib.ExitStack):
         self.ports = free_ports()
         self.started: dict[str, subprocess.Popen[str]] = {}
         self.env = {"PATH": os.environ["PATH"], "HOME": str(self.folder), "XDG_RUNTIME_DIR": str(self.folder),
-                    "PYTHONPATH": f"{self.work}:{self.folder}/client"}
+                    "PYTHONPATH": f"{self.work}:{self.folder}/client", **self.variables}
         self.push(self.stop)
 
     def addresses(self, count: int) -> list[str]:
@@ -178,7 +179,8 @@ class Node:
         self.folder = cluster.folder / self.name
         self.flags = [
             "--name", self.name, "--data-dir", self.folder, "--python", sys.executable, "--anonymous=read",
-            "--http", self.http, "--gossip", self.gossip, "--cluster", calls, *flags]
+            "--http", self.http, "--gossip", self.gossip, "--cluster", calls, *flags,
+            *(f"--task-env={name}" for name in cluster.variables)]
         self.start()
 
     def start(self, *flags: str) -> None:

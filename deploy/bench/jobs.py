@@ -114,6 +114,28 @@ class Jobs:
             times.append(timed(partial(way, values), [-value for value in values], numpy.array_equal))
         return min(times)
 
+    def results(self, count: int) -> float:
+        """Gets arrays of 8 MB. The sums make this program read every byte, even if a system only maps them."""
+        submit, first = self.submitter("make"), int.from_bytes(os.urandom(3), "big")
+        gather: Any = partial(self.client.gather, direct=True) if self.system == "dask" else self.gather
+        starts = range(first, first + count)
+        want = [bench_work.make(start).sum() for start in starts]
+        return timed(lambda: [array.sum() for array in gather([submit(start) for start in starts])], want)
+
+    def shared(self, calls: int, size: int) -> float:
+        """Gives one array of this many bytes to all calls. Each of them sums a different part."""
+        array, client = import_module("numpy").random.default_rng().integers(1 << 63, size=size // 8), self.client
+
+        def work() -> list[Any]:
+            if self.system == "executor":
+                return list(client.map(bench_work.part, [array] * calls, range(calls), [calls] * calls))
+            stored = client.ray.put(array) if self.system == "ray" else client.scatter(
+                array, broadcast=True, direct=True, hash=False)
+            submit = self.submitter("part")
+            return self.gather([submit(stored, i, calls) for i in range(calls)])
+
+        return timed(work, [bench_work.part(array, i, calls) for i in range(calls)])
+
     def maps(self, function: str, count: int, calls: int) -> float:
         """Runs one map after the other."""
         inputs = [range(i * calls, (i + 1) * calls) for i in range(count)]

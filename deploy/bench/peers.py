@@ -12,6 +12,7 @@ from typing import Any, Callable
 from rows import CPUS
 
 RAYLETS = 3
+RAY_STORE = 1_200_000_000  # bytes for each raylet; with the default of 150 MB, the row results would spill to disk
 RAY_VARIABLES = {
     "RAY_USAGE_STATS_ENABLED": "0",
     "RAY_USAGE_STATS_REPORT_URL": "none",  # Ray still sends one report to say that it is off; this is no address
@@ -39,6 +40,7 @@ class Ray:
         for _ in range(RAYLETS):
             self.cluster.add_node(
                 num_cpus=max(1, CPUS // RAYLETS), node_ip_address="127.0.0.1", include_dashboard=False,
+                object_store_memory=RAY_STORE,
                 num_gpus=0, resources={name: 0 for name in accelerators if name != "GPU"})  # a number ends the probing
         self.ray.init(self.cluster.address, log_to_driver=False)
         self.functions: dict[object, Any] = {}

@@ -85,6 +85,16 @@ ROWS = {
         "100 arrays of 100 kB, client 50 ms away", "task", ("arrays", 100, 100_000), (12, 100_000), far="client"),
     "large": job(
         "80 MB there and back, worker 50 ms away", "task", ("arrays", 1, 80_000_000), (4, 2_000_000), far="worker"),
+    "arrays_pool": job(
+        "100 arrays of 100 kB, Executor, client 50 ms away", "executor", ("arrays", 100, 100_000), (12, 100_000),
+        far="client"),
+    "large_pool": job(
+        "80 MB there and back, Executor, worker 50 ms away", "executor", ("arrays", 1, 80_000_000), (4, 2_000_000),
+        far="worker"),
+    "results": job("100 results of 8 MB, three nodes", "executor", ("results", 100), (12,), against=("dask", "ray")),
+    "shared": job(
+        "one array of 100 MB for 50 calls, three nodes", "executor", ("shared", 50, 100_000_000), (10, 12_000_000),
+        against=("dask", "ray")),
     "naps": job("160 tasks of 30 ms, worker 50 ms away", "task", ("maps", "nap", 1, 160), ("nap", 1, 24), far="worker"),
     "array": job("dask.array of 128 MB, three nodes", "executor", ("array", 4000), (3000,)),
     "maps": job(
@@ -109,6 +119,10 @@ GOALS = {
     "memory": {"pool": 1.0},
     "arrays": {"dask": 1.0},
     "large": {"dask": 1.2},
+    "arrays_pool": {"dask": 1.0},
+    "large_pool": {"dask": 1.2},
+    "results": {"dask": 1.25},
+    "shared": {"dask": 1.25},
     "naps": {"dask": 0.6},
     "array": {"dask": 1.25},
     "maps": {"pool": 1.3},

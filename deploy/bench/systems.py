@@ -127,7 +127,9 @@ def start_far(name: str, cluster: Cluster, row: Row) -> Caller:
     cluster.env["PYTASKS_TOKEN"], cluster.ip = cluster.token, worker.ip
     with worker.entered():
         cluster.add(1, secret, "--temporary", f"--cpus={WORKER_CPUS}", "--label=bench=worker")
-    (cluster.work / "main.py").write_text(SCRIPT.format(where={"bench": "worker"}))
+    where = {"bench": "worker"}
+    cluster.env["BENCH_WHERE"] = json.dumps(where)  # for an Executor
+    (cluster.work / "main.py").write_text(SCRIPT.format(where=where))
     return cluster.caller(row.through, client.entered())
 
 
