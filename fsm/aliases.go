@@ -67,6 +67,8 @@ var (
 	ErrPackBusy  = record.ErrPackBusy
 	ErrNoPack    = record.ErrNoPack
 	ErrNoBlob    = record.ErrNoBlob
+	// ErrValueLost replaces ErrNoBlob for an ephemeral blob. Waiting would not help.
+	ErrValueLost = record.ErrValueLost
 	ErrNoStack   = record.ErrNoStack
 	ErrLastAdmin = record.ErrLastAdmin
 	// ErrNameReserved means that a removed user had the name.
@@ -334,7 +336,7 @@ type Rate = record.Rate
 type Resources = record.Resources
 
 // Blob refers to data that is too large for the log and is stored as a file next to it. A majority of
-// the nodes has the file on disk before a command refers to it.
+// the nodes has the file on disk before a command refers to it, unless it is ephemeral: see package blob.
 type Blob = record.Blob
 
 // File is a file that a task takes or returns. The arguments or the result refer to it by its digest.

@@ -242,6 +242,13 @@ func TestGoldenCommands(t *testing.T) {
 	}
 }
 
+func TestGoldenChecksum(t *testing.T) {
+	got, err := (&Blob{Size: 1, Checksum: 1<<32 | 7}).MarshalVT()
+	if want := "1001188780808010"; err != nil || hex.EncodeToString(got) != want {
+		t.Errorf("encoded %x, %v; want %s", got, err, want)
+	}
+}
+
 // TestGoldenBefore checks that commands from older versions, which lack some fields, can still be read.
 // They must decode to commands without these fields, and encode to the same bytes.
 func TestGoldenBefore(t *testing.T) {
@@ -335,6 +342,7 @@ func wantAllSet(t *testing.T, m protoreflect.Message) {
 	for i := range fields.Len() {
 		f := fields.Get(i)
 		switch v := m.Get(f); {
+		case f.FullName() == "pytasks.fsm.Blob.checksum": // few blobs have one; see TestGoldenChecksum
 		case !m.Has(f):
 			t.Errorf("the golden command sets no %s", f.FullName())
 		case f.IsList() && f.Message() != nil:

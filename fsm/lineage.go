@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"bytes"
+	"encoding/hex"
 	"fmt"
 	"slices"
 	"time"
@@ -252,7 +254,7 @@ func takeResult(t, remake *Task) {
 	if held == nil {
 		made = &Held{Value: remake.ResultBlob, Files: remake.ResultFiles}
 	}
-	isSame := slices.EqualFunc(g.Held.Blobs(), made.Blobs(), sameBlob)
+	isSame := slices.EqualFunc(g.Held.Blobs(), made.Blobs(), sameValue)
 	switch {
 	case remake.Reason == ReasonInputFailed && remake.Status == Status_FAILURE:
 		g.Lost = remake.Error
@@ -268,11 +270,28 @@ func takeResult(t, remake *Task) {
 	default:
 		if !isSame { // otherwise the small part stays, too, so that all readers get the same
 			t.Result, g.Changed = remake.Result, true
+		} else {
+			t.Result = renameBlobs(t.Result, g.Held.Blobs(), made.Blobs())
 		}
 		t.ResultBlob, t.ResultFiles = remake.ResultBlob, remake.ResultFiles
 		g.Held = held
 		g.Remade++
 	}
+}
+
+// sameValue is sameBlob for the parts of an intermediate value.
+func sameValue(a, b *Blob) bool {
+	return sameBlob(a, b) || a.Checksum != 0 && a.Checksum == b.Checksum && a.Size == b.Size
+}
+
+// renameBlobs returns a result in which each of some blobs has the name of its copy.
+func renameBlobs(result []byte, blobs, copies []*Blob) []byte {
+	for i, b := range blobs {
+		if !sameBlob(b, copies[i]) {
+			result = bytes.ReplaceAll(result, hex.AppendEncode(nil, b.Digest), hex.AppendEncode(nil, copies[i].Digest))
+		}
+	}
+	return result
 }
 
 // Unwanted returns those of some keys whose values nodes need not hold any more.

@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"encoding/hex"
 	"slices"
 	"strings"
 	"testing"
@@ -200,6 +201,31 @@ func TestDifferentValue(t *testing.T) {
 			m.lacksValue("came out differently", k(2), k(9))
 			m.is(Status_SUCCESS, 1, k(1))
 		})
+	}
+}
+
+// TestRemakeUnderAnotherName: ephemeral files have new names each time, so their checksums say whether they are equal.
+func TestRemakeUnderAnotherName(t *testing.T) {
+	nameOf := func(text string) string { return hex.EncodeToString(blobOf(text, 900).Digest) }
+	made := func(text string, checksum uint64) func(*Finish) {
+		b := blobOf(text, 900)
+		b.Checksum = checksum
+		return func(f *Finish) {
+			f.Result, f.Held = []byte(`["`+text+`","`+nameOf(text)+`"]`), &Held{Files: []*File{{Blob: b}}, Depth: 1}
+		}
+	}
+	for _, second := range []uint64{7, 8} {
+		m := graphMachine(t)
+		m.ok(levelRaise(Level5), submit(task(1, readers(2)), task(2, taking(1)), task(3, taking(1))))
+		m.ok(finish(k(1), m.start(k(1)), "", made("old", 7)))
+		m.lose(k(2), k(1))
+		remake := m.remakeOf(k(1))
+		m.ok(finish(remake, m.start(remake), "", made("new", second)))
+		if second == 8 {
+			m.lacksValue("came out differently", k(2))
+		} else if got, want := string(m.record(k(1)).Result), `["old","`+nameOf("new")+`"]`; got != want {
+			t.Errorf("got the result %s, want %s", got, want)
+		}
 	}
 }
 

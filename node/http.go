@@ -205,7 +205,7 @@ func (n *Node) openAPI() error {
 	options := httpapi.Options{
 		Tasks: n.taskAPI, Workflows: n.taskAPI, Runs: n.taskAPI, Cluster: n.nodeAPI, State: n.state, Do: n.queue.Do,
 		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered,
-		Files: n.files, Events: n.events, Webhooks: n.webhooks,
+		Files: apiFiles{taskFiles{n.files, n.link}}, Events: n.events, Webhooks: n.webhooks,
 		Schedules: stateAndQueue{n.state, n.queue}, Planner: n.planner,
 		Catalog: n.catalog, Packs: n.installer, Environments: n.installer, Env: n.env,
 		Limits:    stateAndQueue{n.state, n.queue},

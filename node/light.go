@@ -3,6 +3,7 @@ package node
 import (
 	"context"
 	"errors"
+	"io"
 	"net"
 	"net/http"
 
@@ -85,6 +86,18 @@ func (f taskFiles) FindFile(ctx context.Context, digest [32]byte, user string, m
 			return 0, err
 		}
 	}
+}
+
+// apiFiles implements httpapi.Files.
+type apiFiles struct{ taskFiles }
+
+// Serve is storage.Files.Serve with the address of the holder instead of its id.
+func (f apiFiles) Serve(ctx context.Context, b *fsm.Blob) (io.ReadSeekCloser, string, error) {
+	content, holder, err := f.Files.Serve(ctx, b)
+	if holder != "" {
+		holder = f.link.state.NodeByID(holder).GetHttp()
+	}
+	return content, holder, err
 }
 
 // stepResults implements executor.Results.

@@ -118,7 +118,8 @@ func (n *Node) openBlobs() error {
 	}
 	n.blobs = storage.NewBlobs(storage.BlobsConfig{
 		Store: store, NodeID: n.dir.ID, Disk: n.disk, State: n.state, Cluster: n.link,
-		Fault: n.host.Fault, Logger: n.log,
+		IsInvited: n.isInvited(), Fault: n.host.Fault, Logger: n.log,
+		MayHold: func() bool { return !n.isInvited() && !n.cluster.IsAttached() },
 		OnToRead: func(d blob.Digest, size int64) { // only the parts of environments
 			n.shipments.Expect(d.String(), size, func() (io.ReadCloser, error) { return store.Open(d) })
 		},
@@ -574,6 +575,17 @@ func (n *Node) openMetrics() error {
 		func() float64 { return float64(n.state.Applied()) })
 	gauge("pytasks_intermediate_bytes", "Size of the intermediate values of graphs on this node.",
 		func() float64 { return float64(n.values.Bytes()) })
+	for name, read := range map[string]func(*blob.Work) int64{
+		"hashed":      func(w *blob.Work) int64 { return w.Hashed.Load() },
+		"checksummed": func(w *blob.Work) int64 { return w.Checksummed.Load() },
+		"written":     func(w *blob.Work) int64 { return w.Written.Load() },
+		"synced":      func(w *blob.Work) int64 { return w.Synced.Load() },
+	} {
+		n.registry.MustRegister(prometheus.NewCounterFunc(prometheus.CounterOpts{
+			Name: "pytasks_blob_work_bytes_total", ConstLabels: prometheus.Labels{"work": name},
+			Help: "Bytes of large values and files that this node has hashed, checksummed, written or synced.",
+		}, func() float64 { return float64(read(n.blobs.Work()) + read(n.values.Work())) }))
+	}
 	gauge("pytasks_disk_free_bytes", "Space that this node may still use on the disk of its data directory.",
 		func() float64 { return float64(n.disk.Free()) })
 	gauge("pytasks_disk_total_bytes", "Size of the disk of this node's data directory; 0 means unknown.",

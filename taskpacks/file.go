@@ -34,6 +34,13 @@ type File struct {
 // files by themselves, and the code of a task never gets their paths.
 const ValueType = "application/vnd.pytasks.value"
 
+// EphemeralType replaces ValueType for a new value that a running program can send or compute again. The cluster may
+// then keep only one copy, under a name that is no SHA-256. The stored File has ValueType.
+const EphemeralType = "application/vnd.pytasks.ephemeral"
+
+// Ephemeral marks the content of a File with EphemeralType for the node's stores.
+type Ephemeral struct{ io.Reader }
+
 // Files opens the files in the arguments of a call, and stores the files that the call returns.
 type Files interface {
 	// Open opens a file in the arguments.

@@ -14,8 +14,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-
-	"pytasks/cluster/rpc"
 )
 
 // network connects the replicators of some nodes. If between is set, it can change the answers of
@@ -84,39 +82,6 @@ func TestLargeCopies(t *testing.T) {
 				t.Fatalf("%d bytes: %v", size, err)
 			}
 			n.holds("b", text, true)
-		}
-	}
-}
-
-// TestLargeCopiesAreChecked: no node confirms a damaged copy, whether it compares the CRC or, as a released
-// node does, the digest.
-func TestLargeCopiesAreChecked(t *testing.T) {
-	text := strings.Repeat("x", chunk+5)
-	for _, method := range []string{methodKeepCRC, methodKeep} {
-		for _, damaged := range []bool{false, true} {
-			n := newNetwork(t, "a", "b")
-			a, last := n.replicators["a"], ""
-			call := a.Call
-			a.Call = func(ctx context.Context, to, name string, body []byte) ([]byte, error) {
-				if last = name; name != method {
-					return nil, rpc.NewError("no_method", "unknown")
-				}
-				return call(ctx, to, name, body)
-			}
-			d := n.put("a", text)
-			if damaged {
-				if err := os.WriteFile(a.Store.path(d), []byte("y"+text[1:]), 0o600); err != nil {
-					t.Fatal(err)
-				}
-			}
-			err := a.Replicate(t.Context(), d, int64(len(text)), []string{"b"}, atLeast(1))
-			if last != method || (err == nil) == damaged || n.replicators["b"].Store.Has(d) == damaged {
-				t.Errorf("%s, damaged: %v: got %v from %s", method, damaged, err, last)
-			}
-			if n.replicators["b"].Store.crcOf(d) != nil && method == methodKeepCRC {
-				t.Error("a copy counts as hashed, although only its CRC was compared")
-			}
-			n.holds("b", text, !damaged)
 		}
 	}
 }

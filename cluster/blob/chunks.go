@@ -45,10 +45,11 @@ type ChunkReader struct {
 	start  func(c *askedChunk)
 	stop   func()
 
-	next, size int64 // next is the offset of the first chunk that it has not asked for
-	window     int
-	asked      []*askedChunk // in order; all but the first count in shared
-	last, rest []byte        // the latest chunk, and what Read has not returned of it
+	next, size  int64 // next is the offset of the first chunk that it has not asked for
+	window      int
+	mayEndEarly bool          // size is only a limit
+	asked       []*askedChunk // in order; all but the first count in shared
+	last, rest  []byte        // the latest chunk, and what Read has not returned of it
 }
 
 // askedChunk is a call for a chunk.
@@ -98,7 +99,7 @@ func (r *ChunkReader) nextChunk() ([]byte, error) {
 	if c.err != nil {
 		return nil, c.err
 	}
-	if got := int64(len(c.data)); got < min(chunk, r.size-c.offset) {
+	if got := int64(len(c.data)); got < min(chunk, r.size-c.offset) && !r.mayEndEarly {
 		return nil, fmt.Errorf("the blob ends after %d of %d bytes: %w", c.offset+got, r.size, ErrDigest)
 	}
 	if r.asked[0], r.asked = nil, r.asked[1:]; len(r.asked) > 0 {
@@ -137,8 +138,7 @@ const (
 // partial is the beginning of a blob.
 type partial struct {
 	*writer
-	wantCRC *uint32     // if set, the bytes are compared with it instead of the digest
-	expiry  *time.Timer // set while it is in partials
+	expiry *time.Timer // set while it is in partials
 }
 
 // partials has what interrupted transfers have received. The zero value has none.

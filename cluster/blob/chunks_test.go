@@ -77,6 +77,9 @@ func TestFetchContinues(t *testing.T) {
 			mu.Lock()
 			defer mu.Unlock()
 			number := int64(binary.BigEndian.Uint64(body[len(d):])) / chunk
+			if number == trailerOffset/chunk {
+				return call(ctx, to, method, body)
+			}
 			if broken != nil && number >= 2 {
 				return nil, broken
 			}

@@ -3,7 +3,9 @@ package blob
 import (
 	"errors"
 	"io"
+	"io/fs"
 	"os"
+	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -38,3 +40,9 @@ func setFlags(f *os.File, flags int) error {
 
 // startWriting makes the kernel begin to write the new part of f to the disk. The final sync reports any error.
 func startWriting(f *os.File) { _ = unix.SyncFileRange(int(f.Fd()), 0, 0, unix.SYNC_FILE_RANGE_WRITE) }
+
+// changeOf returns when the content or the attributes of a file last changed, in nanoseconds, and its number of names.
+func changeOf(info fs.FileInfo) (at int64, links uint64) {
+	stat := info.Sys().(*syscall.Stat_t)
+	return stat.Ctim.Nano(), uint64(stat.Nlink) // its type depends on the processor
+}

@@ -4,6 +4,7 @@ package blob
 
 import (
 	"io"
+	"io/fs"
 	"os"
 )
 
@@ -12,3 +13,5 @@ func uncached(f *os.File) io.Writer { return f }
 
 // startWriting does nothing: only Linux is asked to write early.
 func startWriting(*os.File) {}
+
+func changeOf(fs.FileInfo) (at int64, links uint64) { return 0, 0 }

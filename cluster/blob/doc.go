@@ -3,5 +3,7 @@
 // other. The package does not know what a blob contains or what refers to it: its callers decide
 // which blobs are needed, and those that nothing has needed for long are removed.
 //
+// An ephemeral blob has one copy, and a name that costs no hash: see ephemeral.go.
+//
 // Start reading at Store, which is one node's disk. Replicator copies blobs between nodes.
 package blob

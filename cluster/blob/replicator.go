@@ -5,10 +5,10 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"io/fs"
 	"os"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -19,8 +19,6 @@ import (
 const (
 	methodRead = "blob.read" // digest, offset -> the bytes from there
 	methodKeep = "blob.keep" // digest, size -> nothing; the called node fetches the blob from the caller
-	// methodKeepCRC is methodKeep with the blob's CRC-32C after the size. Nodes before level 3 lack it.
-	methodKeepCRC = "blob.keep_crc"
 	// methodKeepToRead is methodKeep for a blob that the called node will read soon. Nodes before level 4 lack it.
 	methodKeepToRead = "blob.keep_to_read"
 	// methodPut is methodKeep with the bytes after the size, which saves a round trip. Nodes before level 4 lack it.
@@ -61,7 +59,8 @@ type Replicator struct {
 	Store *Store
 	// Call runs a method on the node with the given id.
 	Call func(ctx context.Context, id, method string, body []byte) ([]byte, error)
-	// Peers returns the ids of the nodes to ask for a blob, the most likely ones first.
+	// Peers returns the ids of the nodes to ask for a blob, the most likely ones first. Only they are
+	// trusted to say which CRC a blob has. If it is nil, all nodes are.
 	Peers func() []string
 	// CheckSpace returns an error if there is no space for a blob of the given size. nil means no
 	// check.
@@ -73,29 +72,23 @@ type Replicator struct {
 	sent     atomic.Int64 // bytes
 	window   Window
 	partials partials
+	growing  sync.Map // of *growing, by the name under which other nodes read it
 
 	mu       sync.Mutex
-	fetching map[Digest]*fetch // guarded by mu
-}
-
-// fetch is a running transfer to this node. Other callers that need the blob wait for done.
-type fetch struct {
-	done chan struct{}
-	err  error // set before done is closed
+	fetching map[Digest]chan struct{} // closed when the transfer has ended; guarded by mu
 }
 
 // source says where a transfer gets a blob, and how.
 type source struct {
 	nodes func() []string
-	spare bool    // nobody on this node is waiting to read the blob
-	crc   *uint32 // if set, the bytes are compared with it instead of the digest
-	bytes []byte  // if set, the node has sent the blob with its request
+	spare bool   // nobody on this node is waiting to read the blob
+	bytes []byte // if set, the node has sent the blob with its request
 }
 
 // Handlers returns the methods that other nodes call.
 func (r *Replicator) Handlers() map[string]Handler {
 	return map[string]Handler{
-		methodRead: r.handleRead, methodKeep: r.handleKeep, methodKeepCRC: r.handleKeepCRC,
+		methodRead: r.handleRead, methodKeep: r.handleKeep, methodFollow: r.handleFollow,
 		methodKeepToRead: r.handleKeepToRead, methodPut: r.handlePut,
 	}
 }
@@ -118,34 +111,44 @@ func (r *Replicator) Sent() int64 { return r.sent.Load() }
 
 func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from source) error {
 	for !r.Store.Has(d) {
-		r.mu.Lock()
-		f := r.fetching[d]
-		if f == nil {
-			if r.fetching == nil {
-				r.fetching = map[Digest]*fetch{}
+		running, release := r.claim(d)
+		if running == nil {
+			defer release()
+			if r.Store.Has(d) { // another fetch has just ended
+				return nil
 			}
-			f = &fetch{done: make(chan struct{})}
-			r.fetching[d] = f
-			r.mu.Unlock()
-			if !r.Store.Has(d) { // another fetch may have just ended
-				f.err = r.fetchFromAny(ctx, d, size, from)
-			}
-			r.mu.Lock()
-			delete(r.fetching, d)
-			r.mu.Unlock()
-			close(f.done)
-			return f.err
+			return r.fetchFromAny(ctx, d, size, from)
 		}
-		r.mu.Unlock()
 		select {
 		// After another caller's fetch, check again: it may have failed for reasons that do not
 		// apply here.
-		case <-f.done:
+		case <-running:
 		case <-ctx.Done():
 			return fmt.Errorf("fetch blob %s: %w", d, context.Cause(ctx))
 		}
 	}
 	return nil
+}
+
+// claim notes that a blob is on its way to this node, until release is called. If it was already, running is closed when
+// that transfer has ended.
+func (r *Replicator) claim(d Digest) (running <-chan struct{}, release func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if running := r.fetching[d]; running != nil {
+		return running, func() {}
+	}
+	if r.fetching == nil {
+		r.fetching = map[Digest]chan struct{}{}
+	}
+	done := make(chan struct{})
+	r.fetching[d] = done
+	return nil, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.fetching, d)
+		close(done)
+	}
 }
 
 // Open is like Store.Open, but fetches a blob that is missing or damaged on this node.
@@ -190,13 +193,17 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, fro
 
 // fetchFrom gets the rest of a blob from one node. If that node fails, what has arrived stays for the next transfer.
 func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id string, from source) error {
+	isTrusted := r.Peers == nil || slices.Contains(r.Peers(), id)
+	if d.IsEphemeral() && !isTrusted {
+		return errors.New("a CRC cannot prove what this node sends")
+	}
 	if from.bytes != nil {
 		return r.Store.putAs(d, from.bytes)
 	}
-	if p := r.partials.take(d); p != nil && p.limit != size {
+	if p := r.partials.take(d); p != nil && (p.limit != size || p.sum == nil && !isTrusted) {
 		p.discard()
 	} else if p != nil {
-		if err := r.complete(ctx, d, p, id); !errors.Is(err, ErrDigest) {
+		if err := r.complete(ctx, d, p, id, false); !errors.Is(err, ErrDigest) {
 			return err
 		}
 		// The damage may be in the beginning, which says nothing about this node's copy.
@@ -208,18 +215,27 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 	if from.spare && size >= chunk {
 		w.out = uncached(w.file)
 	}
-	if from.crc != nil {
-		w.sum = nil
-	}
-	return r.complete(ctx, d, &partial{writer: w, wantCRC: from.crc}, id)
+	w.expect(d)
+	return r.complete(ctx, d, &partial{writer: w}, id, isTrusted && w.sum != nil && size >= chunk)
 }
 
-// complete reads the rest of a blob from a node. It commits p, keeps it for later, or discards it.
-func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id string) error {
-	chunks := r.window.Reader(ctx, p.size, p.limit, func(ctx context.Context, offset int64) ([]byte, error) {
+func (r *Replicator) readFrom(id string, d Digest) ReadChunk {
+	return func(ctx context.Context, offset int64) ([]byte, error) {
 		return r.Call(ctx, id, methodRead, binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(offset)))
-	})
+	}
+}
+
+// complete reads the rest of a blob from a node. It commits p, keeps it for later, or discards it. With askCRC,
+// it does not hash the bytes if the node knows their CRC.
+func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id string, askCRC bool) error {
+	read := r.readFrom(id, d)
+	chunks := r.window.Reader(ctx, p.size, p.limit, read)
 	defer chunks.Close()
+	if chunks.ask(); askCRC { // both calls share a round trip
+		if t := readTrailer(ctx, read); t != nil {
+			p.sum, p.wantCRC = nil, &t.crc
+		}
+	}
 	for p.size < p.limit {
 		got, err := chunks.nextChunk()
 		if err == nil {
@@ -233,17 +249,17 @@ func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id stri
 		}
 	}
 	defer p.discard()
-	if p.wantCRC != nil && p.crc != *p.wantCRC {
-		return fmt.Errorf("blob %s: %w", d, ErrDigest)
-	}
 	return p.commit(d)
 }
 
 type toReadKey struct{}
 
-// ToRead returns a context with which Replicate makes the other nodes check a blob at once, and keep it in their page
-// cache. That is faster if all will read it soon.
+// ToRead returns a context with which Replicate makes the other nodes keep a blob in their page cache.
+// That is faster if all will read it soon.
 func ToRead(ctx context.Context) context.Context { return context.WithValue(ctx, toReadKey{}, true) }
+
+// IsToRead reports whether a context is from ToRead.
+func IsToRead(ctx context.Context) bool { return ctx.Value(toReadKey{}) != nil }
 
 // Replicate makes other nodes fetch a blob from this one. enough receives the ids of the other
 // nodes that have the blob on disk. Replicate returns as soon as enough returns true; the remaining
@@ -254,7 +270,10 @@ func (r *Replicator) Replicate(
 	if !r.Store.touch(d) {
 		return fmt.Errorf("replicate blob %s: %w", d, fs.ErrNotExist)
 	}
-	if ctx.Value(toReadKey{}) != nil && r.OnToRead != nil {
+	if err := r.Store.persist(d); err != nil {
+		return fmt.Errorf("replicate blob %s: %w", d, err)
+	}
+	if IsToRead(ctx) && r.OnToRead != nil {
 		r.OnToRead(d, size)
 	}
 	if enough(nil) {
@@ -313,11 +332,11 @@ func (r *Replicator) putRequest(d Digest, size int64) []byte {
 	return body
 }
 
-// askToKeep makes another node fetch a blob from this one. If this node has just hashed a large blob, the
-// other only compares its CRC, which costs a tenth. It checks the digest before it reads the blob.
+// askToKeep makes another node fetch a blob from this one.
 func (r *Replicator) askToKeep(ctx context.Context, id string, d Digest, size int64, put func() []byte) error {
+	r.awaitEarlyCopy(ctx, d, id)
 	body := binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(size))
-	if ctx.Value(toReadKey{}) != nil {
+	if IsToRead(ctx) {
 		if _, err := r.Call(ctx, id, methodKeepToRead, body); !errors.Is(err, errNoMethod) {
 			return err
 		}
@@ -330,12 +349,6 @@ func (r *Replicator) askToKeep(ctx context.Context, id string, d Digest, size in
 			return err
 		}
 	}
-	if crc := r.Store.crcOf(d); crc != nil && size >= chunk {
-		_, err := r.Call(ctx, id, methodKeepCRC, binary.BigEndian.AppendUint32(body, *crc))
-		if !errors.Is(err, errNoMethod) {
-			return err
-		}
-	}
 	_, err := r.Call(ctx, id, methodKeep, body)
 	return err
 }
@@ -345,6 +358,14 @@ func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]b
 	if err != nil {
 		return nil, err
 	}
+	if value, ok := r.growing.Load(d); ok {
+		g := value.(*growing)
+		t, err := g.await(ctx, offset+chunk)
+		if err != nil {
+			return nil, err
+		}
+		return r.readAt(ctx, g.file, offset, t)
+	}
 	f, err := r.Store.open(d) // the caller verifies the bytes
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, notHereError{}
@@ -353,6 +374,17 @@ func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]b
 		return nil, err
 	}
 	defer f.Close()
+	if crc, known := r.Store.CRC(d); known {
+		return r.readAt(ctx, f, offset, &trailer{d, crc})
+	}
+	return r.readAt(ctx, f, offset, nil)
+}
+
+// readAt returns the answer to methodRead. t may be nil.
+func (r *Replicator) readAt(ctx context.Context, f *os.File, offset int64, t *trailer) ([]byte, error) {
+	if offset == trailerOffset && t != nil {
+		return t.encode(), nil
+	}
 	buf := rpc.Borrow(ctx)[:chunk]
 	n, err := f.ReadAt(buf, offset)
 	if err != nil && !errors.Is(err, io.EOF) {
@@ -374,15 +406,6 @@ func (r *Replicator) handleKeepToRead(ctx context.Context, from string, body []b
 	return nil, err
 }
 
-func (r *Replicator) handleKeepCRC(ctx context.Context, from string, body []byte) ([]byte, error) {
-	end := len(body) - crc32.Size
-	if end < 0 {
-		return nil, fmt.Errorf("blob request has only %d bytes", len(body))
-	}
-	crc := binary.BigEndian.Uint32(body[end:])
-	return nil, r.keep(ctx, from, body[:end], source{spare: true, crc: &crc})
-}
-
 func (r *Replicator) handlePut(ctx context.Context, from string, body []byte) ([]byte, error) {
 	request := body[:min(len(body), requestSize)]
 	content := body[len(request):]
@@ -398,11 +421,13 @@ func (r *Replicator) keep(ctx context.Context, from string, request []byte, how 
 	if err != nil {
 		return err
 	}
-	if r.Store.touch(d) && r.Store.verify(d) == nil {
-		return nil
+	if !r.Store.touch(d) || r.Store.verify(d) != nil {
+		how.nodes = func() []string { return []string{from} }
+		if err := r.fetch(ctx, d, size, how); err != nil {
+			return err
+		}
 	}
-	how.nodes = func() []string { return []string{from} }
-	return r.fetch(ctx, d, size, how)
+	return r.Store.persist(d)
 }
 
 // requestSize is the length of a digest with an offset or a size.
@@ -415,7 +440,7 @@ func decodeRequest(body []byte) (Digest, int64, error) {
 		return Digest{}, 0, fmt.Errorf("blob request has %d bytes, want %d", len(body), requestSize)
 	}
 	number := binary.BigEndian.Uint64(body[n:])
-	if number > 1<<40 {
+	if number > trailerOffset {
 		return Digest{}, 0, fmt.Errorf("blob request for invalid offset or size %d", number)
 	}
 	return Digest(body[:n]), int64(number), nil

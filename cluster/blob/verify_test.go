@@ -12,9 +12,10 @@ import (
 	"time"
 )
 
-// TestTrust: a write to a large blob shows at once. Damage that leaves no trace shows after trustFor.
+// TestTrust: a write to a large blob shows at once. Damage that leaves no trace shows after trustFor. The links of
+// workers cause no further check.
 func TestTrust(t *testing.T) {
-	for _, traceless := range []bool{false, true} {
+	for _, damage := range []string{"write", "write with the old time", "traceless"} {
 		synctest.Test(t, func(t *testing.T) {
 			s, err := Open(t.TempDir())
 			if err != nil {
@@ -25,18 +26,39 @@ func TestTrust(t *testing.T) {
 			if err != nil || size != int64(len(text)) {
 				t.Fatalf("Put = %d, %v", size, err)
 			}
-			info, err := os.Stat(s.path(d))
-			if err = errors.Join(err, os.WriteFile(s.path(d), []byte("b"+text[1:]), 0o600)); err != nil {
+			f, err := s.Open(d)
+			if err != nil {
 				t.Fatal(err)
 			}
-			if traceless {
-				if err := errors.Join(os.Chtimes(s.path(d), time.Time{}, info.ModTime()), s.verify(d)); err != nil {
-					t.Fatalf("the blob was hashed again at once: %v", err)
+			defer f.Close()
+			link := filepath.Join(t.TempDir(), "link")
+			err = errors.Join(s.Link(f, link), s.verify(d), os.Remove(link), s.verify(d), s.verify(d))
+			if got := s.work.Checksummed.Load(); err != nil || got != size {
+				t.Fatalf("got %v after checking %d bytes, want %d", err, got, size)
+			}
+			info, _ := f.Stat()
+			was, _ := changeOf(info)
+			for now := was; now == was && err == nil; { // the clock of files may be coarse
+				err = os.WriteFile(s.path(d), []byte("b"+text[1:]), 0o600)
+				if damage != "write" {
+					err = errors.Join(err, os.Chtimes(s.path(d), time.Time{}, info.ModTime()))
+				}
+				changed, _ := f.Stat()
+				if now, _ = changeOf(changed); damage == "traceless" || now == 0 && damage != "write" {
+					s.verified[d], damage = verified{changed, time.Now()}, "traceless"
+				}
+				if now == 0 { // this system does not tell
+					break
+				}
+			}
+			if damage == "traceless" {
+				if err = errors.Join(err, s.verify(d)); err != nil {
+					t.Fatalf("the blob was checked again at once: %v", err)
 				}
 				time.Sleep(trustFor)
 			}
 			if err := s.verify(d); !errors.Is(err, ErrDigest) || s.Has(d) {
-				t.Errorf("traceless %v: got %v, and the blob exists: %v; want ErrDigest", traceless, err, s.Has(d))
+				t.Errorf("%s: got %v, and the blob exists: %v; want ErrDigest", damage, err, s.Has(d))
 			}
 		})
 	}

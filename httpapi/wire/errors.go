@@ -34,6 +34,7 @@ const (
 	CodeNameReserved   = "name_reserved"
 	CodeUpgradeNeeded  = "upgrade_needed"
 	CodeEventsGone     = "events_gone"
+	CodeValueLost      = "value_lost"
 	CodeTooLarge       = "too_large"
 	CodeUploadQuota    = "upload_quota"
 	CodeInvalid        = "invalid_task"
@@ -103,6 +104,7 @@ var ErrorCodes = []ErrorCode{
 	{CodeUpgradeNeeded, http.StatusConflict, false,
 		"The request needs a feature that some nodes do not have. Upgrade all nodes first."},
 	{CodeEventsGone, http.StatusGone, false, "Events after this position have been deleted."},
+	{CodeValueLost, http.StatusGone, false, "The only copy of an ephemeral value is lost or damaged."},
 	{CodeTooLarge, http.StatusRequestEntityTooLarge, false,
 		"The request is too large, even if you have nothing queued. Nothing was queued. Split a batch."},
 	{CodeUploadQuota, http.StatusRequestEntityTooLarge, false, "The file exceeds the quota for uploads."},

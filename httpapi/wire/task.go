@@ -352,10 +352,21 @@ type FilesToRead struct {
 	Files []string `json:"files" doc:"The SHA-256 of each file."`
 }
 
+// FilesToKeep is the body of POST /files/keep.
+type FilesToKeep struct {
+	Files []string `json:"files" doc:"The $file of each, up to 1,000."`
+}
+
+// FilesKept is the answer to POST /files/keep.
+type FilesKept struct {
+	Lost []string `json:"lost" doc:"Those that no reachable node has, or that you may not use."`
+}
+
 // Upload is the answer to GET /uploads/:id.
 type Upload struct {
-	Received int64 `json:"received" doc:"How many bytes the node has."`
-	Size     int64 `json:"size" doc:"How many bytes the file has."`
+	Received int64  `json:"received" doc:"How many bytes the node has."`
+	Size     int64  `json:"size" doc:"How many bytes the file has."`
+	File     string `json:"file,omitempty" doc:"The $file of an ephemeral value that has arrived."`
 }
 
 // FilesToDelete is the body of POST /tasks/files/delete.

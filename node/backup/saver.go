@@ -138,6 +138,8 @@ func (s *Saver) save(ctx context.Context, w io.Writer) (head format.Header, err 
 	if err != nil {
 		return head, fmt.Errorf("write a snapshot: %w", err)
 	}
+	// Only a running program can use these, and it would not outlive a restore.
+	maps.DeleteFunc(export.Blobs, func(d [32]byte, _ int64) bool { return blob.Digest(d).IsEphemeral() })
 	unpin := s.cfg.Blobs.Pin(export.Blobs)
 	defer unpin()
 	missing, err := s.fetchBlobs(ctx, export.Blobs)

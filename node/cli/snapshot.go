@@ -33,7 +33,8 @@ func (c *cli) snapshotSaveCommand() *cobra.Command {
 		Short: "Save a snapshot of the running cluster",
 		Long: `Save all data of the cluster to a file: tasks with their arguments and results,
 packs and users. The cluster keeps working, and the snapshot is consistent: it contains everything
-that was acknowledged before the command started.
+that was acknowledged before the command started, except large values that a running program can
+send or compute again. After a restore, the tasks that need those fail.
 
 FILE appears only when it is complete and verified. Use - to write to standard output.
 

@@ -32,7 +32,7 @@ type attempt struct {
 	files       []*fsm.File // that args refer to
 	saved       []byte      // the checkpoint of an earlier attempt; nil until loaded if it is a blob
 	inputs      inputs      // empty until loaded
-	wrongInput  error       // what is wrong with the results that args refer to; set before the code starts
+	wrongInput  error       // what is wrong with the results or files that args refer to; set before the code starts
 	group       groupKey
 	callsReady  bool // see taskpacks.Func.CallsReady
 	inWorker    bool // see taskpacks.Func.InWorker
@@ -165,9 +165,11 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	}
 	args, err := a.argsFor(code)
 	if err != nil {
-		return a.abort(&fsm.Finish{
-			Reason: fsm.ReasonInput, Permanent: true, Error: &fsm.Failure{Type: "InputError", Message: err.Error()},
-		})
+		why := &fsm.Failure{Type: "InputError", Message: err.Error()}
+		if errors.Is(err, fsm.ErrValueLost) {
+			why.Type = "ValueLost"
+		}
+		return a.abort(&fsm.Finish{Reason: fsm.ReasonInput, Permanent: true, Error: why})
 	}
 	env := secrets
 	if !code.Offline {
@@ -182,6 +184,8 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	log := &maskedLog{mask: mask, log: &a.log}
 	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
 	files.values, files.held, files.holds = e.cfg.Values, &a.inputs, e.holdsResult(a)
+	files.stopping, files.hasEphemeral = stopping, e.hasLevel(fsm.Level5)
+	files.isIntermediate = a.task.Graph.GetReaders() > 0 || a.task.Graph.GetRemakes() != nil
 	defer files.release()
 	files.inherit(a.task.Saved.GetFiles())
 	saver := &saver{e: e, a: a, files: files}

@@ -40,6 +40,10 @@ type attemptFiles struct {
 	held   *inputs // says which files in args are among the values
 	holds  bool    // new files go to the values
 
+	stopping       <-chan struct{} // closed when this node is going to stop
+	hasEphemeral   bool            // taskpacks.EphemeralType is in effect
+	isIntermediate bool            // the task has readers, or makes the value of such a task again
+
 	mu   sync.Mutex
 	kept []keptFile // one for each call of keep; guarded by mu
 }
@@ -143,7 +147,14 @@ func findFile(files []*fsm.File, ref taskpacks.File) *fsm.File {
 
 // Save stores a file for the result or a checkpoint.
 func (f *attemptFiles) Save(content io.Reader, name, typ string) (taskpacks.File, error) {
-	b, err := f.save(content, f.holds)
+	var b *fsm.Blob
+	var err error
+	if typ == taskpacks.EphemeralType {
+		typ = taskpacks.ValueType
+		b, err = f.saveEphemeral(content)
+	} else {
+		b, err = f.save(content, f.holds)
+	}
 	if err != nil {
 		var coded interface{ Code() string }
 		if errors.As(err, &coded) && coded.Code() == "too_large" {

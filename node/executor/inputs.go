@@ -5,14 +5,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"slices"
 	"sync"
 
 	"golang.org/x/sync/errgroup"
 
+	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/fsm/results"
+	"pytasks/taskpacks"
 )
 
 // This file gets the inputs of a task, and keeps its result on this node if that is an intermediate value.
@@ -212,6 +215,30 @@ func (f *attemptFiles) save(content io.Reader, holds bool) (*fsm.Blob, error) {
 	return b, err
 }
 
+// saveEphemeral is save for a file that needs no name by content. An intermediate value that this node does not hold
+// must be durable all the same. It always gets a checksum, by which the cluster recognises it when it is made again.
+func (f *attemptFiles) saveEphemeral(content io.Reader) (*fsm.Blob, error) {
+	if !f.hasEphemeral || !f.isIntermediate && isClosed(f.stopping) {
+		return f.save(struct{ io.Reader }{content}, f.holds) // a copy, because the worker may still change the file
+	}
+	if !f.isIntermediate {
+		return f.save(taskpacks.Ephemeral{Reader: content}, false)
+	}
+	if f.holds {
+		b, err := f.save(taskpacks.Ephemeral{Reader: content}, true)
+		if err == nil {
+			b.Checksum = 1<<32 | uint64(blob.Digest(b.Digest).CRC())
+		}
+		return b, err
+	}
+	sum := crc32.NewIEEE()
+	b, err := f.save(io.TeeReader(content, sum), false)
+	if err == nil {
+		b.Checksum = 1<<32 | uint64(sum.Sum32())
+	}
+	return b, err
+}
+
 func (f *attemptFiles) makeDurable(files []*fsm.File) error { return f.move(files, false) }
 
 // move copies the files that are not in a store yet from the other one.
@@ -219,6 +246,9 @@ func (f *attemptFiles) move(files []*fsm.File, holds bool) error {
 	for _, file := range files {
 		if isHeld, isDurable := f.where(file.Blob); holds && isHeld || !holds && isDurable {
 			continue
+		}
+		if file.Blob.IsEphemeral() { // its copy would have another name
+			return taskpacks.Permanent(fmt.Errorf("the value %x cannot be passed on as it is", file.Blob.Digest))
 		}
 		content, err := f.open(file.Blob)
 		if err == nil {

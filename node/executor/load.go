@@ -103,7 +103,15 @@ func (e *Executor) loadFiles(ctx context.Context, a *attempt) error {
 			})
 		}
 	}
-	return runTransfers(ctx, transfers)
+	err := runTransfers(ctx, transfers)
+	// No other node would find a lost value. And a program waits for an ephemeral one, so it must learn of a full disk
+	// when the task has found no other node.
+	isStuck := errors.Is(err, fsm.ErrDiskFull) && a.task.GivenBack > 0 &&
+		slices.ContainsFunc(a.files, func(f *fsm.File) bool { return f.Blob.IsEphemeral() })
+	if errors.Is(err, fsm.ErrValueLost) || isStuck {
+		a.wrongInput, err = fmt.Errorf("an argument did not arrive on node %s: %w", e.cfg.Node, err), nil
+	}
+	return err
 }
 
 // memory is what the large arguments of one attempt use.
@@ -181,7 +189,7 @@ func (e *Executor) fillArgs(ctx context.Context, a *attempt, limit int) error {
 	return errors.Join(tooLarge, err)
 }
 
-// retryLoading calls load until it succeeds, ctx ends, or it has been failing for loadTimeout.
+// retryLoading calls load until it succeeds, a value is lost, ctx ends, or it has been failing for loadTimeout.
 func retryLoading(ctx context.Context, load func() error) error {
 	var failingSince time.Time
 	for {
@@ -189,7 +197,7 @@ func retryLoading(ctx context.Context, load func() error) error {
 		if failingSince.IsZero() {
 			failingSince = time.Now()
 		}
-		if err == nil || time.Since(failingSince) >= loadTimeout {
+		if err == nil || errors.Is(err, fsm.ErrValueLost) || time.Since(failingSince) >= loadTimeout {
 			return err
 		}
 		if !loops.Sleep(ctx, loadRetry) {

@@ -41,6 +41,10 @@ type BlobsConfig struct {
 	FinishedBytes func() int64
 	// OnToRead is blob.Replicator.OnToRead.
 	OnToRead func(d blob.Digest, size int64)
+	// IsInvited says that the voters check each blob of this node before they copy it.
+	IsInvited bool
+	// MayHold reports whether all other nodes can get an ephemeral blob from this one. nil means no.
+	MayHold func() bool
 }
 
 // State is what Blobs reads of the replicated state.
@@ -115,7 +119,11 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 }
 
 // Handlers returns the methods that other nodes call to copy blobs.
-func (b *Blobs) Handlers() map[string]blob.Handler { return b.replicator.Handlers() }
+func (b *Blobs) Handlers() map[string]blob.Handler {
+	handlers := b.replicator.Handlers()
+	handlers[methodRead] = b.passingOn(handlers[methodRead])
+	return handlers
+}
 
 // Put stores what it reads from r, at most limit bytes, on this node's disk.
 func (b *Blobs) Put(r io.Reader, limit int64) (blob.Digest, int64, error) {
@@ -157,9 +165,7 @@ func (b *Blobs) Fetch(ctx context.Context, d blob.Digest, size int64) error {
 func (b *Blobs) Replicate(ctx context.Context, d blob.Digest, size int64) error {
 	ctx, cancel := context.WithTimeout(ctx, copyTimeout+TransferTime(size))
 	defer cancel()
-	isSelf := func(id string) bool { return id == b.cfg.NodeID }
-	others := slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Voters()), isSelf)
-	err := b.replicator.Replicate(ctx, d, size, others, b.isMajority)
+	err := b.replicator.Replicate(ctx, d, size, b.otherVoters(), b.isMajority)
 	switch {
 	case err == nil:
 		return nil
@@ -174,6 +180,21 @@ func (b *Blobs) Replicate(ctx context.Context, d blob.Digest, size int64) error 
 		return fsm.ErrDiskFull
 	}
 	return fsm.ErrNoLeader
+}
+
+func (b *Blobs) otherVoters() []string {
+	return slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Voters()), func(id string) bool { return id == b.cfg.NodeID })
+}
+
+// spreading returns where a blob goes that Replicate will get. The voters begin to copy it while it is stored. A node
+// without a vote may be far from them, so it sends the bytes only once.
+func (b *Blobs) spreading() blob.Sink {
+	if b.cfg.IsInvited {
+		return b.store
+	}
+	voters := b.otherVoters()
+	hasNoVote := func(id string) bool { return !slices.Contains(voters, id) }
+	return b.replicator.Spreading(slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Peers()), hasNoVote), !b.isVoter())
 }
 
 // isMajority reports whether this node and the others include a majority of the voters.

@@ -1,7 +1,7 @@
 // Package storage keeps what is too large for the log, and watches the free disk space.
 //
 // Arguments and results above MaxInline bytes, and the archives of packs, are blobs: files next to
-// the log. Blobs copies them to a majority of the voters before the log refers to them. Queue is a
-// task queue that stores large arguments and results that way. Disk reports when the disk is nearly
-// full.
+// the log. Blobs copies them to a majority of the voters before the log refers to them, unless they
+// are ephemeral. Queue is a task queue that stores large arguments and results that way. Disk reports
+// when the disk is nearly full.
 package storage

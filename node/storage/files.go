@@ -13,6 +13,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/node/config"
+	"pytasks/taskpacks"
 )
 
 const (
@@ -63,28 +64,32 @@ func (e *fileTooLargeError) Error() string {
 func (f *Files) tooLarge() error { return &fileTooLargeError{f.max, cmp.Or(f.Flag, "--max-file")} }
 
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see
-// Queue.Finish.
+// Queue.Finish. r may be a taskpacks.Ephemeral.
 func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
 	f.blobs.awaitSweep()
+	sink, r := f.sinkFor(r)
 	if file, ok := r.(movable); ok && f.state.Level() >= fsm.Level2 && f.blobs.CheckSpace(0) == nil {
-		b, err := refOf(f.blobs.store.Adopt(file.MoveTo, f.max))
+		b, err := refOf(sink.Adopt(file.MoveTo, f.max))
 		if !errors.Is(err, blob.ErrNotMoved) {
 			return b, f.explainSize(err)
 		}
 	}
-	return f.save(r, f.blobs.CheckSpace)
+	return f.save(sink, r, f.blobs.CheckSpace)
 }
 
 // SaveFile is Files.Save for another store. limit is the node's limit for a file, in bytes. SaveFile calls check before
 // it takes more space, and stops if that returns an error.
 func SaveFile(store *blob.Store, r io.Reader, limit int64, check func(size int64) error) (*fsm.Blob, error) {
-	explain := (&Files{max: limit}).explainSize
+	explain, sink := (&Files{max: limit}).explainSize, blob.Sink(store)
+	if marked, ok := r.(taskpacks.Ephemeral); ok {
+		sink, r = store.Ephemeral(""), marked.Reader // the log says who holds it
+	}
 	if file, ok := r.(movable); ok && check(0) == nil {
-		if b, err := refOf(store.Adopt(file.MoveTo, limit)); !errors.Is(err, blob.ErrNotMoved) {
+		if b, err := refOf(sink.Adopt(file.MoveTo, limit)); !errors.Is(err, blob.ErrNotMoved) {
 			return b, explain(err)
 		}
 	}
-	b, err := refOf(store.Put(&spaceReader{r: r, check: check}, limit))
+	b, err := refOf(sink.Put(&spaceReader{r: r, check: check}, limit))
 	return b, explain(err)
 }
 
@@ -96,11 +101,11 @@ type movable interface {
 }
 
 // save writes a file to this node's disk. It calls check before each part, and stops if that returns an error.
-func (f *Files) save(r io.Reader, check func(size int64) error) (*fsm.Blob, error) {
+func (f *Files) save(sink blob.Sink, r io.Reader, check func(size int64) error) (*fsm.Blob, error) {
 	if f.state.Level() < fsm.Level2 {
 		return nil, fsm.ErrUpgradeNeeded
 	}
-	b, err := f.blobs.save(&spaceReader{r: r, check: check}, f.max)
+	b, err := refOf(sink.Put(&spaceReader{r: r, check: check}, f.max))
 	return b, f.explainSize(err)
 }
 
@@ -116,15 +121,19 @@ func (f *Files) explainSize(err error) error {
 func (f *Files) Keep(b *fsm.Blob) (release func()) { return f.blobs.pinRefs([]*fsm.Blob{b}) }
 
 // Upload stores a file on a majority of the voters, and records that the actor in ctx may refer to
-// it. The caller has an hour to submit a task with it.
+// it. The caller has an hour to submit a task with it. If r is a taskpacks.Ephemeral, only this node may get it.
 func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
+	sink, r := f.sinkFor(r)
+	if blob.IsToRead(ctx) { // the other nodes must learn that from Replicate
+		sink = f.blobs.store
+	}
 	if f.Quota != nil {
 		counted := &quotaReader{Reader: r, quota: f.Quota, owner: fsm.ActorFrom(ctx).GetUser()}
 		defer counted.release()
 		r = counted
 	}
 	disk := f.blobs.cfg.Disk
-	b, err := f.save(r, func(size int64) error {
+	b, err := f.save(sink, r, func(size int64) error {
 		if disk.Low() {
 			return fsm.ErrDiskFull
 		}
@@ -135,10 +144,12 @@ func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 	}
 	defer f.Keep(b)()
 	f.blobs.used.forget(fsm.ActorFrom(ctx).GetUser(), blob.Digest(b.Digest))
-	if err := f.blobs.replicateRef(ctx, b); err != nil {
-		return nil, err
+	if b.IsEphemeral() {
+		err = f.blobs.cfg.Fault.At("value.commit.before")
+	} else if err = f.blobs.replicateRef(ctx, b); err == nil {
+		err = f.blobs.cfg.Fault.At("file.commit.before")
 	}
-	if err := f.blobs.cfg.Fault.At("file.commit.before"); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	put := &fsm.FilePut{Blob: b, KeepMs: keepUpload.Milliseconds()}
@@ -165,8 +176,11 @@ func (f *Files) FindFile(
 	return f.state.FindFile(digest, user, mayUse)
 }
 
-// Fetch makes sure that this node has a file.
+// Fetch makes sure that this node has a file. The error may be fsm.ErrValueLost.
 func (f *Files) Fetch(ctx context.Context, b *fsm.Blob) error {
+	if b.IsEphemeral() {
+		return f.blobs.fetchEphemeral(ctx, b)
+	}
 	d, err := Digest(b.Digest)
 	if err != nil {
 		return err
@@ -181,23 +195,24 @@ func (f *Files) OpenFile(ctx context.Context, b *fsm.Blob) (io.ReadSeekCloser, e
 	if err != nil {
 		return nil, err // not file: a nil *os.File is not a nil io.ReadSeekCloser
 	}
-	return storedFile{file}, nil
+	return storedFile{file, f.blobs.store}, nil
 }
 
 // Linkable returns an open blob that a worker can get without a copy.
-func Linkable(f *os.File) io.ReadSeekCloser { return storedFile{f} }
+func Linkable(f *os.File) io.ReadSeekCloser { return storedFile{f, new(blob.Store)} }
+
+// LinkableIn is Linkable for a blob of a store, which then need not check it again.
+func LinkableIn(store *blob.Store, f *os.File) io.ReadSeekCloser { return storedFile{f, store} }
 
 // storedFile is an open blob.
-type storedFile struct{ *os.File }
+type storedFile struct {
+	*os.File
+	store *blob.Store
+}
 
 // LinkTo creates a hard link to the blob, which keeps the content if the blob is removed. Everybody who
 // can reach the link can read it. The folder of the blobs is closed to other users.
-func (f storedFile) LinkTo(path string) error {
-	if err := f.Chmod(0o644); err != nil {
-		return err
-	}
-	return os.Link(f.Name(), path)
-}
+func (f storedFile) LinkTo(path string) error { return f.store.Link(f.File, path) }
 
 // spaceReader fails with fsm.ErrDiskFull when there is too little space for what it reads.
 type spaceReader struct {

@@ -65,7 +65,9 @@ func (b *Blobs) addMissing(ref *fsm.Blob, files []*fsm.File) {
 		b.missing[blob.Digest(ref.Digest)] = ref.Size // the state accepts no digests of another length
 	}
 	for _, f := range files {
-		b.missing[blob.Digest(f.Blob.Digest)] = f.Blob.Size
+		if !f.Blob.IsEphemeral() {
+			b.missing[blob.Digest(f.Blob.Digest)] = f.Blob.Size
+		}
 	}
 	loops.Notify(b.wake)
 }
@@ -153,7 +155,7 @@ func (b *Blobs) findMissing() (referenced, stored map[blob.Digest]int64) {
 	}
 	missing := map[blob.Digest]int64{}
 	for d, size := range referenced {
-		if _, ok := stored[d]; !ok {
+		if _, ok := stored[d]; !ok && !d.IsEphemeral() {
 			missing[d] = size
 		}
 	}
@@ -192,7 +194,9 @@ func (b *Blobs) FetchAll(ctx context.Context) error {
 		go func() { // ends at the latest when Fetch times out
 			defer func() { <-b.transfers }()
 			err := b.Fetch(context.WithoutCancel(ctx), d, size)
-			if errors.Is(err, blob.ErrMissing) {
+			if d.IsEphemeral() && !errors.Is(err, fsm.ErrDiskFull) { // one that is lost must not hold up the cluster
+				err = nil
+			} else if errors.Is(err, blob.ErrMissing) {
 				b.log.Warn("no running node has this blob", "blob", d, "bytes", size)
 				err = nil
 			}
@@ -284,6 +288,9 @@ func (b *Blobs) inUse(referenced map[blob.Digest]int64) func(blob.Digest) bool {
 
 // Bytes returns the size of the blobs on this node's disk.
 func (b *Blobs) Bytes() int64 { return b.store.Bytes() }
+
+// Work returns the counters of the store.
+func (b *Blobs) Work() *blob.Work { return b.store.Work() }
 
 // Metrics returns the metrics of the blobs.
 func (b *Blobs) Metrics() []prometheus.Collector {
@@ -403,7 +410,8 @@ func (b *Blobs) sweepOnce(ctx context.Context) (more bool) {
 			delete(b.freed, d)
 		}
 		b.mu.Unlock()
-		if isHere && f.sweeps > grace && b.sweeps%every == 0 && !b.isPinned(d) {
+		isDue := f.sweeps > grace && b.sweeps%every == 0 || d.IsEphemeral() && f.sweeps > hurriedSweeps // its name is unique
+		if isHere && isDue && !b.isPinned(d) {
 			due = append(due, d)
 		}
 	}

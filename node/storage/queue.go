@@ -28,6 +28,8 @@ const (
 	parallelCopies = 8
 	// retryResult is how soon a result that did not reach a majority is replicated again.
 	retryResult = time.Second
+	// maxRepeated is the longest attempt that may have to run again because its result had only one copy.
+	maxRepeated = 30 * time.Second
 )
 
 // Queue is a task queue that stores large arguments and results as blobs.
@@ -164,7 +166,7 @@ func (q *Queue) storeArgs(ctx context.Context, tasks []*fsm.NewTask) error {
 }
 
 // Finish reports the outcome of an attempt. It copies large values and the files to a majority of
-// the voters first, and tries until that succeeds or ctx ends.
+// the voters first, and tries until that succeeds or ctx ends. The ephemeral files of a short attempt stay here.
 func (q *Queue) Finish(ctx context.Context, f *fsm.Finish) error {
 	var blobs []*fsm.Blob
 	if f.ResultBlob != nil {
@@ -174,7 +176,9 @@ func (q *Queue) Finish(ctx context.Context, f *fsm.Finish) error {
 		blobs = append(blobs, args)
 	}
 	for _, file := range f.Files {
-		blobs = append(blobs, file.Blob)
+		if !file.Blob.IsEphemeral() || f.RunUs > maxRepeated.Microseconds() {
+			blobs = append(blobs, file.Blob)
+		}
 	}
 	unpin := q.blobs.pinRefs(blobs) // copying the first may take so long that the others would be removed as unused
 	defer unpin()

@@ -188,8 +188,9 @@ func (c *callFiles) save(what string, f taskpacks.File) (taskpacks.File, error) 
 	}
 	var content io.Reader = file
 	// Only a new owner takes a file away from a worker. Landlock would still let it open the file for writing
-	// through a descriptor that it has kept.
-	if c.user != 0 && f.Type == taskpacks.ValueType && strings.HasPrefix(filepath.Base(inside), valuePrefix) {
+	// through a descriptor that it has kept. An ephemeral file is no risk, because no other task can get its name.
+	mayMove := c.user != 0 && f.Type == taskpacks.ValueType || f.Type == taskpacks.EphemeralType
+	if mayMove && strings.HasPrefix(filepath.Base(inside), valuePrefix) {
 		content = &valueFile{file, root, inside}
 	}
 	return c.store.Save(content, cmp.Or(f.Name, filepath.Base(f.Path)), f.Type)

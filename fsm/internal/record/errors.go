@@ -47,7 +47,9 @@ var (
 		"the release of the pack that this task needs is not installed, or is being removed; try again"}
 	ErrNoBlob = &Error{"no_blob",
 		"no reachable node has the arguments, the result or the file; try again later"}
-	ErrNoStack = &Error{"no_stack",
+	// ErrValueLost replaces ErrNoBlob for an ephemeral blob. Waiting would not help.
+	ErrValueLost = &Error{"value_lost", "this value had one copy, which is lost or damaged; send or compute it again"}
+	ErrNoStack   = &Error{"no_stack",
 		"only Python tasks, and Go tasks that are part of pytasks, have stack traces"}
 	ErrLastAdmin = &Error{"last_admin", "no administrator would be left; first give another user the scope admin"}
 	// ErrNameReserved means that a removed user had the name.

@@ -2599,11 +2599,13 @@ func (x *Resources) GetGroup() string {
 }
 
 // Blob refers to data that is too large for the log and is stored as a file next to it. A majority of
-// the nodes has the file on disk before a command refers to it.
+// the nodes has the file on disk before a command refers to it, unless it is ephemeral: see package blob.
 type Blob struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Digest        []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"` // SHA-256
-	Size          int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`    // in bytes
+	state  protoimpl.MessageState `protogen:"open.v1"`
+	Digest []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"` // SHA-256, or the name of an ephemeral blob
+	Size   int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`    // in bytes
+	// For an intermediate value whose name may not follow from its content: the CRC-32, plus 1 << 32.
+	Checksum      uint64 `protobuf:"varint,3,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2648,6 +2650,13 @@ func (x *Blob) GetDigest() []byte {
 func (x *Blob) GetSize() int64 {
 	if x != nil {
 		return x.Size
+	}
+	return 0
+}
+
+func (x *Blob) GetChecksum() uint64 {
+	if x != nil {
+		return x.Checksum
 	}
 	return 0
 }
@@ -12420,10 +12429,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06memory\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x06memory\x12\x18\n" +
 	"\x04gpus\x18\x03 \x01(\rB\x04\xc0\x8b$\x02R\x04gpus\x12&\n" +
 	"\vconcurrency\x18\x04 \x01(\rB\x04\xc0\x8b$\x03R\vconcurrency\x12\x1a\n" +
-	"\x05group\x18\x05 \x01(\tB\x04\xc0\x8b$\x03R\x05group\"2\n" +
+	"\x05group\x18\x05 \x01(\tB\x04\xc0\x8b$\x03R\x05group\"T\n" +
 	"\x04Blob\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x12\n" +
-	"\x04size\x18\x02 \x01(\x03R\x04size\"g\n" +
+	"\x04size\x18\x02 \x01(\x03R\x04size\x12 \n" +
+	"\bchecksum\x18\x03 \x01(\x04B\x04\xc0\x8b$\x05R\bchecksum\"g\n" +
 	"\x04File\x12+\n" +
 	"\x04blob\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x02R\x04blob\x12\x18\n" +
 	"\x04name\x18\x02 \x01(\tB\x04\xc0\x8b$\x02R\x04name\x12\x18\n" +

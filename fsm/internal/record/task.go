@@ -54,6 +54,11 @@ func (t *Task) ValueKey() Key {
 // Blobs returns the large value and the files of an input.
 func (in *Input) Blobs() []*Blob { return blobsOf(in.ResultBlob, in.Files) }
 
+// IsEphemeral reports whether a blob may have only one copy. Package blob describes such names.
+func (b *Blob) IsEphemeral() bool {
+	return len(b.GetDigest()) == DigestLen && string(b.Digest[:8]) == "\x00ptvalue"
+}
+
 // Blobs returns the large value and the files that a node holds.
 func (h *Held) Blobs() []*Blob { return blobsOf(h.GetValue(), h.GetFiles()) }
 

@@ -63,6 +63,7 @@ func (a *API) upload(c *rest.Call) (any, error) {
 	}
 	name := taskpacks.CleanFileName(c.Query.Get("name"))
 	mediaType := taskpacks.CleanMediaType(c.Request.Header.Get("Content-Type"), name)
+	mediaType, mark := markFor(mediaType)
 	mayWait := false
 	if files, ok := a.Files.(roomMaker); ok && c.Request.ContentLength >= 0 {
 		mayWait = mediaType == taskpacks.ValueType
@@ -71,7 +72,8 @@ func (a *API) upload(c *rest.Call) (any, error) {
 		}
 	}
 
-	b, err := a.store(c, name, mediaType)
+	b, err := a.store(c, name, mediaType, mark)
+	a.sampled.add(c.Caller.Sub, c.Request.Header.Get(samplesHeader), b)
 	return uploaded(&fsm.File{Blob: b, Name: name, Type: mediaType}, err, mayWait)
 }
 
@@ -127,6 +129,9 @@ func newFileView(f *fsm.File) wire.File {
 func (a *API) file(c *rest.Call) (any, error) {
 	ref := taskpacks.File{Digest: c.Param("sha256")}
 	digest, _ := ref.SHA256()
+	if files, ok := a.Files.(ephemeralFiles); c.Server.IsLight() && !(ok && files.Holds(digest)) {
+		return c.PassOn(nil)
+	}
 	size, p := a.Rules.For(&c.Sender).FindFile(c.Request.Context(), digest)
 	if p != nil {
 		if p.Err == nil {
@@ -240,7 +245,7 @@ func isPageCode(contentType string) bool {
 func (a *API) serveFile(c *rest.Call, f *fsm.File) (any, error) {
 	ctx, cancel := c.ContextFor(f.Blob.Size)
 	defer cancel()
-	content, err := a.Files.OpenFile(ctx, f.Blob)
+	content, err := a.open(ctx, f.Blob, c.Header())
 	if err != nil {
 		return nil, err
 	}

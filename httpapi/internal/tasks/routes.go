@@ -16,6 +16,7 @@ import (
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/openapi"
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
 )
 
 // API serves tasks, their files and the limits of task types.
@@ -34,6 +35,7 @@ type API struct {
 
 	watched atomic.Int64 // how many tasks these requests wait for
 	uploads openUploads
+	sampled sampledUploads
 }
 
 // Routes returns the operations of this package. Actions on one task are below /task/:id/, and those
@@ -134,7 +136,7 @@ func (a *API) Routes() []rest.Route {
 			Method: "GET", Pattern: "/task/:id/files/:name", Needs: rest.TokenOrSubmit, Handle: a.taskFile,
 			ID: "getTaskFile", Summary: "Download a file of a task, by its name or its SHA-256",
 			Answer: rest.AnyFile, OtherAnswers: partOfFile,
-			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeValueLost, wire.CodeDiskFull),
 		},
 		{
 			Method: "POST", Pattern: "/files", Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.upload,
@@ -147,7 +149,8 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "GET", Pattern: "/uploads/:id", Needs: rest.TokenOrSubmit, Handle: a.uploadState,
 			ID: "getUpload", Summary: "Find out how much of an interrupted upload has arrived",
-			Doc:    "Ask the node that got the upload, within two minutes. The id is that of the header `Pytasks-Upload`.",
+			Doc: "Ask the node that got the upload, within two minutes. The id is that of the header `Pytasks-Upload`. For " +
+				"half an hour, the header `Pytasks-Samples` of an ephemeral value works, too.",
 			Answer: wire.Upload{}, Errors: []string{wire.CodeNotFound},
 		},
 		{
@@ -174,10 +177,18 @@ func (a *API) Routes() []rest.Route {
 			Body: wire.FilesToRead{}, Answer: rest.AnyFile, Errors: rest.Codes(rest.BodyErrors, rest.ReadErrors),
 		},
 		{
-			Method: "GET", Pattern: "/files/:sha256", Needs: rest.TokenOrSubmit, Handle: a.file,
+			Method: "POST", Pattern: "/files/keep", Needs: rest.TokenOrSubmit, Handle: a.keepFiles,
+			ID: "keepFiles", Summary: "Copy ephemeral values to a majority of the nodes",
+			Doc: "An upload with the type `" + taskpacks.EphemeralType + "` has one copy until then. Other files are on " +
+				"a majority already.",
+			Body: wire.FilesToKeep{}, Answer: wire.FilesKept{},
+			Errors: rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeDiskFull),
+		},
+		{
+			Method: "GET", Pattern: "/files/:sha256", Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.file,
 			ID: "getFile", Summary: "Download a file that you have uploaded, or that a task of yours refers to",
 			Answer: rest.AnyFile, OtherAnswers: partOfFile,
-			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeDiskFull),
+			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "no_blob", wire.CodeValueLost, wire.CodeDiskFull),
 		},
 		{
 			Method: "GET", Pattern: "/tasks", Needs: rest.TokenOrSubmit, Handle: a.listTypes,

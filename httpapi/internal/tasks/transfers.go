@@ -4,8 +4,10 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
+	"encoding/hex"
 	"errors"
 	"io"
+	"net/http"
 	"strconv"
 	"sync"
 	"sync/atomic"
@@ -54,6 +56,7 @@ func (a *API) uploadBatch(c *rest.Call) (any, error) {
 			"There is little room for uploads. Send the files one by one with POST /files."))
 	}
 	body, count := bufio.NewReaderSize(c.BeginUpload(), 64<<10), 0
+	_, mark := markFor(taskpacks.CleanMediaType(c.Request.Header.Get("Content-Type"), ""))
 	var stored [maxBatchFiles]wire.File
 	var err error
 	for ; left > 0 && err == nil && ctx.Err() == nil; count++ {
@@ -72,7 +75,7 @@ func (a *API) uploadBatch(c *rest.Call) (any, error) {
 		content, feed := io.Pipe()
 		view := &stored[count]
 		g.Go(func() error {
-			b, err := a.Files.Upload(ctx, content)
+			b, err := a.Files.Upload(ctx, mark(content))
 			if content.CloseWithError(err); err == nil {
 				*view = newFileView(&fsm.File{Blob: b, Name: "file", Type: "application/octet-stream"})
 			}
@@ -120,7 +123,7 @@ func (a *API) readBatch(c *rest.Call) (any, error) {
 		}
 		room -= size
 		g.Go(func() error {
-			if content, err := a.Files.OpenFile(ctx, &fsm.Blob{Digest: digest[:], Size: size}); err == nil {
+			if content, err := a.open(ctx, &fsm.Blob{Digest: digest[:], Size: size}, http.Header{}); err == nil {
 				sizes[i], contents[i] = size, content
 			}
 			return nil
@@ -225,7 +228,7 @@ func (o *openUploads) of(c *rest.Call) (*openUpload, error) {
 }
 
 // store stores the body of POST /files.
-func (a *API) store(c *rest.Call, name, mediaType string) (*fsm.Blob, error) {
+func (a *API) store(c *rest.Call, name, mediaType string, mark marker) (*fsm.Blob, error) {
 	user, id := c.Caller.Sub, c.Request.Header.Get(uploadHeader)
 	content, pipe := io.Pipe()
 	u := &openUpload{
@@ -234,11 +237,11 @@ func (a *API) store(c *rest.Call, name, mediaType string) (*fsm.Blob, error) {
 	u.idle = time.AfterFunc(awaitRest, func() { pipe.CloseWithError(errAbandoned) })
 	if id == "" || len(id) > maxUploadID || u.size <= 0 || !a.uploads.add(user, id, u) {
 		u.idle.Stop()
-		return a.Files.Upload(c.WithActor(c.Request.Context()), c.BeginUpload())
+		return a.Files.Upload(c.WithActor(c.Request.Context()), mark(c.BeginUpload()))
 	}
 	ctx := c.WithActor(context.Background())
 	go func() { // ends when nothing has arrived for awaitRest
-		u.file.Blob, u.err = a.Files.Upload(ctx, content)
+		u.file.Blob, u.err = a.Files.Upload(ctx, mark(content))
 		content.Close()
 		a.uploads.remove(user, id)
 		close(u.done)
@@ -284,6 +287,9 @@ func (u *openUpload) write(p []byte, offset int64) error {
 func (a *API) uploadState(c *rest.Call) (any, error) {
 	u, err := a.uploads.of(c)
 	if err != nil {
+		if b := a.findSampled(c); b != nil {
+			return wire.Upload{Received: b.Size, Size: b.Size, File: hex.EncodeToString(b.Digest)}, nil
+		}
 		return nil, err
 	}
 	return wire.Upload{Received: u.received.Load(), Size: u.size}, nil
@@ -301,5 +307,6 @@ func (a *API) continueUpload(c *rest.Call) (any, error) {
 			"Send the last %d bytes of the file, with a Content-Length.", u.size-received))
 	}
 	b, err := u.feed(c.BeginUpload(), u.size-length)
+	a.sampled.add(c.Caller.Sub, c.Request.Header.Get(samplesHeader), b)
 	return uploaded(&fsm.File{Blob: b, Name: u.file.Name, Type: u.file.Type}, err, u.file.Type == taskpacks.ValueType)
 }

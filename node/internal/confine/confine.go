@@ -32,8 +32,7 @@ type call struct {
 var methods = map[string]methodCheck{
 	"do": (*Guard).do, "heartbeat": (*Guard).heartbeat,
 	"light.follow": (*Guard).follow, "light.read": (*Guard).readRecords, "light.hurry": (*Guard).allow,
-	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.keep_crc": (*Guard).keepByCRC,
-	"blob.put":        (*Guard).putBlob,
+	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.put": (*Guard).putBlob,
 	values.MethodRead: (*Guard).readValue, values.MethodInputs: (*Guard).readInputs,
 	values.MethodUnwanted: nil, values.MethodFetch: nil,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
@@ -43,7 +42,7 @@ var methods = map[string]methodCheck{
 	"task": nil, "wait": nil, "waitany": nil, "log": nil, "items": nil, "stack": nil, "progress": nil, "nudge": nil,
 	// Other nodes, secrets, and what only an API with the whole excerpt needs.
 	"name": nil, "report": nil, "secrets": nil, "tokenkey": nil, "apply": nil, "applied": nil, "envindex": nil,
-	"pools": nil, "blob.keep_to_read": nil,
+	"pools": nil, "blob.keep_to_read": nil, "blob.follow": nil,
 	// Elections and membership.
 	"stepdown": nil, "cluster.grant": nil, "cluster.yield": nil, "cluster.adopt": nil, "cluster.place": nil,
 	"cluster.last": nil, "cluster.end": nil, "cluster.blobs": nil, "cluster.vote": nil, "cluster.remove": nil,

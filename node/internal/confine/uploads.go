@@ -77,13 +77,13 @@ func (g *Guard) storeBlob(ctx context.Context, c call, content []byte) ([]byte, 
 	return c.next(c.body) // finds the blob, and keeps it from being removed as unused
 }
 
-// keepByCRC makes the node use keepBlob, because a CRC is easy to forge.
-func (*Guard) keepByCRC(context.Context, call) ([]byte, error) { return nil, cluster.ErrNoMethod }
-
 // obtain makes sure that this node has a blob, and that an invited node has the right to refer to it: its tasks may
 // read the blob, or it has sent the bytes. The error is fsm.ErrInvalid or fsm.ErrTooLarge if that will never be so.
 // content is nil unless the bytes came with the request.
 func (g *Guard) obtain(ctx context.Context, from string, d blob.Digest, size int64, content []byte) error {
+	if d.IsEphemeral() { // only its CRC could be checked, which is easy to forge
+		return errNotSent
+	}
 	n := g.guest(from)
 	if g.cfg.Blobs.Has(d) {
 		if n.renew(d, size) {

@@ -84,6 +84,9 @@ func Open(cfg Config) (*Store, error) {
 // Bytes returns the size of all values on this node.
 func (s *Store) Bytes() int64 { return s.blobs.Bytes() }
 
+// Work returns the counters of the store.
+func (s *Store) Work() *blob.Work { return s.blobs.Work() }
+
 // MayHold implements executor.Values.
 func (s *Store) MayHold() bool { return !s.cfg.IsInvited() }
 
@@ -128,7 +131,7 @@ func (s *Store) Open(b *fsm.Blob) (io.ReadSeekCloser, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read an intermediate value: %w", err)
 	}
-	return storage.Linkable(f), nil
+	return storage.LinkableIn(s.blobs, f), nil
 }
 
 // Fetch implements executor.Values. The copy stays for other readers on this node.

@@ -202,7 +202,7 @@ func (r *rogue) methods(t *testing.T) {
 	check(t, "the methods in the table of node/internal/confine/confine.go",
 		strings.Join(confine.Methods(), " "), strings.Join(r.witness.Cluster.Methods(), " "))
 	needed := strings.Fields(
-		"blob.keep blob.keep_crc blob.put blob.read cluster.read cluster.roster do heartbeat " +
+		"blob.keep blob.put blob.read cluster.read cluster.roster do heartbeat " +
 			"light.follow light.hurry light.read values.inputs values.read")
 	for _, name := range r.witness.Cluster.Methods() {
 		if !slices.Contains(needed, name) {
@@ -335,7 +335,8 @@ func (r *rogue) storingBlobs(t *testing.T) {
 	small := r.offer("small", "small")
 	r.refused(t, "a blob without a task", "blob.keep", blobRequest(small, small.Size), fsm.ErrStale)
 	r.take(t, `{"value":1}`)
-	r.refused(t, "only a CRC", "blob.keep_crc", append(blobRequest(small, small.Size), 0, 0, 0, 0), cluster.ErrNoMethod)
+	ephemeral := &fsm.Blob{Digest: append([]byte("\x00ptvalue"), small.Digest[8:]...)}
+	r.refused(t, "a name with only a CRC", "blob.keep", blobRequest(ephemeral, small.Size), fsm.ErrInvalid)
 	r.refused(t, "a huge blob", "blob.keep", blobRequest(small, 1<<40), fsm.ErrTooLarge)
 	r.refused(t, "other bytes", "blob.keep", blobRequest(r.offer("right", "wrong"), 5), fsm.ErrInvalid)
 	r.refused(t, "other bytes in the request", "blob.put", append(blobRequest(blobOf("right"), 5), "wrong"...), fsm.ErrInvalid)

@@ -22,7 +22,7 @@ const (
 
 // locality is what the leader knows about where files are. A node holds a file, probably in memory,
 // if it received the upload or one of its tasks took or returned it in this term. Voters have all other
-// files on their disks. A wrong guess only costs a transfer.
+// files on their disks, except ephemeral ones. A wrong guess only costs a transfer.
 type locality struct {
 	isVoter func(id string) bool
 	leader  string                                  // its id
@@ -55,21 +55,21 @@ func (l *locality) fetchCost(w *Worker, needs fsm.Amounts, files []*fsm.File) fl
 	if needs.GPUs == 0 && w.Capacity.GPUs > 0 {
 		return 1 // its CPUs are for tasks that need the GPUs, whatever files it has
 	}
-	var missing, total int64
+	var missing, total float64
 	for _, f := range files {
 		if !isLarge(f) {
 			continue
 		}
-		total += f.Blob.Size
-		if !slices.Contains(l.holders.get([32]byte(f.Blob.Digest)), w.Number) {
-			missing += f.Blob.Size
+		size := float64(f.Blob.Size)
+		switch total += size; {
+		case slices.Contains(l.holders.get([32]byte(f.Blob.Digest)), w.Number):
+		case l.isVoter(w.ID) && !f.Blob.IsEphemeral():
+			missing += diskCost * size
+		default:
+			missing += size
 		}
 	}
-	cost := float64(missing) / float64(max(total, fullFetchCost))
-	if l.isVoter(w.ID) {
-		return diskCost * cost
-	}
-	return cost
+	return missing / max(total, fullFetchCost)
 }
 
 // NoteUpload records which node has received a file.

@@ -1,0 +1,238 @@
+package blob
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"os"
+	"sync"
+)
+
+// This file copies a blob while it is still being received or hashed. It has no name yet, so other nodes read it under a
+// random one, and its trailer tells them the real one. Replicate does whatever has failed here.
+
+const (
+	// methodFollow takes a followRequest, and returns when the called node has the blob. Nodes before level 5 lack it.
+	methodFollow = "blob.follow"
+	// minFollowed is the size from which a copy starts early, in bytes.
+	minFollowed = 4 << 20
+	// trailerOffset is where methodRead finds the trailer. Nodes before level 5 find no bytes there.
+	trailerOffset = 1 << 40
+	// checkSpaceEvery is how many bytes a follower writes between two checks of the free space.
+	checkSpaceEvery = 8 * chunk
+)
+
+var errAbandoned = errors.New("the blob was not completed")
+
+type followRequest struct {
+	Name   Digest
+	Limit  int64    // in bytes
+	Onward []string // ids of the nodes that follow the called one
+}
+
+// trailer is what a node knows about a blob when it has read all bytes.
+type trailer struct {
+	name Digest
+	crc  uint32
+}
+
+func (t trailer) encode() []byte { return binary.BigEndian.AppendUint32(t.name[:], t.crc) }
+
+// readTrailer returns nil if the other node does not know it.
+func readTrailer(ctx context.Context, read ReadChunk) *trailer {
+	answer, err := read(ctx, trailerOffset)
+	if err != nil || len(answer) != len(Digest{})+crc32.Size {
+		return nil
+	}
+	return &trailer{Digest(answer), binary.BigEndian.Uint32(answer[len(Digest{}):])}
+}
+
+// growing is a blob whose writer has not finished. Only that writer calls grow and end, which do nothing on nil.
+type growing struct {
+	start  func()                   // makes other nodes follow; nil afterwards
+	file   *os.File                 // open until they are done
+	copies map[string]chan struct{} // by the id of a node: closed when its copy is no longer under way
+
+	mu      sync.Mutex
+	size    int64         // guarded by mu, like the rest
+	isEnded bool          // size is final
+	trailer *trailer      // nil if it was abandoned
+	changed chan struct{} // closed and replaced after each change
+}
+
+func (g *growing) change(f func()) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	f()
+	close(g.changed)
+	g.changed = make(chan struct{})
+}
+
+func (g *growing) grow(size int64) {
+	if g == nil {
+		return
+	}
+	g.change(func() { g.size = max(g.size, size) })
+	if start := g.start; start != nil && size >= minFollowed {
+		g.start = nil
+		start()
+	}
+}
+
+func (g *growing) end(t *trailer) {
+	if g != nil {
+		g.change(func() { g.isEnded, g.trailer = true, t })
+	}
+}
+
+// await waits until the file has size bytes, or all that it will get.
+func (g *growing) await(ctx context.Context, size int64) (*trailer, error) {
+	for {
+		g.mu.Lock()
+		has, isEnded, t, changed := g.size, g.isEnded, g.trailer, g.changed
+		g.mu.Unlock()
+		switch {
+		case isEnded && t == nil:
+			return nil, errAbandoned
+		case isEnded || has >= size:
+			return t, nil
+		}
+		select {
+		case <-changed:
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// Spreading returns a Sink whose large blobs other nodes copy while they are stored. With relay, only the first node
+// reads from this one, and the others from that, so a slow line carries the bytes once. Call Replicate afterwards.
+func (r *Replicator) Spreading(ids []string, relay bool) Sink {
+	return sink{r.Store, func(w *writer) {
+		r.lead(w, ids, relay)
+		if info, err := w.file.Stat(); err == nil && info.Size() <= w.limit {
+			w.growing.grow(info.Size()) // an adopted file has all its bytes
+		}
+	}}
+}
+
+// lead makes nodes follow a writer once it is large.
+func (r *Replicator) lead(w *writer, ids []string, relay bool) {
+	if len(ids) == 0 {
+		return
+	}
+	g := &growing{changed: make(chan struct{}), copies: map[string]chan struct{}{}}
+	w.growing, g.start = g, func() {
+		var err error
+		if g.file, err = os.Open(w.file.Name()); err != nil {
+			return
+		}
+		request := followRequest{Limit: w.limit}
+		rand.Read(request.Name[:])
+		if relay {
+			ids, request.Onward = ids[:1], ids[1:]
+		}
+		for _, id := range ids {
+			g.copies[id] = make(chan struct{})
+		}
+		for _, id := range request.Onward {
+			g.copies[id] = g.copies[ids[0]]
+		}
+		body, _ := json.Marshal(request) // cannot fail
+		r.growing.Store(request.Name, g)
+		var calls sync.WaitGroup
+		for _, id := range ids {
+			calls.Go(func() { // ends with the writer's last byte, or with the connection
+				defer close(g.copies[id])
+				_, _ = r.Call(context.Background(), id, methodFollow, body)
+			})
+		}
+		go func() {
+			calls.Wait()
+			r.growing.Delete(request.Name)
+			g.file.Close()
+		}()
+	}
+}
+
+// awaitEarlyCopy waits while a node follows a blob.
+func (r *Replicator) awaitEarlyCopy(ctx context.Context, d Digest, id string) {
+	for _, value := range r.growing.Range {
+		g := value.(*growing)
+		g.mu.Lock()
+		isSame := g.trailer != nil && g.trailer.name == d
+		g.mu.Unlock()
+		if isSame && g.copies[id] != nil {
+			select {
+			case <-g.copies[id]:
+			case <-ctx.Done():
+			}
+		}
+	}
+}
+
+func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte) ([]byte, error) {
+	var request followRequest
+	if err := json.Unmarshal(body, &request); err != nil {
+		return nil, fmt.Errorf("decode the request to follow a blob: %w", err)
+	}
+	w, err := r.Store.create(request.Limit)
+	if err != nil {
+		return nil, err
+	}
+	defer w.discard()
+	if w.sum = nil; len(request.Onward) == 0 {
+		w.out = uncached(w.file)
+	}
+	r.lead(w, request.Onward, false)
+
+	// From the moment that the name is known, others on this node wait for this transfer instead of starting one.
+	ctx, cancel := context.WithCancel(ctx)
+	read, named, release := r.readFrom(from, request.Name), make(chan struct{}), func() {}
+	var t *trailer
+	go func() {
+		defer close(named)
+		if t = readTrailer(ctx, read); t != nil {
+			_, release = r.claim(t.name)
+		}
+	}()
+	defer func() { cancel(); <-named; release() }()
+
+	if err := r.copyToEnd(ctx, w, read); err != nil {
+		return nil, err
+	}
+	if <-named; t == nil {
+		return nil, errAbandoned
+	}
+	w.wantCRC = &t.crc
+	return nil, w.commit(t.name)
+}
+
+// copyToEnd copies a blob of unknown size.
+func (r *Replicator) copyToEnd(ctx context.Context, w *writer, read ReadChunk) error {
+	chunks := r.window.Reader(ctx, 0, min(w.limit, trailerOffset), read)
+	chunks.mayEndEarly = true
+	defer chunks.Close()
+	for {
+		if w.size%checkSpaceEvery == 0 && r.CheckSpace != nil {
+			if err := r.CheckSpace(checkSpaceEvery); err != nil {
+				return err
+			}
+		}
+		got, err := chunks.nextChunk()
+		if err == nil {
+			_, err = w.Write(got)
+		}
+		if err == io.EOF || err == nil && len(got) < chunk {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+	}
+}
