@@ -188,7 +188,8 @@ class FuturesTest(unittest.TestCase):
             self.open_gate()
             self.assertEqual((size.result(), large.exception()), (LARGE, None))
             self.assertEqual(pool.submit(len, large).result(), LARGE)
-        self.assertEqual([call.args[:2] for call in requests.call_args_list if "files" in call.args[1]], [])
+        paths = [call.args[1] for call in requests.call_args_list]
+        self.assertEqual([path for path in paths if "files" in path and path != "/files/keep"], [])
         pool.shutdown()
         self.assertTrue(self.has_files("after"))
         self.assertEqual(large.result(), bytes(LARGE))

@@ -12,7 +12,7 @@ import unittest.mock
 import numpy
 
 import pytasks
-from pytasks._executor import pickling, store
+from pytasks._executor import pickling, uploads
 
 shared = numpy.zeros(0)
 
@@ -96,17 +96,22 @@ class LargeTest(unittest.TestCase):
     def setUp(self):
         self.pool = pytasks.Executor(2)
         self.addCleanup(self.pool.shutdown)
-        self.sent = set()
+        self.files = []
         nodes = pytasks.cluster._queue.nodes
+        for name in "upload", "upload_soon":
 
-        def upload(file, real=nodes.upload):
-            answer = real(file)
-            self.sent.add(answer["$file"])
-            return answer
+            def upload(file, real=getattr(nodes, name)):
+                self.files.append(file)
+                return real(file)
 
-        patcher = unittest.mock.patch.object(nodes, "upload", upload)
-        patcher.start()
-        self.addCleanup(patcher.stop)
+            patcher = unittest.mock.patch.object(nodes, name, upload)
+            patcher.start()
+            self.addCleanup(patcher.stop)
+
+    @property
+    def sent(self):
+        """Each transfer of an ephemeral value gives it a new name."""
+        return {file.sha256 for file in self.files}
 
     def test_once_for_a_map(self):
         array = numpy.ones(500_000)
@@ -215,10 +220,10 @@ class LargeTest(unittest.TestCase):
 
     def test_a_call_that_has_waited_sends_its_file_again(self):
         array = numpy.ones(100_000)
-        upload = store.Upload(pytasks.cluster._queue.nodes, pytasks.File._of_buffers([array], "array"))
-        upload.sent_at -= 2 * store.KEPT
+        upload = uploads.Upload(pytasks.cluster._queue.nodes, pytasks.File._of_buffers([array], "array"))
+        upload.sent_at -= 2 * uploads.KEPT
         self.assertEqual(upload.reference(), upload.json)
-        upload.sent_at -= 2 * store.KEPT
+        upload.sent_at -= 2 * uploads.KEPT
         array[0] = 2
         self.assertRaisesRegex(ValueError, "has changed", upload.reference)
 

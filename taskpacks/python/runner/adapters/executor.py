@@ -24,7 +24,7 @@ from pytasks._executor.envelope import (
     MAX_INLINE, RECORD, REPORT, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
 )
 from pytasks._executor.pickling import PROTOCOL, Incompatible, Inputs, Parcel, differences, is_atom, load, new_exception
-from pytasks._values.files import File
+from pytasks._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 from pytasks._values.plain import encode
 
 from ..base.errors import describe_error
@@ -234,6 +234,7 @@ def state_of(generator: object) -> str:
 NAME = "PytasksWorker-%d"
 # After results of this size, a task starts no more calls: the results of all running tasks must fit on each disk.
 ENOUGH_BYTES = 8 << 20
+LAST_BYTES = 1 << 20  # the same after one result of this size, because only the last one travels without being copied
 MAX_BYTES = 32 << 20  # the same within a chunk whose size the program has chosen
 MAX_EXCEPTION = 17 << 10  # in bytes of JSON; the node keeps 20 KiB, and the rest is for references to files
 # The modules whose functions make several calls.
@@ -404,7 +405,7 @@ class Batch:
         self.function: Any = None  # the copy that the latest call has used
         self.parcel: Any = None  # of the latest Part
         self.chunk: List[Any] = []  # the values in that parcel
-        self.size = 0  # of the values, in bytes
+        self.size = self.last_size = 0  # of the values, and of the last parcel among them, in bytes
         self.printed: List[int] = []  # the size of the output after each call; empty if there is none
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
@@ -431,7 +432,7 @@ class Batch:
             answer = answer._replace(output=first_output(output, self.worker.call.id))
             return {"value": self.preview, "data": seal(answer, self.format, File, b"".join)}
         more = " (the first of %d results)" % len(self.values) if len(self.values) > 1 else ""
-        return {"value": self.preview + more, "data": seal(answer, self.format, File, place)}
+        return {"value": self.preview + more, "data": seal(answer, self.format, File, self.place)}
 
     def count_calls(self) -> None:
         """Tells the node how many calls of the program have succeeded and failed, if the task's outcome does not."""
@@ -496,7 +497,7 @@ class Batch:
     def is_full(self, count: int) -> bool:
         """Reports whether the task ends after so many results, because of their size."""
         may_end = self.request.seconds is not None and count % (self.request.chunksize or 1) == 0
-        return self.size > (ENOUGH_BYTES if may_end else MAX_BYTES)
+        return self.size > MAX_BYTES or may_end and (self.size > ENOUGH_BYTES or self.last_size > LAST_BYTES)
 
     def unpack(self, parcel: Parcel) -> List[Any]:
         was_computing = timing.stop_computing()
@@ -567,16 +568,23 @@ class Batch:
 
     def pack(self, value: Any) -> Parcel:
         pickled = pickling.dump([value], like_joblib=stored.name_of(type(value)) == "Outcome", format=self.format)
-        self.size += sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
+        self.last_size = sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
+        self.size += self.last_size
         # The next call may change the memory of this result, so it gets copied. All copies become one file.
         is_last = len(self.values) + 1 == len(self.request.calls) or self.is_full(len(self.values) + 1)
         limit = MAX_INTERMEDIATE if self.is_intermediate and self.error is None else MAX_INLINE
-        parcel = pickled.parcel(lambda parts: place(parts, limit if is_last else sys.maxsize), apart=0)
+        parcel = pickled.parcel(lambda parts: self.place(parts, limit if is_last else sys.maxsize), apart=0)
         for file in parcel.files:
             if file._path is not None:
                 self.worker.process.written.returned(file._path)
                 self.size += MAX_BYTES  # ends the task, because the next call may write to the same file
         return parcel
+
+    def place(self, parts: Sequence[Any], limit: int = MAX_INLINE) -> Any:
+        if sum(map(len, parts)) <= limit:
+            return b"".join(parts)
+        is_ephemeral = "ephemeral" in self.envelope and self.error is None  # the readers of a task inherit its error
+        return File._of_buffers(parts, "result", EPHEMERAL_TYPE if is_ephemeral else VALUE_TYPE)
 
     def failure(self, err: BaseException, is_fatal: bool = False, arguments: Any = None) -> Failure:
         """arguments are those of the call, if it has started."""
@@ -616,10 +624,6 @@ def without_unpicklable(err: BaseException) -> BaseException:
     copy: BaseException = new_exception(type(err), tuple(map(usable, err.args)))
     vars(copy).update({name: usable(value) for name, value in vars(err).items()})
     return copy
-
-
-def place(parts: Sequence[Any], limit: int = MAX_INLINE) -> Any:
-    return b"".join(parts) if sum(map(len, parts)) <= limit else File._of_buffers(parts, "result")
 
 
 def first_output(output: List[Tuple[int, bytes]], id: str) -> List[Tuple[int, bytes]]:

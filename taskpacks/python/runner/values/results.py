@@ -9,6 +9,7 @@ from pytasks._base import runtime
 from pytasks._base.json_text import JSONError
 from pytasks._values import converted
 from pytasks._values.converted import SCALARS, TAG, convert, is_huge, not_json, wrap
+from pytasks._values.failures import ClusterError
 from pytasks._values.plain import SIMPLIFIERS, encode, to_json, writing
 
 from ..base.errors import ResultError
@@ -41,6 +42,7 @@ class ResultFiles:
         """Returns a path in the folders of the task that has the content of a File."""
         folder = os.path.realpath(self.folder)
         if file._parts is not None:
+            check_space(folder, file.size)
             path = new_path(folder)
             with open(path, "xb") as out:
                 out.writelines(file._parts)
@@ -53,10 +55,20 @@ class ResultFiles:
         return path
 
 
+def check_space(folder: str, size: int) -> None:
+    """Keeps a large value from taking the last bytes of the disk, without which the node would stop."""
+    disk = os.statvfs(folder)
+    free = disk.f_bavail * disk.f_frsize
+    if disk.f_blocks and size + RESERVE > free:
+        text = "the node is short of disk space: the result needs %d MiB and a reserve of %d MiB, but %d MiB are free"
+        raise ClusterError(text % (size >> 20, RESERVE >> 20, free >> 20), "disk_full", 507)
+
+
 def new_path(folder: str) -> str:
     return os.path.join(folder, ".pytasks-" + os.urandom(8).hex())
 
 
+RESERVE = 8 << 20  # bytes
 MAX_RESULT = 64 << 20  # if the node does not say, in bytes
 PATH_TAG = '{"%s":"path","value":' % TAG
 SMALL_ITEM = 1 << 10  # takes no more room than the reference to a file

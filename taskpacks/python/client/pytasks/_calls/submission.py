@@ -62,6 +62,11 @@ class Submission(NamedTuple):
         if error is not None:
             raise error
 
+    def with_names(self, nodes: Any) -> Submission:
+        """Returns the call with the names that its values have got on arrival."""
+        args = {name: nodes.with_names(text) for name, text in self.args.items()}
+        return self if args == self.args else self._replace(args=args)
+
     def as_json(self) -> str:
         """Leaves out the inputs: see with_ids."""
         options = "".join([f",{quote(name)}:{text}" for name, text in self.options.items()]) if self.options else ""

@@ -278,6 +278,8 @@ class Submitter:
         for future, error in zip(batch, errors):
             if error is not None:
                 future.fail(error)
+            else:
+                future.request = future.request.with_names(nodes)
         return [future for future, error in zip(batch, errors) if error is None]
 
     def post(self, batch):
@@ -346,6 +348,8 @@ def can_be_direct(request: Submission, nodes: Any) -> bool:
     if nodes.outbox is not None:
         texts = request.args.values()
         if not nodes.has_values(texts) or nodes.wait_for_values(texts) is not None:
+            return False
+        if request.with_names(nodes) is not request:
             return False
     # A task tells its node when it waits. The node would lend the task's CPUs for ?wait=, too.
     if runtime.runtime.current() is not None or (nodes.token or "").startswith("task-"):

@@ -365,7 +365,7 @@ class Fetcher:
             else:  # an Executor unpickles it in its own thread
                 for file in values_in(task["result"]):
                     if file.size <= MAX_AHEAD:
-                        file._fetched = file._buffer()
+                        fetch_ahead(file)
             for future in futures:
                 future.finish(task)
         except BaseException as err:  # nobody else would notice
@@ -375,7 +375,8 @@ class Fetcher:
 
     def fetch_together(self, files: list[Any], others: list[tuple[list[Any], Any, list[Any]]]) -> None:
         """Downloads small values. The other tasks that they are from wait again, because a callback may block."""
-        from .._transport.transfer import BATCH_FILES, fetch_together
+        from .._transport.downloads import fetch_together
+        from .._transport.transfer import BATCH_FILES
 
         try:
             for start in range(0, len(files), BATCH_FILES) if len(files) > 1 and self.has_batches else ():
@@ -387,6 +388,14 @@ class Fetcher:
                 self.waiting.extendleft((futures, task, []) for futures, task, _ in reversed(others))
             if others:
                 self.start()
+
+
+def fetch_ahead(file: Any) -> None:
+    try:
+        file._fetched = file._buffer()
+    except ClusterError as err:
+        if err.code != "value_lost":  # the Executor finds that out, too, and repeats the call
+            raise
 
 
 def values_in(tree: Any) -> Iterator[Any]:

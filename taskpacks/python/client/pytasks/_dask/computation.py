@@ -78,11 +78,20 @@ class Chains(Dispatcher):
         options = {**pool.options, "tags": [*pool.options.get("tags", ()), self.tag]}
         super().__init__(session.tracker, pool.reader, session.workers, None, options, breaks=False)
         self.queue, self.cleaner, self.durable = pool.queue, pool.cleaner, durable
+        self.has_ephemeral = pool.has_ephemeral and not durable
         self.chains: List[Chain] = []  # by the number of their call
         self.needed: List[Tuple[Task, Dict[str, Any], List[Call]]] = []  # a lost value may need these tasks again
 
     def is_intermediate(self, chain: Chain) -> bool:
         return not chain.is_wanted and not self.durable
+
+    def is_ephemeral(self, run: Any) -> bool:
+        """This is only about results. The cluster relies on the arguments when it computes a lost value again."""
+        return self.has_ephemeral
+
+    def secure(self, task: Task, envelope: Dict[str, Any], is_passable: bool) -> bool:
+        is_held = self.is_intermediate(self.chains[task.calls[0].number])
+        return is_passable if is_held else super().secure(task, envelope, is_passable)
 
     def request_for(self, task: Task, more: Dict[str, Any] = {}) -> Submission:
         chain = self.chains[task.calls[0].number]

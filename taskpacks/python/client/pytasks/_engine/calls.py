@@ -39,6 +39,7 @@ class Call:
     task: Any = None  # the Task that has it, or has had it
     error: Optional[BaseException] = None  # why it has failed, or must not run
     key = ""  # finds its result in a named run
+    losses = 0  # how often a task has had it in vain, because a value was lost
     origin = ""  # names its result in the keys of its readers: equal calls need not have equal results
 
     inputs: Sequence[Call] = ()  # the calls whose results it takes
@@ -74,6 +75,9 @@ class Task:
     id = ""  # in the cluster, from then on
     sent_at = seconds = 0.0  # seconds is how long its calls have taken
     printer: Any = None
+    named: Sequence[Task] = ()  # the tasks whose results it takes, until its answer is read
+    has_ephemeral = False  # its large values may have a single copy
+    is_void = False  # a value was lost, so its calls run again
     is_followed = False
     counted = running = 0  # how many futures share it, as the cluster counts them; how many of them it still has
     failed_at: Optional[int] = None  # how many calls of the program had succeeded within its only call
@@ -96,6 +100,7 @@ class Cost:
         self.jobs = 0
         self.measured = 0  # how many have run
         self.seconds = 0.0  # for one of the latest
+        self.most = MAX_CALLS  # in a task; fewer while workers hand calls back because of large results
 
     def add(self, count: int, seconds: float) -> None:
         latest = max(seconds / count, 1e-7)
@@ -152,7 +157,8 @@ class Job:
         # Each worker gets some, unless the calls are known to be too short for that.
         each = max(math.ceil(self.count / slots), SHORTEST_SHARE / seconds if self.cost.jobs >= TRUSTED else 0)
         least = min(SHORTEST / seconds, each)
-        size, step = int(min(max(share, least), TARGET / seconds, measured * GROWTH, MAX_CALLS)), self.chunksize or 1
+        size = int(min(max(share, least), TARGET / seconds, measured * GROWTH, self.cost.most))
+        step = self.chunksize or 1
         return max(step, size + -size % step)
 
     def task_for(self, call: Call) -> Task:

@@ -92,6 +92,12 @@ class Split(NamedTuple):
     max_bytes: int  # of all further tasks; with 0, each of these calls gets its own
 
 
+class Lost(NamedTuple):
+    """Follows Read. The calls of the task wait again, because one of its values is lost."""
+
+    task: Task
+
+
 class Failed(NamedTuple):
     """All calls of the task have this error."""
 
@@ -110,7 +116,7 @@ class Overran(NamedTuple):
 
 Event = Union[
     Added, Adopted, Wanted, Cancelled, Dropped, Aborted, Resized, InputChanged, Finished, Answered, Split, Failed,
-    Overran,
+    Overran, Lost,
 ]
 
 
@@ -124,7 +130,7 @@ class Send(NamedTuple):
 
 
 class Read(NamedTuple):
-    """Read the answer of a finished task. Answered, Split or Failed must follow before the events of other threads."""
+    """Read the answer of a finished task. Answered, Split, Lost or Failed must follow before any other event."""
 
     task: Task
 

@@ -16,7 +16,7 @@ from concurrent.futures import CancelledError
 from typing import Any, Callable, Deque, Dict, List, Optional
 
 from . import events
-from .calls import ENDED, HELD, SENT, WAITING, Call, Task, key_of
+from .calls import ENDED, HELD, MAX_CALLS, SENT, WAITING, Call, Task, key_of
 from .window import Window
 
 MAX_TASKS = 10_000  # in the cluster; further calls wait here until their inputs have ended, unless their job is eager
@@ -151,6 +151,8 @@ class State:
         if calls and count and event.usage is not None:
             if count < len(calls):  # the chunks were too large, so they grow again from here
                 task.job.cost.measured = 0
+            if count < len(calls) or not event.usage[2]:
+                task.job.cost.most = count if event.usage[2] else MAX_CALLS
             task.job.cost.add(count, event.usage[0])
             self.window.pace.add(*event.usage)
         self.take_back(task, calls[count:])
@@ -170,6 +172,20 @@ class State:
         for call in () if event.max_bytes else calls:
             call.is_alone = True
         self.take_back(event.task, calls)
+
+    def on_lost(self, event: events.Lost) -> None:
+        task, calls = event.task, self.close(event.task)
+        task.is_passable = False
+        for call in calls:
+            call.is_alone = call.is_alone or call.is_available  # its readers will name its next task
+        # The rest of its chain keeps its place in the window until it ends, so it must not wait for room.
+        if calls and task.worker in self.window.users and task.dropped_by is None and calls[0].error is None:
+            self.instructions.append(events.TakeBack(calls))
+            again = Task(task.job, calls)
+            again.has_successor = True
+            self.start(again, task)
+        else:
+            self.take_back(task, calls)
 
     def on_failed(self, event: events.Failed) -> None:
         self.fail(self.close(event.task), event.error, event.task)
@@ -317,5 +333,5 @@ HANDLERS: Dict[type, Callable[[State, Any], None]] = {
     events.Cancelled: State.on_cancelled, events.Dropped: State.on_dropped, events.Aborted: State.on_aborted,
     events.InputChanged: State.on_input_changed, events.Resized: State.on_resized, events.Finished: State.on_finished,
     events.Answered: State.on_answered, events.Overran: State.on_overran, events.Split: State.on_split,
-    events.Failed: State.on_failed,
+    events.Failed: State.on_failed, events.Lost: State.on_lost,
 }

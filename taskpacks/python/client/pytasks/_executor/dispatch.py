@@ -24,7 +24,7 @@ from .._runs.calls import oldest
 from .._runs.run import Run
 from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError, RunCancelled, TaskFailed
-from . import answers, display, exits, inputs, resume
+from . import answers, display, exits, inputs, losses, resume
 from .capacity import cluster_slots
 from .cleanup import Cleaner
 from .envelope import Answer, Failure, Request, configured_loggers, seal, unseal
@@ -32,7 +32,7 @@ from .jobs import Calls, weight_of
 from .live import Overruns, Printer, is_output_seen
 from .pickling import is_atom
 from .program import CodeTracker
-from .store import Upload
+from .uploads import Upload, make_durable
 
 LONGEST = 0.5  # after this time, a worker hands back the rest of an automatic chunk, in seconds
 MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
@@ -54,6 +54,7 @@ class Dispatcher(Adapter):
         self.queue: Any = None  # that of the cluster; set before the first call
         self.engine, self.cleaner = Engine(self, max_workers), Cleaner()
         self.overruns = Overruns(self.engine, reader)
+        self.has_ephemeral = False  # the cluster takes ephemeral values, and the options let a call run again
         self.has_reused = False  # it has taken results from an earlier start
         self.loggers: Dict[str, Any] = {}  # as they were when the work began
         self.shown: Set[Run] = set()  # those that can ask for its tasks, until the work is done
@@ -125,6 +126,10 @@ class Dispatcher(Adapter):
 
     # ---- Sending ----
 
+    def is_ephemeral(self, run: Run) -> bool:
+        """Reports whether the large values of calls need only one copy. A named run outlives its program."""
+        return self.has_ephemeral and run.earlier is None
+
     def can_name(self, future: Future) -> bool:
         return getattr(getattr(future._engine, "adapter", None), "queue", None) is self.queue
 
@@ -179,8 +184,16 @@ class Dispatcher(Adapter):
             None if job.has_fixed_tasks() else LONGEST, self.loggers,
             job.guesses_chunks and first.number == 0 or job.is_cut, job.chunksize if job.joins_chunks else None,
         )
-        data = seal(request, self.store.format, Upload, self.store.place_once)
+        is_repeated = any(call.losses for call in calls)
+        task.has_ephemeral = self.is_ephemeral(job.run) and not is_repeated
+        task.named = [input.task for input in first.inputs if input.value is None]
+        place = functools.partial(self.store.place_once, ephemeral=task.has_ephemeral and not more)
+        data = seal(request, self.store.format, Upload, place)
         data.update(more, worker=task.worker)
+        if is_repeated:
+            make_durable(self.store.nodes, data["files"])
+        if task.has_ephemeral:
+            data["ephemeral"] = True
         if envelopes:
             data["inputs"] = envelopes
         if task.printer is not None:
@@ -228,7 +241,17 @@ class Dispatcher(Adapter):
             return [*map(events.Cancelled, list(task.withdrawn)), events.Answered(task, [], {})]
         answer, error = self.outcome_of(sent)
         discount(task, sent, answer)
-        is_passable = answer is not None and len(answer.values) == 1 and sent._error() is None
+        has_succeeded = answer is not None and sent._error() is None
+        is_passable, unsecured = answer is not None and has_succeeded and len(answer.values) == 1, None
+        try:
+            if has_succeeded and task.has_ephemeral:
+                is_passable = self.secure(task, self.envelope_of(sent), is_passable)
+        except ClusterError as err:
+            unsecured = err
+        if losses.repeats(task, sent, answer, unsecured or error):
+            return [events.Lost(task)]
+        if unsecured is not None:
+            return [events.Failed(task, unsecured)]
         if task.earlier and (answer or sent._status or getattr(error, "status", 0) == 404):
             answer = resume.usable_part(job.run.earlier, answer, calls, task.positions)
         if task.printer is not None:
@@ -257,6 +280,12 @@ class Dispatcher(Adapter):
     def envelope_of(self, sent: Any) -> Dict[str, Any]:
         envelope: Dict[str, Any] = (sent.result() or {}).get("data", {})
         return envelope
+
+    def secure(self, task: Task, envelope: Dict[str, Any], is_passable: bool) -> bool:
+        """Makes sure that a result no longer depends on one node. Returns whether other tasks can still name it."""
+        call = task.calls[0]
+        stays = is_passable and bool(call.readers or call.future is not None and call.future._is_input)
+        return losses.secure(self.store.nodes, envelope, stays) and is_passable
 
     def keep(self, task: Task, answer: Answer, sent: Any) -> None:
         """Decides what the program gets of a result that other tasks can take in the cluster."""

@@ -13,7 +13,8 @@ A request with "intermediate" is for a task with the option readers. The files o
 that the cluster can compare them when it repeats the task, and the rest is small enough for the log.
 
 From level 5 on, a request may have "reports". If a call is still running when the time of the task is up, the worker
-then yields an item with the values so far, and with the note "started calls": the number of calls that it runs."""
+then yields an item with the values so far, and with the note "started calls": the number of calls that it runs. With
+"ephemeral", the large values of an answer without failures need only one copy: see losses.py."""
 
 from __future__ import annotations
 

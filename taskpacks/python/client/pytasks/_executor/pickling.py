@@ -23,6 +23,7 @@ from .._base.stdlib import is_library_file
 from .._environment.versions import SEND_YOURS
 from .._program.state import marker
 from .._program.views import address_of, is_array, owner_of
+from .._values.buffers import Segments
 from .._values.files import File
 
 PROTOCOL = 5
@@ -306,24 +307,6 @@ def find_cloudpickle() -> Any:
     return None
 
 
-class Segments(io.RawIOBase):
-    """Reads blobs one after the other, without joining them."""
-
-    def __init__(self, blobs: List[Any]) -> None:
-        self.blobs, self.view = blobs[::-1], memoryview(b"")
-
-    def readable(self) -> bool:
-        return True
-
-    def readinto(self, buffer: Any) -> int:
-        while not self.view and self.blobs:
-            blob = self.blobs.pop()
-            self.view = memoryview(blob if type(blob) is bytes else blob._buffer())
-        count = min(len(buffer), len(self.view))
-        buffer[:count], self.view = self.view[:count], self.view[count:]
-        return count
-
-
 class Unpickler(pickle.Unpickler):
     files: List[File]
     texts: Dict[str, Any]
@@ -404,7 +387,7 @@ def load(
             raise
         text = "a value cannot be unpickled (%s: %s), and %s: use the same version on both sides. "
         raise Incompatible(text % (type(err).__name__, err, ", and ".join(differing)) + SEND_YOURS) from err
-    for digest, blob, value in zip(digests, parcel.segments, loaded):
+    for digest, blob, value in zip(digests, parcel.segments, loaded) if is_worker else ():
         if digest and digest not in texts and type(value) in (str, bytes) and blob._buffer()[2] in TEXT_OPCODES:
             texts[digest] = value
     values: List[Any] = loaded[-1]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import itertools
-import json
 import operator
 import os
 import threading
@@ -32,9 +31,11 @@ from .inputs import FUTURES, collect
 from .jobs import Calls, Code, Deliver, Mapped, weight_of
 from .pickling import Inspect, Parcel, Pickled, is_atom
 from .program import CodeTracker
-from .store import Store, Unchanged, Upload, shared_by
+from .store import Store, Unchanged, shared_by
+from .uploads import Upload
 
 REPORTS_LEVEL = 5  # from this cluster level on, workers report a call that holds up others, so futures can share a task
+EPHEMERAL_LEVEL = 5  # and nodes take values that have one copy
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
 BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
 SLOW_ITEMS = 0.01  # if the items of a map take longer than this, they are handed over at once, in seconds
@@ -139,6 +140,8 @@ class Session:
                 queue.nodes.use_own_workers()  # its calls may use a @task
             self.store.format = format_of(queue.nodes)
             self.shares_tasks = self.shares_tasks and level_of(queue.nodes) >= REPORTS_LEVEL
+            may_repeat = self.dispatcher.options.keys().isdisjoint(["retry", "on_abort"])  # they say what a loss does
+            self.dispatcher.has_ephemeral = may_repeat and level_of(queue.nodes) >= EPHEMERAL_LEVEL
         elif runtime.current().id:
             queue = cluster._queue  # takes the token of the current task
             if runtime.scope() is not None and self.engine.is_idle:
@@ -186,7 +189,8 @@ class Session:
             values = [*args, *kwargs.values()]
             pickled, inputs = self.dump_call([fn, *values], unchanged)
             code = self.code_for(pickled.named)
-            call = self.call(0, code, pickled, preview or display.preview_arguments(values, job.keywords))
+            preview = preview or display.preview_arguments(values, job.keywords)
+            call = self.call(0, code, pickled, preview, None, self.dispatcher.is_ephemeral(run))
         except Exception as err:
             run.ended(failed=weight, has_task=False)
             future.set_exception(err)
@@ -239,9 +243,10 @@ class Session:
         return self.tracker.current(named, is_busy=not self.engine.is_idle)
 
     def call(
-        self, number: int, code: Optional[Code], pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None
+        self, number: int, code: Optional[Code], pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None,
+        ephemeral: bool = False,
     ) -> Call:
-        parcel = self.store.parcel(pickled, unchanged=unchanged)
+        parcel = self.store.parcel(pickled, unchanged=unchanged, ephemeral=ephemeral)
         return Call(number, code, parcel, preview, *weigh(parcel))
 
     def close(self, cancel: bool = False) -> None:
@@ -283,6 +288,7 @@ class Job(Mapped):
         self.holds_chunks = False  # each call is one of run_chunk
         self.session, self.cost = session, session.costs.setdefault(self.name, self.cost)
         self.cost.jobs += 1
+        self.is_ephemeral = session.dispatcher.is_ephemeral(self.run)
         self.code: Any = None
         self.shared: List[Any] = []  # objects that several calls have, if a chunk does not show them
         self.piece = chunksize or 1  # how many calls are pickled together; fewer after a chunk was too large
@@ -292,7 +298,7 @@ class Job(Mapped):
         try:
             pickled, self.common = session.dump_call([fn])
             self.code = session.tracker.current(pickled.named, is_busy=False)
-            self.function = session.store.parcel(pickled, shared=True)
+            self.function = session.store.parcel(pickled, shared=True, ephemeral=self.is_ephemeral)
             self.fresh = fresh and not any(fn is obj for obj in pickled.named if "<" not in obj.__qualname__)
         except Exception as err:
             self.error = err
@@ -372,7 +378,7 @@ class Job(Mapped):
             raise ValueError("too many files for one task")
         if not self.session.tracker.knows(pickled.named):
             self.code = self.session.code_for(pickled.named)
-        parcel = self.session.store.parcel(pickled, unchanged=unchanged)
+        parcel = self.session.store.parcel(pickled, unchanged=unchanged, ephemeral=self.is_ephemeral)
         if len(items) > 1:
             self.check_size(parcel)
         preview = display.preview_arguments(items[0])
@@ -384,7 +390,7 @@ class Job(Mapped):
         smaller pieces. Uploads run in the background, so this waits only for one that is larger than all before."""
         for blob in blobs_of(parcel):
             if isinstance(blob, Upload) and (blob.file.size or 0) > self.accepted:
-                error = self.session.store.nodes.wait_for_values([json.dumps(blob.json)])
+                error = blob.error()
                 if is_too_large(error):
                     raise error
                 self.accepted = blob.file.size or 0
@@ -400,7 +406,8 @@ class Job(Mapped):
             pickled, inputs = self.session.dump_call(item, unchanged, self.common)
             if not self.session.tracker.knows(pickled.named):
                 self.code = self.session.code_for(pickled.named)
-            return self.session.call(number, self.code, pickled, display.preview_arguments(item), unchanged), inputs
+            preview = display.preview_arguments(item)
+            return self.session.call(number, self.code, pickled, preview, unchanged, self.is_ephemeral), inputs
         except ClusterError as err:
             if err.status in REFUSES_ALL:  # do not wait again for each item
                 self.error = err

@@ -14,42 +14,22 @@ import types
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Tuple
 
 from .. import stored
-from .._values.files import File
+from .._transport.outbox import MAX_VALUE
+from .._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 from . import pickling
 from .envelope import MAX_INLINE
 from .pickling import ATOMS, MAX_APART, Inspect, Parcel, Pickled, cells_of, is_atom
+from .uploads import Upload
 
 SMALL = 8 << 10  # such a blob is sent with every call that has it, in bytes
 PRESUMED = 1 << 20  # a smaller value is pickled for each call unless it is certain not to change, in bytes
 MAX_COPIES = 512 << 20  # of all copies together, unless one call has more; in bytes
+MAX_SINGLE = 32 << 20  # of those whose value has come only once
 MAX_HEADS = 8
 MAX_SEEN = 1000
 SAMPLE = 32  # bytes
-KEPT = 30 * 60  # the cluster keeps an upload at least this long, in seconds
 
 Dump = Callable[[Sequence[Any], Sequence[Any]], Pickled]
-
-
-class Upload:
-    """A File, as it was when it was sent."""
-
-    def __init__(self, nodes: Any, file: File, is_shared: bool = False) -> None:
-        """is_shared says that many calls will have it. Then it is sent at once, so that a failure shows."""
-        self.nodes, self.file, self.sent_at = nodes, file, time.monotonic()
-        send = nodes.upload if is_shared else nodes.upload_soon
-        self.json: Dict[str, Any] = file._as_json() if file._source is not None else send(file)
-
-    def reference(self) -> Dict[str, Any]:
-        """Returns the JSON for a task. A call may have waited here for so long that the file must be sent again."""
-        if time.monotonic() - self.sent_at > KEPT and self.file._source is None:
-            self.file._sent = None
-            if self.nodes.upload(self.file)["$file"] != self.json["$file"]:
-                raise ValueError(
-                    "a large argument has changed while its call waited for more than %d minutes, and the cluster may"
-                    " no longer have the original: pass a copy" % (KEPT // 60)
-                )
-            self.sent_at = time.monotonic()
-        return self.json
 
 
 class Seen:
@@ -185,55 +165,62 @@ class Store:
             self.large.update(map(id, common))
             unchanged.large.update(zip(map(id, common), common))
 
-    def parcel(self, pickled: Pickled, shared: bool = False, unchanged: Optional[Unchanged] = None) -> Parcel:
+    def parcel(
+        self, pickled: Pickled, shared: bool = False, unchanged: Optional[Unchanged] = None, ephemeral: bool = False
+    ) -> Parcel:
         """Sends or copies the large parts now, because the program may change them. shared says that many tasks will
-        have the parcel."""
+        have the parcel. ephemeral says that the program will send them again if they are lost."""
 
         def place(parts: List[Any]) -> Any:
             placed = unchanged.buffers if unchanged else None
             if placed is None or len(parts) > 1 or type(parts[0]) is bytes or len(parts[0]) <= MAX_INLINE:
-                return self.place(parts, shared)
+                return self.place(parts, shared, ephemeral)
             key = id(parts[0].obj), len(parts[0])
             if key not in placed:
-                placed[key] = self.place(parts, shared), parts  # the parts keep their id from being used again
+                placed[key] = self.place(parts, shared, ephemeral), parts  # the parts keep their id in use
             return placed[key][0]
 
         self.room = max(MAX_COPIES, sum(pickled.sizes))
         if pickled.head is not None and not pickled.head.sent.segments:
-            pickled.head.sent = pickled.head.parcel(lambda parts: self.place(parts, shared=True))
+            pickled.head.sent = pickled.head.parcel(lambda parts: self.place(parts, True, ephemeral))
         parcel = pickled.parcel(place)
         return parcel._replace(files=[Upload(self.nodes, file) for file in parcel.files]) if parcel.files else parcel
 
-    def place(self, parts: List[Any], shared: bool = False) -> Any:
+    def place(self, parts: List[Any], shared: bool = False, ephemeral: bool = False) -> Any:
         """Returns bytes or an Upload with the content of some buffers."""
         size = sum(map(len, parts))
         if size < SMALL:  # always a copy: the pickler's own bytes keep a block of 4 KiB from being used again
             return b"".join([*parts, b""])
-        seen = self.look_up(parts, size)
+        seen = self.look_up(parts, size, ephemeral)
         copy = seen.copy
-        if copy is not None and is_equal(copy[0], parts):
-            return copy[1]
         seen.count += 1
+        if copy is not None and is_equal(copy[0], parts) and copy[1].error() is None:
+            return copy[1]
         if seen.count == 1 and size <= MAX_INLINE and not shared:
             return b"".join(parts)
-        if seen.count < (2 if size <= MAX_COPIES else 3):
-            return Upload(self.nodes, File._of_buffers(parts, "argument"), shared)
-        content = b"".join(parts)
-        upload = Upload(self.nodes, File._of_buffers([content], "argument"), is_shared=True)
-        seen.copy = content, upload
-        self.drop_old_copies()
+        if ephemeral:  # the outbox copies a small one anyway, and the cluster recognises a large one by its CRC
+            has_copy = size <= MAX_VALUE or seen.count >= 2 and size <= MAX_COPIES
+        else:
+            has_copy = seen.count >= (2 if size <= MAX_COPIES else 3)
+        parts = [b"".join(parts)] if has_copy else parts
+        file = File._of_buffers(parts, "argument", EPHEMERAL_TYPE if ephemeral else VALUE_TYPE)
+        upload = Upload(self.nodes, file, shared or has_copy and seen.count > 1)
+        if has_copy:
+            seen.copy = parts[0], upload
+            self.drop_old_copies()
         return upload
 
-    def place_once(self, parts: List[Any]) -> Any:
+    def place_once(self, parts: List[Any], ephemeral: bool = False) -> Any:
         """Is like place, for content that will not come again."""
-        size = sum(map(len, parts))
-        return b"".join(parts) if size <= 2 * MAX_INLINE else Upload(self.nodes, File._of_buffers(parts, "calls"))
+        if sum(map(len, parts)) <= 2 * MAX_INLINE:
+            return b"".join(parts)
+        return Upload(self.nodes, File._of_buffers(parts, "calls", EPHEMERAL_TYPE if ephemeral else VALUE_TYPE))
 
-    def look_up(self, parts: List[Any], size: int) -> Seen:
+    def look_up(self, parts: List[Any], size: int, ephemeral: bool) -> Seen:
         """Returns the entry of a blob. Different blobs may have the same one."""
         middle = parts[len(parts) // 2]
         samples = parts[0][:SAMPLE], middle[len(middle) // 2:len(middle) // 2 + SAMPLE], parts[-1][-SAMPLE:]
-        key = size, b"".join(samples)
+        key = size, b"".join(samples), ephemeral
         with self.lock:
             seen = self.seen[key] = self.seen.pop(key, Seen())
             if len(self.seen) > MAX_SEEN:
@@ -241,11 +228,12 @@ class Store:
         return seen
 
     def drop_old_copies(self) -> None:
-        total = 0
+        total = single = 0
         with self.lock:
-            for (size, _), seen in reversed(self.seen.items()):
+            for (size, *_), seen in reversed(self.seen.items()):
                 total += size if seen.copy else 0
-                if total > self.room:
+                single += size if seen.copy and seen.count == 1 else 0
+                if total > self.room or seen.count == 1 and single > MAX_SINGLE:
                     seen.copy = None
 
     def clear(self) -> None:

@@ -163,6 +163,7 @@ class Nodes:
         self.renewal = Renewal()  # of token, if there is no login
         self.learned = []  # addresses of other nodes, as the cluster reports them
         self.learned_at = 0.0
+        self.holders = {}  # the addresses of the nodes with ephemeral values, if they answer: see downloads.py
         self.preferred = None  # the address that answered last
         self.reached = False  # whether any connection has worked; if not, the address is probably wrong
         self.start = ""  # the value of the header START, if any
@@ -276,9 +277,13 @@ class Nodes:
         """Waits for the uploads of the values in some JSON. Returns the error of one that has failed, or None."""
         return None if self.outbox is None or self.outbox.process != os.getpid() else self.outbox.wait(texts)
 
+    def with_names(self, text: str) -> str:
+        """Returns some JSON with the names that its values have got on arrival. Call wait_for_values first."""
+        return text if self.outbox is None else str(self.outbox.with_names(text))
+
     def download(self, file, task, to):
         """Writes a File of the cluster to a path. task is the id of the task that refers to it, or None."""
-        from .transfer import download
+        from .downloads import download
 
         download(self, file, task, to)
 

@@ -1,4 +1,4 @@
-"""Sends files to the cluster and fetches them, in pieces, so that large files need little memory."""
+"""Sends files to the cluster, in pieces, so that large files need little memory."""
 
 import array
 import functools
@@ -7,29 +7,28 @@ import http.client
 import json
 import os
 import re
-import struct
-import threading
 import time
 import weakref
-from typing import Any, Callable, Iterable, Iterator, List, Optional
+from typing import Any, Iterable, Iterator, List
 from urllib.parse import quote
 
 from .._display.screens import upload_of
-from .._values.buffers import allocate
 from .._values.failures import ClusterError
-from .._values.files import File
+from .._values.files import EPHEMERAL_TYPE, File
 from .backoff import Backoff
+from .checks import Summed, crc_in, crc_of, matches
 from .connection import is_temporary
 
 CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
 USE_AGAIN = 1800  # the cluster keeps an upload this long unless it needs the room, in seconds; see send_again
 CLOCK_TICK = 0.02  # files that are written within this time may have the same time stamp, in seconds
-ATTEMPTS = 5  # to fetch a file, not counting those that make progress
 RESUMABLE = 4 << 20  # a smaller upload starts again if its connection breaks, in bytes
 STALL = 70  # when it counts as interrupted, in seconds; a node may wait a minute for space, and two for the rest
 RECONNECT = 20  # how long an interrupted upload tries to reach its node before it goes to another one, in seconds
 BATCH_FILES = 256  # the most that nodes take in one request
+SAMPLE = 1 << 10  # so many bytes of each CHUNK stand for an ephemeral value
+CHANGED = "a large argument changed while it was sent: pass a copy"
 
 sent: "weakref.WeakValueDictionary[int, File]" = weakref.WeakValueDictionary()  # by id
 
@@ -112,6 +111,8 @@ def received_by(nodes: Any, address: str, id: str) -> int:
 
 def upload(nodes, file, only=None):
     """Makes sure that the cluster has a File, and sets its sha256. only is the SHA-256 that it must have."""
+    if file.type == EPHEMERAL_TYPE:
+        return upload_ephemeral(nodes, file)
     if file._parts is not None:
         content, size, body = None, file.size, in_chunks(file._parts)
     else:
@@ -128,19 +129,53 @@ def upload(nodes, file, only=None):
     if only not in (None, digest):
         raise ValueError("the file %s has changed" % file.name)
     if not has(nodes, digest):
-        headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
-        wait = size // SLOWEST
-        path = "/files?name=" + quote(file.name)
-        send = functools.partial(send_resumably, nodes) if size >= RESUMABLE else None
-        with upload_of(body, size) as counted:
-            stored = json.loads(nodes.read("POST", path, counted, headers, wait, send=send))["$file"]
-            if stored != digest and send and file._parts is None:  # it must not be a mix of two versions
-                stored = json.loads(nodes.read("POST", path, counted, headers, wait))["$file"]
+        stored = post(nodes, file, body, size)
         if stored != digest and file._parts is not None:
-            raise ValueError("a large argument changed while it was sent: pass a copy")
+            raise ValueError(CHANGED)
+        if stored != digest and size >= RESUMABLE:  # it must not be a mix of two versions
+            stored = post(nodes, file, body, size, may_resume=False)
         digest = stored
     file.sha256, file.size, file._sent = digest, size, (nodes, content, time.monotonic())
     sent[id(file)] = file
+
+
+def upload_ephemeral(nodes: Any, file: Any) -> None:
+    """The node names such a value, so it is read only once. It is not sent if the node has one with the same samples and
+    the same CRC, from this program or an earlier one."""
+    body, headers = Summed(in_chunks(file._parts)), {}
+    if file.size >= CHUNK:
+        samples = headers["Pytasks-Samples"] = digest_of_samples(body.parts)
+        name = upload_with(nodes, samples)
+        if name and crc_in(name) == crc_of(body.parts):
+            file.sha256 = name
+            return
+    name = post(nodes, file, body, file.size, headers=headers)
+    if crc_in(name) != body.crc and not matches(name, file._parts):  # a node may store it like any other file
+        raise ValueError(CHANGED)
+    file.sha256 = name
+
+
+def digest_of_samples(chunks: Iterable[Any]) -> str:
+    return hashlib.sha256(b"".join(b"%d %s" % (len(chunk), chunk[:SAMPLE]) for chunk in chunks)).hexdigest()
+
+
+def upload_with(nodes: Any, samples: str) -> str:
+    """Returns the name of a recent upload, or ""."""
+    try:
+        return str(json.loads(nodes.read("GET", "/uploads/" + samples)).get("file", ""))
+    except ClusterError as err:
+        if is_temporary(err):
+            raise
+        return ""
+
+
+def post(nodes: Any, file: Any, body: Any, size: int, may_resume: bool = True, headers: Any = {}) -> str:
+    """Sends the content of a File, and returns its name in the cluster."""
+    headers = {**headers, "Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
+    send = functools.partial(send_resumably, nodes) if may_resume and size >= RESUMABLE else None
+    with upload_of(body, size) as counted:
+        answer = nodes.read("POST", "/files?name=" + quote(file.name), counted, headers, size // SLOWEST, send=send)
+    return str(json.loads(answer)["$file"])
 
 
 def send_again(nodes, err):
@@ -183,125 +218,3 @@ def has(nodes, digest):
         if is_temporary(err):
             raise
         return False  # an answer to HEAD has no body, so only the upload can say what is wrong
-
-
-def download(nodes, file, task, to):
-    """Writes a File of the cluster to a path, or into a memoryview of its size, and checks its content."""
-    if isinstance(to, memoryview):
-        return fetch(nodes, file, task, IntoMemory(to))
-    part = "%s.%d.part" % (to, threading.get_ident())
-    try:
-        with open(part, "wb") as out:
-            fetch(nodes, file, task, IntoFile(out))
-        os.replace(part, to)
-    finally:
-        if os.path.exists(part):
-            os.remove(part)
-
-
-class Receiver:
-    """Takes the content of a file, which may come in several answers."""
-
-    def __init__(self) -> None:
-        self.size, self.sha256 = 0, hashlib.sha256()  # of what has arrived
-
-    def restart(self) -> None:
-        Receiver.__init__(self)
-
-    def read_part(self, body: Any) -> Any:
-        """Stores the next bytes of a body, and returns them. They are empty at its end, and None after an error."""
-        raise NotImplementedError
-
-    def receive(self, response: Any) -> bool:
-        """Reads an answer. Returns False if it breaks off."""
-        try:
-            while part := self.read_part(response.response):
-                self.sha256.update(part)
-                self.size += len(part)
-            return part is not None and not response.response.length and read_safely(response.finish) is not None
-        finally:
-            response.close()
-
-
-class IntoMemory(Receiver):
-    def __init__(self, buffer: memoryview) -> None:
-        super().__init__()
-        self.buffer = buffer
-
-    def read_part(self, body: Any) -> Any:
-        room = self.buffer[self.size:self.size + CHUNK]
-        if not room:
-            return read_safely(lambda: body.read(1))  # one byte too many spoils the digest
-        count = read_safely(lambda: body.readinto(room))
-        return None if count is None else room[:count]
-
-
-class IntoFile(Receiver):
-    def __init__(self, out: Any) -> None:
-        super().__init__()
-        self.out = out
-
-    def restart(self) -> None:
-        super().restart()
-        self.out.seek(0)
-        self.out.truncate()
-
-    def read_part(self, body: Any) -> Any:
-        data = read_safely(lambda: body.read(CHUNK))
-        self.out.write(data or b"")
-        return data
-
-
-def read_safely(read: Callable[[], Any]) -> Any:
-    """Returns None if the connection breaks."""
-    try:
-        return read()
-    except (OSError, http.client.HTTPException):
-        return None
-
-
-def fetch(nodes: Any, file: Any, task: Optional[str], receiver: Receiver) -> None:
-    """Requests a File until it arrives intact. If an answer breaks off, any node can send the rest."""
-    # Whoever may see a task may read its files.
-    path = "/task/%s/files/%s" % (quote(task), file.sha256) if task else "/files/" + file.sha256
-    backoff, failures, most = Backoff(), 0, 0
-    while failures < ATTEMPTS:
-        headers = {"Range": "bytes=%d-" % receiver.size} if receiver.size else None
-        response = nodes.open("GET", path, headers=headers, wait=(file.size or 0) // SLOWEST)
-        if response.status != 206:
-            receiver.restart()
-        has_ended = receiver.receive(response)
-        if receiver.sha256.hexdigest() == file.sha256:
-            return
-        if has_ended or receiver.size >= (file.size or 0):
-            receiver.restart()
-        if receiver.size >= most + CHUNK:
-            most = receiver.size
-            backoff.reset()
-        else:
-            failures += 1
-        nodes.avoid(response.address)
-        backoff.pause()
-    why = "the connection breaks every time, or the content is damaged"
-    raise ClusterError("The file %s did not arrive: %s." % (file.name, why))
-
-
-def fetch_together(nodes: Any, files: List[Any]) -> None:
-    """Gets up to BATCH_FILES values with one request, for their next _buffer. It skips those that do not arrive intact:
-    _buffer then asks again, and says what is wrong."""
-    request = json.dumps({"files": [file.sha256 for file in files]}).encode()
-    response = nodes.open("POST", "/files/read", request, patience=0)
-    try:
-        for file in files:
-            (size,) = struct.unpack(">q", response.response.read(8))
-            if size == file.size:
-                buffer = allocate(size)
-                if response.response.readinto(buffer) == size and hashlib.sha256(buffer).hexdigest() == file.sha256:
-                    file._fetched = buffer
-            elif size >= 0:
-                return
-        response.finish()
-    except (OSError, http.client.HTTPException, struct.error):
-        pass
-    finally:
-        response.close()

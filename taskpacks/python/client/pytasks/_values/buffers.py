@@ -6,6 +6,7 @@ refers to it, and Linux says that nothing has written to it."""
 
 from __future__ import annotations
 
+import io
 import mmap
 import os
 import pickle
@@ -166,3 +167,29 @@ def allocate(size: int) -> memoryview:
     except OSError:
         pass  # this kernel has none
     return memoryview(memory)[:size]
+
+
+class Segments(io.RawIOBase):
+    """Reads bytes and Files one after the other, without joining them. It frees the memory of a
+    download on the way, so that a huge text or pickle is not there twice."""
+
+    STEP = 8 * HUGE_PAGE
+
+    def __init__(self, blobs: List[Any]) -> None:
+        self.blobs, self.view, self.offset = blobs[::-1], memoryview(b""), 0
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        while self.offset == len(self.view) and self.blobs:
+            blob = self.blobs.pop()
+            self.view, self.offset = memoryview(blob if type(blob) is bytes else blob._buffer()), 0
+        start = self.offset
+        count = min(len(buffer), len(self.view) - start, self.STEP - start % self.STEP)
+        buffer[:count], self.offset = self.view[start:start + count], start + count
+        memory: Any = self.view.obj
+        is_download = hasattr(memory, "madvise") and memory not in mappings
+        if is_download and count and self.offset % self.STEP == 0:
+            memory.madvise(mmap.MADV_DONTNEED, self.offset - self.STEP, self.STEP)
+        return count

@@ -4,6 +4,9 @@ import os
 
 SHA256_LENGTH = 64  # hexadecimal digits
 VALUE_TYPE = "application/vnd.pytasks.value"  # nodes link and move such files instead of copying them
+# Replaces that type for a new value that the program can send or compute again. It then has one copy, and its name
+# begins with EPHEMERAL. The next 8 digits are its CRC-32, and the 8 after those stand for the node that holds it.
+EPHEMERAL_TYPE, EPHEMERAL = "application/vnd.pytasks.ephemeral", "00707476616c7565"
 
 
 class File:
@@ -118,7 +121,8 @@ class File:
 
     def _as_json(self):
         """Returns the JSON object for a file that the cluster has."""
-        return {"$file": self.sha256, "name": self.name, "size": self.size, "type": self.type or ""}
+        type = VALUE_TYPE if self.type == EPHEMERAL_TYPE else self.type or ""
+        return {"$file": self.sha256, "name": self.name, "size": self.size, "type": type}
 
 
 File.__module__ = "pytasks"  # how _values/plain.py recognises it

@@ -128,6 +128,8 @@ class World:
             return [events.Failed(task, OSError("lost"))]
         if kind < 0.1 and count > 1:
             return [events.Split(task, draw.choice([0, 200]))]
+        if 0.3 <= kind < 0.36:
+            return [events.Lost(task)]
         if kind < 0.3 and count:  # an attempt after a lost node may run fewer calls than the first
             count = draw.randint(0 if task.delivered or task.earlier else 1, count)
             if task.earlier and count < len(task.calls):
@@ -148,6 +150,7 @@ class World:
         for input in task.calls[0].inputs:
             assert input in self.outcomes or input.task is not None, "an input has neither a task nor a value"
             assert input in self.outside or self.outcomes.get(input) is None, "an input has failed"
+        assert len(task.calls) == 1 or task.earlier or not any(call.is_available for call in task.calls), "a wrong input"
         if not task.job.has_futures:
             first = task.calls[0].number
             assert [call.number for call in task.calls] == list(range(first, first + len(task.calls)))
