@@ -43,9 +43,16 @@ func (b loopbackHost) RoundTrip(r *http.Request) (*http.Response, error) {
 
 // send sends one request to the node, without retries.
 func (n *node) send(within time.Duration, method, path, body string, headers ...string) (response, error) {
+	return n.sendFrom(within, method, path, strings.NewReader(body), headers...)
+}
+
+// sendFrom is send with a body that may arrive slowly.
+func (n *node) sendFrom(
+	within time.Duration, method, path string, body io.Reader, headers ...string,
+) (response, error) {
 	ctx, cancel := context.WithTimeout(context.Background(), within)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, method, n.url()+path, strings.NewReader(body))
+	req, err := http.NewRequestWithContext(ctx, method, n.url()+path, body)
 	if err != nil {
 		return response{}, err
 	}

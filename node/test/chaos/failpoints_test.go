@@ -62,6 +62,9 @@ func crashAt() map[string]func(r *run, point string) {
 		"blob.commit.before":       (*run).crashInLarge,
 		"blob.result.before":       (*run).crashInLarge,
 		"file.commit.before":       (*run).crashInUpload,
+		"value.commit.before":      crashInValues(false),
+		"value.serve.before":       crashInValues(true),
+		"value.keep.before":        crashInValues(true),
 		"cluster.identity.before":  (*run).crashInJoining,
 		"cluster.save.middle":      (*run).crashInJoining,
 		"cluster.nonvoter.after":   func(r *run, point string) { r.crash(r.all.leader(), point, 1, r.addNode().start) },
@@ -84,16 +87,14 @@ func failpointRows() []row {
 		row := row{name: "kill at " + point.Name, sizes: []int{3}}
 		row.fault = func(r *run) {
 			crash(r, point.Name)
-			for _, n := range r.all {
-				if !n.running() && !n.removed {
-					r.restart(n)
-				}
-			}
+			r.restartDead()
 		}
 		switch point.Name {
 		case "raft.delete.after", "fsm.snapshot.before", "fsm.snapshot.after", "fsm.restore.middle",
 			"fsm.restore.swap":
 			row.rate = 20 // growing the log takes long, so fewer tasks per second are enough
+		case "value.commit.before", "value.serve.before", "value.keep.before":
+			row = withPython(row)
 		case "scheduler.purge.before":
 			row.flags = []string{"--max-finished", fmt.Sprint(purgeAbove)}
 			row.before = func(r *run) { r.submitAdditions(purgeAbove - 1000) }

@@ -156,6 +156,16 @@ func (r *run) restart(n *node) {
 	r.measure("healthy after a restart", r.all.running().waitHealthy(healTimeout), healTimeout)
 }
 
+// restartDead starts all members again that do not run.
+func (r *run) restartDead() {
+	r.Helper()
+	for _, n := range r.all {
+		if !n.running() && !n.removed {
+			r.restart(n)
+		}
+	}
+}
+
 // freeze stops the process of a node for a while with SIGSTOP.
 func (r *run) freeze(n *node, d time.Duration) {
 	r.Helper()

@@ -36,7 +36,7 @@ type row struct {
 	writers    int          // number of writers; 0 means 4. More are needed if some will wait for nodes that are cut off
 	lease      bool         // the fault separates living nodes from the leader for longer than a lease
 	noRerun    bool         // no task that has finished may run again
-	anyRate    bool         // minRate does not matter, because other tests run at the same time
+	anyRate    bool         // minRate does not matter, because other tests or programs run at the same time
 	timeFactor int          // factor for all time limits; 0 means 1
 	disk       int64        // size of each node's own disk in bytes; 0 means use this machine's disk
 	flags      []string     // of the nodes
