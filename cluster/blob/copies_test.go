@@ -172,6 +172,7 @@ func TestSpreading(t *testing.T) {
 					to.Close()
 				}()
 				d, size, err := a.Spreading(ids, c.relay).Put(from, 1<<30)
+				synctest.Wait() // or c may be asked to keep the blob before it has learned its name, and fetch it twice
 				if err == nil {
 					err = a.Replicate(t.Context(), d, size, ids, atLeast(2))
 				}

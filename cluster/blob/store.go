@@ -246,7 +246,7 @@ func (s *Store) RemoveUnused(d Digest) (removed bool, err error) {
 }
 
 // rename gives a finished file the name of its blob.
-func (s *Store) rename(file string, d Digest, size int64) error {
+func (s *Store) rename(file string, d Digest, size int64, crc uint32) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.unused, d)
@@ -254,7 +254,9 @@ func (s *Store) rename(file string, d Digest, size int64) error {
 	if err := os.Rename(file, s.path(d)); err != nil {
 		return err
 	}
-	s.bytes.Add(size - replaced)
+	if s.bytes.Add(size - replaced); size >= chunk {
+		s.crcs[d] = crc // now, or a reader that comes before trust would hash the blob
+	}
 	return nil
 }
 

@@ -168,7 +168,7 @@ func (w *writer) commit(d Digest) error {
 		w.store.work.Synced.Add(w.size)
 	}
 	if err = errors.Join(err, f.Close()); err == nil {
-		err = w.store.rename(name, d, w.size)
+		err = w.store.rename(name, d, w.size, w.crc)
 	}
 	if err != nil {
 		return errors.Join(fmt.Errorf("store blob: %w", err), os.Remove(name))

@@ -150,7 +150,7 @@ class World:
         for input in task.calls[0].inputs:
             assert input in self.outcomes or input.task is not None, "an input has neither a task nor a value"
             assert input in self.outside or self.outcomes.get(input) is None, "an input has failed"
-        assert len(task.calls) == 1 or task.earlier or not any(call.is_available for call in task.calls), "a wrong input"
+        assert len(task.calls) == 1 or task.earlier or not any(call.is_available for call in task.calls), "wrong input"
         if not task.job.has_futures:
             first = task.calls[0].number
             assert [call.number for call in task.calls] == list(range(first, first + len(task.calls)))
