@@ -68,7 +68,7 @@ func valueRows() []row {
 	add("receiver of a durable upload killed", func(r *run) { r.killInDurableUpload(true) })
 	add("follower of a durable upload killed", func(r *run) { r.killInDurableUpload(false) })
 	add("arguments damaged on the entry", damage("everything", "uploaded", two))
-	add("result damaged", damage("everything", "computed", two))
+	add("result damaged", damage("result", "computed", two))
 	add("arguments damaged on the worker", damage("everything", "uploaded", one))
 
 	const short = minFreeDisk + 16<<20 // enough for small tasks
