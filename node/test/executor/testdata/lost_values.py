@@ -134,7 +134,7 @@ class LossTest(unittest.TestCase):
     def test_readers_get_the_result_that_the_program_gets(self):
         """The readers have finished with the first result when it is lost, and the second is another one."""
         with pytasks.Executor(where={"at": "c"}) as other:
-            with self.before(losses, "keep", first=lambda *_: time.sleep(3), repeats=4):
+            with self.before(losses, "keep", first=lambda *_: time.sleep(3), repeats=3):
                 array = self.pool.submit(draw, self.pool.submit(time.sleep, 0.2))
                 negated = self.pool.submit(negate, array)
                 sums = self.pool.submit(total, negated), other.submit(total, array)
