@@ -453,8 +453,8 @@ func (a *applier) queueHandlers() {
 			Args: parent.Args, ArgsBlob: parent.ArgsBlob, Files: parent.Files, Tagged: parent.Tagged,
 			Owner: parent.Owner, OwnerEpoch: parent.OwnerEpoch, Priority: parent.Priority, CreatedMs: a.clock(),
 			Trace: parent.Trace, Parent: parent.ID(), RunsCode: h.RunsCode || parent.RunsCode, Protected: h.Protected,
-			ProgramStart: parent.ProgramStart,
-			After:        []string{parent.ID()}, // keeps the parent's record, which the handler reads
+			ProgramStart: parent.ProgramStart, Folder: parent.Folder,
+			After: []string{parent.ID()}, // keeps the parent's record, which the handler reads
 		}
 		if inputs := parent.Inputs(); len(inputs) > 0 { // its arguments refer to them
 			handler.After, handler.Graph = slices.Concat(inputs, handler.After), &Graph{Inputs: parent.Graph.Inputs}

@@ -26,6 +26,7 @@ type (
 	TaskReceiver    = tasks.TaskReceiver
 	LogResumer      = tasks.LogResumer
 	Files           = tasks.Files
+	Folders         = tasks.Folders
 	FileSizeChecker = tasks.FileSizeChecker
 	Limits          = tasks.Limits
 	Catalog         = admit.Catalog

@@ -58,6 +58,9 @@ type Options struct {
 	// Environments stores the Python packages of callers. nil means that the node refuses them.
 	Environments Environments
 
+	// Folders stores the folders that callers send with their tasks. nil means that the node refuses them.
+	Folders Folders
+
 	// Pools returns warnings about the pools of machines. nil means that there are none.
 	Pools func(context.Context) []wire.HealthProblem
 
@@ -181,7 +184,8 @@ func New(o Options) http.Handler {
 		Invited: o.Invited, RequireTLS: o.RequireTLS,
 	}, o.Registry)
 	t := &tasks.API{
-		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,
+		Folders: o.Folders,
+		Tasks:   o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,
 		Streams: s.Metrics.Streams, Do: o.Do,
 		Rules: &admit.Rules{
 			Catalog: o.Catalog, Files: o.Files, State: o.State, CatchUp: o.Cluster.CatchUp, CatchUpEnv: o.CatchUpEnv,

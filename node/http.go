@@ -207,7 +207,7 @@ func (n *Node) openAPI() error {
 		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered,
 		Files: apiFiles{taskFiles{n.files, n.link}}, Events: n.events, Webhooks: n.webhooks,
 		Schedules: stateAndQueue{n.state, n.queue}, Planner: n.planner,
-		Catalog: n.catalog, Packs: n.installer, Environments: n.installer, Env: n.env,
+		Catalog: n.catalog, Packs: n.installer, Environments: n.installer, Folders: n.folders, Env: n.env,
 		Limits:    stateAndQueue{n.state, n.queue},
 		Snapshots: n.saver, Stats: n.stats, Pools: n.pools.Problems,
 		MaxBody: cfg.MaxBody, MaxArgs: cfg.MaxArgs, MaxPack: cfg.MaxPack, CORSOrigins: cfg.CORSOrigins,

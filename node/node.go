@@ -43,6 +43,7 @@ import (
 	"pytasks/node/internal/authority"
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/confine"
+	"pytasks/node/internal/folders"
 	"pytasks/node/internal/invite"
 	"pytasks/node/internal/pool"
 	"pytasks/node/internal/values"
@@ -83,6 +84,7 @@ type Node struct {
 	planner      *httpapi.Planner // of schedules
 	blobs        *storage.Blobs
 	values       *values.Store
+	folders      *folders.Store
 	sched        *scheduler.Scheduler
 	leader       *leader
 	queue        *fsm.Queue       // sends commands to the leader

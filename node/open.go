@@ -119,7 +119,8 @@ func (n *Node) openBlobs() error {
 	n.blobs = storage.NewBlobs(storage.BlobsConfig{
 		Store: store, NodeID: n.dir.ID, Disk: n.disk, State: n.state, Cluster: n.link,
 		IsInvited: n.isInvited(), Fault: n.host.Fault, Logger: n.log,
-		MayHold: func() bool { return !n.isInvited() && !n.cluster.IsAttached() },
+		MayHold:    func() bool { return !n.isInvited() && !n.cluster.IsAttached() },
+		DropCaches: func(spare int64) { n.folders.MakeRoom(spare) },
 		OnToRead: func(d blob.Digest, size int64) { // only the parts of environments
 			n.shipments.Expect(d.String(), size, func() (io.ReadCloser, error) { return store.Open(d) })
 		},
@@ -187,6 +188,9 @@ func (n *Node) openPacks() (err error) {
 		}
 	}
 	if err := n.openSandbox(dirs["work"]); err != nil {
+		return err
+	}
+	if err := n.openFolders(dirs["work"]); err != nil {
 		return err
 	}
 	env, unset := n.cfg.TaskEnv.Resolve()
@@ -374,7 +378,7 @@ func (n *Node) openExecutor() error {
 		MaxResult: n.cfg.MaxResult, MaxInline: storage.MaxInline, Now: n.leader.now,
 		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: taskFiles{n.files, n.link},
 		Reporter: n.tasks, FinishAll: n.tasks.FinishAll, Applied: n.state.Applied,
-		Results: &stepResults{n.link, stepReader}, Values: n.values, MaxArgs: n.cfg.MaxArgs,
+		Results: &stepResults{n.link, stepReader}, Values: n.values, Folders: n.folderOf, MaxArgs: n.cfg.MaxArgs,
 		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})
@@ -444,7 +448,7 @@ func (n *Node) openCluster(ctx context.Context) error {
 		return err
 	}
 	handlers := n.leader.handlers(n.acceptNotice)
-	for _, some := range []map[string]blob.Handler{n.blobs.Handlers(), n.values.Handlers()} {
+	for _, some := range []map[string]blob.Handler{n.blobs.Handlers(), n.values.Handlers(), n.folders.Handlers()} {
 		for method, h := range some { // maps.Copy needs values of the same type
 			handlers[method] = h
 		}
@@ -586,6 +590,7 @@ func (n *Node) openMetrics() error {
 			Help: "Bytes of large values and files that this node has hashed, checksummed, written or synced.",
 		}, func() float64 { return float64(read(n.blobs.Work()) + read(n.values.Work())) }))
 	}
+	r.MustRegister(n.folders.Metrics()...)
 	gauge("pytasks_disk_free_bytes", "Space that this node may still use on the disk of its data directory.",
 		func() float64 { return float64(n.disk.Free()) })
 	gauge("pytasks_disk_total_bytes", "Size of the disk of this node's data directory; 0 means unknown.",

@@ -123,6 +123,7 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 	start("shipments", n.shipments.Run)
 	start("blobs", n.blobs.Run)
 	start("values", n.values.Run)
+	start("folders", n.folders.Run)
 	start("install", n.installer.Run)
 	if n.backups != nil {
 		start("backups", func(ctx context.Context) error { return n.backups.Run(ctx, n.registration.registered) })

@@ -104,6 +104,7 @@ type Call struct {
 	Stack    *Stack                              // reads the stack trace of the func; may be nil
 	Waiting  func() (resume func(), err error)   // implements Waiting; may be nil
 	Files    Files                               // has the files of the call; may be nil
+	Folder   Folder                              // of the caller; nil unless it has sent one
 	Usage    *Usage                              // receives what the func has used; may be nil
 
 	Ready func() error // implements Ready; may be nil

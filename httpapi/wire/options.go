@@ -289,6 +289,7 @@ const (
 	OptionResumeKeys
 	OptionInputs
 	OptionReaders
+	OptionFolder
 )
 
 // OptionTable declares every option of a task. Nodes and the command line read it when they run. The
@@ -550,6 +551,13 @@ var OptionTable = []Option{
 			"stays on its node until they have finished, and is computed again if that node is lost.",
 		Without: "the result is stored on a majority of the nodes",
 	},
+	OptionFolder: {
+		Name: "folder", Kind: KindText, In: InBody | InGo | InRetry, Example: `"` + strings.Repeat("5e40", 16) + `"`,
+		Rules: `"pattern":"^[0-9a-f]{64}$"`,
+		Doc: "A version of your folder, from `PUT /folders/{version}`. The task starts in it, and its field `changes` " +
+			"has what it has written. In Python and for `pytasks exec`, the option is the path of the folder.",
+		Without: "an empty folder",
+	},
 }
 
 // TaskOptions has the options up to OptionConcurrency. Its length is part of its type, so it cannot grow.
@@ -612,6 +620,8 @@ type Submission struct {
 
 	Inputs  []any `json:"inputs,omitempty"` // ids of tasks, or positions in the batch
 	Readers *int  `json:"readers,omitempty"`
+
+	Folder string `json:"folder,omitempty"`
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

@@ -86,6 +86,8 @@ type Task struct {
 	InputCount   int      `json:"input_count,omitempty" doc:"How many inputs it has in all."`
 	FailedInput  string   `json:"failed_input,omitempty" doc:"With the reason input_failed: the task where the failure began."`
 	Readers      int      `json:"readers,omitempty" doc:"The result is an intermediate value for this many tasks."`
+	Folder       string   `json:"folder,omitempty" doc:"The version of its caller's folder that it starts in."`
+	Changes      []File   `json:"changes,omitempty" doc:"What it has changed there, in a format for the Python client."`
 	Held         bool     `json:"held,omitempty" doc:"The result was too large for the log, and only tasks can read it: it is null here, or refers to files that you cannot download."`
 	Recomputes   string   `json:"recomputes,omitempty" doc:"The task whose lost intermediate value this one computes again."`
 	OnAbort      string   `json:"on_abort,omitempty" doc:"The task type that runs if this task is aborted."`

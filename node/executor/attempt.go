@@ -32,6 +32,7 @@ type attempt struct {
 	files       []*fsm.File // that args refer to
 	saved       []byte      // the checkpoint of an earlier attempt; nil until loaded if it is a blob
 	inputs      inputs      // empty until loaded
+	folder      Folder      // nil until loaded, and if the task has none
 	wrongInput  error       // what is wrong with the results or files that args refer to; set before the code starts
 	group       groupKey
 	callsReady  bool // see taskpacks.Func.CallsReady
@@ -206,7 +207,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		ProgressData: func(fraction float64, text string, data json.RawMessage) {
 			e.setProgress(a, fraction, mask.hide(text), bytes.Clone(data))
 		},
-		Items: a.items, Stack: stack, Files: files, Usage: &a.usage,
+		Items: a.items, Stack: stack, Files: files, Folder: a.folder, Usage: &a.usage,
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 		Ready:   func() error { return e.ready(ctx, a) },
 		Save:    func(state []byte) error { return saver.save(ctx, state) },
@@ -221,13 +222,13 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		return e.runAgain(a, code, again, failure(err, mask))
 	}
 	if err != nil {
-		f := a.failed(ctx, err, files)
+		f := a.withChanges(a.failed(ctx, err, files), files)
 		if code, ok := errors.AsType[*taskpacks.Error](err); ok && code.Aborted {
 			return a.abort(f)
 		}
 		return f
 	}
-	return a.abort(e.succeeded(ctx, a, code, result, files))
+	return a.abort(a.withChanges(e.succeeded(ctx, a, code, result, files), files))
 }
 
 // failed returns the outcome of an attempt that ended with an error.

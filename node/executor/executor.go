@@ -25,7 +25,8 @@ const (
 	checkEvery = 250 * time.Millisecond
 )
 
-// Config configures an Executor. All fields are required, except EndsAt, FinishAll, Checkpoint, Values, Level and Fault.
+// Config configures an Executor. All fields are required, except EndsAt, FinishAll, Checkpoint, Values, Folders,
+// Level and Fault.
 type Config struct {
 	Node      string        // name of this node
 	URL       string        // of this node's API, for tasks that call it
@@ -44,6 +45,9 @@ type Config struct {
 	Results  Results
 	Reporter Reporter
 	Values   Values // without it, tasks with inputs fail, and all results are stored durably
+	// Folders returns the folder of a task when this node has it. The error may be fsm.ErrValueLost or fsm.ErrDiskFull.
+	// If it is nil, tasks with a folder fail.
+	Folders func(context.Context, *fsm.Task) (Folder, error)
 	// FinishAll reports small results together; see fsm.Queue.FinishAll. If it is nil, Reporter gets each one.
 	FinishAll func(context.Context, []*fsm.Finish) error
 	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.

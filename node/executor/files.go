@@ -153,7 +153,7 @@ func (f *attemptFiles) Save(content io.Reader, name, typ string) (taskpacks.File
 		typ = taskpacks.ValueType
 		b, err = f.saveEphemeral(content)
 	} else {
-		b, err = f.save(content, f.holds)
+		b, err = f.save(content, f.holds && typ != taskpacks.ChangesType)
 	}
 	if err != nil {
 		var coded interface{ Code() string }

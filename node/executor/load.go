@@ -40,7 +40,7 @@ type Results interface {
 // confirm the attempt.
 func (a *attempt) mustLoad() bool {
 	return a.task.ArgsBlob != nil || len(a.task.Files) > 0 || a.refersToResults() || a.task.Unconfirmed && !a.callsReady ||
-		a.task.Saved.GetValueBlob() != nil || len(a.task.Saved.GetFiles()) > 0
+		a.task.Saved.GetValueBlob() != nil || len(a.task.Saved.GetFiles()) > 0 || a.task.Folder != nil
 }
 
 // refersToResults reports whether the arguments may refer to the results of other tasks.
@@ -59,7 +59,7 @@ func (e *Executor) beginLoading(a *attempt) context.Context {
 		size += e.cfg.MaxArgs
 	}
 	var ctx context.Context
-	if a.hasInputs() { // their size is not known yet, and each transfer has a time limit of its own
+	if a.hasInputs() || a.task.Folder != nil { // their size is not known yet, and each transfer has a time limit of its own
 		ctx, a.cancel = context.WithCancel(e.base)
 		return ctx
 	}
@@ -81,6 +81,9 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 	if err == nil {
 		err = e.loadFiles(ctx, a)
 	}
+	if err == nil && a.task.Folder != nil {
+		err = e.loadFolder(ctx, a)
+	}
 	if err == nil && !a.callsReady {
 		err = e.confirm(ctx, a)
 	}
@@ -89,7 +92,10 @@ func (e *Executor) loadAndRun(ctx context.Context, a *attempt) {
 		e.run(ctx, a)
 	}
 	a.inputs.release()
-	a.args, a.saved = nil, nil // the executor may keep the attempt for a long time
+	if a.folder != nil {
+		a.folder.Close()
+	}
+	a.args, a.saved, a.folder = nil, nil, nil // the executor may keep the attempt for a long time
 }
 
 // loadFiles fetches the files in the arguments, except those that loadInputs has, and all in the checkpoint: the result

@@ -45,6 +45,8 @@ type BlobsConfig struct {
 	IsInvited bool
 	// MayHold reports whether all other nodes can get an ephemeral blob from this one. nil means no.
 	MayHold func() bool
+	// DropCaches removes what the node can fetch again, until Disk.Spare is at least so many bytes. It may be nil.
+	DropCaches func(spare int64)
 }
 
 // State is what Blobs reads of the replicated state.

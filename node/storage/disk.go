@@ -87,6 +87,9 @@ func (d *Disk) Budget() int64 {
 	return d.budget.Load()
 }
 
+// Spare returns how many bytes above the minimum are free now. It may be negative.
+func (d *Disk) Spare() int64 { return d.measure() - d.minimum }
+
 // FreeSpace measures the free space on the disk of any directory, in bytes.
 func (d *Disk) FreeSpace(dir string) (int64, error) { return d.free(dir) }
 
@@ -242,6 +245,10 @@ func (b *Blobs) awaitSweep() {
 func (b *Blobs) awaitSpace(ctx context.Context, size, reserve int64) error {
 	disk := b.cfg.Disk
 	lacking := size + reserve - disk.measure()
+	if lacking > 0 && b.cfg.DropCaches != nil {
+		b.cfg.DropCaches(size + reserve - disk.Minimum())
+		lacking = size + reserve - disk.measure()
+	}
 	if lacking <= 0 {
 		return nil
 	}

@@ -325,6 +325,9 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 	if err == nil && out.Exit != 0 {
 		err = exitError(out)
 	}
+	if lost := w.SaveChanges(ctx, err); lost != nil {
+		return nil, lost
+	}
 	if out.CutShort {
 		notes = append(notes, Text(fmt.Sprintf("processes in the background were killed %v after their command had "+
 			"ended, so their output may be incomplete; end the command with wait, or stop them", linger)))

@@ -44,7 +44,7 @@ func newWorkdir(ctx context.Context, h *process.Host, dir string) (*workdir, err
 	if call.Files == nil {
 		return nil, taskpacks.Permanent(errors.New("there is no cluster to store files: this runs outside a task"))
 	}
-	folder, err := h.NewFolder()
+	folder, err := h.NewFolderFor(ctx)
 	if err != nil {
 		return nil, err
 	}

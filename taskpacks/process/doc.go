@@ -15,7 +15,7 @@
 //	 "dir": "/empty/folder", "tmp": "/another/one", "env": {"NAME": "value"}, "args": {...}}
 //
 // dir is the working directory, tmp is for temporary files, and env has environment variables for
-// this call only. The worker answers with any number of {"progress": [0.5, "text"]}, and then one of
+// this call only. With the caller's folder, "cwd" is the working directory instead. The worker answers with any number of {"progress": [0.5, "text"]}, and then one of
 //
 //	{"result": <any JSON>}    or    {"error": {"type": ..., "message": ..., "traceback": ..., "permanent": true}}
 //
@@ -77,6 +77,7 @@
 //	start.go, group.go    how processes start and end, and their pipes; see also system_linux.go
 //	                      and package cgroup
 //	files.go, folders.go  the files in arguments and results, and the folders of calls
+//	callerfolder.go       the folder of the caller
 //	cpu.go, memory.go     keep tasks from taking what the node needs
 //	usage.go              what a call has used
 package process

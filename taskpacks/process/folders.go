@@ -302,8 +302,9 @@ func entriesOf(dir, prefix string) (paths []string) {
 type Folder struct {
 	Root *os.Root
 
-	host *Host
-	user sandbox.User
+	host   *Host
+	user   sandbox.User
+	caller *callerFolder // see NewFolderFor; may be nil
 }
 
 // NewFolder creates an empty Folder. The caller must call Remove.
@@ -328,6 +329,9 @@ func (h *Host) folderFor(user sandbox.User) (*Folder, error) {
 // GiveTo gives the folder and its content to a program, which will start in the subfolder dir.
 func (f *Folder) GiveTo(p *Program, dir string) error {
 	p.User, p.Dir, p.Write = f.user, path.Join(f.Root.Name(), dir), append(slices.Clip(p.Write), f.Root.Name())
+	if f.caller != nil {
+		p.folder, p.translates = f.caller, true
+	}
 	if f.user == 0 {
 		return nil
 	}
@@ -427,6 +431,7 @@ func (h *Host) isForeign(info fs.FileInfo, user sandbox.User) bool {
 
 // Remove removes the folder with its content.
 func (f *Folder) Remove() {
+	f.caller.release()
 	f.Root.Close()
 	f.host.removeFolder(f.Root.Name())
 }

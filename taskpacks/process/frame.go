@@ -53,6 +53,8 @@ type Request struct {
 	// StartEnv are environment variables, "KEY=value", that the worker has from its start. Only
 	// calls with the same ones get that worker.
 	StartEnv []string
+
+	workDir string // in the caller's folder; "" without one
 }
 
 // frame encodes the request. dir is the call's working directory, and tmp its folder for temporary
@@ -71,6 +73,9 @@ func (r *Request) frame(dir, tmp string, files []string) []byte {
 	b = appendString(append(b, `,"task":`...), r.Task)
 	b = appendString(append(b, `,"dir":`...), dir)
 	b = appendString(append(b, `,"tmp":`...), tmp)
+	if r.workDir != "" {
+		b = appendString(append(b, `,"cwd":`...), r.workDir)
+	}
 	if r.Parent != "" {
 		b = appendString(append(b, `,"parent":`...), r.Parent)
 	}

@@ -78,6 +78,9 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		return nil, stoppedError(ctx, nil)
 	}
 	kind := kindOf(ctx, owner, &req)
+	if req.Concurrency > 1 && kind.folder != "" {
+		return nil, errSharedFolder
+	}
 	if req.Concurrency > 1 {
 		return p.callShared(ctx, sharedKind(kind, &req), &req)
 	}
@@ -111,11 +114,15 @@ type kind struct {
 	owner       string // see Pool.CallFor
 	startEnv    string // Request.StartEnv, each followed by a zero byte
 	concurrency int    // 0 if it runs one call at a time
+	folder      string // taskpacks.Folder.Group; "" without one
 	callEnv     string // what all Request.Env of a shared worker have in common
 }
 
 func kindOf(ctx context.Context, owner string, req *Request) kind {
 	k := kind{resources: resourcesOf(ctx), owner: owner}
+	if call, _ := taskpacks.CallFrom(ctx); call.Folder != nil {
+		k.folder = call.Folder.Group()
+	}
 	if len(req.StartEnv) > 0 {
 		k.startEnv = strings.Join(slices.Sorted(slices.Values(req.StartEnv)), "\x00") + "\x00"
 	}
@@ -189,7 +196,7 @@ func (p *Pool) take(k kind) (*worker, error) {
 	version := p.host.cfg.Sandbox.Version()
 	for n := len(p.idle) - 1; n >= 0; n-- {
 		w := p.idle[n]
-		if w.isUnused() && w.startsLike(k) {
+		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder {
 			w.kind = k
 		}
 		if w.kind != k {

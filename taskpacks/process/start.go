@@ -56,7 +56,9 @@ type Program struct {
 	// Linger is how long the other processes of its group may still run when it has exited.
 	Linger time.Duration
 
-	resources resources // of the call that it runs for
+	resources  resources     // of the call that it runs for
+	folder     *callerFolder // may be nil
+	translates bool          // its arguments come from the caller, and may have paths in that folder
 }
 
 // StartError means that the system could not start a program.
@@ -94,14 +96,21 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	if len(p.Argv) == 0 || !filepath.IsAbs(p.Argv[0]) {
 		return nil, fmt.Errorf("start %q: the program must be an absolute path", p.Argv)
 	}
-	plan, err := h.cfg.Sandbox.Prepare(sandbox.Access{
+	access := sandbox.Access{
 		Read: append(slices.Clip(p.Read), p.Argv[0]), Write: p.Write, User: p.User, Home: home,
 		GPUs: p.resources.gpus != "",
-	})
+	}
+	if p.folder != nil {
+		p.folder.allow(&access)
+	}
+	plan, err := h.cfg.Sandbox.Prepare(access)
 	if err != nil {
 		return nil, err
 	}
 	defer plan.Close()
+	if p.folder != nil {
+		p.folder.adapt(&p, plan.Shows())
+	}
 	h.orphanKiller.start(h)
 	limit := h.memoryLimit(&p)
 	cpus := p.resources.threads
@@ -126,6 +135,9 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	// The kernel kills the process when the thread that started it ends (PR_SET_PDEATHSIG). So this
 	// thread waits for the process.
 	sandbox.OnNewThread(func() {
+		if p.folder != nil {
+			p.folder.Watch()
+		}
 		pid, err := plan.ForkExec(p.Argv, attr)
 		g.pid = pid
 		if err == nil { // before g.wait, so that no other process can have this id

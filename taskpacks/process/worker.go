@@ -52,6 +52,8 @@ type worker struct {
 	log      *logPipe
 	mux      *mux // nil unless it runs many calls at once; then it uses the fields above
 
+	folder *callerFolder // nil unless its calls have one
+
 	base    string       // contains all of its folders
 	user    sandbox.User // owns them
 	version uint64       // of the sandbox in which it was started
@@ -82,8 +84,13 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 	program := p.program
 	program.resources = k.resources
 	program.Env = slices.Concat(sharedEnv(k.concurrency), k.env(), program.Env) // the runner's own variables, such as PATH, count more
+	var err error
+	if program.folder, err = newCallerFolder(ctx); err != nil {
+		return nil, err
+	}
 	w, err := p.host.startWorker(program, log)
 	if err != nil {
+		program.folder.release()
 		return nil, err
 	}
 	w.kind = k
@@ -130,7 +137,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 
 // startWorker starts the process of a worker.
 func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
-	program.User = h.cfg.Sandbox.NewTaskUser()
+	program.User = h.taskUser(program.folder)
 	base, err := h.newBase(program.User)
 	if err != nil {
 		return nil, err
@@ -144,7 +151,7 @@ func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
 	inputs := h.newInputs(base, &program)
 	w := &worker{
 		base: base, user: program.User, version: h.cfg.Sandbox.Version(), forks: h.lastPID(),
-		inputs: inputs, retired: make(chan struct{}), cleanedUp: make(chan struct{}),
+		folder: program.folder, inputs: inputs, retired: make(chan struct{}), cleanedUp: make(chan struct{}),
 	}
 	var pipes pipeSet
 	// The child* files are the worker's ends of the pipes.
@@ -183,6 +190,9 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	if err == nil {
 		req.Args, err = w.files.provide(req.Args)
 	}
+	if err == nil {
+		req.workDir, err = w.folder.beginCall(ctx, w.pid)
+	}
 	if err != nil {
 		w.reusable = false
 		w.shutDown(nil)
@@ -213,11 +223,14 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	unread := err == io.EOF && w.unread() == len(frame)
 	w.reusable = err == nil && ctx.Err() == nil && !a.Move && w.isAlone()
 	printed := ""
-	if w.reusable {
+	switch {
+	case w.folder != nil && err == nil && fileErr == nil && !a.Move && ctx.Err() == nil:
+		fileErr = w.finishInFolder(ctx, &a)
+	case w.reusable && w.folder == nil:
 		w.log.finishCall()
 		w.cleanFolders()
-	} else {
-		printed = w.shutDown(err)
+	default:
+		w.reusable, printed = false, w.shutDown(err)
 	}
 	if err == io.EOF {
 		w.measure(used)
@@ -242,6 +255,26 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 		return nil, err
 	}
 	return nil, w.taskError(a.Error)
+}
+
+// finishInFolder ends a call that has answered, and stores what it has changed in the caller's folder.
+func (w *worker) finishInFolder(ctx context.Context, a *answer) error {
+	var outcome error
+	if a.Result == nil {
+		outcome = w.taskError(a.Error)
+	}
+	folder := w.folder
+	if !w.reusable { // the processes that are left must not write while the node reads
+		w.folder = nil
+		w.shutDown(nil)
+		defer folder.release()
+		return folder.End(ctx, 0, outcome)
+	}
+	w.log.finishCall()
+	w.cleanFolders()
+	err := folder.End(ctx, w.pid, outcome)
+	w.spent = w.spent || err != nil
+	return err
 }
 
 // exchange sends a frame, if it is not nil, and returns the worker's answer. If ctx ends first,
@@ -394,6 +427,7 @@ func (w *worker) cleanUp() {
 	w.fd4.f.Close()
 	w.stack.close()
 	w.inputs.remove()
+	w.folder.release()
 	w.host.removeFolder(w.base)
 }
 

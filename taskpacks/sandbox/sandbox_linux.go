@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"sync/atomic"
 	"syscall"
 
 	"golang.org/x/sys/unix"
@@ -25,6 +26,8 @@ type Sandbox struct {
 	gaps     []string
 
 	exceptions []string // paths of Config.Read and Config.Write that are inside of private folders
+
+	noUserNamespaces atomic.Bool // the kernel has refused one
 }
 
 // Open returns a Sandbox that uses all layers that this system has.

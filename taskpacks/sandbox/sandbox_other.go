@@ -75,6 +75,12 @@ func (s *Sandbox) Version() uint64 { return 0 }
 // Prepare returns nil.
 func (s *Sandbox) Prepare(Access) (*Plan, error) { return nil, nil }
 
+// Shows returns false.
+func (p *Plan) Shows() bool { return false }
+
+// SharedUser returns the node's user id.
+func (s *Sandbox) SharedUser() (uid int, ok bool) { return syscall.Geteuid(), true }
+
 // Close does nothing.
 func (p *Plan) Close() {}
 

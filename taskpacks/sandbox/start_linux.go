@@ -20,6 +20,7 @@ type Plan struct {
 	mounts  []mount // in the process's own view of the file system
 	ruleset int     // -1 without Landlock
 	passwd  string  // a temporary file
+	view    *view   // nil unless it gets Access.Show
 }
 
 // Prepare returns the sandbox for a new process. The caller must call Close.
@@ -36,6 +37,9 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 			p.Close()
 			return nil, err
 		}
+	}
+	if a.Show != "" {
+		p.planView(&a)
 	}
 	if !s.usesLandlock(p.hasOwnUser()) {
 		return p, nil
@@ -149,8 +153,13 @@ func (p *Plan) ForkExec(argv []string, attr *syscall.ProcAttr) (pid int, err err
 			return 0, err
 		}
 	}
+	if p.hasHelper() {
+		return p.view.startHelper(argv, *attr, p.ruleset)
+	}
 	return syscall.ForkExec(argv[0], argv, attr)
 }
+
+func (p *Plan) hasHelper() bool { return p.Shows() && p.user == 0 }
 
 func (p *Plan) enter(attr *syscall.ProcAttr) error {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
@@ -159,7 +168,7 @@ func (p *Plan) enter(attr *syscall.ProcAttr) error {
 	if p.user != 0 {
 		var umask int
 		attr.Sys.Credential, umask = p.credential()
-		if err := p.files().enter(p.mounts...); err != nil {
+		if err := p.enterFiles(p.view); err != nil {
 			return err
 		}
 		unix.Umask(umask)                 // only for this thread
@@ -169,9 +178,9 @@ func (p *Plan) enter(attr *syscall.ProcAttr) error {
 			return err
 		}
 	}
-	if p.ruleset >= 0 {
-		if _, _, errno := unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, uintptr(p.ruleset), 0, 0); errno != 0 {
-			return fmt.Errorf("restrict a process: %w", errno)
+	if p.ruleset >= 0 && !p.hasHelper() { // Landlock forbids mounts
+		if err := restrict(p.ruleset); err != nil {
+			return err
 		}
 	}
 	if p.hasOwnUser() || !p.s.seccomp {
@@ -182,6 +191,14 @@ func (p *Plan) enter(attr *syscall.ProcAttr) error {
 		denied = append(denied, truncations()...)
 	}
 	return install(compile(denied))
+}
+
+// restrict applies a ruleset of Landlock to the current thread.
+func restrict(ruleset int) error {
+	if _, _, errno := unix.Syscall(unix.SYS_LANDLOCK_RESTRICT_SELF, uintptr(ruleset), 0, 0); errno != 0 {
+		return fmt.Errorf("restrict a process: %w", errno)
+	}
+	return nil
 }
 
 // dropCaps removes all privileges of the current thread. Its processes cannot get them back.

@@ -65,6 +65,7 @@ func CopyTask(r *Task) *Task {
 		RunStart:      r.RunStart,
 		Graph:         r.Graph,
 		ProgramStart:  r.ProgramStart,
+		Folder:        r.Folder,
 		Tagged:        r.Tagged,
 		Latest:        r.Latest,
 		RunsCode:      r.RunsCode,
@@ -136,6 +137,7 @@ func CopyTaskTo(to, r *Task) *Task {
 	to.RunStart = r.RunStart
 	to.Graph = r.Graph
 	to.ProgramStart = r.ProgramStart
+	to.Folder = r.Folder
 	to.Tagged = r.Tagged
 	to.Latest = r.Latest
 	to.RunsCode = r.RunsCode

@@ -1405,7 +1405,9 @@ type NewTask struct {
 	Inputs      uint32  `protobuf:"varint,44,opt,name=inputs,proto3" json:"inputs,omitempty"`                 // this and the next are as in Graph
 	Readers     uint32  `protobuf:"varint,45,opt,name=readers,proto3" json:"readers,omitempty"`
 	// Names one start of the caller's program. Tasks of different starts get different workers. 0 for none.
-	ProgramStart  uint64 `protobuf:"fixed64,46,opt,name=program_start,json=programStart,proto3" json:"program_start,omitempty"`
+	ProgramStart uint64 `protobuf:"fixed64,46,opt,name=program_start,json=programStart,proto3" json:"program_start,omitempty"`
+	// The id of a version of the owner's folder, 32 bytes; empty for none. The nodes keep its files beside the log.
+	Folder        []byte `protobuf:"bytes,47,opt,name=folder,proto3" json:"folder,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1697,6 +1699,13 @@ func (x *NewTask) GetProgramStart() uint64 {
 		return x.ProgramStart
 	}
 	return 0
+}
+
+func (x *NewTask) GetFolder() []byte {
+	if x != nil {
+		return x.Folder
+	}
+	return nil
 }
 
 // Resume lets a program that starts again find the results of its calls. Apply does not read it.
@@ -7972,7 +7981,8 @@ type Task struct {
 	Calls         uint32                 `protobuf:"varint,77,opt,name=calls,proto3" json:"calls,omitempty"`
 	RunStart      uint32                 `protobuf:"varint,79,opt,name=run_start,json=runStart,proto3" json:"run_start,omitempty"`              // Run.starts when it was queued
 	Graph         *Graph                 `protobuf:"bytes,81,opt,name=graph,proto3" json:"graph,omitempty"`                                     // absent unless it has inputs or readers, or makes a value again
-	ProgramStart  uint64                 `protobuf:"fixed64,82,opt,name=program_start,json=programStart,proto3" json:"program_start,omitempty"` // see NewTask
+	ProgramStart  uint64                 `protobuf:"fixed64,82,opt,name=program_start,json=programStart,proto3" json:"program_start,omitempty"` // this and the next are as in NewTask
+	Folder        []byte                 `protobuf:"bytes,83,opt,name=folder,proto3" json:"folder,omitempty"`
 	// Small fields stand together, because Go pads each group, and every change of a task copies the struct.
 	Tagged        bool `protobuf:"varint,60,opt,name=tagged,proto3" json:"tagged,omitempty"` // this and the next three are as in NewTask
 	Latest        bool `protobuf:"varint,63,opt,name=latest,proto3" json:"latest,omitempty"`
@@ -8426,6 +8436,13 @@ func (x *Task) GetProgramStart() uint64 {
 		return x.ProgramStart
 	}
 	return 0
+}
+
+func (x *Task) GetFolder() []byte {
+	if x != nil {
+		return x.Folder
+	}
+	return nil
 }
 
 func (x *Task) GetTagged() bool {
@@ -12317,7 +12334,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xbd\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xdb\n" +
 	"\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
@@ -12358,7 +12375,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bretry_of\x18+ \x01(\fB\x04\xc0\x8b$\x04R\aretryOf\x12\x1c\n" +
 	"\x06inputs\x18, \x01(\rB\x04\xc0\x8b$\x04R\x06inputs\x12\x1e\n" +
 	"\areaders\x18- \x01(\rB\x04\xc0\x8b$\x04R\areaders\x12)\n" +
-	"\rprogram_start\x18. \x01(\x06B\x04\xc0\x8b$\x05R\fprogramStart\"<\n" +
+	"\rprogram_start\x18. \x01(\x06B\x04\xc0\x8b$\x05R\fprogramStart\x12\x1c\n" +
+	"\x06folder\x18/ \x01(\fB\x04\xc0\x8b$\x05R\x06folder\"<\n" +
 	"\x06Resume\x12\x18\n" +
 	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
 	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\x84\x01\n" +
@@ -12856,7 +12874,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\x87\x12\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\x9f\x12\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -12927,6 +12945,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\trun_start\x18O \x01(\rR\brunStart\x12(\n" +
 	"\x05graph\x18Q \x01(\v2\x12.pytasks.fsm.GraphR\x05graph\x12#\n" +
 	"\rprogram_start\x18R \x01(\x06R\fprogramStart\x12\x16\n" +
+	"\x06folder\x18S \x01(\fR\x06folder\x12\x16\n" +
 	"\x06tagged\x18< \x01(\bR\x06tagged\x12\x16\n" +
 	"\x06latest\x18? \x01(\bR\x06latest\x12\x1b\n" +
 	"\truns_code\x18E \x01(\bR\brunsCode\x12\x1c\n" +

@@ -56,6 +56,10 @@ func (s *Submitter) setCache(ctx context.Context, r *Request, n *fsm.NewTask, sp
 		return p
 	}
 	c := s.rules.CacheOf(spec, n.Release, r.cacheRule)
+	if n.Folder != nil { // the first half of its id stands for its content
+		key := sha256.Sum256(slices.Concat(c.Options.Key, n.Folder[:len(n.Folder)/2]))
+		c.Options.Key = key[:]
+	}
 	switch {
 	case r.isOpen == nil:
 		n.Cache = c.ForArgs(r.Args)

@@ -28,7 +28,7 @@ const MaxDepth = 100
 // checks them.
 type Request struct {
 	TaskType, Args []byte
-	Options        [wire.OptionReaders + 1][]byte // one for each row of wire.OptionTable
+	Options        [wire.OptionFolder + 1][]byte // one for each row of wire.OptionTable
 
 	// Repeats is the task whose stored args these are, for a retry; otherwise nil.
 	Repeats *fsm.Task
@@ -209,7 +209,7 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 	if p := s.rules.checkLevel(r, n); p != nil {
 		return p
 	}
-	if p := s.setGraph(r, n); p != nil {
+	if p := cmp.Or(s.setGraph(r, n), s.setFolder(ctx, r, n, spec)); p != nil {
 		return p
 	}
 	if p := s.setCache(ctx, r, n, spec); p != nil {

@@ -23,6 +23,7 @@ import (
 type API struct {
 	Tasks     Tasks
 	Files     Files
+	Folders   Folders // may be nil
 	Limits    Limits
 	Catalog   admit.Catalog
 	Rules     *admit.Rules
@@ -41,7 +42,7 @@ type API struct {
 // Routes returns the operations of this package. Actions on one task are below /task/:id/, and those
 // on several tasks are below /tasks.
 func (a *API) Routes() []rest.Route {
-	return []rest.Route{
+	return append([]rest.Route{
 		{
 			Method: "POST", Pattern: "/task", Needs: rest.TokenOrSubmit, NoLog: true, Handle: a.submit,
 			ID: "submitTask", Summary: "Submit a task; ?wait= waits for its result",
@@ -263,7 +264,7 @@ func (a *API) Routes() []rest.Route {
 			ID: "removeLimit", Summary: "Remove the limit of a task type",
 			Answer: wire.Done{}, Errors: rest.Codes(rest.WriteErrors, wire.CodeNotFound, "upgrade_needed"),
 		},
-	}
+	}, a.folderRoutes()...)
 }
 
 // SubmitErrors are the error codes of routes that queue tasks.

@@ -2,6 +2,7 @@ package tasks
 
 import (
 	"context"
+	"encoding/hex"
 	"encoding/json"
 	"errors"
 	"io"
@@ -61,6 +62,13 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		b = append(b, '}')
 	}
 	b = e.appendContext(b, t)
+	if t.Folder != nil {
+		b = jsonbuf.Text(b, "folder", hex.EncodeToString(t.Folder))
+		if changes := changesOf(t); changes != nil {
+			text, _ := json.Marshal(changes) // cannot fail
+			b = append(append(b, `,"changes":`...), text...)
+		}
+	}
 	if t.Run != "" && len(t.Log) > 0 && t.Status.Final() {
 		b = jsonbuf.Int(append(b, `,"printed":`...), int64(len(t.Log)))
 	}

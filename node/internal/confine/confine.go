@@ -12,6 +12,7 @@ import (
 	"pytasks/cluster"
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
+	"pytasks/node/internal/folders"
 	"pytasks/node/internal/light"
 	"pytasks/node/internal/values"
 	"pytasks/node/packs"
@@ -35,6 +36,7 @@ var methods = map[string]methodCheck{
 	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.put": (*Guard).putBlob,
 	values.MethodRead: (*Guard).readValue, values.MethodInputs: (*Guard).readInputs,
 	values.MethodUnwanted: nil, values.MethodFetch: nil,
+	folders.MethodRead: (*Guard).readFolder, folders.MethodKeep: nil, folders.MethodSees: nil,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
 	"cluster.read": (*Guard).allow, "cluster.roster": (*Guard).allow,
 

@@ -13,6 +13,7 @@ import (
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
+	"pytasks/node/internal/folders"
 	"pytasks/node/internal/light"
 )
 
@@ -163,6 +164,24 @@ func (g *Guard) readBlob(ctx context.Context, c call) ([]byte, error) {
 	err := g.require(ctx, refusal, func() (bool, error) {
 		b, err := g.blobOf(c.from, nil, d)
 		return b != nil || g.isArchive(g.guest(c.from), d), err
+	})
+	if err != nil {
+		return nil, err
+	}
+	return c.next(c.body)
+}
+
+// readFolder serves the folder of a task that the node runs. The node can ask only for blocks whose hashes it knows, and
+// it learns those from the version.
+func (g *Guard) readFolder(ctx context.Context, c call) ([]byte, error) {
+	r, err := folders.ParseRequest(c.body)
+	refusal := forbidden("no task of this node needs this folder")
+	if err != nil {
+		return nil, refusal
+	}
+	err = g.require(ctx, refusal, func() (bool, error) {
+		s, err := g.scopeOf(c.from, &r.Owner)
+		return err == nil && slices.ContainsFunc(s.tasks, func(t *fsm.Task) bool { return bytes.Equal(t.Folder, r.Version[:]) }), err
 	})
 	if err != nil {
 		return nil, err

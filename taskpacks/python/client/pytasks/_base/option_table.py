@@ -60,6 +60,7 @@ PATTERNS = {
     "id": "^[A-Za-z0-9._:-]{1,128}$",
     "after[]": "^[A-Za-z0-9._:-]{1,128}$",
     "resume_keys[]": "^[A-Za-z0-9_-]{22}$",
+    "folder": "^[0-9a-f]{64}$",
 }
 FIELDS = {
     "retry": ("max_attempts", "on", "initial", "factor", "max", "jitter"),

@@ -1,0 +1,166 @@
+package tasks
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/httpapi/internal/problem"
+	"pytasks/httpapi/internal/rest"
+	"pytasks/httpapi/openapi"
+	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
+)
+
+const (
+	// maxFolderHead limits the body of PUT /folders/{version}, in bytes.
+	maxFolderHead = 1 << 20
+	// maxCommitTime limits such a request. The node goes on with the work, and the client asks again.
+	maxCommitTime = time.Hour
+)
+
+// Folders stores the folders that programs send with their tasks. node/internal/folders has the formats.
+type Folders interface {
+	// Rules returns what a program must know before it sends a folder.
+	Rules() wire.FolderRules
+	// PutBlocks stores blocks of a user on this node.
+	PutBlocks(owner string, r io.Reader) error
+	// Commit makes sure that this node has a version, and with durable, that a majority has.
+	Commit(ctx context.Context, owner string, id [32]byte, head []byte, durable bool) (wire.FolderCommitted, error)
+	// ReadBlock returns a block of a user. The error may be fsm.ErrValueLost.
+	ReadBlock(ctx context.Context, owner string, version, hash [32]byte) ([]byte, error)
+}
+
+// folderRoutes are for the Python client, which also serves `pytasks exec --folder`.
+func (a *API) folderRoutes() []rest.Route {
+	writeErrors := rest.Codes(rest.BodyErrors, rest.WriteErrors, wire.CodeUploadQuota, wire.CodeDiskFull, "upgrade_needed")
+	return []rest.Route{
+		{
+			Method: "GET", Pattern: "/folders", Needs: rest.TokenOrSubmit, Handle: a.folderRules,
+			ID: "getFolderRules", Summary: "Get the limits for a folder that goes along with tasks",
+			Answer: wire.FolderRules{}, Errors: rest.Codes(rest.ReadErrors, "upgrade_needed"),
+		},
+		{
+			Method: "POST", Pattern: "/folders/blocks", Needs: rest.TokenOrSubmit, Handle: a.putBlocks,
+			ID: "uploadBlocks", Summary: "Upload parts of the files in a folder",
+			Body: rest.AnyFile, Answer: wire.Object{}, Errors: writeErrors,
+		},
+		{
+			Method: "PUT", Pattern: "/folders/:version", Needs: rest.TokenOrSubmit, Handle: a.commitFolder,
+			ID: "commitFolder", Summary: "Make a version of a folder available for the option folder",
+			Doc: "The body is the head of the version. Only the user who has sent a version can use it.",
+			Params: []openapi.Param{{
+				Name: "durable", In: openapi.InQuery, Schema: false,
+				Doc: "Answer only when a majority of the nodes has the version on disk.",
+			}},
+			Body: rest.AnyFile, Answer: wire.FolderCommitted{}, Errors: writeErrors,
+		},
+		{
+			Method: "GET", Pattern: "/folders/:version/:sha256", Needs: rest.TokenOrSubmit, Handle: a.readBlock,
+			ID: "getBlock", Summary: "Download a part of a file in one of your folders",
+			Answer: rest.AnyFile, Errors: rest.Codes(rest.ReadErrors, wire.CodeValueLost, "upgrade_needed"),
+		},
+	}
+}
+
+// mayUseFolders returns why a request about folders is refused, or nil.
+func (a *API) mayUseFolders(c *rest.Call) error {
+	switch {
+	case c.TokenProblem != nil:
+		return c.TokenProblem
+	case a.Folders == nil:
+		return problem.OfWrite(fsm.ErrUpgradeNeeded)
+	}
+	if p := a.Rules.CheckFolderLevel(c.Request.Context()); p != nil {
+		return p
+	}
+	return nil
+}
+
+func (a *API) folderRules(c *rest.Call) (any, error) {
+	if err := a.mayUseFolders(c); err != nil {
+		return nil, err
+	}
+	return a.Folders.Rules(), nil
+}
+
+func (a *API) putBlocks(c *rest.Call) (any, error) {
+	if err := a.mayUseFolders(c); err != nil {
+		return nil, c.RefuseUpload(err)
+	}
+	if err := a.Folders.PutBlocks(c.Caller.Sub, c.BeginUpload()); err != nil {
+		return nil, problem.OfWrite(err)
+	}
+	return struct{}{}, nil
+}
+
+func (a *API) commitFolder(c *rest.Call) (any, error) {
+	if err := a.mayUseFolders(c); err != nil {
+		return nil, c.RefuseUpload(err)
+	}
+	head, err := io.ReadAll(io.LimitReader(c.BeginUpload(), maxFolderHead+1))
+	if err != nil || len(head) > maxFolderHead {
+		return nil, problem.Newf(wire.CodeBadRequest, "Send a head of at most %d bytes.", maxFolderHead)
+	}
+	id, err := hashIn(c, "version")
+	if err != nil {
+		return nil, err
+	}
+	durable, err := c.QueryFlag("durable")
+	if err != nil {
+		return nil, err
+	}
+	c.ExtendDeadline(maxCommitTime + minSendTime)
+	ctx, cancel := context.WithTimeout(c.Request.Context(), maxCommitTime)
+	defer cancel()
+	answer, err := a.Folders.Commit(ctx, c.Caller.Sub, id, head, durable)
+	if err != nil {
+		return nil, problem.OfChange(err, repeatIt)
+	}
+	return answer, nil
+}
+
+func (a *API) readBlock(c *rest.Call) (any, error) {
+	if err := a.mayUseFolders(c); err != nil {
+		return nil, err
+	}
+	version, err := hashIn(c, "version")
+	if err != nil {
+		return nil, err
+	}
+	hash, err := hashIn(c, "sha256")
+	if err != nil {
+		return nil, err
+	}
+	content, err := a.Folders.ReadBlock(c.Request.Context(), c.Caller.Sub, version, hash)
+	if err != nil {
+		return nil, err
+	}
+	c.Header().Set("Content-Type", "application/octet-stream")
+	c.Header()["X-Content-Type-Options"] = rest.NoSniff
+	c.ExtendDeadline(minSendTime + time.Duration(len(content)>>16)*time.Second)
+	c.WriteHeader(http.StatusOK)
+	_, _ = c.Write(content) // the client checks the hash
+	return nil, nil
+}
+
+func hashIn(c *rest.Call, param string) ([32]byte, error) {
+	hash, ok := (&taskpacks.File{Digest: c.Param(param)}).SHA256()
+	if !ok {
+		return hash, problem.Newf(wire.CodeBadRequest, "%.80q is not 64 hexadecimal digits.", c.Param(param))
+	}
+	return hash, nil
+}
+
+// changesOf returns the files that say what a task has changed in its folder. A task whose input has failed has the
+// files of that one.
+func changesOf(t *fsm.Task) (files []wire.File) {
+	for _, f := range t.ResultFiles {
+		if f.Type == taskpacks.ChangesType && t.Graph.GetFailedInput() == "" {
+			files = append(files, newFileView(f))
+		}
+	}
+	return files
+}

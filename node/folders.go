@@ -1,0 +1,70 @@
+package node
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"pytasks/fsm"
+	"pytasks/node/executor"
+	"pytasks/node/internal/folders"
+	"pytasks/taskpacks/process"
+)
+
+// openFolders opens the store for the folders of callers. work is the folder for the files of running tasks.
+func (n *Node) openFolders(work string) error {
+	dir, err := n.dir.Sub("folders")
+	if err != nil {
+		return err
+	}
+	if work, err = process.RealPath(work); err != nil {
+		return err
+	}
+	trees := filepath.Join(work, "folders")
+	if err := errors.Join(os.Mkdir(trees, 0o700), os.Chmod(trees, 0o711)); err != nil {
+		return err
+	}
+	perUser, total := n.cfg.UploadQuota()
+	n.folders, err = folders.Open(folders.Config{
+		Dir: dir, TreeDir: trees, NodeID: n.dir.ID, Cluster: n.link, Sandbox: n.sandbox,
+		Opened: slices.Concat(n.cfg.TaskRead, n.cfg.TaskWrite), Shared: n.cfg.TaskWrite,
+		PerUser: perUser, Total: total, MaxFile: n.cfg.MaxFile, Spare: n.disk.Spare, Unfinished: n.unfinishedFolders,
+		Logger: n.log,
+	})
+	if err == nil {
+		n.onClose(n.folders.Close)
+	}
+	return err
+}
+
+func (n *Node) folderOf(ctx context.Context, t *fsm.Task) (executor.Folder, error) {
+	folder, err := n.folders.Fetch(ctx, t)
+	if err != nil {
+		return nil, err // not folder: a nil pointer is not a nil interface
+	}
+	return folder, nil
+}
+
+// unfinishedFolders returns the versions that tasks still need. A node without the log knows none, and need not keep any.
+func (n *Node) unfinishedFolders() (map[folders.Hash]bool, error) {
+	versions := map[folders.Hash]bool{}
+	filter := fsm.Filter{
+		Statuses: []fsm.Status{fsm.Status_SCHEDULED, fsm.Status_PENDING, fsm.Status_STARTED, fsm.Status_RETRY},
+	}
+	for {
+		next, err := n.state.Scan(filter, func(t *fsm.Task) bool {
+			if len(t.Folder) == len(folders.Hash{}) {
+				versions[folders.Hash(t.Folder)] = true
+			}
+			return true
+		})
+		if errors.Is(err, fsm.ErrNoLog) {
+			return versions, nil
+		}
+		if filter.Cursor = next; next == "" || err != nil {
+			return versions, err
+		}
+	}
+}

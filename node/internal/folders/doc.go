@@ -1,0 +1,20 @@
+// Package folders gives tasks the folder of the program that has sent them, and finds what they change in it.
+//
+// A program sends a version of its folder to one node: a head, which names pages, which list entries, whose contents
+// are blocks. Other nodes fetch what they lack from each other. Each user has a shelf on each node, with one file for
+// each entry of their versions.
+//
+// Each worker gets a tree of hard links to these files. The kernel stops a process before it changes anything, so the
+// node can replace the link with a copy, and knows what the call has touched. Where the kernel cannot do that, the
+// tree has copies, and the node looks at all of it after each call. The changes become files of the task's result.
+//
+// The client's side is pytasks/_folder. DECISIONS.md has the reasons.
+//
+//	format.go            heads, pages and entries
+//	store.go, shelf.go   what the API and the executor call; the files of one user
+//	build.go, peers.go   completes a version, with blocks from this node and from others
+//	space.go             quotas, and what goes first
+//	use.go               a version in the hands of a task
+//	tree.go, changes.go  the copy of one worker, and what a call has changed in it
+//	writes.go, trap_*.go what happens before a process changes a file
+package folders

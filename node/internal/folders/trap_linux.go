@@ -1,0 +1,375 @@
+//go:build amd64 || arm64
+
+package folders
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"path"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"unsafe"
+
+	"golang.org/x/sys/unix"
+)
+
+// A seccomp filter makes a process wait before each call that changes a file, until the node lets it continue. See
+// seccomp_unotify(2). This needs no privileges. It is no protection either: a process that wants to can get around it,
+// and then spoils the folders of its own user.
+
+const hasTrap = true
+
+// effect is what a system call does to its paths.
+type effect int
+
+const (
+	opens     effect = iota
+	opensHow         // the flags are in a struct
+	truncates        // also to another size than 0
+	names            // creates or removes a name
+	renames
+	links
+	alters
+	asks // whether it may write, which a worker with a user of its own may not before it has a copy
+)
+
+// trapped describes a system call by the positions of its arguments.
+type trapped struct {
+	effect effect
+	paths  []operand
+	flags  int
+	mask   uint32 // unless it is 0, the call waits only if the flags have one of these bits
+}
+
+// operand is a path, which is relative to the descriptor of a folder. Without a path, the descriptor is the file.
+type operand struct{ dir, path int }
+
+const (
+	cwd, none = -1, -1
+	// gzip and xz refuse a file that has other names. Unlike readers, they open it with both of these flags.
+	replacerFlags = unix.O_NOFOLLOW | unix.O_NOCTTY
+	writerFlags   = unix.O_ACCMODE | unix.O_CREAT | unix.O_TRUNC
+	openMask      = writerFlags | unix.O_NOCTTY
+)
+
+var calls = map[uint32]trapped{
+	unix.SYS_OPENAT:     {opens, []operand{{0, 1}}, 2, openMask},
+	unix.SYS_OPENAT2:    {opensHow, []operand{{0, 1}}, 2, 0},
+	unix.SYS_TRUNCATE:   {truncates, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_FTRUNCATE:  {truncates, []operand{{0, none}}, none, 0},
+	unix.SYS_RENAMEAT:   {renames, []operand{{0, 1}, {2, 3}}, none, 0},
+	unix.SYS_RENAMEAT2:  {renames, []operand{{0, 1}, {2, 3}}, none, 0},
+	unix.SYS_LINKAT:     {links, []operand{{0, 1}, {2, 3}}, none, 0},
+	unix.SYS_UNLINKAT:   {names, []operand{{0, 1}}, none, 0},
+	unix.SYS_MKDIRAT:    {names, []operand{{0, 1}}, none, 0},
+	unix.SYS_MKNODAT:    {names, []operand{{0, 1}}, none, 0},
+	unix.SYS_SYMLINKAT:  {names, []operand{{1, 2}}, none, 0},
+	unix.SYS_FCHMOD:     {alters, []operand{{0, none}}, none, 0},
+	unix.SYS_FCHMODAT:   {alters, []operand{{0, 1}}, none, 0},
+	unix.SYS_FCHMODAT2:  {alters, []operand{{0, 1}}, none, 0},
+	unix.SYS_UTIMENSAT:  {alters, []operand{{0, 1}}, none, 0},
+	unix.SYS_FACCESSAT:  {asks, []operand{{0, 1}}, 2, unix.W_OK},
+	unix.SYS_FACCESSAT2: {asks, []operand{{0, 1}}, 2, unix.W_OK},
+}
+
+// notification is the kernel's struct seccomp_notif, and response its struct seccomp_notif_resp.
+type notification struct {
+	id         uint64
+	pid, flags uint32
+	call, arch uint32
+	_          uint64
+	args       [6]uint64
+}
+
+type response struct {
+	id    uint64
+	_     int64
+	errno int32
+	flags uint32
+}
+
+// filter returns the program for the kernel. The calls of other architectures all wait, and make the tree blind.
+func filter(all map[uint32]trapped) []unix.SockFilter {
+	load := func(offset int) unix.SockFilter {
+		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: uint32(offset)}
+	}
+	jump := func(test uint16, k uint32, ifTrue, ifFalse uint8) unix.SockFilter {
+		return unix.SockFilter{Code: unix.BPF_JMP | test | unix.BPF_K, K: k, Jt: ifTrue, Jf: ifFalse}
+	}
+	answer := func(k uint32) unix.SockFilter { return unix.SockFilter{Code: unix.BPF_RET | unix.BPF_K, K: k} }
+	wait, allow := answer(unix.SECCOMP_RET_USER_NOTIF), answer(unix.SECCOMP_RET_ALLOW)
+	program := []unix.SockFilter{
+		load(4), jump(unix.BPF_JEQ, nativeArch, 1, 0), wait,
+		load(0), jump(unix.BPF_JGE, firstForeignCall, 0, 1), wait,
+		// A ring opens files without system calls. Programs that get ENOSYS do without one.
+		jump(unix.BPF_JEQ, unix.SYS_IO_URING_SETUP, 0, 1), answer(unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)),
+	}
+	for _, number := range slices.Sorted(maps.Keys(all)) {
+		if c := all[number]; c.mask == 0 {
+			program = append(program, jump(unix.BPF_JEQ, number, 0, 1), wait)
+		} else {
+			program = append(program,
+				jump(unix.BPF_JEQ, number, 0, 4), load(16+8*c.flags), jump(unix.BPF_JSET, c.mask, 0, 1), wait, allow)
+		}
+	}
+	return append(program, allow)
+}
+
+// trap answers the calls of one worker and its children.
+type trap struct {
+	tree   *tree
+	calls  map[uint32]trapped
+	thread int // of the node, which starts the worker and has the filter, too
+}
+
+// startTrap gives the current thread the filter, for good. stop ends the trap, after which such calls fail.
+func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
+	tr := &trap{tree: t, calls: maps.Clone(calls), thread: unix.Gettid()}
+	maps.Copy(tr.calls, oldCalls)
+	maps.DeleteFunc(tr.calls, func(_ uint32, c trapped) bool { return c.effect == asks && !hasOwnUser })
+	// Since Linux 5.6, there is openat2, and a call can continue.
+	probe, err := unix.Openat2(unix.AT_FDCWD, "/", &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC})
+	if err != nil {
+		return nil, fmt.Errorf("openat2: %w", err)
+	}
+	unix.Close(probe)
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return nil, err
+	}
+	var ends [2]int
+	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
+		return nil, err
+	}
+	listener, err := listen(filter(tr.calls))
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("seccomp: %w", err), unix.Close(ends[0]), unix.Close(ends[1]))
+	}
+	done := make(chan struct{})
+	go func() {
+		defer close(done)
+		tr.run(listener, ends[0])
+		unix.Close(listener)
+		unix.Close(ends[0])
+	}()
+	return func() {
+		_, _ = unix.Write(ends[1], []byte{0}) // a process that is just starting may have the pipe, too
+		<-done
+		unix.Close(ends[1])
+	}, nil
+}
+
+func listen(program []unix.SockFilter) (fd int, err error) {
+	text := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
+	for _, more := range []uintptr{unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, 0} { // the first is from Linux 5.19
+		n, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
+			unix.SECCOMP_FILTER_FLAG_NEW_LISTENER|more, uintptr(unsafe.Pointer(&text)))
+		if err = errno; errno == 0 {
+			return int(n), nil
+		}
+	}
+	return 0, err
+}
+
+// run answers until no process has the filter, or something arrives on stop.
+func (tr *trap) run(listener, stop int) {
+	ioctl := func(request uintptr, arg unsafe.Pointer) bool {
+		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), request, uintptr(arg))
+		return errno == 0
+	}
+	for {
+		fds := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}, {Fd: int32(stop), Events: unix.POLLIN}}
+		if _, err := unix.Poll(fds, -1); err == unix.EINTR {
+			continue
+		} else if err != nil || fds[0].Revents&unix.POLLIN == 0 || fds[1].Revents != 0 {
+			return
+		}
+		var n notification
+		if !ioctl(unix.SECCOMP_IOCTL_NOTIF_RECV, unsafe.Pointer(&n)) {
+			continue // a signal has interrupted the call
+		}
+		accesses, err := tr.read(&n)
+		if !ioctl(unix.SECCOMP_IOCTL_NOTIF_ID_VALID, unsafe.Pointer(&n.id)) {
+			continue
+		}
+		if err != nil { // the process hides its memory
+			err = tr.tree.loseSight()
+		}
+		for i := 0; i < len(accesses) && err == nil; i++ {
+			err = tr.tree.before(accesses[i])
+		}
+		r := response{id: n.id, flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+		if errno, ok := errors.AsType[unix.Errno](err); ok {
+			r.errno, r.flags = -int32(errno), 0
+		} else if err != nil {
+			r.errno, r.flags = -int32(unix.EIO), 0
+		}
+		ioctl(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&r))
+	}
+}
+
+// read returns what a call is about to do. It leaves out paths with which the call will fail anyway.
+func (tr *trap) read(n *notification) (accesses []access, err error) {
+	c, isKnown := tr.calls[n.call]
+	switch {
+	case int(n.pid) == tr.thread:
+		return nil, nil
+	case !isKnown || n.arch != nativeArch:
+		return nil, errors.ErrUnsupported
+	}
+	p, flags := process(n.pid), uint64(0)
+	if c.flags != none {
+		flags = n.args[c.flags]
+	}
+	if c.effect == opensHow {
+		how, err := p.memory(flags, 8)
+		if len(how) < 8 {
+			return nil, err
+		}
+		flags = binary.NativeEndian.Uint64(how)
+	}
+	for i, o := range c.paths {
+		a, follows := accessOf(c.effect, i, flags)
+		if a.mark == 0 && !a.needsCopy {
+			continue
+		}
+		var name []byte
+		if o.path != none && n.args[o.path] != 0 {
+			if name, err = p.text(n.args[o.path]); err != nil {
+				return nil, err
+			}
+		}
+		dir := unix.AT_FDCWD
+		if o.dir != cwd {
+			dir = int(int32(n.args[o.dir]))
+		}
+		if a.path, a.isOpenFile, err = p.resolve(dir, string(name), follows); err != nil {
+			return nil, err
+		}
+		accesses = append(accesses, a)
+	}
+	return accesses, nil
+}
+
+// accessOf returns what a call does to its path at a position, and whether it follows a link there.
+func accessOf(e effect, position int, flags uint64) (a access, follows bool) {
+	const exclusive = unix.O_CREAT | unix.O_EXCL
+	switch {
+	case e == renames:
+		return access{mark: renamed}, false
+	case e == names || e == links && position == 1:
+		return access{mark: replaced}, false
+	case e == links:
+		return access{needsCopy: true, links: true}, false
+	case e == alters:
+		return access{mark: altered, needsCopy: true}, true
+	case e == truncates:
+		return access{mark: written, needsCopy: true}, true
+	case e == asks:
+		return access{needsCopy: true}, true
+	case flags&(unix.O_PATH|unix.O_DIRECTORY) != 0:
+		return access{}, false
+	case flags&writerFlags == 0:
+		return access{needsCopy: flags&replacerFlags == replacerFlags}, false
+	}
+	a = access{mark: written, needsCopy: flags&exclusive != exclusive, truncates: flags&unix.O_TRUNC != 0}
+	if flags&unix.O_APPEND != 0 && !a.truncates {
+		a.mark = appended
+	}
+	return a, a.needsCopy && flags&unix.O_NOFOLLOW == 0
+}
+
+// process is the id of a thread that waits in a call.
+type process int
+
+// memory returns up to size bytes. It returns none for an address that is not valid.
+func (p process) memory(address uint64, size int) ([]byte, error) {
+	buf := make([]byte, size)
+	n, err := unix.ProcessVMReadv(int(p), []unix.Iovec{{Base: &buf[0], Len: uint64(size)}},
+		[]unix.RemoteIovec{{Base: uintptr(address), Len: size}}, 0)
+	if err == unix.EFAULT {
+		err = nil
+	}
+	return buf[:max(n, 0)], err
+}
+
+// text returns a path in the memory. It reads no page beyond its end.
+func (p process) text(address uint64) (text []byte, err error) {
+	const piece = 256
+	for len(text) < unix.PathMax {
+		more, err := p.memory(address, int(piece-address%piece))
+		more, _, hasEnded := bytes.Cut(more, []byte{0})
+		if text, address = append(text, more...), address+uint64(len(more)); hasEnded || len(more) == 0 {
+			return text, err
+		}
+	}
+	return text, nil
+}
+
+// ownDescriptor matches the paths with which a process names its open files.
+var ownDescriptor = regexp.MustCompile(`^/(?:proc/(?:self|thread-self)|dev)/fd/(\d+)(?:/(.*))?$`)
+
+// resolve returns a path without links, as the process sees it, or "" if there is no such folder.
+func (p process) resolve(dir int, name string, follows bool) (real string, isOpenFile bool, err error) {
+	own := "/proc/" + strconv.Itoa(int(p))
+	if m := ownDescriptor.FindStringSubmatch(name); m != nil {
+		dir, _ = strconv.Atoi(m[1])
+		name = m[2]
+	}
+	if !path.IsAbs(name) {
+		link := own + "/fd/" + strconv.Itoa(dir)
+		if dir == unix.AT_FDCWD {
+			link = own + "/cwd"
+		}
+		start, err := os.Readlink(link)
+		if name == "" || err != nil {
+			return start, true, onlyDenied(err)
+		}
+		name = start + "/" + name
+	}
+	root, err := unix.Open(own+"/root", unix.O_PATH|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return "", false, onlyDenied(err)
+	}
+	defer unix.Close(root)
+	const maxLinks = 40
+	for range maxLinks {
+		parent, base := path.Split(strings.TrimRight(name, "/"))
+		fd, err := unix.Openat2(root, parent, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+		if err == unix.EAGAIN { // something was renamed at the same time
+			continue
+		} else if err != nil {
+			return "", false, nil
+		}
+		var target [unix.PathMax]byte
+		size, notLink := unix.Readlinkat(fd, base, target[:])
+		parent, err = os.Readlink("/proc/self/fd/" + strconv.Itoa(fd))
+		unix.Close(fd)
+		if notLink != nil || !follows || err != nil {
+			return path.Join(parent, base), false, err
+		}
+		if name = string(target[:size]); !path.IsAbs(name) {
+			name = parent + "/" + name
+		}
+	}
+	return "", false, nil
+}
+
+func onlyDenied(err error) error {
+	if errors.Is(err, os.ErrPermission) {
+		return err
+	}
+	return nil
+}
+
+// linkOpenFile gives an open file a name in a folder.
+func linkOpenFile(file *os.File, dir int, name string) error {
+	return unix.Linkat(unix.AT_FDCWD, "/proc/self/fd/"+strconv.Itoa(int(file.Fd())), dir, name, unix.AT_SYMLINK_FOLLOW)
+}
+
+func syncFileSystem(file *os.File) error { return unix.Syncfs(int(file.Fd())) }

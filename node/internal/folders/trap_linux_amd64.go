@@ -1,0 +1,24 @@
+package folders
+
+import "golang.org/x/sys/unix"
+
+// From firstForeignCall on, the numbers are those of x32 programs.
+const nativeArch, firstForeignCall = unix.AUDIT_ARCH_X86_64, 1 << 30
+
+// oldCalls are the calls that newer architectures lack.
+var oldCalls = map[uint32]trapped{
+	unix.SYS_OPEN:      {opens, []operand{{cwd, 0}}, 1, openMask},
+	unix.SYS_CREAT:     {truncates, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_RENAME:    {renames, []operand{{cwd, 0}, {cwd, 1}}, none, 0},
+	unix.SYS_LINK:      {links, []operand{{cwd, 0}, {cwd, 1}}, none, 0},
+	unix.SYS_UNLINK:    {names, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_RMDIR:     {names, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_MKDIR:     {names, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_MKNOD:     {names, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_SYMLINK:   {names, []operand{{cwd, 1}}, none, 0},
+	unix.SYS_CHMOD:     {alters, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_UTIME:     {alters, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_UTIMES:    {alters, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_FUTIMESAT: {alters, []operand{{0, 1}}, none, 0},
+	unix.SYS_ACCESS:    {asks, []operand{{cwd, 0}}, 1, unix.W_OK},
+}

@@ -1,0 +1,14 @@
+//go:build !linux || !(amd64 || arm64)
+
+package folders
+
+import (
+	"errors"
+	"os"
+)
+
+const hasTrap = false
+
+func startTrap(*tree, bool) (stop func(), err error) { return nil, errors.ErrUnsupported }
+func linkOpenFile(*os.File, int, string) error       { return errors.ErrUnsupported }
+func syncFileSystem(*os.File) error                  { return errors.ErrUnsupported }

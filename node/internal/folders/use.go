@@ -1,0 +1,119 @@
+package folders
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"pytasks/fsm"
+	"pytasks/taskpacks"
+)
+
+// awaitPeers is how long a task asks again for a version. A node that has it may be restarting.
+const awaitPeers, retryPeers = 5 * time.Second, 250 * time.Millisecond
+
+// Use is the folder of one attempt. It implements taskpacks.Folder.
+type Use struct {
+	shelf   *shelf
+	version *version
+	task    *fsm.Task
+	changes []taskpacks.File
+}
+
+// Fetch returns the folder of a task, when this node has all of it. The caller must call Close. If no node has it, the
+// error is fsm.ErrValueLost.
+func (s *Store) Fetch(ctx context.Context, t *fsm.Task) (*Use, error) {
+	if len(t.Folder) != len(Hash{}) {
+		return nil, errLost
+	}
+	for end := time.Now().Add(awaitPeers); ; {
+		sh, v, err := s.fetch(ctx, t.Owner, Hash(t.Folder))
+		switch {
+		case err == nil && v.head.Proof != "" && !s.isInPlace(&v.head):
+			sh.release(v)
+			return nil, fsm.ErrValueLost.WithMessage(fmt.Sprintf("the other nodes use %s in place, but this one does not "+
+				"share it: mount it here, and run `pytasks up --shared` or use --task-write", v.head.Root))
+		case err == nil:
+			return &Use{shelf: sh, version: v, task: t}, nil
+		case !errors.Is(err, fsm.ErrValueLost) || time.Now().After(end):
+			return nil, err
+		}
+		select {
+		case <-time.After(retryPeers):
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		}
+	}
+}
+
+// Close lets the node remove the version.
+func (u *Use) Close() { u.shelf.release(u.version) }
+
+// Changes returns the files that describe what the call has changed.
+func (u *Use) Changes() []taskpacks.File { return u.changes }
+
+// Group implements taskpacks.Folder.
+func (u *Use) Group() string {
+	h := &u.version.head
+	return fmt.Sprint(u.shelf.dir, "\x00", h.Session, "\x00", h.Root, "\x00", h.Proof != "")
+}
+
+// WorkDir implements taskpacks.Folder.
+func (u *Use) WorkDir() string { return u.version.head.Dir }
+
+// NewCopy implements taskpacks.Folder. An idle tree of the same folder needs only the changes since its last use.
+func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
+	s, root := u.shelf.store, u.version.head.Root
+	if u.version.head.Proof != "" {
+		return inPlace{Path: root, User: uint32(s.cfg.Sandbox.NewTaskUser())}, nil
+	}
+	var t *tree
+	s.mu.Lock()
+	for i, idle := range slices.Backward(s.idle) {
+		if idle.shelf == u.shelf && idle.path == root {
+			t, s.idle = idle, slices.Delete(s.idle, i, i+1)
+			break
+		}
+	}
+	s.mu.Unlock()
+	var err error
+	if t == nil {
+		if t, err = newTree(u.shelf, root); err != nil {
+			return nil, notCopied(err)
+		}
+	}
+	if err := t.start(ctx, u.version); err != nil {
+		t.remove()
+		return nil, notCopied(err)
+	}
+	return t, nil
+}
+
+func notCopied(err error) error {
+	return fmt.Errorf("give the task its folder: %w", asDiskFull(err))
+}
+
+// useOf returns the folder of the call in ctx.
+func useOf(ctx context.Context) (*Use, taskpacks.Call) {
+	call, _ := taskpacks.CallFrom(ctx)
+	return call.Folder.(*Use), call
+}
+
+// counts reports whether an attempt that ends with err is sure to be the last one.
+func (u *Use) counts(err error) bool {
+	code, _ := errors.AsType[*taskpacks.Error](err)
+	_, wantsRetry := errors.AsType[*taskpacks.RetryError](err)
+	return err == nil || code != nil && code.Again == nil &&
+		(taskpacks.IsPermanent(err) || !wantsRetry && u.task.Failures+1 >= u.task.Retry.GetMaxAttempts())
+}
+
+// inPlace is a folder on a disk that the caller shares with the nodes.
+type inPlace taskpacks.FolderPlace
+
+func (p inPlace) Place() taskpacks.FolderPlace        { return taskpacks.FolderPlace(p) }
+func (inPlace) Watch()                                {}
+func (inPlace) Begin(context.Context, int) error      { return nil }
+func (inPlace) End(context.Context, int, error) error { return nil }
+func (inPlace) Release()                              {}

@@ -1,0 +1,309 @@
+package folders
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// mark says what processes have done to a path, or were about to do.
+type mark uint8
+
+const (
+	appended mark = 1 << iota // opened with O_APPEND
+	written                   // opened for writing in another way, or truncated
+	altered                   // given another mode or time
+	replaced                  // created or removed
+	renamed                   // the same, together with everything below it
+)
+
+// access is a system call that is about to use a path.
+type access struct {
+	path       string // as the process sees it, without links
+	mark       mark
+	needsCopy  bool // it would change a file of the shelf, or notice that the file has other names
+	truncates  bool
+	links      bool // it gives the file another name
+	isOpenFile bool // it names a descriptor, so a copy would not help
+}
+
+// Watch implements taskpacks.FolderCopy.
+func (t *tree) Watch() {
+	if t.blind() {
+		return
+	}
+	stop, err := startTrap(t, t.user != 0)
+	if t.stopTrap = stop; err != nil {
+		if s := t.shelf.store; !s.noTrap.Swap(true) {
+			s.log.Warn("each worker gets a full copy of its folder, because the kernel cannot report writes", "err", err)
+		}
+		t.isBroken = t.loseSight() != nil
+	}
+}
+
+func (t *tree) blind() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.isBlind
+}
+
+// nameOf returns the name in the tree of a path of the worker, or "". The folder may be mounted at the caller's path,
+// or that may be another folder of the node: then nothing in the tree changes, and the mark does no harm.
+func (t *tree) nameOf(path string) string {
+	name, _ := strings.CutPrefix(strings.TrimPrefix(path, t.top), t.path+"/")
+	if strings.HasPrefix(name, "/") {
+		return ""
+	}
+	return name
+}
+
+// before runs while a process waits in a system call. If it returns an error, the call fails with that.
+func (t *tree) before(a access) error {
+	name := t.nameOf(a.path)
+	if name == "" {
+		return nil
+	}
+	c := t.cursor()
+	defer c.close()
+	var info unix.Stat_t
+	kind, _ := c.stat(name, &info)
+	t.mu.Lock()
+	t.marks[name] |= a.mark
+	t.mu.Unlock()
+	switch {
+	case kind != kindFile || !a.needsCopy:
+		return nil
+	case t.isShared(&info) && a.isOpenFile:
+		return unix.EPERM
+	case t.isShared(&info):
+		if a.truncates && info.Mode&0o200 != 0 {
+			info.Size = 0
+		}
+		if err := t.unshare(c, name, &info); err != nil {
+			return err
+		}
+	}
+	if kind, _ := c.stat(name, &info); a.links && kind == kindFile {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		t.linked[info.Ino] = true
+	}
+	return nil
+}
+
+// isShared reports whether a file in the tree is not the worker's alone.
+func (t *tree) isShared(info *unix.Stat_t) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return int(info.Uid) != t.uid || info.Nlink > 1 && !t.linked[info.Ino] && !t.isBlind
+}
+
+// openFile opens a regular file that the worker could read itself, and describes it.
+func (t *tree) openFile(c *cursor, name string, info *unix.Stat_t) (*os.File, error) {
+	dir, base, err := c.at(name, false)
+	if err != nil {
+		return nil, err
+	}
+	file, err := openAt(dir, base, os.O_RDONLY)
+	if err != nil {
+		return nil, err
+	}
+	if err = unix.Fstat(int(file.Fd()), info); err == nil &&
+		(info.Mode&unix.S_IFMT != unix.S_IFREG || int(info.Uid) != t.uid && info.Mode&0o004 == 0) {
+		err = fs.ErrPermission
+	}
+	if err != nil {
+		return nil, errors.Join(err, file.Close())
+	}
+	return file, nil
+}
+
+// unshare replaces a link to the shelf with a copy of its first info.Size bytes.
+func (t *tree) unshare(c *cursor, name string, info *unix.Stat_t) error {
+	var now unix.Stat_t
+	source, err := t.openFile(c, name, &now)
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	temp := t.top + ".copy"
+	defer os.Remove(temp)
+	e := &entry{mode: fs.FileMode(now.Mode).Perm(), mtime: now.Mtim.Nano(), size: min(info.Size, now.Size)}
+	if err := t.copyTo(unix.AT_FDCWD, temp, source, e); err != nil {
+		return err
+	}
+	return unix.Renameat(unix.AT_FDCWD, temp, c.fd(), filepath.Base(name))
+}
+
+// loseSight makes the tree safe for a process whose changes the node cannot see.
+func (t *tree) loseSight() error {
+	if t.blind() {
+		return nil
+	}
+	c := t.cursor()
+	defer c.close()
+	err := c.walk(".", func(name string, info *unix.Stat_t) error {
+		if info.Mode&unix.S_IFMT != unix.S_IFREG || !t.isShared(info) {
+			return nil
+		}
+		return t.unshare(c, name, info)
+	})
+	if err != nil {
+		return err
+	}
+	t.mu.Lock()
+	t.isBlind = true
+	t.mu.Unlock()
+	return t.resetClock()
+}
+
+// resetClock notes that the marks have all changes so far. It asks the file system, whose clock may be another one.
+func (t *tree) resetClock() error {
+	if !t.blind() {
+		return nil
+	}
+	var info unix.Stat_t
+	err := errors.Join(setTime(unix.AT_FDCWD, t.top, 0), unix.Stat(t.top, &info))
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.since = info.Ctim
+	return err
+}
+
+// markChanged does the work of the trap for a blind tree.
+func (t *tree) markChanged() error {
+	t.mu.Lock()
+	isBlind, since := t.isBlind, t.since.Nano()
+	t.mu.Unlock()
+	if !isBlind {
+		return nil
+	}
+	marks, seen, c := t.readAppends(), map[string]bool{}, t.cursor()
+	defer c.close()
+	err := errors.Join(t.resetClock(), c.walk(".", func(name string, info *unix.Stat_t) error {
+		if seen[name] = true; marks[name] == 0 && (info.Ctim.Nano() >= since || t.lookup(name) == nil) {
+			marks[name] = renamed
+		}
+		return nil
+	}))
+	t.eachKnown(func(name string) {
+		if !seen[name] {
+			marks[name] = replaced
+		}
+	})
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for name, m := range marks {
+		t.marks[name] |= m
+	}
+	return err
+}
+
+// eachKnown calls f for each path that the tree should have, and for some that it should not.
+func (t *tree) eachKnown(f func(name string)) {
+	for e := range t.version.entries() {
+		f(e.path)
+	}
+	for name := range t.own {
+		f(name)
+	}
+}
+
+// takeMarks returns the paths that may have changed. Those that stay open keep their marks.
+func (t *tree) takeMarks() (map[string]mark, error) {
+	if err := t.markChanged(); err != nil {
+		return nil, err
+	}
+	t.mu.Lock()
+	marks, isBlind := t.marks, t.isBlind
+	if len(marks) == 0 {
+		t.mu.Unlock()
+		return map[string]mark{}, nil
+	}
+	t.marks = map[string]mark{}
+	for name := range t.open {
+		if t.marks[name] = marks[name] & (appended | written); marks[name]&appended == 0 {
+			t.marks[name] = written
+		}
+	}
+	t.mu.Unlock()
+	c, moved := t.cursor(), map[string]bool{}
+	defer c.close()
+	for name, m := range maps.Clone(marks) {
+		var info unix.Stat_t
+		if m&renamed == 0 || isBlind && t.lookup(name).isFolder() {
+			continue
+		}
+		if t.lookup(name).isFolder() {
+			moved[name] = true
+		}
+		if kind, _ := c.stat(name, &info); kind == kindFolder {
+			if err := c.walk(name, func(name string, _ *unix.Stat_t) error { marks[name] |= replaced; return nil }); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if len(moved) > 0 {
+		t.eachKnown(func(name string) {
+			for dir := filepath.Dir(name); dir != "."; dir = filepath.Dir(dir) {
+				if moved[dir] {
+					marks[name] |= replaced
+				}
+			}
+		})
+	}
+	maps.DeleteFunc(marks, func(name string, m mark) bool { return m == 0 || strings.Contains("/"+name+"/", "/__pycache__/") })
+	return marks, nil
+}
+
+func (e *entry) isFolder() bool { return e != nil && e.kind == kindFolder }
+
+// openFiles returns the files in the tree that a process has open for writing. pid is 0 if none is left.
+func (t *tree) openFiles(pid int) map[string]bool {
+	open, dir := map[string]bool{}, "/proc/"+strconv.Itoa(pid)+"/fd/"
+	if pid == 0 {
+		return open
+	}
+	fds, err := os.ReadDir(dir)
+	if err != nil { // this system does not say
+		for name := range t.own {
+			open[name] = true
+		}
+	}
+	for _, fd := range fds {
+		target, _ := os.Readlink(dir + fd.Name())
+		if name := t.nameOf(target); name != "" {
+			if info, err := fd.Info(); err == nil && info.Mode()&0o200 != 0 {
+				open[name] = true
+			}
+		}
+	}
+	return open
+}
+
+// readAppends returns what a Python worker has noted about the files that it opens, and empties that list: a blind
+// node cannot tell an appended line from a longer text. Each note is "a" or "w", a path and a zero byte.
+func (t *tree) readAppends() map[string]mark {
+	marks := map[string]mark{}
+	text, _ := os.ReadFile(t.notes)
+	_ = os.Truncate(t.notes, 0)
+	for note := range strings.SplitSeq(string(text), "\x00") {
+		if name := t.nameOf(note[min(1, len(note)):]); filepath.IsLocal(name) && note[0] == 'a' {
+			marks[name] |= appended
+		} else if filepath.IsLocal(name) {
+			marks[name] |= replaced
+		}
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for name, m := range t.marks {
+		marks[name] |= m
+	}
+	return marks
+}

@@ -1,0 +1,38 @@
+package taskpacks
+
+import "context"
+
+// ChangesType is the media type of the files that say what a call has changed in its Folder.
+const ChangesType = "application/vnd.pytasks.changes"
+
+// Folder is the folder of the program that has sent a call, as it was then. Package process gives it to the code.
+type Folder interface {
+	// Group is the same for the calls that may use the same FolderCopy, one after the other.
+	Group() string
+	// WorkDir returns the caller's working directory, as an absolute path of the caller's machine.
+	WorkDir() string
+	// NewCopy returns the folder for a process that is about to start. The caller must call Release.
+	NewCopy(ctx context.Context) (FolderCopy, error)
+}
+
+// FolderCopy is a Folder on the node's disk, for one process and its children. Each ctx has the Call.
+type FolderCopy interface {
+	// Place says where it is.
+	Place() FolderPlace
+	// Watch must run on the thread that is about to start the process. It changes that thread for good.
+	Watch()
+	// Begin makes the copy what a call must see. pid is that of the process, or 0 if it has not started.
+	Begin(ctx context.Context, pid int) error
+	// End stores what the call has changed. outcome is its error. pid is 0 if no process is left.
+	End(ctx context.Context, pid int, outcome error) error
+	// Release gives the copy back when no process is left.
+	Release()
+}
+
+// FolderPlace says where a FolderCopy is.
+type FolderPlace struct {
+	Path  string // of the folder on the caller's machine
+	Top   string // the copy is at Top + Path; "" if the node has the caller's own folder
+	User  uint32 // the sandbox.User that the process must run as
+	Notes string // a file in which the process should note what it opens for writing; usually ""
+}

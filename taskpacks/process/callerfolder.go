@@ -1,0 +1,128 @@
+package process
+
+import (
+	"context"
+	"errors"
+	"regexp"
+	"slices"
+	"strings"
+
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/sandbox"
+)
+
+// This file gives processes the folder of their caller: see taskpacks.Folder.
+
+var errSharedFolder = taskpacks.Permanent(&taskpacks.Error{
+	Reason: taskpacks.ReasonError, Type: "FileError", Aborted: true,
+	Message: "calls that share a process cannot have a folder, because the node could not tell whose files are whose: " +
+		"remove the option concurrency, or call the task with options(folder=False)",
+})
+
+// callerFolder is the folder of one process.
+type callerFolder struct {
+	taskpacks.FolderCopy
+	workDir   string // of the first call, on the caller's machine
+	isMounted bool   // the process sees the folder at the caller's path; set when it starts
+}
+
+// newCallerFolder returns the folder for the call of ctx, or nil if it has none.
+func newCallerFolder(ctx context.Context) (*callerFolder, error) {
+	call, _ := taskpacks.CallFrom(ctx)
+	if call.Folder == nil {
+		return nil, nil
+	}
+	own, err := call.Folder.NewCopy(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &callerFolder{FolderCopy: own, workDir: call.Folder.WorkDir()}, nil
+}
+
+// taskUser returns the user for a process that has a folder, which may be nil.
+func (h *Host) taskUser(f *callerFolder) sandbox.User {
+	if f == nil {
+		return h.cfg.Sandbox.NewTaskUser()
+	}
+	return sandbox.User(f.Place().User)
+}
+
+// allow adds the folder to what a process may use.
+func (f *callerFolder) allow(a *sandbox.Access) {
+	place := f.Place()
+	if place.Top == "" {
+		return
+	}
+	a.Read, a.Write = append(a.Read, place.Top), append(slices.Clip(a.Write), place.Top+place.Path)
+	if place.Notes != "" {
+		a.Write = append(a.Write, place.Notes)
+	}
+	a.Show, a.ShowAt = place.Top+place.Path, place.Path
+}
+
+// adapt makes a program start in the folder. If that is not at the caller's path, it changes the path in its arguments.
+func (f *callerFolder) adapt(p *Program, isMounted bool) {
+	place := f.Place()
+	f.isMounted = isMounted
+	p.Dir = f.pathOf(f.workDir)
+	p.Env = append(slices.Clip(p.Env), "_PYTASKS_FOLDER="+place.Path, "_PYTASKS_FOLDER_TOP="+place.Top,
+		"_PYTASKS_FOLDER_NOTES="+place.Notes)
+	if !isMounted && p.translates {
+		path := regexp.MustCompile(`(^|[^\w./~-])` + regexp.QuoteMeta(place.Path) + `($|[^\w.-])`)
+		p.Argv = slices.Clone(p.Argv)
+		for i := 1; i < len(p.Argv); i++ {
+			p.Argv[i] = path.ReplaceAllString(p.Argv[i], "${1}"+strings.ReplaceAll(place.Top+place.Path, "$", "$$")+"${2}")
+		}
+	}
+}
+
+// pathOf returns where the process finds a folder of the caller's machine.
+func (f *callerFolder) pathOf(dir string) string {
+	if place := f.Place(); !f.isMounted || !strings.HasPrefix(dir+"/", place.Path+"/") {
+		return place.Top + dir
+	}
+	return dir
+}
+
+// beginCall returns the working directory for the call of ctx, or "" if f is nil.
+func (f *callerFolder) beginCall(ctx context.Context, pid int) (string, error) {
+	if f == nil {
+		return "", nil
+	}
+	call, _ := taskpacks.CallFrom(ctx)
+	return f.pathOf(call.Folder.WorkDir()), f.Begin(ctx, pid)
+}
+
+func (f *callerFolder) release() {
+	if f != nil {
+		f.Release()
+	}
+}
+
+// NewFolderFor is NewFolder for the call of ctx. If that has a taskpacks.Folder, GiveTo makes a program start in there
+// instead, and SaveChanges stores what it has changed.
+func (h *Host) NewFolderFor(ctx context.Context) (*Folder, error) {
+	caller, err := newCallerFolder(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var f *Folder
+	if _, err = caller.beginCall(ctx, 0); err == nil {
+		f, err = h.folderFor(h.taskUser(caller))
+	}
+	if err != nil {
+		caller.release()
+		return nil, err
+	}
+	f.caller = caller
+	return f, nil
+}
+
+// SaveChanges stores what a program that has exited has changed in its caller's folder. outcome is its error.
+func (f *Folder) SaveChanges(ctx context.Context, outcome error) error {
+	failed, _ := errors.AsType[*taskpacks.Error](outcome)
+	if f.caller == nil || outcome != nil && (failed == nil || failed.Reason != taskpacks.ReasonError) {
+		return nil // its files may be incomplete
+	}
+	return f.caller.End(ctx, 0, outcome)
+}
