@@ -68,13 +68,16 @@ starts a node on each, and waits until they are healthy. It needs no root and no
 and programs then use this cluster.
 
 Run it again to add machines, to start nodes that have stopped, or to upgrade one node at a time. It remembers
-the machines, the folder and the options of ssh.`,
+the machines, the folder, the shared paths and the options of ssh.`,
 		Example: `  pytasks up ann@a ann@b ann@c
-  pytasks up ann@d      add a machine
-  pytasks up            repair, or upgrade to this program`,
+  pytasks up ann@d            add a machine
+  pytasks up --shared /data   let tasks read and write /data on all machines
+  pytasks up                  repair, or upgrade to this program`,
 	}
 	complete := c.upFlags(cmd, &cfg)
 	cmd.Flags().StringArrayVar(&cfg.Binaries, "binary", nil, "program to install instead of this one; one for each platform")
+	cmd.Flags().StringArrayVar(&cfg.Share, "shared", nil, "path on the machines that all tasks may read and write; repeatable")
+	cmd.Flags().StringArrayVar(&cfg.Unshare, "unshare", nil, "path of an earlier --shared to close again; repeatable")
 	cmd.Flags().IntSliceVar(&ports, "ports", nil, "ports of new nodes: API, gossip and cluster (default 8080,7946,7947)")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		if err := complete(args); err != nil {
@@ -84,6 +87,11 @@ the machines, the folder and the options of ssh.`,
 		copy(cfg.Ports[:], ports)
 		if ports != nil && (len(ports) != 3 || len(distinct) != 3 || distinct[0] < 1 || distinct[2] > 65535) {
 			return usagef("--ports needs three different ports, such as 9080,9946,9947")
+		}
+		for _, path := range cfg.Share {
+			if err := up.CheckShared(path); err != nil {
+				return usagef("--shared %q: %v", path, err)
+			}
 		}
 		name, view, err := up.Up(cmd.Context(), cfg)
 		if err != nil {

@@ -41,6 +41,7 @@ type facts struct {
 	Machine         string   // the same for all logins at one machine
 	Addresses       []string // the most likely one first
 	Now             time.Time
+	Shared          *sharing // of the installed node; nil if the agent is too old to share paths
 
 	// These describe the installed node, and are zero without one.
 	Name, Installed string // Installed is its version
@@ -56,7 +57,8 @@ type spec struct {
 	Ports    Ports
 	Join     []string
 	Secret   string
-	Founders int // how many nodes start a new cluster; 0 if it exists
+	Founders int      // how many nodes start a new cluster; 0 if it exists
+	Shared   *sharing // nil from an older caller, which leaves it as it is
 }
 
 // health is what a node says about itself and the cluster.
@@ -158,7 +160,7 @@ func (a *agent) facts(ctx context.Context) (*facts, error) {
 	s := a.service()
 	f := &facts{
 		Version: a.version, Digest: a.digest, Level: fsm.MaxLevel, Dir: string(a.folder), Addresses: ownAddresses(),
-		Name: s.Name, Ports: s.Ports, Cluster: a.cluster(), Running: a.supervisor() != 0,
+		Name: s.Name, Ports: s.Ports, Cluster: a.cluster(), Running: a.supervisor() != 0, Shared: &s.Shared,
 	}
 	f.Hostname, _ = os.Hostname()
 	boot, _ := os.ReadFile("/proc/sys/kernel/random/boot_id")
@@ -286,8 +288,11 @@ func (a *agent) check(_ context.Context, s spec) (differs bool, err error) {
 		return false, fmt.Errorf("%s has %s free, and a node needs %s; make room, or choose a folder with --dir",
 			a.folder, config.RoundSize(free), config.RoundSize(cfg.MinFreeDisk))
 	}
+	if s.Shared != nil {
+		differs, err = a.checkSharing(*s.Shared)
+	}
 	inUse, _ := os.ReadFile(a.path(configFile))
-	return program != binaryFile(a.digest) || !bytes.Equal(options, inUse), nil
+	return differs || program != binaryFile(a.digest) || !bytes.Equal(options, inUse), err
 }
 
 // secret returns the secret that the node uses. After a rotation, only its data directory has that.
@@ -353,7 +358,10 @@ func (a *agent) launch(s spec) error {
 	})
 	// With the folder on the PATH, a pool has the same command on all hosts.
 	env = append(env, "XDG_RUNTIME_DIR="+a.path(runFolder), "PATH="+os.Getenv("PATH")+":"+string(a.folder))
-	run := service{s.Name, s.Ports, a.flags(s), env, cfg.DrainTimeout + time.Minute}
+	run := service{s.Name, s.Ports, a.flags(s), env, cfg.DrainTimeout + time.Minute, a.service().Shared}
+	if s.Shared != nil {
+		run.Shared = *s.Shared
+	}
 	err = errors.Join(err, os.MkdirAll(a.path(runFolder), 0o700), datadir.WriteDurably(a.path(configFile), options),
 		datadir.WriteDurably(a.path(serviceFile), toJSON(run)), a.link(binaryFile(a.digest)))
 	if err != nil {

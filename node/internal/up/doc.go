@@ -1,7 +1,8 @@
 // Package up makes a cluster of machines that the user can log in to, and takes it down again.
 //
 // On the user's machine, up.go decides what to do, binary.go chooses the program for each host, and ssh.go talks to
-// them. On each host, agent.go answers these requests, and service.go keeps the node running.
+// them. On each host, agent.go answers these requests, and service.go keeps the node running. shared.go has both
+// sides of --shared.
 //
 // # One login for each host
 //
@@ -20,7 +21,7 @@
 //	~/.pytasks/CLUSTER-HOSTNAME/    has the host name, because machines may share a home folder
 //	  pytasks, bin/                 a link to the program, so that it changes in one step
 //	  options.yaml, node.yaml       the user's options, and the copy that the node runs with
-//	  service.json                  the node's flags and environment
+//	  service.json                  the node's flags, environment and shared paths
 //	  secret, data/                 what the node needs
 //	  node.log, node.log.1, run/    the supervisor's files
 //

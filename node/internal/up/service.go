@@ -12,6 +12,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -32,8 +33,9 @@ const (
 	logFile     = "node.log"
 	runFolder   = "run"
 	serviceFile = "service.json"
-	runningFile = "run/lock" // of the supervisor
-	exitFile    = "run/exit" // why the node last ended by itself
+	runningFile = "run/lock"   // of the supervisor
+	exitFile    = "run/exit"   // why the node last ended by itself
+	openedFile  = "run/shared" // the shared paths that the running node has opened
 
 	maxLog = 10 << 20 // bytes in each of two files
 	poll   = 100 * time.Millisecond
@@ -52,6 +54,7 @@ type service struct {
 	Ports       Ports
 	Flags, Env  []string
 	StopTimeout time.Duration // from SIGTERM to SIGKILL
+	Shared      sharing
 }
 
 // service returns the zero value if no node is installed.
@@ -146,8 +149,12 @@ func (f folder) runNode(ctx context.Context, s service, output io.Writer) error 
 		return err
 	}
 	defer r.Close()
+	shared, err := f.sharingFlags(s.Shared)
+	if err != nil {
+		fmt.Fprintln(output, time.Now().Format(time.RFC3339), err)
+	}
 	node := exec.CommandContext(ctx, f.path(programFile),
-		append([]string{"start", "--config", f.path(configFile)}, s.Flags...)...)
+		slices.Concat([]string{"start", "--config", f.path(configFile)}, s.Flags, shared)...)
 	node.Dir, node.Env, node.Stdout, node.Stderr, node.SysProcAttr = string(f), s.Env, w, w, endWithParent()
 	node.Cancel, node.WaitDelay = func() error { return node.Process.Signal(syscall.SIGTERM) }, s.StopTimeout
 	ended := make(chan error)

@@ -37,6 +37,8 @@ type Config struct {
 	Dir        string   // folder for the folders of new nodes; default: that of the first ones, or ~/.pytasks
 	Ports      Ports    // of new nodes; default: those of the others, or the usual ones
 	Binaries   []string // a program for each platform; default: this program
+	Share      []string // more paths that tasks may read and write on all nodes; see CheckShared
+	Unshare    []string // shared paths to close again
 	DeleteData bool     // for Down
 
 	Version  string // of this program
@@ -73,6 +75,7 @@ type run struct {
 	hosts    []*host
 	logins   sync.Mutex // lets one ssh at a time use the terminal
 	secret   string
+	shared   sharing
 	founders int // 0 if the cluster exists
 }
 
@@ -96,6 +99,9 @@ func Up(ctx context.Context, cfg Config) (name string, view *client.Cluster, err
 	}
 	if err == nil && ctx.Err() == nil {
 		view, err = r.finish(ctx)
+	}
+	if err == nil && failed == nil && len(r.shared.Paths) > 0 {
+		r.Say("shared with tasks: " + strings.Join(r.shared.Paths, ", "))
 	}
 	return r.Name, view, cmp.Or(errors.Join(failed, err), context.Cause(ctx))
 }
@@ -222,7 +228,7 @@ func (r *run) check(ctx context.Context) error {
 		return err
 	})
 	if err == nil {
-		err = r.enrol()
+		err = errors.Join(r.enrol(), r.planSharing())
 	}
 	for _, step := range []func(context.Context, *host) error{r.checkHost, r.findAddress, r.checkNode} {
 		if err == nil {
@@ -334,7 +340,7 @@ func (r *run) checkNode(ctx context.Context, h *host) error {
 }
 
 func (r *run) spec(h *host) spec {
-	s := spec{Name: h.Name, Ports: h.Ports, Secret: r.secret, Founders: r.founders}
+	s := spec{Name: h.Name, Ports: h.Ports, Secret: r.secret, Founders: r.founders, Shared: &r.shared}
 	for _, o := range r.where(func(o *host) bool { return o != h }) {
 		s.Join = append(s.Join, o.addr(gossipPort))
 	}

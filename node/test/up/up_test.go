@@ -234,6 +234,68 @@ func TestGrowAndShrink(t *testing.T) {
 	s.has(s.laptop.Run("pytasks", "task", "ls"), "sim.main.square")
 }
 
+func TestSharedPaths(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	s := newSite(t, "a", "b")
+	const data = "/home/ann/lab's data"
+	a, b := s.hosts["a"], s.hosts["b"]
+	a.Write("lab's data/x.txt", "42", 0o600)
+	a.Write("own/y.txt", "7", 0o600)
+	a.Write(".pytasks/default-a/options.yaml", "task-write: [/home/ann/own]", 0o600)
+	s.laptop.Write("look.py", `import glob, sys, pytasks
+def look(folder):
+    return [open(path).read() for path in glob.glob(folder + "/*.txt")]
+if __name__ == "__main__":
+    print(pytasks.Executor(1).submit(look, sys.argv[1]).result())
+`, 0o600)
+	look := func(folder string) string { return s.laptop.Run("python3", "look.py", folder) }
+	isOpenOn := func(host string) bool { return s.pid(host, data) != "" }
+
+	s.has(s.refused("up", "ann@a", "--shared", "data"), "use an absolute path")
+	s.has(s.refused("up", "ann@a", "--shared", "/a,/b"), "comma")
+	s.has(s.refused("up", "ann@a", "--shared", "/home/ann"), "the node's secret", "Nothing was changed")
+	s.has(s.pytasks("up", "ann@a", "--shared", "/missing"), `ann@a: warning: tasks here cannot use "/missing"`, "is up")
+
+	// The advice of a warning works as it is, and the node keeps the paths in its own options.
+	advice := regexp.MustCompile("`(pytasks up --shared .*)`").FindStringSubmatch(look(data))
+	if advice == nil {
+		t.Fatal("the program has not named the option")
+	}
+	s.laptop.Run("sh", "-c", advice[1]+" --unshare /missing")
+	s.has(look(data), "['42']")
+	s.has(look("/home/ann/own"), "['7']")
+	s.pytasks("exec", "--shared", "/home/ann", `echo 1 > "`+data+`/new"`)
+	s.read(a.Home + "/lab's data/new")
+
+	s.has(s.refused("up", "--unshare", "/other"), "the shared paths are", data)
+	s.pytasks("up", "--unshare", data+"/")
+	s.has(look(data), "was denied access", "[]")
+	s.pytasks("up", "--shared", "~/lab's data")
+
+	// The hosts remember it, for other laptops and for a new host, which opens it as soon as it has it.
+	second := s.newLaptop("second")
+	out := second.Run("pytasks", "up", "ann@a", "ann@b")
+	s.has(out, "ann@b: warning: tasks here cannot use", "shared with tasks: ~/lab's data")
+	s.lacks(out, "starting node a")
+	s.lacks(second.Run("pytasks", "up"), "starting")
+	b.Write("lab's data/x.txt", "42", 0o600)
+	s.has(second.Run("pytasks", "up"), "starting node b")
+	if !isOpenOn("a") || !isOpenOn("b") {
+		t.Errorf("the nodes run as %v and %v, want both with %s", s.processes("a"), s.processes("b"), data)
+	}
+
+	// A node starts by itself even if the disk is gone.
+	b.Run("rm", "-r", data)
+	b.Run("kill", "-9", s.pid("b", "start --config"))
+	harness.Eventually(t, patience, "node b", func() error {
+		if s.pid("b", "start --config") == "" || isOpenOn("b") {
+			return errors.New("it has not started again")
+		}
+		return contains(s.read(s.file("b", "node.log")), "tasks cannot use")
+	})
+	s.wantNodes("a b")
+}
+
 func TestRepairs(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	s := newSite(t, "a", "b", "c")
