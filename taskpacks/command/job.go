@@ -329,6 +329,9 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		notes = append(notes, Text(fmt.Sprintf("processes in the background were killed %v after their command had "+
 			"ended, so their output may be incomplete; end the command with wait, or stop them", linger)))
 	}
+	if hint := s.host.Sandbox().Hint(string(out.Stderr)); hint != "" { // a pipeline can hide the error in a status of 0
+		notes = append(notes, Text(strings.ToLower(hint[:1])+hint[1:]))
+	}
 	o := &Outcome{Exit: out.Exit, Signal: out.Signal, Notes: notes}
 	if o.Signal != 0 {
 		o.Exit = 128 + o.Signal

@@ -230,6 +230,8 @@ func TestHint(t *testing.T) {
 	root := &Sandbox{cfg: Config{Write: []string{"/shared"}}, users: users{count: 1}}
 	withAccount := &Sandbox{cfg: root.cfg, users: users{count: 1}, account: &account{name: "lab"}}
 	old := &Sandbox{cfg: root.cfg, landlock: landlock{version: 1}, seccomp: true}
+	data := t.TempDir()
+	user := &Sandbox{cfg: Config{Private: []string{"/home/ann/node"}}, landlock: landlock{version: 6}}
 	for _, tt := range []struct {
 		s          *Sandbox
 		text, want string
@@ -252,6 +254,21 @@ func TestHint(t *testing.T) {
 		{old, "[Errno 18] Invalid cross-device link: 'a' -> 'out/a'", "Linux 5.19"},
 		{old, "os.truncate('a', 0)\nOSError: [Errno 38] Function not implemented: 'a'", "Linux 6.2"},
 		{root, "[Errno 18] Invalid cross-device link: 'a' -> '/shared/a'", ""},
+		{user, "sed: can't read /data/s1/x.txt: Permission denied", "`pytasks up --shared /data/s1`"},
+		{user, "/bin/sh: 1: cannot create /data/a b/x: Permission denied", "--shared '/data/a b'`"},
+		{user, "ls: cannot open directory '" + data + "': Permission denied", "--shared " + data + "`"},
+		{user, "cat: '" + data + "/*.txt': No such file or directory", "--shared " + data + "`"},
+		{user, `cat: "/data/ann's/x": Permission denied`, `--shared '/data/ann'\''s'`},
+		{user, "cat: /home/ann/x.txt: Permission denied", "--shared /home/ann/x.txt`"},
+		{user, "ls: cannot open directory '/home/ann': Permission denied", "--shared /home/ann/SUBFOLDER`"},
+		{user, "bash: line 1: /tmp/not-a-folder.txt: Permission denied", "$TMPDIR"},
+		{user, "cat: " + data + "/x.txt: No such file or directory", ""},
+		{user, "cat: '/nowhere/*.txt': No such file or directory", ""},
+		{user, "cat: /home/ann/node/secret: Permission denied", ""},
+		{user, "cat: /etc/shadow: Permission denied", ""},
+		{user, "GET https://example.com/a/b: permission denied", ""},
+		{&Sandbox{}, "cat: /data/x.txt: Permission denied", ""},
+		{root, "cat: /data/x.txt: Permission denied", "--task-user OWNER"},
 		{nil, "attempt to write a readonly database", ""},
 	} {
 		if got := tt.s.Hint(tt.text); !strings.Contains(got, tt.want) || (got == "") != (tt.want == "") {

@@ -142,6 +142,10 @@ var (
 	absolutePath = regexp.MustCompile("(^|[ ('\"`‘])/")
 	// reporter matches the path of a shell or script that reports an error: "/bin/sh: 1: ".
 	reporter = regexp.MustCompile(`(^|: )/\S+: (\d+: |line \d+: )`)
+	// namedPath matches an absolute path in quotes, before a colon, or as a word.
+	namedPath = regexp.MustCompile(`"(/[^"]*)|['‘](/[^'’]*)|(?:^| )(/[^:]*): |[ (](/[^\s:,)]*)`)
+	// systemFolders have the files that programs try on their own, and that nobody should open to tasks.
+	systemFolders = []string{"/bin", "/dev", "/etc", "/lib", "/proc", "/run", "/sbin", "/sys", "/usr"}
 )
 
 // Hint returns a sentence without a full stop that explains an error of a task, or "" if the sandbox
@@ -152,6 +156,8 @@ func (s *Sandbox) Hint(text string) string {
 	}
 	lower := strings.ToLower(text)
 	switch {
+	case strings.Contains(text, "--task-user"): // here and below, the runner for Python has already explained it
+		return ""
 	case s.users.enabled() && s.account == nil && s.deniedInShared(text):
 		return "This node runs as root, so each process of a task has a user of its own, and cannot change a file " +
 			"in a --task-write folder that another user created. To run all tasks as one account, start the node " +
@@ -167,8 +173,75 @@ func (s *Sandbox) Hint(text string) string {
 		strings.Contains(lower, "function not implemented") && strings.Contains(lower, "truncate"):
 		return "Before Linux 6.2, the sandbox cannot allow truncating a file by its name. " +
 			"Open it for writing and use ftruncate, or use a newer kernel"
+	case strings.Contains(text, "--task-write"):
+		return ""
+	}
+	for line := range strings.Lines(text) {
+		if hint := s.hintForPath(reporter.ReplaceAllString(line, " ")); hint != "" {
+			return hint
+		}
 	}
 	return ""
+}
+
+// hintForPath explains a line of an error about a path that the operator has not opened to tasks.
+func (s *Sandbox) hintForPath(line string) string {
+	isDenied := strings.Contains(strings.ToLower(line), "permission denied")
+	if !isDenied && !strings.Contains(line, "No such file") || s.landlock.version == 0 && !s.users.enabled() {
+		return ""
+	}
+	for _, match := range namedPath.FindAllStringSubmatch(line, 4) {
+		path := filepath.Clean(strings.Join(match[1:], ""))
+		start, _, isPattern := strings.Cut(path, "*") // a shell keeps a pattern if it cannot list the folder
+		if isPattern {
+			path = filepath.Dir(start + "*")
+		}
+		if isInside(slices.Concat(systemFolders, s.cfg.Private, s.cfg.Write), path) || s.system.isPrivate(path) ||
+			!isDenied && isInside(s.cfg.Read, path) {
+			continue
+		}
+		// The answer must not tell a task what is in a folder that it cannot enter.
+		isHidden := s.hides(path)
+		if !isDenied && !isHidden && !(isPattern && isDir(path)) {
+			continue
+		}
+		folder := filepath.Dir(path)
+		switch {
+		case folder == "/tmp" && !isDir(path):
+			return "The node's sandbox does not contain /tmp. Use $TMPDIR, or open a folder to tasks with " +
+				"`pytasks up --shared PATH`, --task-read or --task-write"
+		case s.hasPrivate(path): // Open would refuse it
+			folder = filepath.Join(path, "SUBFOLDER")
+		case isPattern || !isHidden && isDir(path) || s.hasPrivate(folder):
+			folder = path
+		}
+		hint := fmt.Sprintf("The node's sandbox denies access to %s. To open it to tasks, run `pytasks up --shared %[1]s`, "+
+			"or start the nodes with --task-read or --task-write", quote(folder))
+		if !s.tasksShareUser() {
+			hint += ". If only its owner may use it, also pass --task-user OWNER"
+		}
+		return hint
+	}
+	return ""
+}
+
+func (s *Sandbox) hasPrivate(folder string) bool {
+	return folder == "/" || slices.ContainsFunc(s.cfg.Private, func(private string) bool { return contains(folder, private) })
+}
+
+// hides reports whether a path is inside of a folder that exists, and that the users of tasks cannot enter.
+func (s *Sandbox) hides(path string) bool {
+	files := &s.users.files
+	if s.account != nil {
+		files = &s.account.files
+	}
+	if !s.users.enabled() || files.isOpen == nil {
+		return false
+	}
+	files.mu.Lock()
+	closed := files.obstacle(path)
+	files.mu.Unlock()
+	return isDir(closed)
 }
 
 // deniedInShared reports whether a line of text is a permission error that may be about a file in

@@ -89,7 +89,7 @@ func TestOneNode(t *testing.T) {
 		u := newUser(t, nodes, token, map[string]string{"s.sh": "#!/bin/sh\ncat $1.in", "07.in": "seven\n", "08.in": "eight\n"})
 		u.env = append(u.env, "A=a b", "PRIVATE=x")
 		u.want(result{0, "seven\neight\n", ""}, "--array", "07-08", "--input", "{}.in", "./s.sh")
-		u.want(result{1, "", "send others with --input"}, "./s.sh 07")
+		u.want(result{1, "", "send the whole folder with `--folder .`"}, "./s.sh 07")
 		u.want(result{0, "a b,c,\n", "add --env PRIVATE"}, "--env", "A", "--env", "B=c", `echo "$A,$B,$PRIVATE"`)
 		u.want(result{255, "", "only some options"}, "--pipe", "wc")
 		for _, flag := range []string{

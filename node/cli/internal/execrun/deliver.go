@@ -35,6 +35,9 @@ const (
 	maxListed   = 10 // lines of each kind in the summary
 )
 
+const sendMore = "only the files that a command names go along; send the whole folder with `--folder .`, " +
+	"or single files with --input"
+
 // report collects what the summary says.
 type report struct {
 	delivered, failures int
@@ -138,8 +141,7 @@ func (r *run) hint(j *job, errorOutput string) {
 	if !r.report.hasMissedFile {
 		if name := missedFile(r.Dir, j, errorOutput); name != "" {
 			r.report.hasMissedFile = true
-			r.warn(fmt.Sprintf("command %d did not find %s: only the files that a command names go along; "+
-				"send others with --input", j.number, cmdline.Quote(name)))
+			r.warn(fmt.Sprintf("command %d did not find %s: %s", j.number, cmdline.Quote(name), sendMore))
 		}
 	}
 	if j.task.Error == nil {
@@ -149,9 +151,9 @@ func (r *run) hint(j *job, errorOutput string) {
 	case strings.Contains(stderr, "command not found"):
 		r.warn("programs must be installed on the nodes, or named with a relative path such as ./tool; " +
 			"of your shell's functions, only those of `export -f` go along")
-	case r.report.hasMissedFile:
+	case r.report.hasMissedFile || strings.Contains(j.task.Error.Message, "--task-read"): // the node has explained it
 	case strings.Contains(stderr, "No such file or directory") || strings.Contains(stderr, "No module named"):
-		r.warn("only the files that a command names go along; send others with --input")
+		r.warn(sendMore)
 	}
 }
 
