@@ -48,7 +48,7 @@ func TestIncludedFiles(t *testing.T) {
 		t.Errorf("after a task has removed the folder, the next one sees %s", got)
 	}
 	failed := run(t.Context(), t, p, "do", `{"code":"open('c.csv')"}`, nil).failure(t)
-	if !strings.Contains(failed.Traceback, "add it to the list include in the header of tasks.py") {
+	if !strings.Contains(failed.Traceback, `If c.csv is on your machine, pass folder="."`) {
 		t.Errorf("for a file that is not included, the traceback is %s", failed.Traceback)
 	}
 }

@@ -26,6 +26,7 @@ sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from _pytasks_runner.base import logs
 from _pytasks_runner.base.errors import ArgumentError, PackError, ResultError  # pickle looks for them here
 from _pytasks_runner.calls.process import exit_process, keep_truncate_working
+from _pytasks_runner.checks.watcher import DenialWatcher
 from _pytasks_runner.packs.pack import Pack, Script
 from _pytasks_runner.worker import Worker
 
@@ -72,6 +73,8 @@ def main(pack, worker):
     keep_truncate_working()
     worker.install()
     mode = sys.argv[1]
+    if mode == "describe" or mode == "serve" and not pack.script:  # the worker of a script has a Watcher
+        DenialWatcher(pack)
     if mode in ("serve", "debug"):
         return worker.serve()
     if mode == "describe":

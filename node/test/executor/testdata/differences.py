@@ -17,9 +17,9 @@ warnings.showwarning = lambda message, *more: print("warning:", message)
 """
 FILES = "data/a.csv", "in.txt", "old.tmp", "lib/options.json"
 LOOKUPS = {  # what a call does, and the warning
-    "list((HERE / 'data').glob('*.csv'))": "looked for data, .* include",
-    "glob.glob(str(HERE / '*.txt'))": "looked for in.txt, .* include",
-    "list(Path().rglob('*.json'))": "looked for data, lib, .* include",
+    "list((HERE / 'data').glob('*.csv'))": "looked for data, .*: pass folder=",
+    "glob.glob(str(HERE / '*.txt'))": "looked for in.txt, .*: pass folder=",
+    "list(Path().rglob('*.json'))": "looked for data, lib, .*: pass folder=",
     "os.access('in.txt', os.R_OK)": "looked for in.txt, ",
     "Path('old.tmp').unlink(missing_ok=True)": "cannot delete old.tmp",
     "Path('result.txt').write_text('x')": "wrote files .*: result.txt",
@@ -83,7 +83,7 @@ class DifferenceTest(unittest.TestCase):
 
     def test_absolute_folder(self):
         out = self.run_program("", "print(pytasks.Executor().submit(glob.glob, os.path.abspath('data/*')).result())")
-        self.assertRegex(out, r"^\['.*a\.csv'\]\n$|^warning: glob looked for data, .*--task-read\n\[\]\n$")
+        self.assertRegex(out, r"^\['.*a\.csv'\]\n$|^warning: glob looked for data, .*--shared.*\n\[\]\n$")
 
     def test_writing_beside_the_script(self):
         out = self.run_program("""

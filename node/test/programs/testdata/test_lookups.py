@@ -118,7 +118,7 @@ class NodeVariables(LookupTest):
         self.assertEqual(self.warnings_of(TASK, ASSIGNS, ""), "")
 
 
-WRITES = "tried to write into out, .*pytasks.File"
+WRITES = "tried to write into out, .*: pass folder="
 
 
 class Folders(LookupTest):
@@ -127,7 +127,7 @@ class Folders(LookupTest):
             "import pandas; pandas.DataFrame().to_csv('out/0.csv')": WRITES,
             "import numpy; numpy.save('out/0.npy', 1)": WRITES,
             "open('out/0.txt', 'w')": WRITES,
-            "Path('out').is_dir()": "looked for the folder out, .*pytasks.File",
+            "Path('out').is_dir()": "looked for the folder out, .*: pass folder=",
             "os.path.exists('out')": "looked for the folder out, ",
             "os.listdir('out')": "looked for the folder out, ",
             "glob.glob('out/*'), list(Path('out').glob('*')), list(Path('out').rglob('*')), list(os.walk('out'))": None,
@@ -149,7 +149,7 @@ if __name__ == "__main__":
     os.mkdir("out")
     print(checks.error_of(save.remote))
 """})
-        self.assertRegex(self.quiet("job.py"), "no folder out. Return .*pytasks.File")
+        self.assertRegex(self.quiet("job.py"), "no folder out: pass folder=")
 
     def test_folder_of_an_earlier_run(self):
         self.write({"out/0.csv": ""})
@@ -165,8 +165,40 @@ with pytasks.Executor(1) as pool:
         pool.submit(glob.glob, name + "/*.txt").result()
 """})
         self.assertRegex(
-            self.python("job.py")[1], r"^.* for a, .*File\n.* for b, .*File\n.* for c, .*Further paths .*\n$",
+            self.python("job.py")[1], r"^.* for a, .*back\n.* for b, .*back\n.* for c, .*Further paths .*\n$",
         )
+
+
+class SentFolder(LookupTest):
+    """The caller's folder has gone along. Small objects stand for it on both sides."""
+
+    def test_notes_have_the_paths_of_the_caller(self):
+        self.write({"job.py": HEAD + """
+def look():
+    import types
+    from pytasks._base.runtime import runtime
+    root = os.getcwd()
+    runtime.pack.folder_copy = types.SimpleNamespace(root=root, to_caller=lambda path: "/own" + path[len(root):])
+    os.path.exists("a.csv"), os.path.exists(root + "/b.csv"), Path("c.csv").unlink(missing_ok=True)
+    del runtime.pack.folder_copy
+    notes = runtime.process.watcher.take()
+    return [note["absolute"] for note in notes["missing"] if "beside" not in note], "removed" in notes
+
+if __name__ == "__main__":
+    print(pytasks.Executor(1).submit(look).result())
+"""})
+        self.assertEqual(self.quiet("job.py"), "(['/own/a.csv', '/own/b.csv'], False)")
+
+    def test_the_folder_gives_the_remedy(self):
+        self.write({".env": "", "late.csv": "", "job.py": """
+            import os, types
+            from pytasks._checks.missed import Differences
+            differences, remedies = Differences(), {os.path.abspath(".env"): "it looks secret"}
+            differences.folder = types.SimpleNamespace(why_missing=lambda path: remedies.get(path, ""))
+            notes = [{"absolute": os.path.abspath(name)} for name in (".env", "late.csv", "nowhere")]
+            print(*differences.messages({"missing": notes}, "f"), sep="\\n")
+        """})
+        self.assertRegex(self.quiet("job.py"), r"^f looked for \.env, which [^:]*: it looks secret$")
 
 
 if __name__ == "__main__":

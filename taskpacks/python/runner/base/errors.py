@@ -7,6 +7,7 @@ import sys
 from pytasks import Retry
 from pytasks._base import runtime
 from pytasks._base.errors import failure_name
+from pytasks._checks.written_files import SEND_FOLDER
 from pytasks._values.plain import message_of
 from . import modules
 
@@ -33,6 +34,7 @@ PackError.__module__ = ArgumentError.__module__ = ResultError.__module__ = "__ma
 def describe_error(pack, err, whose):
     """Describes an exception for the node. whose is the code that raised it, such as "the task". It is
     only needed for the message about sys.exit."""
+    denied, has_folder = denials(), getattr(pack, "folder_copy", None) is not None
     if isinstance(err, SystemExit):
         message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
     else:
@@ -44,10 +46,12 @@ def describe_error(pack, err, whose):
         elif isinstance(err, OSError) and pack.modules.contains(err.filename):
             if is_refused(err):
                 message += READ_ONLY_HINT
-            elif pack.script and isinstance(err, FileNotFoundError):
-                message += INCLUDE_HINT
+            elif pack.script and isinstance(err, FileNotFoundError) and not has_folder:
+                message += BESIDE_HINT
         elif isinstance(err, OSError) and is_refused(err) and is_linked(pack, err.filename):
             message += READ_ONLY_HINT
+        elif isinstance(err, OSError) and any(" %s " % (err.filename,) in sentence for sentence in denied):
+            message, denied = ". ".join([message, *denied]), []
         elif isinstance(err, (PermissionError, FileNotFoundError)) and is_outside(err.filename):
             message += SANDBOX_HINT
         elif isinstance(err, OSError) and pack.script:
@@ -68,7 +72,11 @@ def describe_error(pack, err, whose):
     if text and isinstance(err, FileNotFoundError):
         from pytasks._program.workdir import missing_file_note
 
-        text += missing_file_note(err, pack.modules.roots, pack.script)
+        text += missing_file_note(err, pack.modules.roots, "" if has_folder else pack.script)
+    if pack.is_loaded:  # the code has swallowed these errors, so they may or may not be the cause
+        text += "".join(sentence + ".\n" for sentence in denied)
+    elif denied:
+        message = ". ".join([message.rstrip("."), *denied])
     described = {
         "type": type(err).__name__, "message": shorten(message), "traceback": shorten(text), "classes": classes_of(err),
     }
@@ -88,6 +96,12 @@ def describe_error(pack, err, whose):
     return described
 
 
+def denials():
+    """Describes the paths that the node has denied to the running task, or else to the import."""
+    module = sys.modules.get(__name__.partition(".")[0] + ".checks.denied")  # few workers need to import it
+    return module.sentences() if hasattr(module, "sentences") else []
+
+
 def classes_of(err):
     """Returns the names of an exception's classes, for the option retry_on."""
     names = [failure_name(cls) for cls in type(err).__mro__[:-1]]
@@ -98,18 +112,18 @@ def classes_of(err):
 
 SANDBOX_HINT = (
     ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile"
-    " inside the task."
-    " For others, start the nodes with --task-read or --task-write"
+    " inside the task. For a path on the nodes, run `pytasks up --shared PATH`, or start them with --task-read or"
+    " --task-write"
 )
 READ_ONLY_HINT = (
-    ". On a node, the folder with the code is read-only. Return the content or a pytasks.File, or use a shared disk"
-    " and start the nodes with --task-write"
+    ". On a node, the folder with the code is read-only. Return the content or a pytasks.File, or write to a disk of"
+    " `pytasks up --shared PATH` or --task-write"
 )
 SHARED_HINT = (
     ". The calls of a task with concurrency share their working directory, so it is read-only."
     " Use the module tempfile, which gives each file a name of its own"
 )
-INCLUDE_HINT = ". If this file is beside the script on your machine, add it to the list include in the script's header"
+BESIDE_HINT = ". If this file is beside the script on your machine, " + SEND_FOLDER
 MEMORY_HINT = (
     ". Workers on the cluster share no memory with your program or with each other, so they cannot open a SharedMemory."
     " Pass values as arguments, and return the results"

@@ -6,6 +6,8 @@ import errno
 import os
 from posix import access, scandir  # the originals, which nobody watches
 
+from pytasks._checks.written_files import SEND_FOLDER
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import FrameType
@@ -27,10 +29,7 @@ INDIFFERENT = (
     "walk", "_walk", "fwalk", "glob", "rglob", "select_from", "_select_from", "realpath", "_joinrealpath", "resolve",
 )
 WRITERS = ("check_parent_directory",)  # pandas looks for the folder before it writes
-FOLDER_HINT = (
-    ". Workers have other files than your machine, and no folder %s. Return the content or a pytasks.File, and save it"
-    " in your program"
-)
+FOLDER_HINT = ". Workers have other files than your machine, and no folder %s: " + SEND_FOLDER
 
 
 class Lookups:
@@ -44,6 +43,11 @@ class Lookups:
         self.secrets = [value for value in request.get("env", {}).values() if value]
         self.room = MAX_NAMES
         self.found: Dict[str, Dict[Any, Any]] = {}  # by kind, then by what makes a note new
+
+    @property
+    def copy(self) -> Any:
+        """The copy of the caller's folder, or None if that has not come along."""
+        return getattr(self.pack, "folder_copy", None)
 
     def notes(self) -> Dict[str, Any]:
         named = self.found.pop("named", {})
@@ -62,23 +66,22 @@ class Lookups:
 
     def add(self, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError], frame: FrameType) -> None:
         """Takes a call of a watched function. frame has made it."""
-        path = args[0] if args else kwargs.get("path", kwargs.get("file", kwargs.get("command")))
         if action == "run":
-            return self.add_command(path, kwargs.get("cwd"), kwargs.get("env"), frame)
-        if isinstance(path, int) or kwargs.get("dir_fd") is not None:
+            command = args[0] if args else kwargs.get("command")
+            return self.add_command(command, kwargs.get("cwd"), kwargs.get("env"), frame)
+        action, path, denial = examine(self.pack, action, args, kwargs, error, frame)
+        if denial:
+            kind = "refused" if action in ("write", "remove") else "missing"
+            self.keep(kind, path, frame, denial=denial)
+        elif not action or action == "remove" and self.copy is not None:
             return
-        if error is not None and error.errno != errno.ENOENT and error.errno not in REFUSED:
-            return
-        path = os.fsdecode("." if path is None else path)
-        if action == "open" and is_for_writing(args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))):
-            action = "write"
-        if action == "list" and error is None:
+        elif action == "list" and error is None:
             self.add_listing(path, frame, *pattern_in(frame))
         elif action == "write" and error is not None and error.errno == errno.ENOENT:
             self.keep("folders", os.path.dirname(path.rstrip(os.sep)), frame)
         elif action in ("write", "remove"):
             self.keep("refused" if action == "write" else "removed", path, frame)
-        elif action != "test" or not access(path, os.R_OK):
+        else:
             self.add_missing(path, frame)
 
     def add_missing(self, path: str, frame: FrameType) -> None:
@@ -97,7 +100,8 @@ class Lookups:
         note = self.keep("listed", path, frame, pattern, only_folders)
         if note is None:
             return
-        room = 0 if "absolute" in note else self.room  # if such a folder has entries, it is on a shared disk
+        is_outside = "absolute" in note and not self.is_in_copy(path)
+        room = 0 if is_outside else self.room  # if such a folder has entries, it is on a shared disk
         with scandir(path) as entries:
             names = sorted(entry.name for _, entry in zip(range(room + 1), entries))
         note.update(names=names, pattern=pattern, only_folders=only_folders)
@@ -124,7 +128,9 @@ class Lookups:
             elif not access(path, os.R_OK):
                 self.keep("named", folder if "*" in name else path, frame)
 
-    def keep(self, kind: str, path: str, frame: FrameType, *more: Any) -> Optional[Dict[str, Any]]:
+    def keep(
+        self, kind: str, path: str, frame: FrameType, *more: Any, denial: Optional[Dict[str, Any]] = None
+    ) -> Optional[Dict[str, Any]]:
         """Adds a note and returns it, unless it is known or of no interest."""
         found = self.found.setdefault(kind, {})
         if len(found) >= MAX_NOTES or not 0 < len(path) <= MAX_PATH:
@@ -134,8 +140,10 @@ class Lookups:
         note = None if key in found else self.place(full, os.path.isabs(path))
         if not note or any(secret in text for text in note.values() for secret in self.secrets):
             return None  # whoever may read the result may not know the secrets
-        asker = self.asker(frame)
-        if asker in UNRELATED or asker and "absolute" in note and full.startswith(SYSTEM):
+        asker, is_system = self.asker(frame), "absolute" in note and full.startswith(SYSTEM)
+        if denial:
+            note = dict(denial, absolute=full)
+        elif asker in UNRELATED or asker and is_system and not self.is_in_copy(path):
             return None
         found[key] = note
         return note
@@ -143,6 +151,8 @@ class Lookups:
     def place(self, full: str, is_absolute: bool) -> Dict[str, Any]:
         """Returns what a path may mean to the caller: one that is relative to its working directory, one beside its
         code, or the same."""
+        if self.is_in_copy(full) or not is_absolute and self.is_in_copy(os.curdir):
+            return {"absolute": self.copy.to_caller(full)}
         if is_in(full, self.root) or not is_absolute and is_in(os.getcwd(), self.root):
             return {"relative": os.path.relpath(full, self.start)}
         if is_in(full, self.pack.folder):
@@ -154,18 +164,43 @@ class Lookups:
             above = os.path.dirname(above)
         return {"beside": os.path.relpath(full, self.pack.folder)} if is_in(full, above) else {"absolute": full}
 
-    def asker(self, frame: Optional[FrameType]) -> str:
+    def is_in_copy(self, path: str) -> bool:
+        return self.copy is not None and is_in(os.path.abspath(path), self.copy.root)
+
+    def asker(self, frame: FrameType) -> str:
         """Returns the library that has chosen a path, or "" if the program has."""
-        library = ""
-        while frame is not None and not self.pack.modules.contains(frame.f_globals.get("__file__")):
-            name = module_of(frame)
-            if name == RUNNER or frame.f_globals.get("__name__", "").startswith(CALLERS):
-                break  # it has called the function
-            if name in UNRELATED:
-                return name
-            library = library or ("" if name in PLAIN else name)
-            frame = frame.f_back
-        return library
+        names = [name for name in map(module_of, library_frames(self.pack, frame)) if name not in PLAIN]
+        return next((name for name in names if name in UNRELATED), names[0] if names else "")
+
+
+def examine(
+    pack: Any, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError], frame: FrameType
+) -> Tuple[str, str, Dict[str, Any]]:
+    """Returns what a call of a watched function has tried, its path, and the result of denied.check. The first is ""
+    if the call is of no interest."""
+    from . import denied
+
+    path = args[0] if args else kwargs.get("path", kwargs.get("file"))
+    is_other_error = error is not None and error.errno != errno.ENOENT and error.errno not in REFUSED
+    if isinstance(path, int) or kwargs.get("dir_fd") is not None or is_other_error:
+        return "", "", {}
+    path = os.fsdecode("." if path is None else path)
+    if action == "open" and is_for_writing(args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))):
+        action = "write"
+    if action == "test" and access(path, os.R_OK):
+        return "", "", {}
+    return action, path, denied.check(pack, action, path, error, frame) if error or action == "test" else {}
+
+
+def library_frames(pack: Any, frame: Optional[FrameType]) -> List[FrameType]:
+    """Returns the frames between a watched function and the program."""
+    frames: List[FrameType] = []
+    while frame is not None and not pack.modules.contains(frame.f_globals.get("__file__")):
+        if module_of(frame) == RUNNER or frame.f_globals.get("__name__", "").startswith(CALLERS):
+            break  # it has called the function
+        frames.append(frame)
+        frame = frame.f_back
+    return frames
 
 
 def module_of(frame: FrameType) -> str:

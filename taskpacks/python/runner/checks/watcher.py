@@ -1,8 +1,8 @@
 """Watches the functions with which a script looks at files and environment variables, and starts commands.
 
 os.path.exists, glob, or code that catches an OSError would otherwise give another answer than on the caller's machine,
-and nobody would know. Every worker of a script imports this file, so the rest is in missed_files.py and
-missed_variables.py."""
+and nobody would know. Every worker imports this file, so the rest is in missed_files.py, missed_variables.py and
+denied.py."""
 
 from __future__ import annotations
 
@@ -34,17 +34,36 @@ READERS = frozenset((
 SETTINGS = ("pydantic.env_settings", "pydantic.v1.env_settings", "pydantic_settings.main")  # these have BaseSettings
 
 
-class Watcher:
+class DenialWatcher:
+    """Watches only for paths that the node denies. An installed pack does not expect the files of its callers."""
+
     def __init__(self, pack: Any) -> None:
         self.pack = pack
-        self.request: Optional[Dict[str, Any]] = None  # of the running call
-        self.lookups: Optional[Lookups] = None  # None until the call has done something worth a note
-        self.missed: Optional[Missed] = None  # the same for environment variables
         for name, action in ACTIONS.items():
             Watched(self, os, name, action)
         for module in builtins, io:
             Watched(self, module, "open", "open")
         after_import("pathlib", adapt_pathlib)
+
+    def note(self, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError] = None) -> None:
+        if error is None and action != "test":
+            return
+        try:
+            from .missed_files import examine
+
+            examine(self.pack, action, args, kwargs, error, sys._getframe(2))
+        except Exception:
+            pass  # the code must get the outcome of its own call, even if it has replaced parts of os
+
+
+class Watcher(DenialWatcher):
+    """Takes the notes for the caller of a script."""
+
+    def __init__(self, pack: Any) -> None:
+        self.request: Optional[Dict[str, Any]] = None  # of the running call
+        self.lookups: Optional[Lookups] = None  # None until the call has done something worth a note
+        self.missed: Optional[Missed] = None  # the same for environment variables
+        super().__init__(pack)
         after_import("subprocess", self.adapt_subprocess)
         variables = Variables(getattr(os.environ, "_data"))
         variables.watcher = self
@@ -76,7 +95,7 @@ class Watcher:
             lookups = self.lookups = self.lookups or Lookups(self.pack, request)
             lookups.add(action, args, kwargs, error, sys._getframe(2))
         except Exception:
-            pass  # the code must get the outcome of its own call, even if it has replaced parts of os
+            pass  # as above
 
     def note_variable(self, frame: Optional[FrameType], name: Any = None, settings: Any = None) -> None:
         """Takes the name of a missing variable, or the class and the arguments of a BaseSettings. Without either, the
@@ -166,7 +185,7 @@ class Watched:
     """Replaces a function. This is no function, because that would become a method where a class has it as an
     attribute."""
 
-    def __init__(self, watcher: Watcher, module: Any, name: str, action: str) -> None:
+    def __init__(self, watcher: DenialWatcher, module: Any, name: str, action: str) -> None:
         original = self.__wrapped__ = getattr(module, name)
         self.watcher, self.action = watcher, action
         self.__name__ = self.__qualname__ = name

@@ -13,7 +13,7 @@ from pytasks._source.hints import split
 from pytasks._values.plain import simplifiers_of, to_json, writing
 
 from ..base.channel import Channel
-from ..base.errors import PackError, describe_error
+from ..base.errors import PackError, denials, describe_error
 from ..values.kinds import with_annotation_text
 from ..values.params import hint_in, is_exact, read_params
 from ..values.types import TypeReader
@@ -25,6 +25,7 @@ def describe(pack):
     try:
         runtime.runtime.is_exact = is_exact_folder(pack.folder, pack.script)
         pack.load(warn=True)
+        pack.warnings += [text[0].lower() + text[1:] for text in denials()]
         answer = {"specs": read_specs(pack), "warnings": pack.warnings, "libraries": read_libraries()}
     except BaseException as err:
         answer = {"fatal": describe_error(pack, err, "the pack's import")}

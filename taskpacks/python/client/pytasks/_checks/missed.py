@@ -6,7 +6,9 @@ The notes come from runner/checks/missed_files.py. Each one about a file has one
     beside      relative to the folder with the program's top modules
     absolute
 
-With "even_empty", an empty folder at a missing path would have made a difference.
+With "even_empty", an empty folder at a missing path would have made a difference. With "denied", the node has kept the
+call from an absolute path, and "advice" says what to do. The value is "sandbox", "owner" if the task's user lacks the
+rights, or "unknown" if the sandbox also hides whether the path exists.
 
 The note "changed" is from runner/checks/changed_arguments.py."""
 
@@ -20,27 +22,20 @@ from typing import Any, Dict, Iterator, List, Sequence, Set, Tuple
 from . import written_files
 
 MAX_WARNINGS = 3  # of one kind for one function; each call of a map may miss another file
-INCLUDE = "add it to the list include in the header of the script, or pass a pytasks.File"
-REMEDIES = {
-    "relative": INCLUDE,
-    "beside": INCLUDE,
-    "above": "pass a pytasks.File, or move it beside the script and add it to the list include in the script's header",
-    "absolute": "tasks run in a sandbox, so pass a pytasks.File, or use a shared disk and start the nodes with"
-                " --task-read",
-}
-TEXTS = {
-    "missing": "%s looked for %s, which is on this machine but not on the cluster: ",
-    "empty": "%s looked for the folder %s, which is on this machine but not on the cluster: workers have other files."
-             " If it is for output, ",
-    "removed": "%s cannot delete %s from this machine: delete it in this program",
-    "folders": "%s tried to write into %s, which is on this machine but not on the cluster: workers have other files,"
-               " so ",
-    "refused": "%s tried to write %s, but tasks run in a sandbox, in which their code is read-only: ",
-}
-WRITE = (
-    "return the content or a pytasks.File and save it in this program, or use a shared disk and start the nodes with"
+PLACES = "relative", "beside", "absolute"
+ELSEWHERE = 'pass a folder around it as folder=, as in Pool(folder=".."), or use a pytasks.File'
+SHARED_DISK = (
+    ". If the nodes have it on a shared disk, run `pytasks up --shared PATH`, or start them with --task-read or"
     " --task-write"
 )
+TEXTS = {
+    "missing": "%s looked for %s, which is on this machine but not on the cluster: ",
+    "empty": "%s looked for the folder %s, which is on this machine but not on the cluster: ",
+    "removed": "%s cannot delete %s from this machine: ",
+    "folders": "%s tried to write into %s, which is on this machine but not on the cluster: ",
+    "refused": "%s tried to write %s, but tasks run in a sandbox, in which it is read-only: ",
+    "denied": "%s was denied access to %s on a node: ",
+}
 
 
 class Differences:
@@ -48,34 +43,25 @@ class Differences:
 
     def __init__(self) -> None:
         self.told: Set[Tuple[str, ...]] = set()
-        self.counts: Dict[Tuple[str, str, str], int] = {}  # of the warnings, by function, kind and place
+        self.counts: Dict[Tuple[str, str], int] = {}  # of the warnings, by function and kind
+        # If the program's folder goes along, its method why_missing takes an absolute path. It returns the remedy, or
+        # "" if the path needs no warning.
+        self.folder: Any = None
 
     def messages(self, notes: Dict[str, Any], name: str) -> List[str]:
         """Returns the new warnings about the notes of a call. name is that of its function."""
-        found: Dict[Tuple[str, str], Dict[str, None]] = {}  # the paths, by kind and place
-        roots: List[str] = []
-        for kind in "missing", "listed", "removed", "folders", "refused":
-            for note in notes.get(kind, ()):
-                place = next(place for place in REMEDIES if place in note)
-                path = note[place]
-                if place == "beside" and not roots:
-                    roots = roots_of(notes["script"])
-                paths = [os.path.join(root, path) for root in roots] if place == "beside" else [path]
-                place = "above" if path.startswith("../") else place
-                for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
-                    if self.counts.get((name, text, place), 0) < MAX_WARNINGS:
-                        for path in paths[:1] if kind == "refused" else paths:
-                            differ = differing("empty" if text == "empty" else kind, path, note)
-                            found.setdefault((text, place), {}).update(dict.fromkeys(map(shown, differ)))
+        found: Dict[Tuple[str, str], Dict[str, None]] = {}  # the paths, by kind and remedy
+        for kind, path, remedy in self.findings(notes, name):
+            if remedy:
+                found.setdefault((kind, remedy), {})[path] = None
         messages = []
         if notes.get("written") and self.is_new(name, "written"):
             messages.append(written_files.message(notes["written"], name))
-        for (kind, place), names in found.items():
-            new = [path for path in names if self.is_new(name, kind, place, path)]
-            if new:
-                count = self.counts[name, kind, place] = self.counts.get((name, kind, place), 0) + 1
-                remedy = {"missing": REMEDIES[place], "removed": ""}.get(kind, WRITE)
-                end = ". Further paths are not reported" if count >= MAX_WARNINGS else ""
+        for (kind, remedy), names in found.items():
+            new = [path for path in names if self.is_new(name, kind, remedy if kind == "denied" else path)]
+            if new and self.has_room(name, kind):
+                self.counts[name, kind] = self.counts.get((name, kind), 0) + 1
+                end = "" if self.has_room(name, kind) else ". Further paths are not reported"
                 messages.append(TEXTS[kind] % (name, written_files.listing(new)) + remedy + end)
         for variable in notes.get("variables", ()):
             if os.environ.get(variable) and not is_of_machine(variable) and self.is_new(name, "$", variable):
@@ -89,10 +75,47 @@ class Differences:
             messages.append(variables_message(missed, name))
         return messages
 
+    def findings(self, notes: Dict[str, Any], name: str) -> Iterator[Tuple[str, str, str]]:
+        """Yields a key of TEXTS, a path and a remedy for each file that a local call would have seen or changed."""
+        roots: List[str] = []
+        for kind in "missing", "listed", "removed", "folders", "refused":
+            for note in notes.get(kind, ()):
+                place = next(place for place in PLACES if place in note)
+                if "denied" in note and is_about_node(kind, note):
+                    yield "denied", note[place], note["advice"]
+                    continue
+                if place == "beside" and not roots:
+                    roots = roots_of(notes["script"])
+                paths = [os.path.join(root, note[place]) for root in roots] if place == "beside" else [note[place]]
+                for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
+                    for path in (paths[:1] if kind == "refused" else paths) if self.has_room(name, text) else ():
+                        for other in differing("empty" if text == "empty" else kind, path, note):
+                            yield text, shown(other), self.remedy(other, place)
+
+    def remedy(self, path: str, place: str) -> str:
+        if self.folder is not None:
+            return str(self.folder.why_missing(os.path.abspath(path)))
+        return (written_files.SEND_FOLDER if is_here(path) else ELSEWHERE) + SHARED_DISK * (place == "absolute")
+
+    def has_room(self, name: str, kind: str) -> bool:
+        return self.counts.get((name, kind), 0) < MAX_WARNINGS
+
     def is_new(self, *key: str) -> bool:
         known = key in self.told
         self.told.add(key)
         return not known
+
+
+def is_here(path: str) -> bool:
+    return os.path.join(os.path.abspath(path), "").startswith(os.path.join(os.getcwd(), ""))
+
+
+def is_about_node(kind: str, note: Dict[str, Any]) -> bool:
+    """Reports whether a denied path is one of the node. Otherwise it is in the program's folder, which can go along."""
+    path, reason = note["absolute"], note["denied"]
+    if reason == "owner" or not is_here(path):
+        return True
+    return not any(differing(kind, path, note)) and (reason == "sandbox" or not os.path.isdir(os.path.dirname(path)))
 
 
 def differing(kind: str, path: str, note: Dict[str, Any]) -> Iterator[str]:

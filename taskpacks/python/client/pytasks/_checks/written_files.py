@@ -15,6 +15,11 @@ if TYPE_CHECKING:
 MAX_NAMES = 20  # in a message
 MAX_ENTRIES = 10_000  # how many files and folders are looked at after a call
 OWN_PREFIX = ".pytasks-"  # starts the names of the runner's own files
+# The remedy for every file that a call misses or loses.
+SEND_FOLDER = (
+    'pass folder="." to Pool, Executor, joblib, dask_get, f.options or pytasks.connect, so that your folder goes along'
+    " and new files come back"
+)
 
 # How old the change time of a folder must be before we rely on it. Some file systems store only whole seconds.
 TIMESTAMP_SLACK_NS = 2_000_000_000
@@ -121,7 +126,6 @@ def listing(names: Sequence[str]) -> str:
 
 def message(names: Sequence[str], function: str) -> str:
     """Tells the program that a function has written these files on a node."""
-    return (
-        "%s wrote files on a node of the cluster, where they were deleted after the call: %s. Return their contents "
-        "and write them in this program, or write to an absolute path on a shared disk" % (function, listing(names))
+    return "%s wrote files on a node of the cluster, where they were deleted after the call: %s. To keep them, %s" % (
+        function, listing(names), SEND_FOLDER,
     )

@@ -129,5 +129,7 @@ def missing_file_note(err: BaseException, folders: List[str], script: str) -> st
     if path and any(os.path.exists(os.path.join(folder, path)) for folder in folders):
         return "The pack has %s, but not in the working directory of a task: use a path relative to __file__.\n" % path
     if script:
-        return "If %s is on your machine, add it to the list include in the header of %s.\n" % (path, script)
+        from .._checks.written_files import SEND_FOLDER
+
+        return "If %s is on your machine, %s.\n" % (path, SEND_FOLDER)
     return ""
