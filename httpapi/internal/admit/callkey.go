@@ -56,8 +56,8 @@ func (s *Submitter) setCache(ctx context.Context, r *Request, n *fsm.NewTask, sp
 		return p
 	}
 	c := s.rules.CacheOf(spec, n.Release, r.cacheRule)
-	if n.Folder != nil { // the first half of its id stands for its content
-		key := sha256.Sum256(slices.Concat(c.Options.Key, n.Folder[:len(n.Folder)/2]))
+	if n.Folder != nil { // the first half of its id stands for its content, as far as its owner can be trusted
+		key := sha256.Sum256(slices.Concat(c.Options.Key, n.Folder[:len(n.Folder)/2], []byte(s.Caller.Sub)))
 		c.Options.Key = key[:]
 	}
 	switch {

@@ -49,6 +49,7 @@ const (
 type changesHead struct {
 	Tree   string `json:"tree"`
 	Serial int    `json:"serial"`
+	Top    string `json:"top"` // a file that has this path has not been written for the caller's machine
 	// After has the tasks whose changes these continue, by their serial numbers. The caller applies those first.
 	After map[int]string `json:"after"`
 	// Resumed says that the attempt has continued from a checkpoint, without the files of the one that saved it.
@@ -191,7 +192,7 @@ type source struct {
 
 func (w *changesWriter) write(to io.Writer) error {
 	t := w.tree
-	head := changesHead{Tree: t.id, Serial: t.serial, After: map[int]string{}, Resumed: w.isResumed}
+	head := changesHead{Tree: t.id, Serial: t.serial, Top: t.top, After: map[int]string{}, Resumed: w.isResumed}
 	for name := range w.marks {
 		if own := t.own[name]; own != nil && own.serial > t.version.head.Applied[t.id] {
 			head.After[own.serial] = own.task

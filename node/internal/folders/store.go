@@ -153,7 +153,7 @@ func (s *Store) Metrics() []prometheus.Collector {
 func (s *Store) Rules() wire.FolderRules {
 	return wire.FolderRules{
 		MaxBytes: min(s.cfg.PerUser, s.cfg.Total), MaxEntries: MaxEntries,
-		Opened: slices.Concat([]string{}, s.cfg.Opened), Shared: slices.Concat([]string{}, s.cfg.Shared),
+		Opened: append([]string{}, s.cfg.Opened...), Shared: append([]string{}, s.cfg.Shared...),
 	}
 }
 
@@ -214,7 +214,7 @@ func (s *Store) Commit(
 	if err != nil {
 		return answer, err
 	}
-	v, err := sh.hold(id, slices.Concat([]byte{}, text))
+	v, err := sh.hold(id, slices.Clone(text))
 	if v == nil {
 		return answer, cmp.Or(err, invalid("it has no head"))
 	}

@@ -201,6 +201,9 @@ func (s *settings) keys() map[string]key {
 			s.environment = at[string](value)
 			return value == "local" || value == "nodes"
 		}},
+		"folder": {`a path, such as ".", or false`, func(value any) bool { // for the project's scripts and pools
+			return value == false || at[string](value) != ""
+		}},
 		"name": {"up to 64 letters, digits and underscores, with no digit first", func(value any) bool {
 			s.name = at[string](value)
 			return taskpacks.CheckName("pack", s.name) == nil

@@ -162,6 +162,7 @@ func IsApplication(dir string) (is, declared bool, err error) {
 	}
 	delete(options, "exact")
 	delete(options, "environment")
+	delete(options, "folder")
 	isProject := len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)
 	return isProject && !isPlainPack(dir), false, nil
 }
@@ -185,7 +186,7 @@ func IgnoredOptions(dir string) (warnings []string) {
 	}
 	warnings = file.misspeltTables()
 	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
-	for _, key := range []string{"exact", "indexes", "lock", "environment"} { // these count in all packs
+	for _, key := range []string{"exact", "indexes", "lock", "environment", "folder"} { // these count in all packs
 		delete(file.Tool.Pytasks, key)
 	}
 	if len(file.Tool.Pytasks) > 0 {

@@ -119,7 +119,8 @@ class Worker(runtime.Runtime):
 
     def send_item(self, item):
         if not self.forked:
-            self.send('{"item":%s}' % self.encode_result(item, continues=True))
+            copy, frame = self.pack.folder_copy, '{"item":%s}' % self.encode_result(item, continues=True)
+            self.send(copy.outward.of_value(frame) if copy and copy.outward else frame)
 
     def send(self, frame):
         """Sends a frame, unless the call that the current code belongs to has ended."""
@@ -185,10 +186,15 @@ class Worker(runtime.Runtime):
                 continue
             if "resumed" in request:
                 continue  # the last task was stopped in Waiting.__exit__, before it could read this
+            copy = self.pack.folder_copy
+            if copy and copy.inward and "runs_code" not in request:
+                request["args"] = copy.inward.of_value(request["args"])
             process.start_call(request, self.pack.workdir)
             answer = contextvars.copy_context().run(self.run_request, request, b'"$pytasks"' in frame)
             if self.forked:  # the task forked, and this is the child, which returned from the task as well
                 return 0
+            if copy and copy.outward:
+                answer = copy.outward.of_value(answer)
             usage = timing.frame()
             why_spent = process.finish_call()
             with self.lock:

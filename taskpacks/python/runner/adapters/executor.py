@@ -160,6 +160,7 @@ class Observer:
         self.output: List[Tuple[int, bytearray]] = []
         self.size = 0
         self.live: Optional[Live] = None
+        self.outward = translation("outward")
         for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
             raw: Any = stream.buffer  # handlers of logging keep the stream, so replacing sys.stderr would miss them
             raw.write = functools.partial(self.write, fd, raw.write)
@@ -181,20 +182,24 @@ class Observer:
         return output
 
     def write(self, fd: int, write: Callable[[Any], int], data: Any) -> int:
-        count = write(data)
+        count = size = write(data)
         if self.is_on and count:
             if self.size < MAX_OUTPUT:
                 written = bytes(data)[:min(count, MAX_OUTPUT - self.size)]
+                if self.outward is not None and self.outward.encoded.search(written):
+                    written = self.outward.of_bytes(written)
+                    size = len(written)
                 if not self.output or self.output[-1][0] != fd:
                     self.output.append((fd, bytearray()))
                 self.output[-1][1].extend(written)
-            self.size += count
+            self.size += size
             if self.live is not None and self.size < MAX_LIVE and written.endswith(b"\n"):
                 self.live.send(self.output)
         return count
 
     def add_record(self, data: bytes) -> None:
         if self.is_on:
+            data = data if self.outward is None else self.outward.of_pickle(data)
             if self.size < MAX_OUTPUT:
                 self.output.append((RECORD, bytearray(data)))
             self.size += len(data)
@@ -299,6 +304,7 @@ class Process:
         self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
         self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
         worker.process.keeps_changes = True
+        pickling.whole_paths = worker.pack.folder_copy is not None
         self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
         self.child: Any = None  # what multiprocessing.current_process returns
         after_import("multiprocessing.process", self.become_child)
@@ -382,10 +388,23 @@ def initialize(function: Any, *args: Any) -> None:
         tempfile.tempdir = usual
 
 
+def translation(direction: str) -> Any:
+    """Returns a moved_paths.Translation, or None."""
+    return getattr(getattr(runtime.runtime, "pack").folder_copy, direction, None)
+
+
+def translated(parcel: Parcel) -> Parcel:
+    inward = translation("inward")
+    if inward is None:
+        return parcel
+    pairs = [(blob, blob if type(blob) is bytes else blob._buffer()) for blob in parcel.segments]
+    return parcel._replace(segments=[blob if (new := inward.of_pickle(old)) is old else new for blob, old in pairs])
+
+
 def unpack(
     parcel: Parcel, notes: Dict[str, List[str]], texts: Optional[Dict[str, Any]] = None, inputs: Optional[Inputs] = None
 ) -> List[Any]:
-    values = load(parcel, is_worker=True, texts=texts, inputs=inputs)
+    values = load(translated(parcel), is_worker=True, texts=texts, inputs=inputs)
     for difference in differences(parcel.versions, is_worker=True) if parcel.versions else ():
         if difference not in notes.setdefault("versions", []):
             notes["versions"].append(difference)
@@ -410,6 +429,7 @@ class Batch:
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
         self.timer: Optional[threading.Timer] = None  # for report
+        self.inward, self.outward = translation("inward"), translation("outward")
 
     def run(self, is_live: bool = False) -> Dict[str, Any]:
         observer = self.process.observer
@@ -421,6 +441,8 @@ class Batch:
                 self.timer.cancel()
                 self.timer.join()
             output = observer.stop()
+        if self.outward is not None:
+            self.values = self.outward.of_value(self.values)  # only the atoms are left
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
         self.notes.update(attempt=is_live and self.worker.call.attempt, printed=self.printed)
         if self.error is not None or len(self.values) < len(self.request.calls):
@@ -518,10 +540,10 @@ class Batch:
         """Reports whether the calls have changed the function, or objects that they share."""
         request = self.request
         try:
-            new = load(self.parcel, is_worker=True, inputs=self.inputs())[:-1] if self.chunk else []
+            new = load(translated(self.parcel), is_worker=True, inputs=self.inputs())[:-1] if self.chunk else []
             used = self.chunk[:-1]
             if request.function is not None and not request.fresh:
-                new += load(request.function, is_worker=True, inputs=self.inputs())
+                new += load(translated(request.function), is_worker=True, inputs=self.inputs())
                 used.append(self.function)
             first, second = pickling.dump(new), pickling.dump(used)
         except Exception:
@@ -538,6 +560,8 @@ class Batch:
                 arguments = self.chunk[-1][arguments.position]
             elif type(arguments) is not tuple:
                 arguments = self.unpack(arguments)
+            elif self.inward is not None:
+                arguments = self.inward.of_value(arguments)
             if request.function is None:
                 self.function, *arguments = arguments
             elif renews:
@@ -568,6 +592,8 @@ class Batch:
 
     def pack(self, value: Any) -> Parcel:
         pickled = pickling.dump([value], like_joblib=stored.name_of(type(value)) == "Outcome", format=self.format)
+        if self.outward is not None and any(map(self.outward.encoded.search, pickled.segments[0])):
+            pickled.segments[0] = [self.outward.of_pickle(b"".join(pickled.segments[0]))]
         self.last_size = sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
         self.size += self.last_size
         # The next call may change the memory of this result, so it gets copied. All copies become one file.
@@ -592,6 +618,7 @@ class Batch:
             raise err
         pickling.explain_read_only(err)
         described = describe_error(self.worker.pack, err, "the call")
+        described = self.outward.of_value(described) if self.outward is not None else described
         is_batch = getattr(self.function, "__module__", "") in BATCHES and bool(display.failed)
         position, preview = display.failed.pop() if is_batch else (len(self.values), "")
         if self.error is None:

@@ -34,7 +34,7 @@ PackError.__module__ = ArgumentError.__module__ = ResultError.__module__ = "__ma
 def describe_error(pack, err, whose):
     """Describes an exception for the node. whose is the code that raised it, such as "the task". It is
     only needed for the message about sys.exit."""
-    denied, has_folder = denials(), getattr(pack, "folder_copy", None) is not None
+    denied, has_folder = denials(), pack.folder_copy is not None
     if isinstance(err, SystemExit):
         message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
     else:

@@ -40,6 +40,8 @@ class Modules:
         self.names: Dict[str, List[str]] = {}  # under which each file was imported, by its path
         self.files: Dict[str, str] = {}  # files that Python would not find by their names, by name
         self.plans: Dict[str, Any] = {}  # for files that are not simply run, by path: see _program/loader.py
+        self.has_optional_files = False  # all statements may fail
+        self.copy: Any = None  # a FolderCopy, if the caller's folder has come along
 
     def install(self) -> None:
         """Makes it possible to import the pack."""
@@ -91,7 +93,11 @@ class Modules:
         return [path for path in sys.path if not self.contains(os.path.join(os.path.abspath(path), ""))]
 
     def contains(self, path: object) -> bool:
-        return isinstance(path, str) and path.startswith(self.folder + os.sep)
+        return isinstance(path, str) and self.packed(path).startswith(self.folder + os.sep)
+
+    def packed(self, path: str) -> str:
+        """Returns the path in the pack for the __file__ of a module."""
+        return str(self.copy.sources.get(path, path)) if self.copy is not None and path.endswith(".py") else path
 
     def find_spec(
         self, name: str, path: Optional[Sequence[str]] = None, target: Optional[ModuleType] = None
@@ -105,7 +111,7 @@ class Modules:
         elif name in self.files:
             spec = file_spec(name, self.files[name])
         else:
-            spec = PathFinder.find_spec(name, path, target)
+            spec = PathFinder.find_spec(name, self.copy.search_path(path) if self.copy and path else path, target)
         if spec is None or spec.origin is None or not self.contains(os.path.normpath(spec.origin)):
             return spec
         names = self.names.setdefault(os.path.normpath(spec.origin), [])
@@ -115,11 +121,15 @@ class Modules:
             return spec
         if name not in names:
             names.append(name)
-        inside = os.path.relpath(spec.origin, self.folder).replace(os.sep, "/") if self.plans else ""
-        if self.plans.get(inside):
+        has_plans = self.plans or self.has_optional_files
+        inside = os.path.relpath(spec.origin, self.folder).replace(os.sep, "/") if has_plans else ""
+        plan = dict(self.plans.get(inside, {}), optional=True) if self.has_optional_files else self.plans.get(inside)
+        if plan and inside.endswith(".py"):
             from pytasks._program.loader import Loader
 
-            spec.loader = Loader(name, spec.origin, inside, self.plans[inside])
+            spec.loader = Loader(name, spec.origin, inside, plan)
+        if self.copy is not None:
+            self.copy.relocate(spec)
         return spec
 
     def redirect_imports(self) -> None:
@@ -178,7 +188,7 @@ class Modules:
     def path_of(self, module: str) -> str:
         """Returns the path of a module's file in the pack, with /, or "" if the module is from elsewhere."""
         file = getattr(sys.modules.get(module), "__file__", None)
-        return os.path.relpath(str(file), self.folder).replace(os.sep, "/") if self.contains(file) else ""
+        return os.path.relpath(self.packed(str(file)), self.folder).replace(os.sep, "/") if self.contains(file) else ""
 
     def imported(self) -> Set[str]:
         """Returns the paths of the pack's files that have run."""

@@ -121,10 +121,13 @@ class ProcessState:
     def start_call(self, request, workdir):
         if self.priority is None:
             self.priority = os.getpriority(os.PRIO_PROCESS, 0)
-        chosen = self.chosen_folder() if self.keeps_changes else None
+        copy = self.worker.pack.folder_copy
+        chosen = self.chosen_folder() if self.keeps_changes and not copy else None
         if workdir:
             workdir.reset()
-        if chosen or not workdir:
+        if copy:
+            copy.enter(request["cwd"], self.keeps_changes)
+        elif chosen or not workdir:
             os.chdir(chosen or request["dir"])
         self.start = workdir.root if workdir else request["dir"]
         self.written.start_call(request["dir"], workdir)

@@ -35,6 +35,9 @@ recent: Deque[Tuple[str, str, str]] = deque(maxlen=100)  # the id of a task or "
 def check(pack: Any, action: str, path: str, error: Optional[OSError], frame: FrameType) -> Dict[str, Any]:
     """Takes a failed call of a watched function. If the node is the cause, it returns the keys for a note; see
     pytasks._checks.missed. An installed pack has no notes, so it gets a line in the task's log."""
+    copy = pack.folder_copy
+    if copy is not None and copy.is_unreachable(os.path.abspath(path)):
+        return report(pack, os.path.abspath(path), copy.UNREACHABLE, "owner")
     is_refused = error.errno in REFUSED if error else is_closed(path)  # os.access gives no reason
     node_folder, as_other_user = node_of(pack.folder)
     if not is_refused and not (as_other_user and path.startswith(os.sep)) or len(path) > MAX_PATH:
@@ -44,8 +47,7 @@ def check(pack: Any, action: str, path: str, error: Optional[OSError], frame: Fr
         nearest = os.path.dirname(nearest)
     if not is_refused and not is_cover(stat(nearest).st_dev):
         return {}
-    copy = getattr(pack, "folder_copy", None)
-    if full.startswith(MACHINE) or is_in(full, node_folder) or copy is not None and is_in(full, copy.root):
+    if full.startswith(MACHINE) or is_in(full, node_folder) or copy is not None and copy.contains(full):
         return {}
     if not is_chosen(pack, full, frame) or not has_sandbox():
         return {}
@@ -57,6 +59,10 @@ def check(pack: Any, action: str, path: str, error: Optional[OSError], frame: Fr
     else:
         is_known = is_refused and access(nearest, os.F_OK if nearest == full else os.X_OK)
         advice, reason = advice_for(full, action, node_folder), "sandbox" if is_known else "unknown"
+    return report(pack, full, advice, reason)
+
+
+def report(pack: Any, full: str, advice: str, reason: str) -> Dict[str, Any]:
     task = running_task()
     if not any((task, advice) == (known[0], known[2]) for known in list(recent)):
         recent.append((task, full, advice))

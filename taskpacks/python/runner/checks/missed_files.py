@@ -47,7 +47,7 @@ class Lookups:
     @property
     def copy(self) -> Any:
         """The copy of the caller's folder, or None if that has not come along."""
-        return getattr(self.pack, "folder_copy", None)
+        return self.pack.folder_copy
 
     def notes(self) -> Dict[str, Any]:
         named = self.found.pop("named", {})
@@ -57,6 +57,8 @@ class Lookups:
             if note.get("even_empty") and access(path, os.F_OK):  # the call has created it
                 note["even_empty"] = False
         notes: Dict[str, Any] = {kind: list(found.values()) for kind, found in self.found.items() if found}
+        if notes and self.copy is not None:
+            notes["folder"] = self.copy.path
         return dict(notes, script=self.pack.script) if notes else {}
 
     def hint_for(self, message: str) -> str:
@@ -165,7 +167,7 @@ class Lookups:
         return {"beside": os.path.relpath(full, self.pack.folder)} if is_in(full, above) else {"absolute": full}
 
     def is_in_copy(self, path: str) -> bool:
-        return self.copy is not None and is_in(os.path.abspath(path), self.copy.root)
+        return self.copy is not None and self.copy.contains(os.path.abspath(path))
 
     def asker(self, frame: FrameType) -> str:
         """Returns the library that has chosen a path, or "" if the program has."""

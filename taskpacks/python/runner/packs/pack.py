@@ -80,6 +80,7 @@ class Pack:
         self.release = os.path.basename(folder).partition("@")[2]  # nodes name the folder NAME@RELEASE
         self.modules = modules.Modules(folder, name, script)
         self.workdir = None  # a pytasks._program.workdir.WorkingDirectory, if tasks do not start in an empty folder
+        self.folder_copy = None  # a base.folder_copy.FolderCopy, if they start in the caller's folder
         self.is_loaded = False
         self.tasks = {}
         self.warnings = []
@@ -229,6 +230,12 @@ class Script(Pack):
         self.has_calls = bool(manifest.get("calls"))
         self.imports = manifest.get("imports", ())  # modules that register something
         self.modules.plans = manifest.get("plans", {})
+        if "_PYTASKS_FOLDER" in os.environ:
+            from ..base.folder_copy import FolderCopy
+
+            self.folder_copy = self.modules.copy = FolderCopy(folder, manifest.get("folder", {}))
+        else:  # a node describes the script without the files that its import may read
+            self.modules.has_optional_files = "folder" in manifest and sys.argv[1:2] == ["describe"]
         if "left_out" in manifest:
             from pytasks._program.loader import LeftOut
 
@@ -245,7 +252,7 @@ class Script(Pack):
     def import_tasks(self):
         from pytasks._program.workdir import open_for
 
-        self.workdir = open_for(self.folder, self.script)
+        self.workdir = None if self.folder_copy else open_for(self.folder, self.script)
         argv, sys.argv = sys.argv, [self.script]  # the arguments of this program would mislead the script
         try:
             modules.load(self.modules.script_module())

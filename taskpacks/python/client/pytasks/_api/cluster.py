@@ -13,6 +13,7 @@ from .._base.text import clean_variable
 from .._calls.future import TaskFuture
 from .._calls.submitter import Queue
 from .._environment import setting
+from .._folder import option as folder_option
 from .._transport.credentials import CONTEXT, DEFAULT_ADDRESS, read_addresses, read_token
 from .._transport.nodes import Login, Nodes, from_environment
 from .._values.failures import ClusterError
@@ -23,6 +24,7 @@ KEEP_PACK = 60  # how long to use the description of a pack, in seconds
 
 Connected = collections.namedtuple("Connected", "raw settings queue token")  # raw has the values of ENCODED
 Time = Union[float, str, datetime.timedelta]
+Folder = Union[str, "os.PathLike[str]", bool, None]
 
 if TYPE_CHECKING:
     from .._tasks import Tasks  # the installed packs
@@ -44,12 +46,12 @@ class Cluster(Tasks):
 
     def __init__(
         self, address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[Time] = None,
-        environment: Optional[str] = None,
+        environment: Optional[str] = None, folder: Folder = None,
     ):
-        self._use(address, token, user, password, wait, environment)
+        self._use(address, token, user, password, wait, environment, folder)
 
-    def _use(self, address, token, user, password, wait, environment=None):
-        self._environment = setting.check(environment)
+    def _use(self, address, token, user, password, wait, environment=None, folder=None):
+        self._environment, self._folder = setting.check(environment), folder_option.check(folder)
         if user and not password:
             raise ValueError("user=%r needs a password, too" % user)
         if wait is not None and wait != float("inf"):
@@ -99,7 +101,7 @@ class Cluster(Tasks):
         settings = (address, *map(os.environ.get, LOGIN), os.environ.get(CONTEXT))
         if self._connected is None or self._connected.settings != settings:
             nodes = find_nodes(address, self._wait)
-            nodes.environment = self._environment
+            nodes.environment, nodes.folder = self._environment, self._folder
             if not self._token and (self._login[1] or settings[1] or settings[2]):
                 nodes.login = Login(*self._login) if self._login[1] else from_environment()
             self._connected = Connected(None, settings, Queue(nodes), "")
@@ -241,7 +243,7 @@ cluster = Cluster()
 
 def connect(
     address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[Time] = None,
-    environment: Optional[str] = None,
+    environment: Optional[str] = None, folder: Folder = None,
 ) -> Cluster:
     """Chooses the cluster that runs your tasks, and returns it. It is also pytasks.cluster.
 
@@ -249,15 +251,16 @@ def connect(
     client gets new tokens by itself. wait is how long a call keeps trying if no node accepts it,
     before it raises a ClusterError. The default is 20 seconds, but if the queue is full, calls wait for
     room without a limit. With environment="local", your tasks get the packages of this machine, and with
-    "nodes", those that the nodes have.
+    "nodes", those that the nodes have. With folder=".", they get the files in the working directory, and what they
+    write there comes back.
 
     Inside `with pytasks.local():`, the choice lasts until the end of the block.
     """
     local = cluster._local()
     if local is None:
-        cluster._use(address, token, user, password, wait, environment)
+        cluster._use(address, token, user, password, wait, environment, folder)
     else:
-        local._stands_for = Cluster(address, token, user, password, wait, environment)
+        local._stands_for = Cluster(address, token, user, password, wait, environment, folder)
     cluster._queue  # checks the address
     return cluster
 

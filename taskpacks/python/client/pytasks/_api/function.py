@@ -12,8 +12,9 @@ from .._calls import inputs
 from .._calls.arguments import Parameters, Shared, shrink
 from .._calls.future import TaskFuture
 from .._calls.locate import locate, settings_for
-from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes
+from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes, tasks_in
 from .._calls.submission import SETTINGS, Submission
+from .._folder import option as folder_option
 from .._program.script import _scripts as scripts
 from .._runs import calls as in_run, names
 from .._transport.features import refusal
@@ -34,6 +35,9 @@ class RemoteTask:
     release = None  # where of_task has found that code
     settings = None  # the JSON of settings_for, if all calls get the same
     run = None  # the Run of the map that has this copy
+    is_fixed = False  # no code of the program runs between the items of that map
+    frozen = None  # then all of them get this result of folder_option.snapshot
+    results_key = ()  # the second part of its first key
 
     def __init__(self, cluster, type, signature, options=None, parameters=None):
         self.cluster, self.type, self.signature = cluster, type, signature
@@ -42,7 +46,8 @@ class RemoteTask:
         self.step_options = {key: value for key, value in self._options.items() if key in STEP_OPTIONS}
         self.map_options = {key: value for key, value in self._options.items() if key in MAP_OPTIONS}
         self._written = {  # the other options, as a Submission has them
-            key: encode(value, key) for key, value in self._options.items() if key not in STEP_OPTIONS + MAP_OPTIONS
+            key: encode(value, key) for key, value in self._options.items()
+            if key not in (*STEP_OPTIONS, *MAP_OPTIONS, "folder")
         }
 
     def __repr__(self):
@@ -54,7 +59,7 @@ class RemoteTask:
 
     def with_options(self, options):
         remote = RemoteTask(self.cluster, self.type, self.signature, options, self.parameters)
-        remote.task = self.task
+        remote.task, remote.release = self.task, self.release
         return remote
 
     def submit(self, /, *args, **kwargs):
@@ -99,11 +104,18 @@ class RemoteTask:
 
     def send(self, request, look_again, queue, args, kwargs):
         """Is Cluster._submit for a call that may belong to a run, or take futures."""
-        run, must_wait = self.run, request.inputs and inputs.must_wait(request)
+        run = self.run
         if run is None and (names.blocks or "run" in self._options):
             run = names.chosen(queue.nodes, self._options.get("run"))
             if run is not None and run.is_remote:  # the calls of a map have it in their options
                 request = request.with_options({"run": json.dumps(run.name)})
+        try:
+            request, folder_key = self.with_folder(request, queue, run)
+        except ClusterError as err:
+            if self.run is not None:  # a map would try again for each call
+                raise
+            return self.not_submitted(err.with_traceback(None))
+        must_wait = (request.inputs or request.awaited) and inputs.must_wait(request)
         if must_wait and Nodes.eager is not None:
             values = {id(other): other.result() for other in request.inputs if not isinstance(other, TaskFuture)}
             future = self.cluster._submit(self.rewriter(request, args, kwargs)(values))
@@ -111,12 +123,39 @@ class RemoteTask:
             rewrite = self.rewriter(request, args, kwargs)
             again = look_again if rewrite is None else lambda old, err: (
                 old if isinstance(err, TypeError) else look_again(old, err))  # it would write the futures again
-            future = self.cluster._submit(request, again, queue, lambda future: in_run.hold(run, future, rewrite))
+            future = self.cluster._submit(request, again, queue, lambda future: in_run.hold(run, future, rewrite, folder_key))
         else:
             future = self.cluster._submit(request, look_again, queue)
         if run is not None and self.run is None:
             in_run.join(run, future)
+        if request.folder is not None:  # its files must come back even if the program drops the future
+            future.add_done_callback(id)
+            queue.watcher.open()
         return future
+
+    def folder_root(self, nodes):
+        """Returns the folder that goes along with its calls, or ""."""
+        if Nodes.eager is not None:
+            return ""
+        if self.task is not None and str(self.release).startswith("script+"):
+            return folder_option.chosen(self._options.get("folder"), nodes, scripts.get(self.release))
+        if self._options.get("folder"):
+            raise TypeError("%s belongs to an installed pack, so it cannot have a folder: pass a File" % self.type)
+        return ""
+
+    def with_folder(self, request, queue, run):
+        """Adds the folder as it is now. Also returns what the key of the call needs."""
+        root = self.folder_root(queue.nodes)
+        if not root:
+            return request, ()
+        version, key = self.frozen or folder_option.snapshot(root, queue.nodes, run, durable=True)
+        if self.run is not None:  # the results of a map must not change the keys of its other calls
+            self.results_key = self.results_key or key[1:]
+            self.frozen, key = (version, key) if self.is_fixed else None, key[:1] + self.results_key
+        if request.release == self.release and self.release in scripts:
+            request = request.with_options({"release": json.dumps(scripts[self.release].for_folder(root).release)})
+        awaited = [one for one in tasks_in(self._options.get("after", ())) if isinstance(one, TaskFuture)]
+        return request._replace(folder=version, awaited=tuple(awaited)), key
 
     def rewriter(self, request, args, kwargs):
         """Returns an inputs.Rewrite if a call takes the future of a pool. Its other arguments stay as they are now."""
@@ -132,7 +171,7 @@ class RemoteTask:
         def rewrite(results):
             values = copy.deepcopy(saved, {**futures, **results})
             written = task.describe(tuple(values[:len(args)]), dict(zip(kwargs, values[len(args):])))
-            return written._replace(options=request.options)
+            return written._replace(options=request.options, folder=request.folder)
 
         return rewrite
 

@@ -76,11 +76,12 @@ class TaskMap:
             if not getattr(err, "_is_for_future", False):
                 raise
         self.settings = {"ordered": ordered, "errors": errors, "window": window, "progress": progress}
+        self.task.is_fixed = all(type(items) in FIXED for items in iterables)
         sizes = [size_of(items) for items in iterables]
         calls = map(arguments, iterables[0]) if unpack else ((args, {}) for args in zip(*iterables))
         same = {name: share(value) for name, value in same.items()}
         self._shared = [value for value in same.values() if type(value) is Shared]
-        if (unpack or len(iterables) > 1) and all(type(items) in FIXED for items in iterables):
+        if (unpack or len(iterables) > 1) and self.task.is_fixed:
             calls = share_repeated(calls, self._shared)
         self._begin(((args, {**same, **named}) for args, named in calls) if same else calls,
                     None if None in sizes else min(sizes), min((size for size in sizes if size is not None), default=None))

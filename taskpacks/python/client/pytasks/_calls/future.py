@@ -56,6 +56,7 @@ class TaskFuture(Future):
     _has_output = False  # its result also has what the task has printed, so it is kept even if the task has readers
     _old_key = ""  # see _runs/calls.py
     _is_started = False  # the cluster has said so
+    _folder = None  # the pytasks._folder.folder.Folder that gets its changes
     _lacks_input = False  # it is cancelled because one of its inputs is
 
     def __init__(self, queue, request=None, id=None, look_again=None):
@@ -63,6 +64,8 @@ class TaskFuture(Future):
         look_again gets it and the error, and returns the Submission to try instead."""
         super().__init__()
         self.queue, self.request, self.look_again = queue, request, look_again
+        if request is not None and request.folder is not None:
+            self._folder = request.folder.folder
         self.direct = None  # a DirectCall, once the thread that waits for the result has sent the request
         self._id, self._task = id, None  # _task is the result of info once the task has finished
         self._status = ""  # one of FINAL, or SKIPPED

@@ -13,8 +13,9 @@ import weakref
 from concurrent.futures import CancelledError
 from typing import Any, Callable, Dict, List, Optional, Tuple
 
-from .._engine.calls import ENDED, Call, Job, Task
+from .._engine.calls import ENDED, OUTSIDE, Call, Job, Task
 from .._engine.engine import Adapter, value_of
+from .._engine.events import InputChanged
 from .._transport.features import UPGRADE, has_nodes_below
 from .._values.failures import ClusterError
 from .future import TaskFuture
@@ -96,12 +97,15 @@ def too_old() -> ClusterError:
 # ---- Calls that need the engine ----
 
 # The call of a @task is a task of its own, and needs no window. So it goes straight to the Submitter, unless the task
-# of an earlier start may have it, or one of its inputs has no task that the cluster could give it.
+# of an earlier start may have it, or one of its inputs has no task that the cluster could give it, or it needs the
+# files that they write.
 
 Rewrite = Callable[[Dict[int, Any]], Submission]  # writes a call again, with values for the futures with these id()s
 
 
 def must_wait(request: Submission) -> bool:
+    if request.folder is not None:
+        return bool(request.inputs or request.awaited)
     return any(not isinstance(future, TaskFuture) or future._call is not None for future in request.inputs)
 
 
@@ -128,13 +132,23 @@ def hold(future: Any, job: OwnTask, key: str, rewrite: Optional[Rewrite]) -> Non
     def input_for(other: Any) -> Any:
         if not isinstance(other, TaskFuture):
             return engine.input_for(other)
+        if call.awaits_inputs:
+            return end_of(other)
         input = other._call
         if input is None or other._engine is not engine:
             input = Call(0, None, None)
             input.stage, input.origin = ENDED, key and (other._origin or other.id)
         return input
 
-    call.key, call.inputs = key, [input_for(other) for other in job.request.inputs]
+    def end_of(other: Any) -> Call:
+        """The cluster still gives the call the result or the error."""
+        input = Call(0, None, None)
+        input.stage, input.future = OUTSIDE, other
+        other.add_done_callback(lambda _: engine.post(InputChanged(input, None, other._origin or other._id, True)))
+        return input
+
+    call.awaits_inputs = job.request.folder is not None
+    call.key, call.inputs = key, [input_for(other) for other in (*job.request.inputs, *job.request.awaited)]
     engine.future_for(call, future)
     engine.add(job, [call])
 
@@ -158,6 +172,8 @@ class Tasks(Adapter):
             if call.arguments is not None:
                 pairs = zip(request.inputs, call.inputs)
                 request = call.arguments({id(one): value_of(input) for one, input in pairs if input.value})
+            if request.folder is not None and call.inputs:
+                request = request._replace(folder=request.folder.with_outputs(must=True))
             future.request = request.with_options({"resume_keys": json.dumps(task.keys())}) if call.key else request
             future.queue.submitter.add(future)
         except Exception as err:

@@ -14,6 +14,7 @@ from typing import Any, Callable, Container, Mapping, Sequence
 from .._base.errors import REASONS, failure_names
 from .._base.forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
 from .._base.option_table import KINDS, PATHS
+from .._folder import option as folder_option
 from .._values.failures import InvalidCall
 from .future import TaskFuture
 
@@ -25,6 +26,7 @@ FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
     "retries": "use max_attempts, which also counts the first attempt",
     "retry_delay": 'call f.options(retry={"initial": "30s"})',
     "environment": "it is for the whole program: pass it to pytasks.connect, or set it under [tool.pytasks]",
+    "folder": 'call f.options(folder="."), pass it to pytasks.connect, or set it under [tool.pytasks]',
     "countdown": "use delay",
     "execution_timeout": "use timeout",
     "trigger_rule": 'use when="failure" or when="always"',
@@ -62,7 +64,7 @@ def merge(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any
 def read(given: Mapping[str, Any], unusable: Container[str] = (), others: Sequence[str] = ()) -> dict[str, Any]:
     """Checks options, and converts them to the fields of POST /task. Errors do not suggest the unusable options, but
     the others, which the caller reads itself."""
-    known = tuple(dict.fromkeys((*KINDS, *STEP_OPTIONS, *MAP_OPTIONS)))
+    known = tuple(dict.fromkeys((*KINDS, "folder", *STEP_OPTIONS, *MAP_OPTIONS)))
     for name in given:
         if name not in known:
             usable = [option for option in known if option not in unusable]
@@ -180,15 +182,26 @@ def read_run(name: Any) -> str:
     return name
 
 
+def read_folder(path: Any) -> str:
+    try:
+        return folder_option.check(path) or ""
+    except ValueError as err:
+        raise InvalidOption(str(err), "invalid_task") from None
+
+
 def ids_of(after: Any) -> list[str]:
     """Converts the option after outside of a workflow. It waits until the cluster has the tasks of futures."""
-    tasks = list(after) if isinstance(after, (list, tuple, set, frozenset)) else [after]
+    tasks = tasks_in(after)
     if not all(isinstance(task, (str, TaskFuture)) for task in tasks):
         raise TypeError(
             "after=%.80r: use a TaskFuture, the id of a task, or a list of them. Steps work only inside their"
             " `with workflow(...)`, and the future of a pool only as an argument" % (after,)
         )
     return [task if isinstance(task, str) else task.id for task in tasks if not has_ended_here(task)]
+
+
+def tasks_in(after: Any) -> list[Any]:
+    return list(after) if isinstance(after, (list, tuple, set, frozenset)) else [after]
 
 
 def has_ended_here(task: Any) -> bool:
@@ -212,6 +225,7 @@ CONVERTERS: dict[str, Callable[[Any], Any]] = {  # for what differs from its kin
     "after": lambda tasks: tasks,  # what it means depends on where the call is: see ids_of
     "delay": read_delay,
     "eta": read_eta,
+    "folder": read_folder,
     "on_abort": read_handler,
     "retry.initial": parse_duration,
     "retry.max": parse_duration,

@@ -31,6 +31,8 @@ class Submission(NamedTuple):
     args: Members
     options: Members
     inputs: Tuple[Any, ...] = ()  # the TaskFutures whose results it takes
+    folder: Any = None  # a pytasks._folder.link.Version, which with_folder turns into the option
+    awaited: Tuple[Any, ...] = ()  # more TaskFutures whose files it needs
 
     @classmethod
     def of(cls, task: Mapping[str, Any], write: Callable[[Any], str] = dump) -> Submission:
@@ -45,6 +47,10 @@ class Submission(NamedTuple):
         """Returns the call with the option inputs. positions has the places of futures in its batch, by their id()."""
         inputs = [positions[id(future)] if future._id is None else future._id for future in self.inputs]
         return self.with_options({"inputs": dump(inputs)}) if inputs else self
+
+    def with_folder(self, nodes: Any) -> Submission:
+        """Returns the call with the option folder, when the cluster has that."""
+        return self.with_options({"folder": quote(self.folder.resolve(nodes))})
 
     @property
     def release(self) -> Any:

@@ -239,7 +239,7 @@ class Submitter:
         none. So if it refuses some, this sends the others again, and if it does not say which, it sends halves."""
         uploads = resent = 0
         while parts:
-            batch = parts[0] = self.with_values(parts[0])
+            batch = parts[0] = self.with_folders(self.with_values(parts[0]))
             try:
                 if any([future.request.inputs for future in batch]):
                     batch = parts[0] = inputs.without_orphans(batch, self.queue.nodes)
@@ -281,6 +281,20 @@ class Submitter:
             else:
                 future.request = future.request.with_names(nodes)
         return [future for future, error in zip(batch, errors) if error is None]
+
+    def with_folders(self, batch: list[Any]) -> list[Any]:
+        """Is like with_values, for the folders of futures."""
+        errors: dict[Any, Exception] = {}
+        for future in [future for future in batch if future.request.folder is not None]:
+            version = future.request.folder
+            try:
+                if version not in errors:
+                    future.request = future.request.with_folder(self.queue.nodes)
+            except Exception as err:
+                errors[version] = err
+            if version in errors:
+                future.fail(errors[version])
+        return [future for future in batch if future.request.folder not in errors] if errors else batch
 
     def post(self, batch):
         """Queues the tasks of futures with one request."""
@@ -343,7 +357,7 @@ class Submitter:
 
 def can_be_direct(request: Submission, nodes: Any) -> bool:
     """Reports whether a call needs nothing but one small request."""
-    if request.size > MAX_DIRECT or request.inputs or not shortcut.is_possible(nodes):
+    if request.size > MAX_DIRECT or request.inputs or request.folder is not None or not shortcut.is_possible(nodes):
         return False
     if nodes.outbox is not None:
         texts = request.args.values()
@@ -505,6 +519,8 @@ def flush(failed, ending=False):
         queue.engine.join()
     Submitter.ending = Submitter.ending or ending
     futures = [queue.submitter.flush() for queue in current_queues()]
+    for queue in () if failed else current_queues():
+        queue.watcher.wait_for_files()
     message = unread_calls.take()
     del futures  # only now, so that there is one message instead of one for each
     return message

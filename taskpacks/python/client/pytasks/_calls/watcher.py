@@ -11,11 +11,13 @@ import itertools
 import threading
 import time
 import weakref
+from concurrent.futures import wait
 from typing import Any, Iterable, Iterator
 
 from .._base import runtime
+from .._base.notices import tell
 from .._engine.engine import busy
-from .._engine.future import here, polled
+from .._engine.future import blocking, here, polled
 from .._transport.backoff import Backoff
 from .._transport.connection import is_temporary
 from .._transport.finished import MAX_IDS, FinishedTasks
@@ -31,6 +33,7 @@ TOGETHER = 2 << 20  # how many bytes of values share a download
 MAX_AHEAD = 64 << 20  # a larger value of an Executor is downloaded when it is unpickled, in bytes
 FEW_IDS = 100  # asking again for so many costs little
 IDLE = 60.0  # how long a thread waits for work, in seconds
+QUICK = 2.0  # a longer wait at the end of the program gets a message, in seconds
 TURN = 5.0  # how long one request waits if other ids need their turn, in seconds
 MIN_GATHER, MAX_GATHER = 0.001, 0.025  # see Stream.gather; in seconds
 GATHER_SHARE = 0.05  # of the time that the other tasks of a request will probably take
@@ -93,6 +96,15 @@ class Watcher:
         with self.lock:
             if not self.streams:
                 self.streams.append(Stream(self))
+
+    def wait_for_files(self) -> None:
+        """Waits for the calls that have a folder, because only this program can bring their files there."""
+        futures = {future for future in list(self.held.values()) if future._folder and not future.done()}
+        if futures and not runtime.current().id and wait(futures, QUICK).not_done:
+            tell("waiting for calls that may write files; Ctrl-C leaves them running, without their files")
+        with blocking() if futures else contextlib.nullcontext():
+            for future in futures:
+                future._wait()
 
     def lend(self, call: Any) -> None:
         """Lends the CPUs of a task that has unfinished calls, while it does not use them. It may be waiting in a way
@@ -277,9 +289,11 @@ class Stream:
         """Passes a task to its futures. line is its JSON."""
         futures = self.take(task["id"])
         has_files = task.get("status") == "SUCCESS" and (type(task) is Tagged and b'"preview"' in line or VALUE in line)
-        if has_files and "readers" not in task and not all(future._is_input for future in futures):
-            task.pop("args", None)
-            self.watcher.fetcher.add(futures, task)
+        fetches = has_files and "readers" not in task and not all(future._is_input for future in futures)
+        if fetches or "changes" in task and any(future._folder for future in futures):
+            if fetches:
+                task.pop("args", None)
+            self.watcher.fetcher.add(futures, task, fetches)
             return
         for future in futures:
             try:
@@ -302,20 +316,22 @@ class Stream:
 
 
 class Fetcher:
-    """Finishes futures whose results are in files, which it downloads as soon as their tasks have finished. A Stream
-    has other futures to serve. And the program may ask much later, when the cluster has deleted the task."""
+    """Finishes futures whose results or changes are in files, which it downloads as soon as their tasks have finished.
+    A Stream has other futures to serve. And the program may ask much later, when the cluster has deleted the task."""
 
     def __init__(self, nodes: Any) -> None:
         self.nodes = nodes
         self.has_batches = True  # until the cluster has refused one
         self.lock = threading.Lock()
-        # The futures of each task, the task, and its small values unless they are fetched. Guarded by lock.
-        self.waiting: collections.deque[tuple[list[Any], Any, list[Any]]] = collections.deque()
+        # The futures of each task, the task, and its small values unless they are fetched, or None if its result is not
+        # wanted yet. Guarded by lock.
+        self.waiting: collections.deque[tuple[list[Any], Any, Any]] = collections.deque()
         self.threads: set[threading.Thread] = set()  # those that count toward MAX_DOWNLOADS; guarded by lock
 
-    def add(self, futures: list[Any], task: Any) -> None:
-        """Takes the futures of a task that has succeeded, and the task as the API describes it."""
-        small = [file for file in values_in(task.get("result")) if file.size <= TOGETHER // 2]
+    def add(self, futures: list[Any], task: Any, fetches: bool) -> None:
+        """Takes the futures of a finished task, and the task as the API describes it. Unless fetches, it gets only the
+        changes to the folder."""
+        small = [file for file in values_in(task.get("result")) if file.size <= TOGETHER // 2] if fetches else None
         with self.lock:
             self.waiting.append((futures, task, small))
         self.start()
@@ -352,17 +368,19 @@ class Fetcher:
                 self.threads.discard(threading.current_thread())
                 return False
             futures, task, small = self.waiting.popleft()
-            others, size = [], sum(file.size for file in small)
+            others, size = [], sum(file.size for file in small or ())
             while small and self.has_batches and self.waiting and self.waiting[0][2] and size < TOGETHER:
                 others.append(self.waiting.popleft())
                 small += others[-1][2]
                 size += sum(file.size for file in others[-1][2])
         try:
-            self.fetch_together(small, others)
-            if type(task) is Tagged:
+            self.fetch_together(small or [], others)
+            for folder in {future._folder for future in futures if future._folder} if "changes" in task else ():
+                folder.receiver.receive(self.nodes, task)
+            if small is not None and type(task) is Tagged:
                 task["result"] = Received(task["result"])
                 task["result"].load()
-            else:  # an Executor unpickles it in its own thread
+            elif small is not None:  # an Executor unpickles it in its own thread
                 for file in values_in(task["result"]):
                     if file.size <= MAX_AHEAD:
                         fetch_ahead(file)

@@ -44,9 +44,6 @@ class Differences:
     def __init__(self) -> None:
         self.told: Set[Tuple[str, ...]] = set()
         self.counts: Dict[Tuple[str, str], int] = {}  # of the warnings, by function and kind
-        # If the program's folder goes along, its method why_missing takes an absolute path. It returns the remedy, or
-        # "" if the path needs no warning.
-        self.folder: Any = None
 
     def messages(self, notes: Dict[str, Any], name: str) -> List[str]:
         """Returns the new warnings about the notes of a call. name is that of its function."""
@@ -90,12 +87,7 @@ class Differences:
                 for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
                     for path in (paths[:1] if kind == "refused" else paths) if self.has_room(name, text) else ():
                         for other in differing("empty" if text == "empty" else kind, path, note):
-                            yield text, shown(other), self.remedy(other, place)
-
-    def remedy(self, path: str, place: str) -> str:
-        if self.folder is not None:
-            return str(self.folder.why_missing(os.path.abspath(path)))
-        return (written_files.SEND_FOLDER if is_here(path) else ELSEWHERE) + SHARED_DISK * (place == "absolute")
+                            yield text, shown(other), remedy_for(other, place, notes.get("folder", ""))
 
     def has_room(self, name: str, kind: str) -> bool:
         return self.counts.get((name, kind), 0) < MAX_WARNINGS
@@ -104,6 +96,15 @@ class Differences:
         known = key in self.told
         self.told.add(key)
         return not known
+
+
+def remedy_for(path: str, place: str, root: str) -> str:
+    """Returns "" if the path needs no warning. root is the folder that has gone along with the call, or ""."""
+    if root:
+        from .._folder.folder import folders
+
+        return folders[root].why_missing(os.path.abspath(path)) if root in folders else ""
+    return (written_files.SEND_FOLDER if is_here(path) else ELSEWHERE) + SHARED_DISK * (place == "absolute")
 
 
 def is_here(path: str) -> bool:

@@ -187,7 +187,8 @@ class Computation:
         for number, chain in enumerate(dispatcher.chains):
             calls[chain] = self.pickle(number, chain, [calls[other] for other in chain.inputs])
         # All tasks get one release, so that they share workers. It is known only when all have been pickled.
-        code, jobs = session.code_for(self.named.values()), {}  # type: (Any, Dict[str, Calls])
+        code = session.with_folder(session.code_for(self.named.values()), run, self.durable)
+        jobs: Dict[str, Calls] = {}
         run.plan(self, sum(call.weight for call in calls.values()))
         try:
             for chain, call in calls.items():

@@ -17,7 +17,7 @@ from .._base.option_table import KINDS
 from .._executor.session import Session
 
 MAX_SESSIONS = 8  # for different options
-OPTIONS = sorted(KINDS.keys() - {"cache", "readers"} | {"environment"})  # Dask's schedulers have another cache
+OPTIONS = sorted(KINDS.keys() - {"cache", "readers"} | {"environment", "folder"})  # Dask's schedulers have another cache
 
 sessions: Dict[Any, Session] = {}  # the oldest first
 
@@ -65,7 +65,7 @@ def session_for(queue: Any, options: Mapping[str, Any]) -> Session:
     """Returns the session of the last graph with these options. All sessions of a program, or of a task, have the same
     workers, because a new one needs a second to import Dask and NumPy."""
     owner = os.getpid(), runtime.current().id
-    key = owner, queue, repr(sorted(options.items()))
+    key = owner, queue, repr(sorted(options.items())), options.get("folder") and os.getcwd()
     workers = next((known.workers for other, known in sessions.copy().items() if other[0] == owner), None)
     session = sessions.pop(key, None) or Session(
         options=options, workers=workers, like_joblib=True, inspect=check_generator

@@ -46,6 +46,7 @@ class Call:
     unavailable = unfinished = 0  # of those
     readers: Optional[List[Call]] = None  # the calls that take its result
     is_available = False  # its readers can be sent: they name its task, or take its value along
+    awaits_inputs = False  # it is not sent before they have ended here, because it needs the files that they write
     is_alone = False  # it gets a task of its own, although it has no inputs
     value: Any = None  # what Adapter.freeze has made of its result, if readers cannot name its task
 

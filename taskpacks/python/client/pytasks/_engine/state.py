@@ -216,7 +216,7 @@ class State:
             pass
         elif call.error is not None:
             self.fail([call], call.error)
-        elif not call.unavailable:
+        elif not call.unavailable and not (call.awaits_inputs and call.unfinished):
             has_room = len(self.tasks) < MAX_TASKS
             is_early = has_room and not self.window.is_limited and (call.unfinished or call.is_alone)
             last = self.last_of_chain(call) if has_room and self.window.is_limited and call.unfinished else None

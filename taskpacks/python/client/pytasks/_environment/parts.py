@@ -176,6 +176,9 @@ def forget(source: str) -> None:
 
 
 def cache_file(source: str) -> str:
+    return os.path.join(cache_folder("parts"), hashlib.sha256(os.fsencode(source)).hexdigest()[:32] + ".json")
+
+
+def cache_folder(name: str) -> str:
     folder = os.environ.get("XDG_CACHE_HOME", "")
-    name = hashlib.sha256(os.fsencode(source)).hexdigest()[:32] + ".json"
-    return os.path.join(folder if os.path.isabs(folder) else os.path.expanduser("~/.cache"), "pytasks", "parts", name)
+    return os.path.join(folder if os.path.isabs(folder) else os.path.expanduser("~/.cache"), "pytasks", name)

@@ -71,6 +71,8 @@ class Dispatcher(Adapter):
         self.start(job, calls, calls[-1].code.reads_number, is_small)
 
     def start(self, job: Calls, calls: List[Call], is_pinned: bool = False, is_small: bool = False) -> None:
+        if calls[0].code.folder is not None and calls[0].inputs:
+            calls[0].awaits_inputs = True
         with self.engine.lock:
             if self.engine.is_idle:
                 self.loggers = configured_loggers()
@@ -151,6 +153,7 @@ class Dispatcher(Adapter):
         task.future, task.sent_at, first = sent, time.monotonic(), task.calls[0].future
         sent._is_input, sent._has_output = len(task.calls) == 1 and first is not None and first._is_input, True
         sent._acknowledge()  # the calls get its error
+        sent._folder = task.calls[0].code.folder and task.calls[0].code.folder.folder
         try:
             if task.is_withdrawn:
                 sent._set_cancelled()
@@ -192,7 +195,7 @@ class Dispatcher(Adapter):
         data.update(more, worker=task.worker)
         if is_repeated:
             make_durable(self.store.nodes, data["files"])
-        if task.has_ephemeral:
+        if task.has_ephemeral and code.folder is None:  # a call whose files are here must never run again
             data["ephemeral"] = True
         if envelopes:
             data["inputs"] = envelopes
@@ -208,7 +211,13 @@ class Dispatcher(Adapter):
         if first.key:
             options["resume_keys"] = encode(task.keys())
         args = {"workers": encode(workers), "call": encode(self.preview(calls)), "data": encode(data)}
-        return Submission(job.type_for(first), args, options, tuple(named_tasks))
+        return Submission(job.type_for(first), args, options, tuple(named_tasks), self.folder_for(first, is_repeated))
+
+    def folder_for(self, call: Call, is_repeated: bool) -> Any:
+        version = call.code.folder
+        if version is not None and (call.inputs or self.max_workers == 1):  # then it comes after other calls
+            version = version.with_outputs(must=bool(call.inputs))
+        return version.after_loss(self.store.nodes) if version is not None and is_repeated else version
 
     def preview(self, calls: List[Call]) -> str:
         first, weight = calls[0], weight_of(calls)

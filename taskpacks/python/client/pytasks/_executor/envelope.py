@@ -29,6 +29,7 @@ import types
 from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 
 from .. import stored
+from .._base.umask import current_umask
 from .._values.files import File
 from .pickling import PROTOCOL, Incompatible, Inputs, Parcel, Unpickler, file_at
 
@@ -212,18 +213,6 @@ class Inherited:
         if self.settings is None:
             self.settings = {"umask": current_umask(), "threads": own_thread_variables()}
         return self.settings
-
-
-def current_umask() -> Optional[int]:
-    if os.name != "posix":
-        return None
-    try:
-        with open("/proc/self/status", "rb") as status:
-            return int(status.read().partition(b"\nUmask:")[2].partition(b"\n")[0], 8)
-    except (OSError, ValueError):
-        mask = os.umask(0o077)  # a file that another thread creates meanwhile is private
-        os.umask(mask)
-        return mask
 
 
 def own_thread_variables() -> Dict[str, str]:

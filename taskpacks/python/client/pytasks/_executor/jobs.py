@@ -24,6 +24,8 @@ class Code(NamedTuple):
     release: str
     setup: Setup
     reads_number: bool  # it may ask for the number of its worker, and so rely on the worker keeping it
+    folder: Any = None  # a pytasks._folder.link.Version
+    folder_key: Tuple[str, ...] = ()  # what that adds to the key of a call in a named run
 
 
 class Calls(Job):

@@ -46,6 +46,7 @@ LOCAL_MODULES = frozenset(
 )
 
 without_source: set[str] = set()  # modules of this program whose functions can travel only as compiled code
+whole_paths = False  # a folder goes along, so a worker may have to find its path in a pickle
 
 Place = Callable[[List[Any]], Any]  # turns a list of buffers into bytes or a file
 Inspect = Callable[[Any], object]  # may raise an error for an object, or return what its __reduce__ should
@@ -143,6 +144,8 @@ class Recorder:
         elif issubclass(cls, types.ModuleType) and sys.modules.get(obj.__name__) is obj:
             self.named.append(types.SimpleNamespace(__module__=obj.__name__, __qualname__="<module>"))
             return import_module, (obj.__name__, "on the other side")
+        elif whole_paths and cls.__name__ in ("PosixPath", "PurePosixPath") and cls.__module__.startswith("pathlib"):
+            return cls, (str(obj),)
         elif cls is File:
             self.files.append(obj)
             return file_at, (len(self.files) - 1,)

@@ -23,6 +23,7 @@ from .._base.module_names import NOTEBOOK
 from .._base.notices import tell
 from .._checks.hashes import check_calls
 from .._checks.process_state import Setters, check_process, sends_command_line
+from .._folder import option as folder_option
 from .._program import script, state, views
 from .._program.classifier import LARGE, Kind, classify, is_stale
 from .._program.extraction import Definitions
@@ -298,10 +299,12 @@ class CodeTracker:
     """The script only grows, so that the calls of all functions of a session can share its workers."""
 
     def __init__(
-        self, store: Store, initializer: Optional[Sequence[Any]], max_tasks: Optional[int], environment: str = ""
+        self, store: Store, initializer: Optional[Sequence[Any]], max_tasks: Optional[int], environment: str = "",
+        folder: Optional[str] = None,
     ) -> None:
-        """initializer is the function, followed by its arguments. environment is the option of the pool."""
-        self.store, self.max_tasks, self.environment = store, max_tasks, environment
+        """initializer is the function, followed by its arguments. environment and folder are options of the pool."""
+        self.store, self.max_tasks, self.environment, self.folder = store, max_tasks, environment, folder
+        self.root = ""  # the folder that goes along with self.code
         self.script: Any = None  # the one that self.code names
         self.lock = threading.RLock()
         self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
@@ -394,6 +397,9 @@ class CodeTracker:
     def place_of(self, program: Any) -> Tuple[str, str]:
         """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""
         self.script = program.script and program.script.for_cluster(self.store.nodes, self.environment, program.objects)
+        self.root = folder_option.chosen(self.folder, self.store.nodes, self.script)
+        if self.root:
+            self.script, pickling.whole_paths = self.script and self.script.for_folder(self.root), True
         source = self.script or getattr(runtime.runtime, "pack")
         return source.name, source.release
 

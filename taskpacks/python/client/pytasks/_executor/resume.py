@@ -61,7 +61,7 @@ def digest_of_code(job: Calls, code: Code) -> bytes:
     setup = code.setup
     return hashlib.sha256(repr((
         code.pack, code.release, digest_of(setup.variables), digest_of(setup.initializer), setup.settings,
-        digest_of(job.function), job.keywords, job.fresh, job.calls_per_key,
+        digest_of(job.function), job.keywords, job.fresh, job.calls_per_key, *code.folder_key,
     )).encode()).digest()
 
 

@@ -19,6 +19,7 @@ from .._engine import events
 from .._engine.calls import MAX_FILES, Call, Cost
 from .._engine.future import Future, HasFuture
 from .._environment import setting
+from .._folder import option as folder_option
 from .._runs import names
 from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
@@ -111,6 +112,7 @@ class Session:
         given = read(options, unusable=REFUSED, others=["environment"])
         self.runs, self.owns_run = runs or RunChoice(given.get("run")), runs is None
         given.pop("run", None)
+        folder = given.pop("folder", None)
         # These are about one call, so each needs a task of its own.
         self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
         self.workers = workers or os.urandom(16).hex()
@@ -121,7 +123,8 @@ class Session:
         self.shares_tasks = not self.never_chunks and "limit" not in given and "on_abort" not in given
         self.store = Store(inspect, like_joblib)
         self.tracker = CodeTracker(
-            self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment
+            self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment,
+            folder,
         )
         is_single = max_workers == 1 and max_tasks_per_child is None
         reader = Reader(wrap, self.tracker.has_state if is_single else lambda: False, self.tracker.sends_packages)
@@ -188,7 +191,9 @@ class Session:
         try:
             values = [*args, *kwargs.values()]
             pickled, inputs = self.dump_call([fn, *values], unchanged)
-            code = self.code_for(pickled.named)
+            code = self.with_folder(self.code_for(pickled.named), run)
+            if code.folder is not None:  # a worker cannot bring back the files of a call before its task ends
+                job.chunksize = 1
             preview = preview or display.preview_arguments(values, job.keywords)
             call = self.call(0, code, pickled, preview, None, self.dispatcher.is_ephemeral(run))
         except Exception as err:
@@ -241,6 +246,14 @@ class Session:
 
     def code_for(self, named: Iterable[Any]) -> Code:
         return self.tracker.current(named, is_busy=not self.engine.is_idle)
+
+    def with_folder(self, code: Code, run: Run, durable: bool = False) -> Code:
+        """Adds the folder as it is now, if one goes along."""
+        if not self.tracker.root:
+            return code
+        durable = durable or not self.dispatcher.is_ephemeral(run)
+        version, key = folder_option.snapshot(self.tracker.root, self.store.nodes, run, durable)
+        return code._replace(folder=version, folder_key=key)
 
     def call(
         self, number: int, code: Optional[Code], pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None,
@@ -297,7 +310,7 @@ class Job(Mapped):
         self.error: Optional[Exception] = None  # why the function cannot be sent
         try:
             pickled, self.common = session.dump_call([fn])
-            self.code = session.tracker.current(pickled.named, is_busy=False)
+            self.code = session.with_folder(session.tracker.current(pickled.named, is_busy=False), self.run)
             self.function = session.store.parcel(pickled, shared=True, ephemeral=self.is_ephemeral)
             self.fresh = fresh and not any(fn is obj for obj in pickled.named if "<" not in obj.__qualname__)
         except Exception as err:
@@ -313,6 +326,8 @@ class Job(Mapped):
             if unchanged is not None:
                 items = self.look_ahead(iter(items), unchanged)
             for group in groups(items, self.chunksize or 1) if is_joined else zip(items):
+                if not stable and self.error is None and self.code.folder is not None:
+                    self.look_at_folder()
                 calls = self.prepare_chunk(group, unchanged) if is_joined else []
                 ready += calls
                 self.count += len(calls)
@@ -338,6 +353,21 @@ class Job(Mapped):
                     self.hand_over(calls)
         finally:
             self.hand_over(ready)
+
+    def look_at_folder(self) -> None:
+        """A generator may write the file for each item. The map's own results do not change the keys of its calls."""
+        try:
+            now = self.session.with_folder(self.code, self.run)
+        except Exception as err:
+            self.error = err
+            return
+        now = now._replace(folder_key=now.folder_key[:1] + self.code.folder_key[1:])
+        self.code = self.code if now == self.code else now
+
+    def use_code_for(self, named: Iterable[Any]) -> None:
+        if not self.session.tracker.knows(named):
+            code, last = self.session.code_for(named), self.code
+            self.code = code._replace(folder=last.folder, folder_key=last.folder_key) if last.folder else code
 
     def hand_over(self, calls: List[Call], job: Optional[Calls] = None) -> None:
         if calls:
@@ -376,8 +406,7 @@ class Job(Mapped):
         pickled = self.session.store.dump([*shared, items], unchanged, [*shared, *items[0]])
         if len(pickled.files) > MAX_FILES:
             raise ValueError("too many files for one task")
-        if not self.session.tracker.knows(pickled.named):
-            self.code = self.session.code_for(pickled.named)
+        self.use_code_for(pickled.named)
         parcel = self.session.store.parcel(pickled, unchanged=unchanged, ephemeral=self.is_ephemeral)
         if len(items) > 1:
             self.check_size(parcel)
@@ -404,8 +433,7 @@ class Job(Mapped):
             return Call(number, self.code, tuple(item)), self.common
         try:
             pickled, inputs = self.session.dump_call(item, unchanged, self.common)
-            if not self.session.tracker.knows(pickled.named):
-                self.code = self.session.code_for(pickled.named)
+            self.use_code_for(pickled.named)
             preview = display.preview_arguments(item)
             return self.session.call(number, self.code, pickled, preview, unchanged, self.is_ephemeral), inputs
         except ClusterError as err:

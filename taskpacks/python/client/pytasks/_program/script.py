@@ -15,6 +15,7 @@ import sys
 from .._base import interpreter_flags, runtime
 from .._base.runtime import original, sources, started
 from .._environment import setting
+from .._folder import option as folder_option
 from .._source import exact_default
 
 MAX_SIZE = 60 << 20  # of all files of a script, in bytes; nodes accept archives up to 64 MiB
@@ -43,6 +44,8 @@ class Script:
         self.names = ()  # those that a worker may have for its module
         self.plugins, self.module_count = [], 0  # the result of plugins_of, and how many modules were loaded then
         self.folder = folder
+        self.places = {}  # where its files are on this machine, by path
+        self.own_folder = None  # the result of default_folder
         self.environment = None  # the pytasks._environment.selection.Environment in its archive
         self.set_files({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
 
@@ -51,6 +54,7 @@ class Script:
 
         self.settings = {}  # the pytasks._calls.settings.Settings of each task
         self.variants = {}  # the results of for_cluster; None for this script itself
+        self.with_folders = {}  # the results of for_folder
         self.files, self.archive = files, zip_of(files)
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
         _scripts[self.release] = self
@@ -65,6 +69,24 @@ class Script:
             is_local = chosen == setting.LOCAL or not chosen and key[1]
             variant = self.variants[key] = self.with_environment(used) if is_local else None
         return variant or self
+
+    def default_folder(self):
+        """Returns the folder that goes along if the program does not choose one, or ""."""
+        if self.own_folder is None:
+            self.own_folder = folder_option.of_script(self.source, self.path, self.folder)
+        return self.own_folder
+
+    def for_folder(self, root):
+        """Returns the script for calls that have a folder. Its import may need that, so it is another release."""
+        import copy
+
+        key = root, tuple(sys.path)
+        if key not in self.with_folders:
+            script, manifest = copy.copy(self), json.loads(self.files["package.json"])
+            manifest["folder"] = folder_option.for_manifest(root, self.places)
+            script.set_files({**self.files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
+            self.with_folders[key] = script
+        return self.with_folders[key]
 
     def with_environment(self, used):
         import copy
@@ -277,7 +299,9 @@ def read_files(file, source=None, in_package=False, code=None, modules=(), roots
 def make_script(files, version=None, name=None, extra=None):
     contents = {**files.contents, **exact_default.files_for(files.folder)}
     extra = {**(extra or {}), **({"left_out": files.left_out} if files.left_out else {}), **interpreter_flags.for_manifest()}
-    return Script(name or pack_name(files.file), files.script, contents, version, files.included, extra, files.folder)
+    script = Script(name or pack_name(files.file), files.script, contents, version, files.included, extra, files.folder)
+    script.places = {path: files.full_path(path) for path in files.contents}
+    return script
 
 
 def pack_name(file):

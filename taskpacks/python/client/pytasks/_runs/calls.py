@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import itertools
 import weakref
-from typing import Any, Iterable, List, Optional
+from typing import Any, Iterable, List, Optional, Sequence
 
 from .._calls import inputs
 from .._calls.submission import write_object
@@ -14,7 +14,7 @@ from .output import MAX_FOLLOWED, LogPrinter
 from .run import Run
 
 
-def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite]) -> None:
+def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite], folder_key: Sequence[str] = ()) -> None:
     """Gives a call to the engine, with its key if the run has a name."""
     request, earlier, key, release = future.request, run.earlier if run else None, "", None
     if earlier is not None:
@@ -22,8 +22,8 @@ def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite]) -> 
         earlier.cancel_outdated(future.queue, request.type, release)
         described = "%s %s %s" % (request.type, request.release, write_object(request.args))
         described += " intermediate" if "readers" in request.options else ""  # such a task has no result to reuse
-        key = earlier.key_for(described.encode(errors="surrogatepass"))
-        future._old_key = old_key(earlier, request, release, described, key) if rewrite is None else ""
+        key = earlier.key_for(" ".join([described, *folder_key]).encode(errors="surrogatepass"))
+        future._old_key = old_key(earlier, request, release, described, key) if rewrite is None and not folder_key else ""
     inputs.hold(future, inputs.OwnTask(run, request, release, future._old_key), key, rewrite)
 
 

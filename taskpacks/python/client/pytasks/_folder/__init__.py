@@ -1,0 +1,13 @@
+"""Sends the program's folder along with its calls, and brings back what they write.
+
+node/internal/folders is the other side, and its DECISIONS.md has the reasons. Paths are relative to the folder, with
+slashes, unless a name says otherwise.
+
+    option.py                   which folder a call gets
+    folder.py                   joins the rest
+    rules.py, scan.py, watch.py what goes along, and what has changed
+    index.py, reader.py         what the files contain
+    blocks.py, format.py        in which form it travels
+    link.py, sender.py          the versions in a cluster
+    receiver.py, staging.py     what calls have written, on its way here
+    changes.py, journal.py      how it enters the folder, also in a run that starts again"""

@@ -1,0 +1,85 @@
+"""Cuts a large file into blocks.
+
+A hash that chooses the boundaries by content would be far too slow in Python. So the boundaries of the last time stay,
+and after a block that has changed, a search for the first bytes of the next ones finds out where they have moved."""
+
+from __future__ import annotations
+
+import collections
+import hashlib
+import os
+import threading
+from typing import Any, Callable, Deque, Generic, Iterator, Optional, Sequence, Tuple, TypeVar
+
+from .format import MAX_BLOCK, Block
+
+T = TypeVar("T")
+MARK = 64  # so many bytes stand for the beginning of a block
+REACH = 4  # how many blocks an insertion or a deletion may span
+AHEAD = max(2, min(4, os.cpu_count() or 1))  # how many blocks are hashed at once
+
+
+class Soon(Generic[T]):
+    """A call in another thread. Unlike a ThreadPoolExecutor, it also works while the program ends."""
+
+    def __init__(self, function: Callable[..., T], *args: Any) -> None:
+        self.error: Optional[BaseException] = None
+        self.thread = threading.Thread(target=self.run, args=(function, args), name="pytasks folder", daemon=True)
+        try:
+            self.thread.start()
+        except RuntimeError:
+            self.run(function, args)
+
+    def run(self, function: Callable[..., T], args: Sequence[Any]) -> None:
+        try:
+            self.value = function(*args)
+        except BaseException as err:
+            self.error = err
+
+    def get(self) -> T:
+        if self.thread.ident is not None:
+            self.thread.join()
+        if self.error is not None:
+            raise self.error
+        return self.value
+
+
+def read_block(fd: int, offset: int, size: int) -> Tuple[Block, bytes]:
+    data = os.pread(fd, size, offset)
+    return Block(hashlib.sha256(data).digest(), offset, len(data)), data
+
+
+def cut(fd: int, size: int, old: Sequence[Block], marks: Sequence[bytes]) -> Iterator[Tuple[Block, bytes]]:
+    """Yields the blocks of a file with their content. marks has the first bytes of each old block, or is empty."""
+    ahead: Deque[Soon[Tuple[Block, bytes]]] = collections.deque()
+    offset = end = number = misses = 0  # number is that of the old block that should be at offset
+    while offset < size:
+        while len(ahead) < AHEAD and end < size:
+            at = number + len(ahead)
+            length = min(old[at].size if at < len(old) - 1 else MAX_BLOCK, size - end)
+            ahead.append(Soon(read_block, fd, end, length))
+            end += length
+        block, data = ahead.popleft().get()
+        number += 1
+        misses = 0 if number <= len(old) and block.hash == old[number - 1].hash else misses + 1
+        if 0 < misses <= REACH and marks:
+            near = range(max(0, number - misses), min(len(old), number + REACH))
+            moved = find_next(fd, offset, [(at, old[at], marks[at]) for at in near])
+            if moved is not None and moved != (block.size, number):
+                block, data = read_block(fd, offset, min(moved[0], size - offset))
+                number, end = moved[1], offset + block.size
+                ahead.clear()
+        if not data or block.offset != offset:  # the file has become shorter
+            return
+        yield block, data
+        offset += block.size
+
+
+def find_next(fd: int, offset: int, near: Sequence[Tuple[int, Block, bytes]]) -> Optional[Tuple[int, int]]:
+    """Returns the distance to the next old block and its number, or None if that is farther than one block."""
+    window = os.pread(fd, MAX_BLOCK + MARK, offset)
+    found = sorted((window.find(mark, 1), number, block) for number, block, mark in near)
+    for distance, number, block in found:
+        if 0 < distance <= MAX_BLOCK and read_block(fd, offset + distance, block.size)[0].hash == block.hash:
+            return distance, number
+    return None

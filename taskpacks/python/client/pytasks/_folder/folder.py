@@ -1,0 +1,222 @@
+"""A folder of this program."""
+
+from __future__ import annotations
+
+import atexit
+import collections
+import contextlib
+import os
+import stat
+import threading
+import weakref
+from typing import Any, Counter, Dict, List, Mapping, Tuple
+
+from .._base import runtime
+from .._base.interruptible import holding
+from .._base.notices import tell
+from .._display.screens import upload_of
+from .._environment.sending import largest_of, megabytes
+from . import rules
+from .format import OWN_PREFIX, Entry
+from .index import Index
+from .journal import Journal
+from .link import Link, Version
+from .reader import IsPrivateKey, Reader, is_inside
+from .receiver import Receiver
+from .scan import Found, Scanner, lstat, split
+from .sender import Sender
+from .staging import remove_litter
+
+LARGE = 20_000_000  # the user hears of an upload with so many bytes
+QUIET = (rules.LITTER, rules.LISTED, rules.OUTPUT)  # the user needs no line about these
+SMALLER = (
+    "List what your calls do not need in %s, or pass a smaller folder. Data on a disk that the nodes share can stay"
+    " there: see `pytasks up --shared`" % rules.IGNORE
+)
+
+
+class Folder:
+    """It is safe to use from several threads."""
+
+    def __init__(self, root: str) -> None:
+        """root is absolute, and has no links."""
+        self.root, self.index = root, Index(root)
+        self.lock = threading.RLock()  # guards all of this, and what calls do to the folder
+        self.scanner = Scanner(root, self.index)
+        self.receiver = Receiver(self.scanner, self.lock)
+        self.links: weakref.WeakKeyDictionary[Any, Link] = weakref.WeakKeyDictionary()  # by Nodes
+        self.generation = 0  # how often the program or the user has changed files
+        self.changed: List[str] = []  # the first ones
+        self.inputs: Dict[str, Tuple[int, str]] = {}  # by the name of a run: a generation, and its Journal.inputs_key
+        self.has_told = False
+
+    def snapshot(self, nodes: Any, durable: bool) -> Version:
+        """Returns the folder as it is now, and sends what the program has changed. With durable, it outlasts a node."""
+        with holding(self.lock):
+            link = self.links.get(nodes) or self.links.setdefault(nodes, Link(self, nodes))
+            if not link.is_in_place:
+                self.refresh(nodes, link)
+            version = link.latest(os.getcwd(), durable or link.is_in_place)
+            if link.generation != self.generation:  # now, because the program may change its files again
+                link.commit(nodes, version)
+                link.generation = self.generation
+                self.index.save_soon()
+            return version
+
+    def key_for(self, nodes: Any, run: str, start: int) -> Tuple[str, str]:
+        """Returns what a call of a named run depends on: the program's files, and those from earlier calls."""
+        with holding(self.lock):
+            if self.links[nodes].is_in_place:
+                if start > 1:
+                    tell("the run %s uses earlier results even if files in %s have changed, because the nodes use that"
+                         " folder in place" % (run, self.root))
+                return "", ""
+            journal = self.receiver.journals.get(run)
+            if journal is None or journal.start != start:
+                journal = self.receiver.journals[run] = Journal(self.index, run, start)
+                self.inputs.pop(run, None)
+            if self.inputs.get(run, (-1, ""))[0] != self.generation:
+                self.inputs[run] = self.generation, journal.inputs_key(self.changed)
+            return self.inputs[run][1] + os.path.relpath(os.getcwd(), self.root), "%x" % journal.results
+
+    def refresh(self, nodes: Any, link: Link, is_committing: bool = False) -> None:
+        """Brings the index up to date. Before that, versions without an id get theirs."""
+        found, gone = self.scanner.scan()
+        if found or gone:
+            self.check_limits(link, found, gone)
+            entries = self.read(nodes, link, found, gone)
+            changed = [entry.path for entry, _ in entries if entry != self.index.get(entry.path)] + gone
+            for version in list(link.versions.values()) if changed and not is_committing else ():
+                if version.generation == self.generation:
+                    link.commit(nodes, version)
+            self.index.update(entries, gone)
+            self.generation, self.changed = self.generation + bool(changed), self.changed or changed
+        self.scanner.done()
+        if not self.has_told:
+            self.check_limits(link, [], [])
+            self.has_told = True
+            self.tell_what_stays()
+
+    def read_appended(self, nodes: Any, link: Link) -> None:
+        """Brings the files to which calls have appended up to date in the index."""
+        infos = {path: lstat(self.root + "/" + path) for path in self.index.unread}
+        if infos:
+            gone = [path for path, info in infos.items() if info is None]
+            found = [Found(path, info, True) for path, info in infos.items() if info is not None]
+            self.index.update(self.read(nodes, link, found, gone), gone)
+
+    def read(self, nodes: Any, link: Link, found: List[Found], gone: List[str]) -> List[Tuple[Entry, int]]:
+        """Returns entries with their signatures, and adds the paths without one to gone. It sends their blocks at once,
+        unless the cluster may well have them: then the node says what it lacks."""
+        index, sender, entries = self.index, Sender(nodes), []
+        sizes = {one.path: one.info.st_size for one in found if stat.S_ISREG(one.info.st_mode)}
+        sends = not runtime.current().id and not os.path.exists(index.file + ".sending")
+        reader = Reader(index, sender.add if sends else None, [*link.rules["opened"], *link.rules["shared"]])
+        moved = [entry for entry in map(index.get, [*gone, *index.marks]) if entry is not None]
+        reader.known.update(block.hash for entry in moved for block in entry.blocks())
+        known_sizes = {entry.size for entry in moved}
+        new = {path: size for path, size in sizes.items() if path not in index.signatures and size not in known_sizes}
+        if sends and self.announce(new):
+            index.mark_sending()
+        with upload_of((), sum(new.values())) if sends else contextlib.nullcontext():
+            for path, info, is_wanted in found:
+                try:
+                    entries.append(reader.read(path, info, is_wanted))
+                except (IsPrivateKey, PermissionError, FileNotFoundError) as err:
+                    if not isinstance(err, FileNotFoundError):
+                        self.scanner.stayed[path] = rules.SECRET if isinstance(err, IsPrivateKey) else rules.UNREADABLE
+                    gone += [path] if path in index.signatures else []
+            sender.finish()
+        return entries
+
+    def check_limits(self, link: Link, found: List[Found], gone: List[str]) -> None:
+        replaced = [self.index.get(path) for path in [*gone, *(one.path for one in found)]]
+        sizes = {one.path: one.info.st_size * stat.S_ISREG(one.info.st_mode) for one in found}
+        size = self.index.size + sum(sizes.values()) - sum(entry.size for entry in replaced if entry)
+        count = len(self.index.signatures) + len(found) - sum(map(bool, replaced))
+        if size <= link.rules["max_bytes"] and count <= link.rules["max_entries"]:
+            return
+        entries = (self.index.get(path) for path in self.index.signatures.keys() - gone)
+        sizes = {**{entry.path: entry.size for entry in entries if entry}, **sizes}
+        raise ValueError(
+            "the folder %s has %s in %s files and folders, but the cluster takes %s and %s. The largest are %s. %s" % (
+                self.root, megabytes(size), format(count, ","), megabytes(link.rules["max_bytes"]),
+                format(link.rules["max_entries"], ","), largest_of(by_top(sizes)), SMALLER,
+            )
+        )
+
+    def announce(self, sizes: Mapping[str, int]) -> bool:
+        """Says so if an upload is large, and reports whether it is. sizes has the bytes by path."""
+        total = sum(sizes.values())
+        if total >= LARGE:
+            tell("sending %s of the folder %s to the cluster: %s" % (megabytes(total), self.root, largest_of(by_top(sizes))))
+        return total >= LARGE
+
+    def tell_what_stays(self) -> None:
+        stayed = self.scanner.stayed
+        for path in [path for path in stayed if split(path)[1].startswith(OWN_PREFIX)]:
+            remove_litter(self.root + "/" + path)
+        paths = sorted((path for path in stayed if stayed[path] not in QUIET), key=lambda path: (
+            stayed[path] not in (rules.SECRET, rules.UNREADABLE), path.count("/"), path,
+        ))
+        if paths and not runtime.current().id:
+            tell(
+                "not sending %s: version control, environments, caches and files that look secret stay here. To send"
+                " one, add a line such as !%s to %s" % (rules.listing(paths), rules.pattern_for(paths[0]), rules.IGNORE)
+            )
+
+    def why_missing(self, path: str) -> str:
+        """Returns what to do about an absolute path that a call has missed, or "" if that needs no warning."""
+        if not is_inside(path, self.root):
+            return "it is outside of the folder %s, so pass a folder that contains both" % self.root
+        part, reason = self.scanner.why_stays(os.path.relpath(path, self.root), os.path.isdir(path))
+        if reason in (rules.GOES, rules.LITTER, rules.OUTPUT):  # it may be newer than the call
+            return ""
+        if reason in (rules.SPECIAL, rules.UNREADABLE):
+            return "it stays here, because " + reason
+        return "%s stays here, because %s. To send it, add the line !%s to %s" % (
+            part, reason, rules.pattern_for(part), rules.IGNORE,
+        )
+
+    def save(self) -> None:
+        if self.lock.acquire(timeout=1):  # a thread may be in the middle of a change
+            try:
+                self.index.save()
+            finally:
+                self.lock.release()
+
+
+def by_top(sizes: Mapping[str, int]) -> Counter[str]:
+    """Returns the sums for the files and folders at the top."""
+    sums: Counter[str] = collections.Counter()
+    for path, size in sizes.items():
+        sums[rules.listing(["".join(path.partition("/")[:2])])] += size
+    return sums
+
+
+folders: Dict[str, Folder] = {}  # by root
+opening = [threading.Lock()]
+
+
+def folder_at(root: str) -> Folder:
+    with opening[0]:
+        if root not in folders:
+            folders[root] = Folder(root)
+        return folders[root]
+
+
+def save_all() -> None:
+    for folder in list(folders.values()):
+        folder.save()
+
+
+def start_again() -> None:
+    """Runs in a child process after a fork. It must not take the events of its parent."""
+    while folders:
+        folders.popitem()[1].scanner.watch.close()
+    opening[0] = threading.Lock()
+
+
+atexit.register(save_all)
+if hasattr(os, "register_at_fork"):  # not on Windows
+    os.register_at_fork(after_in_child=start_again)

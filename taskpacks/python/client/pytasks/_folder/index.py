@@ -1,0 +1,115 @@
+"""What a folder contains. Like the index of git, it is kept for the next start, so that only changed files are read."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import marshal
+import os
+import stat
+import time
+from typing import Dict, List, Optional, Set, Tuple
+
+from .._environment.parts import cache_folder
+from .blocks import MARK
+from .format import MAX_BLOCK, PAGES, Entry, page_of
+
+FORMAT = 1
+KEPT = 60 * 24 * 3600  # how long the cache keeps what it knows about a folder that nobody uses, in seconds
+SAVED = "pages", "page_hashes", "signatures", "marks", "ignores", "outputs", "terms", "size"
+UNSURE = 0  # the signature of a file that must be read again
+
+
+def signature_of(info: os.stat_result) -> int:
+    """Returns what changes whenever an entry does. Scanner.walk has a copy of this."""
+    if stat.S_ISDIR(info.st_mode):
+        return info.st_mode
+    return hash((info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns))
+
+
+class Index:
+    def __init__(self, root: str) -> None:
+        self.root = root
+        self.file = os.path.join(cache_folder("folders"), hashlib.sha256(os.fsencode(root)).hexdigest()[:32])
+        self.pages: List[Dict[str, bytes]] = [{} for _ in range(PAGES)]  # packed entries, by path
+        self.page_hashes: Dict[int, Tuple[str, int]] = {}  # with the sizes; a page that has changed since has none
+        self.signatures: Dict[str, int] = {}
+        self.marks: Dict[str, List[bytes]] = {}  # for blocks.cut, of each large file
+        self.ignores: Dict[str, str] = {}  # the rules that it has followed, by prefix
+        self.outputs: Dict[str, int] = {}  # the signatures of files that stay, as calls have left them
+        self.terms = self.size = 0  # the sums for all entries
+        self.unread: Set[str] = set()  # the files to which calls have appended; only their signatures are current
+        self.is_saved, self.save_at = True, 0.0
+        with contextlib.suppress(OSError, ValueError, EOFError, TypeError), open(self.file, "rb") as file:
+            format, values = marshal.loads(file.read())
+            if format == FORMAT:
+                vars(self).update(zip(SAVED, values))
+
+    def save(self) -> None:
+        """Without a cache, the next start only takes longer."""
+        if self.is_saved:
+            return
+        values = {**vars(self), "signatures": {**self.signatures, **dict.fromkeys(self.unread, UNSURE)}}
+        folder, part = os.path.dirname(self.file), "%s.%d.part" % (self.file, os.getpid())
+        with contextlib.suppress(OSError):
+            os.makedirs(folder, 0o700, exist_ok=True)
+            try:
+                with open(part, "wb") as file:
+                    file.write(marshal.dumps((FORMAT, [values[name] for name in SAVED])))
+                os.replace(part, self.file)
+            except OSError:
+                os.remove(part)
+            for entry in list(os.scandir(folder)):
+                if entry.path == self.file + ".sending" or entry.is_file() and entry.stat().st_mtime < time.time() - KEPT:
+                    os.remove(entry.path)
+        self.is_saved = True
+
+    def save_soon(self) -> None:
+        """Saves it now unless that would take much of the time. The program may be killed."""
+        began = time.monotonic()
+        if began >= self.save_at:
+            self.save()
+            self.save_at = began + 1 + 50 * (time.monotonic() - began)
+
+    def mark_sending(self) -> None:
+        """Tells the next start that the cluster may have blocks of which the index knows nothing."""
+        with contextlib.suppress(OSError):
+            os.makedirs(os.path.dirname(self.file), 0o700, exist_ok=True)
+            os.close(os.open(self.file + ".sending", os.O_CREAT, 0o600))
+        self.save_at = 0
+
+    def update(self, entries: List[Tuple[Entry, int]], gone: List[str]) -> None:
+        for path in gone:
+            self.remove(path)
+        for entry, signature in entries:
+            if entry == self.get(entry.path):
+                self.is_saved = self.is_saved and self.signatures[entry.path] == signature
+                self.signatures[entry.path] = signature
+                self.unread.discard(entry.path)
+            else:
+                self.put(entry, signature)
+
+    def get(self, path: str) -> Optional[Entry]:
+        return Entry.unpack(self.pages[page_of(path)][path]) if path in self.signatures else None
+
+    def put(self, entry: Entry, signature: int) -> None:
+        path, number = entry.path, page_of(entry.path)
+        self.remove(path)
+        self.pages[number][path], self.signatures[path] = entry.pack(), signature
+        self.terms, self.size, self.is_saved = self.terms + entry.term(), self.size + entry.size, False
+        self.page_hashes.pop(number, None)
+        if entry.size > MAX_BLOCK:
+            with contextlib.suppress(OSError), open(self.root + "/" + path, "rb", 0) as file:
+                self.marks[path] = [os.pread(file.fileno(), MARK, block.offset) for block in entry.blocks()]
+
+    def remove(self, path: str) -> None:
+        old = self.get(path)
+        if old is not None:
+            del self.pages[page_of(path)][path], self.signatures[path]
+            self.terms, self.size, self.is_saved = self.terms - old.term(), self.size - old.size, False
+            self.page_hashes.pop(page_of(path), None)
+            self.marks.pop(path, None)
+            self.unread.discard(path)
+
+    def page(self, number: int) -> bytes:
+        return b"".join(self.pages[number].values())

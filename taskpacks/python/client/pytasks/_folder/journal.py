@@ -1,0 +1,126 @@
+"""Remembers what the calls of a named run have written, for its next start.
+
+That start finds their files in the folder, and gets their changes once more with their results. The files must not look
+like new input, or no result could be used again. And no line must be appended twice. Each record is written before its
+change, so a program that is killed leaves at most one record too many. The record null takes back the one before it."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import json
+import os
+import stat
+from typing import Any, Dict, Iterable, List, NamedTuple, Optional, Set, Tuple
+
+from .._base.notices import tell
+from .format import digest_of
+from .index import Index
+from .rules import IGNORE, listing
+from .scan import lstat
+
+State = Tuple[int, int]  # of a path: the size and the time of a file, or one of these
+ABSENT, IS_FOLDER, IS_LINK = (-1, 0), (-2, 0), (-3, 0)
+APPEND_TIME = 1_000_000_000  # the longest that an append takes, in nanoseconds
+
+
+def state_of(info: Optional[os.stat_result]) -> State:
+    if info is None or not stat.S_ISREG(info.st_mode):
+        return ABSENT if info is None else IS_FOLDER if stat.S_ISDIR(info.st_mode) else IS_LINK
+    return info.st_size, info.st_mtime_ns
+
+
+class Written(NamedTuple):
+    """A path that only calls have changed, since it had its original."""
+
+    original: int  # the Entry.term, or 0
+    state: State  # as the last call has left it
+    appended: Set[str]  # the changes that have added to it since it was last replaced
+    is_earlier: bool  # an earlier start has done that
+
+
+class Journal:
+    def __init__(self, index: Index, run: str, start: int) -> None:
+        """start counts those of the run, from 1."""
+        self.index, self.run, self.start = index, run, start
+        self.file = "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
+        self.paths: Dict[str, Written] = {}
+        self.results = 0  # stands for the changes that this start has got
+        self.inputs = ""  # the first result of inputs_key in the last start
+        self.has_begun = False
+        self.fd = -1
+        with contextlib.suppress(OSError):
+            os.makedirs(os.path.dirname(self.file), 0o700, exist_ok=True)
+            self.fd = os.open(self.file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_TRUNC * (start == 1), 0o600)
+            with open(self.fd, "rb", closefd=False) as file:
+                self.load(file)
+
+    def load(self, lines: Iterable[bytes]) -> None:
+        last: List[Any] = []  # the record whose change may not have happened
+        for line in lines:
+            with contextlib.suppress(ValueError):  # the disk was full
+                record = json.loads(line)
+                if last and record is not None:
+                    self.add(last[0], last[1], last[2], tuple(last[3]), tuple(last[4]), is_earlier=True)
+                self.inputs, last = (record, []) if isinstance(record, str) else (self.inputs, record or [])
+        if last:
+            self.write(None)
+            self.recover(last[0], last[1], last[2], tuple(last[3]), tuple(last[4]))
+
+    def recover(self, path: str, appender: str, original: int, before: State, after: State) -> None:
+        """Finds out whether the last change has happened. An append gets its time in a second step."""
+        state = state_of(lstat(self.index.root + "/" + path))
+        if state == after or appender and state[0] == after[0] and abs(state[1] - after[1]) < APPEND_TIME:
+            self.write((path, appender, original, before, state))
+            self.add(path, appender, original, before, state, is_earlier=True)
+
+    def write(self, record: object) -> None:
+        if self.fd >= 0:
+            os.write(self.fd, b"\n" + json.dumps(record).encode())
+
+    def find(self, path: str, state: State) -> Optional[Written]:
+        written = self.paths.get(path)
+        return written if written is not None and written.state == state else None
+
+    def add(self, path: str, appender: str, original: int, before: State, after: State, is_earlier: bool) -> None:
+        written = self.find(path, before) or Written(original, before, set(), False)
+        if appender:
+            written.appended.add(appender)
+        is_earlier = is_earlier or bool(appender) and written.is_earlier
+        self.paths[path] = Written(written.original, after, written.appended if appender else set(), is_earlier)
+
+    def note(self, path: str, appender: str, before: State, after: State) -> None:
+        """Takes a change that is about to happen. appender names it if it appends."""
+        entry = self.index.get(path)
+        record = path, appender, entry.term() if entry else 0, before, after
+        self.write(record)
+        self.undo = path, self.paths.get(path), appender
+        self.add(*record, is_earlier=False)
+
+    def take_back(self) -> None:
+        """Notes that the last change has failed."""
+        path, written, appender = self.undo
+        self.paths.pop(path).appended.discard(appender)
+        self.paths.update({path: written} if written else {})
+        with contextlib.suppress(OSError):
+            self.write(None)
+
+    def inputs_key(self, changed: List[str]) -> str:
+        """Returns the digest of the folder without the work of the calls. changed has the paths that are new to the
+        index."""
+        terms = self.index.terms
+        for path, written in self.paths.items():
+            entry = self.index.get(path)
+            if written.state == state_of(lstat(self.index.root + "/" + path)):
+                terms += written.original - (entry.term() if entry else 0)
+        key = digest_of(terms).hex()
+        if not self.has_begun:
+            self.has_begun, names = True, [path for path in changed if path not in self.paths]
+            if self.inputs not in ("", key):
+                tell(
+                    "the folder has changed%s, so the run %s cannot use the results of its last start. List the files"
+                    " that calls do not read in %s" % (" (%s)" % listing(names) if names else "", self.run, IGNORE)
+                )
+            with contextlib.suppress(OSError):
+                self.write(key)
+        return key

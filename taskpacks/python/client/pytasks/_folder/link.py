@@ -1,0 +1,189 @@
+"""The versions of a folder in one cluster."""
+
+from __future__ import annotations
+
+import hashlib
+import json
+import os
+import time
+from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
+
+from .._base.interruptible import holding
+from .._base.notices import tell
+from .._display.screens import upload_of
+from .._values.failures import ClusterError
+from .blocks import read_block
+from .format import PAGES, Block, Entry, digest_of
+from .index import UNSURE
+from .reader import is_inside
+from .sender import BYTES, Sender
+from .staging import own_name
+
+FRESH = 5.0  # a node is sure to keep a version so long, even if it needs the space; in seconds
+PROOF_FRESH = 600.0  # the same for a folder in place, whose version takes no space
+ROUNDS = 8  # how often a node may ask for more blocks, and make no progress
+WAIT = 600  # for a node to complete a version, in seconds; it goes on, and the client asks again
+SESSION = os.urandom(16).hex()  # a worker serves only one start of a program: its import may have read files
+
+
+class Version:
+    """The folder for some calls. It has the program's files as they were, and at least what earlier calls had written.
+    If only those have changed, it gets its id just before its first task is sent: otherwise, a loop would wait for the
+    cluster after each result."""
+
+    def __init__(self, link: Link, directory: str, durable: bool) -> None:
+        self.link, self.folder, self.directory, self.durable = link, link.folder, directory, durable
+        self.generation, self.received = link.folder.generation, link.folder.receiver.count
+        self.id, self.head, self.committed_at = "", b"", 0.0
+        self.secured: Optional[Version] = None  # the result of after_loss
+
+    def resolve(self, nodes: Any) -> str:
+        """Returns the id, which the cluster has."""
+        if not self.id:
+            with holding(self.folder.lock):
+                self.link.commit(nodes, self)
+        return self.id
+
+    def after_loss(self, nodes: Any) -> Version:
+        """Returns the version for a call that runs again because a node is lost. It outlasts the next loss."""
+        with holding(self.folder.lock):
+            if self.secured is None or time.monotonic() - self.secured.committed_at > FRESH:
+                self.durable = True
+                if self.id and not self.link.is_in_place and not self.put(nodes, self.id, self.head).get("missing"):
+                    self.secured, self.committed_at = self, time.monotonic()
+                    return self
+                if self.id and self.generation != self.folder.generation:
+                    tell("a node is lost with the only copy of the folder as it was when some calls were made, so they"
+                         " see the files that the program has changed since")
+                self.secured = Version(self.link, self.directory, True)
+                self.link.commit(nodes, self.secured)
+            return self.secured
+
+    def put(self, nodes: Any, id: str, head: bytes) -> Dict[str, Any]:
+        path, headers = "/folders/%s?durable=%s" % (id, json.dumps(self.durable)), {"Content-Type": BYTES}
+        answer: Dict[str, Any] = nodes.request("PUT", path, head, headers, WAIT)
+        return answer
+
+    def with_outputs(self, must: bool) -> Version:
+        """Returns a version with all that calls have written until now. If the program has changed files since this
+        one, they come along, or else, unless must, this one stays."""
+        with holding(self.folder.lock):
+            if self.received == self.folder.receiver.count or not must and self.generation != self.folder.generation:
+                return self
+            return self.link.latest(self.directory, self.durable)
+
+
+class Link:
+    """What one cluster has of a folder. The folder's lock guards it."""
+
+    def __init__(self, folder: Any, nodes: Any) -> None:
+        self.folder, self.index = folder, folder.index
+        try:
+            self.rules: Dict[str, Any] = nodes.request("GET", "/folders")
+        except ClusterError as err:
+            if err.code not in ("no_such_path", "upgrade_needed"):
+                raise
+            text = "This cluster cannot take folders yet. Upgrade all of its nodes."
+            raise ClusterError(text, "upgrade_needed", 409) from None
+        self.versions: Dict[Tuple[str, bool], Version] = {}  # the latest ones, by directory and durability
+        self.generation = -1  # the last one that has arrived
+        self.is_in_place = False  # the nodes use the folder itself, on a shared disk
+        if any(is_inside(folder.root, os.path.realpath(shared)) for shared in self.rules["shared"]):
+            self.is_in_place = self.try_in_place(nodes, self.latest(os.getcwd(), True))
+
+    def try_in_place(self, nodes: Any, version: Version) -> bool:
+        """Creates a file, so that the nodes can tell whether they see this very folder, and whose it is."""
+        root, name = self.folder.root, own_name() + os.urandom(16).hex()
+        try:
+            os.close(os.open(root + "/" + name, os.O_CREAT | os.O_EXCL, 0o600))
+        except OSError:
+            return False
+        try:
+            id, answer = self.put(nodes, version, os.urandom(16), proof=name, inode=os.stat(root).st_ino)
+        finally:
+            os.remove(root + "/" + name)
+        version.id, version.committed_at = id if answer.get("in_place") else "", time.monotonic()
+        return bool(version.id)
+
+    def latest(self, directory: str, durable: bool) -> Version:
+        folder, version = self.folder, self.versions.get((directory, durable))
+        is_old = version is None or version.generation != folder.generation or version.id and (
+            version.received != folder.receiver.count
+            or time.monotonic() - version.committed_at > (PROOF_FRESH if self.is_in_place else FRESH)
+        )
+        if version is None or is_old:
+            version = self.versions[directory, durable] = Version(self, directory, durable)
+        return version
+
+    def put(self, nodes: Any, version: Version, content: bytes, **fields: Any) -> Tuple[str, Dict[str, Any]]:
+        """Sends a head. content stands for that of the folder. Returns the id, and the answer."""
+        version.head = json.dumps({"root": self.folder.root, "dir": version.directory, "session": SESSION, **fields}).encode()
+        id = content.hex() + hashlib.sha256(version.head).hexdigest()[32:]
+        return id, version.put(nodes, id, version.head)
+
+    def commit(self, nodes: Any, version: Version) -> None:
+        """Gives a version the index as it is now, unless it has an id."""
+        folder, rounds, least = self.folder, 0, float("inf")
+        if self.is_in_place and not version.id and not self.try_in_place(nodes, version):
+            raise ClusterError("The nodes no longer all see the folder %s on their shared disk." % folder.root)
+        while not version.id:
+            folder.read_appended(nodes, self)
+            self.send_pages(nodes, [number for number in range(PAGES) if number not in self.index.page_hashes])
+            pages = [
+                {"number": number, "hash": hash, "size": size}
+                for number, (hash, size) in sorted(self.index.page_hashes.items()) if size
+            ]
+            id, answer = self.put(nodes, version, digest_of(self.index.terms), pages=pages, applied=folder.receiver.applied)
+            missing = set(answer.get("missing", ()))
+            rounds, least = 0 if len(missing) < least else rounds + 1, min(least, len(missing))
+            if not missing:
+                version.id, version.committed_at, version.received = id, time.monotonic(), folder.receiver.count
+            elif rounds == ROUNDS:
+                raise ClusterError(
+                    "The folder %s does not arrive: its files change while they are sent, or the node has no room for"
+                    " it beside those of your running tasks." % folder.root
+                )
+            elif not self.send_missing(nodes, missing):
+                folder.refresh(nodes, self, is_committing=True)
+
+    def send_pages(self, nodes: Any, numbers: Iterable[int]) -> None:
+        sender = Sender(nodes)
+        for number in numbers:
+            page = self.index.page(number)
+            hash = hashlib.sha256(page).digest()
+            self.index.page_hashes[number], self.index.is_saved = (hash.hex(), len(page)), False
+            if page:
+                sender.add(hash[:16], Block(hash, 0, len(page)), page)
+        sender.finish()
+
+    def send_missing(self, nodes: Any, missing: Set[str]) -> bool:
+        """Returns False if a file no longer has what the index says."""
+        pages = [number for number, (hash, _) in self.index.page_hashes.items() if hash in missing]
+        self.send_pages(nodes, pages)
+        wanted: Dict[Entry, List[Block]] = {}
+        for entry in () if pages else (Entry.unpack(one) for page in self.index.pages for one in page.values()):
+            for block in entry.blocks():
+                if block.hash.hex() in missing:
+                    missing.remove(block.hash.hex())
+                    wanted.setdefault(entry, []).append(block)
+        sender, sizes = Sender(nodes), {entry.path: sum(one.size for one in some) for entry, some in wanted.items()}
+        self.folder.announce(sizes)
+        with upload_of((), sum(sizes.values())):
+            stale = [entry for entry in sorted(wanted) if not self.send_blocks(sender, entry, wanted[entry])]
+            sender.finish()
+        self.index.signatures.update({entry.path: UNSURE for entry in stale})
+        self.folder.scanner.due_at = 0 if stale else self.folder.scanner.due_at
+        return not stale
+
+    def send_blocks(self, sender: Sender, entry: Entry, blocks: List[Block]) -> bool:
+        try:
+            file = open(self.folder.root + "/" + entry.path, "rb", 0)
+        except OSError:
+            return False
+        with file:
+            for block in blocks:
+                found, data = read_block(file.fileno(), block.offset, block.size)
+                if found != block:
+                    return False
+                sender.add(entry.slot, block, data)
+        return True

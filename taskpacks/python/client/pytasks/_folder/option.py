@@ -1,0 +1,85 @@
+"""Reads the option folder. Every program loads this file, so it imports the rest of the package only on demand."""
+
+from __future__ import annotations
+
+import os
+import sys
+from typing import Any, Dict, Mapping, Optional, Tuple
+
+from .._base import runtime
+from .._base.interruptible import holding
+from .._base.umask import current_umask
+from .._base.text import decode_source
+from .._source.exact_default import nearest_project, table
+from .._source.header import script_header
+
+
+def check(value: Any, base: str = "", where: str = "") -> Optional[str]:
+    """Returns the real path for a value of the option, "" for False, or None for None. A relative one is below base."""
+    if value is None or value is False:
+        return None if value is None else ""
+    given = "%sfolder=%.200r: " % (where and where + ": ", value)
+    if not isinstance(value, (str, os.PathLike)) or not os.fspath(value):
+        raise ValueError(given + 'use the path of a folder, such as "." for the working directory, or False')
+    if os.name != "posix":
+        raise ValueError(given + "this option needs Linux or macOS; on Windows, use WSL")
+    root = os.path.realpath(os.path.join(base, os.path.expanduser(os.fsdecode(value))))
+    if not os.path.isdir(root):
+        raise ValueError(given + "there is no folder %s" % root)
+    if (os.path.realpath(os.path.expanduser("~")) + "/").startswith(root.rstrip("/") + "/"):
+        raise ValueError(given + (
+            "%s has your whole home folder, with its keys and caches. Move the program and its data into a folder of"
+            " their own, or pass the one with the data, as in folder=\"data\"" % root
+        ))
+    return root
+
+
+def of_script(source: bytes, path: str, folder: str) -> str:
+    """Returns the option from the header of a script in a folder, or else from the nearest pyproject.toml."""
+    header = script_header(decode_source(source, path), path) if b"# /// script" in source else {}
+    chosen = check(table(header, "tool", "pytasks").get("folder"), folder, path)
+    return of_project(folder) if chosen is None else chosen
+
+
+def of_project(folder: str) -> str:
+    path, content = nearest_project(folder)
+    if b"folder" not in content.replace(b"\0", b""):  # it may be UTF-16
+        return ""
+    from .._source.application import read_project
+
+    return check(table(read_project(path), "tool", "pytasks").get("folder"), os.path.dirname(path), path) or ""
+
+
+def chosen(given: Optional[str], nodes: Any, script: Any) -> str:
+    """Returns the root for a call, or "". given is its own option. script is None in a task, whose folder goes on."""
+    for root in given, nodes.folder:
+        if root is not None:
+            return str(root)
+    if script is not None:
+        return str(script.default_folder())
+    copy = getattr(getattr(runtime.runtime, "pack", None), "folder_copy", None)
+    return "" if copy is None else str(copy.root)
+
+
+def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple[str, ...]]:
+    """Returns the Version for a call that is made now, and what its key needs if the run has a name."""
+    from .folder import folder_at
+
+    folder = folder_at(root)
+    with holding(folder.lock):
+        version, earlier = folder.snapshot(nodes, durable), run and run.earlier
+        return version, folder.key_for(nodes, earlier.name, earlier.start) if earlier else ()
+
+
+def for_manifest(root: str, places: Mapping[str, str]) -> Dict[str, Any]:
+    """Returns what a worker needs to run a script as if it were in the folder. places has the full paths of its files."""
+    from .._source.own_modules import is_own
+
+    files = {}
+    for path, full in places.items():
+        folder = os.path.realpath(os.path.dirname(full))
+        is_above = (root + "/").startswith(folder + "/") and "/" not in path  # it may find the folder through __file__
+        if path.endswith(".py") and os.path.isfile(full) and (is_above or (folder + "/").startswith(root + "/")):
+            files[path] = os.path.relpath(os.path.join(folder, os.path.basename(full)), root)
+    search = [os.path.relpath(os.path.realpath(path), root) for path in sys.path if isinstance(path, str) and is_own(path)]
+    return {"files": files, "path": [path for path in search if path.split("/")[0] != ".."], "umask": current_umask()}

@@ -1,0 +1,106 @@
+"""Turns what is on the disk into entries."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import stat
+import time
+from typing import Callable, Optional, Sequence, Set, Tuple
+
+from .blocks import cut
+from .format import BLOCK, FILE, FOLDER, LINK, MAX_BLOCK, Block, Entry
+from .index import UNSURE, Index, signature_of
+from .rules import IGNORE, PRIVATE_KEY, pattern_for
+
+# Two writes within so many nanoseconds may give a file the same time. Some file systems have only whole seconds.
+TICK, COARSE_TICK = 20_000_000, 2_000_000_000
+SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/dev", "/proc", "/sys")  # every node has its own
+
+Send = Callable[[bytes, Block, bytes], None]  # takes a slot, a block and its content
+
+
+class IsPrivateKey(Exception):
+    pass
+
+
+def is_inside(path: str, folder: str) -> bool:
+    return (path + "/").startswith(folder.rstrip("/") + "/")
+
+
+class Reader:
+    """Reads some files once."""
+
+    def __init__(self, index: Index, send: Optional[Send] = None, opened: Sequence[str] = ("/",)) -> None:
+        """send gets the blocks that are probably new to the cluster. Links may lead to the opened folders."""
+        self.index, self.root, self.send, self.opened = index, index.root, send, opened
+        self.known: Set[bytes] = set()  # hashes that need not be sent
+        self.prefix, self.count = os.urandom(12), 0
+
+    def read(self, path: str, info: os.stat_result, is_wanted: bool = True) -> Tuple[Entry, int]:
+        """Returns an entry and its signature. If nothing has changed, it is the one in the index. Unless is_wanted,
+        it may raise IsPrivateKey."""
+        if stat.S_ISDIR(info.st_mode):
+            return Entry(path, FOLDER, info.st_mode & 0o777), signature_of(info)
+        if stat.S_ISLNK(info.st_mode):
+            target = self.target_of(path)
+            may_leave = target.startswith(("/", ".."))  # then the next cluster may not have it
+            return Entry(path, LINK, 0o777, content=os.fsencode(target)), UNSURE if may_leave else signature_of(info)
+        fd = os.open(self.root + "/" + path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        try:
+            return self.read_file(path, fd, info, is_wanted)
+        finally:
+            os.close(fd)
+
+    def read_file(self, path: str, fd: int, info: os.stat_result, is_wanted: bool) -> Tuple[Entry, int]:
+        old, mode, mtime = self.index.get(path), info.st_mode & 0o777, info.st_mtime_ns
+        old_blocks = list(old.blocks()) if old else []
+        self.known.update(block.hash for block in old_blocks)
+        tick = TICK if mtime % 1_000_000_000 else COARSE_TICK
+        if info.st_size <= MAX_BLOCK and len(old_blocks) <= 1:
+            is_racy, data = abs(time.time_ns() - mtime) < tick, os.read(fd, info.st_size)
+            if PRIVATE_KEY.match(data):
+                is_racy = True  # the rules may change
+                if not is_wanted:
+                    raise IsPrivateKey
+            blocks = iter([(Block(hashlib.sha256(data).digest(), 0, len(data)), data)] if data else [])
+        else:  # reading it again would take longer than to wait
+            time.sleep(tick / 1e9 if abs(time.time_ns() - mtime) < tick else 0)
+            is_racy, blocks = False, cut(fd, info.st_size, old_blocks, self.index.marks.get(path, ()))
+        self.count += 1
+        slot, content, size = self.prefix + self.count.to_bytes(4, "big"), [], 0
+        for block, data in blocks:
+            if self.send is not None and block.hash not in self.known:
+                self.send(slot, block, data)
+                self.known.add(block.hash)
+            content.append(BLOCK.pack(block.hash, block.size))
+            size += block.size
+        entry = Entry(path, FILE, mode, mtime, size, slot, b"".join(content))
+        if old is not None and old._replace(slot=slot) == entry:
+            entry = old
+        elif self.send is None:  # other processes may send the same file, and the nodes need only one
+            entry = entry._replace(slot=hashlib.sha256(entry._replace(slot=b"").pack()).digest()[:16])
+        return entry, UNSURE if is_racy else signature_of(info)
+
+    def target_of(self, path: str) -> str:
+        """Returns a target that means the same on a node, wherever that puts the folder."""
+        link = self.root + "/" + path
+        target, parent = os.readlink(link), os.path.dirname(link)
+        named = os.path.normpath(os.path.join(parent, target))
+        if is_inside(named, self.root):
+            return os.path.relpath(named, parent) if os.path.isabs(target) else target
+        real = os.path.realpath(link)
+        if is_inside(real, self.root):
+            return os.path.relpath(real, parent)
+        for outside in named, real:
+            if any(is_inside(outside, folder) for folder in (*SYSTEM, *self.opened)):
+                return outside
+        with contextlib.suppress(FileNotFoundError):
+            os.stat(link)
+            raise ValueError(
+                "%s is a link to %s, which is outside of the folder %s. Pass a folder that contains both. Or, if the"
+                " nodes have that path, open it with `pytasks up --shared %s`. If your calls do not need it, add the"
+                " line %s to %s" % (path, real, self.root, real, pattern_for(path), IGNORE)
+            )
+        return target

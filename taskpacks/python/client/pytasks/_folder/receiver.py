@@ -1,0 +1,109 @@
+"""Brings the changes of finished tasks into a folder, each once, and after those that it builds on."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import os
+import threading
+from typing import Any, Dict, List, Set
+from urllib.parse import quote
+
+from .._base.notices import tell
+from .._values.failures import ClusterError
+from .changes import Conflicts, Merge
+from .journal import Journal
+from .scan import Scanner
+from .staging import Staging, remove_litter
+
+MAX_TREES = 5000  # that a version names; a worker that is left out only keeps its own files for longer
+WAIT = 10  # for the end of a task whose worker has finished a later one, in seconds
+
+
+class Tree:
+    """The copy of the folder that one worker has. Its changes have serial numbers."""
+
+    def __init__(self) -> None:
+        self.lock = threading.Lock()
+        self.settled: Set[int] = set()  # the changes that are in the folder, or will never come
+
+
+class Receiver:
+    """It is safe to use from several threads."""
+
+    def __init__(self, scanner: Scanner, lock: Any) -> None:
+        """lock guards the folder, and the fields here."""
+        self.scanner, self.root, self.lock, self.conflicts = scanner, scanner.root, lock, Conflicts()
+        self.trees: Dict[str, Tree] = {}
+        self.applied: Dict[str, int] = {}  # the highest serial number of each tree; the least recent comes first
+        self.count = 0  # of the tasks whose changes are in the folder
+        self.journals: Dict[str, Journal] = {}  # by the name of their run
+        self.place = ""  # for Staging
+
+    def receive(self, nodes: Any, task: Dict[str, Any]) -> None:
+        """Takes a finished task that has changes, as the API describes it."""
+        try:
+            with self.staging_of(nodes, task) as staging:
+                staging.read_head()
+                tree = self.trees.setdefault(staging.head["tree"], Tree())
+                with tree.lock:
+                    self.merge_in_order(nodes, staging, tree)
+        except OSError as err:
+            raise OSError(err.errno, "%s: task %s has finished, but its files cannot be written to %s" % (
+                err.strerror, task["id"], self.root,
+            )) from None
+
+    def staging_of(self, nodes: Any, task: Dict[str, Any]) -> Staging:
+        """The cache is better than the folder, where the program may notice temporary files."""
+        if not self.place:
+            cache, place = os.path.dirname(self.scanner.index.file), self.root
+            with contextlib.suppress(OSError):
+                os.makedirs(cache, 0o700, exist_ok=True)
+                for name in os.listdir(cache):
+                    remove_litter(os.path.join(cache, name))
+                info = os.stat(self.root)
+                if (os.stat(cache).st_dev, os.stat(cache).st_gid) == (info.st_dev, info.st_gid):
+                    place = cache if os.access(cache, os.W_OK) else place
+            self.place = place
+        return Staging(nodes, task, self.root, self.place)
+
+    def merge_in_order(self, nodes: Any, last: Staging, tree: Tree) -> None:
+        with contextlib.ExitStack() as opened:
+            stack: List[Staging] = [last]
+            while stack:
+                head = stack[-1].head
+                after = {int(serial): id for serial, id in head["after"].items() if int(serial) not in tree.settled}
+                serial = min(after, default=head["serial"])
+                if serial >= head["serial"]:
+                    with stack.pop() as staging:
+                        self.merge(staging, tree)
+                    continue
+                task = nodes.request("GET", "/task/%s?wait=%d" % (quote(after[serial]), WAIT), wait=WAIT)
+                earlier = opened.enter_context(self.staging_of(nodes, {"changes": (), **task}))
+                with contextlib.suppress(ClusterError):  # it has none, or they have been deleted
+                    earlier.read_head()
+                if (earlier.head.get("tree"), earlier.head.get("serial")) == (head["tree"], serial):
+                    stack.append(earlier)
+                else:  # that attempt does not count
+                    del head["after"][str(serial)]
+
+    def merge(self, staging: Staging, tree: Tree) -> None:
+        id, serial = staging.head["tree"], staging.head["serial"]
+        if serial in tree.settled:
+            return
+        changes, name = list(staging.read_changes()), "%s-%d" % (id, serial)
+        if staging.head.get("resumed"):
+            tell(
+                "%s has continued from a checkpoint on another worker, which lacks the files that it had written before:"
+                " save them in the checkpoint as pytasks.File" % staging.task["type"]
+            )
+        with self.lock:
+            journal = self.journals.get(staging.task.get("run", ""))
+            self.count += 1
+            tree.settled.add(serial)  # a second try would append lines twice
+            Merge(self.scanner, self.conflicts, journal, name).apply(changes)
+            self.applied[id] = max(serial, self.applied.pop(id, 0))
+            if len(self.applied) > MAX_TREES:
+                del self.applied[next(iter(self.applied))]
+            if journal is not None:
+                journal.results ^= int.from_bytes(hashlib.sha256(name.encode()).digest()[:16], "big")

@@ -1,0 +1,128 @@
+"""Decides which files stay on this machine. The patterns have the syntax of gitignore(5)."""
+
+from __future__ import annotations
+
+import functools
+import re
+from typing import Iterator, NamedTuple, Optional, Pattern, Sequence, Tuple
+
+IGNORE = ".pytasksignore"
+NAMED = 5  # paths in a message
+
+# The reasons why something stays. Each continues the sentence "it stays here, because".
+HISTORY, ENVIRONMENT, CACHE = "it belongs to version control", "it is an environment", "it is a cache"
+SECRET, LISTED, LITTER = "it looks secret", "it is listed in " + IGNORE, "no program needs it"
+SPECIAL, UNREADABLE, OUTPUT = "it is no ordinary file", "you may not read it", "this program prints to it"
+GOES = ""  # a pattern with ! has said so
+
+DEFAULTS = {
+    LITTER: "__pycache__/ .DS_Store .pytasks-*",
+    HISTORY: ".git .hg/ .svn/ .bzr/ .jj/ .pijul/",
+    ENVIRONMENT: ".venv node_modules/ .tox/ .nox/ .pixi/ .direnv/ __pypackages__/",
+    CACHE: ".cache/ .mypy_cache/ .pytest_cache/ .ruff_cache/ .hypothesis/ .ipynb_checkpoints/ **/.dvc/cache/",
+    SECRET: """
+        .env .env.* *.env !.env.example !.env.sample !.env.template .envrc .netrc _netrc .pgpass .my.cnf .pypirc .npmrc
+        .git-credentials .htpasswd .s3cfg .cdsapirc .ssh/ .aws/ .azure/ .gnupg/ .kube/ .docker/ .secrets
+        id_rsa* id_dsa* id_ecdsa* id_ed25519* *.pem *.key *.p12 *.pfx *.jks *.keytab *.kdbx *.ppk *.secret *.tfstate
+        credentials credentials.json secrets.json secrets.toml secrets.yaml secrets.yml token.json kaggle.json
+        client_secret*.json service[-_]account*.json
+    """,
+}
+# A folder that has all names of one of these stays, whatever its own name is. The last one is the data of a node.
+MARKERS = {
+    ("pyvenv.cfg",): ENVIRONMENT, ("conda-meta",): ENVIRONMENT, ("CACHEDIR.TAG",): CACHE, ("node.json", "envs"): SECRET,
+}
+PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY")
+
+CLASSES = {
+    "alnum": "a-zA-Z0-9", "alpha": "a-zA-Z", "blank": r" \t", "cntrl": r"\x00-\x1f\x7f", "digit": "0-9", "graph": "!-~",
+    "lower": "a-z", "print": " -~", "punct": r"!-/:-@\[-`{-~", "space": r" \t-\r", "upper": "A-Z", "xdigit": "0-9a-fA-F",
+}
+TOKEN = re.compile(r"(?:^|(?<=/))\*{2,}/|\*+|\\.|\[[!^]?\]?(?:\[:\w+:\]|\\.|[^]\\])*\]|.", re.S)
+MEMBER = re.compile(r"\[:(\w+):\]|(\\.|.)(?:-(\\.|.))?", re.S)
+
+
+class Rule(NamedTuple):
+    expression: str  # for a path or a name; that of a folder ends with a slash
+    is_for_path: bool
+    verdict: str
+
+
+class Rules:
+    """The rules in one folder. The last one that matches counts."""
+
+    def __init__(self, rules: Tuple[Rule, ...]) -> None:
+        self.rules = rules
+        self.searches = [combine(rules, is_for_path) for is_for_path in (False, True)]
+
+    def extended(self, prefix: str, text: str) -> Rules:
+        """Returns the rules in a folder that has an ignore file. prefix is empty, or ends with a slash."""
+        return Rules((*self.rules, *parse(re.split(r"\r?\n", text), prefix, LISTED)))
+
+    def verdict(self, path: str, is_folder: bool) -> Optional[str]:
+        """Returns why something in this folder stays, GOES, or None if no rule matches."""
+        last = -1
+        for (pattern, numbers), text in zip(self.searches, (path.rpartition("/")[2], path)):
+            found = pattern.fullmatch(text + "/" if is_folder else text)
+            if found:
+                last = max(last, numbers[(found.lastindex or 1) - 1])
+        return None if last < 0 else self.rules[last].verdict
+
+
+def combine(rules: Sequence[Rule], is_for_path: bool) -> Tuple[Pattern[str], Sequence[int]]:
+    """Returns one pattern for many rules, and the number of the rule that each of its groups stands for."""
+    numbers = [number for number, rule in enumerate(rules) if rule.is_for_path == is_for_path][::-1]
+    return re.compile("|".join(rules[number].expression + "()" for number in numbers) or "(?!)", re.S), numbers
+
+
+@functools.lru_cache(maxsize=None)
+def defaults() -> Rules:
+    return Rules(tuple(rule for reason, text in DEFAULTS.items() for rule in parse(text.split(), "", reason)))
+
+
+def parse(lines: Sequence[str], prefix: str, reason: str) -> Iterator[Rule]:
+    for line in lines:
+        line = re.sub(r"(\\.)| +$", lambda found: found[1] or "", line)
+        verdict, line = (GOES, line[1:]) if line.startswith("!") else (reason, "" if line.startswith("#") else line)
+        end, line = ("/", line[:-1]) if line.endswith("/") else ("/?", line)
+        if "/" in line:
+            yield Rule(re.escape(prefix) + translate(line[line.startswith("/"):]) + "(?<!/)" + end, True, verdict)
+        elif line:
+            yield Rule(translate(line) + "(?<!/)" + end, False, verdict)
+
+
+def translate(pattern: str) -> str:
+    """Returns the regular expression for a pattern. As in git, one that is not valid matches nothing."""
+    parts = []
+    for found in TOKEN.finditer(pattern):
+        token, is_whole = found[0], pattern[found.start() - 1:found.start()] in ("", "/")
+        if token.startswith("**") and is_whole and (token.endswith("/") or found.end() == len(pattern)):
+            parts.append("(?:.+/)?" if token.endswith("/") else ".+")
+        elif token[0] in "*?":
+            parts.append("[^/]*" if token[0] == "*" else "[^/]")
+        elif token in ("[", "\\", "[]", "[!]", "[^]"):
+            return "(?!)"
+        else:
+            parts.append(translate_set(token[1:-1]) if token[0] == "[" else re.escape(token[-1]))
+    return "".join(parts)
+
+
+def translate_set(text: str) -> str:
+    is_negated, members = text[0] in "!^", ""
+    for name, first, last in MEMBER.findall(text[is_negated:]):
+        if name:
+            members += CLASSES.get(name, "")
+        else:
+            members += re.escape(first[-1]) + ("-" + re.escape(last[-1]) if last[-1:] > first[-1] else "")
+    return "(?!/)[%s%s]" % ("^" * is_negated, members) if members else "(?!)"
+
+
+def pattern_for(path: str) -> str:
+    """Returns the pattern that matches only one path."""
+    return "/" + re.sub(r"[\\*?\[]| $", r"\\\g<0>", path)
+
+
+def listing(paths: Sequence[str]) -> str:
+    """Returns some paths for a message, on one line."""
+    names = ", ".join(path if path.isprintable() else repr(path) for path in paths[:NAMED])
+    return names + (" and %d more" % (len(paths) - NAMED) if len(paths) > NAMED else "")

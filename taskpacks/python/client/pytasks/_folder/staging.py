@@ -1,0 +1,149 @@
+"""Downloads what a call has changed, as node/internal/folders/changes.go writes it, and rebuilds its files where the
+program does not see them yet."""
+
+from __future__ import annotations
+
+import contextlib
+import hashlib
+import io
+import json
+import os
+import shutil
+import socket
+import struct
+import tempfile
+import time
+import zlib
+from typing import Any, BinaryIO, Dict, Iterator, List, NamedTuple
+
+from .._values.failures import ClusterError
+from .format import BLOCK, ENTRY, FILE, MAX_BLOCK, NOTHING, OWN_PREFIX, Entry
+
+REPLACE, WRITE, APPEND, DELETE, END = b"r", b"w", b"a", b"x", b"."
+FROM_FILE = b"f"  # in place of the content of a block: where the folder has had it
+SOURCE = struct.Struct(">qH")  # the offset, and the length of the path that follows
+IN_MEMORY = 4 << 20  # a larger part of the stream is downloaded to the disk, in bytes
+STALE = 7 * 24 * 3600  # after this time, what another machine has staged on a shared disk is litter; in seconds
+
+
+class Change(NamedTuple):
+    operation: bytes
+    base: bytes  # the identity that the call has found
+    entry: Entry
+    staged: str = ""  # the path of a file with the content, or with the new end
+    has_node_paths: bool = False
+
+
+def own_name() -> str:
+    return "%s%08x-%d-" % (OWN_PREFIX, zlib.crc32(socket.gethostname().encode()), os.getpid())
+
+
+def remove_litter(path: str) -> None:
+    """Removes something with an own_name if its program has been killed."""
+    parts = os.path.basename(path).split("-")
+    with contextlib.suppress(OSError, ValueError, IndexError, OverflowError):
+        if parts[:2] == own_name().split("-")[:2]:
+            with contextlib.suppress(ProcessLookupError):
+                return os.kill(int(parts[2]), 0)
+        elif len(parts[1]) != 8 or not parts[2].isdigit() or os.lstat(path).st_mtime > time.time() - STALE:
+            return None
+        shutil.rmtree(path) if os.path.isdir(path) else os.remove(path)
+    return None
+
+
+class Staging:
+    """The changes of one task. Use it in a with statement."""
+
+    def __init__(self, nodes: Any, task: Dict[str, Any], root: str, place: str) -> None:
+        """task is as the API describes it. place is a folder on the same disk as root."""
+        self.nodes, self.task, self.root, self.place = nodes, task, root, place
+        self.parts = list(task["changes"])
+        self.part: BinaryIO = io.BytesIO()
+        self.folder, self.count = "", 0
+        self.head: Dict[str, Any] = {}
+
+    def __enter__(self) -> Staging:
+        return self
+
+    def __exit__(self, *exception: object) -> None:
+        self.part.close()
+        if self.folder:
+            shutil.rmtree(self.folder, ignore_errors=True)
+
+    def new_path(self) -> str:
+        self.folder = self.folder or tempfile.mkdtemp(prefix=own_name(), dir=self.place)
+        self.count += 1
+        return "%s/%d" % (self.folder, self.count)
+
+    def take(self, count: int) -> bytes:
+        data = self.part.read(count)
+        while len(data) < count:
+            if not self.parts:
+                raise self.damaged("they are cut off")
+            self.part.close()
+            self.part = self.download(self.parts.pop(0))
+            data += self.part.read(count - len(data))
+        return data
+
+    def download(self, file: Any) -> BinaryIO:
+        if file.size <= IN_MEMORY:
+            buffer = bytearray(file.size)
+            self.nodes.download(file, self.task["id"], memoryview(buffer))
+            return io.BytesIO(buffer)
+        path = self.new_path()
+        self.nodes.download(file, self.task["id"], path)
+        part = open(path, "rb")
+        os.remove(path)
+        return part
+
+    def damaged(self, why: str) -> ClusterError:
+        return ClusterError("The changes of task %s to the folder are not valid: %s." % (self.task["id"], why))
+
+    def read_head(self) -> None:
+        self.head = json.loads(self.take(int.from_bytes(self.take(4), "big")))
+
+    def read_changes(self) -> Iterator[Change]:
+        while (operation := self.take(1)) != END:
+            base, fields = self.take(len(NOTHING)), self.take(ENTRY.size)
+            lengths = ENTRY.unpack(fields)
+            entry = Entry.unpack(fields + self.take(lengths[0] + min(lengths[-1], MAX_BLOCK)))
+            change = Change(operation, base, entry._replace(path=self.checked(entry.path), mode=entry.mode & 0o777))
+            yield self.read_file(change) if entry.kind == FILE else change
+
+    def checked(self, path: str) -> str:
+        if "\0" in path or not {"", ".", ".."}.isdisjoint(path.split("/")):
+            raise self.damaged("%.80r is not inside of it" % path)
+        return path
+
+    def read_file(self, change: Change) -> Change:
+        staged, top, entry = self.new_path(), os.fsencode(self.head["top"] + "/"), change.entry
+        content: List[bytes] = []
+        has_node_paths = False
+        with open(staged, "xb") as file:
+            while (source := self.take(1)) != END:
+                content.append(self.take(BLOCK.size))
+                hash, size = BLOCK.unpack(content[-1])
+                if size > MAX_BLOCK:
+                    raise self.damaged("a block is too large")
+                data = self.find(hash, size) if source == FROM_FILE else self.take(size)
+                has_node_paths = has_node_paths or top in data
+                file.write(data)
+        os.chmod(staged, entry.mode | 0o400)
+        os.utime(staged, ns=(time.time_ns(), entry.mtime))
+        return Change(change.operation, change.base, entry._replace(content=b"".join(content)), staged, has_node_paths)
+
+    def find(self, hash: bytes, size: int) -> bytes:
+        """Returns a block that the folder has had when the call was sent."""
+        offset, length = SOURCE.unpack(self.take(SOURCE.size))
+        path, data = self.checked(os.fsdecode(self.take(length))), b""
+        with contextlib.suppress(OSError):
+            fd = os.open(self.root + "/" + path, os.O_RDONLY | os.O_NONBLOCK)
+            try:
+                data = os.pread(fd, size, offset)
+            finally:
+                os.close(fd)
+        if hashlib.sha256(data).digest() != hash:
+            data = self.nodes.read("GET", "/folders/%s/%s" % (self.task["folder"], hash.hex()), wait=60)
+            if hashlib.sha256(data).digest() != hash:
+                raise self.damaged("a block of %s has another content" % path)
+        return data

@@ -1,0 +1,94 @@
+"""The caller's folder, as a worker sees it. taskpacks/process/callerfolder.go sets the variables."""
+
+from __future__ import annotations
+
+import os
+import sys
+from importlib.machinery import ModuleSpec, SourceFileLoader
+from typing import Any, Dict, List, Sequence
+
+from pytasks._base import runtime
+
+from . import moved_paths
+
+
+class FolderCopy:
+    UNREACHABLE = (
+        "the node cannot show your folder at that path, which needs root or user namespaces. Use a relative path, or"
+        " one that is built from __file__, or pass the path as an argument"
+    )
+
+    def __init__(self, pack_folder: str, settings: Dict[str, Any]) -> None:
+        """settings is the field folder of the script's manifest."""
+        self.path = os.environ["_PYTASKS_FOLDER"]  # on the caller's machine
+        self.top = os.environ["_PYTASKS_FOLDER_TOP"]  # stands for / of that machine; "" if the folder is used in place
+        self.root = self.path if is_same(self.path, self.top + self.path) else self.top + self.path
+        self.is_moved = self.root != self.path
+        self.inward = moved_paths.inward(self.path, self.root) if self.is_moved else None
+        self.outward = moved_paths.outward(self.top) if self.top else None  # also for the folders around it
+        self.directory = ""  # in which the last call was to start
+        self.places: Dict[str, str] = {}  # where the caller has the pack's modules, by their paths in the pack
+        self.sources: Dict[str, str] = {}  # the other way around, also for their folders
+        for inside, relative in settings.get("files", {}).items():
+            packed, is_above = os.path.join(pack_folder, inside), relative.startswith("../")
+            place = os.path.normpath(os.path.join(self.top + self.path if is_above else self.root, relative))
+            if is_above or os.path.exists(place):  # a task may have passed another folder than its own
+                self.places[packed] = place
+                self.sources.update({place: packed, os.path.dirname(place): os.path.dirname(packed)})
+        sys.path += [os.path.normpath(os.path.join(self.root, path)) for path in settings.get("path", ())]
+        if settings.get("umask") is not None:
+            os.umask(settings["umask"])
+        if os.environ.get("_PYTASKS_FOLDER_NOTES"):
+            self.note_writes(os.open(os.environ["_PYTASKS_FOLDER_NOTES"], os.O_WRONLY | os.O_APPEND))
+
+    def note_writes(self, fd: int) -> None:
+        """Tells a node that cannot see system calls which files Python appends to: see readAppends in writes.go."""
+        def hook(event: str, args: Any) -> None:
+            if event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR) and not isinstance(args[0], int):
+                kind = b"a" if args[2] & os.O_APPEND and not args[2] & os.O_TRUNC else b"w"
+                os.write(fd, kind + os.fsencode(os.path.realpath(args[0])) + b"\0")
+
+        sys.addaudithook(hook)
+
+    def enter(self, directory: str, keeps_own: bool) -> None:
+        """Goes to the caller's working directory. With keeps_own, one that the code has chosen stays. The node may have
+        removed either and made it again."""
+        try:
+            os.chdir(os.getcwd() if keeps_own and directory == self.directory else directory)
+        except OSError:
+            os.makedirs(directory, exist_ok=True)  # the rules may leave it out
+            os.chdir(directory)
+        self.directory = directory
+
+    def search_path(self, path: Sequence[str]) -> List[str]:
+        """Returns where to look for the modules of a package. The pack comes first: it has what the caller has run."""
+        return [folder for entry in path for folder in (self.sources.get(entry), entry) if folder]
+
+    def relocate(self, spec: ModuleSpec) -> None:
+        """Gives a module of the pack the __file__ that it has for the caller, so that it finds the files beside it."""
+        packed = os.path.normpath(spec.origin or "")
+        place = self.places.get(packed)
+        if place is not None:
+            spec.origin = place
+            setattr(spec.loader, "get_resource_reader", SourceFileLoader(spec.name, place).get_resource_reader)
+            if spec.submodule_search_locations is not None:
+                spec.submodule_search_locations = [os.path.dirname(place)]
+            with open(packed, "rb") as file:  # for the pools of a task
+                runtime.sources[place] = file.read()
+
+    def contains(self, full: str) -> bool:
+        """Reports whether an absolute path stands for one of the caller."""
+        return (full + "/").startswith((self.root + "/", (self.top or self.root) + "/"))
+
+    def to_caller(self, full: str) -> str:
+        return full[len(self.top):] or "/" if (full + "/").startswith(self.top + "/") else full
+
+    def is_unreachable(self, full: str) -> bool:
+        return self.is_moved and (full + "/").startswith(self.path + "/")
+
+
+def is_same(first: str, second: str) -> bool:
+    try:
+        return os.path.samefile(first, second)
+    except OSError:
+        return False

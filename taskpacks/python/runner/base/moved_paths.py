@@ -1,0 +1,56 @@
+"""Changes the paths in values, for a worker that has the caller's folder in another place."""
+
+from __future__ import annotations
+
+import io
+import pickle
+import re
+from typing import Any, Callable
+
+TEXTS = {"SHORT_BINUNICODE": 1, "BINUNICODE": 4, "BINUNICODE8": 8}  # the opcodes of strings, with their sizes of lengths
+
+
+class Translation:
+    """Replaces one prefix of paths with another, wherever it begins a path inside a string."""
+
+    def __init__(self, needle: str, change: Callable[[str], str]) -> None:
+        """Only a string with the needle can change."""
+        self.needle, self.change = needle, change
+        self.encoded = re.compile(re.escape(needle.encode(errors="surrogatepass")))
+
+    def of_value(self, value: Any) -> Any:
+        """Takes strings, and tuples, lists and dicts of them. Other values stay as they are."""
+        if type(value) is str:
+            return self.change(value) if self.needle in value else value
+        if type(value) in (tuple, list):
+            return type(value)(map(self.of_value, value))
+        return {self.of_value(key): self.of_value(one) for key, one in value.items()} if type(value) is dict else value
+
+    def of_bytes(self, text: bytes) -> bytes:
+        return self.change(text.decode(errors="surrogateescape")).encode(errors="surrogateescape")
+
+    def of_pickle(self, data: Any) -> Any:
+        """Returns data itself if nothing changes. This reaches the strings inside objects of any class."""
+        if not self.encoded.search(data):
+            return data
+        import pickletools
+
+        source, parts = io.BytesIO(data), []
+        for opcode, text, start in pickletools.genops(source):
+            if opcode.name in TEXTS and self.needle in str(text):
+                changed = self.change(str(text)).encode(errors="surrogatepass")
+                parts.append(pickle.BINUNICODE8 + len(changed).to_bytes(8, "little") + changed)
+            elif opcode.name != "FRAME":  # its length would be wrong, and it is optional
+                parts.append(data[start:source.tell()])
+        return b"".join(parts)
+
+
+def inward(path: str, root: str) -> Translation:
+    """Returns the translation for arguments. A URL has two slashes before its path."""
+    pattern = re.compile(r"(?:(?<![\w./~-])|(?<=://)|(?<=:///))%s(?![\w.-])" % re.escape(path))
+    return Translation(path, lambda text: pattern.sub(lambda _: root, text))
+
+
+def outward(top: str) -> Translation:
+    """Returns the translation for results."""
+    return Translation(top + "/", lambda text: text.replace(top + "/", "/"))
