@@ -19,7 +19,7 @@ export PYTASKS_CONTEXT := none
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist cross test test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist cross test test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments bench-folders compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -152,6 +152,10 @@ bench: build ## measure the speed of clusters on this machine
 # To select: make bench-environments ENVIRONMENTS_FLAGS="--rows transfer --rates 1000".
 bench-environments: build ## measure what it costs to send the packages of a program to the nodes
 	$(BENCH_PYTHON) deploy/bench/environments.py --out $(BUILD) $(ENVIRONMENTS_FLAGS)
+
+# To select: make bench-folders FOLDERS_FLAGS="--rows large --size 500".
+bench-folders: build ## measure what it costs to send the folder of a program, beside rsync
+	$(BENCH_PYTHON) deploy/bench/folders.py --out $(BUILD) $(FOLDERS_FLAGS)
 
 # To select: make compare COMPARE_FLAGS="--rows noop:pool submit:ray". See deploy/bench/compare.py --help.
 compare: build ## compare with NATS, a process pool, Celery, Dask, Ray, HyperQueue and earlier releases
