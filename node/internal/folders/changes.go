@@ -311,7 +311,7 @@ func (t *tree) keep(file *os.File, e *entry, info *unix.Stat_t) {
 		return
 	}
 	t.mu.Lock() // a thread of the worker may be about to open it again
-	isKept := t.marks[e.path] == 0 && !t.linked[info.Ino] && (t.user == 0 || file.Chown(os.Geteuid(), -1) == nil) &&
+	isKept := t.marks[e.path] == 0 && info.Nlink == 1 && (t.user == 0 || file.Chown(os.Geteuid(), -1) == nil) &&
 		linkOpenFile(file, int(sh.files.Fd()), e.slot.String()) == nil
 	t.mu.Unlock()
 	if !isKept {

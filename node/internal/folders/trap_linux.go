@@ -264,8 +264,8 @@ func accessOf(e effect, position int, flags uint64) (a access, follows bool) {
 		return access{mark: renamed}, false
 	case e == names || e == links && position == 1:
 		return access{mark: replaced}, false
-	case e == links:
-		return access{needsCopy: true, links: true}, false
+	case e == links: // it may be written through its other name
+		return access{mark: written, needsCopy: true, links: true}, false
 	case e == alters:
 		return access{mark: altered, needsCopy: true}, true
 	case e == truncates:

@@ -48,7 +48,7 @@ type tree struct {
 
 	mu      sync.Mutex
 	marks   map[string]mark // what processes have touched since the last call; guarded by mu
-	linked  map[uint64]bool // inodes to which they have made hard links; guarded by mu
+	linked  map[uint64]bool // inodes to which they have made hard links since then; guarded by mu
 	isBlind bool            // no trap sees their changes, so it has no links to the shelf; guarded by mu
 	since   unix.Timespec   // if it is blind, the files with a later change time may have changed; guarded by mu
 }

@@ -215,7 +215,8 @@ func (t *tree) eachKnown(f func(name string)) {
 	}
 }
 
-// takeMarks returns the paths that may have changed. Those that stay open keep their marks.
+// takeMarks returns the paths that may have changed. Those that stay open keep their marks. From now on, hard links
+// are separate files, as they are for the caller: a write gets a copy.
 func (t *tree) takeMarks() (map[string]mark, error) {
 	if err := t.markChanged(); err != nil {
 		return nil, err
@@ -226,7 +227,7 @@ func (t *tree) takeMarks() (map[string]mark, error) {
 		t.mu.Unlock()
 		return map[string]mark{}, nil
 	}
-	t.marks = map[string]mark{}
+	t.marks, t.linked = map[string]mark{}, map[uint64]bool{}
 	for name := range t.open {
 		if t.marks[name] = marks[name] & (appended | written); marks[name]&appended == 0 {
 			t.marks[name] = written
