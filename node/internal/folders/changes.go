@@ -44,6 +44,8 @@ const (
 	partSize = 64 << 20
 	// racyFor is how long after a write the next one may get the same time.
 	racyFor = 50 * time.Millisecond
+	// clockSlack is how far the clock of a file system may be from that of the node.
+	clockSlack = time.Minute
 )
 
 type changesHead struct {
@@ -259,7 +261,7 @@ func (w *changesWriter) writeFile(was, e *entry, m mark) error {
 	_, _ = rand.Read(e.slot[:])
 	old, op, start := cmp.Or(was, &entry{kind: kindFile}), byte(opReplace), int64(0)
 	switch {
-	case m&^altered == appended && old.kind == kindFile && e.size >= old.size && w.hasPrefix(file, old):
+	case m&^altered == appended && w.hasOnlyGrown(file, old, e, m):
 		op, start = opAppend, old.size
 	case m&(replaced|renamed) == 0:
 		op = opWrite
@@ -283,9 +285,15 @@ func (w *changesWriter) writeFile(was, e *entry, m mark) error {
 	return errors.Join(err, w.out.WriteByte(endOfAll))
 }
 
-// hasPrefix reports whether a file still begins with an entry. Only a blind tree needs to look.
-func (w *changesWriter) hasPrefix(file *os.File, old *entry) bool {
-	if !w.tree.blind() {
+// hasOnlyGrown reports whether the new end of a file is all that the caller needs. That has no mode and no time. Only a
+// blind tree needs to look at the content.
+func (w *changesWriter) hasOnlyGrown(file *os.File, old, e *entry, m mark) bool {
+	mtime := time.Unix(0, e.mtime)
+	isTimeSet := time.Until(mtime) > clockSlack || w.tree.startedAt.Sub(mtime) > clockSlack
+	switch {
+	case old.kind != kindFile || e.size < old.size || old.path != "" && e.mode != old.mode || m&altered != 0 && isTimeSet:
+		return false
+	case !w.tree.blind():
 		return true
 	}
 	blocks, err := cut(file, 0, old.size, old.blocks, nil)

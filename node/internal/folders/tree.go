@@ -44,7 +44,8 @@ type tree struct {
 	hasBegun bool                 // the worker has had a call
 	isBroken bool
 	stopTrap func()
-	idleAt   time.Time
+
+	startedAt, idleAt time.Time
 
 	mu      sync.Mutex
 	marks   map[string]mark // what processes have touched since the last call; guarded by mu
@@ -101,7 +102,7 @@ func (t *tree) makeAround(dir string) error {
 
 // start prepares the tree for a new worker.
 func (t *tree) start(ctx context.Context, v *version) error {
-	t.id, t.serial, t.hasBegun = rand.Text()[:16], 0, false
+	t.id, t.serial, t.hasBegun, t.startedAt = rand.Text()[:16], 0, false, time.Now()
 	t.own, t.open, t.tasks = map[string]*ownEntry{}, nil, map[string]bool{}
 	t.marks, t.linked = map[string]mark{}, map[uint64]bool{}
 	if t.isBlind {
