@@ -34,5 +34,5 @@ type FolderPlace struct {
 	Path  string // of the folder on the caller's machine
 	Top   string // the copy is at Top + Path; "" if the node has the caller's own folder
 	User  uint32 // the sandbox.User that the process must run as
-	Notes string // a file in which the process should note what it opens for writing; usually ""
+	Notes string // a file in which the process should note what it opens for writing, unless it is read-only
 }

@@ -53,10 +53,7 @@ func (f *callerFolder) allow(a *sandbox.Access) {
 	if place.Top == "" {
 		return
 	}
-	a.Read, a.Write = append(a.Read, place.Top), append(slices.Clip(a.Write), place.Top+place.Path)
-	if place.Notes != "" {
-		a.Write = append(a.Write, place.Notes)
-	}
+	a.Read, a.Write = append(a.Read, place.Top), append(slices.Clip(a.Write), place.Top+place.Path, place.Notes)
 	a.Show, a.ShowAt = place.Top+place.Path, place.Path
 }
 

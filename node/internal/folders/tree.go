@@ -30,7 +30,7 @@ type tree struct {
 	shelf    *shelf
 	path     string // of the folder on the caller's machine
 	top      string // stands for / of that machine
-	notes    string // see readAppends; "" unless the worker has started blind
+	notes    string // see readAppends; it is read-only unless the tree is blind
 	root     *os.File
 	user     sandbox.User
 	uid, gid int // of the user
@@ -52,6 +52,8 @@ type tree struct {
 	linked  map[uint64]bool // inodes to which they have made hard links since then; guarded by mu
 	isBlind bool            // no trap sees their changes, so it has no links to the shelf; guarded by mu
 	since   unix.Timespec   // if it is blind, the files with a later change time may have changed; guarded by mu
+
+	inodes map[string]uint64 // if it is blind, what each path was at that time; guarded by mu
 }
 
 // ownEntry is what a call has left at a path.
@@ -68,6 +70,7 @@ func newTree(sh *shelf, root string) (*tree, error) {
 		shelf: sh, path: root, top: filepath.Join(s.cfg.TreeDir, strconv.FormatInt(s.trees.Add(1), 10)),
 		user: s.cfg.Sandbox.NewTaskUser(), uid: os.Geteuid(), gid: -1, version: new(version), isBlind: s.noTrap.Load(),
 	}
+	t.notes, t.inodes = t.top+".notes", map[string]uint64{}
 	err := t.makeAround(root)
 	if t.user != 0 { // only its group lets it in, so that it cannot move the folder
 		t.uid, t.gid = s.cfg.Sandbox.Owner(t.user)
@@ -105,11 +108,13 @@ func (t *tree) start(ctx context.Context, v *version) error {
 	t.id, t.serial, t.hasBegun, t.startedAt = rand.Text()[:16], 0, false, time.Now()
 	t.own, t.open, t.tasks = map[string]*ownEntry{}, nil, map[string]bool{}
 	t.marks, t.linked = map[string]mark{}, map[uint64]bool{}
+	mode := fs.FileMode(0o400)
 	if t.isBlind {
-		t.notes = t.top + ".notes"
-		if err := errors.Join(os.WriteFile(t.notes, nil, 0o600), os.Chown(t.notes, t.uid, t.gid)); err != nil {
-			return err
-		}
+		mode = 0o600
+	}
+	os.Remove(t.notes)
+	if err := errors.Join(os.WriteFile(t.notes, nil, mode), os.Chown(t.notes, t.uid, t.gid)); err != nil {
+		return err
 	}
 	return errors.Join(t.moveTo(ctx, v), t.resetClock())
 }
@@ -253,6 +258,9 @@ func (t *tree) restore(ctx context.Context, names []string) error {
 		}
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
+		}
+		if t.blind() {
+			t.noteInode(c, name)
 		}
 	}
 	return nil

@@ -149,18 +149,28 @@ func (t *tree) loseSight() error {
 	c := t.cursor()
 	defer c.close()
 	err := c.walk(".", func(name string, info *unix.Stat_t) error {
+		defer t.noteInode(c, name)
 		if info.Mode&unix.S_IFMT != unix.S_IFREG || !t.isShared(info) {
 			return nil
 		}
 		return t.unshare(c, name, info)
 	})
-	if err != nil {
+	if err = errors.Join(err, os.Chmod(t.notes, 0o600)); err != nil {
 		return err
 	}
 	t.mu.Lock()
 	t.isBlind = true
 	t.mu.Unlock()
 	return t.resetClock()
+}
+
+// noteInode remembers which file the node has left at a path.
+func (t *tree) noteInode(c *cursor, name string) {
+	var info unix.Stat_t
+	_, _ = c.stat(name, &info)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.inodes[name] = info.Ino
 }
 
 // resetClock notes that the marks have all changes so far. It asks the file system, whose clock may be another one.
@@ -176,24 +186,31 @@ func (t *tree) resetClock() error {
 	return err
 }
 
-// markChanged does the work of the trap for a blind tree.
+// markChanged does the work of the trap for a blind tree. The files in a renamed folder keep their change times, so it
+// also compares inodes.
 func (t *tree) markChanged() error {
 	t.mu.Lock()
-	isBlind, since := t.isBlind, t.since.Nano()
+	isBlind, since, before := t.isBlind, t.since.Nano(), t.inodes
 	t.mu.Unlock()
 	if !isBlind {
 		return nil
 	}
-	marks, seen, c := t.readAppends(), map[string]bool{}, t.cursor()
+	marks, inodes, c := t.readAppends(), make(map[string]uint64, len(before)), t.cursor()
 	defer c.close()
 	err := errors.Join(t.resetClock(), c.walk(".", func(name string, info *unix.Stat_t) error {
-		if seen[name] = true; marks[name] == 0 && (info.Ctim.Nano() >= since || t.lookup(name) == nil) {
-			marks[name] = renamed
+		switch inodes[name] = info.Ino; {
+		case before[name] != info.Ino && (before[name] != 0 || marks[name] == 0):
+			marks[name] |= replaced
+		case info.Ctim.Nano() < since:
+		case marks[name] == 0:
+			marks[name] = written | altered
+		default:
+			marks[name] |= altered
 		}
 		return nil
 	}))
 	t.eachKnown(func(name string) {
-		if !seen[name] {
+		if inodes[name] == 0 {
 			marks[name] = replaced
 		}
 	})
@@ -202,6 +219,7 @@ func (t *tree) markChanged() error {
 	for name, m := range marks {
 		t.marks[name] |= m
 	}
+	t.inodes = inodes
 	return err
 }
 
@@ -222,7 +240,7 @@ func (t *tree) takeMarks() (map[string]mark, error) {
 		return nil, err
 	}
 	t.mu.Lock()
-	marks, isBlind := t.marks, t.isBlind
+	marks := t.marks
 	if len(marks) == 0 {
 		t.mu.Unlock()
 		return map[string]mark{}, nil
@@ -238,7 +256,7 @@ func (t *tree) takeMarks() (map[string]mark, error) {
 	defer c.close()
 	for name, m := range maps.Clone(marks) {
 		var info unix.Stat_t
-		if m&renamed == 0 || isBlind && t.lookup(name).isFolder() {
+		if m&renamed == 0 {
 			continue
 		}
 		if t.lookup(name).isFolder() {
@@ -298,7 +316,7 @@ func (t *tree) readAppends() map[string]mark {
 		if name := t.nameOf(note[min(1, len(note)):]); filepath.IsLocal(name) && note[0] == 'a' {
 			marks[name] |= appended
 		} else if filepath.IsLocal(name) {
-			marks[name] |= replaced
+			marks[name] |= written
 		}
 	}
 	t.mu.Lock()

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
 import sys
 from importlib.machinery import ModuleSpec, SourceFileLoader
@@ -38,7 +39,7 @@ class FolderCopy:
         sys.path += [os.path.normpath(os.path.join(self.root, path)) for path in settings.get("path", ())]
         if settings.get("umask") is not None:
             os.umask(settings["umask"])
-        if os.environ.get("_PYTASKS_FOLDER_NOTES"):
+        with contextlib.suppress(OSError):  # the file is read-only if the node sees this very call
             self.note_writes(os.open(os.environ["_PYTASKS_FOLDER_NOTES"], os.O_WRONLY | os.O_APPEND))
 
     def note_writes(self, fd: int) -> None:
@@ -48,7 +49,8 @@ class FolderCopy:
                 kind = b"a" if args[2] & os.O_APPEND and not args[2] & os.O_TRUNC else b"w"
                 os.write(fd, kind + os.fsencode(os.path.realpath(args[0])) + b"\0")
 
-        sys.addaudithook(hook)
+        if os.fstat(fd).st_mode & 0o200:  # root can open any file
+            sys.addaudithook(hook)
 
     def enter(self, directory: str, keeps_own: bool) -> None:
         """Goes to the caller's working directory. With keeps_own, one that the code has chosen stays. The node may have
