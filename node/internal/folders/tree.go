@@ -214,6 +214,7 @@ func (t *tree) moveTo(ctx context.Context, v *version) error {
 			delete(t.own, name)
 		}
 	}
+	t.dropClashes(v, changed)
 	t.version = v
 	if !isInside(v.head.Dir, t.path) {
 		if err := t.makeAround(v.head.Dir); err != nil {
@@ -221,6 +222,28 @@ func (t *tree) moveTo(ctx context.Context, v *version) error {
 		}
 	}
 	return t.restore(ctx, slices.Sorted(maps.Keys(changed)))
+}
+
+// dropClashes forgets the work of calls where they have a file and a version has a folder, or the other way around.
+func (t *tree) dropClashes(v *version, changed map[string]bool) {
+	if len(t.own) == 0 {
+		return
+	}
+	for _, name := range slices.Collect(maps.Keys(changed)) {
+		for dir := path.Dir(name); dir != "." && v.lookup(name) != nil; dir = path.Dir(dir) {
+			if own := t.own[dir]; own != nil && !own.entry.isFolder() {
+				changed[dir] = true
+				delete(t.own, dir)
+			}
+		}
+	}
+	for name := range t.own {
+		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+			if changed[dir] && !v.lookup(dir).isFolder() {
+				delete(t.own, name)
+			}
+		}
+	}
 }
 
 func hasSameContent(a, b *entry) bool {
