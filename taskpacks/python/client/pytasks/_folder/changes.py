@@ -11,7 +11,7 @@ import os
 import shutil
 import stat
 import time
-from typing import Dict, Iterator, List, Optional, Set, Tuple
+from typing import Dict, Iterator, List, Optional, Set, Tuple, Union
 
 from .._base.notices import tell
 from . import rules
@@ -24,6 +24,7 @@ from .staging import APPEND, DELETE, WRITE, Change, own_name
 
 MAX_TOLD = 10  # files with two versions that get a line each
 MAX_HEADER = 4096  # bytes
+ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
 
 
 class Conflicts:
@@ -74,7 +75,7 @@ class Merge:
     def prefix_for(self, prefix: str) -> str:
         """Returns a real folder for a folder of the call."""
         if prefix not in self.folders:
-            self.put(Change(WRITE, NOTHING, Entry(prefix[:-1], FOLDER, 0o777)))
+            self.put(Change(WRITE, NOTHING, Entry(prefix[:-1], FOLDER, ANY_MODE)))
         return self.folders[prefix]
 
     def identity_of(self, path: str, info: Optional[os.stat_result]) -> bytes:
@@ -111,7 +112,8 @@ class Merge:
         is_foreign = is_foreign and path not in self.index.outputs  # two of these must not be mixed
         is_known = identity in (change.base, NOTHING) or entry.kind != FOLDER and self.is_expendable(path, info, change.base)
         if identity == entry.identity() and not is_foreign:
-            self.write(path, change, info, has_content=True) if is_known else None
+            if is_known and entry.mode != ANY_MODE:
+                self.write(path, change, info)
         elif is_known and self.is_empty(path, info) and not is_foreign:
             self.write(path, change, info)
         elif entry.kind == FOLDER or (path, entry.identity()) not in self.conflicts.kept:
@@ -136,17 +138,21 @@ class Merge:
             self.journal.take_back()
             raise
 
-    def write(self, path: str, change: Change, info: Optional[os.stat_result], has_content: bool = False) -> None:
+    def write(self, path: str, change: Change, info: Optional[os.stat_result]) -> None:
         entry, full = change.entry._replace(path=path), self.root + "/" + path
+        if info is not None and (entry.kind == FOLDER) != stat.S_ISDIR(info.st_mode):
+            self.remove(path, info)
+            info = None
         with self.noted(path, info, {FOLDER: IS_FOLDER, LINK: IS_LINK}.get(entry.kind, (entry.size, entry.mtime))):
-            if info is not None and (entry.kind == FOLDER) != stat.S_ISDIR(info.st_mode):
-                os.rmdir(full) if stat.S_ISDIR(info.st_mode) else os.remove(full)
-            if entry.kind == LINK:  # the next scan checks where it leads
+            if entry.kind == LINK:
                 temporary = self.beside(path)
                 os.symlink(os.fsdecode(entry.content), temporary)
-                return os.replace(temporary, full)
-            if entry.kind == FOLDER:
-                os.chmod(full, entry.mode) if has_content else os.mkdir(full, entry.mode)
+                os.replace(temporary, full)
+            elif entry.kind == FOLDER:
+                if info is None:
+                    os.mkdir(full, entry.mode & 0o777)
+                if entry.mode != ANY_MODE:
+                    set_mode(full, entry.mode)
             elif info is not None and change.operation == WRITE and self.is_open(info):
                 overwrite(full, change.staged, entry)
             else:
@@ -174,6 +180,9 @@ class Merge:
         info = os.lstat(self.root + "/" + entry.path)
         if self.scanner.why_stays(entry.path, entry.kind == FOLDER)[1]:
             self.index.outputs[entry.path], self.index.is_saved = signature_of(info), False
+        elif entry.kind == LINK:
+            with contextlib.suppress(ValueError, OSError):  # it leads outside, which is for the next scan to judge
+                self.index.put(*Reader(self.index, opened=()).read(entry.path, info))
         else:
             self.index.put(entry._replace(mode=info.st_mode & 0o777) if entry.kind == FOLDER else entry, signature_of(info))
 
@@ -192,11 +201,13 @@ class Merge:
         if written and self.name in written.appended:
             return
         full, size, now = self.root + "/" + path, info.st_size if info else 0, time.time_ns()
-        if size and change.entry.size == os.path.getsize(change.staged):
+        if size and change.base in (NOTHING, Entry(path, FILE, 0).identity()):
             check_header(full, change.staged, path)
-        with self.noted(path, info, (size + os.path.getsize(change.staged), now), self.name):
+        with self.noted(path, info, (size + change.entry.size, now), self.name):
             fd = os.open(full, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, change.entry.mode)
             try:
+                if info is None:
+                    set_mode(fd, change.entry.mode)
                 add_to(fd, change.staged)
                 with contextlib.suppress(PermissionError):  # it belongs to a colleague
                     os.utime(fd, ns=(now, now))
@@ -207,6 +218,7 @@ class Merge:
             self.index.put(Entry(path, FILE, 0), UNSURE)
         if self.index.signatures.get(path) == (signature_of(info) if info else UNSURE):
             self.index.signatures[path], self.index.is_saved = signature_of(after), False
+        if path in self.index.signatures:
             self.index.unread.add(path)
 
     def delete(self, change: Change) -> None:
@@ -222,9 +234,20 @@ class Merge:
             return tell("a call has deleted %s, but it stays: it has content that the call has not seen" % (
                 rules.listing([path])
             ))
-        with self.noted(path, info, ABSENT):
-            os.rmdir(full) if stat.S_ISDIR(info.st_mode) else os.remove(full)
+        self.remove(path, info)
+
+    def remove(self, path: str, info: os.stat_result, appender: str = "") -> None:
+        with self.noted(path, info, ABSENT, appender):
+            (os.rmdir if stat.S_ISDIR(info.st_mode) else os.remove)(self.root + "/" + path)
         self.index.remove(path)
+
+
+def set_mode(file: Union[str, int], mode: int) -> None:
+    """Undoes the umask. A folder keeps the bit with which it passes on its group, and some disks have no modes."""
+    now = stat.S_IMODE(os.stat(file).st_mode)
+    if now & 0o777 != mode:
+        with contextlib.suppress(PermissionError):
+            os.chmod(file, now & ~0o777 | mode)
 
 
 def add_to(fd: int, staged: str) -> None:

@@ -130,7 +130,8 @@ class Staging:
                 file.write(data)
         os.chmod(staged, entry.mode | 0o400)
         os.utime(staged, ns=(time.time_ns(), entry.mtime))
-        return Change(change.operation, change.base, entry._replace(content=b"".join(content)), staged, has_node_paths)
+        entry = entry._replace(content=b"".join(content), size=os.path.getsize(staged))  # of an append, only the new end
+        return Change(change.operation, change.base, entry, staged, has_node_paths)
 
     def find(self, hash: bytes, size: int) -> bytes:
         """Returns a block that the folder has had when the call was sent."""
