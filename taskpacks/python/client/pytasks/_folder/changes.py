@@ -11,7 +11,7 @@ import os
 import shutil
 import stat
 import time
-from typing import Dict, Iterator, List, Optional, Set, Tuple, Union
+from typing import Callable, Dict, Iterator, List, Optional, Set, Tuple, Union
 
 from .._base.notices import tell
 from . import rules
@@ -34,10 +34,10 @@ class Conflicts:
         self.numbers: Dict[str, int] = {}  # the last one for each path
         self.kept: Set[Tuple[str, bytes]] = set()  # the paths, with the identities
 
-    def name_for(self, root: str, path: str) -> str:
+    def name_for(self, path: str, is_free: Callable[[str], bool]) -> str:
         number, (prefix, name) = self.numbers.get(path, 0) + 1, split(path)
         stem = prefix + os.fsdecode(os.fsencode(name)[:230])
-        while lstat("%s/%s.conflict-%d" % (root, stem, number)):
+        while not is_free("%s.conflict-%d" % (stem, number)):
             number += 1
         if len(self.numbers) >= MAX_TOLD:
             tell("more files have two versions: look for names that end with .conflict-1")
@@ -90,12 +90,17 @@ class Merge:
             return b""
         return entry.identity()
 
-    def is_expendable(self, path: str, info: Optional[os.stat_result], base: bytes) -> bool:
-        """Reports whether calls have left a file that this one could not know: in an earlier start, or one that stays."""
+    def is_earlier(self, path: str, info: Optional[os.stat_result]) -> bool:
+        """Reports whether the calls of an earlier start have left a path as it is. Their changes all come again."""
         written = self.journal and self.journal.find(path, state_of(info))
-        if written and written.is_earlier:
+        return bool(written and written.is_earlier)
+
+    def is_known(self, path: str, info: Optional[os.stat_result], identity: bytes, change: Change) -> bool:
+        """Reports whether a path has what the call has found, or the work of calls that it could not see."""
+        if identity in (change.base, NOTHING) or self.is_earlier(path, info):
             return True
-        return base == NOTHING and info is not None and self.index.outputs.get(path) == signature_of(info)
+        is_output = info is not None and self.index.outputs.get(path) == signature_of(info)
+        return is_output and change.base == NOTHING and change.entry.kind != FOLDER
 
     def put(self, change: Change) -> None:
         entry, (prefix, name) = change.entry, split(change.entry.path)
@@ -105,26 +110,42 @@ class Merge:
             tell("%s has paths of a node, which cannot show the folder at %s: write relative paths into files" % (
                 rules.listing([path]), self.root,
             ))
+        if change.operation == APPEND and info and state_of(info) in (IS_FOLDER, IS_LINK):
+            if self.is_earlier(path, info) and self.make_empty(path, info):
+                self.remove(path, info, appender="-")  # the path stays that of an earlier start
+                info = None
         if change.operation == APPEND and (info is None or stat.S_ISREG(info.st_mode)):
             return self.append(path, change, info)
         identity = self.identity_of(path, info)
         is_foreign = entry.kind == FOLDER and info is not None and reason in (rules.HISTORY, rules.ENVIRONMENT)
         is_foreign = is_foreign and path not in self.index.outputs  # two of these must not be mixed
-        is_known = identity in (change.base, NOTHING) or entry.kind != FOLDER and self.is_expendable(path, info, change.base)
+        is_known = self.is_known(path, info, identity, change)
         if identity == entry.identity() and not is_foreign:
             if is_known and entry.mode != ANY_MODE:
                 self.write(path, change, info)
-        elif is_known and self.is_empty(path, info) and not is_foreign:
+        elif is_known and not is_foreign and self.make_empty(path, info):
             self.write(path, change, info)
         elif entry.kind == FOLDER or (path, entry.identity()) not in self.conflicts.kept:
             self.conflicts.kept.add((path, entry.identity()))
-            path = self.conflicts.name_for(self.root, path)
-            self.write(path, change, None)
+            path = self.conflicts.name_for(path, self.is_free)
+            self.write(path, change, lstat(self.root + "/" + path))
         if entry.kind == FOLDER:
             self.folders[entry.path + "/"] = path + "/"
 
-    def is_empty(self, path: str, info: Optional[os.stat_result]) -> bool:
-        return state_of(info) != IS_FOLDER or not os.listdir(self.root + "/" + path)
+    def is_free(self, path: str) -> bool:
+        info = lstat(self.root + "/" + path)
+        return info is None or self.is_earlier(path, info) and self.make_empty(path, info)
+
+    def make_empty(self, path: str, info: Optional[os.stat_result]) -> bool:
+        """Removes from a folder what no call of this start could see, and reports whether that was all."""
+        if state_of(info) != IS_FOLDER:
+            return True
+        for inside in (path + "/" + name for name in os.listdir(self.root + "/" + path)):
+            if inside.endswith("/__pycache__"):
+                shutil.rmtree(self.root + "/" + inside, ignore_errors=True)
+            elif self.is_free(inside):
+                self.remove(inside, os.lstat(self.root + "/" + inside))
+        return not os.listdir(self.root + "/" + path)
 
     @contextlib.contextmanager
     def noted(self, path: str, info: Optional[os.stat_result], after: State, appender: str = "") -> Iterator[None]:
@@ -197,8 +218,7 @@ class Merge:
         return (info.st_dev, info.st_ino) in self.open and info.st_nlink == 1
 
     def append(self, path: str, change: Change, info: Optional[os.stat_result]) -> None:
-        written = self.journal and self.journal.find(path, state_of(info))
-        if written and self.name in written.appended:
+        if self.journal and self.name in self.journal.appended_to(path, state_of(info)):
             return
         full, size, now = self.root + "/" + path, info.st_size if info else 0, time.time_ns()
         if size and change.base in (NOTHING, Entry(path, FILE, 0).identity()):
@@ -227,10 +247,7 @@ class Merge:
         info = lstat(full)
         if info is None or os.path.realpath(os.path.dirname(full)) != os.path.dirname(full):
             return
-        if state_of(info) == IS_FOLDER and os.listdir(full) == ["__pycache__"]:
-            shutil.rmtree(full + "/__pycache__", ignore_errors=True)
-        is_known = self.identity_of(path, info) == change.base or self.is_expendable(path, info, change.base)
-        if not is_known or not self.is_empty(path, info):
+        if not self.is_known(path, info, self.identity_of(path, info), change) or not self.make_empty(path, info):
             return tell("a call has deleted %s, but it stays: it has content that the call has not seen" % (
                 rules.listing([path])
             ))

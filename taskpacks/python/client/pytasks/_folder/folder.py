@@ -77,7 +77,7 @@ class Folder:
                 self.inputs.pop(run, None)
             if self.inputs.get(run, (-1, ""))[0] != self.generation:
                 self.inputs[run] = self.generation, journal.inputs_key(self.changed)
-            return self.inputs[run][1] + os.path.relpath(os.getcwd(), self.root), "%x" % journal.results
+            return self.inputs[run][1] + os.path.relpath(os.getcwd(), self.root), journal.results_key()
 
     def refresh(self, nodes: Any, link: Link, is_committing: bool = False) -> None:
         """Brings the index up to date. Before that, versions without an id get theirs."""

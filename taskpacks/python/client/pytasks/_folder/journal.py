@@ -2,7 +2,8 @@
 
 That start finds their files in the folder, and gets their changes once more with their results. The files must not look
 like new input, or no result could be used again. And no line must be appended twice. Each record is written before its
-change, so a program that is killed leaves at most one record too many. The record null takes back the one before it."""
+change, so a program that is killed leaves at most one record too many. The record null takes back the one before it,
+and any other one confirms it."""
 
 from __future__ import annotations
 
@@ -22,6 +23,7 @@ from .scan import lstat
 State = Tuple[int, int]  # of a path: the size and the time of a file, or one of these
 ABSENT, IS_FOLDER, IS_LINK = (-1, 0), (-2, 0), (-3, 0)
 APPEND_TIME = 1_000_000_000  # the longest that an append takes, in nanoseconds
+PAGE = 4096  # a write that is killed ends at a multiple of so many bytes
 
 
 def state_of(info: Optional[os.stat_result]) -> State:
@@ -46,6 +48,8 @@ class Journal:
         self.file = "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
         self.paths: Dict[str, Written] = {}
         self.results = 0  # stands for the changes that this start has got
+        self.calls = 0  # how often it has asked for results_key
+        self.starts: Dict[int, Tuple[Set[str], List[str]]] = {}  # the changes and the keys of those like this one so far
         self.inputs = ""  # the first result of inputs_key in the last start
         self.has_begun = False
         self.fd = -1
@@ -62,17 +66,28 @@ class Journal:
                 record = json.loads(line)
                 if last and record is not None:
                     self.add(last[0], last[1], last[2], tuple(last[3]), tuple(last[4]), is_earlier=True)
-                self.inputs, last = (record, []) if isinstance(record, str) else (self.inputs, record or [])
+                last = record if isinstance(record, list) else []
+                if isinstance(record, str):
+                    self.inputs = record
+                elif isinstance(record, dict):
+                    changes, keys = self.starts.setdefault(record["start"], (set(), []))
+                    keys.append(record["key"]) if "key" in record else changes.add(record["changes"])
         if last:
             self.write(None)
             self.recover(last[0], last[1], last[2], tuple(last[3]), tuple(last[4]))
 
     def recover(self, path: str, appender: str, original: int, before: State, after: State) -> None:
-        """Finds out whether the last change has happened. An append gets its time in a second step."""
-        state = state_of(lstat(self.index.root + "/" + path))
-        if state == after or appender and state[0] == after[0] and abs(state[1] - after[1]) < APPEND_TIME:
+        """Finds out whether the last change has happened. An append has several steps, and a part of one is undone."""
+        full = self.index.root + "/" + path
+        state = state_of(lstat(full))
+        has_begun = appender and state != before and abs(state[1] - after[1]) < APPEND_TIME
+        if state == after or has_begun and state[0] == after[0]:
             self.write((path, appender, original, before, state))
             self.add(path, appender, original, before, state, is_earlier=True)
+        elif has_begun and max(before[0], 0) <= state[0] < after[0] and 0 in (state[0] % PAGE, (state[0] - before[0]) % PAGE):
+            with contextlib.suppress(OSError):
+                os.remove(full) if before == ABSENT else os.truncate(full, before[0])
+                os.utime(full, ns=(before[1], before[1]))
 
     def write(self, record: object) -> None:
         if self.fd >= 0:
@@ -82,8 +97,13 @@ class Journal:
         written = self.paths.get(path)
         return written if written is not None and written.state == state else None
 
+    def appended_to(self, path: str, state: State) -> Set[str]:
+        """Returns the changes whose lines a file has. The program may have added its own."""
+        written = self.paths.get(path)
+        return written.appended if written is not None and written.state[0] <= state[0] else set()
+
     def add(self, path: str, appender: str, original: int, before: State, after: State, is_earlier: bool) -> None:
-        written = self.find(path, before) or Written(original, before, set(), False)
+        written = self.find(path, before) or Written(original, before, self.appended_to(path, before), False)
         if appender:
             written.appended.add(appender)
         is_earlier = is_earlier or bool(appender) and written.is_earlier
@@ -104,6 +124,22 @@ class Journal:
         self.paths.update({path: written} if written else {})
         with contextlib.suppress(OSError):
             self.write(None)
+
+    def note_changes(self, name: str) -> None:
+        """Takes the changes of a task, when they are in the folder."""
+        with contextlib.suppress(OSError):
+            self.write({"start": self.start, "changes": name})
+        self.results ^= int.from_bytes(hashlib.sha256(name.encode()).digest()[:16], "big")
+        self.starts = {number: start for number, start in self.starts.items() if name in start[0]}
+
+    def results_key(self) -> str:
+        """Returns what stands for the files from earlier calls, for the next call. Which of these have arrived is a
+        matter of timing. So while this start gets only what an earlier one has got, it repeats the keys of that."""
+        earlier = [keys[self.calls] for _, keys in self.starts.values() if self.calls < len(keys)]
+        key, self.calls = earlier[-1] if earlier else "%x" % self.results, self.calls + 1
+        with contextlib.suppress(OSError):
+            self.write({"start": self.start, "key": key})
+        return key
 
     def inputs_key(self, changed: List[str]) -> str:
         """Returns the digest of the folder without the work of the calls. changed has the paths that are new to the

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 import threading
 from typing import Any, Dict, List, Set
@@ -106,4 +105,4 @@ class Receiver:
             if len(self.applied) > MAX_TREES:
                 del self.applied[next(iter(self.applied))]
             if journal is not None:
-                journal.results ^= int.from_bytes(hashlib.sha256(name.encode()).digest()[:16], "big")
+                journal.note_changes(name)

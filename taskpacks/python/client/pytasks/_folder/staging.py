@@ -125,7 +125,7 @@ class Staging:
                 hash, size = BLOCK.unpack(content[-1])
                 if size > MAX_BLOCK:
                     raise self.damaged("a block is too large")
-                data = self.find(hash, size) if source == FROM_FILE else self.take(size)
+                data = self.find(hash, size, entry.path, file.tell()) if source == FROM_FILE else self.take(size)
                 has_node_paths = has_node_paths or top in data
                 file.write(data)
         os.chmod(staged, entry.mode | 0o400)
@@ -133,18 +133,19 @@ class Staging:
         entry = entry._replace(content=b"".join(content), size=os.path.getsize(staged))  # of an append, only the new end
         return Change(change.operation, change.base, entry, staged, has_node_paths)
 
-    def find(self, hash: bytes, size: int) -> bytes:
-        """Returns a block that the folder has had when the call was sent."""
-        offset, length = SOURCE.unpack(self.take(SOURCE.size))
-        path, data = self.checked(os.fsdecode(self.take(length))), b""
-        with contextlib.suppress(OSError):
-            fd = os.open(self.root + "/" + path, os.O_RDONLY | os.O_NONBLOCK)
-            try:
-                data = os.pread(fd, size, offset)
-            finally:
-                os.close(fd)
+    def find(self, hash: bytes, size: int, new_path: str, new_offset: int) -> bytes:
+        """Returns a block that the folder has had when the call was sent. An earlier start may have moved it."""
+        old_offset, length = SOURCE.unpack(self.take(SOURCE.size))
+        for path, offset in (self.checked(os.fsdecode(self.take(length))), old_offset), (new_path, new_offset):
+            with contextlib.suppress(OSError):
+                fd = os.open(self.root + "/" + path, os.O_RDONLY | os.O_NONBLOCK)
+                try:
+                    data = os.pread(fd, size, offset)
+                finally:
+                    os.close(fd)
+                if hashlib.sha256(data).digest() == hash:
+                    return data
+        data = self.nodes.read("GET", "/folders/%s/%s" % (self.task["folder"], hash.hex()), wait=60)
         if hashlib.sha256(data).digest() != hash:
-            data = self.nodes.read("GET", "/folders/%s/%s" % (self.task["folder"], hash.hex()), wait=60)
-            if hashlib.sha256(data).digest() != hash:
-                raise self.damaged("a block of %s has another content" % path)
+            raise self.damaged("a block of %s has another content" % new_path)
         return data
