@@ -117,7 +117,8 @@ class Link:
 
     def put(self, nodes: Any, version: Version, content: bytes, **fields: Any) -> Tuple[str, Dict[str, Any]]:
         """Sends a head. content stands for that of the folder. Returns the id, and the answer."""
-        version.head = json.dumps({"root": self.folder.root, "dir": version.directory, "session": SESSION, **fields}).encode()
+        session = "%s-%d" % (SESSION, self.folder.receiver.failures)
+        version.head = json.dumps({"root": self.folder.root, "dir": version.directory, "session": session, **fields}).encode()
         id = content.hex() + hashlib.sha256(version.head).hexdigest()[32:]
         return id, version.put(nodes, id, version.head)
 

@@ -36,6 +36,7 @@ class Receiver:
         self.trees: Dict[str, Tree] = {}
         self.applied: Dict[str, int] = {}  # the highest serial number of each tree; the least recent comes first
         self.count = 0  # of the tasks whose changes are in the folder
+        self.failures = 0  # of those that have not arrived; a worker that has such changes must get no further calls
         self.journals: Dict[str, Journal] = {}  # by the name of their run
         self.place = ""  # for Staging
 
@@ -47,7 +48,11 @@ class Receiver:
                 tree = self.trees.setdefault(staging.head["tree"], Tree())
                 with tree.lock:
                     self.merge_in_order(nodes, staging, tree)
-        except OSError as err:
+        except Exception as err:
+            with self.lock:
+                self.count, self.failures = self.count + 1, self.failures + 1
+            if not isinstance(err, OSError):
+                raise
             raise OSError(err.errno, "%s: task %s has finished, but its files cannot be written to %s" % (
                 err.strerror, task["id"], self.root,
             )) from None
