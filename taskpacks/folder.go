@@ -9,6 +9,8 @@ const ChangesType = "application/vnd.pytasks.changes"
 type Folder interface {
 	// Group is the same for the calls that may use the same FolderCopy, one after the other.
 	Group() string
+	// Wants reports whether NewCopy would be much faster with the FolderCopy of another group.
+	Wants(group string) bool
 	// WorkDir returns the caller's working directory, as an absolute path of the caller's machine.
 	WorkDir() string
 	// NewCopy returns the folder for a process that is about to start. The caller must call Release.

@@ -6,12 +6,16 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
 
 // This file gives processes the folder of their caller: see taskpacks.Folder.
+
+// minIdleToFree keeps two programs that run in one folder from ending each other's workers between their calls.
+const minIdleToFree = 250 * time.Millisecond
 
 var errSharedFolder = taskpacks.Permanent(&taskpacks.Error{
 	Reason: taskpacks.ReasonError, Type: "FileError", Aborted: true,
@@ -37,6 +41,22 @@ func newCallerFolder(ctx context.Context) (*callerFolder, error) {
 		return nil, err
 	}
 	return &callerFolder{FolderCopy: own, workDir: call.Folder.WorkDir()}, nil
+}
+
+// freeFolder ends an idle worker whose copy the folder of ctx wants, and waits until that is free.
+func (h *Host) freeFolder(ctx context.Context) {
+	call, _ := taskpacks.CallFrom(ctx)
+	if call.Folder == nil {
+		return
+	}
+	isFound := false
+	for _, w := range h.removeIdle(func(w *worker) bool {
+		isWanted := !isFound && time.Since(w.idleAt) > minIdleToFree && call.Folder.Wants(w.kind.folder)
+		isFound = isFound || isWanted
+		return isWanted
+	}) {
+		<-w.cleanedUp
+	}
 }
 
 // taskUser returns the user for a process that has a folder, which may be nil.

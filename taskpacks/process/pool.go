@@ -165,6 +165,7 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 	if w, err := p.take(k); w != nil || err != nil { // another call may have finished in the meantime
 		return w, err
 	}
+	p.host.freeFolder(ctx)
 	return p.newWorker(ctx, log, turn, k)
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"pytasks/fsm"
@@ -13,6 +14,9 @@ import (
 
 // awaitPeers is how long a task asks again for a version. A node that has it may be restarting.
 const awaitPeers, retryPeers = 5 * time.Second, 250 * time.Millisecond
+
+// manyEntries take as long to link as a worker takes to start.
+const manyEntries = 2000
 
 // Use is the folder of one attempt. It implements taskpacks.Folder.
 type Use struct {
@@ -55,10 +59,30 @@ func (u *Use) Close() { u.shelf.release(u.version) }
 func (u *Use) Changes() []taskpacks.File { return u.changes }
 
 // Group implements taskpacks.Folder.
-func (u *Use) Group() string {
-	h := &u.version.head
-	return fmt.Sprint(u.shelf.dir, "\x00", h.Session, "\x00", h.Root, "\x00", h.Proof != "")
+func (u *Use) Group() string { return u.family() + u.version.head.Session }
+
+// family is the same for all starts of a program.
+func (u *Use) family() string {
+	return fmt.Sprint(u.shelf.dir, "\x00", u.version.head.Root, "\x00", u.version.head.Proof != "", "\x00")
 }
+
+// Wants implements taskpacks.Folder. The workers of an earlier start would keep their trees for minutes.
+func (u *Use) Wants(group string) bool {
+	s, count := u.shelf.store, 0
+	if group == u.Group() || !strings.HasPrefix(group, u.family()) {
+		return false
+	}
+	for _, p := range &u.version.pages {
+		if p != nil {
+			count += len(p.entries)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return (count >= manyEntries || count > 0 && s.noTrap.Load()) && !slices.ContainsFunc(s.idle, u.fits)
+}
+
+func (u *Use) fits(t *tree) bool { return t.shelf == u.shelf && t.path == u.version.head.Root }
 
 // WorkDir implements taskpacks.Folder.
 func (u *Use) WorkDir() string { return u.version.head.Dir }
@@ -72,7 +96,7 @@ func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
 	var t *tree
 	s.mu.Lock()
 	for i, idle := range slices.Backward(s.idle) {
-		if idle.shelf == u.shelf && idle.path == root {
+		if u.fits(idle) {
 			t, s.idle = idle, slices.Delete(s.idle, i, i+1)
 			break
 		}

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import hashlib
-import os
 import struct
+import sys
 import zlib
 from typing import Iterator, NamedTuple
 
@@ -13,6 +13,7 @@ PAGES = 256
 FILE, FOLDER, LINK = b"f", b"d", b"l"
 NOTHING = b"-" + hashlib.sha256().digest()[:16]  # the identity of a path that does not exist
 OWN_PREFIX = ".pytasks-"  # of the temporary files that this package puts into a folder
+ENCODING = sys.getfilesystemencoding(), sys.getfilesystemencodeerrors()  # os.fsencode is three times as slow
 
 ENTRY = struct.Struct(">HcHqq16sI")  # the length of the path, the fields of Entry, and the length of the content
 BLOCK = struct.Struct(">32sI")  # the hash and the size
@@ -39,10 +40,10 @@ class Entry(NamedTuple):
     def unpack(cls, record: bytes) -> Entry:
         length, kind, mode, mtime, size, slot, _ = ENTRY.unpack_from(record)
         end = ENTRY.size + length
-        return cls(os.fsdecode(record[ENTRY.size:end]), kind, mode, mtime, size, slot, record[end:])
+        return cls(record[ENTRY.size:end].decode(*ENCODING), kind, mode, mtime, size, slot, record[end:])
 
     def pack(self) -> bytes:
-        path = os.fsencode(self.path)
+        path = self.path.encode(*ENCODING)
         fields = ENTRY.pack(len(path), self.kind, self.mode, self.mtime, self.size, self.slot, len(self.content))
         return fields + path + self.content
 
@@ -59,12 +60,12 @@ class Entry(NamedTuple):
 
     def term(self) -> int:
         """Returns its share of the digest of a folder, which is a sum, so that it can follow single changes."""
-        text = b"%s\0%s%d%s" % (os.fsencode(self.path), self.kind, self.mode >> 6 & 1, self.content)
+        text = b"%s\0%s%d%s" % (self.path.encode(*ENCODING), self.kind, self.mode >> 6 & 1, self.content)
         return int.from_bytes(hashlib.blake2b(text, digest_size=16).digest(), "big")
 
 
 def page_of(path: str) -> int:
-    return zlib.crc32(os.fsencode(path)) % PAGES
+    return zlib.crc32(path.encode(*ENCODING)) % PAGES
 
 
 def digest_of(terms: int) -> bytes:

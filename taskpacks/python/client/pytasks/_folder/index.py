@@ -82,7 +82,7 @@ class Index:
         for path in gone:
             self.remove(path)
         for entry, signature in entries:
-            if entry == self.get(entry.path):
+            if entry.path in self.signatures and entry == self.get(entry.path):
                 self.is_saved = self.is_saved and self.signatures[entry.path] == signature
                 self.signatures[entry.path] = signature
                 self.unread.discard(entry.path)
@@ -94,7 +94,8 @@ class Index:
 
     def put(self, entry: Entry, signature: int) -> None:
         path, number = entry.path, page_of(entry.path)
-        self.remove(path)
+        if path in self.signatures:
+            self.remove(path)
         self.pages[number][path], self.signatures[path] = entry.pack(), signature
         self.terms, self.size, self.is_saved = self.terms + entry.term(), self.size + entry.size, False
         self.page_hashes.pop(number, None)

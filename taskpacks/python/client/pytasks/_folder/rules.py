@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import functools
 import re
-from typing import Iterator, NamedTuple, Optional, Pattern, Sequence, Tuple
+from typing import Callable, Iterator, NamedTuple, Optional, Sequence, Tuple
 
 IGNORE = ".pytasksignore"
 NAMED = 5  # paths in a message
@@ -43,8 +43,9 @@ MEMBER = re.compile(r"\[:(\w+):\]|(\\.|.)(?:-(\\.|.))?", re.S)
 
 
 class Rule(NamedTuple):
-    expression: str  # for a path or a name; that of a folder ends with a slash
-    is_for_path: bool
+    expression: str
+    is_for_path: bool  # or else for a name
+    needs_folder: bool
     verdict: str
 
 
@@ -53,7 +54,9 @@ class Rules:
 
     def __init__(self, rules: Tuple[Rule, ...]) -> None:
         self.rules = rules
-        self.searches = [combine(rules, is_for_path) for is_for_path in (False, True)]
+        self.searches = [  # for files, and for folders
+            [combine(rules, is_for_path, is_folder) for is_for_path in (False, True)] for is_folder in (False, True)
+        ]
 
     def extended(self, prefix: str, text: str) -> Rules:
         """Returns the rules in a folder that has an ignore file. prefix is empty, or ends with a slash."""
@@ -61,18 +64,18 @@ class Rules:
 
     def verdict(self, path: str, is_folder: bool) -> Optional[str]:
         """Returns why something in this folder stays, GOES, or None if no rule matches."""
-        last = -1
-        for (pattern, numbers), text in zip(self.searches, (path.rpartition("/")[2], path)):
-            found = pattern.fullmatch(text + "/" if is_folder else text)
-            if found:
-                last = max(last, numbers[(found.lastindex or 1) - 1])
+        names, paths = self.searches[is_folder]
+        last = max(names(path[path.rfind("/") + 1:]), paths(path))
         return None if last < 0 else self.rules[last].verdict
 
 
-def combine(rules: Sequence[Rule], is_for_path: bool) -> Tuple[Pattern[str], Sequence[int]]:
-    """Returns one pattern for many rules, and the number of the rule that each of its groups stands for."""
-    numbers = [number for number, rule in enumerate(rules) if rule.is_for_path == is_for_path][::-1]
-    return re.compile("|".join(rules[number].expression + "()" for number in numbers) or "(?!)", re.S), numbers
+def combine(rules: Sequence[Rule], is_for_path: bool, is_folder: bool) -> Callable[[str], int]:
+    """Returns a function that gives the number of the last rule of a kind that matches, or -1."""
+    numbers = [
+        number for number, rule in enumerate(rules) if rule.is_for_path == is_for_path and is_folder >= rule.needs_folder
+    ][::-1]
+    match = re.compile("|".join(rules[number].expression + "()" for number in numbers) or "(?!)", re.S).fullmatch
+    return lambda text: numbers[(found.lastindex or 1) - 1] if (found := match(text)) else -1
 
 
 @functools.lru_cache(maxsize=None)
@@ -84,11 +87,11 @@ def parse(lines: Sequence[str], prefix: str, reason: str) -> Iterator[Rule]:
     for line in lines:
         line = re.sub(r"(\\.)| +$", lambda found: found[1] or "", line)
         verdict, line = (GOES, line[1:]) if line.startswith("!") else (reason, "" if line.startswith("#") else line)
-        end, line = ("/", line[:-1]) if line.endswith("/") else ("/?", line)
+        needs_folder, line = (True, line[:-1]) if line.endswith("/") else (False, line)
         if "/" in line:
-            yield Rule(re.escape(prefix) + translate(line[line.startswith("/"):]) + "(?<!/)" + end, True, verdict)
+            yield Rule(re.escape(prefix) + translate(line[line.startswith("/"):]), True, needs_folder, verdict)
         elif line:
-            yield Rule(translate(line) + "(?<!/)" + end, False, verdict)
+            yield Rule(translate(line), False, needs_folder, verdict)
 
 
 def translate(pattern: str) -> str:
