@@ -40,7 +40,7 @@ func TestOptionsReachTasks(t *testing.T) {
 func TestPrograms(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
-	for _, file := range []string{"test_settings.py", "test_calls.py", "test_projects.py"} {
+	for _, file := range []string{"test_settings.py", "test_calls.py", "test_projects.py", "test_folders.py"} {
 		t.Run(file, func(t *testing.T) {
 			t.Parallel()
 			run(t, libraries.Caller("python3"), "python3", file)
