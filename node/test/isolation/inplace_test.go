@@ -1,0 +1,57 @@
+package isolation
+
+import (
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+
+	"pytasks/node/config"
+	"pytasks/node/test/harness"
+)
+
+// inPlaceProgram prints whether a call has the program's own file, and what it has written.
+const inPlaceProgram = `import os, pytasks
+def look(name):
+    with open("log", "a") as log:
+        log.write("x")
+    return os.stat(name).st_ino
+if __name__ == "__main__":
+    open("log", "w").close()
+    with pytasks.Pool(folder=".") as pool:
+        print(pool.apply(look, ["job.py"]) == os.stat("job.py").st_ino, open("log").read(), sorted(os.listdir()))
+`
+
+// TestFolderInPlace checks that a shared folder is used in place only for a caller whose user the tasks have.
+func TestFolderInPlace(t *testing.T) {
+	harness.SkipIfShort(t)
+	n := userNode.newNode(t, "default")
+	project, client := n.dir+"/disk/project", n.dir+"/client"
+	err := errors.Join(os.Chmod(n.dir, 0o755), os.MkdirAll(project, 0o755), os.Chmod(project, 0o777),
+		os.WriteFile(project+"/job.py", []byte(inPlaceProgram), 0o644),
+		os.CopyFS(client+"/pytasks", os.DirFS(filepath.Join(harness.Repository(t), "taskpacks/python/client/pytasks"))))
+	if err != nil {
+		t.Fatal(err)
+	}
+	n.Flags = append(n.Flags, "--task-write", n.dir+"/disk")
+	n.startWith()
+	run := func(user *syscall.Credential, want string) {
+		cmd := exec.Command("/usr/bin/python3", "-B", "job.py")
+		cmd.Dir, cmd.SysProcAttr = project, &syscall.SysProcAttr{Credential: user}
+		cmd.Env = []string{"PYTASKS_ADDR=" + n.URL, "PYTHONPATH=" + client, "HOME=/nonexistent",
+			"PYTASKS_TOKEN=" + n.Login(config.FirstUser, harness.Cluster{n.Process}.AdminPassword())}
+		out, err := cmd.CombinedOutput()
+		if got := strings.TrimSpace(string(out)); err != nil || got != want+" x ['job.py', 'log']" {
+			t.Errorf("as %v, the program has printed %q and ended with %v, want %s", user, got, err, want)
+		}
+	}
+	if os.Geteuid() != 0 {
+		run(nil, "True")
+		return
+	}
+	run(&syscall.Credential{Uid: ordinaryUser, Gid: ordinaryUser}, "True")
+	run(nil, "False")
+}
