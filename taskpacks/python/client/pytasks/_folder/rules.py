@@ -60,7 +60,7 @@ class Rules:
 
     def extended(self, prefix: str, text: str) -> Rules:
         """Returns the rules in a folder that has an ignore file. prefix is empty, or ends with a slash."""
-        return Rules((*self.rules, *parse(re.split(r"\r?\n", text), prefix, LISTED)))
+        return Rules((*self.rules, *parse(re.split(r"[\r\n]", text), prefix, LISTED)))
 
     def verdict(self, path: str, is_folder: bool) -> Optional[str]:
         """Returns why something in this folder stays, GOES, or None if no rule matches."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import codecs
 import os
 import stat
 import time
@@ -151,8 +152,8 @@ def read_rules(file: str) -> str:
     except OSError as err:
         raise ValueError("cannot read %s: %s" % (file, err.strerror)) from None
     if content[:2] in (b"\xff\xfe", b"\xfe\xff"):  # PowerShell writes that
-        return content.decode("utf-16", "replace")
-    return content.decode("utf-8-sig", "surrogateescape")
+        content = content.decode("utf-16", "replace").encode()
+    return os.fsdecode(content[len(codecs.BOM_UTF8):] if content.startswith(codecs.BOM_UTF8) else content)
 
 
 def lstat(path: str) -> Optional[os.stat_result]:
