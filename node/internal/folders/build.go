@@ -190,6 +190,7 @@ func (sh *shelf) seal(e *entry) error {
 	sh.mu.Lock()
 	o := sh.objectOf(e.slot)
 	isSealed, has := o.isSealed, make(map[part]bool, len(o.parts))
+	mayBeLonger := o.charged > e.size+fileCost // it was damaged while the node was down
 	for _, p := range o.parts {
 		has[p] = true
 	}
@@ -219,6 +220,11 @@ func (sh *shelf) seal(e *entry) error {
 	o.writing.Lock()
 	defer o.writing.Unlock()
 	dir, name := int(sh.files.Fd()), e.slot.String()
+	if mayBeLonger {
+		if err := os.Truncate(filepath.Join(sh.files.Name(), name), e.size); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(unix.Fchmodat(dir, name, uint32(e.mode|0o400), 0), setTime(dir, name, e.mtime)); err != nil {
 		return err
 	}
