@@ -1,0 +1,120 @@
+package folders
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"flag"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"pytasks/node/config"
+	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
+)
+
+var (
+	firstSeed = flag.Int("folders.seed", 1, "the first seed")
+	seedCount = flag.Int("folders.seeds", 0, "how many seeds each test tries; 0 means 1 with -short, and otherwise 10")
+	only      = flag.String("folders.only", "", "run only the tests in check.py that have this in their names")
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// run runs classes of testdata/check.py. That asks for a fault with a line such as "kill 0", and gets a line back.
+func (c *cluster) run(t *testing.T, env []string, classes ...string) {
+	t.Helper()
+	c.start(t)
+	var addrs, dirs []string
+	for _, p := range c.nodes {
+		addrs, dirs = append(addrs, p.URL), append(dirs, p.DataDir())
+	}
+	seeds := 10
+	if testing.Short() {
+		seeds = 1
+	}
+	args := append([]string{"-B", "check.py", "-v", "-k", *only}, classes...)
+	cmd := exec.CommandContext(t.Context(), libraries.Caller("python3"), args...)
+	cmd.Dir = "testdata"
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "DATA_DIRS="+strings.Join(dirs, ","),
+		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"), "MACHINE="+c.name,
+		"PROGRAM="+harness.Program(t), fmt.Sprint("FIRST_SEED=", *firstSeed), fmt.Sprint("SEEDS=", cmp.Or(*seedCount, seeds)))
+	env = append(env, "PYTASKS_TOKEN="+c.nodes[0].Login(config.FirstUser, c.nodes.AdminPassword()))
+	var report bytes.Buffer
+	cmd.Env, cmd.Stderr = append(cmd.Env, env...), &report
+	answers, inErr := cmd.StdinPipe()
+	requests, outErr := cmd.StdoutPipe()
+	check(t, inErr, outErr, cmd.Start())
+	for lines := bufio.NewScanner(requests); lines.Scan(); fmt.Fprintln(answers) {
+		var number int
+		if _, err := fmt.Sscanf(lines.Text(), "kill %d", &number); err == nil {
+			c.nodes[number].Kill()
+		} else if lines.Text() == "start" {
+			c.start(t)
+		} else {
+			t.Fatalf("got the request %q, want kill or start", lines.Text())
+		}
+	}
+	if err := cmd.Wait(); err != nil {
+		t.Fatalf("%v\n%s", err, &report)
+	}
+	t.Log(&report)
+}
+
+func TestRandom(t *testing.T) {
+	for _, m := range []machine{root, user, translated, blindRoot, blindUser, blindTranslated} {
+		t.Run(m.name, func(t *testing.T) {
+			if m != translated {
+				harness.SkipIfShort(t)
+			}
+			if m == blindRoot || m == blindTranslated {
+				harness.LeaveToTestAll(t)
+			}
+			t.Parallel()
+			m.newCluster(t, 1).run(t, nil, "Random")
+		})
+	}
+}
+
+func TestStories(t *testing.T) {
+	for _, m := range []machine{user, root, blindTranslated} {
+		t.Run(m.name, func(t *testing.T) {
+			if harness.SkipIfShort(t); m != user {
+				harness.LeaveToTestAll(t)
+			}
+			t.Parallel()
+			m.newCluster(t, 1).run(t, nil, "Attempts", "Safety")
+		})
+	}
+}
+
+func TestKilledProgram(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	user.newCluster(t, 1).run(t, nil, "KilledProgram")
+}
+
+func TestRestartedNode(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	user.newCluster(t, 1).run(t, nil, "RestartedNode")
+}
+
+func TestKilledNodes(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	user.newCluster(t, 3).run(t, nil, "KilledNodes")
+}
+
+func TestFullDisks(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	c, callerDisk := root.newCluster(t, 1, "--min-free-disk", "16MiB"), t.TempDir()
+	mountSmallDisk(t, callerDisk, 32)
+	mountSmallDisk(t, c.nodes[0].DataDir(), 256)
+	c.run(t, []string{"SMALL_DISK=" + callerDisk}, "FullDisks")
+}

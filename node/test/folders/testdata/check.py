@@ -1,0 +1,390 @@
+"""The tests that folders_linux_test.go runs."""
+
+import errno
+import os
+import pathlib
+import random
+import shutil
+import signal
+import subprocess
+import unittest
+
+from support import DATA_DIRS, PATIENCE, SEEDS, Case, ask, shelf_files, spoiled_files
+
+
+class Random(Case):
+    def test_same_as_a_local_pool(self):
+        for seed in SEEDS:
+            with self.subTest(seed=seed):
+                want = self.local(seed)
+                self.assertSame(self.output("program.py", "cluster", seed) + self.outcome(), want)
+                self.assertEqual(self.errors, "")
+                self.assertEqual(spoiled_files(), [])
+
+    def test_the_machine_is_what_its_name_says(self):
+        self.write({"input": "text"})
+        got = self.story("""
+            def look():
+                return "/folders/" in os.getcwd(), os.stat("input").st_nlink == 1
+        """, "print(*pool.submit(look).result())")
+        self.assertEqual(got, ["%s %s" % ("translated" in os.environ["MACHINE"], "blind" in os.environ["MACHINE"])])
+
+
+class Attempts(Case):
+    def test_only_the_last_attempt_brings_files(self):
+        self.write({"log": "start\n", "input": "text"})
+        got = self.story("""
+            @pytasks.task(max_attempts=3)
+            def flaky(how):
+                attempt, found = meet(how), read("input") + " " + str(len(list(Path().glob(how + "-*"))))
+                append("log", "%s %d\\n" % (how, attempt))
+                write("%s-%d" % (how, attempt), found)
+                if attempt < 3:
+                    os.remove("input")
+                    os._exit(1) if how == "crash" else 1 / 0
+                if how == "fail":
+                    raise KeyError(how)
+        """, """
+            for how in "raise", "crash", "fail":
+                print(type(flaky.options(folder=".", retry={"initial": "1ms"}).submit(how).exception()).__name__)
+        """)
+        self.assertEqual(got, ["NoneType", "NoneType", "KeyError"])
+        self.assertEqual(self.files(), {
+            "log": "start\nraise 3\ncrash 3\nfail 3\n", "input": "text",
+            "raise-3": "text 0", "crash-3": "text 0", "fail-3": "text 0",
+        })
+
+    def test_a_call_that_crashes_or_times_out_leaves_nothing(self):
+        self.write({"input": "text"})
+        got = self.story("""
+            @pytasks.task(max_attempts=1)
+            def spoil(how):
+                if how == "look":
+                    return read("input"), os.path.exists("half")
+                write("half", "half")
+                append("input", " and more")
+                os.kill(os.getpid(), signal.SIGKILL) if how == "crash" else signal.pause()
+        """, """
+            for how, options in ("crash", {}), ("hang", {"timeout": 1}):
+                print(spoil.options(folder=".", **options).submit(how).exception() is not None)
+                print(*spoil.options(folder=".").submit("look").result())
+        """)
+        self.assertEqual(got, ["True", "text False"] * 2)
+        self.assertEqual(self.files(), {"input": "text"})
+
+    def test_a_call_sees_the_work_of_its_inputs(self):
+        got = self.story("""
+            def first():
+                append("log", "call\\n")
+                os.symlink("log", "link")
+
+            def second(_):
+                return read("link").split()
+        """, """
+            pool.submit(int).result()
+            write("log", "program\\n")
+            os.utime("log", (time.time() + 0.01,) * 2)  # too new for the index to trust
+            print(*pool.submit(second, pool.submit(first)).result())
+        """)
+        self.assertEqual(got, ["program call"])
+
+
+class Safety(Case):
+    def test_one_run_does_not_see_the_writes_of_another(self):
+        self.write({name: "text" for name in ("written", "appended", "mapped", "cut", "linked", "mode", "time")})
+        self.story("""
+            import mmap
+
+            def spoil():
+                subprocess.run("echo x 1<> written; echo x >> appended; ln linked other; echo x > other", shell=True)
+                with open("mapped", "r+b") as file:
+                    mmap.mmap(file.fileno(), 0)[0] = 0
+                os.truncate("cut", 1)
+                os.chmod("mode", 0o700)
+                os.utime("time", (1, 1))
+                os._exit(1)
+        """, "assert pool.submit(spoil).exception()")
+        got = self.story("", "print(*pool.map(read, sorted(set(os.listdir()) - {'story.py'})))")
+        self.assertEqual((got, spoiled_files()), ([" ".join(["text"] * 7)], []))
+
+    def test_conflicts_keep_both_versions(self):
+        self.write({name: "old" for name in ("edited", "deleted", "removed", "log", "gone/old")})
+        self.witness.actions["edit"] = lambda: (
+            self.write({"edited": "user", "deleted": "user", "new": "user", "gone/new": "user", "kind/file": "user"}),
+            (self.folder / "removed").unlink(), (self.folder / "log").unlink(), self.write({"log/file": "user"}),
+        )
+        got = self.story("""
+            import shutil
+
+            def change():
+                for name in "edited", "new", "removed", "kind":
+                    write(name, "call")
+                append("log", "line")
+                os.remove("deleted")
+                shutil.rmtree("gone")
+                meet("edit")
+        """, """
+            pool.submit(change).result()
+            print(pool.submit(read, "log.conflict-1").result())
+        """)
+        self.assertEqual(got, ["line"])
+        self.assertEqual(self.files(), {
+            "edited": "user", "edited.conflict-1": "call", "new": "user", "new.conflict-1": "call", "deleted": "user",
+            "removed": "call", "gone/new": "user", "kind/file": "user", "kind.conflict-1": "call",
+            "log/file": "user", "log.conflict-1": "line",
+        })
+        for name in "edited", "new", "deleted", "gone", "kind":
+            self.assertRegex(self.errors, r"pytasks: (a call has deleted )?%s\b" % name)
+
+    def test_calls_that_write_one_name(self):
+        self.together("written 0", "written 1")
+        self.story("""
+            def race(n):
+                write("same", "same")
+                write("other", str(n))
+                write("kind", "file") if n else os.makedirs("kind/inside")
+                meet("written %d" % n)
+        """, """
+            futures = [pool.submit(race, n) for n in range(2)]
+            [future.result() for future in futures]
+            assert sorted(pool.submit(os.listdir).result()) == sorted(os.listdir())
+        """)
+        files = self.files()
+        self.assertEqual(files.pop("same"), "same")
+        self.assertEqual({files.pop("other"), files.pop("other.conflict-1")}, {"0", "1"})
+        self.assertEqual((list(files.values()), len(list(self.folder.glob("kind*/inside")))), (["file"], 1))
+
+    def test_nothing_is_written_through_a_link(self):
+        outside = self.top / "outside"
+        self.write({"../outside/" + name: "outside" for name in ("written", "appended", "deleted")})
+        self.write({folder + name: "outside" for name in ("written", "appended", "deleted") for folder in ("", "sub/")})
+
+        def make_links():
+            shutil.rmtree(self.folder / "sub")
+            for name in "sub", "made":
+                (self.folder / name).symlink_to(outside)
+            for name in "written", "appended", "deleted":
+                (self.folder / name).unlink()
+                (self.folder / name).symlink_to(outside / name)
+
+        self.witness.actions["link"] = make_links
+        self.story("""
+            def change(outside):
+                for folder in "", "sub/":
+                    write(folder + "written", "call")
+                    append(folder + "appended", "call")
+                    os.remove(folder + "deleted")
+                os.makedirs("made/deep")
+                os.chmod("sub", 0o700)
+                os.symlink(outside, "own")
+                meet("link")
+        """, "pool.submit(change, sys.argv[1]).result()", outside)
+        got = {path.name: path.read_text() for path in outside.iterdir()}
+        self.assertEqual(got, dict.fromkeys(("written", "appended", "deleted"), "outside"))
+        self.assertEqual(outside.stat().st_mode, self.folder.stat().st_mode)
+        self.assertEqual((self.folder / "sub.conflict-1/written").read_text(), "call")
+
+
+class KilledProgram(Case):
+    def test_random_moments(self):
+        for seed in SEEDS:
+            with self.subTest(seed=seed):
+                choices, run = random.Random(seed), "run-" + os.urandom(4).hex()
+                want, finished = self.local(seed, run), {}
+                for _ in range(2):
+                    program = self.start("program.py", "cluster", seed, run, DIE_AT=choices.randrange(300))
+                    out, errors = program.communicate(timeout=PATIENCE)
+                    self.assertIn(program.returncode, (0, -signal.SIGKILL), errors)
+                    self.assertNotRegex(errors, "both versions|but it stays|has changed")
+                    for name in (line.split()[0] for line in out.splitlines()):
+                        finished.setdefault(name, self.witness.runs[name])
+                self.assertSame(self.output("program.py", "cluster", seed, run) + self.outcome(), want)
+                self.assertEqual({name: self.witness.runs[name] for name in finished}, finished)
+                self.assertEqual(list(self.cache.rglob(".pytasks-*")), [])
+
+    def test_results_that_arrive_at_other_times(self):
+        """The first start has no result when it makes the second call, and the second start has one."""
+        functions, main = """
+            def note(n):
+                append("log", "%d\\n" % meet("call %d" % n))
+        """, """
+            with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
+                first = named.submit(note, 0)
+                if meet("start") > 1:
+                    first.result()
+                second = named.submit(note, 1)
+        """
+        run = "run-" + os.urandom(4).hex()
+        self.together("call 0", "call 1")
+        for _ in range(2):
+            self.story(functions, main, run)
+        self.assertEqual(self.files(), {"log": "1\n1\n"})
+
+    def test_a_log_that_the_program_shares(self):
+        self.write({".pytasksignore": "log\n"})
+        run = "run-" + os.urandom(4).hex()
+        for _ in range(2):
+            self.story("", """
+                with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
+                    for n in range(2):
+                        append("log", "program\\n")
+                        named.submit(append, "log", "call %d\\n" % n).result()
+            """, run)
+        self.assertEqual(self.files()["log"].splitlines(), ["program", "call 0", "program", "call 1", "program", "program"])
+
+
+class RestartedNode(Case):
+    def test_it_keeps_the_folder_and_mends_it(self):
+        contents = {"file%d" % n: os.urandom(20).hex() for n in range(8)}
+        self.write(contents)
+        want = list(contents.values())
+
+        def read_all():
+            return self.story("", "print(*pool.map(read, ['file%d' % n for n in range(8)]), sep='\\n')")
+
+        self.assertEqual(read_all(), want)
+        before = {path: os.stat(path).st_ino for path in shelf_files()}
+        ask("kill 0")
+        files = {pathlib.Path(path).read_bytes(): pathlib.Path(path) for path in before}
+        cut, changed, longer, lost = (files[text.encode()] for text in want[:4])
+        os.truncate(cut, 10)
+        changed.write_text(want[1][::-1])
+        longer.write_text(want[2] + "more")
+        lost.unlink()
+        os.truncate(next(path for content, path in files.items() if b"file4" in content), 5)  # a page
+        ask("start")
+        self.assertEqual(read_all(), want)
+        kept = [str(files[text.encode()]) for text in want[5:]]
+        self.assertEqual([os.stat(path).st_ino for path in kept], [before[path] for path in kept])
+
+    def test_in_the_middle_of_a_stage(self):
+        for seed in SEEDS[:3]:
+            with self.subTest(seed=seed):
+                want = self.local(seed)
+                self.witness.actions[some_call(want, seed)] = lambda: (ask("kill 0"), ask("start"))
+                self.assertSame(self.output("program.py", "cluster", seed) + self.outcome(), want)
+
+
+def some_call(lines, seed):
+    names = {line.split()[0] for line in lines if " do_" in line}
+    return random.Random(seed).choice(sorted(name for name in names if "program" not in name))
+
+
+class KilledNodes(Case):
+    def setUp(self):
+        super().setUp()
+        self.addCleanup(ask, "start")
+
+    def test_in_the_middle_of_a_stage(self):
+        for seed in SEEDS:
+            with self.subTest(seed=seed):
+                ask("start")
+                want = self.local(seed)
+                self.witness.actions[some_call(want, seed)] = lambda: ask("kill %d" % (seed % 3))
+                self.assertSame(self.output("program.py", "cluster", seed) + self.outcome(), want)
+
+    def test_the_node_with_the_only_copy(self):
+        """The program talks to the first node, and no other one runs its call until that is killed."""
+        def move_to(node):
+            subprocess.run([os.environ["PROGRAM"], "node", "label", node, "place=here"], check=True, capture_output=True)
+
+        move_to("n1")
+        self.write({"input": os.urandom(16).hex(), "log": ""})
+        self.witness.actions["work"] = lambda: (ask("kill 0"), move_to("n3"))
+        got = self.story("""
+            def work():
+                append("log", "line\\n")
+                meet("work")
+                return read("input")
+        """, """
+            with pytasks.Executor(folder=".", where={"place": "here"}) as placed:
+                print(placed.submit(work).result())
+            failed = pytasks.cluster._queue.nodes.request("GET", "/task?status=FAILURE")["items"]
+            print(*{task["error"]["type"] for task in failed})
+        """)
+        self.assertEqual(got, [self.files()["input"], "ValueLost"])
+        self.assertEqual(self.files()["log"], "line\n")
+
+
+FILLS = """
+    def fill(disk, leave):
+        info = os.statvfs(disk)
+        with open(disk + "/ballast", "wb") as file:
+            os.posix_fallocate(file.fileno(), 0, info.f_bavail * info.f_frsize - leave)
+
+    def make(size):
+        os.rename("input", "moved")
+        append("log", "x" * size)
+        Path("output").write_bytes(os.urandom(size).hex()[:size].encode())
+
+    def attempt(call):
+        try:
+            call().result()
+        except Exception as err:
+            return print(repr(str(err)))
+        print("done")
+"""
+
+
+class FullDisks(Case):
+    disk = os.environ.get("SMALL_DISK")
+
+    def tearDown(self):
+        for disk in self.disk, DATA_DIRS[0]:
+            pathlib.Path(disk, "ballast").unlink(missing_ok=True)
+
+    def assertMade(self, size):
+        self.assertEqual({name: len(text) for name, text in self.files().items()}, {
+            "moved": 4, "log": 5 + size, "output": size,
+        })
+
+    def test_of_the_caller(self):
+        for leave in 0, 1 << 20, 5 << 19:  # no room for a download, for the files, and for the longer log
+            with self.subTest(leave=leave):
+                self.setUp()
+                self.write({"input": "text", "log": "start"})
+                got = self.story(FILLS, """
+                    pool.submit(int).result()
+                    fill(sys.argv[1], int(sys.argv[2]))
+                    attempt(lambda: pool.submit(make, 1 << 20))
+                    print(read("input"), read("log"), *sorted(os.listdir()))
+                    os.remove(sys.argv[1] + "/ballast")
+                    attempt(lambda: pool.submit(make, 1 << 20))
+                """, self.disk, leave)
+                self.assertRegex(got[0], "%s.*cannot be written to %s" % (os.strerror(errno.ENOSPC), self.folder))
+                self.assertEqual(got[1:], ["text start input log story.py", "done"])
+                self.assertMade(1 << 20)
+                self.doCleanups()
+
+    def test_of_the_node_when_the_folder_arrives(self):
+        self.write({"input": "text", "log": "start"})
+        got = self.story(FILLS, """
+            pool.submit(int).result()
+            fill(sys.argv[1], 20 << 20)
+            Path("large").write_bytes(os.urandom(10 << 20))
+            attempt(lambda: pool.submit(make, 10))
+            os.remove(sys.argv[1] + "/ballast")
+            attempt(lambda: pool.submit(make, 10))
+            os.remove("large")
+        """, DATA_DIRS[0])
+        self.assertRegex(got[0], "disk")
+        self.assertEqual(got[1:], ["done"])
+        self.assertMade(10)
+
+    def test_of_the_node_when_a_call_writes(self):
+        self.write({"input": "text", "log": "start"})
+        got = self.story(FILLS, """
+            pool.submit(int).result()
+            fill(sys.argv[1], 24 << 20)
+            attempt(lambda: pool.submit(make, 5 << 20))
+            print(read("input"), read("log")[:9], *sorted(os.listdir()))
+            os.remove(sys.argv[1] + "/ballast")
+            attempt(lambda: pool.submit(make, 10))
+        """, DATA_DIRS[0])
+        self.assertRegex(got[0], "cannot return the files.*disk")
+        self.assertEqual(got[1:], ["text start input log story.py", "done"])
+        self.assertMade(10)
+
+
+if __name__ == "__main__":
+    unittest.main()
