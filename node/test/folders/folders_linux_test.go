@@ -87,7 +87,7 @@ func TestStories(t *testing.T) {
 				harness.LeaveToTestAll(t)
 			}
 			t.Parallel()
-			m.newCluster(t, 1).run(t, nil, "Attempts", "Safety")
+			m.newCluster(t, 1).run(t, nil, "Attempts", "Oddities", "Safety")
 		})
 	}
 }

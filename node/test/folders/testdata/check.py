@@ -72,6 +72,60 @@ class Attempts(Case):
         self.assertEqual(got, ["True", "text False"] * 2)
         self.assertEqual(self.files(), {"input": "text"})
 
+
+class Oddities(Case):
+    def test_files_that_workers_keep_open(self):
+        """The results arrive while further calls are sent, so each worker has many versions."""
+        self.write({".pytasksignore": "ignored.log\n"})
+        self.story("""
+            import logging
+
+            log = logging.getLogger("story")
+            log.addHandler(logging.FileHandler("sent.log"))
+            log.addHandler(logging.FileHandler("ignored.log"))
+
+            def note(n):
+                log.warning("%d", n)
+                if not hasattr(sys, "own"):
+                    sys.own = open("own-" + os.urandom(4).hex(), "w")
+                print(n, file=sys.own, flush=True)
+        """, """
+            futures = []
+            for n in range(40):
+                futures.append(pool.submit(note, n))
+                futures[max(0, n - 5)].result()
+                if n % 7 == 0:
+                    log.warning("%d", 100 + n)
+        """)
+        files = self.files()
+        files["own"] = "".join(files.pop(name) for name in list(files) if name.startswith("own-"))
+        del files[".pytasksignore"]
+        self.assertEqual({name: sorted(map(int, text.split())) for name, text in files.items()}, {
+            "own": [*range(40)], **dict.fromkeys(("sent.log", "ignored.log"), [*range(40), *range(100, 140, 7)]),
+        }, self.errors)
+
+    def test_what_a_call_locks(self):
+        got = self.story("""
+            def lock():
+                os.makedirs("locked/closed")
+                write("locked/closed/file", "call")
+                for path, mode in ("locked/closed/file", 0), ("locked/closed", 0), ("locked", 0o500):
+                    os.chmod(path, mode)
+        """, """
+            with pytasks.Executor(1, folder=".") as single:
+                single.submit(lock).result()
+                write("locked/new", "program")
+                print(*single.map(read, ["locked/new", "locked/closed/file"]))
+        """)
+        self.assertEqual(got, ["program call"])
+
+    def test_folders_that_trade_names(self):
+        self.write({"a/file": "a", "b/file": "b"})
+        for name in "ab":
+            os.utime(self.folder / name / "file", (1, 1))
+        self.story("", "pool.submit(os.system, 'mv a c; mv b a; mv c b').result()")
+        self.assertEqual(self.files(), {"a/file": "b", "b/file": "a"})
+
     def test_a_call_sees_the_work_of_its_inputs(self):
         got = self.story("""
             def first():
