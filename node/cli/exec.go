@@ -22,6 +22,7 @@ import (
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/execrun"
+	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/term"
 	"pytasks/taskpacks/process"
 )
@@ -59,8 +60,9 @@ func (c *cli) execCommand() *cobra.Command {
 		Long: `Run a command with bash on the cluster: once, or for each argument, line of input or number of
 --array. Several sources give all combinations. Flags come before the command.
 
-Files and folders that a command names go along, and new files come back. Output is printed in the order
-of the arguments. The argument is appended, unless the command has a placeholder:
+Files and folders that a command names go along, and new files come back. With --folder, a whole folder
+goes along, and all changes to it come back. Output is printed in the order of the arguments. The
+argument is appended, unless the command has a placeholder:
 
   {}    the argument          {.}   without its extension
   {/}   without its folder    {/.}  without both
@@ -75,6 +77,7 @@ if pytasks itself fails.`,
   pytasks exec --array 1-100 --cpu 4 './simulate --seed {} > run-{}.csv'
   find . -name '*.wav' -print0 | pytasks exec -0 flac
   pytasks exec --csv --header : --halt soon,fail=1 './align {reads} > {sample}.bam' :::: samples.csv
+  pytasks exec --folder . 'make {}' ::: figures tables
   pytasks exec --gpu 1 nvidia-smi`,
 	})
 	flags := cmd.Flags()
@@ -108,6 +111,8 @@ if pytasks itself fails.`,
 	})
 	flags.BoolVar(&o.run.DryRun, "dry-run", false, "print the commands, and run nothing")
 	flags.BoolVar(&o.run.Tag, "tag", false, "start each line of output with the arguments")
+	flags.StringVar(&o.run.Folder.Path, "folder", "", "send this whole folder, and apply what the commands change in it; "+
+		`"" sends none (default: folder under [tool.pytasks] in pyproject.toml)`)
 	flags.StringArrayVar(&o.inputs, "input", nil, "also send this file or folder; may have placeholders; can be repeated")
 	flags.BoolVar(&o.run.OnlyInputs, "only-inputs", false, "send only what --input names, and check no paths")
 	flags.StringArrayVar(&o.run.Shared, "shared", nil, "absolute paths in this folder mean the nodes' files; can be repeated")
@@ -215,6 +220,9 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 	if o.run.Dir, err = process.RealPath("."); err != nil {
 		return fmt.Errorf("find the working directory: %w", err)
 	}
+	if err := o.chooseFolder(cmd.Flags()); err != nil {
+		return err
+	}
 	umask := syscall.Umask(0o022) // the only way to read it
 	syscall.Umask(umask)
 	o.run.Umask = fs.FileMode(umask)
@@ -222,6 +230,24 @@ func (c *cli) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 		o.run.CacheDir = filepath.Join(dir, "pytasks", "exec")
 	}
 	o.run.API, err = c.client()
+	return err
+}
+
+// chooseFolder reads the default of --folder, and refuses the flags that are for single files.
+func (o *execOptions) chooseFolder(flags *pflag.FlagSet) (err error) {
+	if o.run.WriteClient = writeClient; !flags.Changed("folder") {
+		o.run.Folder, err = localfolder.OfProject(o.run.Dir)
+	}
+	for _, name := range []string{"input", "only-inputs", "output-dir"} {
+		switch {
+		case o.run.Folder.Path == "" || !flags.Changed(name):
+		case o.run.Folder.File != "":
+			return usagef(`--%s does not work with the folder that %s sets; add --folder="" to send none`,
+				name, o.run.Folder.File)
+		default:
+			return usagef("use only one of --folder and --%s", name)
+		}
+	}
 	return err
 }
 
@@ -254,6 +280,7 @@ func (c *cli) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 		return usagef("the command has a placeholder, but there are no arguments; add them after :::, " +
 			"or use --once if it is text")
 	}
+	o.run.Command = strings.Join(words, " ")
 	options := cmdline.Options{Quote: o.quote, Replace: o.replace, Warn: c.warn}
 	if err := o.readRows(sources, stdin, &options); err != nil {
 		return err

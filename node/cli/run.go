@@ -14,6 +14,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -25,6 +26,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -33,6 +35,7 @@ import (
 	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/python"
 	"pytasks/taskpacks/rawjson"
+	"pytasks/taskpacks/textfile"
 	"pytasks/taskpacks/typo"
 )
 
@@ -478,6 +481,19 @@ func (c *cli) send(ctx context.Context, api *client.Client, s *localScript) (*ht
 	return p, nil
 }
 
+var folderInHeader = regexp.MustCompile(`(?m)^# \[tool\.pytasks\]\s*\n(?:#(?: [^[].*)?\r?\n)*?# folder *= *(["']|false)`)
+
+// hasFolderOption reports whether the header of a script or its project asks for a folder.
+func hasFolderOption(file string) bool {
+	text, _ := textfile.ReadASCII(file)
+	if m := folderInHeader.FindSubmatch(text); m != nil {
+		return string(m[1]) != "false"
+	}
+	file, _ = filepath.Abs(file)
+	option, _ := localfolder.OfProject(filepath.Dir(file))
+	return option.Path != ""
+}
+
 // runScript sends a script, sets the type and release of the task, and returns the JSON Schema of its
 // arguments. If function is empty, it uses the script's only task, or lists the tasks and returns nil if
 // there are several.
@@ -490,6 +506,9 @@ func (c *cli) runScript(
 	}
 	if s.warnings != "" {
 		c.printWarnings(strings.Split(strings.ReplaceAll(s.warnings, "pytasks: ", ""), "\n"))
+	}
+	if hasFolderOption(file) {
+		c.warn("pytasks run ignores folder under [tool.pytasks]; to send the folder, call the task from Python")
 	}
 	p, err := c.send(ctx, api, s)
 	if err != nil {

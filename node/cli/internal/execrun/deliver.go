@@ -71,6 +71,11 @@ func (e outputError) Unwrap() error { return e.error }
 // deliver prints the output of a job, saves its files and records how it has ended. An error ends the run.
 func (r *run) deliver(ctx context.Context, j *job) error {
 	status, why := j.status()
+	if r.folder != nil && j.err == nil {
+		if err := r.folder.Receive(ctx, j.task, j.contents); err != nil {
+			return err // later changes may build on these
+		}
+	}
 	if j.outcome != nil {
 		for _, note := range j.outcome.Notes {
 			r.warn(string(note))
@@ -95,7 +100,7 @@ func (r *run) deliver(ctx context.Context, j *job) error {
 		if status != 0 {
 			r.log.addLeftovers(digests)
 		}
-		r.hint(j, stderr.String())
+		r.hint(ctx, j, stderr.String())
 	}
 	if j.halts {
 		r.causeStatus = status
@@ -137,11 +142,16 @@ func (j *job) status() (status int, why string) {
 
 // hint explains failures that the same command would not have on this machine. A pipeline can hide them in a status
 // of 0. It names only the first file that was missed, because each command may have its own.
-func (r *run) hint(j *job, errorOutput string) {
+func (r *run) hint(ctx context.Context, j *job, errorOutput string) {
 	if !r.report.hasMissedFile {
 		if name := missedFile(r.Dir, j, errorOutput); name != "" {
-			r.report.hasMissedFile = true
-			r.warn(fmt.Sprintf("command %d did not find %s: %s", j.number, cmdline.Quote(name), sendMore))
+			why := sendMore
+			if r.folder != nil {
+				why = r.folder.WhyMissing(ctx, name)
+			}
+			if r.report.hasMissedFile = why != ""; why != "" {
+				r.warn(fmt.Sprintf("command %d did not find %s: %s", j.number, cmdline.Quote(name), why))
+			}
 		}
 	}
 	if j.task.Error == nil {
@@ -151,6 +161,7 @@ func (r *run) hint(j *job, errorOutput string) {
 	case strings.Contains(stderr, "command not found"):
 		r.warn("programs must be installed on the nodes, or named with a relative path such as ./tool; " +
 			"of your shell's functions, only those of `export -f` go along")
+	case r.folder != nil: // the user has heard what stays here
 	case r.report.hasMissedFile || strings.Contains(j.task.Error.Message, "--task-read"): // the node has explained it
 	case strings.Contains(stderr, "No such file or directory") || strings.Contains(stderr, "No module named"):
 		r.warn(sendMore)
@@ -305,7 +316,7 @@ func (r *run) fetch(ctx context.Context, j *job) {
 		return
 	}
 	room := int64(maxFetchAhead)
-	_, _ = taskpacks.ReplaceFiles(text, func(f taskpacks.File) (json.RawMessage, error) {
+	keep := func(f taskpacks.File) (json.RawMessage, error) {
 		if f.Size < 0 || f.Size > room || j.contents[f.Digest] != nil {
 			return nil, nil
 		}
@@ -316,7 +327,11 @@ func (r *run) fetch(ctx context.Context, j *job) {
 			j.contents[f.Digest] = content.Bytes()
 		}
 		return nil, err
-	})
+	}
+	for _, f := range j.task.Changes {
+		_, _ = keep(taskpacks.File{Digest: f.SHA256, Name: f.Name, Size: f.Size})
+	}
+	_, _ = taskpacks.ReplaceFiles(text, keep)
 }
 
 // open returns the content of a file in the outcome of a job.

@@ -8,6 +8,7 @@
 //	run.go       prints the outputs in order, saves the files (target.go) and writes the log (joblog.go)
 //
 // progress.go shows and reports how far they are. resume.go finds the tasks of a named run's earlier starts.
+// folder.go sends a whole folder in place of the input files.
 //
 // Start reading at Run.
 package execrun

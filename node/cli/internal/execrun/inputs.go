@@ -45,6 +45,7 @@ type finder struct {
 	inputs  map[inputKey]*input
 	scripts map[scriptKey]*script // nil for files that are none
 	checked map[string]bool       // programs
+	root    string                // the folder that goes along as a whole, or ""
 
 	hasReplacedLink bool // see warnReplaced
 }
@@ -101,9 +102,9 @@ func (f *finder) addNamed(j *job, words cmdline.Words, args []string) error {
 	if err := f.addAll(j, slices.Concat(words.Whole, relative), wholeWord); err != nil {
 		return err
 	}
-	if len(j.inputs) == 0 && len(requests) == 0 && slices.Contains(readsFolder, j.program) &&
+	if f.root == "" && len(j.inputs) == 0 && len(requests) == 0 && slices.Contains(readsFolder, j.program) &&
 		!slices.ContainsFunc(words.Whole[min(1, len(words.Whole)):], path.IsAbs) {
-		f.warn(j.program + " runs in an empty folder, because the command names no file; to send this one, add --input .")
+		f.warn(j.program + " runs in an empty folder, because the command names no file; to send this one, add --folder .")
 	}
 	return f.addAll(j, words.Parts, partOfWord)
 }
@@ -140,6 +141,9 @@ func (f *finder) addAll(j *job, texts []string, c certainty) error {
 // add lets a file go along if a text names one. It also adds the folders on the way to it, even if the file does
 // not exist: the command may create it there.
 func (f *finder) add(j *job, text string, c certainty) error {
+	if f.root != "" {
+		return f.checkOutside(text, c)
+	}
 	if path.IsAbs(text) {
 		return f.checkAbsolute(text, c)
 	}
@@ -235,6 +239,10 @@ func (f *finder) checkAbsolute(text string, c certainty) error {
 	if c == partOfWord {
 		f.warn(fmt.Sprintf("paths in %s mean the node's files, and not yours; if that is right, add --shared %[1]s", shared))
 		return nil
+	}
+	if f.root != "" {
+		return fmt.Errorf("%s is outside of the folder %s, so on a node it means the node's file. Pass a folder that "+
+			"contains both, or add --shared %s if the nodes have that folder, too", text, f.root, cmdline.Quote(shared))
 	}
 	return fmt.Errorf("%s is an absolute path, so on a node it means the node's file. Write %s to use yours, or add "+
 		"--shared %s if the nodes have that folder, too", text, cmdline.Quote(f.relative(name)), cmdline.Quote(shared))

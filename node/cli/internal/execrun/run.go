@@ -20,6 +20,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -50,6 +51,10 @@ type Config struct {
 	Umask      fs.FileMode
 	Getenv     func(string) string
 	Environ    []string // all variables here, as KEY=value; they are not sent
+
+	Folder      localfolder.Option     // replaces Inputs, OnlyInputs, Target and Overwrite
+	Command     string                 // the text of Template
+	WriteClient func(dir string) error // writes the Python client into a folder
 
 	Target    string // the folder that files come back to; created if missing
 	Overwrite bool   // replace existing files
@@ -117,6 +122,10 @@ type run struct {
 	meter    *runview.Meter
 	halter
 
+	folder    *localfolder.Folder // nil without Config.Folder
+	version   string              // of folder, for the batch that submit is sending
+	folderKey string              // stands for version in the keys of a named run
+
 	// Only for a named run:
 	earlier     map[string]wire.ResumableTask // by their keys
 	commands    map[string]bool               // the commandID of each job, also of those that Resume leaves out
@@ -134,6 +143,12 @@ type run struct {
 // ended, unless the run has a name.
 func Run(ctx context.Context, cfg Config) (status int, err error) {
 	r := &run{Config: &cfg, tag: "exec-" + strings.ToLower(rand.Text()[:10]), warned: map[string]bool{}}
+	if r.Folder.Path != "" {
+		if err := r.openFolder(ctx); err != nil {
+			return 0, err
+		}
+		defer r.folder.Close()
+	}
 	earlierFailures, err := r.plan(ctx)
 	if err != nil {
 		return 0, err
@@ -188,6 +203,9 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 	f := &finder{
 		Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn,
 		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{}, checked: map[string]bool{},
+	}
+	if r.folder != nil {
+		f.root = r.folder.Root
 	}
 	var arguments [][]string // of each job
 	hasWarned := false

@@ -87,7 +87,7 @@ func (f *finder) followScripts(j *job, command cmdline.Words, args []string) err
 			f.checkScriptVariables(s, all)
 		}
 	}
-	if f.OnlyInputs {
+	if f.OnlyInputs || f.root != "" {
 		return nil
 	}
 	return f.addMentioned(j, all, args)
@@ -344,7 +344,8 @@ func (f *finder) checkProgram(name string, scripts []*script) {
 		return
 	}
 	isIn := func(dir string) bool { return isInside(local, dir) }
-	if !f.OnlyInputs && !slices.ContainsFunc(nodeFolders, isIn) && !slices.ContainsFunc(f.Shared, isIn) &&
+	isShared := slices.ContainsFunc(f.Shared, isIn) && (f.root == "" || !isIn(f.root))
+	if !f.OnlyInputs && !slices.ContainsFunc(nodeFolders, isIn) && !isShared &&
 		f.staysHere("PATH") && !strings.Contains(local, "/shims/") { // pyenv and others manage the system's versions
 		f.warn(fmt.Sprintf("%s is %s here, but nodes use their own PATH; write a relative path to send it, or add "+
 			"--shared %s if they find it, too", name, local, cmdline.Quote(filepath.Dir(local))))

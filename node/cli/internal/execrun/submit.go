@@ -193,6 +193,9 @@ func isTooLarge(err error) bool {
 
 func (r *run) submitBatch(ctx context.Context, batch []*job) error {
 	for tries := 1; ; tries++ {
+		if err := r.snapshot(ctx); err != nil {
+			return err
+		}
 		tasks := make([]client.Submission, len(batch))
 		uploads, uploading := errgroup.WithContext(ctx)
 		uploads.SetLimit(transfers)
@@ -288,7 +291,7 @@ func (r *run) submission(ctx context.Context, j *job) (task client.Submission, e
 		return task, err
 	}
 	task = r.Task
-	task.Run = r.name
+	task.Run, task.Folder = r.name, r.version
 	task.Type, task.Release, task.Tags = packName+".call."+typeName(j.program), r.release, []string{r.tag}
 	if r.Jobs > 0 {
 		task.Limit = fmt.Appendf(nil, `{"key":%q,"running":%d}`, r.tag, r.Jobs)
@@ -299,7 +302,9 @@ func (r *run) submission(ctx context.Context, j *job) (task client.Submission, e
 	}
 	if err == nil && r.isNamed() {
 		var key string
-		key, err = resumeKey(task)
+		keyed := task
+		keyed.Folder = r.folderKey // the version differs in each start
+		key, err = resumeKey(keyed)
 		task.ResumeKeys = []string{key}
 	}
 	return task, err

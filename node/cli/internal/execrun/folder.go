@@ -1,0 +1,61 @@
+package execrun
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"os"
+	"path"
+	"slices"
+
+	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/localfolder"
+)
+
+// This file has what differs if a whole folder goes along. Then jobs have no inputs, and their outcomes no files.
+
+func (r *run) openFolder(ctx context.Context) (err error) {
+	r.folder, err = localfolder.Open(ctx, localfolder.Config{
+		Option: r.Folder, WriteClient: r.WriteClient, Say: r.Say,
+		Forward: func(w http.ResponseWriter, request *http.Request) {
+			if request.Method != http.MethodPost {
+				r.API.Forward(w, request)
+				return
+			}
+			_ = r.meter.Upload(request.Context(), request.ContentLength, func(ctx context.Context) error {
+				r.API.Forward(w, request.WithContext(ctx))
+				return nil
+			})
+		},
+	})
+	if err == nil {
+		r.Shared = append(slices.Clip(r.Shared), r.folder.Root) // absolute paths into it work
+	}
+	return err
+}
+
+// snapshot sends the folder for the next batch.
+func (r *run) snapshot(ctx context.Context) (err error) {
+	if r.folder != nil {
+		r.version, r.folderKey, err = r.folder.Snapshot(ctx, localfolder.Run{
+			Name: r.Task.Run, Command: r.Command, IsResumed: len(r.earlier) > 0, Outputs: []string{r.JobLog},
+		})
+	}
+	return err
+}
+
+// checkOutside takes the place of add. It finds the paths of this machine that are not in the folder.
+func (f *finder) checkOutside(text string, c certainty) error {
+	if path.IsAbs(text) {
+		return f.checkAbsolute(text, c)
+	}
+	name := path.Join(f.Dir, text)
+	if isInside(name, f.root) || isInside(f.root, name) || c == partOfWord {
+		return nil
+	}
+	if _, err := os.Lstat(name); err == nil && text != "" {
+		f.warn(fmt.Sprintf("%s is outside of the folder %s, so commands cannot use it; pass a folder that contains both",
+			cmdline.Quote(text), f.root))
+	}
+	return nil
+}
