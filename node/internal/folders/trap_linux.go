@@ -275,7 +275,8 @@ func accessOf(e effect, position int, flags uint64) (a access, follows bool) {
 	case flags&(unix.O_PATH|unix.O_DIRECTORY) != 0:
 		return access{}, false
 	case flags&writerFlags == 0:
-		return access{needsCopy: flags&replacerFlags == replacerFlags}, false
+		isReplacer := flags&replacerFlags == replacerFlags
+		return access{needsCopy: isReplacer, archives: isReplacer}, false
 	}
 	a = access{mark: written, needsCopy: flags&exclusive != exclusive, truncates: flags&unix.O_TRUNC != 0}
 	if flags&unix.O_APPEND != 0 && !a.truncates {

@@ -30,6 +30,7 @@ type access struct {
 	needsCopy  bool // it would change a file of the shelf, or notice that the file has other names
 	truncates  bool
 	links      bool // it gives the file another name
+	archives   bool // if it opens a folder, it will do the same to the files in there, as tar does
 	isOpenFile bool // it names a descriptor, so a copy would not help
 }
 
@@ -66,6 +67,9 @@ func (t *tree) nameOf(path string) string {
 // before runs while a process waits in a system call. If it returns an error, the call fails with that.
 func (t *tree) before(a access) error {
 	name := t.nameOf(a.path)
+	if a.archives && strings.TrimPrefix(a.path, t.top) == t.path {
+		name = "."
+	}
 	if name == "" {
 		return nil
 	}
@@ -73,6 +77,9 @@ func (t *tree) before(a access) error {
 	defer c.close()
 	var info unix.Stat_t
 	kind, _ := c.stat(name, &info)
+	if a.archives && kind == kindFolder { // a later copy would change the folder while tar reads it, which is an error
+		return t.unshareAll(c, name)
+	}
 	t.mu.Lock()
 	t.marks[name] |= a.mark
 	t.mu.Unlock()
@@ -141,6 +148,16 @@ func (t *tree) unshare(c *cursor, name string, info *unix.Stat_t) error {
 	return unix.Renameat(unix.AT_FDCWD, temp, c.fd(), filepath.Base(name))
 }
 
+// unshareAll replaces all links to the shelf below a folder with copies.
+func (t *tree) unshareAll(c *cursor, folder string) error {
+	return c.walk(folder, func(name string, info *unix.Stat_t) error {
+		if info.Mode&unix.S_IFMT != unix.S_IFREG || !t.isShared(info) {
+			return nil
+		}
+		return t.unshare(c, name, info)
+	})
+}
+
 // loseSight makes the tree safe for a process whose changes the node cannot see.
 func (t *tree) loseSight() error {
 	if t.blind() {
@@ -148,13 +165,7 @@ func (t *tree) loseSight() error {
 	}
 	c := t.cursor()
 	defer c.close()
-	err := c.walk(".", func(name string, info *unix.Stat_t) error {
-		if info.Mode&unix.S_IFMT != unix.S_IFREG || !t.isShared(info) {
-			return nil
-		}
-		return t.unshare(c, name, info)
-	})
-	if err != nil {
+	if err := t.unshareAll(c, "."); err != nil {
 		return err
 	}
 	t.mu.Lock()
