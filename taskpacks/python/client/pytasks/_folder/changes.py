@@ -114,12 +114,20 @@ class Merge:
             self.write(path, change, info, has_content=True) if is_known else None
         elif is_known and self.is_empty(path, info) and not is_foreign:
             self.write(path, change, info)
-        elif entry.kind == FOLDER or (path, entry.identity()) not in self.conflicts.kept:
+        elif entry.kind == FOLDER or (path, entry.identity()) not in self.conflicts.kept and not self.was_kept(path, entry):
             self.conflicts.kept.add((path, entry.identity()))
             path = self.conflicts.name_for(self.root, path)
             self.write(path, change, None)
         if entry.kind == FOLDER:
             self.folders[entry.path + "/"] = path + "/"
+
+    def was_kept(self, path: str, entry: Entry) -> bool:
+        """Reports whether an earlier start of the run has kept this second version of a file."""
+        earlier = self.journal.paths if self.journal and self.journal.start > 1 else ()
+        return any(
+            self.identity_of(other, lstat(self.root + "/" + other)) == entry.identity()
+            for other in earlier if other.startswith(path + ".conflict-")
+        )
 
     def is_empty(self, path: str, info: Optional[os.stat_result]) -> bool:
         return state_of(info) != IS_FOLDER or not os.listdir(self.root + "/" + path)
