@@ -15,6 +15,9 @@ import (
 // This file has what differs if a whole folder goes along. Then jobs have no inputs, and their outcomes no files.
 
 func (r *run) openFolder(ctx context.Context) (err error) {
+	if r.Jobs == 1 {
+		r.delivered = make(chan struct{}, 1)
+	}
 	r.folder, err = localfolder.Open(ctx, localfolder.Config{
 		Option: r.Folder, WriteClient: r.WriteClient, Say: r.Say,
 		Forward: func(w http.ResponseWriter, request *http.Request) {

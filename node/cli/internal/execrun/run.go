@@ -125,6 +125,7 @@ type run struct {
 	folder    *localfolder.Folder // nil without Config.Folder
 	version   string              // of folder, for the batch that submit is sending
 	folderKey string              // stands for version in the keys of a named run
+	delivered chan struct{}       // gets a value after each job if the next one must see its files; otherwise nil
 
 	// Only for a named run:
 	earlier     map[string]wire.ResumableTask // by their keys
@@ -345,14 +346,17 @@ func (r *run) runAll(ctx context.Context) error {
 			if r.awaitFetched(ctx, j); ctx.Err() != nil {
 				break
 			}
-			if j.isDropped {
-				continue
-			}
-			if j.isCancelledWithRun() {
+			switch {
+			case j.isDropped:
+			case j.isCancelledWithRun():
 				return fmt.Errorf("the run %s %w", r.name, errCancelled)
+			default:
+				if err := r.deliver(ctx, j); err != nil {
+					return err
+				}
 			}
-			if err := r.deliver(ctx, j); err != nil {
-				return err
+			if r.delivered != nil {
+				r.delivered <- struct{}{}
 			}
 		}
 		return context.Cause(ctx)

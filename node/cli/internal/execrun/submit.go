@@ -130,6 +130,9 @@ func (r *run) submit(ctx context.Context, g *errgroup.Group, queued chan<- *job)
 	defer close(queued)
 	size := transfers // the first batches are small, so that the first output comes soon
 	for rest, most := r.jobs, batchTasks; len(rest) > 0; size = min(2*size, most) {
+		if r.delivered != nil {
+			size = 1
+		}
 		batch := nextBatch(rest, r.freeSlots(ctx, size))
 		if len(batch) == 0 {
 			return context.Cause(ctx)
@@ -154,6 +157,13 @@ func (r *run) submit(ctx context.Context, g *errgroup.Group, queued chan<- *job)
 		for _, j := range batch {
 			select {
 			case queued <- j:
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			}
+		}
+		if r.delivered != nil {
+			select {
+			case <-r.delivered:
 			case <-ctx.Done():
 				return context.Cause(ctx)
 			}
