@@ -30,6 +30,8 @@ func TestOneNode(t *testing.T) {
 	nodes, token := startCluster(t, 1, "--max-file", "1MiB")
 	node := nodes[0]
 
+	t.Run("a folder", func(t *testing.T) { testFolder(t, nodes, token) })
+
 	t.Run("a failure", func(t *testing.T) {
 		u := newUser(t, nodes, token, map[string]string{"fail.sh": "#!/bin/sh\necho out; echo err >&2; echo a >part; exit 75"})
 		if got, want := u.run("", "./fail.sh"), (result{75, "out\n", "err\n"}); got != want || u.read("part") != "a\n" {
