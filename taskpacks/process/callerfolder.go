@@ -71,7 +71,9 @@ func (f *callerFolder) adapt(p *Program, isMounted bool) {
 		path := regexp.MustCompile(`(^|[^\w./~-])` + regexp.QuoteMeta(place.Path) + `($|[^\w.-])`)
 		p.Argv = slices.Clone(p.Argv)
 		for i := 1; i < len(p.Argv); i++ {
-			p.Argv[i] = path.ReplaceAllString(p.Argv[i], "${1}"+strings.ReplaceAll(place.Top+place.Path, "$", "$$")+"${2}")
+			for range 2 { // in "/a /a/b", the first match takes the space that the second one needs
+				p.Argv[i] = path.ReplaceAllString(p.Argv[i], "${1}"+strings.ReplaceAll(place.Top+place.Path, "$", "$$")+"${2}")
+			}
 		}
 	}
 }
