@@ -43,7 +43,7 @@ func testFolder(t *testing.T, nodes harness.Cluster, token string) {
 	u.want(result{}, "-j1", "sed -i s/^/{}/ ../data/a", ":::", "1", "2")
 	wantFile("../data/a", "21c\n")
 
-	u.want(result{0, "", ""}, "--folder=", "ls")
+	u.want(result{}, "--folder=", "--only-inputs", "test ! -e log")
 	u.want(result{255, "", `add --folder=""`}, "--output-dir", "out", "ls")
 	u.want(result{255, "", "there is no folder"}, "--folder", "missing", "ls")
 	u.env = append(u.env, "PATH="+u.dir)

@@ -62,7 +62,7 @@ def answer(fields: Dict[str, str]) -> None:
 
 def snapshot(folder: Folder, nodes: Proxy, outputs: Any, run: str, command: str, start: int) -> Dict[str, str]:
     """outputs has the device and the inode of each file to which the command line prints."""
-    folder.scanner.streams.update(map(tuple, outputs or ()))
+    folder.scanner.streams.update((device, inode) for device, inode in outputs or ())
     version, key = folder.snapshot(nodes, durable=True).resolve(nodes), ""
     if run:
         # The commands of one start do not depend on each other's files. Those of another command line are input, even
