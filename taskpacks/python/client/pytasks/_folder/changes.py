@@ -114,7 +114,7 @@ class Merge:
             self.write(path, change, info, has_content=True) if is_known else None
         elif is_known and self.is_empty(path, info) and not is_foreign:
             self.write(path, change, info)
-        elif entry.kind == FOLDER or (path, entry.identity()) not in self.conflicts.kept and not self.was_kept(path, entry):
+        elif entry.kind == FOLDER or not self.was_kept(path, entry):
             self.conflicts.kept.add((path, entry.identity()))
             path = self.conflicts.name_for(self.root, path)
             self.write(path, change, None)
@@ -122,9 +122,9 @@ class Merge:
             self.folders[entry.path + "/"] = path + "/"
 
     def was_kept(self, path: str, entry: Entry) -> bool:
-        """Reports whether an earlier start of the run has kept this second version of a file."""
+        """Reports whether this start of the run or an earlier one has kept this second version of a file."""
         earlier = self.journal.paths if self.journal and self.journal.start > 1 else ()
-        return any(
+        return (path, entry.identity()) in self.conflicts.kept or any(
             self.identity_of(other, lstat(self.root + "/" + other)) == entry.identity()
             for other in earlier if other.startswith(path + ".conflict-")
         )
