@@ -17,7 +17,7 @@ import shutil
 import sys
 import time
 from pathlib import Path
-from typing import Any, Callable, Iterator
+from typing import Any, Callable, Iterator, Tuple
 
 import harness
 from harness import Cluster, Failure, Processes, Table, attempt, log, megabytes, new_parser, save, take_turns, within
@@ -38,7 +38,7 @@ if __name__ == "__main__":
     print(json.dumps({**answer, "peak": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024 / 1e6}))
 """
 
-Figures = Iterator[tuple[str, float]]
+Figures = Iterator[Tuple[str, float]]
 
 
 def write_small(folder: Path, count: int) -> Path:
@@ -85,7 +85,8 @@ class Lab(Cluster):
     def run(self, folder: Path | None = None, file: Path | None = None, action: str = "size") -> Any:
         """Returns the answer of the program, with the seconds from its start to its first result."""
         os.sync()
-        command, began = (sys.executable, self.work / "program.py", "." if folder else "", action, file or ""), time.time()
+        command = sys.executable, self.work / "program.py", "." if folder else "", action, file or ""
+        began = time.time()
         answer = json.loads(harness.output(*command, cwd=folder or self.work, env=self.env, timeout=harness.TIMEOUT))
         if file and action == "size" and answer["value"] != file.stat().st_size:
             raise Failure(f"the call has found {answer['value']} bytes in {file}")
@@ -109,7 +110,8 @@ def rsync(folder: Path) -> float:
         os.sync()
         began = time.monotonic()
         processes.output("rsync", "-a", "-e", " ".join(ssh), f"{folder}/", f"{target}:copy")
-        return time.monotonic() - began
+        seconds = time.monotonic() - began
+    return seconds
 
 
 def beside_rsync(options: argparse.Namespace, file: Path, folder: Path, then: Callable[[Lab], Figures]) -> Figures:
@@ -129,7 +131,8 @@ def beside_rsync(options: argparse.Namespace, file: Path, folder: Path, then: Ca
 
 
 def small(options: argparse.Namespace, scratch: Path) -> Figures:
-    yield from beside_rsync(options, write_small(scratch / "small", options.files), scratch / "small", lambda _: iter(()))
+    file = write_small(scratch / "small", options.files)
+    yield from beside_rsync(options, file, scratch / "small", lambda _: iter(()))
 
 
 def large(options: argparse.Namespace, scratch: Path) -> Figures:
@@ -177,7 +180,7 @@ def main() -> int:
     add("--rows", nargs="+", choices=list(rows), default=list(rows), help="what to measure")
     add("--rounds", type=within(1, 1000), default=3, help="how often to measure each case")
     add("--files", type=within(1, 900_000), default=100_000, help="how many small files")
-    add("--size", type=within(10, 10_000), default=5000, help="of the large file, in MB; it needs six times as much disk")
+    add("--size", type=within(10, 10_000), default=5000, help="of the large file, in MB; the disk needs 6 times that")
     options, harness.TIMEOUT = parser.parse_args(), 600
     tables = {row: Table(row) for row in options.rows}
     failures: list[str] = []

@@ -10,8 +10,8 @@ PACKAGES = {"pytasks": CLIENT / "pytasks", "_pytasks_runner": CLIENT.parent / "r
 LAYERS = {
     "pytasks": [
         "_version stored", "_binary", "_base", "_display", "_source", "_values _failures", "_transport", "_environment",
-        "_folder", "_program", "_checks", "_engine", "_calls", "_runs", "_api _typed _tasks", "_adapter _executor celery django",
-        "_dask", "testing _runner", "__init__ __main__",
+        "_folder", "_program", "_checks", "_engine", "_calls", "_runs", "_api _typed _tasks",
+        "_adapter _executor celery django", "_dask", "testing _runner", "__init__ __main__",
     ],
     "_pytasks_runner": [
         "__init__", "base", "checks", "values", "adapters", "packs", "calls", "shared", "worker", "debug",

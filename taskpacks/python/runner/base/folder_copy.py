@@ -70,7 +70,8 @@ class FolderCopy:
         place = self.places.get(packed)
         if place is not None:
             spec.origin = place
-            setattr(spec.loader, "get_resource_reader", SourceFileLoader(spec.name, place).get_resource_reader)
+            beside: Any = SourceFileLoader(spec.name, place)
+            setattr(spec.loader, "get_resource_reader", beside.get_resource_reader)
             if spec.submodule_search_locations is not None:
                 spec.submodule_search_locations = [os.path.dirname(place)]
             with open(packed, "rb") as file:  # for the pools of a task

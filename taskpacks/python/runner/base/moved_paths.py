@@ -7,7 +7,7 @@ import pickle
 import re
 from typing import Any, Callable
 
-TEXTS = {"SHORT_BINUNICODE": 1, "BINUNICODE": 4, "BINUNICODE8": 8}  # the opcodes of strings, with their sizes of lengths
+TEXTS = "SHORT_BINUNICODE", "BINUNICODE", "BINUNICODE8"  # the opcodes of strings
 
 
 class Translation:

@@ -149,7 +149,7 @@ class Folder:
         """Says so if an upload is large, and reports whether it is. sizes has the bytes by path."""
         total = sum(sizes.values())
         if total >= LARGE:
-            tell("sending %s of the folder %s to the cluster: %s" % (megabytes(total), self.root, largest_of(by_top(sizes))))
+            tell("sending %s of the folder %s: %s" % (megabytes(total), self.root, largest_of(by_top(sizes))))
         return total >= LARGE
 
     def tell_what_stays(self) -> None:

@@ -60,7 +60,8 @@ class Index:
             except OSError:
                 os.remove(part)
             for entry in list(os.scandir(folder)):
-                if entry.path == self.file + ".sending" or entry.is_file() and entry.stat().st_mtime < time.time() - KEPT:
+                is_old = entry.is_file() and entry.stat().st_mtime < time.time() - KEPT
+                if is_old or entry.path == self.file + ".sending":
                     os.remove(entry.path)
         self.is_saved = True
 

@@ -72,7 +72,7 @@ def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple
 
 
 def for_manifest(root: str, places: Mapping[str, str]) -> Dict[str, Any]:
-    """Returns what a worker needs to run a script as if it were in the folder. places has the full paths of its files."""
+    """Returns what a worker needs to run a script as if it were in the folder. places is that of the Script."""
     from .._source.own_modules import is_own
 
     files = {}
@@ -81,5 +81,6 @@ def for_manifest(root: str, places: Mapping[str, str]) -> Dict[str, Any]:
         is_above = (root + "/").startswith(folder + "/") and "/" not in path  # it may find the folder through __file__
         if path.endswith(".py") and os.path.isfile(full) and (is_above or (folder + "/").startswith(root + "/")):
             files[path] = os.path.relpath(os.path.join(folder, os.path.basename(full)), root)
-    search = [os.path.relpath(os.path.realpath(path), root) for path in sys.path if isinstance(path, str) and is_own(path)]
+    own = [path for path in sys.path if isinstance(path, str) and is_own(path)]
+    search = [os.path.relpath(os.path.realpath(path), root) for path in own]
     return {"files": files, "path": [path for path in search if path.split("/")[0] != ".."], "umask": current_umask()}

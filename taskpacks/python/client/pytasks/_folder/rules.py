@@ -36,7 +36,8 @@ PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY")
 
 CLASSES = {
     "alnum": "a-zA-Z0-9", "alpha": "a-zA-Z", "blank": r" \t", "cntrl": r"\x00-\x1f\x7f", "digit": "0-9", "graph": "!-~",
-    "lower": "a-z", "print": " -~", "punct": r"!-/:-@\[-`{-~", "space": r" \t-\r", "upper": "A-Z", "xdigit": "0-9a-fA-F",
+    "lower": "a-z", "print": " -~", "punct": r"!-/:-@\[-`{-~", "space": r" \t-\r", "upper": "A-Z",
+    "xdigit": "0-9a-fA-F",
 }
 TOKEN = re.compile(r"(?:^|(?<=/))\*{2,}/|\*+|\\.|\[[!^]?\]?(?:\[:\w+:\]|\\.|[^]\\])*\]|.", re.S)
 MEMBER = re.compile(r"\[:(\w+):\]|(\\.|.)(?:-(\\.|.))?", re.S)
@@ -72,7 +73,7 @@ class Rules:
 def combine(rules: Sequence[Rule], is_for_path: bool, is_folder: bool) -> Callable[[str], int]:
     """Returns a function that gives the number of the last rule of a kind that matches, or -1."""
     numbers = [
-        number for number, rule in enumerate(rules) if rule.is_for_path == is_for_path and is_folder >= rule.needs_folder
+        at for at, rule in enumerate(rules) if rule.is_for_path == is_for_path and (is_folder or not rule.needs_folder)
     ][::-1]
     match = re.compile("|".join(rules[number].expression + "()" for number in numbers) or "(?!)", re.S).fullmatch
     return lambda text: numbers[(found.lastindex or 1) - 1] if (found := match(text)) else -1

@@ -110,7 +110,8 @@ class Scanner:
             reason = verdict
         elif is_folder:
             try:
-                reason = GOES if path + "/" in self.rules else self.walk(path + "/", around, is_trusted, verdict == GOES)
+                is_known = path + "/" in self.rules
+                reason = GOES if is_known else self.walk(path + "/", around, is_trusted, verdict == GOES)
             except PermissionError:
                 reason = rules.UNREADABLE
             except (FileNotFoundError, NotADirectoryError):

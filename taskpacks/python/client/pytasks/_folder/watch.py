@@ -68,5 +68,5 @@ class Watch:
     def find_mapped(self) -> None:
         with contextlib.suppress(OSError), open("/proc/self/maps", "rb") as file:
             text, inside = file.read(), os.fsencode(" " + self.root + "/")
-            lines = text.splitlines() if inside in text else []
-            self.mapped = {os.fsdecode(line.partition(inside)[2]) for line in lines if inside in line and b" rw-s " in line}
+            lines = [line for line in text.splitlines() if b" rw-s " in line] if inside in text else []
+            self.mapped = {os.fsdecode(line.partition(inside)[2]) for line in lines if inside in line}

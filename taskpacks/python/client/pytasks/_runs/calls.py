@@ -23,7 +23,7 @@ def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite], fol
         described = "%s %s %s" % (request.type, request.release, write_object(request.args))
         described += " intermediate" if "readers" in request.options else ""  # such a task has no result to reuse
         key = earlier.key_for(" ".join([described, *folder_key]).encode(errors="surrogatepass"))
-        future._old_key = old_key(earlier, request, release, described, key) if rewrite is None and not folder_key else ""
+        future._old_key = "" if rewrite or folder_key else old_key(earlier, request, release, described, key)
     inputs.hold(future, inputs.OwnTask(run, request, release, future._old_key), key, rewrite)
 
 
