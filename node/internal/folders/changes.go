@@ -315,7 +315,7 @@ func (w *changesWriter) writeBlock(b block, content []byte) error {
 // keep puts a file of a call on the shelf if that is possible, so that the caller need not send it back.
 func (t *tree) keep(file *os.File, e *entry, info *unix.Stat_t) {
 	sh := t.shelf
-	if t.open[e.path] || !t.mayShare(e.mode) || e.mode&0o400 == 0 || sh.reserve(e.size+fileCost) != nil {
+	if t.open[e.path] || !t.mayShare(e.mode) || sh.reserve(e.size+fileCost) != nil {
 		return
 	}
 	t.mu.Lock() // a thread of the worker may be about to open it again

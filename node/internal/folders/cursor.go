@@ -16,6 +16,8 @@ type cursor struct {
 	tree *tree
 	dir  string
 	file *os.File // nil for the root
+
+	unlocks bool // stat lets the owner read a file, and change a folder, as the caller can when they are back
 }
 
 func (t *tree) cursor() *cursor { return &cursor{tree: t, dir: "."} }
@@ -67,13 +69,32 @@ func (c *cursor) stat(name string, info *unix.Stat_t) (kind byte, err error) {
 	}
 	switch info.Mode & unix.S_IFMT {
 	case unix.S_IFREG:
-		return kindFile, nil
+		return kindFile, c.unlock(base, info, 0o400)
 	case unix.S_IFDIR:
-		return kindFolder, nil
+		return kindFolder, c.unlock(base, info, 0o700)
 	case unix.S_IFLNK:
 		return kindLink, nil
 	}
 	return kindNone, nil
+}
+
+// unlock adds rights to something in the current folder. Only a node that is not root may have to use its name.
+func (c *cursor) unlock(base string, info *unix.Stat_t, rights uint32) error {
+	mode := uint32(info.Mode)&0o777 | rights
+	if !c.unlocks || uint32(info.Mode)&rights == rights {
+		return nil
+	}
+	file, err := openAt(c.fd(), base, os.O_RDONLY)
+	if errors.Is(err, fs.ErrPermission) && c.tree.user == 0 {
+		return unix.Fchmodat(c.fd(), base, mode, 0)
+	} else if err != nil {
+		return err
+	}
+	defer file.Close()
+	if err := unix.Fstat(int(file.Fd()), info); err != nil || int(info.Uid) != c.tree.uid {
+		return err
+	}
+	return file.Chmod(fs.FileMode(mode))
 }
 
 // walk calls visit for everything below a folder. The root is ".".

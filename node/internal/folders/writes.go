@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -207,6 +208,7 @@ func (t *tree) markChanged() error {
 		return nil
 	}
 	marks, inodes, c := t.readAppends(), make(map[string]uint64, len(before)), t.cursor()
+	c.unlocks = true
 	defer c.close()
 	err := errors.Join(t.resetClock(), c.walk(".", func(name string, info *unix.Stat_t) error {
 		switch inodes[name] = info.Ino; {
@@ -264,16 +266,21 @@ func (t *tree) takeMarks() (map[string]mark, error) {
 	}
 	t.mu.Unlock()
 	c, moved := t.cursor(), map[string]bool{}
+	c.unlocks = true
 	defer c.close()
-	for name, m := range maps.Clone(marks) {
+	for _, name := range slices.Sorted(maps.Keys(marks)) {
+		if marks[name] == appended {
+			continue
+		}
 		var info unix.Stat_t
-		if m&renamed == 0 {
+		kind, _ := c.stat(name, &info)
+		if marks[name]&renamed == 0 {
 			continue
 		}
 		if t.lookup(name).isFolder() {
 			moved[name] = true
 		}
-		if kind, _ := c.stat(name, &info); kind == kindFolder {
+		if kind == kindFolder {
 			if err := c.walk(name, func(name string, _ *unix.Stat_t) error { marks[name] |= replaced; return nil }); err != nil {
 				return nil, err
 			}
