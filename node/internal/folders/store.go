@@ -38,7 +38,7 @@ type Cluster interface {
 	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
 }
 
-// Config is what Open needs. All fields are required, except Sandbox and NoTrap.
+// Config is what Open needs. All fields are required, except Sandbox.
 type Config struct {
 	Dir     string // for the shelves; it outlasts the node
 	TreeDir string // for the trees; empty, on the same file system, and in a folder that tasks may enter
@@ -55,7 +55,6 @@ type Config struct {
 	// Unfinished returns the versions of the tasks that have not finished, as far as this node knows them.
 	Unfinished func() (map[Hash]bool, error)
 
-	NoTrap bool // for tests: as on a kernel that cannot stop a process before it writes
 	Logger *slog.Logger
 }
 
@@ -84,7 +83,7 @@ func Open(cfg Config) (*Store, error) {
 	s := &Store{
 		cfg: cfg, log: cfg.Logger.With("component", "folders"), shelves: map[string]*shelf{}, wake: make(chan struct{}, 1),
 	}
-	s.noTrap.Store(cfg.NoTrap || !hasTrap)
+	s.noTrap.Store(!hasTrap)
 	names, err := os.ReadDir(cfg.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("open the folders of callers: %w", err)
