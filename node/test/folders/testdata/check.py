@@ -245,16 +245,48 @@ class KilledProgram(Case):
             with self.subTest(seed=seed):
                 choices, run = random.Random(seed), "run-" + os.urandom(4).hex()
                 want, finished = self.local(seed, run), {}
-                for _ in range(2):
-                    program = self.start("program.py", "cluster", seed, run, DIE_AT=choices.randrange(300))
+                for is_first in True, False:
+                    program = self.start("program.py", "cluster", seed, run, DIE_AT=choices.randrange(500))
+                    self.witness.actions = {some_call(want, choices.random()): program.kill}  # whichever comes first
                     out, errors = program.communicate(timeout=PATIENCE)
-                    self.assertIn(program.returncode, (0, -signal.SIGKILL), errors)
+                    self.assertIn(program.returncode, [-signal.SIGKILL] + [0] * (not is_first), errors)
                     self.assertNotRegex(errors, "both versions|but it stays|has changed")
                     for name in (line.split()[0] for line in out.splitlines()):
                         finished.setdefault(name, self.witness.runs[name])
+                self.witness.actions = {}
                 self.assertSame(self.output("program.py", "cluster", seed, run) + self.outcome(), want)
                 self.assertEqual({name: self.witness.runs[name] for name in finished}, finished)
                 self.assertEqual(list(self.cache.rglob(".pytasks-*")), [])
+
+    def test_a_renamed_file_outlasts_its_old_name(self):
+        self.write({"table": "old"})
+        self.story("""
+            def renew():
+                os.rename("table", "table.old")
+                write("table", "new")
+
+            def look(event, args):
+                if event == "os.rename" and "/.pytasks-" in args[0]:
+                    assert "old" in [path.read_text() for path in Path().glob("table*")], "a kill would lose it"
+        """, """
+            sys.addaudithook(look)
+            pool.submit(renew).result()
+        """)
+        self.assertEqual(self.files(), {"table": "new", "table.old": "old"})
+
+    def test_a_second_version_is_kept_once(self):
+        run = "run-" + os.urandom(4).hex()
+        self.together("a", "b")
+        for _ in range(2):
+            self.story("""
+                def race(text):
+                    write("name", text)
+                    meet(text)
+            """, """
+                with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
+                    [future.result() for future in [named.submit(race, text) for text in "ab"]]
+            """, run)
+        self.assertEqual([sorted(self.files()), sorted(self.files().values())], [["name", "name.conflict-1"], ["a", "b"]])
 
     def test_results_that_arrive_at_other_times(self):
         """The first start has no result when it makes the second call, and the second start has one."""

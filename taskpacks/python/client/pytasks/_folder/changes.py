@@ -65,6 +65,7 @@ class Merge:
         can take its place."""
         deleted = [change for change in changes if change.operation == DELETE]
         others = [change for change in changes if change.operation != DELETE]
+        others.sort(key=lambda one: (one.entry.kind != FOLDER, one.entry.kind != FOLDER and one.base != NOTHING))
         for change in [one for one in others if one.base[:1] != FOLDER or one.entry.kind == FOLDER]:
             self.put(change)
         for change in reversed(deleted):
