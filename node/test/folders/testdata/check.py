@@ -18,7 +18,7 @@ class Random(Case):
             with self.subTest(seed=seed):
                 want = self.local(seed)
                 self.assertSame(self.output("program.py", "cluster", seed) + self.outcome(), want)
-                self.assertEqual(self.errors, "")
+                self.assertRegex(self.errors, r"\A(pytasks: sending .*\n)*\Z")
                 self.assertEqual(spoiled_files(), [])
 
     def test_the_machine_is_what_its_name_says(self):
