@@ -65,7 +65,7 @@ class Merge:
         can take its place."""
         deleted = [change for change in changes if change.operation == DELETE]
         others = [change for change in changes if change.operation != DELETE]
-        others.sort(key=lambda one: (one.entry.kind != FOLDER, one.entry.kind != FOLDER and one.base != NOTHING))
+        others.sort(key=turn_of)
         for change in [one for one in others if one.base[:1] != FOLDER or one.entry.kind == FOLDER]:
             self.put(change)
         for change in reversed(deleted):
@@ -206,7 +206,8 @@ class Merge:
             with contextlib.suppress(ValueError, OSError):  # it leads outside, which is for the next scan to judge
                 self.index.put(*Reader(self.index, opened=()).read(entry.path, info))
         else:
-            self.index.put(entry._replace(mode=info.st_mode & 0o777) if entry.kind == FOLDER else entry, signature_of(info))
+            entry = entry._replace(mode=info.st_mode & 0o777) if entry.kind == FOLDER else entry
+            self.index.put(entry, signature_of(info))
 
     def is_open(self, info: os.stat_result) -> bool:
         """Reports whether the program would miss a new file in place of this one, as a connection of SQLite would."""
@@ -260,6 +261,13 @@ class Merge:
         self.index.remove(path)
 
 
+def turn_of(change: Change) -> int:
+    """Orders changes. Appends come early, because only they need much more space than they already have."""
+    if change.entry.kind == FOLDER:
+        return 0
+    return 1 if change.operation == APPEND else 2 if change.base == NOTHING else 3
+
+
 def set_mode(file: Union[str, int], mode: int) -> None:
     """Undoes the umask. A folder keeps the bit with which it passes on its group, and some disks have no modes."""
     now = stat.S_IMODE(os.stat(file).st_mode)
@@ -299,6 +307,6 @@ def check_header(full: str, staged: str, path: str) -> None:
         first = file.readline(MAX_HEADER)
         if first == new.readline(MAX_HEADER) and new.read(1):
             tell(
-                "several calls have found %s empty, and each has begun it with the same line. If that is a header, write"
-                " it in the program, before the calls" % rules.listing([path])
+                "several calls have found %s empty, and each has begun it with the same line. If that is a header,"
+                " write it in the program, before the calls" % rules.listing([path])
             )
