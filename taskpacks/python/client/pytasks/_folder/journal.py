@@ -49,7 +49,8 @@ class Journal:
         self.paths: Dict[str, Written] = {}
         self.results = 0  # stands for the changes that this start has got
         self.calls = 0  # how often it has asked for results_key
-        self.starts: Dict[int, Tuple[Set[str], List[str]]] = {}  # the changes and the keys of those like this one so far
+        # The changes and the keys of each earlier start that has got all the changes that this one has.
+        self.starts: Dict[int, Tuple[Set[str], List[str]]] = {}
         self.inputs = ""  # the first result of inputs_key in the last start
         self.has_begun = False
         self.fd = -1
@@ -81,10 +82,11 @@ class Journal:
         full = self.index.root + "/" + path
         state = state_of(lstat(full))
         has_begun = appender and state != before and abs(state[1] - after[1]) < APPEND_TIME
+        is_cut = max(before[0], 0) <= state[0] < after[0] and 0 in (state[0] % PAGE, (state[0] - before[0]) % PAGE)
         if state == after or has_begun and state[0] == after[0]:
             self.write((path, appender, original, before, state))
             self.add(path, appender, original, before, state, is_earlier=True)
-        elif has_begun and max(before[0], 0) <= state[0] < after[0] and 0 in (state[0] % PAGE, (state[0] - before[0]) % PAGE):
+        elif has_begun and is_cut:
             with contextlib.suppress(OSError):
                 os.remove(full) if before == ABSENT else os.truncate(full, before[0])
                 os.utime(full, ns=(before[1], before[1]))

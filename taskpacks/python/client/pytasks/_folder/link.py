@@ -117,8 +117,8 @@ class Link:
 
     def put(self, nodes: Any, version: Version, content: bytes, **fields: Any) -> Tuple[str, Dict[str, Any]]:
         """Sends a head. content stands for that of the folder. Returns the id, and the answer."""
-        session = "%s-%d" % (SESSION, self.folder.receiver.failures)
-        version.head = json.dumps({"root": self.folder.root, "dir": version.directory, "session": session, **fields}).encode()
+        fields["session"] = "%s-%d" % (SESSION, self.folder.receiver.failures)
+        version.head = json.dumps({"root": self.folder.root, "dir": version.directory, **fields}).encode()
         id = content.hex() + hashlib.sha256(version.head).hexdigest()[32:]
         return id, version.put(nodes, id, version.head)
 
@@ -134,7 +134,8 @@ class Link:
                 {"number": number, "hash": hash, "size": size}
                 for number, (hash, size) in sorted(self.index.page_hashes.items()) if size
             ]
-            id, answer = self.put(nodes, version, digest_of(self.index.terms), pages=pages, applied=folder.receiver.applied)
+            content = digest_of(self.index.terms)
+            id, answer = self.put(nodes, version, content, pages=pages, applied=folder.receiver.applied)
             missing = set(answer.get("missing", ()))
             rounds, least = 0 if len(missing) < least else rounds + 1, min(least, len(missing))
             if not missing:

@@ -98,8 +98,8 @@ class Receiver:
         changes, name = list(staging.read_changes()), "%s-%d" % (id, serial)
         if staging.head.get("resumed"):
             tell(
-                "%s has continued from a checkpoint on another worker, which lacks the files that it had written before:"
-                " save them in the checkpoint as pytasks.File" % staging.task["type"]
+                "%s has continued from a checkpoint on another worker, which lacks the files that it had written"
+                " before: save them in the checkpoint as pytasks.File" % staging.task["type"]
             )
         with self.lock:
             journal = self.journals.get(staging.task.get("run", ""))

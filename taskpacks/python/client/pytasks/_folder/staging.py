@@ -130,7 +130,7 @@ class Staging:
                 file.write(data)
         os.chmod(staged, entry.mode | 0o400)
         os.utime(staged, ns=(time.time_ns(), entry.mtime))
-        entry = entry._replace(content=b"".join(content), size=os.path.getsize(staged))  # of an append, only the new end
+        entry = entry._replace(content=b"".join(content), size=os.path.getsize(staged))  # an append has only the end
         return Change(change.operation, change.base, entry, staged, has_node_paths)
 
     def find(self, hash: bytes, size: int, new_path: str, new_offset: int) -> bytes:
