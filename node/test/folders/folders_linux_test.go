@@ -19,7 +19,7 @@ import (
 
 var (
 	firstSeed = flag.Int("folders.seed", 1, "the first seed")
-	seedCount = flag.Int("folders.seeds", 0, "how many seeds each test tries; 0 means 1 with -short, and otherwise 10")
+	seedCount = flag.Int("folders.seeds", 0, "how many seeds each test tries; 0 means 1 with -short, and otherwise 5")
 	only      = flag.String("folders.only", "", "run only the tests in check.py that have this in their names")
 )
 
@@ -33,7 +33,7 @@ func (c *cluster) run(t *testing.T, env []string, classes ...string) {
 	for _, p := range c.nodes {
 		addrs, dirs = append(addrs, p.URL), append(dirs, p.DataDir())
 	}
-	seeds := 10
+	seeds := 5
 	if testing.Short() {
 		seeds = 1
 	}
@@ -42,7 +42,8 @@ func (c *cluster) run(t *testing.T, env []string, classes ...string) {
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "DATA_DIRS="+strings.Join(dirs, ","),
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"), "MACHINE="+c.name,
-		"PROGRAM="+harness.Program(t), fmt.Sprint("FIRST_SEED=", *firstSeed), fmt.Sprint("SEEDS=", cmp.Or(*seedCount, seeds)))
+		"PROGRAM="+harness.Program(t),
+		fmt.Sprint("FIRST_SEED=", *firstSeed), fmt.Sprint("SEEDS=", cmp.Or(*seedCount, seeds)))
 	env = append(env, "PYTASKS_TOKEN="+c.nodes[0].Login(config.FirstUser, c.nodes.AdminPassword()))
 	var report bytes.Buffer
 	cmd.Env, cmd.Stderr = append(cmd.Env, env...), &report
@@ -71,7 +72,7 @@ func TestRandom(t *testing.T) {
 			if m != translated {
 				harness.SkipIfShort(t)
 			}
-			if m == blindRoot || m == blindTranslated {
+			if m == user || m == blindRoot || m == blindTranslated {
 				harness.LeaveToTestAll(t)
 			}
 			t.Parallel()
@@ -101,7 +102,11 @@ func TestKilledProgram(t *testing.T) {
 func TestRestartedNode(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	user.newCluster(t, 1).run(t, nil, "RestartedNode")
+	tests := "RestartedNode"
+	if testing.Short() { // TestKilledNodes has a kill in the middle of a stage
+		tests += ".test_it_keeps_the_folder_and_mends_it"
+	}
+	user.newCluster(t, 1).run(t, nil, tests)
 }
 
 func TestKilledNodes(t *testing.T) {

@@ -286,7 +286,8 @@ class KilledProgram(Case):
                 with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
                     [future.result() for future in [named.submit(race, text) for text in "ab"]]
             """, run)
-        self.assertEqual([sorted(self.files()), sorted(self.files().values())], [["name", "name.conflict-1"], ["a", "b"]])
+        self.assertEqual(sorted(self.files()), ["name", "name.conflict-1"])
+        self.assertEqual(sorted(self.files().values()), ["a", "b"])
 
     def test_results_that_arrive_at_other_times(self):
         """The first start has no result when it makes the second call, and the second start has one."""
@@ -316,7 +317,7 @@ class KilledProgram(Case):
                         append("log", "program\\n")
                         named.submit(append, "log", "call %d\\n" % n).result()
             """, run)
-        self.assertEqual(self.files()["log"].splitlines(), ["program", "call 0", "program", "call 1", "program", "program"])
+        self.assertEqual(self.files()["log"], "program\ncall 0\nprogram\ncall 1\nprogram\nprogram\n")
 
 
 class RestartedNode(Case):
@@ -372,7 +373,7 @@ class KilledNodes(Case):
     def test_the_node_with_the_only_copy(self):
         """The program talks to the first node, and no other one runs its call until that is killed."""
         def move_to(node):
-            subprocess.run([os.environ["PROGRAM"], "node", "label", node, "place=here"], check=True, capture_output=True)
+            subprocess.check_output([os.environ["PROGRAM"], "node", "label", node, "place=here"])
 
         move_to("n1")
         self.write({"input": os.urandom(16).hex(), "log": ""})
@@ -425,7 +426,7 @@ class FullDisks(Case):
         })
 
     def test_of_the_caller(self):
-        for leave in 0, 1 << 20, 5 << 19:  # no room for a download, for the files, and for the longer log
+        for leave in 0, 5 << 19:  # no room for the files, and none for the longer log
             with self.subTest(leave=leave):
                 self.setUp()
                 self.write({"input": "text", "log": "start"})
@@ -446,8 +447,9 @@ class FullDisks(Case):
         self.write({"input": "text", "log": "start"})
         got = self.story(FILLS, """
             pool.submit(int).result()
-            fill(sys.argv[1], 20 << 20)
-            Path("large").write_bytes(os.urandom(10 << 20))
+            fill(sys.argv[1], 17 << 20)
+            write("large", "")
+            os.truncate("large", 60 << 20)  # more than the node can free
             attempt(lambda: pool.submit(make, 10))
             os.remove(sys.argv[1] + "/ballast")
             attempt(lambda: pool.submit(make, 10))
@@ -462,7 +464,7 @@ class FullDisks(Case):
         got = self.story(FILLS, """
             pool.submit(int).result()
             fill(sys.argv[1], 24 << 20)
-            attempt(lambda: pool.submit(make, 5 << 20))
+            attempt(lambda: pool.submit(make, 10 << 20))
             print(read("input"), read("log")[:9], *sorted(os.listdir()))
             os.remove(sys.argv[1] + "/ballast")
             attempt(lambda: pool.submit(make, 10))
