@@ -66,8 +66,8 @@ class Journal:
             with contextlib.suppress(ValueError):  # the disk was full
                 record = json.loads(line)
                 if last and record is not None:
-                    self.add(last[0], last[1], last[2], tuple(last[3]), tuple(last[4]), is_earlier=True)
-                last = record if isinstance(record, list) else []
+                    self.add(last[0], last[1], last[2], last[3], last[4], is_earlier=True)
+                last = [*record[:3], *map(tuple, record[3:])] if isinstance(record, list) else []
                 if isinstance(record, str):
                     self.inputs = record
                 elif isinstance(record, dict):
@@ -75,7 +75,7 @@ class Journal:
                     keys.append(record["key"]) if "key" in record else changes.add(record["changes"])
         if last:
             self.write(None)
-            self.recover(last[0], last[1], last[2], tuple(last[3]), tuple(last[4]))
+            self.recover(*last)
 
     def recover(self, path: str, appender: str, original: int, before: State, after: State) -> None:
         """Finds out whether the last change has happened. An append has several steps, and a part of one is undone."""
