@@ -53,6 +53,7 @@ def cut(fd: int, size: int, old: Sequence[Block], marks: Sequence[bytes]) -> Ite
     """Yields the blocks of a file with their content. marks has the first bytes of each old block, or is empty."""
     ahead: Deque[Soon[Tuple[Block, bytes]]] = collections.deque()
     offset = end = number = misses = 0  # number is that of the old block that should be at offset
+    first = 0  # the search never goes back before this old block, or it would cross a run of zeros byte by byte
     while offset < size:
         while len(ahead) < AHEAD and end < size:
             at = number + len(ahead)
@@ -63,11 +64,11 @@ def cut(fd: int, size: int, old: Sequence[Block], marks: Sequence[bytes]) -> Ite
         number += 1
         misses = 0 if number <= len(old) and block.hash == old[number - 1].hash else misses + 1
         if 0 < misses <= REACH and marks:
-            near = range(max(0, number - misses), min(len(old), number + REACH))
+            near = range(max(first, number - misses), min(len(old), number + REACH))
             moved = find_next(fd, offset, [(at, old[at], marks[at]) for at in near])
             if moved is not None and moved != (block.size, number):
                 block, data = read_block(fd, offset, min(moved[0], size - offset))
-                number, end = moved[1], offset + block.size
+                number, first, end = moved[1], moved[1], offset + block.size
                 ahead.clear()
         if not data or block.offset != offset:  # the file has become shorter
             return
