@@ -1,6 +1,8 @@
 package fsm
 
 import (
+	"bytes"
+	"errors"
 	"testing"
 
 	"github.com/google/uuid"
@@ -73,6 +75,29 @@ func TestHandler(t *testing.T) {
 	}
 	if n := m.Counts().Live; n != 0 {
 		t.Errorf("the cancelled handler has left %d tasks, want 0", n)
+	}
+}
+
+// TestFolder checks that a folder needs level 5, and stays with a task through its attempts and in its handler.
+func TestFolder(t *testing.T) {
+	version := bytes.Repeat([]byte{0xf0}, 32)
+	in := func(folder []byte) func(*NewTask) { return func(n *NewTask) { n.Folder = folder } }
+	c := submit(task(1, named("a"), handled("p.undo"), at(place(1, 1)), in(version), func(n *NewTask) {
+		n.Retry = &Retry{MaxAttempts: 2}
+	}))
+	m := linkMachine(t)
+	m.ok(levelRaise(Level4))
+	if err := m.CheckLevel(c); !errors.Is(err, ErrUpgradeNeeded) {
+		t.Errorf("at level 4: got %v, want %v", err, ErrUpgradeNeeded)
+	}
+	m.ok(levelRaise(Level5), c, fail(k(1), 1), cancel("a"))
+	m.is(Status_REVOKED, 1, k(1))
+	revoked, err := m.TaskByKey(k(1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if handler := m.children("a")[0]; !bytes.Equal(revoked.Folder, version) || !bytes.Equal(handler.Folder, version) {
+		t.Errorf("got the folders %x and %x, want %x", revoked.Folder, handler.Folder, version)
 	}
 }
 

@@ -386,6 +386,7 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 	}
 	if m.level >= Level5 {
 		n.ProgramStart = rapid.Uint64Range(0, 1).Draw(rt, "program start")
+		n.Folder = rapid.SampledFrom([][]byte{nil, nil, make([]byte, 32), make([]byte, 32), nil, nil, {1}}).Draw(rt, "folder")
 	}
 	n.Tags = rapid.SampledFrom([][]string{nil, {"t"}}).Draw(rt, "tags")
 	n.DelayMs = rapid.SampledFrom([]int64{0, 0, 0, 100, 500}).Draw(rt, "delay")

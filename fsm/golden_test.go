@@ -36,7 +36,7 @@ func goldenCommands() []*Command {
 		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true, RunsCode: true, Protected: true,
 		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"}, LostAfterMs: 300000,
 		Run: "search", Calls: 20, Resume: &Resume{Keys: rangeKey[:], Code: []byte{0xc0, 0xde}}, RetryOf: rangeKey[:],
-		Inputs: 1, Readers: 2, ProgramStart: 0x57a7,
+		Inputs: 1, Readers: 2, ProgramStart: 0x57a7, Folder: bytes.Repeat([]byte{0xf0}, 32),
 	}
 	task.OnAbort = &OnAbort{
 		Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources,
@@ -256,7 +256,7 @@ func TestGoldenBefore(t *testing.T) {
 		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
 		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
 		n.LostAfterMs, n.Run, n.Calls, n.Resume, n.RetryOf = 0, "", 0, nil, nil
-		n.Inputs, n.Readers, n.ProgramStart = 0, 0, 0
+		n.Inputs, n.Readers, n.ProgramStart, n.Folder = 0, 0, 0, nil
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },

@@ -310,9 +310,10 @@ func (m *model) submit(c *Submit) *Outcome {
 	return out
 }
 
-// misplaced reports whether the limit of a task, its run, or the labels that it requires, are invalid.
+// misplaced reports whether the limit of a task, its run, its folder, or the labels that it requires, are invalid.
 func misplaced(n *NewTask) bool {
-	return n.Where == "zone=,x" || n.Where == "b=1,a=1" || !limitable(n.Limit) || len(n.Run) > 512 || n.Run == "" && n.Resume != nil
+	return n.Where == "zone=,x" || n.Where == "b=1,a=1" || !limitable(n.Limit) || len(n.Run) > 512 || n.Run == "" && n.Resume != nil ||
+		len(n.Folder) == 1
 }
 
 // once returns the key in m.keys for an Idempotency-Key. Two users can use the same one independently.
@@ -362,7 +363,7 @@ func (m *model) newTask(n *NewTask) *Task {
 		TimeoutMs: n.TimeoutMs, CreatedMs: m.clock(), DueMs: n.EtaMs, Order: m.order, Release: n.Release, ArgsBlob: n.ArgsBlob,
 		Schedule: m.ticking, Owner: m.sub, Where: n.Where, Resources: n.Resources, Files: n.Files, Limit: n.Limit, Tagged: n.Tagged,
 		Parent: n.Parent, LostAfterMs: n.LostAfterMs, Run: n.Run, Calls: n.Calls, Resume: n.Resume,
-		ProgramStart: n.ProgramStart,
+		ProgramStart: n.ProgramStart, Folder: n.Folder,
 	}
 	if m.level >= Level2 {
 		t.OwnerEpoch = m.users[m.sub].GetEpoch()

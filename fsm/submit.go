@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"crypto/rand"
+	"crypto/sha256"
 	"encoding/binary"
 	"math"
 	"strings"
@@ -297,7 +298,7 @@ func validInput(n *NewTask) bool {
 func validNeeds(n *NewTask) bool {
 	return validWhere(n.Where) && validResources(n.Resources) && validLimit(n.Limit) && validLostAfter(n.LostAfterMs) &&
 		len(n.Parent) <= record.MaxNameLen && record.TraceSize(n.Trace) <= MaxTrace && validHandler(n.OnAbort, n.Type) &&
-		validRun(n) && validGraph(n) &&
+		validRun(n) && validGraph(n) && (len(n.Folder) == 0 || len(n.Folder) == sha256.Size) &&
 		(len(n.After) == 0 || validAfter(n.After, cmp.Or(n.CustomId, record.KeyText(n.Key))))
 }
 
