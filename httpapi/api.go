@@ -184,9 +184,8 @@ func New(o Options) http.Handler {
 		Invited: o.Invited, RequireTLS: o.RequireTLS,
 	}, o.Registry)
 	t := &tasks.API{
-		Folders: o.Folders,
-		Tasks:   o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,
-		Streams: s.Metrics.Streams, Do: o.Do,
+		Tasks: o.Tasks, Files: o.Files, Limits: o.Limits, Catalog: o.Catalog, Workflows: o.Workflows, Cluster: o.Cluster,
+		Folders: o.Folders, Streams: s.Metrics.Streams, Do: o.Do,
 		Rules: &admit.Rules{
 			Catalog: o.Catalog, Files: o.Files, State: o.State, CatchUp: o.Cluster.CatchUp, CatchUpEnv: o.CatchUpEnv,
 			MaxArgs: o.MaxArgs, Timeout: o.WriteTimeout,

@@ -51,10 +51,9 @@ func (a *API) folderRoutes() []rest.Route {
 			Method: "PUT", Pattern: "/folders/:version", Needs: rest.TokenOrSubmit, Handle: a.commitFolder,
 			ID: "commitFolder", Summary: "Make a version of a folder available for the option folder",
 			Doc: "The body is the head of the version. Only the user who has sent a version can use it.",
-			Params: []openapi.Param{{
-				Name: "durable", In: openapi.InQuery, Schema: false,
-				Doc: "Answer only when a majority of the nodes has the version on disk.",
-			}},
+			Params: []openapi.Param{
+				rest.Flag("durable", "Answer only when a majority of the nodes has the version on disk."),
+			},
 			Body: rest.AnyFile, Answer: wire.FolderCommitted{}, Errors: writeErrors,
 		},
 		{

@@ -11,6 +11,7 @@ import (
 	"pytasks/httpapi/internal/flows"
 	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks"
 )
 
 // TestTaskJSONMatchesWire checks the hand-written encoder against wire.Task: it writes no other
@@ -19,6 +20,7 @@ func TestTaskJSONMatchesWire(t *testing.T) {
 	s := apitest.ReleaseSetup()
 	s.Workflows.Workflows = oneStep{}
 	failed, running, pending := fullTask(fsm.Status_FAILURE), fullTask(fsm.Status_STARTED), fullTask(fsm.Status_PENDING)
+	running.Graph = nil // a task with a failed input shows no changes
 	retry := fullTask(fsm.Status_PENDING)
 	retry.CustomId = fsm.RetryID(failed.ID())
 	s.Tasks.Tasks = map[string]*fsm.Task{"failed": failed, "running": running, "pending": pending, retry.ID(): retry}
@@ -95,6 +97,9 @@ func fullTask(status fsm.Status) *fsm.Task {
 		Run:          "search", Calls: 3, Log: []byte("printed"),
 		Usage: &fsm.Measured{EnvironmentUs: 1, ImportUs: 1, TransferUs: 1, ComputeUs: 1, CpuUs: 1, Memory: 1},
 		Saved: &fsm.Saved{Number: 1, Attempt: 1, TimeMs: 2, Files: []*fsm.File{{Blob: &fsm.Blob{Size: 1}}}, Release: "1"},
+
+		Folder:      make([]byte, 32),
+		ResultFiles: []*fsm.File{{Blob: &fsm.Blob{Digest: make([]byte, 32), Size: 1}, Name: "c", Type: taskpacks.ChangesType}},
 	}
 }
 
