@@ -5,6 +5,7 @@ this file."""
 # mypy: disable-error-code="misc"
 # The overloads of task overlap: the first one that fits counts.
 import datetime
+import os
 from typing import (
     Any, AsyncIterator, Callable, Coroutine, Generator, Generic, Iterable, Iterator, List, Literal, Mapping, Optional,
     Protocol, Sequence, Type, TypeVar, Union, overload
@@ -77,6 +78,7 @@ class Remote(Generic[R]):
         lost_after: Time = ...,
         run: str = ...,
         readers: int = ...,
+        folder: Union[str, os.PathLike[str], Literal[False], None] = ...,
         ordered: bool = ..., errors: Literal["raise", "return", "skip"] = ..., unpack: bool = ..., window: int = ..., progress: bool = ...,
         name: str = ..., after: Any = ..., when: Any = ..., on_failure: Literal["stop", "continue"] = ...
     ) -> T:
