@@ -1,6 +1,7 @@
 """Drives the state of an engine with random programs and a random cluster. ENGINE_SEEDS sets how many."""
 
 import collections
+import itertools
 import os
 import random
 import unittest
@@ -26,6 +27,7 @@ class World:
 
     def __init__(self, seed, places=None, has_faults=True):
         self.random, self.has_faults, self.places = random.Random(seed), has_faults, places
+        self.has_folder = seed % 3 == 0
         self.max_workers = self.random.choice([None, None, 1, 3])
         self.state, self.inbox = State(self.max_workers, b"%d" % seed), collections.deque()
         self.calls, self.outside, self.jobs = [], [], {}
@@ -49,7 +51,7 @@ class World:
 
     def submit(self, name, inputs=()):
         job, call = self.job(name), self.call(0, inputs)
-        call.future = object()
+        call.future, call.awaits_inputs = object(), bool(inputs) and self.has_folder
         if not inputs and not call.key and not self.inbox and not self.state.has_work() and self.random.random() < 0.5:
             task = Task(job, [call])
             self.inbox.append(events.Adopted(task))
@@ -149,6 +151,7 @@ class World:
         assert len(task.calls) == 1 or not any(call.inputs for call in task.calls), "a call with inputs shares a task"
         for input in task.calls[0].inputs:
             assert input in self.outcomes or input.task is not None, "an input has neither a task nor a value"
+            assert input in self.outcomes or not task.calls[0].awaits_inputs, "a call is sent before the files of its input"
             assert input in self.outside or self.outcomes.get(input) is None, "an input has failed"
         assert len(task.calls) == 1 or task.earlier or not any(call.is_available for call in task.calls), "wrong input"
         if not task.job.has_futures:
@@ -270,6 +273,21 @@ class RandomEvents(unittest.TestCase):
         job.cost.add(1000, 0.001)
         sent = state.handle(*(events.Added(job, [Call(0, None, ())]) for _ in range(1000)))
         self.assertEqual([len(instruction.task.calls) for instruction in sent], [500, 500])
+
+    def test_a_call_that_awaits_its_inputs_is_sent_after_their_end(self):
+        for max_workers, awaits in itertools.product([None, 1, 3], [False, True]):
+            state, job = State(max_workers, b""), Job(None, 1)
+            job.has_futures = True
+            first, second = Call(0, None, ()), Call(0, None, ())
+            second.inputs, second.awaits_inputs = [first], awaits
+
+            def sent_after(*happened):
+                return [one.task for one in state.handle(*happened) if isinstance(one, events.Send)]
+
+            task, *early = sent_after(events.Resized(4), events.Added(job, [first]), events.Added(job, [second]))
+            self.assertEqual(sent_after(events.Finished(task, False)), [])
+            late = sent_after(events.Answered(task, [0], {}, None, True))
+            self.assertEqual((len(early), len(late)), (0, 1) if awaits else (1, 0), (max_workers, awaits))
 
     def test_a_named_run_finds_its_results_whatever_the_tasks_were(self):
         for seed in range(SEEDS // 4):

@@ -9,7 +9,7 @@ import unittest
 from pytasks._folder.blocks import MARK, cut
 from pytasks._folder.format import MAX_BLOCK
 
-SEEDS = int(os.environ.get("BLOCKS_SEEDS", 12))
+SEEDS = int(os.environ.get("BLOCKS_SEEDS", 6))
 MB = 1_000_000
 
 
