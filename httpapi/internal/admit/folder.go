@@ -37,9 +37,7 @@ func (s *Submitter) setFolder(ctx context.Context, r *Request, n *fsm.NewTask, s
 		text, _ := rawjson.Text(value)
 		id, ok := (&taskpacks.File{Digest: string(text)}).SHA256()
 		if n.Folder = id[:]; !ok {
-			var p optionParser
-			p.refuse("folder", value, "the 64 hexadecimal digits of a version from PUT /folders/{version}")
-			return &problem.Problem{Code: wire.CodeInvalid, Message: p.faults[0].Message, Faults: p.faults}
+			return refuseFolder(value, "the 64 hexadecimal digits of a version from PUT /folders/{version}")
 		}
 	}
 	switch p := s.rules.CheckFolderLevel(ctx); {
@@ -48,10 +46,16 @@ func (s *Submitter) setFolder(ctx context.Context, r *Request, n *fsm.NewTask, s
 	case r.Repeats != nil && r.Repeats.Owner != s.Caller.Sub:
 		return problem.Forbidden("This task has a folder of another user, so only that user can run it again.")
 	case !spec.Settings && !spec.RunsCode:
-		return problem.Invalid("folder", "only the tasks of scripts, pools and pytasks exec can have a folder, and "+
-			spec.Name+" belongs to an installed pack")
+		return refuseFolder(value, "absent, because "+spec.Name+" belongs to an installed pack. Only the tasks of "+
+			"scripts, pools and pytasks exec can have a folder")
 	case spec.RunsCode || s.isOwnRelease(spec.Name, n.Release):
 		return nil
 	}
 	return s.needPacksWrite("This call of " + spec.Name + " has a folder")
+}
+
+func refuseFolder(value []byte, want string) *problem.Problem {
+	var p optionParser
+	p.refuse("folder", value, want)
+	return &problem.Problem{Code: wire.CodeInvalid, Message: p.faults[0].Message, Faults: p.faults}
 }
