@@ -190,6 +190,7 @@ func TestRefusals(t *testing.T) {
 	s.run(t, "attempts of others", r.attemptsOfOthers)
 	s.run(t, "reading blobs", r.readingBlobs)
 	s.run(t, "reading values", r.readingValues)
+	s.run(t, "reading folders", r.readingFolders)
 	s.run(t, "storing blobs", r.storingBlobs)
 	s.run(t, "slow line", r.slowLine)
 	s.run(t, "results", r.results)
@@ -202,7 +203,7 @@ func (r *rogue) methods(t *testing.T) {
 	check(t, "the methods in the table of node/internal/confine/confine.go",
 		strings.Join(confine.Methods(), " "), strings.Join(r.witness.Cluster.Methods(), " "))
 	needed := strings.Fields(
-		"blob.keep blob.put blob.read cluster.read cluster.roster do heartbeat " +
+		"blob.keep blob.put blob.read cluster.read cluster.roster do folder.read heartbeat " +
 			"light.follow light.hurry light.read values.inputs values.read")
 	for _, name := range r.witness.Cluster.Methods() {
 		if !slices.Contains(needed, name) {
@@ -322,6 +323,63 @@ func (r *rogue) readingValues(t *testing.T) {
 	maker := r.take(t, `{"value":1},"readers":1`)
 	must(t, r.do(t, finish(&fsm.Finish{Key: keyOf(maker), Attempt: 1, Held: &fsm.Held{Value: otherValue, Depth: 1}})).Err())
 	check(t, "a task whose value it claims to hold", r.api.WaitFinished(maker, time.Minute).Status, "FAILURE")
+}
+
+// sendFolder stores an empty folder of admin on all voters, and returns its version and its head.
+func (r *rogue) sendFolder(root string) (version [32]byte, head string) {
+	head = fmt.Sprintf(`{"root":%q,"dir":%[1]q}`, root)
+	version = sha256.Sum256([]byte(head))
+	for _, p := range r.voters {
+		p.Request(http.StatusOK, http.MethodPut, fmt.Sprintf("/folders/%x", version), head,
+			"Content-Type", "application/octet-stream")
+	}
+	return version, head
+}
+
+// startIn starts a task of admin with a folder, on the node with a label. The API would refuse that for this task type.
+func (r *rogue) startIn(t *testing.T, version [32]byte, at string) (id string) {
+	key := fsm.NewKey(time.Now())
+	task := &fsm.NewTask{
+		Key: key[:], Type: "test.main.echo", Args: []byte(`{"value":1}`), Where: "at=" + at, Folder: version[:],
+	}
+	_, err := r.witness.Queue.Do(fsm.WithActor(t.Context(), &fsm.Actor{User: "admin"}),
+		&fsm.Command{Kind: &fsm.Command_Submit{Submit: &fsm.Submit{Tasks: []*fsm.NewTask{task}}}})
+	must(t, err)
+	return key.String()
+}
+
+// readingFolders checks that the node gets the folder of a task while it runs that, and no other folder.
+func (r *rogue) readingFolders(t *testing.T) {
+	request := func(owner string, version [32]byte) []byte {
+		return slices.Concat(binary.BigEndian.AppendUint32(nil, uint32(len(owner))), []byte(owner), version[:])
+	}
+	own, head := r.sendFolder("/own")
+	other, _ := r.sendFolder("/other")
+	r.refused(t, "before its task", "folder.read", request("admin", own), cluster.ErrForbidden)
+	waiting, id := r.startIn(t, other, "nowhere"), r.startIn(t, own, "rogue")
+	r.api.WaitStarted(id)
+
+	got, err := r.call(t, "", "folder.read", request("admin", own))
+	must(t, err)
+	check(t, "its own folder", string(got), head)
+	for what, body := range map[string][]byte{
+		"the folder of another task":  request("admin", other),
+		"a block of that":             append(request("admin", other), own[:]...),
+		"the folders of another user": request("ann", own),
+		"those of anonymous callers":  request("", own),
+		"a request that is cut off":   request("admin", own)[:20],
+		"no request":                  nil,
+	} {
+		r.refused(t, what, "folder.read", body, cluster.ErrForbidden)
+	}
+	for _, method := range []string{"folder.keep", "folder.sees"} {
+		r.refused(t, method, method, request("admin", own), cluster.ErrForbidden)
+	}
+
+	r.post("/task/"+waiting+"/cancel", "")
+	must(t, r.do(t, finish(&fsm.Finish{Key: keyOf(id), Attempt: 1})).Err())
+	_, err = r.call(t, "", "folder.read", request("admin", own))
+	check(t, "it is refused after its task", errors.Is(err, cluster.ErrForbidden), true)
 }
 
 func (r *rogue) storingBlobs(t *testing.T) {

@@ -15,13 +15,14 @@ import (
 // example is an option with the value that the test sends.
 type example struct {
 	*wire.Option
-	value any
+	value        any
+	shellRelease string
 }
 
 // examples returns the options that exist in all of these places. unique keeps the ids of tasks apart.
 func (n *node) examples(places wire.Place, unique string) (list []example) {
 	for i := range wire.OptionTable {
-		e := example{&wire.OptionTable[i], decode(wire.OptionTable[i].Example)}
+		e := example{&wire.OptionTable[i], decode(wire.OptionTable[i].Example), n.shellRelease}
 		switch i {
 		case wire.OptionID:
 			e.value = fmt.Sprint(e.value, "-", unique)
@@ -52,6 +53,9 @@ func (e example) task() map[string]any {
 	task := taskOf(plain)
 	if e.Name == "calls" || e.Name == "resume_keys" { // they have no effect without a run
 		task["run"] = "with-" + e.Name
+	}
+	if e.Name == "folder" {
+		task["type"], task["release"], task["args"] = shell, e.shellRelease, map[string]any{"command": "true"}
 	}
 	if field, part, isPart := strings.Cut(e.path(), "."); isPart {
 		task[field] = map[string]any{part: e.value}

@@ -28,6 +28,9 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // plain is a task type without defaults.
 const plain = "commands.main.plain"
 
+// shell is a task type that runs its caller's code, as the option folder requires.
+const shell = "shell.call.true"
+
 // TestEveryOptionEverywhere sends the example of each option through each place that its row names, and looks
 // for it in the task. It knows only the kinds of options, so a new row needs no change here.
 func TestEveryOptionEverywhere(t *testing.T) {
@@ -74,7 +77,8 @@ func ready(c check) func(*testing.T) check { return func(*testing.T) check { ret
 // node is a node with the pack commands, which has the task plain and a task for each option of manifests.
 type node struct {
 	*harness.Process
-	oldRelease string // of commands
+	oldRelease   string // of commands
+	shellRelease string
 }
 
 func startNode(t *testing.T) *node {
@@ -91,6 +95,9 @@ func startNode(t *testing.T) *node {
 			n.oldRelease = n.get(t, "/packs/commands")["release"].(string)
 		}
 	}
+	archive := harness.ArchiveOf(t, "package.json", `{"name":"shell","kind":"command","calls":true}`)
+	answer := n.Request(http.StatusOK, "POST", "/packs", archive, "Content-Type", "application/gzip")
+	n.shellRelease = harness.StringField(answer.Body, "release")
 	input := taskOf(plain)
 	input["id"] = "order-39" // the example of inputs
 	n.submit(input)
