@@ -178,7 +178,7 @@ func metricsOfPage(t *testing.T) (names []string) {
 var metricGroups = []struct{ title, pattern, note string }{
 	{"The queue", `^pytasks_(task|resource|idempotency|file|schedule|workflow|stale|entry)`,
 		"Only the leader exports these."},
-	{"Disks and backups", `^pytasks_(state_bytes|raft_(log|snapshot)_bytes|blob|intermediate|backup|disk)`,
+	{"Disks and backups", `^pytasks_(state_bytes|raft_(log|snapshot)_bytes|blob|folder|intermediate|backup|disk)`,
 		"The metrics of backups exist only with `--backup-every`."},
 	{"Nodes", `^pytasks_(build|node)_`, "`" + workersMetric + "` exists only if there are Python packs."},
 	{"The cluster", `^pytasks_(cluster|raft|state)_`, "Each node reports what it sees."},
