@@ -141,10 +141,26 @@ func (s *Store) evict(only *shelf, isEnough func() bool) bool {
 			sh.sweep(keepIfShort, func(v *version) bool { return !unfinished[v.id] && !v.usedAt.After(times[i]) })
 		}
 		if i == len(times)-1 {
-			return isEnough()
+			break
 		}
 	}
-	return true
+	for _, sh := range shelves {
+		if !isEnough() {
+			sh.sweepOutputs()
+		}
+	}
+	return isEnough()
+}
+
+// sweepOutputs removes the files that calls have just made, unless a version has them. The caller can send them again,
+// so they must not keep out new work.
+func (sh *shelf) sweepOutputs() {
+	sh.mu.Lock()
+	for _, o := range sh.objects {
+		o.isOutput = false
+	}
+	sh.mu.Unlock()
+	sh.sweep(keepIfShort, func(*version) bool { return false })
 }
 
 // Run removes what is no longer needed, until ctx ends.
