@@ -57,6 +57,7 @@ class TaskFuture(Future):
     _old_key = ""  # see _runs/calls.py
     _is_started = False  # the cluster has said so
     _folder = None  # the pytasks._folder.folder.Folder that gets its changes
+    _changed = 0  # the size of its changes in the cluster, in bytes
     _lacks_input = False  # it is cancelled because one of its inputs is
 
     def __init__(self, queue, request=None, id=None, look_again=None):
@@ -113,6 +114,8 @@ class TaskFuture(Future):
         self._status = status_of(task)
         if "printed" in task:
             self._has_printed = True
+        if self._folder and "changes" in task:
+            self._changed = sum(file.size for file in task["changes"])
         try:
             if self._status == "SUCCESS" and "readers" in task and not self._has_output:
                 self.set_result(Received(ClusterError(INTERMEDIATE % task["id"], "intermediate", 409)))

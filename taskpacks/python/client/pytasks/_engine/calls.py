@@ -75,6 +75,7 @@ class Task:
     future: Any = None  # the TaskFuture, until its answer is read
     id = ""  # in the cluster, from then on
     sent_at = seconds = 0.0  # seconds is how long its calls have taken
+    changed = 0  # the size of what it has changed in its folder, in bytes
     printer: Any = None
     named: Sequence[Task] = ()  # the tasks whose results it takes, until its answer is read
     has_ephemeral = False  # its large values may have a single copy

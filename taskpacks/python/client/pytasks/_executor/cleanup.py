@@ -1,4 +1,4 @@
-"""Deletes large values. When the program has the results of calls, nobody else can read them in the cluster."""
+"""Deletes large values and output files. When the program has them, nobody else can read them in the cluster."""
 
 from __future__ import annotations
 
@@ -31,7 +31,7 @@ class Cleaner:
         """Takes a task whose calls have succeeded. Its values are needed while its future or a reader refers to it."""
         files = [file for file in (envelope["pickle"], *envelope["files"]) if not isinstance(file, str)]
         has_files = files or any(call.files for call in calls)
-        if not has_files and len(envelope["pickle"]) + sum(call.size for call in calls) < MIN_BYTES:
+        if not has_files and len(envelope["pickle"]) + task.changed + sum(call.size for call in calls) < MIN_BYTES:
             return
         if any(file.type != VALUE_TYPE for file in files):
             return  # a File that a call returns is fetched when the program uses it

@@ -282,6 +282,7 @@ class Dispatcher(Adapter):
             self.keep(task, answer, sent)
         values, errors, fatal = self.reader.read(answer, job.name, sent.id, sent.url)
         if not errors and sent._error() is None and not calls[0].key:
+            task.changed = sent._changed
             self.clean(task, self.envelope_of(sent))
         answered = events.Answered(task, values, errors, usage, is_passable)
         return [answered, events.Aborted(fatal)] if fatal is not None and self.breaks else [answered]
