@@ -170,35 +170,32 @@ with pytasks.Executor(1) as pool:
 
 
 class SentFolder(LookupTest):
-    """The caller's folder has gone along. Small objects stand for it on both sides."""
+    def test_the_folder_gives_the_remedy(self):
+        self.write({"work/.env": "", "work/a.csv": "", "work/.pytasksignore": "*.csv", "beside.txt": "", "job.py": HEAD + """
+def secret():
+    return os.path.exists(".env")
 
-    def test_notes_have_the_paths_of_the_caller(self):
-        self.write({"job.py": HEAD + """
-def look():
-    import types
-    from pytasks._base.runtime import runtime
-    root = os.getcwd()
-    runtime.pack.folder_copy = types.SimpleNamespace(root=root, to_caller=lambda path: "/own" + path[len(root):])
-    os.path.exists("a.csv"), os.path.exists(root + "/b.csv"), Path("c.csv").unlink(missing_ok=True)
-    del runtime.pack.folder_copy
-    notes = runtime.process.watcher.take()
-    return [note["absolute"] for note in notes["missing"] if "beside" not in note], "removed" in notes
+def listed():
+    return os.path.exists(os.path.abspath("a.csv"))
+
+def outside():
+    return os.path.exists("../beside.txt")
+
+def nowhere():
+    Path("b.txt").unlink(missing_ok=True)
+    return os.path.exists("b.txt")
 
 if __name__ == "__main__":
-    print(pytasks.Executor(1).submit(look).result())
+    os.chdir("work")
+    with pytasks.Executor(1, folder=".") as pool:
+        print([pool.submit(f).result() for f in (secret, listed, outside, nowhere)])
 """})
-        self.assertEqual(self.quiet("job.py"), "(['/own/a.csv', '/own/b.csv'], False)")
-
-    def test_the_folder_gives_the_remedy(self):
-        self.write({".env": "", "late.csv": "", "job.py": """
-            import os, types
-            from pytasks._checks.missed import Differences
-            differences, remedies = Differences(), {os.path.abspath(".env"): "it looks secret"}
-            differences.folder = types.SimpleNamespace(why_missing=lambda path: remedies.get(path, ""))
-            notes = [{"absolute": os.path.abspath(name)} for name in (".env", "late.csv", "nowhere")]
-            print(*differences.messages({"missing": notes}, "f"), sep="\\n")
-        """})
-        self.assertRegex(self.quiet("job.py"), r"^f looked for \.env, which [^:]*: it looks secret$")
+        out, warnings = self.python("job.py")
+        self.assertEqual(out.strip(), str([False] * 4))
+        self.assertRegex(warnings, r"secret looked for \.env, .*because it looks secret.*!/\.env")
+        self.assertRegex(warnings, r"listed looked for a\.csv, .*because it is listed in \.pytasksignore")
+        self.assertRegex(warnings, r"outside looked for .*beside\.txt, .*it is outside of the folder")
+        self.assertNotIn("nowhere", warnings)
 
 
 if __name__ == "__main__":
