@@ -171,7 +171,8 @@ with pytasks.Executor(1) as pool:
 
 class SentFolder(LookupTest):
     def test_the_folder_gives_the_remedy(self):
-        self.write({"work/.env": "", "work/a.csv": "", "work/.pytasksignore": "*.csv", "beside.txt": "", "job.py": HEAD + """
+        self.write({"work/.env": "", "work/a.csv": "", "work/.pytasksignore": "*.csv", "beside.txt": ""})
+        self.write({"job.py": HEAD + """
 def secret():
     return os.path.exists(".env")
 

@@ -6,8 +6,7 @@ import sys
 
 from pytasks import Retry
 from pytasks._base import runtime
-from pytasks._base.errors import failure_name
-from pytasks._checks.written_files import SEND_FOLDER
+from pytasks._base.errors import SEND_FOLDER, failure_name
 from pytasks._values.plain import message_of
 from . import modules
 

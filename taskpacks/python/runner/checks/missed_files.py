@@ -6,7 +6,7 @@ import errno
 import os
 from posix import access, scandir  # the originals, which nobody watches
 
-from pytasks._checks.written_files import SEND_FOLDER
+from pytasks._base.errors import SEND_FOLDER
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

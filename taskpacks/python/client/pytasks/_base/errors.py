@@ -1,5 +1,11 @@
 """The exceptions that tasks raise and get, and their names in the option retry_on."""
 
+# The remedy for every file that a call misses or loses.
+SEND_FOLDER = (
+    'pass folder="." to Pool, Executor, joblib, dask_get, f.options or pytasks.connect, so that your folder goes along'
+    " and new files come back"
+)
+
 
 class Permanent(Exception):
     """Raise this if the task failed and another attempt would not help."""

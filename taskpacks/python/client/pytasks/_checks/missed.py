@@ -19,6 +19,7 @@ import re
 import sys
 from typing import Any, Dict, Iterator, List, Sequence, Set, Tuple
 
+from .._base.errors import SEND_FOLDER
 from . import written_files
 
 MAX_WARNINGS = 3  # of one kind for one function; each call of a map may miss another file
@@ -104,7 +105,7 @@ def remedy_for(path: str, place: str, root: str) -> str:
         from .._folder.folder import folders
 
         return folders[root].why_missing(os.path.abspath(path)) if root in folders else ""
-    return (written_files.SEND_FOLDER if is_here(path) else ELSEWHERE) + SHARED_DISK * (place == "absolute")
+    return (SEND_FOLDER if is_here(path) else ELSEWHERE) + SHARED_DISK * (place == "absolute")
 
 
 def is_here(path: str) -> bool:

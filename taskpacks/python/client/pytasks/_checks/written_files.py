@@ -6,6 +6,8 @@ from __future__ import annotations
 import os
 import time
 
+from .._base.errors import SEND_FOLDER
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Iterator, List, Optional, Sequence, Set
@@ -15,11 +17,6 @@ if TYPE_CHECKING:
 MAX_NAMES = 20  # in a message
 MAX_ENTRIES = 10_000  # how many files and folders are looked at after a call
 OWN_PREFIX = ".pytasks-"  # starts the names of the runner's own files
-# The remedy for every file that a call misses or loses.
-SEND_FOLDER = (
-    'pass folder="." to Pool, Executor, joblib, dask_get, f.options or pytasks.connect, so that your folder goes along'
-    " and new files come back"
-)
 
 # How old the change time of a folder must be before we rely on it. Some file systems store only whole seconds.
 TIMESTAMP_SLACK_NS = 2_000_000_000

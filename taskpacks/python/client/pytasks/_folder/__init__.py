@@ -1,7 +1,7 @@
 """Sends the program's folder along with its calls, and brings back what they write.
 
-node/internal/folders is the other side, and its DECISIONS.md has the reasons. Paths are relative to the folder, with
-slashes, unless a name says otherwise.
+node/internal/folders is the other side, and node/internal/folders/DECISIONS.md has the reasons. Paths are relative to
+the folder, with slashes, unless a name says otherwise.
 
     option.py                   which folder a call gets
     folder.py                   joins the rest

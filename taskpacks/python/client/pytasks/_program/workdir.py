@@ -8,6 +8,8 @@ from __future__ import annotations
 import json
 import os
 
+from .._base.errors import SEND_FOLDER
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Dict, List, Optional, Set, Tuple
@@ -129,7 +131,5 @@ def missing_file_note(err: BaseException, folders: List[str], script: str) -> st
     if path and any(os.path.exists(os.path.join(folder, path)) for folder in folders):
         return "The pack has %s, but not in the working directory of a task: use a path relative to __file__.\n" % path
     if script:
-        from .._checks.written_files import SEND_FOLDER
-
         return "If %s is on your machine, %s.\n" % (path, SEND_FOLDER)
     return ""

@@ -151,7 +151,7 @@ class World:
         assert len(task.calls) == 1 or not any(call.inputs for call in task.calls), "a call with inputs shares a task"
         for input in task.calls[0].inputs:
             assert input in self.outcomes or input.task is not None, "an input has neither a task nor a value"
-            assert input in self.outcomes or not task.calls[0].awaits_inputs, "a call is sent before the files of its input"
+            assert input in self.outcomes or not task.calls[0].awaits_inputs, "it is sent before its input's files"
             assert input in self.outside or self.outcomes.get(input) is None, "an input has failed"
         assert len(task.calls) == 1 or task.earlier or not any(call.is_available for call in task.calls), "wrong input"
         if not task.job.has_futures:

@@ -14,9 +14,9 @@ from pytasks._folder import rules
 SEEDS = int(os.environ.get("RULES_SEEDS", 150))
 NAMES = ["a", "b", "ab", "ba", "a.c", "1", "a b", "a ", "*", "[", "]", "-", "!a", "#a", "\\", "a\nb"]
 TOKENS = [
-    "a", "a", "b", "b", ".c", "1", "*", "*", "*", "**", "?", "/", "/", "/", "/**/", "/**", "**/", " ", "\\ ", "\\*", "\\",
-    "\\!", "\\#", "#", "!", "[", "]", "-", "[ab]", "[!a]", "[^b]", "[a-c]", "[c-a]", "[]a]", "[a-]", "[\\]]", "[/a]",
-    "[[:digit:]]", "[![:alpha:]]", "[[:punct:]b]",
+    "a", "a", "b", "b", ".c", "1", "*", "*", "*", "**", "?", "/", "/", "/", "/**/", "/**", "**/", " ", "\\ ", "\\*",
+    "\\", "\\!", "\\#", "#", "!", "[", "]", "-", "[ab]", "[!a]", "[^b]", "[a-c]", "[c-a]", "[]a]", "[a-]", "[\\]]",
+    "[/a]", "[[:digit:]]", "[![:alpha:]]", "[[:punct:]b]",
 ]
 
 
@@ -67,8 +67,8 @@ class RulesTest(unittest.TestCase):
                     pathlib.Path(top, str(seed), prefix, ".gitignore").write_bytes(text.encode())
                 asked += ["%d/%s" % (seed, path) for path in tree]
             answer = subprocess.run(
-                ["git", "check-ignore", "--no-index", "--stdin", "-z"], input="\0".join(asked).encode(), cwd=top, env=env,
-                check=True, stdout=subprocess.PIPE,
+                ["git", "check-ignore", "--no-index", "--stdin", "-z"], input="\0".join(asked).encode(), cwd=top,
+                env=env, check=True, stdout=subprocess.PIPE,
             )
         ignored = set(answer.stdout.decode().split("\0"))
         self.assertTrue(0.1 < len(ignored) / len(asked) < 0.9, "the patterns prove little")
