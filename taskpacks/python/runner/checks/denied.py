@@ -15,7 +15,7 @@ from typing import Any, Deque, Dict, List, Optional, Tuple
 
 from pytasks._base import runtime
 
-from .missed_files import MACHINE, MAX_PATH, PLAIN, REFUSED, UNRELATED, is_in, library_frames, module_of
+from .lookups import MACHINE, MAX_PATH, PLAIN, REFUSED, UNRELATED, is_in, library_frames, module_of
 
 # Libraries look for their optional files here, under names that begin with a dot, and in the folders around the code.
 SETTINGS = ("/etc/", "/usr/", "/lib", "/var/cache/", "/var/lib/", "/var/log/", "/var/run/", "/var/tmp/")

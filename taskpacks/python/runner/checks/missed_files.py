@@ -8,6 +8,8 @@ from posix import access, scandir  # the originals, which nobody watches
 
 from pytasks._base.errors import SEND_FOLDER
 
+from .lookups import MACHINE, MAX_PATH, PLAIN, REFUSED, UNRELATED, is_in, library_frames, module_of
+
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import FrameType
@@ -15,15 +17,8 @@ if TYPE_CHECKING:
 
 MAX_NOTES = 50  # of each kind
 MAX_NAMES = 1000  # in all folders that are compared with the caller's
-MAX_PATH = 500
-RUNNER = __name__.partition(".")[0]
 LEVELS_ABOVE = 2  # code finds the root of its project with Path(__file__).parents
-REFUSED = (errno.EACCES, errno.EPERM, errno.EROFS)
-MACHINE = ("/proc/", "/sys/", "/dev/", "/run/")
 SYSTEM = ("/etc/", "/usr/", "/lib", "/bin/", "/sbin/", "/var/", "/opt/")  # where libraries try many paths
-PLAIN = ("os", "posixpath", "genericpath", "glob", "pathlib")  # modules that look only where they are told to
-UNRELATED = ("importlib", "_frozen_importlib", "linecache", "inspect", "tempfile", "pytasks")
-CALLERS = ("pytasks._executor.", "pytasks._dask.")  # these modules of ours call the functions of the program
 # These functions give the same answer for an empty folder as for none.
 INDIFFERENT = (
     "walk", "_walk", "fwalk", "glob", "rglob", "select_from", "_select_from", "realpath", "_joinrealpath", "resolve",
@@ -192,25 +187,6 @@ def examine(
     if action == "test" and access(path, os.R_OK):
         return "", "", {}
     return action, path, denied.check(pack, action, path, error, frame) if error or action == "test" else {}
-
-
-def library_frames(pack: Any, frame: Optional[FrameType]) -> List[FrameType]:
-    """Returns the frames between a watched function and the program."""
-    frames: List[FrameType] = []
-    while frame is not None and not pack.modules.contains(frame.f_globals.get("__file__")):
-        if module_of(frame) == RUNNER or frame.f_globals.get("__name__", "").startswith(CALLERS):
-            break  # it has called the function
-        frames.append(frame)
-        frame = frame.f_back
-    return frames
-
-
-def module_of(frame: FrameType) -> str:
-    return str(frame.f_globals.get("__name__")).partition(".")[0]
-
-
-def is_in(path: str, folder: str) -> bool:
-    return (path + os.sep).startswith(folder + os.sep)
 
 
 def is_for_writing(mode: Any) -> bool:
