@@ -9,7 +9,7 @@ import os
 import stat
 import threading
 import weakref
-from typing import Any, Counter, Dict, List, Mapping, Tuple
+from typing import Any, Counter, Dict, Iterable, List, Mapping, Tuple
 
 from .._base import runtime
 from .._base.interruptible import holding
@@ -63,8 +63,9 @@ class Folder:
                 self.index.save_soon()
             return version
 
-    def key_for(self, nodes: Any, run: str, start: int) -> Tuple[str, str]:
-        """Returns what a call of a named run depends on: the program's files, and those from earlier calls."""
+    def key_for(self, nodes: Any, run: str, start: int, tasks: Iterable[str] = ()) -> Tuple[str, str]:
+        """Returns what a call of a named run depends on: the program's files, and those from earlier calls.
+        tasks are the ids of those that its earlier starts have sent."""
         with holding(self.lock):
             if self.links[nodes].is_in_place:
                 if start > 1:
@@ -73,7 +74,7 @@ class Folder:
                 return "", ""
             journal = self.receiver.journals.get(run)
             if journal is None or journal.start != start:
-                journal = self.receiver.journals[run] = Journal(self.index, run, start)
+                journal = self.receiver.journals[run] = Journal(self.index, run, start, tasks)
                 self.inputs.pop(run, None)
             if self.inputs.get(run, (-1, ""))[0] != self.generation:
                 self.inputs[run] = self.generation, journal.inputs_key(self.changed)

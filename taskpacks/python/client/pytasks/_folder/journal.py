@@ -42,9 +42,9 @@ class Written(NamedTuple):
 
 
 class Journal:
-    def __init__(self, index: Index, run: str, start: int) -> None:
+    def __init__(self, index: Index, run: str, start: int, earlier_tasks: Iterable[str]) -> None:
         """start counts those of the run, from 1."""
-        self.index, self.run, self.start = index, run, start
+        self.index, self.run, self.start, self.earlier_tasks = index, run, start, set(earlier_tasks)
         self.file = "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
         self.paths: Dict[str, Written] = {}
         self.results = 0  # stands for the changes that this start has got
@@ -127,12 +127,15 @@ class Journal:
         with contextlib.suppress(OSError):
             self.write(None)
 
-    def note_changes(self, name: str) -> None:
-        """Takes the changes of a task, when they are in the folder."""
+    def note_changes(self, name: str, task: str) -> None:
+        """Takes the changes of a task, when they are in the folder. If an earlier start has sent the task and none has
+        got them, the last one has ended too soon."""
         with contextlib.suppress(OSError):
             self.write({"start": self.start, "changes": name})
         self.results ^= int.from_bytes(hashlib.sha256(name.encode()).digest()[:16], "big")
-        self.starts = {number: start for number, start in self.starts.items() if name in start[0]}
+        alike = {number: start for number, start in self.starts.items() if name in start[0]}
+        is_late = not alike and task in self.earlier_tasks and self.start - 1 in self.starts
+        self.starts = {self.start - 1: self.starts[self.start - 1]} if is_late else alike
 
     def results_key(self) -> str:
         """Returns what stands for the files from earlier calls, for the next call. Which of these have arrived is a

@@ -68,7 +68,9 @@ def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple
     folder = folder_at(root)
     with holding(folder.lock):
         version, earlier = folder.snapshot(nodes, durable), run and run.earlier
-        return version, folder.key_for(nodes, earlier.name, earlier.start) if earlier else ()
+        if not earlier:
+            return version, ()
+        return version, folder.key_for(nodes, earlier.name, earlier.start, (task.id for task in earlier.tasks))
 
 
 def for_manifest(root: str, places: Mapping[str, str]) -> Dict[str, Any]:

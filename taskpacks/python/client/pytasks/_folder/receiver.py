@@ -110,4 +110,4 @@ class Receiver:
             if len(self.applied) > MAX_TREES:
                 del self.applied[next(iter(self.applied))]
             if journal is not None:
-                journal.note_changes(name)
+                journal.note_changes(name, staging.task["id"])
