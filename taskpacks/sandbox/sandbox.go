@@ -52,5 +52,6 @@ type Access struct {
 	Home        string // the process's own folder; if it has a user of its own, this is also its /tmp
 
 	// Show is a folder in Write that the process should also see at ShowAt, if that is possible: see Plan.Shows.
+	// It must be inside of a folder in Read.
 	Show, ShowAt string
 }

@@ -98,6 +98,9 @@ func (p *Plan) credential() (c *syscall.Credential, umask int) {
 // prepareFiles prepares the view of the file system for such a process.
 func (p *Plan) prepareFiles(a *Access) error {
 	for _, path := range slices.Concat(a.Read, a.Write) {
+		if path == a.Show { // it is in a folder of Read that lets this user in, and whose other entries must stay
+			continue
+		}
 		if err := p.s.reach(p.user, path, false); err != nil {
 			return err
 		}

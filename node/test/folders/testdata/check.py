@@ -250,7 +250,7 @@ class KilledProgram(Case):
                     self.witness.actions = {some_call(want, choices.random()): program.kill}  # whichever comes first
                     out, errors = program.communicate(timeout=PATIENCE)
                     self.assertIn(program.returncode, [-signal.SIGKILL] + [0] * (not is_first), errors)
-                    self.assertNotRegex(errors, "both versions|but it stays|has changed")
+                    self.assertNotRegex(errors, "are kept|but it stays|has changed")
                     for name in (line.split()[0] for line in out.splitlines()):
                         finished.setdefault(name, self.witness.runs[name])
                 self.witness.actions = {}

@@ -111,6 +111,23 @@ class Ways(FolderTest):
         """)
         self.assertEqual(self.quiet("job.py"), "second second")
 
+    def test_the_working_directory_beside_the_folder(self):
+        self.job("""
+            for name in "src", "docs":
+                os.mkdir(name), os.chdir(name)
+                print(copy_task.options(folder="../data").remote("../data/a", "../data/" + name))
+                os.chdir("..")
+            print("shutil.move" in error_of(move.options(folder=".").remote))
+        """, """
+            @task
+            def move():
+                import tempfile
+                os.replace(tempfile.mkstemp()[1], "b")
+                raise OSError("without a mount, there is no need for shutil.move")
+        """, {"data/a": "inner"})
+        self.assertEqual(self.quiet("job.py"), "../data/src\n../data/docs\nTrue")
+        self.assertEqual(self.text("data/docs"), "inner")
+
     def test_imports(self):
         self.job("""
             print(look.options(folder=".").remote("plugin"))
@@ -141,6 +158,18 @@ class Keys(FolderTest):
         self.write({"a": "other"})
         self.assertRegex(self.quiet("job.py"), "^other")
 
+    def test_a_cached_result_brings_its_files_again(self):
+        self.job("""
+            for color in "red", "blue", "red", "blue":
+                paint.options(folder=".").remote(color)
+                print(Path("plot").read_text()), os.remove("plot")
+        """, """
+            @task(cache=True)
+            def paint(color):
+                Path("plot").write_text(color)
+        """)
+        self.assertEqual(self.quiet("job.py").split(), ["red", "blue"] * 2)
+
     def test_a_named_run(self):
         self.job("""
             with pytasks.run(os.path.basename(os.getcwd())):
@@ -156,6 +185,8 @@ class Keys(FolderTest):
         self.assertEqual((self.python("job.py")[0], sorted(self.text("log").split())), (first, ["1", "2", "3"]))
         os.remove(self.folder + "/log")
         self.assertEqual((self.python("job.py")[0], sorted(self.text("log").split())), (first, ["1", "2", "3"]))
+        self.write({".pytasksignore": "summary", "summary": ""})
+        self.assertEqual(self.python("job.py")[0], first)
         self.write({"a": "other"})
         output, warnings = self.python("job.py")
         self.assertNotIn("first", output)

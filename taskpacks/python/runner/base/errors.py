@@ -42,6 +42,10 @@ def describe_error(pack, err, whose):
             message += MEMORY_HINT
         elif is_in_shared_folder(err):
             message += SHARED_HINT
+        elif has_folder and isinstance(err, OSError) and err.errno == errno.EXDEV:
+            message += MOUNT_HINT
+        elif pack.script and not has_folder and isinstance(err, OSError) and is_around(pack, err.filename):
+            message += AROUND_HINT
         elif isinstance(err, OSError) and pack.modules.contains(err.filename):
             if is_refused(err):
                 message += READ_ONLY_HINT
@@ -95,6 +99,12 @@ def describe_error(pack, err, whose):
     return described
 
 
+def is_around(pack, path):
+    """Reports whether a path is in the node's folder for packs, but not in this pack."""
+    path = os.path.normpath(path) if isinstance(path, str) else ""
+    return path.startswith(os.path.dirname(pack.folder) + os.sep) and not pack.modules.contains(path + os.sep)
+
+
 def denials():
     """Describes the paths that the node has denied to the running task, or else to the import."""
     module = sys.modules.get(__name__.partition(".")[0] + ".checks.denied")  # few workers need to import it
@@ -123,6 +133,10 @@ SHARED_HINT = (
     " Use the module tempfile, which gives each file a name of its own"
 )
 BESIDE_HINT = ". If this file is beside the script on your machine, " + SEND_FOLDER
+AROUND_HINT = ". If this path is built from __file__, " + SEND_FOLDER
+MOUNT_HINT = (
+    '. On a node, your folder and TMPDIR are different mounts. Use shutil.move, or give the temporary file dir="."'
+)
 MEMORY_HINT = (
     ". Workers on the cluster share no memory with your program or with each other, so they cannot open a SharedMemory."
     " Pass values as arguments, and return the results"

@@ -80,7 +80,9 @@ class Differences:
             for note in notes.get(kind, ()):
                 place = next(place for place in PLACES if place in note)
                 if "denied" in note and is_about_node(kind, note):
-                    yield "denied", note[place], note["advice"]
+                    is_mine = "folder" in notes and note["denied"] != "owner" and os.path.lexists(note[place])
+                    remedy = remedy_for(note[place], place, notes["folder"]) if is_mine else ""
+                    yield "denied", note[place], (remedy and remedy + ". If you mean that of the node: ") + note["advice"]
                     continue
                 if place == "beside" and not roots:
                     roots = roots_of(notes["script"])

@@ -23,6 +23,14 @@ from .scan import Scanner, lstat, split
 from .staging import APPEND, DELETE, WRITE, Change, own_name
 
 MAX_TOLD = 10  # files with two versions that get a line each
+CHANGED = (
+    "{path} has changed while a call wrote it, here or in another call, so all versions are kept: that of the call is"
+    " {name}, and further ones get higher numbers"
+)
+UNSEEN = (
+    "a call has written {path} without seeing yours, which stays here because {why}. Both are kept: that of the call is"
+    " {name}. Delete yours to let calls replace it"
+)
 MAX_HEADER = 4096  # bytes
 ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
 
@@ -34,7 +42,7 @@ class Conflicts:
         self.numbers: Dict[str, int] = {}  # the last one for each path
         self.kept: Set[Tuple[str, bytes]] = set()  # the paths, with the identities
 
-    def name_for(self, path: str, is_free: Callable[[str], bool]) -> str:
+    def name_for(self, path: str, is_free: Callable[[str], bool], why_stays: str) -> str:
         number, (prefix, name) = self.numbers.get(path, 0) + 1, split(path)
         stem = prefix + os.fsdecode(os.fsencode(name)[:230])
         while not is_free("%s.conflict-%d" % (stem, number)):
@@ -42,10 +50,8 @@ class Conflicts:
         if len(self.numbers) >= MAX_TOLD:
             tell("more files have two versions: look for names that end with .conflict-1")
         elif path not in self.numbers:
-            tell(
-                "%s has changed while a call wrote it, here or in another call, so both versions are kept: that of the"
-                " call is %s" % (rules.listing([path]), rules.listing(["%s.conflict-%d" % (stem, number)]))
-            )
+            name = rules.listing(["%s.conflict-%d" % (stem, number)])
+            tell((UNSEEN if why_stays else CHANGED).format(path=rules.listing([path]), name=name, why=why_stays))
         self.numbers[path] = number
         return "%s.conflict-%d" % (stem, number)
 
@@ -128,7 +134,7 @@ class Merge:
             self.write(path, change, info)
         elif entry.kind == FOLDER or (path, entry.identity()) not in self.conflicts.kept:
             self.conflicts.kept.add((path, entry.identity()))
-            path = self.conflicts.name_for(path, self.is_free)
+            path = self.conflicts.name_for(path, self.is_free, reason)
             self.write(path, change, lstat(self.root + "/" + path))
         if entry.kind == FOLDER:
             self.folders[entry.path + "/"] = path + "/"

@@ -173,6 +173,8 @@ class Folder:
         part, reason = self.scanner.why_stays(os.path.relpath(path, self.root), os.path.isdir(path))
         if reason in (rules.GOES, rules.LITTER, rules.OUTPUT):  # it may be newer than the call
             return ""
+        if not is_inside(os.path.realpath(self.root + "/" + part), self.root):
+            return "%s is a link out of the folder %s, so pass a folder that contains both" % (part, self.root)
         if reason in (rules.SPECIAL, rules.UNREADABLE):
             return "it stays here, because " + reason
         return "%s stays here, because %s. To send it, add the line !%s to %s" % (

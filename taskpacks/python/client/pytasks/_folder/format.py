@@ -8,6 +8,8 @@ import sys
 import zlib
 from typing import Iterator, NamedTuple
 
+from .rules import IGNORE
+
 MAX_BLOCK = 4 << 20  # bytes
 PAGES = 256
 FILE, FOLDER, LINK = b"f", b"d", b"l"
@@ -59,7 +61,10 @@ class Entry(NamedTuple):
         return self.kind + hashlib.sha256(content).digest()[:16]
 
     def term(self) -> int:
-        """Returns its share of the digest of a folder, which is a sum, so that it can follow single changes."""
+        """Returns its share of the digest of a folder, which is a sum, so that it can follow single changes.
+        Rules count only through what they let go along."""
+        if self.path.endswith(IGNORE):
+            return 0
         text = b"%s\0%s%d%s" % (self.path.encode(*ENCODING), self.kind, self.mode >> 6 & 1, self.content)
         return int.from_bytes(hashlib.blake2b(text, digest_size=16).digest(), "big")
 

@@ -51,7 +51,7 @@ class Journal:
         self.calls = 0  # how often it has asked for results_key
         # The changes and the keys of each earlier start that has got all the changes that this one has.
         self.starts: Dict[int, Tuple[Set[str], List[str]]] = {}
-        self.inputs = ""  # the first result of inputs_key in the last start
+        self.inputs: Set[str] = set()  # the first results of inputs_key in earlier starts
         self.has_begun = False
         self.fd = -1
         with contextlib.suppress(OSError):
@@ -69,7 +69,7 @@ class Journal:
                     self.add(last[0], last[1], last[2], last[3], last[4], is_earlier=True)
                 last = [*record[:3], *map(tuple, record[3:])] if isinstance(record, list) else []
                 if isinstance(record, str):
-                    self.inputs = record
+                    self.inputs.add(record)
                 elif isinstance(record, dict):
                     changes, keys = self.starts.setdefault(record["start"], (set(), []))
                     keys.append(record["key"]) if "key" in record else changes.add(record["changes"])
@@ -149,18 +149,19 @@ class Journal:
     def inputs_key(self, changed: List[str]) -> str:
         """Returns the digest of the folder without the work of the calls. changed has the paths that are new to the
         index."""
-        terms = self.index.terms
+        terms, own = self.index.terms, set()
         for path, written in self.paths.items():
             entry = self.index.get(path)
             if written.state == state_of(lstat(self.index.root + "/" + path)):
                 terms += written.original - (entry.term() if entry else 0)
+                own.add(path)
         key = digest_of(terms).hex()
         if not self.has_begun:
-            self.has_begun, names = True, [path for path in changed if path not in self.paths]
-            if self.inputs not in ("", key):
+            self.has_begun, names = True, [path for path in changed if path not in own and not path.endswith(IGNORE)]
+            if self.inputs and key not in self.inputs:
                 tell(
-                    "the folder has changed%s, so the run %s cannot use the results of its last start. List the files"
-                    " that calls do not read in %s" % (" (%s)" % listing(names) if names else "", self.run, IGNORE)
+                    "the folder has changed%s, so the run %s cannot use earlier results. If calls do not read"
+                    " such a file, list it in %s" % (" (%s)" % listing(names) if names else "", self.run, IGNORE)
                 )
             with contextlib.suppress(OSError):
                 self.write(key)

@@ -25,6 +25,7 @@ class Tree:
     def __init__(self) -> None:
         self.lock = threading.Lock()
         self.settled: Set[int] = set()  # the changes that are in the folder, or will never come
+        self.cached: Set[str] = set()  # the ids of the tasks that have brought such changes again, from the cache
 
 
 class Receiver:
@@ -47,6 +48,10 @@ class Receiver:
                 staging.read_head()
                 tree = self.trees.setdefault(staging.head["tree"], Tree())
                 with tree.lock:
+                    if task.get("cached") and task["id"] not in tree.cached:  # the program may have deleted the files
+                        tree.cached.add(task["id"])
+                        tree.settled.discard(staging.head["serial"])
+                        staging.head["after"] = {}
                     self.merge_in_order(nodes, staging, tree)
         except Exception as err:
             with self.lock:
