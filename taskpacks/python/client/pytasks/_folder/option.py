@@ -31,6 +31,7 @@ def check(value: Any, base: str = "", where: str = "") -> Optional[str]:
             "%s has your whole home folder, with its keys and caches. Move the program and its data into a folder of"
             " their own, or pass the one with the data, as in folder=\"data\"" % root
         ))
+    runtime.folders.add(root)
     return root
 
 
@@ -82,4 +83,7 @@ def for_manifest(root: str, places: Mapping[str, str]) -> Dict[str, Any]:
         if path.endswith(".py") and os.path.isfile(full) and (is_above or (folder + "/").startswith(root + "/")):
             files[path] = os.path.relpath(os.path.join(folder, os.path.basename(full)), root)
     search = [os.path.relpath(os.path.realpath(path), root) for path in sys.path if isinstance(path, str) and is_own(path)]
-    return {"files": files, "path": [path for path in search if path.split("/")[0] != ".."], "umask": current_umask()}
+    return {
+        "files": files, "path": [path for path in search if path.split("/")[0] != ".."], "umask": current_umask(),
+        "from_home": os.path.relpath(root, os.path.realpath(os.path.expanduser("~"))),
+    }
