@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import contextlib
 import os
+import re
 import sys
 from importlib.machinery import ModuleSpec, SourceFileLoader
 from typing import Any, Dict, List, Sequence
@@ -25,7 +27,10 @@ class FolderCopy:
         self.root = self.path if is_same(self.path, self.top + self.path) else self.top + self.path
         self.is_moved = self.root != self.path
         self.inward = moved_paths.inward(self.path, self.root) if self.is_moved else None
-        self.outward = moved_paths.outward(self.top) if self.top else None  # also for the folders around it
+        prefixes = {self.top + "/": "/"} if self.top else {}  # also for the folders around it
+        prefixes.update(self.link_from_home(settings.get("from_home", "..")))
+        self.outward = moved_paths.outward(prefixes) if prefixes else None
+        runtime.folders.update([self.path, *prefixes])
         self.directory = ""  # in which the last call was to start
         self.places: Dict[str, str] = {}  # where the caller has the pack's modules, by their paths in the pack
         self.sources: Dict[str, str] = {}  # the other way around, also for their folders
@@ -40,6 +45,16 @@ class FolderCopy:
             os.umask(settings["umask"])
         if os.environ.get("_PYTASKS_FOLDER_NOTES"):
             self.note_writes(os.open(os.environ["_PYTASKS_FOLDER_NOTES"], os.O_WRONLY | os.O_APPEND))
+
+    def link_from_home(self, relative: str) -> Dict[str, str]:
+        """Makes paths such as ~/project/data work. Returns the new link with the path that it stands for, if any."""
+        link = os.path.join(os.path.expanduser("~"), relative)
+        if self.path.endswith("/" + relative):  # not with "..", or if a task has passed another folder than its own
+            with contextlib.suppress(OSError):
+                os.makedirs(os.path.dirname(link), exist_ok=True)
+                os.symlink(self.root, link)
+                return {link: self.path}
+        return {}
 
     def note_writes(self, fd: int) -> None:
         """Tells a node that cannot see system calls which files Python appends to: see readAppends in writes.go."""

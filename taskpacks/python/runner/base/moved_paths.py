@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import io
+import os
 import pickle
 import re
-from typing import Any, Callable
+from typing import Any, Callable, Dict
 
 TEXTS = {"SHORT_BINUNICODE": 1, "BINUNICODE": 4, "BINUNICODE8": 8}  # the opcodes of strings, with their sizes of lengths
 
@@ -51,6 +52,7 @@ def inward(path: str, root: str) -> Translation:
     return Translation(path, lambda text: pattern.sub(lambda _: root, text))
 
 
-def outward(top: str) -> Translation:
-    """Returns the translation for results."""
-    return Translation(top + "/", lambda text: text.replace(top + "/", "/"))
+def outward(prefixes: Dict[str, str]) -> Translation:
+    """Returns the translation for results. prefixes has what the caller has in the place of each."""
+    pattern = re.compile("|".join(map(re.escape, prefixes)))
+    return Translation(os.path.commonprefix(list(prefixes)), lambda text: pattern.sub(lambda at: prefixes[at[0]], text))

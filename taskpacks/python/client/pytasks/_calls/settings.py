@@ -26,7 +26,7 @@ from .._base.notices import tell
 from .._base.runtime import original
 from .._checks.process_state import Setters, check_assigned, check_process, sends_command_line
 from .._program import hooks
-from .._program.classifier import LARGE, Kind, classify, has_metaclass, is_stale
+from .._program.classifier import LARGE, Kind, classify, has_metaclass, is_in_callers_home, is_stale
 from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origin, Origins, is_code
@@ -214,7 +214,7 @@ class Look:
                 return self.is_changed(variable, by_name=True)  # the worker reads them: see origins.statements_for
             return not has_metaclass(variable)
         elif kind is Kind.LOCAL:
-            return self.is_changed(variable, by_name=True)
+            return self.is_changed(variable, by_name=True) or is_in_callers_home(variable, self.origins)
         elif kind is Kind.COMPUTED:
             origin = self.origins.of_variable(variable)
             if origin.chance and not is_code(value) or self.is_changed(variable):

@@ -25,7 +25,7 @@ from .._checks.hashes import check_calls
 from .._checks.process_state import Setters, check_process, sends_command_line
 from .._folder import option as folder_option
 from .._program import script, state, views
-from .._program.classifier import LARGE, Kind, classify, is_stale
+from .._program.classifier import LARGE, Kind, classify, is_in_callers_home, is_stale
 from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
@@ -195,7 +195,7 @@ class Program:
         if kind is Kind.CONSTANT and is_per_process(value):
             return False
         if kind in (Kind.IMPORTED, Kind.LOCAL) or kind in (Kind.CONSTANT, Kind.COMPUTED) and is_code(value):
-            return self.origins.is_changed(variable, by_name=True)
+            return self.origins.is_changed(variable, by_name=True) or is_in_callers_home(variable, self.origins)
         origin = self.origins.of_variable(variable)
         secret = secret_in(variable.name, value)
         if variable.is_guess and (secret or kind is Kind.NEW and not callable(value) and fingerprint(value) is None):

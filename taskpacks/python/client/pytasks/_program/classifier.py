@@ -14,6 +14,7 @@ import os
 import re
 from typing import Any
 
+from .._base import runtime
 from .._base.notices import tell
 from .._source.sources import UNSET
 from .origins import Origins
@@ -61,6 +62,15 @@ def classify(variable: Variable, origins: Origins) -> Kind:
     if is_global and origins.is_imported_again(variable):
         return Kind.IMPORTED
     return Kind.LOCAL if origin.machine or has_metaclass(variable) else Kind.COMPUTED
+
+
+def is_in_callers_home(variable: Variable, origins: Origins) -> bool:
+    """Reports whether a variable is a path such as expanduser("~/project/data") into a folder that goes along. It must
+    travel, so that it matches the paths in arguments: a worker has another home."""
+    if not runtime.folders or not isinstance(variable.value, (str, os.PathLike)):
+        return False
+    inside = tuple(folder + "/" for folder in list(runtime.folders))
+    return (str(variable.value) + "/").startswith(inside) and origins.of_variable(variable).home
 
 
 def has_metaclass(variable: Variable) -> bool:

@@ -51,6 +51,7 @@ class Origin:
         self.chance = False  # random numbers, the time, the files that exist, or what the program has changed
         self.files = False
         self.machine = False
+        self.home = False  # the user's home folder
         self.reads: list[tuple[Scope, Chain]] = []  # the variables of the project that it is made of
 
     @property
@@ -212,6 +213,7 @@ class Origins:
         variables = environment_in(nodes, scope)
         origin.variables |= {name for name in variables if name in os.environ and not MACHINE_VARIABLE.fullmatch(name)}
         origin.machine |= any(MACHINE_VARIABLE.fullmatch(name) for name in variables)
+        origin.home |= "HOME" in variables
         origin.named |= variables
         origin.computes_names |= "" in variables
         origin.words |= {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
@@ -219,6 +221,7 @@ class Origins:
         for name in map(called, calls):
             origin.arguments |= name in ARGUMENTS and len(sys.argv) > 1
             origin.machine |= name in MACHINE
+            origin.home |= name in ("home", "expanduser")
             origin.chance |= bool(CHANCE.fullmatch(name))
             origin.files |= bool(READS_FILE.fullmatch(name))
         for chain in sorted(chains_in(nodes)):
