@@ -366,7 +366,8 @@ def is_definition(made: ast.expr | None, value: object, codes: list[types.CodeTy
     if isinstance(made, ast.Call):
         is_wrapper = bool(codes) and "__wrapped__" in attributes_of(value)  # as in fast = lru_cache()(slow)
         is_made = isinstance(value, type) or not hasattr(value, "__len__") and type(value).__module__ != "__main__"
-        return is_wrapper or called(made) in FACTORIES and is_made and not isinstance(value, re.Pattern)
+        is_cache = called(made) == "Memory" and type(value).__module__ == "joblib.memory"  # it decorates functions
+        return is_wrapper or is_cache or called(made) in FACTORIES and is_made and not isinstance(value, re.Pattern)
     return made is not None and (is_alias(value) or type(value).__module__ in ("typing", "types") and not codes
                                  and type(value) is not types.SimpleNamespace)
 
