@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import shutil
 import stat
 import time
@@ -24,6 +25,8 @@ from .staging import APPEND, DELETE, WRITE, Change, own_name
 
 MAX_TOLD = 10  # files with two versions that get a line each
 MAX_HEADER = 4096  # bytes
+# Calls that have missed the same entry of a joblib.Memory each write it, with their own times. Any version will do.
+CACHED = re.compile(r"(.*/)?joblib/.+/[0-9a-f]{32}/(metadata\.json|output\.pkl)")
 
 
 class Conflicts:
@@ -114,7 +117,7 @@ class Merge:
             self.write(path, change, info, has_content=True) if is_known else None
         elif is_known and self.is_empty(path, info) and not is_foreign:
             self.write(path, change, info)
-        elif entry.kind == FOLDER or not self.was_kept(path, entry):
+        elif entry.kind == FOLDER or not CACHED.fullmatch(path) and not self.was_kept(path, entry):
             self.conflicts.kept.add((path, entry.identity()))
             path = self.conflicts.name_for(self.root, path)
             self.write(path, change, None)
