@@ -191,6 +191,14 @@ class Refusals(FolderTest):
         os.symlink(os.path.dirname(__file__), self.folder + "/out")
         self.assertEqual(self.python("job.py")[0], "[False, False, False]\n[True, True, True]")
 
+    def test_a_missing_file_gets_one_warning(self):
+        self.job("""
+            os.chdir("inner")
+            error_of(pytasks.Pool(folder=".").apply, open, [os.path.abspath("../other/deep/b")])
+        """, files={"inner/b": "", "other/deep/b": ""})
+        warnings = self.python("job.py")[1]
+        self.assertEqual(warnings.count("RuntimeWarning: "), 1, warnings)
+
     def test_a_large_folder_is_refused_before_it_is_read(self):
         self.job("""
             open("huge", "w").truncate(1 << 40)

@@ -184,7 +184,7 @@ def examine(
 
     path = args[0] if args else kwargs.get("path", kwargs.get("file"))
     is_other_error = error is not None and error.errno != errno.ENOENT and error.errno not in REFUSED
-    if isinstance(path, int) or kwargs.get("dir_fd") is not None or is_other_error:
+    if isinstance(path, int) or kwargs.get("dir_fd") is not None or is_other_error or is_for_hint(frame):
         return "", "", {}
     path = os.fsdecode("." if path is None else path)
     if action == "open" and is_for_writing(args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))):
@@ -192,6 +192,13 @@ def examine(
     if action == "test" and access(path, os.R_OK):
         return "", "", {}
     return action, path, denied.check(pack, action, path, error, frame) if error or action == "test" else {}
+
+
+def is_for_hint(frame: FrameType) -> bool:
+    """Reports whether the runner itself looks at a path, to explain an error."""
+    frames = plain_frames(frame)
+    asker = frames[-1].f_back if frames else frame
+    return asker is not None and asker.f_globals.get("__name__") == RUNNER + ".base.errors"
 
 
 def library_frames(pack: Any, frame: Optional[FrameType]) -> List[FrameType]:
