@@ -16,11 +16,17 @@ func TestMain(m *testing.M) { harness.Main(m) }
 // run runs tests in Python against a node of their own.
 func run(t *testing.T, caller, worker string, args ...string) {
 	t.Helper()
+	runWith(t, nil, caller, worker, args...)
+}
+
+// runWith is run with more flags for the node.
+func runWith(t *testing.T, flags []string, caller, worker string, args ...string) {
+	t.Helper()
 	shared := t.TempDir() // a disk that the programs and the tasks have in common
 	if err := errors.Join(os.Chmod(shared, 0o755), os.Chmod(filepath.Dir(shared), 0o755)); err != nil {
 		t.Fatal(err)
 	}
-	node := harness.StartCluster(t, 1, "--python", worker, "--task-read", shared)[0]
+	node := harness.StartCluster(t, 1, append(flags, "--python", worker, "--task-read", shared)...)[0]
 	cmd := exec.CommandContext(t.Context(), caller, append([]string{"-B"}, args...)...)
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+node.URL, "PYTASKS_BIN="+harness.Program(t), "SHARED_DISK="+shared,
@@ -46,6 +52,12 @@ func TestPrograms(t *testing.T) {
 			run(t, libraries.Caller("python3"), "python3", file)
 		})
 	}
+}
+
+func TestMovedPaths(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	runWith(t, []string{"--isolation", "off"}, libraries.Python(), libraries.Python(), "test_moved_paths.py")
 }
 
 func TestHostsAndLibraries(t *testing.T) {

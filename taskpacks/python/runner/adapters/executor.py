@@ -304,7 +304,6 @@ class Process:
         self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
         self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
         worker.process.keeps_changes = True
-        pickling.whole_paths = worker.pack.folder_copy is not None
         self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
         self.child: Any = None  # what multiprocessing.current_process returns
         after_import("multiprocessing.process", self.become_child)
@@ -530,7 +529,13 @@ class Batch:
                 timing.start_computing()
 
     def inputs(self) -> Optional[Inputs]:
-        return inputs_in(self.envelope, functools.partial(unpack, notes=self.notes))
+        inputs = inputs_in(self.envelope, functools.partial(unpack, notes=self.notes))
+
+        def moved(position: int) -> Any:
+            value = inputs and inputs(position)
+            return self.inward.of_value(value) if is_atom(value) else value  # the others were in parcels
+
+        return inputs and (inputs if self.inward is None else moved)
 
     def note_change(self, advice: str) -> None:
         if self.has_changed():
@@ -594,6 +599,8 @@ class Batch:
         pickled = pickling.dump([value], like_joblib=stored.name_of(type(value)) == "Outcome", format=self.format)
         if self.outward is not None and any(map(self.outward.encoded.search, pickled.segments[0])):
             pickled.segments[0] = [self.outward.of_pickle(b"".join(pickled.segments[0]))]
+        if self.inward is not None and self.worker.pack.folder_copy.is_named_in(pickled.segments[0] + pickled.buffers):
+            self.notes["moved"] = self.worker.pack.folder_copy.path
         self.last_size = sum(map(len, pickled.segments[0])) + sum(map(len, pickled.buffers))
         self.size += self.last_size
         # The next call may change the memory of this result, so it gets copied. All copies become one file.

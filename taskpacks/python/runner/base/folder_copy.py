@@ -98,6 +98,10 @@ class FolderCopy:
     def to_caller(self, full: str) -> str:
         return full[len(self.top):] or "/" if (full + "/").startswith(self.top + "/") else full
 
+    def is_named_in(self, parts: Sequence[Any]) -> bool:
+        """Reports whether some bytes have the path of this copy."""
+        return any(map(re.compile(re.escape(os.fsencode(self.root))).search, parts))
+
     def is_unreachable(self, full: str) -> bool:
         return self.is_moved and (full + "/").startswith(self.path + "/")
 

@@ -110,6 +110,11 @@ class Reader:
                     " have sent or received there is missing, such as the records of a callback: return the values, or"
                     " run these calls on this machine" % (name, address), RuntimeWarning
                 )
+        if "moved" in notes and self.is_new("moved", name):
+            warnings.warn(
+                "a result of %s has paths of a node, which cannot show the folder at %s: return relative paths, or"
+                " return them as str or Path" % (name, notes["moved"]), RuntimeWarning
+            )
         if "changed" in notes and self.is_new("changed", name):
             warnings.warn(
                 "the calls of %s change an object that they share, such as a random generator, so the results depend on"

@@ -10,6 +10,7 @@ import importlib
 import io
 import itertools
 import pickle
+import re
 import sys
 import types
 import weakref
@@ -17,6 +18,7 @@ import zlib
 from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Sequence, Tuple
 
 from .. import stored
+from .._base import runtime
 from .._base.module_names import module_for
 from .._base.signature import sendable_annotations
 from .._base.stdlib import is_library_file
@@ -40,13 +42,13 @@ CLOUDPICKLES = ("cloudpickle", "joblib.externals.cloudpickle")
 MOVED = {"pathlib._local": "pathlib", "numpy._core": "numpy.core"}  # new names of modules, and their old ones
 TEXT_OPCODES = pickle.BINBYTES + pickle.BINBYTES8 + pickle.BINUNICODE + pickle.BINUNICODE8
 KEPT_TEXT = pickle.PERSID + b"%s\n" + pickle.MEMOIZE + pickle.STOP  # replaces the pickle of a text: see load
+WITH_PATHS = frozenset(["PosixPath", "PurePosixPath", "ndarray", "str_", "StringArray", "LargeStringArray"])
 LOCAL_MODULES = frozenset(
     "multiprocessing." + name
     for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
 )
 
 without_source: set[str] = set()  # modules of this program whose functions can travel only as compiled code
-whole_paths = False  # a folder goes along, so a worker may have to find its path in a pickle
 
 Place = Callable[[List[Any]], Any]  # turns a list of buffers into bytes or a file
 Inspect = Callable[[Any], object]  # may raise an error for an object, or return what its __reduce__ should
@@ -133,6 +135,8 @@ class Recorder:
         cls = type(obj)
         if cls in self.ordinary:
             return NotImplemented
+        if runtime.folders and cls.__name__ in WITH_PATHS and (reduced := with_plain_paths(obj)):
+            return reduced
         if is_array(obj):
             return reduce_array(obj) if obj.nbytes >= LARGE_BUFFER else NotImplemented
         if issubclass(cls, (types.FunctionType, type)):
@@ -144,8 +148,6 @@ class Recorder:
         elif issubclass(cls, types.ModuleType) and sys.modules.get(obj.__name__) is obj:
             self.named.append(types.SimpleNamespace(__module__=obj.__name__, __qualname__="<module>"))
             return import_module, (obj.__name__, "on the other side")
-        elif whole_paths and cls.__name__ in ("PosixPath", "PurePosixPath") and cls.__module__.startswith("pathlib"):
-            return cls, (str(obj),)
         elif cls is File:
             self.files.append(obj)
             return file_at, (len(self.files) - 1,)
@@ -157,7 +159,7 @@ class Recorder:
                 " values as arguments, and return the results" % cls.__name__
             )
         elif not callable(obj) and not issubclass(cls, types.ModuleType):
-            self.ordinary.add(cls)
+            self.ordinary.update(() if cls.__name__ in WITH_PATHS and runtime.folders else [cls])
         elif has_name(obj):  # for example, a function with lru_cache
             self.named.append(obj)
         return NotImplemented
@@ -165,6 +167,24 @@ class Recorder:
 
 class Pickler(Recorder, pickle.Pickler):
     pass
+
+
+def with_plain_paths(obj: Any) -> Any:
+    """Returns a reduction that has each path as one str, so that a worker can translate it: see moved_paths.py in the
+    runner. The result is None if the usual one will do."""
+    cls, library = type(obj), type(obj).__module__.partition(".")[0]
+    if library == "pathlib" or library == "numpy" and isinstance(obj, str) and "/" in obj:
+        return cls, (str(obj),)
+    if library == "numpy" and is_array(obj) and obj.dtype.kind == "U" and has_folder(obj.tobytes(), "utf-32-le"):
+        numpy = sys.modules["numpy"]  # where makes the type wider only if a path has grown
+        return numpy.where, (True, obj.tolist(), numpy.zeros((), obj.dtype))
+    if library == "pyarrow" and has_folder(obj.buffers()[-1] or b"", "utf-8"):  # pandas keeps its texts in these
+        return sys.modules["pyarrow"].array, (obj.to_pylist(), obj.type)
+    return None
+
+
+def has_folder(data: Any, encoding: str) -> bool:
+    return any(re.search(re.escape(path.encode(encoding, "surrogatepass")), data) for path in list(runtime.folders))
 
 
 def reduce_exception(err: BaseException) -> Any:

@@ -7,7 +7,9 @@ nothing changes."""
 from __future__ import annotations
 
 import ast
+import contextlib
 import dis
+import functools
 import hashlib
 import json
 import os
@@ -31,7 +33,7 @@ from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, sources_of
 from .._program.values import fingerprint, is_immutable, is_per_process, looks_secret, parts_of, secret_in
-from .._source import own_modules
+from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
 from . import pickling
@@ -295,6 +297,13 @@ class Reading:
         return value is self.value and (is_atom(value) or not self.digest or self.is_large and is_busy)
 
 
+@functools.lru_cache(maxsize=None)
+def note_default_folder(file: str) -> None:
+    """Adds the folder of the main module to runtime.folders. The first call is pickled before its script is known."""
+    with contextlib.suppress(ValueError, OSError):  # that call gets the error
+        folder_option.of_script(sources.read(file), file, os.path.dirname(file) or os.getcwd())
+
+
 class CodeTracker:
     """The script only grows, so that the calls of all functions of a session can share its workers."""
 
@@ -321,6 +330,8 @@ class CodeTracker:
         self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
         self.known_options = self.options.read()
         self.options_text = json.dumps(self.known_options)
+        if folder is None and not hasattr(runtime.runtime, "pack"):
+            note_default_folder(file_of(main))
         if not hasattr(runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
             pickling.without_source.add("__main__")  # python -c, or a program from standard input
 
@@ -399,7 +410,7 @@ class CodeTracker:
         self.script = program.script and program.script.for_cluster(self.store.nodes, self.environment, program.objects)
         self.root = folder_option.chosen(self.folder, self.store.nodes, self.script)
         if self.root:
-            self.script, pickling.whole_paths = self.script and self.script.for_folder(self.root), True
+            self.script = self.script and self.script.for_folder(self.root)
         source = self.script or getattr(runtime.runtime, "pack")
         return source.name, source.release
 
