@@ -198,6 +198,7 @@ class Refusals(FolderTest):
         """, files={"inner/b": "", "other/deep/b": ""})
         warnings = self.python("job.py")[1]
         self.assertEqual(warnings.count("RuntimeWarning: "), 1, warnings)
+        self.assertIn("looked for %s/other/deep/b, which" % self.folder, warnings)
 
     def test_a_large_folder_is_refused_before_it_is_read(self):
         self.job("""
