@@ -30,7 +30,7 @@ type tree struct {
 	shelf    *shelf
 	path     string // of the folder on the caller's machine
 	top      string // stands for / of that machine
-	notes    string // see readAppends; "" unless the worker has started blind
+	notes    string // see readAppends; it is read-only unless the tree is blind
 	root     *os.File
 	user     sandbox.User
 	uid, gid int // of the user
@@ -44,13 +44,16 @@ type tree struct {
 	hasBegun bool                 // the worker has had a call
 	isBroken bool
 	stopTrap func()
-	idleAt   time.Time
+
+	startedAt, idleAt time.Time
 
 	mu      sync.Mutex
 	marks   map[string]mark // what processes have touched since the last call; guarded by mu
-	linked  map[uint64]bool // inodes to which they have made hard links; guarded by mu
+	linked  map[uint64]bool // inodes to which they have made hard links since then; guarded by mu
 	isBlind bool            // no trap sees their changes, so it has no links to the shelf; guarded by mu
 	since   unix.Timespec   // if it is blind, the files with a later change time may have changed; guarded by mu
+
+	inodes map[string]uint64 // if it is blind, what each path was at that time; guarded by mu
 }
 
 // ownEntry is what a call has left at a path.
@@ -67,6 +70,7 @@ func newTree(sh *shelf, root string) (*tree, error) {
 		shelf: sh, path: root, top: filepath.Join(s.cfg.TreeDir, strconv.FormatInt(s.trees.Add(1), 10)),
 		user: s.cfg.Sandbox.NewTaskUser(), uid: os.Geteuid(), gid: -1, version: new(version), isBlind: s.noTrap.Load(),
 	}
+	t.notes, t.inodes = t.top+".notes", map[string]uint64{}
 	err := t.makeAround(root)
 	if t.user != 0 { // only its group lets it in, so that it cannot move the folder
 		t.uid, t.gid = s.cfg.Sandbox.Owner(t.user)
@@ -101,14 +105,16 @@ func (t *tree) makeAround(dir string) error {
 
 // start prepares the tree for a new worker.
 func (t *tree) start(ctx context.Context, v *version) error {
-	t.id, t.serial, t.hasBegun = rand.Text()[:16], 0, false
+	t.id, t.serial, t.hasBegun, t.startedAt = rand.Text()[:16], 0, false, time.Now()
 	t.own, t.open, t.tasks = map[string]*ownEntry{}, nil, map[string]bool{}
 	t.marks, t.linked = map[string]mark{}, map[uint64]bool{}
+	mode := fs.FileMode(0o400)
 	if t.isBlind {
-		t.notes = t.top + ".notes"
-		if err := errors.Join(os.WriteFile(t.notes, nil, 0o600), os.Chown(t.notes, t.uid, t.gid)); err != nil {
-			return err
-		}
+		mode = 0o600
+	}
+	os.Remove(t.notes)
+	if err := errors.Join(os.WriteFile(t.notes, nil, mode), os.Chown(t.notes, t.uid, t.gid)); err != nil {
+		return err
 	}
 	return errors.Join(t.moveTo(ctx, v), t.resetClock())
 }
@@ -208,6 +214,7 @@ func (t *tree) moveTo(ctx context.Context, v *version) error {
 			delete(t.own, name)
 		}
 	}
+	t.dropClashes(v, changed)
 	t.version = v
 	if !isInside(v.head.Dir, t.path) {
 		if err := t.makeAround(v.head.Dir); err != nil {
@@ -215,6 +222,28 @@ func (t *tree) moveTo(ctx context.Context, v *version) error {
 		}
 	}
 	return t.restore(ctx, slices.Sorted(maps.Keys(changed)))
+}
+
+// dropClashes forgets the work of calls where they have a file and a version has a folder, or the other way around.
+func (t *tree) dropClashes(v *version, changed map[string]bool) {
+	if len(t.own) == 0 {
+		return
+	}
+	for _, name := range slices.Collect(maps.Keys(changed)) {
+		for dir := path.Dir(name); dir != "." && v.lookup(name) != nil; dir = path.Dir(dir) {
+			if own := t.own[dir]; own != nil && !own.entry.isFolder() {
+				changed[dir] = true
+				delete(t.own, dir)
+			}
+		}
+	}
+	for name := range t.own {
+		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+			if changed[dir] && !v.lookup(dir).isFolder() {
+				delete(t.own, name)
+			}
+		}
+	}
 }
 
 func hasSameContent(a, b *entry) bool {
@@ -252,6 +281,9 @@ func (t *tree) restore(ctx context.Context, names []string) error {
 		}
 		if err = errors.Join(err, ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
+		}
+		if t.blind() {
+			t.noteInode(c, name)
 		}
 	}
 	return nil

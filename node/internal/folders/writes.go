@@ -6,6 +6,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -165,13 +166,23 @@ func (t *tree) loseSight() error {
 	}
 	c := t.cursor()
 	defer c.close()
-	if err := t.unshareAll(c, "."); err != nil {
+	note := func(name string, _ *unix.Stat_t) error { t.noteInode(c, name); return nil }
+	if err := errors.Join(t.unshareAll(c, "."), c.walk(".", note), os.Chmod(t.notes, 0o600)); err != nil {
 		return err
 	}
 	t.mu.Lock()
 	t.isBlind = true
 	t.mu.Unlock()
 	return t.resetClock()
+}
+
+// noteInode remembers which file the node has left at a path.
+func (t *tree) noteInode(c *cursor, name string) {
+	var info unix.Stat_t
+	_, _ = c.stat(name, &info)
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.inodes[name] = info.Ino
 }
 
 // resetClock notes that the marks have all changes so far. It asks the file system, whose clock may be another one.
@@ -187,24 +198,32 @@ func (t *tree) resetClock() error {
 	return err
 }
 
-// markChanged does the work of the trap for a blind tree.
+// markChanged does the work of the trap for a blind tree. The files in a renamed folder keep their change times, so it
+// also compares inodes.
 func (t *tree) markChanged() error {
 	t.mu.Lock()
-	isBlind, since := t.isBlind, t.since.Nano()
+	isBlind, since, before := t.isBlind, t.since.Nano(), t.inodes
 	t.mu.Unlock()
 	if !isBlind {
 		return nil
 	}
-	marks, seen, c := t.readAppends(), map[string]bool{}, t.cursor()
+	marks, inodes, c := t.readAppends(), make(map[string]uint64, len(before)), t.cursor()
+	c.unlocks = true
 	defer c.close()
 	err := errors.Join(t.resetClock(), c.walk(".", func(name string, info *unix.Stat_t) error {
-		if seen[name] = true; marks[name] == 0 && (info.Ctim.Nano() >= since || t.lookup(name) == nil) {
-			marks[name] = renamed
+		switch inodes[name] = info.Ino; {
+		case before[name] != info.Ino && (before[name] != 0 || marks[name] == 0):
+			marks[name] |= replaced
+		case info.Ctim.Nano() < since:
+		case marks[name] == 0:
+			marks[name] = written | altered
+		default:
+			marks[name] |= altered
 		}
 		return nil
 	}))
 	t.eachKnown(func(name string) {
-		if !seen[name] {
+		if inodes[name] == 0 {
 			marks[name] = replaced
 		}
 	})
@@ -213,6 +232,7 @@ func (t *tree) markChanged() error {
 	for name, m := range marks {
 		t.marks[name] |= m
 	}
+	t.inodes = inodes
 	return err
 }
 
@@ -226,18 +246,19 @@ func (t *tree) eachKnown(f func(name string)) {
 	}
 }
 
-// takeMarks returns the paths that may have changed. Those that stay open keep their marks.
+// takeMarks returns the paths that may have changed. Those that stay open keep their marks. From now on, hard links
+// are separate files, as they are for the caller: a write gets a copy.
 func (t *tree) takeMarks() (map[string]mark, error) {
 	if err := t.markChanged(); err != nil {
 		return nil, err
 	}
 	t.mu.Lock()
-	marks, isBlind := t.marks, t.isBlind
+	marks := t.marks
 	if len(marks) == 0 {
 		t.mu.Unlock()
 		return map[string]mark{}, nil
 	}
-	t.marks = map[string]mark{}
+	t.marks, t.linked = map[string]mark{}, map[uint64]bool{}
 	for name := range t.open {
 		if t.marks[name] = marks[name] & (appended | written); marks[name]&appended == 0 {
 			t.marks[name] = written
@@ -245,16 +266,21 @@ func (t *tree) takeMarks() (map[string]mark, error) {
 	}
 	t.mu.Unlock()
 	c, moved := t.cursor(), map[string]bool{}
+	c.unlocks = true
 	defer c.close()
-	for name, m := range maps.Clone(marks) {
+	for _, name := range slices.Sorted(maps.Keys(marks)) {
+		if marks[name] == appended {
+			continue
+		}
 		var info unix.Stat_t
-		if m&renamed == 0 || isBlind && t.lookup(name).isFolder() {
+		kind, _ := c.stat(name, &info)
+		if marks[name]&renamed == 0 {
 			continue
 		}
 		if t.lookup(name).isFolder() {
 			moved[name] = true
 		}
-		if kind, _ := c.stat(name, &info); kind == kindFolder {
+		if kind == kindFolder {
 			if err := c.walk(name, func(name string, _ *unix.Stat_t) error { marks[name] |= replaced; return nil }); err != nil {
 				return nil, err
 			}
@@ -308,7 +334,7 @@ func (t *tree) readAppends() map[string]mark {
 		if name := t.nameOf(note[min(1, len(note)):]); filepath.IsLocal(name) && note[0] == 'a' {
 			marks[name] |= appended
 		} else if filepath.IsLocal(name) {
-			marks[name] |= replaced
+			marks[name] |= written
 		}
 	}
 	t.mu.Lock()

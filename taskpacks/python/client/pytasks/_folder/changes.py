@@ -12,7 +12,7 @@ import re
 import shutil
 import stat
 import time
-from typing import Dict, Iterator, List, Optional, Set, Tuple
+from typing import Callable, Dict, Iterator, List, Optional, Set, Tuple, Union
 
 from .._base.notices import tell
 from . import rules
@@ -25,6 +25,7 @@ from .staging import APPEND, DELETE, WRITE, Change, own_name
 
 MAX_TOLD = 10  # files with two versions that get a line each
 MAX_HEADER = 4096  # bytes
+ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
 # Calls that have missed the same entry of a joblib.Memory each write it, with their own times. Any version will do.
 CACHED = re.compile(r"(.*/)?joblib/.+/[0-9a-f]{32}/(metadata\.json|output\.pkl)")
 
@@ -36,10 +37,10 @@ class Conflicts:
         self.numbers: Dict[str, int] = {}  # the last one for each path
         self.kept: Set[Tuple[str, bytes]] = set()  # the paths, with the identities
 
-    def name_for(self, root: str, path: str) -> str:
+    def name_for(self, path: str, is_free: Callable[[str], bool]) -> str:
         number, (prefix, name) = self.numbers.get(path, 0) + 1, split(path)
         stem = prefix + os.fsdecode(os.fsencode(name)[:230])
-        while lstat("%s/%s.conflict-%d" % (root, stem, number)):
+        while not is_free("%s.conflict-%d" % (stem, number)):
             number += 1
         if len(self.numbers) >= MAX_TOLD:
             tell("more files have two versions: look for names that end with .conflict-1")
@@ -67,6 +68,7 @@ class Merge:
         can take its place."""
         deleted = [change for change in changes if change.operation == DELETE]
         others = [change for change in changes if change.operation != DELETE]
+        others.sort(key=turn_of)
         for change in [one for one in others if one.base[:1] != FOLDER or one.entry.kind == FOLDER]:
             self.put(change)
         for change in reversed(deleted):
@@ -77,7 +79,7 @@ class Merge:
     def prefix_for(self, prefix: str) -> str:
         """Returns a real folder for a folder of the call."""
         if prefix not in self.folders:
-            self.put(Change(WRITE, NOTHING, Entry(prefix[:-1], FOLDER, 0o777)))
+            self.put(Change(WRITE, NOTHING, Entry(prefix[:-1], FOLDER, ANY_MODE)))
         return self.folders[prefix]
 
     def identity_of(self, path: str, info: Optional[os.stat_result]) -> bytes:
@@ -92,12 +94,17 @@ class Merge:
             return b""
         return entry.identity()
 
-    def is_expendable(self, path: str, info: Optional[os.stat_result], base: bytes) -> bool:
-        """Reports whether calls have left a file that this one could not know: in an earlier start, or one that stays."""
+    def is_earlier(self, path: str, info: Optional[os.stat_result]) -> bool:
+        """Reports whether the calls of an earlier start have left a path as it is. Their changes all come again."""
         written = self.journal and self.journal.find(path, state_of(info))
-        if written and written.is_earlier:
+        return bool(written and written.is_earlier)
+
+    def is_known(self, path: str, info: Optional[os.stat_result], identity: bytes, change: Change) -> bool:
+        """Reports whether a path has what the call has found, or the work of calls that it could not see."""
+        if identity in (change.base, NOTHING) or self.is_earlier(path, info):
             return True
-        return base == NOTHING and info is not None and self.index.outputs.get(path) == signature_of(info)
+        is_output = info is not None and self.index.outputs.get(path) == signature_of(info)
+        return is_output and change.base == NOTHING and change.entry.kind != FOLDER
 
     def put(self, change: Change) -> None:
         entry, (prefix, name) = change.entry, split(change.entry.path)
@@ -107,33 +114,42 @@ class Merge:
             tell("%s has paths of a node, which cannot show the folder at %s: write relative paths into files" % (
                 rules.listing([path]), self.root,
             ))
+        if change.operation == APPEND and info and state_of(info) in (IS_FOLDER, IS_LINK):
+            if self.is_earlier(path, info) and self.make_empty(path, info):
+                self.remove(path, info, appender="-")  # the path stays that of an earlier start
+                info = None
         if change.operation == APPEND and (info is None or stat.S_ISREG(info.st_mode)):
             return self.append(path, change, info)
         identity = self.identity_of(path, info)
         is_foreign = entry.kind == FOLDER and info is not None and reason in (rules.HISTORY, rules.ENVIRONMENT)
         is_foreign = is_foreign and path not in self.index.outputs  # two of these must not be mixed
-        is_known = identity in (change.base, NOTHING) or entry.kind != FOLDER and self.is_expendable(path, info, change.base)
+        is_known = self.is_known(path, info, identity, change)
         if identity == entry.identity() and not is_foreign:
-            self.write(path, change, info, has_content=True) if is_known else None
-        elif is_known and self.is_empty(path, info) and not is_foreign:
+            if is_known and entry.mode != ANY_MODE:
+                self.write(path, change, info)
+        elif is_known and not is_foreign and self.make_empty(path, info):
             self.write(path, change, info)
-        elif entry.kind == FOLDER or not CACHED.fullmatch(path) and not self.was_kept(path, entry):
+        elif entry.kind == FOLDER or not CACHED.fullmatch(path) and (path, entry.identity()) not in self.conflicts.kept:
             self.conflicts.kept.add((path, entry.identity()))
-            path = self.conflicts.name_for(self.root, path)
-            self.write(path, change, None)
+            path = self.conflicts.name_for(path, self.is_free)
+            self.write(path, change, lstat(self.root + "/" + path))
         if entry.kind == FOLDER:
             self.folders[entry.path + "/"] = path + "/"
 
-    def was_kept(self, path: str, entry: Entry) -> bool:
-        """Reports whether this start of the run or an earlier one has kept this second version of a file."""
-        earlier = self.journal.paths if self.journal and self.journal.start > 1 else ()
-        return (path, entry.identity()) in self.conflicts.kept or any(
-            self.identity_of(other, lstat(self.root + "/" + other)) == entry.identity()
-            for other in earlier if other.startswith(path + ".conflict-")
-        )
+    def is_free(self, path: str) -> bool:
+        info = lstat(self.root + "/" + path)
+        return info is None or self.is_earlier(path, info) and self.make_empty(path, info)
 
-    def is_empty(self, path: str, info: Optional[os.stat_result]) -> bool:
-        return state_of(info) != IS_FOLDER or not os.listdir(self.root + "/" + path)
+    def make_empty(self, path: str, info: Optional[os.stat_result]) -> bool:
+        """Removes from a folder what no call of this start could see, and reports whether that was all."""
+        if state_of(info) != IS_FOLDER:
+            return True
+        for inside in (path + "/" + name for name in os.listdir(self.root + "/" + path)):
+            if inside.endswith("/__pycache__"):
+                shutil.rmtree(self.root + "/" + inside, ignore_errors=True)
+            elif self.is_free(inside):
+                self.remove(inside, os.lstat(self.root + "/" + inside))
+        return not os.listdir(self.root + "/" + path)
 
     @contextlib.contextmanager
     def noted(self, path: str, info: Optional[os.stat_result], after: State, appender: str = "") -> Iterator[None]:
@@ -147,17 +163,21 @@ class Merge:
             self.journal.take_back()
             raise
 
-    def write(self, path: str, change: Change, info: Optional[os.stat_result], has_content: bool = False) -> None:
+    def write(self, path: str, change: Change, info: Optional[os.stat_result]) -> None:
         entry, full = change.entry._replace(path=path), self.root + "/" + path
+        if info is not None and (entry.kind == FOLDER) != stat.S_ISDIR(info.st_mode):
+            self.remove(path, info)
+            info = None
         with self.noted(path, info, {FOLDER: IS_FOLDER, LINK: IS_LINK}.get(entry.kind, (entry.size, entry.mtime))):
-            if info is not None and (entry.kind == FOLDER) != stat.S_ISDIR(info.st_mode):
-                os.rmdir(full) if stat.S_ISDIR(info.st_mode) else os.remove(full)
-            if entry.kind == LINK:  # the next scan checks where it leads
+            if entry.kind == LINK:
                 temporary = self.beside(path)
                 os.symlink(os.fsdecode(entry.content), temporary)
-                return os.replace(temporary, full)
-            if entry.kind == FOLDER:
-                os.chmod(full, entry.mode) if has_content else os.mkdir(full, entry.mode)
+                os.replace(temporary, full)
+            elif entry.kind == FOLDER:
+                if info is None:
+                    os.mkdir(full, entry.mode & 0o777)
+                if entry.mode != ANY_MODE:
+                    set_mode(full, entry.mode)
             elif info is not None and change.operation == WRITE and self.is_open(info):
                 overwrite(full, change.staged, entry)
             else:
@@ -185,8 +205,12 @@ class Merge:
         info = os.lstat(self.root + "/" + entry.path)
         if self.scanner.why_stays(entry.path, entry.kind == FOLDER)[1]:
             self.index.outputs[entry.path], self.index.is_saved = signature_of(info), False
+        elif entry.kind == LINK:
+            with contextlib.suppress(ValueError, OSError):  # it leads outside, which is for the next scan to judge
+                self.index.put(*Reader(self.index, opened=()).read(entry.path, info))
         else:
-            self.index.put(entry._replace(mode=info.st_mode & 0o777) if entry.kind == FOLDER else entry, signature_of(info))
+            entry = entry._replace(mode=info.st_mode & 0o777) if entry.kind == FOLDER else entry
+            self.index.put(entry, signature_of(info))
 
     def is_open(self, info: os.stat_result) -> bool:
         """Reports whether the program would miss a new file in place of this one, as a connection of SQLite would."""
@@ -199,15 +223,16 @@ class Merge:
         return (info.st_dev, info.st_ino) in self.open and info.st_nlink == 1
 
     def append(self, path: str, change: Change, info: Optional[os.stat_result]) -> None:
-        written = self.journal and self.journal.find(path, state_of(info))
-        if written and self.name in written.appended:
+        if self.journal and self.name in self.journal.appended_to(path, state_of(info)):
             return
         full, size, now = self.root + "/" + path, info.st_size if info else 0, time.time_ns()
-        if size and change.entry.size == os.path.getsize(change.staged):
+        if size and change.base in (NOTHING, Entry(path, FILE, 0).identity()):
             check_header(full, change.staged, path)
-        with self.noted(path, info, (size + os.path.getsize(change.staged), now), self.name):
+        with self.noted(path, info, (size + change.entry.size, now), self.name):
             fd = os.open(full, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, change.entry.mode)
             try:
+                if info is None:
+                    set_mode(fd, change.entry.mode)
                 add_to(fd, change.staged)
                 with contextlib.suppress(PermissionError):  # it belongs to a colleague
                     os.utime(fd, ns=(now, now))
@@ -218,6 +243,7 @@ class Merge:
             self.index.put(Entry(path, FILE, 0), UNSURE)
         if self.index.signatures.get(path) == (signature_of(info) if info else UNSURE):
             self.index.signatures[path], self.index.is_saved = signature_of(after), False
+        if path in self.index.signatures:
             self.index.unread.add(path)
 
     def delete(self, change: Change) -> None:
@@ -226,16 +252,31 @@ class Merge:
         info = lstat(full)
         if info is None or os.path.realpath(os.path.dirname(full)) != os.path.dirname(full):
             return
-        if state_of(info) == IS_FOLDER and os.listdir(full) == ["__pycache__"]:
-            shutil.rmtree(full + "/__pycache__", ignore_errors=True)
-        is_known = self.identity_of(path, info) == change.base or self.is_expendable(path, info, change.base)
-        if not is_known or not self.is_empty(path, info):
+        if not self.is_known(path, info, self.identity_of(path, info), change) or not self.make_empty(path, info):
             return tell("a call has deleted %s, but it stays: it has content that the call has not seen" % (
                 rules.listing([path])
             ))
-        with self.noted(path, info, ABSENT):
-            os.rmdir(full) if stat.S_ISDIR(info.st_mode) else os.remove(full)
+        self.remove(path, info)
+
+    def remove(self, path: str, info: os.stat_result, appender: str = "") -> None:
+        with self.noted(path, info, ABSENT, appender):
+            (os.rmdir if stat.S_ISDIR(info.st_mode) else os.remove)(self.root + "/" + path)
         self.index.remove(path)
+
+
+def turn_of(change: Change) -> int:
+    """Orders changes. Appends come early, because only they need much more space than they already have."""
+    if change.entry.kind == FOLDER:
+        return 0
+    return 1 if change.operation == APPEND else 2 if change.base == NOTHING else 3
+
+
+def set_mode(file: Union[str, int], mode: int) -> None:
+    """Undoes the umask. A folder keeps the bit with which it passes on its group, and some disks have no modes."""
+    now = stat.S_IMODE(os.stat(file).st_mode)
+    if now & 0o777 != mode:
+        with contextlib.suppress(PermissionError):
+            os.chmod(file, now & ~0o777 | mode)
 
 
 def add_to(fd: int, staged: str) -> None:
@@ -269,6 +310,6 @@ def check_header(full: str, staged: str, path: str) -> None:
         first = file.readline(MAX_HEADER)
         if first == new.readline(MAX_HEADER) and new.read(1):
             tell(
-                "several calls have found %s empty, and each has begun it with the same line. If that is a header, write"
-                " it in the program, before the calls" % rules.listing([path])
+                "several calls have found %s empty, and each has begun it with the same line. If that is a header,"
+                " write it in the program, before the calls" % rules.listing([path])
             )

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import hashlib
 import os
 import threading
 from typing import Any, Dict, List, Set
@@ -37,6 +36,7 @@ class Receiver:
         self.trees: Dict[str, Tree] = {}
         self.applied: Dict[str, int] = {}  # the highest serial number of each tree; the least recent comes first
         self.count = 0  # of the tasks whose changes are in the folder
+        self.failures = 0  # of those that have not arrived; a worker that has such changes must get no further calls
         self.journals: Dict[str, Journal] = {}  # by the name of their run
         self.place = ""  # for Staging
 
@@ -48,7 +48,11 @@ class Receiver:
                 tree = self.trees.setdefault(staging.head["tree"], Tree())
                 with tree.lock:
                     self.merge_in_order(nodes, staging, tree)
-        except OSError as err:
+        except Exception as err:
+            with self.lock:
+                self.count, self.failures = self.count + 1, self.failures + 1
+            if not isinstance(err, OSError):
+                raise
             raise OSError(err.errno, "%s: task %s has finished, but its files cannot be written to %s" % (
                 err.strerror, task["id"], self.root,
             )) from None
@@ -94,8 +98,8 @@ class Receiver:
         changes, name = list(staging.read_changes()), "%s-%d" % (id, serial)
         if staging.head.get("resumed"):
             tell(
-                "%s has continued from a checkpoint on another worker, which lacks the files that it had written before:"
-                " save them in the checkpoint as pytasks.File" % staging.task["type"]
+                "%s has continued from a checkpoint on another worker, which lacks the files that it had written"
+                " before: save them in the checkpoint as pytasks.File" % staging.task["type"]
             )
         with self.lock:
             journal = self.journals.get(staging.task.get("run", ""))
@@ -106,4 +110,4 @@ class Receiver:
             if len(self.applied) > MAX_TREES:
                 del self.applied[next(iter(self.applied))]
             if journal is not None:
-                journal.results ^= int.from_bytes(hashlib.sha256(name.encode()).digest()[:16], "big")
+                journal.note_changes(name, staging.task["id"])
