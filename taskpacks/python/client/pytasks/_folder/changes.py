@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import errno
 import os
+import re
 import shutil
 import stat
 import time
@@ -33,6 +34,8 @@ UNSEEN = (
 )
 MAX_HEADER = 4096  # bytes
 ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
+# Calls that have missed the same entry of a joblib.Memory each write it, with their own times. Any version will do.
+CACHED = re.compile(r"(.*/)?joblib/.+/[0-9a-f]{32}/(metadata\.json|output\.pkl)")
 
 
 class Conflicts:
@@ -132,7 +135,7 @@ class Merge:
                 self.write(path, change, info)
         elif is_known and not is_foreign and self.make_empty(path, info):
             self.write(path, change, info)
-        elif entry.kind == FOLDER or (path, entry.identity()) not in self.conflicts.kept:
+        elif entry.kind == FOLDER or not CACHED.fullmatch(path) and (path, entry.identity()) not in self.conflicts.kept:
             self.conflicts.kept.add((path, entry.identity()))
             path = self.conflicts.name_for(path, self.is_free, reason)
             self.write(path, change, lstat(self.root + "/" + path))
