@@ -28,6 +28,7 @@ type Sandbox struct {
 	exceptions []string // paths of Config.Read and Config.Write that are inside of private folders
 
 	noUserNamespaces atomic.Bool // the kernel has refused one
+	lastTrial        atomic.Pointer[trial]
 }
 
 // Open returns a Sandbox that uses all layers that this system has.

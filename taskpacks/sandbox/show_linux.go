@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -20,7 +21,8 @@ import (
 const (
 	helperName = "pytasks-show-folder"
 	// maxBeside limits the entries of a folder that must be covered, because each needs a mount of its own.
-	maxBeside = 1000
+	maxBeside  = 1000
+	trialLasts = 5 * time.Second
 )
 
 // view is a folder that a process sees at another path.
@@ -123,7 +125,16 @@ func (p *Plan) planView(a *Access) {
 	}
 }
 
+// trial is the last success of tryHelper. Each command is a new process, and a trial would double its start.
+type trial struct {
+	at    string
+	until time.Time
+}
+
 func (s *Sandbox) tryHelper(v *view) error {
+	if last := s.lastTrial.Load(); last != nil && last.at == v.At && time.Now().Before(last.until) {
+		return nil
+	}
 	pid, err := v.startHelper(nil, syscall.ProcAttr{Sys: &syscall.SysProcAttr{}}, -1)
 	if err != nil {
 		s.noUserNamespaces.Store(err == unix.EPERM || err == unix.ENOSPC || err == unix.EINVAL)
@@ -133,6 +144,7 @@ func (s *Sandbox) tryHelper(v *view) error {
 	if state, err := helper.Wait(); err != nil || !state.Success() {
 		return errors.Join(err, errors.ErrUnsupported)
 	}
+	s.lastTrial.Store(&trial{v.At, time.Now().Add(trialLasts)})
 	return nil
 }
 
