@@ -7,16 +7,21 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
 	"time"
 
+	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 )
 
 // syncSingly is the number of files up to which syncing each is faster than syncing their whole file system.
 const syncSingly = 64
+
+// maxThreads limits inParts. More would only wait for the locks of the file system.
+const maxThreads = 4
 
 // build is the work on one version. It goes on if its callers give up, because they usually ask again.
 type build struct {
@@ -158,14 +163,26 @@ func (sh *shelf) fill(ctx context.Context, from *peers, entries []*entry) (missi
 		if missing, err = from.fetch(ctx, sh, sh.wantsOf(entries)); missing != nil || err != nil {
 			return missing, err
 		}
-		for i := 0; i < len(entries) && err == nil; i++ {
-			err = errors.Join(ctx.Err(), sh.seal(entries[i]))
-		}
+		err = inParts(entries, func(some []*entry) (err error) {
+			for i := 0; i < len(some) && err == nil; i++ {
+				err = errors.Join(ctx.Err(), sh.seal(some[i]))
+			}
+			return err
+		})
 		if !errors.Is(err, fs.ErrNotExist) { // otherwise, the file with a block has had to make room
 			break
 		}
 	}
 	return nil, err
+}
+
+// inParts divides much work on files among some threads, because the kernel needs the CPU for it.
+func inParts[T any](items []T, do func([]T) error) error {
+	var group errgroup.Group
+	for some := range slices.Chunk(items, max(manyEntries, 1+len(items)/min(runtime.GOMAXPROCS(0), maxThreads))) {
+		group.Go(func() error { return do(some) })
+	}
+	return group.Wait()
 }
 
 // wantsOf returns the blocks of some entries that the shelf lacks, each once.

@@ -190,6 +190,7 @@ func (t *tree) lookup(name string) *entry {
 // moveTo gives the tree another version. What its calls have changed stays, unless the caller had got that by then.
 func (t *tree) moveTo(ctx context.Context, v *version) error {
 	applied, changed := v.head.Applied[t.id], map[string]bool{}
+	isNew := t.version.text == nil // then it has no own entries, so threads can fill it
 	for i, p := range &v.pages {
 		for _, some := range []*page{p, t.version.pages[i]} {
 			if some == nil || p == t.version.pages[i] {
@@ -221,7 +222,15 @@ func (t *tree) moveTo(ctx context.Context, v *version) error {
 			return err
 		}
 	}
-	return t.restore(ctx, slices.Sorted(maps.Keys(changed)))
+	names := slices.Sorted(maps.Keys(changed))
+	if !isNew {
+		return t.restore(ctx, names)
+	}
+	files := slices.DeleteFunc(slices.Clone(names), func(name string) bool { return v.lookup(name).kind != kindFile })
+	if err := t.restore(ctx, slices.DeleteFunc(names, func(name string) bool { return v.lookup(name).kind == kindFile })); err != nil {
+		return err
+	}
+	return inParts(files, func(some []string) error { return t.restore(ctx, some) })
 }
 
 // dropClashes forgets the work of calls where they have a file and a version has a folder, or the other way around.

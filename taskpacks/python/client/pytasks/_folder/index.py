@@ -5,10 +5,12 @@ from __future__ import annotations
 import contextlib
 import hashlib
 import marshal
+import operator
 import os
 import stat
 import time
-from typing import Dict, List, Optional, Set, Tuple
+import zlib
+from typing import Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
 from .._environment.parts import cache_folder
 from .blocks import MARK
@@ -16,22 +18,45 @@ from .format import MAX_BLOCK, PAGES, Entry, page_of
 
 FORMAT = 1
 KEPT = 60 * 24 * 3600  # how long the cache keeps what it knows about a folder that nobody uses, in seconds
-SAVED = "pages", "page_hashes", "signatures", "marks", "ignores", "outputs", "terms", "size"
+SAVED = "page_hashes", "signatures", "marks", "ignores", "outputs", "terms", "size"
+STATE = operator.attrgetter("st_ino", "st_mode", "st_size", "st_mtime_ns", "st_ctime_ns")
 UNSURE = 0  # the signature of a file that must be read again
 
 
 def signature_of(info: os.stat_result) -> int:
-    """Returns what changes whenever an entry does. Scanner.walk has a copy of this."""
+    """Returns what changes whenever an entry does."""
     if stat.S_ISDIR(info.st_mode):
         return info.st_mode
-    return hash((info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns))
+    return hash(STATE(info))
+
+
+def checksum(content: bytes) -> bytes:
+    return zlib.crc32(content, FORMAT).to_bytes(4, "big")
+
+
+class Pages:
+    """The packed entries of each page, by path. A start that finds no change need not load them."""
+
+    def __init__(self, dumps: Sequence[bytes] = (marshal.dumps({}),) * PAGES) -> None:
+        self.dumps, self.loaded = dumps, {}  # type: (Sequence[bytes], Dict[int, Dict[str, bytes]])
+
+    def __getitem__(self, number: int) -> Dict[str, bytes]:
+        if number not in self.loaded:
+            self.loaded[number] = marshal.loads(self.dumps[number])
+        return self.loaded[number]
+
+    def __iter__(self) -> Iterator[Dict[str, bytes]]:
+        return map(self.__getitem__, range(PAGES))
+
+    def dump(self) -> List[bytes]:
+        return [marshal.dumps(self.loaded[at]) if at in self.loaded else old for at, old in enumerate(self.dumps)]
 
 
 class Index:
     def __init__(self, root: str) -> None:
         self.root = root
         self.file = os.path.join(cache_folder("folders"), hashlib.sha256(os.fsencode(root)).hexdigest()[:32])
-        self.pages: List[Dict[str, bytes]] = [{} for _ in range(PAGES)]  # packed entries, by path
+        self.pages = Pages()
         self.page_hashes: Dict[int, Tuple[str, int]] = {}  # with the sizes; a page that has changed since has none
         self.signatures: Dict[str, int] = {}
         self.marks: Dict[str, List[bytes]] = {}  # for blocks.cut, of each large file
@@ -41,9 +66,10 @@ class Index:
         self.unread: Set[str] = set()  # the files to which calls have appended; only their signatures are current
         self.is_saved, self.save_at = True, 0.0
         with contextlib.suppress(OSError, ValueError, EOFError, TypeError), open(self.file, "rb") as file:
-            format, values = marshal.loads(file.read())
-            if format == FORMAT:
-                vars(self).update(zip(SAVED, values))
+            check, content = file.read(4), file.read()
+            if check == checksum(content):  # a damaged index would send wrong files
+                pages, *values = marshal.loads(content)
+                vars(self).update(zip(SAVED, values), pages=Pages(pages))
 
     def save(self) -> None:
         """Without a cache, the next start only takes longer."""
@@ -55,7 +81,8 @@ class Index:
             os.makedirs(folder, 0o700, exist_ok=True)
             try:
                 with open(part, "wb") as file:
-                    file.write(marshal.dumps((FORMAT, [values[name] for name in SAVED])))
+                    content = marshal.dumps([self.pages.dump(), *(values[name] for name in SAVED)])
+                    file.writelines([checksum(content), content])
                 os.replace(part, self.file)
             except OSError:
                 os.remove(part)

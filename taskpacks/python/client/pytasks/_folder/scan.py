@@ -9,7 +9,7 @@ import time
 from typing import Dict, List, NamedTuple, Optional, Set, Tuple
 
 from . import rules
-from .index import Index, signature_of
+from .index import STATE, Index, signature_of
 from .rules import GOES, IGNORE, MARKERS, Rules
 from .watch import Watch
 
@@ -77,7 +77,7 @@ class Scanner:
         self.watch.add(prefix)
         fd = os.open(self.root + "/" + prefix, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            entries = {entry.name: entry for entry in os.scandir(fd)}
+            entries = os.listdir(fd)  # faster than scandir
             for names, reason in () if is_wanted else MARKERS.items():
                 if all(map(entries.__contains__, names)):
                     return reason
@@ -87,13 +87,13 @@ class Scanner:
             is_trusted = is_trusted and self.ignores.get(prefix) == self.index.ignores.get(prefix)
             self.rules[prefix], others, seen = around, [], self.seen
             signatures = self.index.signatures if is_trusted else {}
-            for name, entry in entries.items():
+            for name in entries:
                 path = prefix + name
                 try:
-                    info = entry.stat(follow_symlinks=False)
+                    info = os.lstat(name, dir_fd=fd)
                 except FileNotFoundError:
                     continue
-                if signatures.get(path) == hash((info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns)):
+                if signatures.get(path) == hash(STATE(info)):
                     seen.append(path)
                 else:
                     others.append((path, info))
