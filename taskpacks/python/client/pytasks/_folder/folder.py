@@ -119,8 +119,9 @@ class Folder:
         new = {path: size for path, size in sizes.items() if path not in index.signatures and size not in known_sizes}
         if sends and self.announce(new):
             index.mark_sending()
-        with upload_of((), sum(new.values())) if sends else contextlib.nullcontext():
-            for path, info, is_wanted in found:
+        progress = upload_of((), sum(new.values())) if sends else contextlib.nullcontext()
+        with progress, contextlib.closing(reader.in_turn(found)) as in_turn:
+            for path, info, is_wanted in in_turn:
                 try:
                     entries.append(reader.read(path, info, is_wanted))
                 except (IsPrivateKey, PermissionError, FileNotFoundError) as err:

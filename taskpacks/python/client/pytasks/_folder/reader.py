@@ -7,15 +7,18 @@ import hashlib
 import os
 import stat
 import time
-from typing import Callable, Optional, Sequence, Set, Tuple
+from typing import Callable, Dict, Generator, Optional, Sequence, Set, Tuple
 
 from .blocks import cut
 from .format import BLOCK, FILE, FOLDER, LINK, MAX_BLOCK, Block, Entry
 from .index import UNSURE, Index, signature_of
 from .rules import IGNORE, PRIVATE_KEY, pattern_for
+from .scan import Found
 
 # Two writes within so many nanoseconds may give a file the same time. Some file systems have only whole seconds.
 TICK, COARSE_TICK = 20_000_000, 2_000_000_000
+AHEAD = 64  # files
+FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/dev", "/proc", "/sys")  # every node has its own
 
 Send = Callable[[bytes, Block, bytes], None]  # takes a slot, a block and its content
@@ -36,7 +39,24 @@ class Reader:
         """send gets the blocks that are probably new to the cluster. Links may lead to the opened folders."""
         self.index, self.root, self.send, self.opened = index, index.root, send, opened
         self.known: Set[bytes] = set()  # hashes that need not be sent
+        self.ahead: Dict[str, int] = {}  # the files that in_turn has opened
         self.prefix, self.count = os.urandom(12), 0
+
+    def in_turn(self, found: Sequence[Found]) -> Generator[Found, None, None]:
+        """Yields what to read next. The disk gets the requests for several small files at once."""
+        try:
+            for start in range(0, len(found), AHEAD):
+                for path, info, _ in found[start:start + AHEAD] if hasattr(os, "posix_fadvise") else ():
+                    if stat.S_ISREG(info.st_mode) and info.st_size <= MAX_BLOCK:
+                        try:
+                            self.ahead[path] = os.open(self.root + "/" + path, FLAGS)
+                            os.posix_fadvise(self.ahead[path], 0, 0, os.POSIX_FADV_WILLNEED)
+                        except OSError:
+                            pass  # read gets the same error
+                yield from found[start:start + AHEAD]
+        finally:
+            while self.ahead:
+                os.close(self.ahead.popitem()[1])
 
     def read(self, path: str, info: os.stat_result, is_wanted: bool = True) -> Tuple[Entry, int]:
         """Returns an entry and its signature. If nothing has changed, it is the one in the index. Unless is_wanted,
@@ -47,7 +67,7 @@ class Reader:
             target = self.target_of(path)
             may_leave = target.startswith(("/", ".."))  # then the next cluster may not have it
             return Entry(path, LINK, 0o777, content=os.fsencode(target)), UNSURE if may_leave else signature_of(info)
-        fd = os.open(self.root + "/" + path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK)
+        fd = self.ahead.pop(path) if path in self.ahead else os.open(self.root + "/" + path, FLAGS)
         try:
             return self.read_file(path, fd, info, is_wanted)
         finally:
