@@ -440,7 +440,7 @@ class Batch:
                 self.timer.cancel()
                 self.timer.join()
             output = observer.stop()
-        if self.outward is not None:
+        if self.outward is not None and not {str, tuple}.isdisjoint(map(type, self.values)):
             self.values = self.outward.of_value(self.values)  # only the atoms are left
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
         self.notes.update(attempt=is_live and self.worker.call.attempt, printed=self.printed)
