@@ -82,7 +82,8 @@ class Differences:
                 if "denied" in note and is_about_node(kind, note):
                     is_mine = "folder" in notes and note["denied"] != "owner" and os.path.lexists(note[place])
                     remedy = remedy_for(note[place], place, notes["folder"]) if is_mine else ""
-                    yield "denied", note[place], (remedy and remedy + ". If you mean that of the node: ") + note["advice"]
+                    remedy = remedy and remedy + ". If you mean that of the node: "
+                    yield "denied", note[place], remedy + note["advice"]
                     continue
                 if place == "beside" and not roots:
                     roots = roots_of(notes["script"])
