@@ -40,6 +40,7 @@ class Modules:
         self.names: Dict[str, List[str]] = {}  # under which each file was imported, by its path
         self.files: Dict[str, str] = {}  # files that Python would not find by their names, by name
         self.plans: Dict[str, Any] = {}  # for files that are not simply run, by path: see _program/loader.py
+        self.script_name = ""  # see script_module
         self.has_optional_files = False  # all statements may fail
         self.copy: Any = None  # a FolderCopy, if the caller's folder has come along
 
@@ -157,6 +158,10 @@ class Modules:
 
     def script_module(self) -> str:
         """Returns the name under which the script is imported: the plain one, if that means the script."""
+        self.script_name = self.script_name or self.name_script()  # each call of a pool asks
+        return self.script_name
+
+    def name_script(self) -> str:
         file = os.path.join(self.folder, self.script)
         *folders, stem = self.script[:-len(".py")].split("/")
         if any("." in folder for folder in folders):  # no import can name such a package
