@@ -19,7 +19,7 @@ import (
 func TestCostInRunner(t *testing.T) {
 	checkCounts(t, "testdata/runner", map[string]map[string]int{
 		"@task":    {"functions": 53, "os": 12, "frames": 2, "modules": 49},
-		"Executor": {"functions": 150, "os": 9, "frames": 2, "modules": 64},
+		"Executor": {"functions": 125, "os": 8, "frames": 2, "modules": 67},
 	})
 }
 
