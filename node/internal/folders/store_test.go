@@ -352,7 +352,6 @@ func TestReplacedVersionsGo(t *testing.T) {
 		n := nodes[0]
 		ctx, stop := context.WithCancel(t.Context())
 		defer stop()
-		go n.Run(ctx)
 		var versions []*sample
 		for _, text := range []string{"unfinished", "replaced", "newest"} {
 			versions = append(versions, newSample("ann", "/r", map[string]string{"a": text, "b": "same"}))
@@ -360,8 +359,8 @@ func TestReplacedVersionsGo(t *testing.T) {
 			must(t, err)
 			time.Sleep(time.Second)
 		}
-		synctest.Wait()
 		n.unfinished[versions[0].id] = true
+		go n.Run(ctx)
 		time.Sleep(keepUnused + 2*sweepEvery)
 		synctest.Wait()
 		n.wantRoots("rr")
