@@ -1,6 +1,12 @@
 package taskpacks
 
-import "context"
+import (
+	"context"
+	"errors"
+)
+
+// ErrOldFile is what FolderCopy.Begin returns if the call needs a new process.
+var ErrOldFile = errors.New("the worker has an earlier version of a file open")
 
 // ChangesType is the media type of the files that say what a call has changed in its Folder.
 const ChangesType = "application/vnd.pytasks.changes"

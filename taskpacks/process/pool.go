@@ -100,6 +100,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		result, err := w.call(ctx, log, &sent, used)
 		p.put(w)
 		switch {
+		case errors.Is(err, taskpacks.ErrOldFile) && !isNew: // no code has run, and the worker is gone
 		case !errors.Is(err, errUnread):
 			return result, err
 		case isNew:

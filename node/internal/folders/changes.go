@@ -56,6 +56,8 @@ type changesHead struct {
 	After map[int]string `json:"after"`
 	// Resumed says that the attempt has continued from a checkpoint, without the files of the one that saved it.
 	Resumed bool `json:"resumed,omitempty"`
+	// Missed has the files that were open for reading when the call wrote them. Those readers have the old content.
+	Missed []string `json:"missed,omitempty"`
 }
 
 // End implements taskpacks.FolderCopy.
@@ -196,6 +198,9 @@ func (w *changesWriter) write(to io.Writer) error {
 	t := w.tree
 	head := changesHead{Tree: t.id, Serial: t.serial, Top: t.top, After: map[int]string{}, Resumed: w.isResumed}
 	for name := range w.marks {
+		if t.swapOf(name) == missed {
+			head.Missed = append(head.Missed, name)
+		}
 		if own := t.own[name]; own != nil && own.serial > t.version.head.Applied[t.id] {
 			head.After[own.serial] = own.task
 		}

@@ -17,4 +17,5 @@
 //	use.go               a version in the hands of a task
 //	tree.go, changes.go  the copy of one worker, and what a call has changed in it
 //	writes.go, trap_*.go what happens before a process changes a file
+//	handles.go           the files that processes keep open
 package folders

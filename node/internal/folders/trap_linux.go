@@ -251,9 +251,26 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		if a.path, a.isOpenFile, err = p.resolve(dir, string(name), follows); err != nil {
 			return nil, err
 		}
+		a.processes = tr.processes
 		accesses = append(accesses, a)
 	}
 	return accesses, nil
+}
+
+// processes returns the worker and its descendants.
+func (tr *trap) processes() (pids []int) {
+	for lists := []string{fmt.Sprintf("/proc/self/task/%d/children", tr.thread)}; len(lists) > 0; lists = lists[1:] {
+		text, _ := os.ReadFile(lists[0])
+		for child := range strings.FieldsSeq(string(text)) {
+			pid, _ := strconv.Atoi(child)
+			threads, _ := os.ReadDir("/proc/" + child + "/task")
+			for _, thread := range threads {
+				lists = append(lists, "/proc/"+child+"/task/"+thread.Name()+"/children")
+			}
+			pids = append(pids, pid)
+		}
+	}
+	return pids
 }
 
 // accessOf returns what a call does to its path at a position, and whether it follows a link there.

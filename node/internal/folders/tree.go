@@ -50,6 +50,7 @@ type tree struct {
 	mu      sync.Mutex
 	marks   map[string]mark // what processes have touched since the last call; guarded by mu
 	linked  map[uint64]bool // inodes to which they have made hard links since then; guarded by mu
+	swaps   map[string]swap // the files that the node has replaced since the last call began; guarded by mu
 	isBlind bool            // no trap sees their changes, so it has no links to the shelf; guarded by mu
 	since   unix.Timespec   // if it is blind, the files with a later change time may have changed; guarded by mu
 
@@ -107,7 +108,7 @@ func (t *tree) makeAround(dir string) error {
 func (t *tree) start(ctx context.Context, v *version) error {
 	t.id, t.serial, t.hasBegun, t.startedAt = rand.Text()[:16], 0, false, time.Now()
 	t.own, t.open, t.tasks = map[string]*ownEntry{}, nil, map[string]bool{}
-	t.marks, t.linked = map[string]mark{}, map[uint64]bool{}
+	t.marks, t.linked, t.swaps = map[string]mark{}, map[uint64]bool{}, map[string]swap{}
 	mode := fs.FileMode(0o400)
 	if t.isBlind {
 		mode = 0o600
@@ -127,6 +128,7 @@ func (t *tree) Place() taskpacks.FolderPlace {
 // Begin implements taskpacks.FolderCopy.
 func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	u, call := useOf(ctx)
+	isNew := !t.hasBegun && u.version == t.version // then another worker would have the same files
 	switch {
 	case !t.hasBegun: // the caller's own import has already done what that of the worker has
 		t.open = t.openFiles(pid)
@@ -141,6 +143,9 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	}
 	if t.isBroken = err != nil; t.isBroken {
 		return notCopied(err)
+	}
+	if swaps := t.takeSwaps(); !isNew && t.holdsOld(pid, swaps) {
+		return taskpacks.ErrOldFile
 	}
 	return nil
 }
@@ -314,6 +319,7 @@ func (t *tree) put(c *cursor, name string, e *entry) error {
 		}
 	}
 	if err = t.create(dir, base, e); errors.Is(err, fs.ErrExist) {
+		t.noteSwap(name, unwritten)
 		if err = t.unlink(dir, base, name); err == nil {
 			err = t.create(dir, base, e)
 		}

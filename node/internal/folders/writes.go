@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -33,6 +32,8 @@ type access struct {
 	links      bool // it gives the file another name
 	archives   bool // if it opens a folder, it will do the same to the files in there, as tar does
 	isOpenFile bool // it names a descriptor, so a copy would not help
+
+	processes func() []int // returns the ids of the worker and its descendants
 }
 
 // Watch implements taskpacks.FolderCopy.
@@ -84,6 +85,7 @@ func (t *tree) before(a access) error {
 	t.mu.Lock()
 	t.marks[name] |= a.mark
 	t.mu.Unlock()
+	size := info.Size
 	switch {
 	case kind != kindFile || !a.needsCopy:
 		return nil
@@ -97,6 +99,7 @@ func (t *tree) before(a access) error {
 			return err
 		}
 	}
+	t.checkReaders(name, a, size)
 	if kind, _ := c.stat(name, &info); a.links && kind == kindFile {
 		t.mu.Lock()
 		defer t.mu.Unlock()
@@ -146,6 +149,7 @@ func (t *tree) unshare(c *cursor, name string, info *unix.Stat_t) error {
 	if err := t.copyTo(unix.AT_FDCWD, temp, source, e); err != nil {
 		return err
 	}
+	t.noteSwap(name, unwritten)
 	return unix.Renameat(unix.AT_FDCWD, temp, c.fd(), filepath.Base(name))
 }
 
@@ -300,29 +304,6 @@ func (t *tree) takeMarks() (map[string]mark, error) {
 }
 
 func (e *entry) isFolder() bool { return e != nil && e.kind == kindFolder }
-
-// openFiles returns the files in the tree that a process has open for writing. pid is 0 if none is left.
-func (t *tree) openFiles(pid int) map[string]bool {
-	open, dir := map[string]bool{}, "/proc/"+strconv.Itoa(pid)+"/fd/"
-	if pid == 0 {
-		return open
-	}
-	fds, err := os.ReadDir(dir)
-	if err != nil { // this system does not say
-		for name := range t.own {
-			open[name] = true
-		}
-	}
-	for _, fd := range fds {
-		target, _ := os.Readlink(dir + fd.Name())
-		if name := t.nameOf(target); name != "" {
-			if info, err := fd.Info(); err == nil && info.Mode()&0o200 != 0 {
-				open[name] = true
-			}
-		}
-	}
-	return open
-}
 
 // readAppends returns what a Python worker has noted about the files that it opens, and empties that list: a blind
 // node cannot tell an appended line from a longer text. Each note is "a" or "w", a path and a zero byte.

@@ -11,6 +11,17 @@ import unittest
 
 from support import DATA_DIRS, PATIENCE, SEEDS, Case, ask, shelf_files, spoiled_files
 
+# Maps the first byte of a file as a C library does. The module mmap would keep a descriptor.
+MAPPED = """
+            import ctypes, mmap
+
+            def mapped(path, mode):
+                call, rights = ctypes.CDLL(None).mmap, mmap.PROT_READ | mmap.PROT_WRITE * ("+" in mode)
+                call.argtypes, call.restype = [ctypes.c_long] * 6, ctypes.c_void_p
+                with open(path, mode) as file:
+                    return ctypes.c_char.from_address(call(0, 1, rights, mmap.MAP_SHARED, file.fileno(), 0))
+"""
+
 
 class Random(Case):
     def test_same_as_a_local_pool(self):
@@ -103,6 +114,67 @@ class Oddities(Case):
         self.assertEqual({name: sorted(map(int, text.split())) for name, text in files.items()}, {
             "own": [*range(40)], **dict.fromkeys(("sent.log", "ignored.log"), [*range(40), *range(100, 140, 7)]),
         }, self.errors)
+
+    def test_readers_that_workers_keep_open(self):
+        """A worker stays as long as it reads the current file."""
+        self.write({"opened": "0", "mapped": "0", "other": "0"})
+        got = self.story(MAPPED + """
+            def look():
+                if not hasattr(sys, "readers"):
+                    sys.readers = os.open("opened", os.O_RDONLY), mapped("mapped", "rb")
+                return (os.pread(sys.readers[0], 1, 0) + sys.readers[1].value).decode(), os.getpid()
+        """, """
+            before = pool.submit(look).result()[1]
+            for name in "other", "opened", "mapped", "other":
+                write(name, "1")
+                text, worker = pool.submit(look).result()
+                print(text, name != "other" or worker == before)
+                before = worker
+        """)
+        self.assertEqual((got, self.errors), (["00 True", "10 True", "11 True", "11 True"], ""))
+
+    def test_memory_that_a_worker_keeps_mapped(self):
+        self.write({"mapped": "0"})
+        got = self.story(MAPPED + """
+            def store(value):
+                if not hasattr(sys, "byte"):
+                    sys.byte = mapped("mapped", "r+b")
+                sys.byte.value = value
+        """, """
+            for value in b"1", b"2", b"3":
+                pool.submit(store, value).result()
+                print(read("mapped"))
+        """)
+        self.assertEqual((got, spoiled_files()), (["1", "2", "3"], []))
+
+    def test_a_reader_that_misses_a_write_of_its_call(self):
+        names = "appended", "by-child", "rewritten", "advised"
+        self.write(dict.fromkeys(names, "a"))
+        got = self.story("""
+            def work():
+                with open("rewritten") as file:
+                    write("rewritten", file.read() + "b")
+                readers = open("appended"), open("by-child"), open("advised", "r+")
+                append("appended", "b")
+                append("advised", "b")
+                subprocess.run("printf ab > by-child", shell=True)
+                return [file.name for file in readers if file.read() != "ab"]
+        """, "print(*pool.submit(work).result(), sep=', ')")
+        missed = "" if "blind" in os.environ["MACHINE"] else "appended, by-child"
+        self.assertEqual((got, self.files()), ([missed], dict.fromkeys(names, "ab")))
+        self.assertRegex(self.errors, r"\A%s\Z" % (missed and "pytasks: a call has written %s while .*\n" % missed))
+
+    def test_signals_that_restart_calls(self):
+        got = self.story("""
+            def work():
+                signal.signal(signal.SIGALRM, lambda *_: None)
+                signal.siginterrupt(signal.SIGALRM, False)
+                signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
+                for n in range(200):
+                    os.makedirs("made/%d" % n)
+                signal.setitimer(signal.ITIMER_REAL, 0)
+        """, "pool.submit(work).result(); print(len(os.listdir('made')))")
+        self.assertEqual(got, ["200"])
 
     def test_what_a_call_locks(self):
         got = self.story("""
@@ -207,6 +279,29 @@ class Safety(Case):
         self.assertEqual(files.pop("same"), "same")
         self.assertEqual({files.pop("other"), files.pop("other.conflict-1")}, {"0", "1"})
         self.assertEqual((list(files.values()), len(list(self.folder.glob("kind*/inside")))), (["file"], 1))
+
+    def test_calls_that_count_in_one_file(self):
+        self.write({"at-once": "0", "in-turn": "0", "constant": "0"})
+        self.together("at-once 0", "at-once 1")
+        self.story("""
+            def count(name, n):
+                write(name, str(int(read(name)) + 1))
+                write("constant", "0")
+                meet("%s %d" % (name, n))
+        """, """
+            with pytasks.Executor(1, folder=".") as single:
+                list(single.map(count, ["in-turn"] * 3, range(3)))
+            [pool.submit(count, "at-once", n) for n in range(2)]
+        """)
+        self.assertEqual(self.files(), {"at-once": "1", "in-turn": "3", "constant": "0"})
+        self.assertRegex(self.errors, r"\Apytasks: at-once has got the same change twice.*\n\Z")
+
+    def test_a_file_with_other_names(self):
+        self.write({"file": "old"})
+        os.link(self.folder / "file", self.top / "outside")
+        self.story("", "pool.submit(write, 'file', 'new').result()")
+        self.assertEqual((self.files(), (self.top / "outside").read_text()), ({"file": "new"}, "old"))
+        self.assertRegex(self.errors, r"\Apytasks: a call has written file, whose hard links .*\n\Z")
 
     def test_nothing_is_written_through_a_link(self):
         outside = self.top / "outside"

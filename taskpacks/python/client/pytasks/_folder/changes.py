@@ -32,6 +32,11 @@ UNSEEN = (
     "a call has written {path} without seeing yours, which stays here because {why}. Both are kept: that of the call is"
     " {name}. Delete yours to let calls replace it"
 )
+TWICE = (
+    "%s has got the same change twice, because calls that run at the same time share neither files nor locks. If they"
+    " count or add something up in it, return their parts instead, or append them"
+)
+LINKED = "a call has written %s, whose hard links on this machine keep the old content"
 MAX_HEADER = 4096  # bytes
 ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
 # Calls that have missed the same entry of a joblib.Memory each write it, with their own times. Any version will do.
@@ -39,11 +44,18 @@ CACHED = re.compile(r"(.*/)?joblib/.+/[0-9a-f]{32}/(metadata\.json|output\.pkl)"
 
 
 class Conflicts:
-    """The second versions that this program has kept."""
+    """The second versions that this program has kept, and the other differences that it has reported."""
 
     def __init__(self) -> None:
         self.numbers: Dict[str, int] = {}  # the last one for each path
         self.kept: Set[Tuple[str, bytes]] = set()  # the paths, with the identities
+        self.told: Set[str] = set()
+
+    def tell_first(self, text: str, paths: List[str]) -> None:
+        """Each call of a map may do the same to another file."""
+        if text not in self.told:
+            self.told.add(text)
+            tell(text % rules.listing(paths) + ". Further files are not reported")
 
     def name_for(self, path: str, is_free: Callable[[str], bool], why_stays: str) -> str:
         number, (prefix, name) = self.numbers.get(path, 0) + 1, split(path)
@@ -133,7 +145,11 @@ class Merge:
         if identity == entry.identity() and not is_foreign:
             if is_known and entry.mode != ANY_MODE:
                 self.write(path, change, info)
+            elif entry.kind == change.base[:1] == FILE:
+                self.conflicts.tell_first(TWICE, [path])
         elif is_known and not is_foreign and self.make_empty(path, info):
+            if change.operation == WRITE and identity[:1] == FILE and info and info.st_nlink > 1:
+                self.conflicts.tell_first(LINKED, [path])
             self.write(path, change, info)
         elif entry.kind == FOLDER or not CACHED.fullmatch(path) and (path, entry.identity()) not in self.conflicts.kept:
             self.conflicts.kept.add((path, entry.identity()))

@@ -17,6 +17,10 @@ from .staging import Staging, remove_litter
 
 MAX_TREES = 5000  # that a version names; a worker that is left out only keeps its own files for longer
 WAIT = 10  # for the end of a task whose worker has finished a later one, in seconds
+MISSED = (
+    "a call has written %s while it had the same file open for reading. On a node, that reader keeps the old content:"
+    ' close it before the write, or open it with the mode "r+"'
+)
 
 
 class Tree:
@@ -107,6 +111,8 @@ class Receiver:
                 " before: save them in the checkpoint as pytasks.File" % staging.task["type"]
             )
         with self.lock:
+            if staging.head.get("missed"):
+                self.conflicts.tell_first(MISSED, sorted(staging.head["missed"]))
             journal = self.journals.get(staging.task.get("run", ""))
             self.count += 1
             tree.settled.add(serial)  # a second try would append lines twice
