@@ -287,6 +287,7 @@ class Cancelling(Case):
         pool = self.pool(1, cpu=SLOTS)
         ShortCalls.warm(self, pool.submit)
         release, hog = uuid.uuid4().hex, give.options(cpu=SLOTS - 1, priority=9)
+        hog.remote(1)  # its priority counts only once the leader knows that the node has its code
         first = pool.submit(wait_at, self.gate)
         futures = [pool.submit(step, n) for n in range(1, 51)]
         while not first.running():
@@ -295,6 +296,7 @@ class Cancelling(Case):
         self.open_gate()
         first.result()
         while "PENDING" not in self.statuses():
+            self.assertFalse(futures[-1].done(), "the calls have not waited")
             time.sleep(0.02)
         self.assertEqual([future.cancel() for future in futures[1:-1]], [True] * 48)
         nothing.options(tags=[release]).submit()
