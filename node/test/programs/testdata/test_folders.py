@@ -231,6 +231,17 @@ class Refusals(FolderTest):
         self.assertEqual(warnings.count("RuntimeWarning: "), 1, warnings)
         self.assertIn("looked for %s/other/deep/b, which" % self.folder, warnings)
 
+    def test_a_write_beside_the_folder(self):
+        self.job("""
+            os.chdir("inner")
+            error_of(pytasks.Pool(folder=".").apply, copy, ["b", "../new"])
+            pytasks.Pool(folder="..").apply(copy, ["b", "../new"])
+            print(Path("../new").read_text())
+        """, files={"inner/b": "text"})
+        out, warnings = self.python("job.py")
+        self.assertEqual(out, "text")
+        self.assertIn("pass a folder that contains both", warnings)
+
     def test_a_large_folder_is_refused_before_it_is_read(self):
         self.job("""
             open("huge", "w").truncate(1 << 40)

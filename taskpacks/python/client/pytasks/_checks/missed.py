@@ -80,7 +80,8 @@ class Differences:
             for note in notes.get(kind, ()):
                 place = next(place for place in PLACES if place in note)
                 if "denied" in note and is_about_node(kind, note):
-                    is_mine = "folder" in notes and note["denied"] != "owner" and os.path.lexists(note[place])
+                    needed = os.path.dirname(note[place]) if kind == "refused" else note[place]
+                    is_mine = "folder" in notes and note["denied"] != "owner" and os.path.lexists(needed)
                     remedy = remedy_for(note[place], place, notes["folder"]) if is_mine else ""
                     remedy = remedy and remedy + ". If you mean that of the node: "
                     yield "denied", note[place], remedy + note["advice"]
