@@ -91,6 +91,28 @@ class Caches(FolderTest):
         """})
         self.assertEqual(self.quiet("job.py"), "True []")
 
+    def test_the_program_shares_its_memory(self):
+        for guard in "True", '__name__ == "__main__"':
+            self.write({"job.py": """
+                import os, joblib, pytasks
+                memory = joblib.Memory("cache", verbose=0)
+
+                @memory.cache
+                def draw(n):
+                    return os.urandom(8)  # joblib also compares comments
+
+                def call(n):
+                    return draw(n)
+
+                if %s:
+                    pool = pytasks.Pool(2, folder=".")
+                    first = draw(1)
+                    print(pool.apply(call, [1]) == first, pool.apply(call, [2]) == draw(2), end=" ")
+                    draw.clear(warn=False)
+                    print(pool.apply(call, [1]) != first)
+            """ % guard})
+            self.assertEqual(self.quiet("job.py"), "True True True")
+
 
 if __name__ == "__main__":
     unittest.main()

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextlib
+import functools
 import os
 import re
 import sys
@@ -12,6 +13,7 @@ from typing import Any, Dict, List, Sequence
 from pytasks._base import runtime
 
 from . import moved_paths
+from .on_import import after_import
 
 
 class FolderCopy:
@@ -32,6 +34,7 @@ class FolderCopy:
         self.outward = moved_paths.outward(prefixes) if prefixes else None
         runtime.folders.update([self.path, *prefixes])
         self.directory = ""  # in which the last call was to start
+        self.caches: Dict[str, Any] = settings.get("caches", {})  # see cache_names in the client
         self.places: Dict[str, str] = {}  # where the caller has the pack's modules, by their paths in the pack
         self.sources: Dict[str, str] = {}  # the other way around, also for their folders
         for inside, relative in settings.get("files", {}).items():
@@ -55,6 +58,20 @@ class FolderCopy:
                 os.symlink(self.root, link)
                 return {link: self.path}
         return {}
+
+    def share_caches(self, script_module: str) -> None:
+        """Makes a joblib.Memory use the caller's entries for the functions of the script."""
+        def replace(helper: str, joblib: Any) -> None:
+            def as_for_caller(function: Any, *args: Any, **options: Any) -> Any:
+                is_own = getattr(function, "__module__", "") in (script_module, "__main__")
+                known = self.caches.get(getattr(function, "__qualname__", "")) if is_own else None
+                return known[helper] if known else original(function, *args, **options)
+
+            original = getattr(joblib, helper)
+            setattr(joblib, helper, as_for_caller)
+
+        for helper in ("get_func_name", "get_func_code") if self.caches else ():
+            after_import("joblib.memory", functools.partial(replace, helper))
 
     def note_writes(self, fd: int) -> None:
         """Tells a node that cannot see system calls which files Python appends to: see readAppends in writes.go."""

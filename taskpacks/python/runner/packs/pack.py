@@ -253,6 +253,8 @@ class Script(Pack):
         from pytasks._program.workdir import open_for
 
         self.workdir = None if self.folder_copy else open_for(self.folder, self.script)
+        if self.folder_copy:
+            self.folder_copy.share_caches(self.modules.script_module())
         argv, sys.argv = sys.argv, [self.script]  # the arguments of this program would mislead the script
         try:
             modules.load(self.modules.script_module())

@@ -3,7 +3,9 @@
 from __future__ import annotations
 
 import os
+import re
 import sys
+from types import FunctionType
 from typing import Any, Dict, Mapping, Optional, Tuple
 
 from .._base import runtime
@@ -74,8 +76,24 @@ def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple
         return version, folder.key_for(nodes, earlier.name, earlier.start, (task.id for task in earlier.tasks))
 
 
-def for_manifest(root: str, places: Mapping[str, str]) -> Dict[str, Any]:
-    """Returns what a worker needs to run a script as if it were in the folder. places is that of the Script."""
+def cache_names(source: bytes) -> Dict[str, Any]:
+    """Returns the name and the code that a joblib.Memory finds for each function of __main__ in a script. In a worker,
+    these have another module and another file, so they would get a second cache."""
+    names, joblib = {}, sys.modules.get("joblib.memory")
+    if joblib is not None and re.search(rb"\bMemory\b|\.cache\b", source):
+        for value in list(vars(sys.modules["__main__"]).values()):
+            function = value.func if issubclass(type(value), joblib.MemorizedFunc) else value
+            is_in_main = type(function) is FunctionType and function.__module__ == "__main__"
+            if is_in_main and re.search(rb"def\s+%s\b" % re.escape(function.__name__.encode()), source):
+                code, _, line = joblib.get_func_code(function)  # the file of a cell differs for each kernel
+                names[function.__qualname__] = {
+                    "get_func_name": joblib.get_func_name(function), "get_func_code": (code, None, line),
+                }
+    return names
+
+
+def for_manifest(root: str, places: Mapping[str, str], source: bytes) -> Dict[str, Any]:
+    """Returns what a worker needs to run a script as if it were in the folder. The rest is from the Script."""
     from .._source.own_modules import is_own
 
     files = {}
@@ -88,5 +106,5 @@ def for_manifest(root: str, places: Mapping[str, str]) -> Dict[str, Any]:
     search = [os.path.relpath(os.path.realpath(path), root) for path in own]
     return {
         "files": files, "path": [path for path in search if path.split("/")[0] != ".."], "umask": current_umask(),
-        "from_home": os.path.relpath(root, os.path.realpath(os.path.expanduser("~"))),
+        "from_home": os.path.relpath(root, os.path.realpath(os.path.expanduser("~"))), "caches": cache_names(source),
     }

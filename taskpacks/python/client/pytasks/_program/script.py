@@ -83,7 +83,7 @@ class Script:
         key = root, tuple(sys.path)
         if key not in self.with_folders:
             script, manifest = copy.copy(self), json.loads(self.files["package.json"])
-            manifest["folder"] = folder_option.for_manifest(root, self.places)
+            manifest["folder"] = folder_option.for_manifest(root, self.places, self.source)
             script.set_files({**self.files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
             self.with_folders[key] = script
         return self.with_folders[key]
