@@ -114,9 +114,10 @@ func (t *tree) holdsOld(pid int, swaps map[string]swap) bool {
 	return slices.ContainsFunc(handles, func(h handle) bool { return h.isUnlinked && swaps[h.name] != 0 })
 }
 
-// checkReaders notes whether a process of the worker will miss a write to a file of some size. Many programs read all
-// of a file, and write it anew before they close it. They miss nothing.
-func (t *tree) checkReaders(name string, a access, size int64) {
+// checkReaders notes whether a process of the worker will miss a write to a file. Many programs read a file, and
+// write it anew before they close it, as numpy.load does with mmap_mode. A reader that has begun has old content in its
+// buffer on any machine, so it can only count on a new end.
+func (t *tree) checkReaders(name string, a access) {
 	if a.mark&(written|appended) == 0 || t.swapOf(name) != unwritten {
 		return
 	}
@@ -124,7 +125,7 @@ func (t *tree) checkReaders(name string, a access, size int64) {
 	for _, pid := range a.processes() {
 		handles, _ := t.handles(pid)
 		for _, h := range handles {
-			if h.name == name && h.isUnlinked && (!a.truncates || size == 0 || h.position() < size) {
+			if h.name == name && h.isUnlinked && (a.mark == appended || h.position() == 0) {
 				t.noteSwap(name, missed)
 			}
 		}

@@ -85,7 +85,6 @@ func (t *tree) before(a access) error {
 	t.mu.Lock()
 	t.marks[name] |= a.mark
 	t.mu.Unlock()
-	size := info.Size
 	switch {
 	case kind != kindFile || !a.needsCopy:
 		return nil
@@ -99,7 +98,7 @@ func (t *tree) before(a access) error {
 			return err
 		}
 	}
-	t.checkReaders(name, a, size)
+	t.checkReaders(name, a)
 	if kind, _ := c.stat(name, &info); a.links && kind == kindFile {
 		t.mu.Lock()
 		defer t.mu.Unlock()

@@ -1,11 +1,13 @@
 """The tests that folders_linux_test.go runs."""
 
+import contextlib
 import errno
 import os
 import pathlib
 import random
 import shutil
 import signal
+import sqlite3
 import subprocess
 import unittest
 
@@ -147,13 +149,30 @@ class Oddities(Case):
         """)
         self.assertEqual((got, spoiled_files()), (["1", "2", "3"], []))
 
+    def test_memory_that_the_program_keeps_mapped(self):
+        """Only the first write to a page changes the time of its file."""
+        for self.disk in None, "/dev/shm":
+            self.setUp()
+            self.write({"small": "0", "large": "0" * (5 << 20)})
+            got = self.story(MAPPED, """
+                small, large = mapped("small", "r+b"), mapped("large", "r+b")
+                for value in b"1", b"2", b"3":
+                    small.value = large.value = value
+                    print(pool.submit(subprocess.getoutput, "head -qc1 small large").result())
+            """)
+            self.assertEqual(got, ["11", "22", "33"], self.disk)
+
     def test_a_reader_that_misses_a_write_of_its_call(self):
-        names = "appended", "by-child", "rewritten", "advised"
+        names = "appended", "by-child", "rewritten", "updated", "advised"
         self.write(dict.fromkeys(names, "a"))
         got = self.story("""
             def work():
                 with open("rewritten") as file:
                     write("rewritten", file.read() + "b")
+                with open("updated") as file:
+                    text = file.read()
+                    with open("updated", "r+") as again:
+                        again.write(text + "b")
                 readers = open("appended"), open("by-child"), open("advised", "r+")
                 append("appended", "b")
                 append("advised", "b")
@@ -295,6 +314,48 @@ class Safety(Case):
         """)
         self.assertEqual(self.files(), {"at-once": "1", "in-turn": "3", "constant": "0"})
         self.assertRegex(self.errors, r"\Apytasks: at-once has got the same change twice.*\n\Z")
+
+    def test_a_database_that_the_program_has_open(self):
+        """The last connection deletes the log, and that of a call seems to be the last. The program never closes its
+        own, so it has its rows only in the log."""
+        for mode, keeps in ("ro", False), ("ro", True), ("rw", False):
+            self.setUp()
+            got = self.story("""
+                import sqlite3
+
+                def count(mode, keeps):
+                    db = vars(sys).get("db") or sqlite3.connect("file:db?mode=" + mode, uri=True)
+                    rows = len(db.execute("select * from t").fetchall())
+                    setattr(sys, "db", db) if keeps else db.close()
+                    return rows
+            """, """
+                own = sqlite3.connect("db", isolation_level=None)
+                own.executescript("pragma journal_mode = wal; create table t (n)")
+                for n in range(3):
+                    own.execute("insert into t values (1)")
+                    print(pool.submit(count, %r, %r).result(), flush=True)
+                os._exit(0)
+            """ % (mode, keeps))
+            with contextlib.closing(sqlite3.connect(self.folder / "db")) as db:
+                self.assertEqual((got, len(db.execute("select * from t").fetchall())), (["1", "2", "3"], 3), mode)
+            self.assertRegex(self.errors, r"\A\Z" if mode == "ro" else r"has locked.*\?mode=ro")
+
+    def test_the_program_keeps_its_locks(self):
+        got = self.story("import fcntl", """
+            def is_locked(name):
+                take = "import fcntl; fcntl.lockf(open(%r, 'a'), fcntl.LOCK_EX | fcntl.LOCK_NB)" % name
+                return subprocess.run([sys.executable, "-c", take], capture_output=True).returncode == 1
+
+            with open("small", "a") as small, open("large", "a") as large:
+                large.truncate(5 << 20)
+                for file in small, large:
+                    fcntl.lockf(file, fcntl.LOCK_EX)
+                    pool.submit(append, file.name, "line").result()
+                    pool.submit(os.remove, file.name).result()
+                    print(is_locked(file.name), os.path.getsize(file.name) % 1024)
+            list(pool.map(os.remove, ["small", "large"]))
+        """)
+        self.assertEqual((got, self.files()), (["True 4"] * 2, {}))
 
     def test_a_file_with_other_names(self):
         self.write({"file": "old"})

@@ -2,6 +2,7 @@
 
 import os
 import pathlib
+import re
 import textwrap
 import unittest
 
@@ -241,6 +242,33 @@ class Refusals(FolderTest):
         out, warnings = self.python("job.py")
         self.assertEqual(out, "text")
         self.assertIn("pass a folder that contains both", warnings)
+
+    def test_the_advice_names_the_file_with_the_rules(self):
+        self.job("""
+            os.chdir("inner")
+            print(pytasks.Pool(folder="..").apply(os.path.exists, [".env"]))
+        """, files={"inner/.env": ""})
+        line, file = re.search(r"add a line such as (.*) to (.*)", self.python("job.py")[1]).groups()
+        pathlib.Path(self.folder, "inner", file).write_text(line)
+        self.assertEqual(self.quiet("job.py"), "True")
+
+    def test_a_temporary_folder_of_the_program(self):
+        self.job("""
+            import tempfile
+            with tempfile.TemporaryDirectory(dir=sys.argv[1] or None) as folder, pytasks.Pool(folder=".") as pool:
+                pool.apply_async(copy, ["a", folder + "/b"]).wait()
+                print(os.listdir(folder))
+        """)
+        self.assertIn('tempfile takes dir="."', self.python("job.py", "")[1])
+        self.assertEqual(self.quiet("job.py", "."), "['b']")
+
+    def test_a_global_file(self):
+        main = 'pytasks.Pool(2, folder=".").map(note, "123"); print(*sorted(Path(out.name).read_text().split()))'
+        definitions = 'out = open("out-{0}", "{0}")\ndef note(n): print(n, file=out, flush=True)\n'
+        self.job(main, definitions.format("w"))
+        self.assertIn('open it with the mode "a"', self.python("job.py")[1])
+        self.job(main, definitions.format("a"))
+        self.assertEqual(self.quiet("job.py"), "1 2 3")
 
     def test_a_large_folder_is_refused_before_it_is_read(self):
         self.job("""

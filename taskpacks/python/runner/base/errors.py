@@ -34,6 +34,8 @@ def describe_error(pack, err, whose):
     """Describes an exception for the node. whose is the code that raised it, such as "the task". It is
     only needed for the message about sys.exit."""
     denied, has_folder = denials(), pack.folder_copy is not None
+    if denied and has_folder:
+        denied.append("Of your own files, a call has only those in %s" % pack.folder_copy.path)
     if isinstance(err, SystemExit):
         message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
     else:

@@ -8,6 +8,7 @@ the folder, with slashes, unless a name says otherwise.
     command.py                  the same for `pytasks exec`
     rules.py, scan.py, watch.py what goes along, and what has changed
     index.py, reader.py         what the files contain
+    locks.py                    how to open them while a program has locked them
     blocks.py, format.py        in which form it travels
     link.py, sender.py          the versions in a cluster
     receiver.py, staging.py     what calls have written, on its way here

@@ -14,8 +14,9 @@ import stat
 import time
 from typing import Callable, Dict, Iterator, List, Optional, Set, Tuple, Union
 
+from .._base import runtime
 from .._base.notices import tell
-from . import rules
+from . import locks, rules
 from .format import FILE, FOLDER, LINK, NOTHING, Entry
 from .index import UNSURE, signature_of
 from .journal import ABSENT, IS_FOLDER, IS_LINK, Journal, State, state_of
@@ -32,15 +33,19 @@ UNSEEN = (
     "a call has written {path} without seeing yours, which stays here because {why}. Both are kept: that of the call is"
     " {name}. Delete yours to let calls replace it"
 )
+IN_USE = (
+    "a call has written {path}, which a program on this machine has locked, so both are kept: that of the call is"
+    ' {name}. Close it before the calls. If they only read it with SQLite, connect to "file:NAME?mode=ro" with uri=True'
+)
 TWICE = (
     "%s has got the same change twice, because calls that run at the same time share neither files nor locks. If they"
     " count or add something up in it, return their parts instead, or append them"
 )
+NOT_DELETED = "a call has deleted %s, but it stays: a program on this machine has locked it"
 LINKED = "a call has written %s, whose hard links on this machine keep the old content"
 MAX_HEADER = 4096  # bytes
 ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
-# Calls that have missed the same entry of a joblib.Memory each write it, with their own times. Any version will do.
-CACHED = re.compile(r"(.*/)?joblib/.+/[0-9a-f]{32}/(metadata\.json|output\.pkl)")
+CACHED = re.compile(r"(.*/)?joblib/.+/([0-9a-f]{32}/(metadata\.json|output\.pkl)|func_code\.py)")
 
 
 class Conflicts:
@@ -57,7 +62,7 @@ class Conflicts:
             self.told.add(text)
             tell(text % rules.listing(paths) + ". Further files are not reported")
 
-    def name_for(self, path: str, is_free: Callable[[str], bool], why_stays: str) -> str:
+    def name_for(self, path: str, is_free: Callable[[str], bool], text: str, why_stays: str) -> str:
         number, (prefix, name) = self.numbers.get(path, 0) + 1, split(path)
         stem = prefix + os.fsdecode(os.fsencode(name)[:230])
         while not is_free("%s.conflict-%d" % (stem, number)):
@@ -66,7 +71,7 @@ class Conflicts:
             tell("more files have two versions: look for names that end with .conflict-1")
         elif path not in self.numbers:
             name = rules.listing(["%s.conflict-%d" % (stem, number)])
-            tell((UNSEEN if why_stays else CHANGED).format(path=rules.listing([path]), name=name, why=why_stays))
+            tell(text.format(path=rules.listing([path]), name=name, why=why_stays))
         self.numbers[path] = number
         return "%s.conflict-%d" % (stem, number)
 
@@ -84,6 +89,7 @@ class Merge:
     def apply(self, changes: List[Change]) -> None:
         """A file that is renamed gets its new name before it loses the old one. A folder must be empty before a file
         can take its place."""
+        locks.close_unlocked()  # or is_open would find these
         deleted = [change for change in changes if change.operation == DELETE]
         others = [change for change in changes if change.operation != DELETE]
         others.sort(key=turn_of)
@@ -141,22 +147,31 @@ class Merge:
         identity = self.identity_of(path, info)
         is_foreign = entry.kind == FOLDER and info is not None and reason in (rules.HISTORY, rules.ENVIRONMENT)
         is_foreign = is_foreign and path not in self.index.outputs  # two of these must not be mixed
-        is_known = self.is_known(path, info, identity, change)
+        is_in_use = locks.is_in_use(self.root + "/" + path)  # a local call would have met that lock
+        is_known = not is_in_use and self.is_known(path, info, identity, change)
         if identity == entry.identity() and not is_foreign:
             if is_known and entry.mode != ANY_MODE:
                 self.write(path, change, info)
-            elif entry.kind == change.base[:1] == FILE:
+            elif entry.kind == change.base[:1] == FILE and identity != change.base and not self.is_derived(path):
                 self.conflicts.tell_first(TWICE, [path])
         elif is_known and not is_foreign and self.make_empty(path, info):
-            if change.operation == WRITE and identity[:1] == FILE and info and info.st_nlink > 1:
+            has_links = identity[:1] == FILE and info and info.st_nlink > 1
+            if has_links and change.operation == WRITE and not runtime.current().id:  # a task has those of its node
                 self.conflicts.tell_first(LINKED, [path])
             self.write(path, change, info)
-        elif entry.kind == FOLDER or not CACHED.fullmatch(path) and (path, entry.identity()) not in self.conflicts.kept:
+        elif entry.kind == FOLDER or not self.is_derived(path) and (path, entry.identity()) not in self.conflicts.kept:
             self.conflicts.kept.add((path, entry.identity()))
-            path = self.conflicts.name_for(path, self.is_free, reason)
+            text = IN_USE if is_in_use else UNSEEN if reason else CHANGED
+            path = self.conflicts.name_for(path, self.is_free, text, reason)
             self.write(path, change, lstat(self.root + "/" + path))
         if entry.kind == FOLDER:
             self.folders[entry.path + "/"] = path + "/"
+
+    def is_derived(self, path: str) -> bool:
+        """Reports whether any version of a file will do. Calls that miss the same entry of a joblib.Memory each write
+        it, with their own times. And each reader of an SQLite database writes the index of its log."""
+        is_index = path.endswith("-shm") and os.path.isfile(self.root + "/" + path[:-len("-shm")])
+        return is_index or bool(CACHED.fullmatch(path))
 
     def is_free(self, path: str) -> bool:
         info = lstat(self.root + "/" + path)
@@ -232,7 +247,7 @@ class Merge:
                 self.index.put(*Reader(self.index, opened=()).read(entry.path, info))
         else:
             entry = entry._replace(mode=info.st_mode & 0o777) if entry.kind == FOLDER else entry
-            self.index.put(entry, signature_of(info))
+            self.index.put(entry, UNSURE if entry.path in self.scanner.watch.mapped else signature_of(info))
 
     def is_open(self, info: os.stat_result) -> bool:
         """Reports whether the program would miss a new file in place of this one, as a connection of SQLite would."""
@@ -251,16 +266,13 @@ class Merge:
         if size and change.base in (NOTHING, Entry(path, FILE, 0).identity()):
             check_header(full, change.staged, path)
         with self.noted(path, info, (size + change.entry.size, now), self.name):
-            fd = os.open(full, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, change.entry.mode)
-            try:
+            with locks.opened(full, os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_NOFOLLOW, change.entry.mode) as fd:
                 if info is None:
                     set_mode(fd, change.entry.mode)
                 add_to(fd, change.staged)
                 with contextlib.suppress(PermissionError):  # it belongs to a colleague
                     os.utime(fd, ns=(now, now))
                 after = os.fstat(fd)
-            finally:
-                os.close(fd)
         if info is None and not self.scanner.why_stays(path, False)[1]:
             self.index.put(Entry(path, FILE, 0), UNSURE)
         if self.index.signatures.get(path) == (signature_of(info) if info else UNSURE):
@@ -274,6 +286,8 @@ class Merge:
         info = lstat(full)
         if info is None or os.path.realpath(os.path.dirname(full)) != os.path.dirname(full):
             return
+        if locks.is_in_use(full):
+            return self.conflicts.tell_first(NOT_DELETED, [path])
         if not self.is_known(path, info, self.identity_of(path, info), change) or not self.make_empty(path, info):
             return tell("a call has deleted %s, but it stays: it has content that the call has not seen" % (
                 rules.listing([path])
@@ -328,9 +342,9 @@ def overwrite(full: str, staged: str, entry: Entry) -> None:
 
 def check_header(full: str, staged: str, path: str) -> None:
     """Takes the lines that a call has appended to a file that was empty for it, and is not here."""
-    with open(full, "rb") as file, open(staged, "rb") as new:
-        first = file.readline(MAX_HEADER)
-        if first == new.readline(MAX_HEADER) and new.read(1):
+    with locks.opened(full) as fd, open(staged, "rb") as new:
+        first = new.readline(MAX_HEADER)
+        if first == os.pread(fd, len(first), 0) and new.read(1):
             tell(
                 "several calls have found %s empty, and each has begun it with the same line. If that is a header,"
                 " write it in the program, before the calls" % rules.listing([path])

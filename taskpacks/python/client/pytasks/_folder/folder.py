@@ -7,6 +7,7 @@ import collections
 import contextlib
 import os
 import stat
+import tempfile
 import threading
 import weakref
 from typing import Any, Counter, Dict, Iterable, List, Mapping, Tuple
@@ -16,9 +17,9 @@ from .._base.interruptible import holding
 from .._base.notices import tell
 from .._display.screens import upload_of
 from .._environment.sending import largest_of, megabytes
-from . import rules
+from . import locks, rules
 from .format import OWN_PREFIX, Entry
-from .index import Index
+from .index import UNSURE, Index
 from .journal import Journal
 from .link import Link, Version
 from .reader import IsPrivateKey, Reader, is_inside
@@ -26,6 +27,7 @@ from .receiver import Receiver
 from .scan import Found, Scanner, lstat, split
 from .sender import Sender
 from .staging import remove_litter
+from .watch import will_show_writes
 
 LARGE = 20_000_000  # the user hears of an upload with so many bytes
 QUIET = (rules.LITTER, rules.LISTED, rules.OUTPUT)  # the user needs no line about these
@@ -82,6 +84,7 @@ class Folder:
 
     def refresh(self, nodes: Any, link: Link, is_committing: bool = False) -> None:
         """Brings the index up to date. Before that, versions without an id get theirs."""
+        locks.close_unlocked()
         found, gone = self.scanner.scan()
         if found or gone:
             self.check_limits(link, found, gone)
@@ -122,8 +125,10 @@ class Folder:
         progress = upload_of((), sum(new.values())) if sends else contextlib.nullcontext()
         with progress, contextlib.closing(reader.in_turn(found)) as in_turn:
             for path, info, is_wanted in in_turn:
+                is_sure = path not in self.scanner.watch.mapped or will_show_writes(self.root + "/" + path)
                 try:
-                    entries.append(reader.read(path, info, is_wanted))
+                    entry, signature = reader.read(path, info, is_wanted)
+                    entries.append((entry, signature if is_sure else UNSURE))
                 except (IsPrivateKey, PermissionError, FileNotFoundError) as err:
                     if not isinstance(err, FileNotFoundError):
                         self.scanner.stayed[path] = rules.SECRET if isinstance(err, IsPrivateKey) else rules.UNREADABLE
@@ -164,13 +169,17 @@ class Folder:
         if paths and not runtime.current().id:
             tell(
                 "not sending %s: version control, environments, caches and files that look secret stay here. To send"
-                " one, add a line such as !%s to %s" % (rules.listing(paths), rules.pattern_for(paths[0]), rules.IGNORE)
+                " one, add a line such as !%s to %s"
+                % (rules.listing(paths), rules.pattern_for(paths[0]), rules.ignore_file(self.root))
             )
 
     def why_missing(self, path: str) -> str:
         """Returns what to do about an absolute path that a call has missed, or "" if that needs no warning."""
         if not is_inside(path, self.root):
-            return "it is outside of the folder %s, so pass a folder that contains both" % self.root
+            is_temporary = is_inside(path, tempfile.gettempdir())
+            return "it is outside of the folder %s, so put it in there%s, or pass a folder that contains both" % (
+                self.root, ' (the module tempfile takes dir=".")' * is_temporary,
+            )
         part, reason = self.scanner.why_stays(os.path.relpath(path, self.root), os.path.isdir(path))
         if reason in (rules.GOES, rules.LITTER, rules.OUTPUT):  # it may be newer than the call
             return ""
@@ -179,7 +188,7 @@ class Folder:
         if reason in (rules.SPECIAL, rules.UNREADABLE):
             return "it stays here, because " + reason
         return "%s stays here, because %s. To send it, add the line !%s to %s" % (
-            part, reason, rules.pattern_for(part), rules.IGNORE,
+            part, reason, rules.pattern_for(part), rules.ignore_file(self.root),
         )
 
     def save(self) -> None:

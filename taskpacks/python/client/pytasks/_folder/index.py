@@ -13,6 +13,7 @@ import zlib
 from typing import Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
 from .._environment.parts import cache_folder
+from . import locks
 from .blocks import MARK
 from .format import MAX_BLOCK, PAGES, Entry, page_of
 
@@ -128,8 +129,8 @@ class Index:
         self.terms, self.size, self.is_saved = self.terms + entry.term(), self.size + entry.size, False
         self.page_hashes.pop(number, None)
         if entry.size > MAX_BLOCK:
-            with contextlib.suppress(OSError), open(self.root + "/" + path, "rb", 0) as file:
-                self.marks[path] = [os.pread(file.fileno(), MARK, block.offset) for block in entry.blocks()]
+            with contextlib.suppress(OSError), locks.opened(self.root + "/" + path) as fd:
+                self.marks[path] = [os.pread(fd, MARK, block.offset) for block in entry.blocks()]
 
     def remove(self, path: str) -> None:
         old = self.get(path)

@@ -5,6 +5,7 @@ from __future__ import annotations
 import hashlib
 import json
 import os
+import stat
 import time
 from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
 
@@ -12,6 +13,7 @@ from .._base.interruptible import holding
 from .._base.notices import tell
 from .._display.screens import upload_of
 from .._values.failures import ClusterError
+from . import locks
 from .blocks import read_block
 from .format import PAGES, Block, Entry, digest_of
 from .index import UNSURE
@@ -179,13 +181,17 @@ class Link:
 
     def send_blocks(self, sender: Sender, entry: Entry, blocks: List[Block]) -> bool:
         try:
-            file = open(self.folder.root + "/" + entry.path, "rb", 0)
+            fd = locks.open_file(self.folder.root + "/" + entry.path)
         except OSError:
             return False
-        with file:
+        try:
+            if not stat.S_ISREG(os.fstat(fd).st_mode):
+                return False
             for block in blocks:
-                found, data = read_block(file.fileno(), block.offset, block.size)
+                found, data = read_block(fd, block.offset, block.size)
                 if found != block:
                     return False
                 sender.add(entry.slot, block, data)
+        finally:
+            locks.close_file(fd)
         return True

@@ -9,16 +9,16 @@ import stat
 import time
 from typing import Callable, Dict, Generator, Optional, Sequence, Set, Tuple
 
+from . import locks
 from .blocks import cut
 from .format import BLOCK, FILE, FOLDER, LINK, MAX_BLOCK, Block, Entry
 from .index import UNSURE, Index, signature_of
-from .rules import IGNORE, PRIVATE_KEY, pattern_for
+from .rules import PRIVATE_KEY, ignore_file, pattern_for
 from .scan import Found
 
 # Two writes within so many nanoseconds may give a file the same time. Some file systems have only whole seconds.
 TICK, COARSE_TICK = 20_000_000, 2_000_000_000
 AHEAD = 64  # files
-FLAGS = os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK
 SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/etc", "/dev", "/proc", "/sys")  # every node has its own
 
 Send = Callable[[bytes, Block, bytes], None]  # takes a slot, a block and its content
@@ -49,14 +49,14 @@ class Reader:
                 for path, info, _ in found[start:start + AHEAD] if hasattr(os, "posix_fadvise") else ():
                     if stat.S_ISREG(info.st_mode) and info.st_size <= MAX_BLOCK:
                         try:
-                            self.ahead[path] = os.open(self.root + "/" + path, FLAGS)
+                            self.ahead[path] = locks.open_file(self.root + "/" + path)
                             os.posix_fadvise(self.ahead[path], 0, 0, os.POSIX_FADV_WILLNEED)
                         except OSError:
                             pass  # read gets the same error
                 yield from found[start:start + AHEAD]
         finally:
             while self.ahead:
-                os.close(self.ahead.popitem()[1])
+                locks.close_file(self.ahead.popitem()[1])
 
     def read(self, path: str, info: os.stat_result, is_wanted: bool = True) -> Tuple[Entry, int]:
         """Returns an entry and its signature. If nothing has changed, it is the one in the index. Unless is_wanted,
@@ -67,11 +67,11 @@ class Reader:
             target = self.target_of(path)
             may_leave = target.startswith(("/", ".."))  # then the next cluster may not have it
             return Entry(path, LINK, 0o777, content=os.fsencode(target)), UNSURE if may_leave else signature_of(info)
-        fd = self.ahead.pop(path) if path in self.ahead else os.open(self.root + "/" + path, FLAGS)
+        fd = self.ahead.pop(path) if path in self.ahead else locks.open_file(self.root + "/" + path)
         try:
             return self.read_file(path, fd, info, is_wanted)
         finally:
-            os.close(fd)
+            locks.close_file(fd)
 
     def read_file(self, path: str, fd: int, info: os.stat_result, is_wanted: bool) -> Tuple[Entry, int]:
         old, mode, mtime = self.index.get(path), info.st_mode & 0o777, info.st_mtime_ns
@@ -79,7 +79,7 @@ class Reader:
         self.known.update(block.hash for block in old_blocks)
         tick = TICK if mtime % 1_000_000_000 else COARSE_TICK
         if info.st_size <= MAX_BLOCK and len(old_blocks) <= 1:
-            is_racy, data = abs(time.time_ns() - mtime) < tick, os.read(fd, info.st_size)
+            is_racy, data = abs(time.time_ns() - mtime) < tick, os.pread(fd, info.st_size, 0)
             if PRIVATE_KEY.match(data):
                 is_racy = True  # the rules may change
                 if not is_wanted:
@@ -121,6 +121,6 @@ class Reader:
             raise ValueError(
                 "%s is a link to %s, which is outside of the folder %s. Pass a folder that contains both. Or, if the"
                 " nodes have that path, open it with `pytasks up --shared %s`. If your calls do not need it, add the"
-                " line %s to %s" % (path, real, self.root, real, pattern_for(path), IGNORE)
+                " line %s to %s" % (path, real, self.root, real, pattern_for(path), ignore_file(self.root))
             )
         return target

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import os
 import re
 from typing import Callable, Iterator, NamedTuple, Optional, Sequence, Tuple
 
@@ -124,6 +125,11 @@ def translate_set(text: str) -> str:
 def pattern_for(path: str) -> str:
     """Returns the pattern that matches only one path."""
     return "/" + re.sub(r"[\\*?\[]| $", r"\\\g<0>", path)
+
+
+def ignore_file(root: str) -> str:
+    """Returns the file for the result of pattern_for, for a message."""
+    return IGNORE if os.getcwd() == root else os.path.join(root, IGNORE)
 
 
 def listing(paths: Sequence[str]) -> str:

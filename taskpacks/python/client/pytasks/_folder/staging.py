@@ -17,6 +17,7 @@ import zlib
 from typing import Any, BinaryIO, Dict, Iterator, List, NamedTuple
 
 from .._values.failures import ClusterError
+from . import locks
 from .format import BLOCK, ENTRY, FILE, MAX_BLOCK, NOTHING, OWN_PREFIX, Entry
 
 REPLACE, WRITE, APPEND, DELETE, END = b"r", b"w", b"a", b"x", b"."
@@ -137,12 +138,8 @@ class Staging:
         """Returns a block that the folder has had when the call was sent. An earlier start may have moved it."""
         old_offset, length = SOURCE.unpack(self.take(SOURCE.size))
         for path, offset in (self.checked(os.fsdecode(self.take(length))), old_offset), (new_path, new_offset):
-            with contextlib.suppress(OSError):
-                fd = os.open(self.root + "/" + path, os.O_RDONLY | os.O_NONBLOCK)
-                try:
-                    data = os.pread(fd, size, offset)
-                finally:
-                    os.close(fd)
+            with contextlib.suppress(OSError), locks.opened(self.root + "/" + path) as fd:
+                data = os.pread(fd, size, offset)
                 if hashlib.sha256(data).digest() == hash:
                     return data
         data = self.nodes.read("GET", "/folders/%s/%s" % (self.task["folder"], hash.hex()), wait=60)

@@ -8,6 +8,9 @@ import struct
 import sys
 from typing import Any, Dict, Optional, Set
 
+from . import locks
+from .format import MAX_BLOCK
+
 # See inotify(7).
 MODIFY, ATTRIB, CLOSE_WRITE, OPEN, MOVED_FROM, MOVED_TO, CREATE, DELETE = 0x2, 0x4, 0x8, 0x20, 0x40, 0x80, 0x100, 0x200
 DELETE_SELF, MOVE_SELF, OVERFLOW, DONT_FOLLOW, ISDIR = 0x400, 0x800, 0x4000, 0x2000000, 0x40000000
@@ -70,3 +73,15 @@ class Watch:
             text, inside = file.read(), os.fsencode(" " + self.root + "/")
             lines = [line for line in text.splitlines() if b" rw-s " in line] if inside in text else []
             self.mapped = {os.fsdecode(line.partition(inside)[2]) for line in lines if inside in line}
+
+
+def will_show_writes(path: str) -> bool:
+    """Takes a mapped file that is about to be read, and reports whether the next write will change its time. Only the
+    first write to a clean page does, so this saves the pages, unless it is cheaper to read the file each time."""
+    with contextlib.suppress(OSError), locks.opened(path) as fd, open("/proc/self/mountinfo", "rb") as mounts:
+        info = os.fstat(fd)
+        device = b" %d:%d " % (os.major(info.st_dev), os.minor(info.st_dev))
+        if info.st_size > MAX_BLOCK and not any(device in line and b" - tmpfs " in line for line in mounts):
+            os.fsync(fd)
+            return True
+    return False

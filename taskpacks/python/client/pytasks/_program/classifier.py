@@ -69,8 +69,11 @@ def is_in_callers_home(variable: Variable, origins: Origins) -> bool:
     travel, so that it matches the paths in arguments: a worker has another home."""
     if not runtime.folders or not isinstance(variable.value, (str, os.PathLike)):
         return False
-    inside = tuple(folder + "/" for folder in list(runtime.folders))
-    return (str(variable.value) + "/").startswith(inside) and origins.of_variable(variable).home
+    return is_sent_along(str(variable.value)) and origins.of_variable(variable).home
+
+
+def is_sent_along(path: str) -> bool:
+    return (path + "/").startswith(tuple(folder + "/" for folder in list(runtime.folders)))
 
 
 def has_metaclass(variable: Variable) -> bool:
@@ -126,7 +129,11 @@ def check_files(variable: Variable) -> None:
         file = file_in(part)
         is_used = file is not variable.value or variable.attributes is None or WRITES & variable.attributes
         path = output_path(file) if is_used else ""
-        if path and not os.path.isabs(path):
+        if path and is_sent_along(os.path.realpath(path)):
+            if "a" not in str(getattr(file, "mode", "")):
+                tell('calls on the cluster use %s, but each worker opens its own %s: open it with the mode "a" and'
+                     " flush it, so that what they write there is joined" % (variable.name, path))
+        elif path and not os.path.isabs(path):
             tell("calls on the cluster use %s, but each worker opens its own %s, so what they write there is lost:"
                  " return it, and write it in this program" % (variable.name, path))
 
