@@ -414,6 +414,26 @@ class KilledProgram(Case):
                 self.assertEqual({name: self.witness.runs[name] for name in finished}, finished)
                 self.assertEqual(list(self.cache.rglob(".pytasks-*")), [])
 
+    def test_a_log_that_has_just_been_created(self):
+        functions = """
+            def note():
+                append("log", "%d\\n" % meet("note"))
+
+            def look(event, args):
+                if event == "open" and os.path.exists("log") and "dies" in sys.argv:
+                    os._exit(0)
+        """
+        main = """
+            sys.addaudithook(look)
+            with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
+                named.submit(note).result()
+        """
+        run = "run-" + os.urandom(4).hex()
+        self.story(functions, main, run, "dies")
+        self.assertEqual(self.files(), {"log": ""})
+        self.story(functions, main, run)
+        self.assertEqual(self.files(), {"log": "1\n"}, self.errors)
+
     def test_a_renamed_file_outlasts_its_old_name(self):
         self.write({"table": "old"})
         self.story("""

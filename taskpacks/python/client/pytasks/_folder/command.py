@@ -63,15 +63,14 @@ def answer(fields: Dict[str, str]) -> None:
 def snapshot(folder: Folder, nodes: Proxy, outputs: Any, run: str, command: str, start: int) -> Dict[str, str]:
     """outputs has the device and the inode of each file to which the command line prints."""
     folder.scanner.streams.update((device, inode) for device, inode in outputs or ())
-    version, key = folder.snapshot(nodes, durable=True).resolve(nodes), ""
+    # The commands of one start do not depend on each other's files. Those of another command line are input, even if
+    # it has used the same name.
+    name = "%s (%s)" % (run, command)
     if run:
-        # The commands of one start do not depend on each other's files. Those of another command line are input, even
-        # if it has used the same name.
-        name, journals = "%s (%s)" % (run, command), folder.receiver.journals
-        key = folder.key_for(nodes, name, start)[0]
-        if name in journals:
-            journals[run] = journals[name]
-    return {"version": version, "key": key}
+        folder.begin_run(name, start)
+        folder.receiver.journals[run] = folder.receiver.journals[name]
+    version = folder.snapshot(nodes, durable=True).resolve(nodes)
+    return {"version": version, "key": folder.key_for(nodes, name)[0] if run else ""}
 
 
 def receive(folder: Folder, nodes: Proxy, task: Dict[str, Any], fetched: Dict[str, str]) -> Dict[str, str]:

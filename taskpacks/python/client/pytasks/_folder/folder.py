@@ -65,19 +65,24 @@ class Folder:
                 self.index.save_soon()
             return version
 
-    def key_for(self, nodes: Any, run: str, start: int, tasks: Iterable[str] = ()) -> Tuple[str, str]:
-        """Returns what a call of a named run depends on: the program's files, and those from earlier calls.
+    def begin_run(self, run: str, start: int, tasks: Iterable[str] = ()) -> None:
+        """Opens the journal of a named run. That may undo a change of a killed start, so call it before snapshot.
         tasks are the ids of those that its earlier starts have sent."""
         with holding(self.lock):
+            journal = self.receiver.journals.get(run)
+            if journal is None or journal.start != start:
+                self.receiver.journals[run] = Journal(self.index, run, start, tasks)
+                self.inputs.pop(run, None)
+
+    def key_for(self, nodes: Any, run: str) -> Tuple[str, str]:
+        """Returns what a call of a named run depends on: the program's files, and those from earlier calls."""
+        with holding(self.lock):
+            journal = self.receiver.journals[run]
             if self.links[nodes].is_in_place:
-                if start > 1:
+                if journal.start > 1:
                     tell("the run %s uses earlier results even if files in %s have changed, because the nodes use that"
                          " folder in place" % (run, self.root))
                 return "", ""
-            journal = self.receiver.journals.get(run)
-            if journal is None or journal.start != start:
-                journal = self.receiver.journals[run] = Journal(self.index, run, start, tasks)
-                self.inputs.pop(run, None)
             if self.inputs.get(run, (-1, ""))[0] != self.generation:
                 self.inputs[run] = self.generation, journal.inputs_key(self.changed)
             return self.inputs[run][1] + os.path.relpath(os.getcwd(), self.root), journal.results_key()

@@ -70,10 +70,10 @@ def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple
 
     folder = folder_at(root)
     with holding(folder.lock):
-        version, earlier = folder.snapshot(nodes, durable), run and run.earlier
-        if not earlier:
-            return version, ()
-        return version, folder.key_for(nodes, earlier.name, earlier.start, (task.id for task in earlier.tasks))
+        earlier = run and run.earlier
+        if earlier:
+            folder.begin_run(earlier.name, earlier.start, (task.id for task in earlier.tasks))
+        return folder.snapshot(nodes, durable), folder.key_for(nodes, earlier.name) if earlier else ()
 
 
 def cache_names(source: bytes) -> Dict[str, Any]:
