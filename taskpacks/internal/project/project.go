@@ -141,8 +141,8 @@ var (
 //  1. No, if package.json describes a script, a command or a WebAssembly module.
 //  2. What the key application under [tool.pytasks] says. Yes, if celery, django or modules is there.
 //  3. No, if the folder has the marks of other Python packs; see isPlainPack.
-//  4. Yes, if it has a manage.py, or its pyproject.toml describes a project or has other options than exact and
-//     environment.
+//  4. Yes, if it has a manage.py, or its pyproject.toml describes a project or has other options than exact,
+//     environment, folder and exclude-packages.
 //
 // declared is true if the second part has decided.
 func IsApplication(dir string) (is, declared bool, err error) {
@@ -163,6 +163,7 @@ func IsApplication(dir string) (is, declared bool, err error) {
 	delete(options, "exact")
 	delete(options, "environment")
 	delete(options, "folder")
+	delete(options, "exclude-packages")
 	isProject := len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)
 	return isProject && !isPlainPack(dir), false, nil
 }
@@ -186,8 +187,8 @@ func IgnoredOptions(dir string) (warnings []string) {
 	}
 	warnings = file.misspeltTables()
 	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
-	for _, key := range []string{"exact", "indexes", "lock", "environment", "folder"} { // these count in all packs
-		delete(file.Tool.Pytasks, key)
+	for _, key := range []string{"exact", "indexes", "lock", "environment", "folder", "exclude-packages"} {
+		delete(file.Tool.Pytasks, key) // it counts in all packs
 	}
 	if len(file.Tool.Pytasks) > 0 {
 		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
