@@ -103,7 +103,6 @@ def add_client(package: str, version: str) -> None:
         name = found.metadata["Name"]
         if is_client(name):  # from a folder or a URL that does not say which package it is
             installed = True
-            record("the environment", "%s @ %s" % (name, found.version))
         for requirement in filter(is_client, found.requires or ()):
             record("the package %s" % name, requirement)
     site = sysconfig.get_path("purelib")

@@ -114,7 +114,7 @@ func openPack(t *testing.T, o Options) *Pack {
 const noTasks = "from pytasks import task\n@task\ndef f(): pass\n"
 
 func TestClientRequirementSpellings(t *testing.T) {
-	const located = "a URL"
+	const located = "" // a URL or a path has no versions
 	for text, want := range map[string]string{
 		"pytasks":                        "",
 		"PyTasks_Cluster[a,b]  # why":    "",
@@ -137,7 +137,7 @@ func TestClientRequirementSpellings(t *testing.T) {
 			t.Errorf("%q: got %+v, %v; want the client between a and b", text, got, err)
 			continue
 		}
-		if c := got.client[0]; c.located != (want == located) || !c.located && c.versions != want {
+		if c := got.client[0]; c.versions != want {
 			t.Errorf("%q: got %+v, want %q", text, c, want)
 		}
 		if want := "a\n" + strings.Repeat("\n", 1+strings.Count(text, "\n")) + "b\n"; got.cleaned[requirementsFile] != want {
@@ -198,7 +198,7 @@ def child():
 		t.Errorf("a program that a task starts finds the client %s, %v", got.result, got.err)
 	}
 	warnings := []string{"more/a.txt asks for PYTASKS.cluster==98, but", "more/b.txt asks for pytasks<0",
-		"the package app asks for PyTasks>=99", "the package app asks for pytasks_cluster from a URL"}
+		"the package app asks for PyTasks>=99"}
 	if installer == "pip" { // uv does not say what it has overridden
 		warnings = append(warnings, "a remote requirements file asks for pytasks==97")
 	}

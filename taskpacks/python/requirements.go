@@ -300,8 +300,7 @@ var (
 type clientRequirement struct {
 	source   string // such as "requirements.txt" or "the package shapes"
 	name     string // as it is written
-	versions string // such as ">=1,<2"; may be empty
-	located  bool   // it names a URL or a path. That is not kept, because it may contain a password
+	versions string // such as ">=1,<2"; empty for any version, a URL or a path
 }
 
 // parseClientRequirement reports whether a requirement is about the client. above is the comment
@@ -317,7 +316,7 @@ func parseClientRequirement(text, above string) (clientRequirement, bool) {
 	if m == nil {
 		return clientRequirement{}, false
 	}
-	return clientRequirement{name: strings.Join(m[1:], ""), located: true}, true
+	return clientRequirement{name: strings.Join(m[1:], "")}, true
 }
 
 func isClient(requirement string) bool {
@@ -338,18 +337,16 @@ func readClientFile(env *os.Root) (all []clientRequirement) {
 	return all
 }
 
-// clientWarnings returns a warning for each requirement that the node's client does not satisfy.
+// clientWarnings returns a warning for each requirement whose versions exclude the node's client. A
+// URL or a path only says where the author's own client comes from.
 func clientWarnings(all []clientRequirement) (warnings []string) {
 	version := client.PackageVersion()
 	for _, c := range all {
-		wanted := c.name + c.versions
-		if c.located {
-			wanted = c.name + " from a URL or a path"
-		} else if ok, _ := pep440.Matches(version, c.versions); ok {
+		if ok, _ := pep440.Matches(version, c.versions); ok {
 			continue
 		}
-		text := fmt.Sprintf("%s asks for %s, but tasks always use the client of their node, which is %s here; "+
-			"require just %s, or run nodes of the version that you need", c.source, wanted, version, c.name)
+		text := fmt.Sprintf("%s asks for %s%s, but tasks always use the client of their node, which is %s here; "+
+			"allow that version, or run nodes of the version that you need", c.source, c.name, c.versions, version)
 		if !slices.Contains(warnings, text) {
 			warnings = append(warnings, text)
 		}
