@@ -16,7 +16,6 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/internal/pep508"
 	"pytasks/taskpacks/python/internal/trees"
 )
@@ -32,7 +31,9 @@ const maxCompared = 32 << 20
 type substitutes struct {
 	*shipment
 	layers  []layer
-	offline error // set if an installer could not reach the index, which takes it many seconds to find out
+	wheels  map[string]substitute // of the layers, by name
+	extras  map[string][]string   // those that other wheels ask for, by the name of the package
+	offline error                 // set if an installer could not reach the index, which takes it many seconds to find out
 }
 
 // substitute is an installed wheel.
@@ -70,19 +71,28 @@ func (s *substitutes) complete(ctx context.Context, l layer) {
 	metadata, _ := readWheelMetadata(l.dir)
 	optional := *l.Part
 	optional.Optional = true
-	if len(s.onlyHere(metadata)) > 0 && s.install(ctx, &optional, l.Name+"=="+l.Version) != nil {
-		for _, r := range s.onlyHere(metadata) {
+	lacking := func() []pep508.Requirement {
+		return slices.DeleteFunc(s.onlyHere(l.Name, metadata), func(r pep508.Requirement) bool { return s.has(r.Name) })
+	}
+	if len(lacking()) > 0 && s.install(ctx, &optional, l.Name+"=="+l.Version) != nil {
+		for _, r := range lacking() {
 			s.unmet = append(s.unmet, r.Name)
 		}
 	}
 }
 
-// onlyHere returns the requirements of a package whose markers apply to this node, and that the environment lacks.
-func (s *substitutes) onlyHere(metadata textproto.MIMEHeader) (required []pep508.Requirement) {
-	machine := &pep508.Machine{Variables: s.base.Markers, Matches: pep440.Matches}
+// onlyHere returns what a package and its requested extras require on this node. For a package of the
+// caller, it omits missing requirements without a marker, because the caller has left those out.
+func (s *substitutes) onlyHere(name string, metadata textproto.MIMEHeader) (required []pep508.Requirement) {
+	node := installed{Markers: s.base.Markers}
+	isAdded := !slices.ContainsFunc(s.Parts, func(p taskpacks.Part) bool { return p.Name == name })
 	for _, line := range metadata.Values("Requires-Dist") {
 		r, ok := pep508.Parse(line)
-		if applies, _ := machine.Applies(r.Marker); ok && applies && r.Marker != "" && r.URL == "" && !s.has(r.Name) {
+		applies := slices.ContainsFunc(append([]string{""}, s.extras[name]...), func(extra string) bool {
+			applies, _ := node.applies(r.Marker, extra)
+			return applies
+		})
+		if ok && applies && r.URL == "" && (isAdded || r.Marker != "" || s.has(r.Name)) {
 			required = append(required, r)
 		}
 	}
@@ -130,12 +140,26 @@ func (s *substitutes) install(ctx context.Context, p *taskpacks.Part, requiremen
 			requirement)
 	}
 	s.layers = append(s.layers, layer{p, dir})
-	for _, r := range s.onlyHere(got.metadata) {
-		if s.has(r.Name) { // one of the others has required it, too
-			continue
+	if s.wheels == nil {
+		s.wheels, s.extras = map[string]substitute{}, map[string][]string{}
+	}
+	s.wheels[p.Name] = got
+	return s.follow(ctx, p)
+}
+
+// follow installs what the wheel of a package needs only on this node. Without a wheel, it does nothing.
+func (s *substitutes) follow(ctx context.Context, p *taskpacks.Part) (err error) {
+	wheel := s.wheels[p.Name]
+	for _, r := range s.onlyHere(p.Name, wheel.metadata) {
+		more := slices.DeleteFunc(r.Extras, func(extra string) bool { return slices.Contains(s.extras[r.Name], extra) })
+		s.extras[r.Name] = append(s.extras[r.Name], more...)
+		other := &taskpacks.Part{Name: r.Name, Fits: taskpacks.FitsPython, Private: !wheel.isFromIndex, Optional: p.Optional}
+		if !s.has(r.Name) {
+			err = s.install(ctx, other, r.Name+r.Versions)
+		} else if len(more) > 0 {
+			err = s.follow(ctx, other)
 		}
-		other := &taskpacks.Part{Name: r.Name, Fits: taskpacks.FitsPython, Private: !got.isFromIndex, Optional: p.Optional}
-		if err := s.install(ctx, other, r.Name+r.Versions); err != nil {
+		if err != nil {
 			return fmt.Errorf("on this node, it also needs %s: %w", r.Name, err)
 		}
 	}
