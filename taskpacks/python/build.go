@@ -18,6 +18,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/taskpacks/internal/pep508"
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python/client"
 	"pytasks/taskpacks/sandbox"
@@ -30,6 +32,8 @@ var installerSource []byte
 const (
 	installerFile   = "installer.py"
 	constraintsFile = "constraints.txt" // the versions to install
+	overridesFile   = "client-overrides.txt"
+	packCopy        = "pack" // a folder
 )
 
 // builder builds one environment.
@@ -148,9 +152,12 @@ func (b *builder) install(ctx context.Context) error {
 func (b *builder) installRequirements(ctx context.Context) error {
 	dir := b.dir // paths in the requirements are relative to it
 	// The pack must not change, and setuptools writes into the folder of a library.
-	if b.local || len(b.requirements.cleaned) > 0 {
-		dir = filepath.Join(b.input, "pack")
-		if err := b.copyPack(ctx, dir); err != nil {
+	if b.local || len(b.requirements.cleaned) > 0 || b.mixesHashes() {
+		dir = filepath.Join(b.input, packCopy)
+		if err := b.run(ctx, b.input, b.step(b.base.Executable, "copy", b.dir, dir)); err != nil {
+			return err
+		}
+		if err := b.replaceFiles(packCopy, b.requirements.cleaned); err != nil {
 			return err
 		}
 	}
@@ -172,20 +179,95 @@ func (b *builder) installRequirements(ctx context.Context) error {
 	if err := b.run(ctx, dir, create); err != nil {
 		return err
 	}
-	return b.run(ctx, dir, install)
-}
-
-// copyPack copies the pack to dir, with the cleaned requirements.
-func (b *builder) copyPack(ctx context.Context, dir string) error {
-	if err := b.run(ctx, b.input, b.step(b.base.Executable, "copy", b.dir, dir)); err != nil {
+	if err := b.installInPasses(ctx, dir, install); err != nil {
 		return err
 	}
-	root, err := os.OpenRoot(dir) // a link in the pack must not lead outside
+	for _, folder := range editables(b.path) {
+		if strings.HasPrefix(folder, b.input) {
+			return fmt.Errorf("install %s: the installer has made %s editable, which cannot work on a node; upgrade the "+
+				"node's uv, or remove -e from requirements files outside of the pack", b.required, filepath.Base(folder))
+		}
+	}
+	return nil
+}
+
+var hashOption = regexp.MustCompile(`\s+--hash[=\s]\s*\S+`)
+
+// mixesHashes reports whether pip would refuse the requirements only because folders and repositories
+// have no hashes. "uv export" writes such files.
+func (b *builder) mixesHashes() bool {
+	bare := slices.DeleteFunc(slices.Clone(b.requirements.all), hashOption.MatchString)
+	return b.uv == "" && len(bare) < len(b.requirements.all) && slices.ContainsFunc(bare, isUnhashable)
+}
+
+func isUnhashable(line string) bool {
+	line = pep508.WithoutEditable(line)
+	return pep508.IsLocated(line) && !archivePattern.MatchString(line) && !hashOption.MatchString(line)
+}
+
+// installInPasses runs the installer: once, unless there are libraries or b.mixesHashes.
+func (b *builder) installInPasses(ctx context.Context, dir string, install []string) error {
+	var libraries []string
+	alone, checked, rest := map[string]string{}, map[string]string{}, map[string]string{} // the files of each pass
+	mixesHashes := b.mixesHashes()
+	for file, text := range b.requirements.texts {
+		lines := strings.Split(text, "\n")
+		first, second := make([]string, len(lines)), make([]string, len(lines))
+		for i, line := range lines {
+			switch name, folder := project.CutLibrary(line); {
+			case name != "":
+				libraries, first[i], lines[i] = append(libraries, name), folder, ""
+			case strings.HasPrefix(line, "-"):
+				first[i], second[i] = line, line
+			case !mixesHashes || isUnhashable(line):
+			case pep508.IsLocated(line): // pip would download it again, without the check
+				second[i], lines[i] = line, ""
+			default:
+				second[i], lines[i] = line, hashOption.ReplaceAllString(line, "")
+			}
+		}
+		alone[file], checked[file], rest[file] = strings.Join(first, "\n"), strings.Join(second, "\n"), strings.Join(lines, "\n")
+	}
+	if libraries == nil && !mixesHashes {
+		return b.run(ctx, dir, install)
+	}
+	pass := func(files map[string]string, options ...string) error {
+		if err := b.replaceFiles(packCopy, files); err != nil {
+			return err
+		}
+		return b.run(ctx, dir, slices.Concat(install, options))
+	}
+	if libraries != nil {
+		options := []string{"--no-deps"}
+		if b.uv != "" { // the workspace may not be there
+			options = append(options, "--no-sources")
+		}
+		if err := pass(alone, options...); err != nil {
+			return err
+		}
+		// Another package may require a library, and the installer must not ask an index for it.
+		b.env = append(b.env, "PYTASKS_LIBRARIES="+strings.Join(libraries, " "))
+		if err := b.replaceFiles("", map[string]string{overridesFile: overridesFor(libraries)}); err != nil {
+			return err
+		}
+	}
+	if mixesHashes {
+		if err := pass(checked, "--no-deps"); err != nil {
+			return err
+		}
+	}
+	return pass(rest)
+}
+
+// replaceFiles gives the files in a folder of the input another text.
+func (b *builder) replaceFiles(dir string, texts map[string]string) error {
+	root, err := os.OpenRoot(b.input) // a link of the pack, or of a build, must not lead outside
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	for file, text := range b.requirements.cleaned {
+	for file, text := range texts {
+		file = filepath.Join(dir, file)
 		if err := errors.Join(root.Remove(file), root.WriteFile(file, []byte(text), 0o644), root.Chmod(file, 0o644)); err != nil {
 			return fmt.Errorf("copy %s: %w", file, err)
 		}
@@ -203,6 +285,7 @@ func (b *builder) uvCommands(overrides, constraints string) (create, install []s
 		}
 	}
 	b.env = append(b.env, "UV_BUILD_CONSTRAINT="+joinWords(lookup(b.env, "UV_BUILD_CONSTRAINT"), constraints))
+	b.env = append(b.env, "UV_NO_EDITABLE=1") // for [tool.uv.sources]; older versions would refuse the option
 	return []string{b.uv, "venv", "--python", b.base.Executable, b.path}, append(install, "--compile-bytecode")
 }
 

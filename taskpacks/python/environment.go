@@ -7,10 +7,12 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"net/url"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -121,6 +123,7 @@ func (e *environment) linkPrograms() (err error) {
 
 // open opens the environment at path, or next to it if that one has other versions.
 func (r *recipe) open(ctx context.Context, path string) (environment, error) {
+	path = avoidEditables(path)
 	if env, err := r.openBuilt(ctx, path); err == nil {
 		if slices.ContainsFunc(env.packages, isClient) { // an old release took it from an index
 			path += "-own"
@@ -135,6 +138,7 @@ func (r *recipe) open(ctx context.Context, path string) (environment, error) {
 		sum := sha256.Sum256([]byte(strings.Join(r.packages, "\n")))
 		path += "-" + hex.EncodeToString(sum[:8])
 	}
+	path = avoidEditables(path)
 	for {
 		env, err := r.openBuilt(ctx, path)
 		if err == nil {
@@ -153,6 +157,42 @@ func (r *recipe) open(ctx context.Context, path string) (environment, error) {
 			return environment{}, err
 		}
 	}
+}
+
+// avoidEditables returns another path if an old release has installed an editable package there, from
+// a folder that is gone. That choice holds after Sweep has removed the old environment.
+func avoidEditables(path string) string {
+	other := path + "-copied"
+	if exists(other) || slices.ContainsFunc(editables(path), func(folder string) bool { return !exists(folder) }) {
+		return other
+	}
+	return path
+}
+
+// editables returns the folders that the editable packages of an environment point to.
+func editables(env string) (folders []string) {
+	root, err := os.OpenRoot(env)
+	if err != nil {
+		return nil
+	}
+	defer root.Close()
+	links, _ := fs.Glob(root.FS(), "lib*/*/site-packages/*.egg-link") // from "setup.py develop"
+	for _, file := range links {
+		folder, _, _ := strings.Cut(string(readLimited(root, file)), "\n")
+		folders = append(folders, folder)
+	}
+	origins, _ := fs.Glob(root.FS(), "lib*/*/site-packages/*.dist-info/direct_url.json")
+	for _, file := range origins {
+		var origin struct {
+			URL string
+			Dir struct{ Editable bool } `json:"dir_info"`
+		}
+		_ = json.Unmarshal(readLimited(root, file), &origin) // a damaged file describes no editable
+		if from, err := url.Parse(origin.URL); err == nil && origin.Dir.Editable {
+			folders = append(folders, from.Path)
+		}
+	}
+	return folders
 }
 
 // openBuilt opens an environment that is already built. It returns fs.ErrNotExist if there is none.

@@ -24,9 +24,12 @@ CLIENT_NAMES = ("pytasks", "pytasks-cluster")  # as clientNames in requirements.
 CLIENT_FILE = "client.txt"  # as clientFile in requirements.go
 
 
+def name_in(requirement: str | None) -> str:
+    return re.sub(r"[-_.]+", "-", re.split(r"[^\w.-]", requirement or "")[0]).lower()
+
+
 def is_client(requirement: str | None) -> bool:
-    name = re.split(r"[^\w.-]", requirement or "")[0]
-    return re.sub(r"[-_.]+", "-", name).lower() in CLIENT_NAMES
+    return name_in(requirement) in CLIENT_NAMES
 
 
 def record(source: str, requirement: str) -> None:
@@ -73,6 +76,8 @@ def ignore_client() -> None:
         return  # the constraints still keep pip from asking an index
 
     def match_markers(self: Any, *args: Any, **kwargs: Any) -> bool:
+        if name_in(self.name) in os.environ.get("PYTASKS_LIBRARIES", "").split():  # an earlier pass has installed it
+            return False
         applies = bool(original(self, *args, **kwargs))
         if not applies or not is_client(self.name):
             return applies

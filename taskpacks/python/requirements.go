@@ -39,14 +39,15 @@ type packRequirements struct {
 	client []clientRequirement // from all files
 
 	// cleaned has the text that installers get instead of a file, by its path in the pack. It lacks
-	// the lines about the client, and is UTF-8. Other lines keep their numbers.
+	// the lines about the client and the option -e, and is UTF-8. Other lines keep their numbers.
 	cleaned map[string]string
+	texts   map[string]string // the same for all files, including those that need no change
 }
 
 // readRequirements reads the requirements of the pack in dir, which are in file. It may have none. A nil budget sets
 // no limits.
 func readRequirements(dir, file string, budget *pep508.Budget) (packRequirements, error) {
-	p := packRequirements{cleaned: map[string]string{}}
+	p := packRequirements{cleaned: map[string]string{}, texts: map[string]string{}}
 	files := []string{file}
 	for i := 0; i < len(files); i++ {
 		data, lines, err := budget.ReadFile(filepath.Join(dir, files[i]))
@@ -75,20 +76,23 @@ func readRequirements(dir, file string, budget *pep508.Budget) (packRequirements
 // add fills p.client and p.cleaned for one file. It returns the lines that are left in it.
 func (p *packRequirements) add(file string, data []byte, lines []pep508.Line) (others []string) {
 	var text strings.Builder
-	at := 1
+	at, hasEditable := 1, false
 	for _, line := range lines {
 		if required, ok := parseClientRequirement(line.Text, line.Above); ok {
 			required.source = file
 			p.client = append(p.client, required)
 			continue
 		}
-		text.WriteString(strings.Repeat("\n", line.Number-at) + line.Text)
+		copied := pep508.WithoutEditable(line.Text)
+		hasEditable = hasEditable || copied != line.Text
+		text.WriteString(strings.Repeat("\n", line.Number-at) + copied)
 		at, others = line.Number, append(others, line.Text)
 	}
 	// Editors and shells save files in encodings that pip or uv refuse.
 	plain := utf8.Valid(data) && !textfile.IsWide(data) && !strings.Contains(string(data), textfile.Mark)
-	if len(others) < len(lines) || !plain && utf8.ValidString(text.String()) {
-		p.cleaned[file] = text.String() + "\n"
+	p.texts[file] = text.String() + "\n"
+	if hasEditable || len(others) < len(lines) || !plain && utf8.ValidString(text.String()) {
+		p.cleaned[file] = p.texts[file]
 	}
 	return others
 }
@@ -358,7 +362,7 @@ func clientWarnings(all []clientRequirement) (warnings []string) {
 // make uv ignore the client. The constraints point to wheels of the node's client, for packages
 // that need it to be built: overrides do not apply there.
 func writeClientRules(dir string) (overrides, constraints string, err error) {
-	var ignored, located []byte
+	var located []byte
 	for _, name := range clientNames {
 		file, content, err := client.PlainWheel(name)
 		if err != nil {
@@ -368,14 +372,19 @@ func writeClientRules(dir string) (overrides, constraints string, err error) {
 		if err := writePublic(file, content); err != nil {
 			return "", "", err
 		}
-		ignored = fmt.Appendf(ignored, "%s ; python_version < '0'\n", name)
 		located = fmt.Appendf(located, "%s @ %s\n", name, fileURL(file))
 	}
-	overrides, constraints = filepath.Join(dir, "client-overrides.txt"), filepath.Join(dir, "client-constraints.txt")
-	if err := writePublic(overrides, ignored); err != nil {
+	overrides, constraints = filepath.Join(dir, overridesFile), filepath.Join(dir, "client-constraints.txt")
+	if err := writePublic(overrides, []byte(overridesFor(nil))); err != nil {
 		return "", "", err
 	}
 	return fileURL(overrides), fileURL(constraints), writePublic(constraints, located)
+}
+
+// overridesFor returns the overrides that make uv ignore the client and some other packages.
+func overridesFor(names []string) string {
+	const never = " ; python_version < '0'\n"
+	return strings.Join(slices.Concat(clientNames, names), never) + never
 }
 
 const (

@@ -116,3 +116,21 @@ func TestPipIsUsedWithoutRenames(t *testing.T) {
 	checkInstaller(t, p, "pip")
 	checkGreeting(t, p)
 }
+
+func TestDeadEditableIsNotReused(t *testing.T) {
+	useUV(t)
+	o := options(t, folder(t, "edge", greetingPack(t)))
+	old, source := openPack(t, o).env.path, t.TempDir()
+	info, _ := filepath.Glob(old + "/lib/*/site-packages/greeting-*.dist-info")
+	origin := fmt.Appendf(nil, `{"url": %q, "dir_info": {"editable": true}}`, fileURL(source))
+	if err := os.WriteFile(info[0]+"/direct_url.json", origin, 0o644); err != nil {
+		t.Fatal(err)
+	}
+	if got := openPack(t, o).env.path; got != old {
+		t.Errorf("while the folder exists, got %s, want %s", got, old)
+	}
+	os.Remove(source)
+	if got := openPack(t, o).env.path; got == old {
+		t.Errorf("without the folder, got %s, want a new environment", got)
+	}
+}

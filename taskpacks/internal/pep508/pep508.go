@@ -254,3 +254,26 @@ func Included(line string) (name string, isConstraints bool) {
 	}
 	return m[1] + m[2] + m[3], strings.TrimLeft(line, "-")[0] == 'c'
 }
+
+var (
+	editablePattern = regexp.MustCompile(`^(?:-e|--editable)[\s=]*(?:"([^"]*)"|'([^']*)')?(.*)$`)
+	// locationPattern matches what installers cannot take for the name of a package.
+	locationPattern = regexp.MustCompile(`^(?:[./$~]|[\w+]+:|[^;/]*@)`)
+)
+
+// WithoutEditable returns a line that installs the same package, but not as editable.
+func WithoutEditable(line string) string {
+	m := editablePattern.FindStringSubmatch(line)
+	if m == nil {
+		return line
+	}
+	if line = m[1] + m[2] + m[3]; !IsLocated(line) {
+		return "./" + line
+	}
+	return line
+}
+
+// IsLocated reports whether a line without -e takes a package from a path or a URL.
+func IsLocated(line string) bool {
+	return !strings.HasPrefix(line, "-") && locationPattern.MatchString(line)
+}

@@ -56,3 +56,15 @@ func TestMarkers(t *testing.T) {
 		}
 	}
 }
+
+func TestWithoutEditable(t *testing.T) {
+	for line, want := range map[string]string{
+		"-e .": ".", "-e./lib": "./lib", "--editable=lib[x]": "./lib[x]", `--editable "my lib"`: "./my lib",
+		"-e file:lib": "file:lib", "-e a @ ./lib": "a @ ./lib", "-e ${HOME}/a": "${HOME}/a", "lib": "lib",
+		"-e git+https://example.com/a@1#egg=a": "git+https://example.com/a@1#egg=a", "--extra-index-url x": "--extra-index-url x",
+	} {
+		if got := WithoutEditable(line); got != want {
+			t.Errorf("%s: got %q, want %q", line, got, want)
+		}
+	}
+}

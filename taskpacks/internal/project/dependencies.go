@@ -20,7 +20,9 @@ const requirementsFile = "requirements.txt"
 // dependencies collects the lines of one requirements file for the whole project. Nodes can then share an environment
 // between releases, and check whether their Python has everything.
 type dependencies struct {
-	*project
+	*tree
+	scope
+	settings           settings
 	lines, constraints []string
 	direct             map[string][]listed // the packages in lines, by name
 	done               map[string]bool     // see isNew
@@ -29,7 +31,12 @@ type dependencies struct {
 	top     *pyproject     // of the project's workspace, or its own
 	up      string         // the relative path to the folder of top
 	pipfile map[string]any // nil if there is none
-	sources map[string]any // uv's, or else Poetry's table, by normalized name
+
+	folders   map[string]*pyproject // see readFolder
+	members   map[string]string     // see findMember
+	libraries map[string]scope      // by name
+	followed  int                   // how often addLibrary has run
+	exported  map[string]bool       // while addFile reads an exported file, the packages in it
 
 	groups, poetryGroups map[string]any // by normalized name; the former are lists
 
@@ -45,7 +52,9 @@ type listed struct {
 
 func newDependencies(p *project) (d *dependencies, err error) {
 	d = &dependencies{
-		project: p, direct: map[string][]listed{}, done: map[string]bool{}, top: p.file,
+		tree: p.tree, scope: scope{dir: ".", file: p.file}, settings: p.settings,
+		folders: map[string]*pyproject{".": p.file}, libraries: map[string]scope{},
+		direct: map[string][]listed{}, done: map[string]bool{}, top: p.file,
 		groups:       normalized(p.file.Tool.PDM["dev-dependencies"], p.file.Groups),
 		poetryGroups: normalized(p.file.Tool.Poetry["group"]),
 		locks:        []string{"uv.lock", "poetry.lock", "pdm.lock", "pylock.toml", pipenvLock},
@@ -179,6 +188,8 @@ func (d *dependencies) addGroup(name string) error {
 // ownFolder matches a line that installs the project itself, such as "-e .[postgres]".
 var ownFolder = regexp.MustCompile(`^(?:(?:-e|--editable)[\s=]*)?(?:file:)?\./?\s*(?:\[([^\]]*)\])?$`)
 
+var exportMark = regexp.MustCompile(`--hash|(?m)^#\s+uv export`)
+
 // addFile adds the lines of a requirements file to a list, with those of the files that it includes. from names it.
 func (d *dependencies) addFile(file, from string, to *[]string) error {
 	if !d.isNew("file", file, to == &d.lines) {
@@ -195,6 +206,15 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 	if err != nil {
 		return fmt.Errorf("%s: %w", file, err)
 	}
+	// An export has the version or the commit, so pyproject.toml must not add the package a second time.
+	defer func(outer map[string]bool) { d.exported = outer }(d.exported)
+	d.exported = map[string]bool{}
+	if exportMark.Match(data) {
+		for _, line := range lines {
+			r, ok := pep508.Parse(line.Text)
+			d.exported[r.Name] = ok
+		}
+	}
 	for _, line := range lines {
 		included, isConstraints := pep508.Included(line.Text)
 		switch own := ownFolder.FindStringSubmatch(line.Text); {
@@ -209,7 +229,7 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 		case strings.HasPrefix(line.Above, "# Editable") && strings.HasPrefix(line.Text, "-e"):
 			*to = append(*to, line.Above, line.Text) // pip freeze says there which package it is
 		default:
-			err = d.add(line.Text, to)
+			err = d.addListed(line.Text, to)
 		}
 		if err != nil {
 			return err
@@ -222,10 +242,10 @@ func (d *dependencies) addFile(file, from string, to *[]string) error {
 func (d *dependencies) add(line string, to *[]string) error {
 	r := requirementOf(line)
 	switch {
+	case to == &d.lines && r.Name != "" && r.Name == d.file.name():
+		return d.addProject(r.Extras)
 	case !d.isNew("line", line, to == &d.lines):
 		return nil
-	case to == &d.lines && r.Name != "" && r.Name == pep508.Normalize(d.file.about().Name):
-		return d.addProject(r.Extras)
 	case to == &d.lines && r.Name != "":
 		d.direct[r.Name] = append(d.direct[r.Name], listed{r, len(d.lines)})
 	}
@@ -248,7 +268,7 @@ func requirementOf(line string) pep508.Requirement {
 // addProject adds the dependencies in pyproject.toml, with some extras.
 func (d *dependencies) addProject(extras []string) error {
 	if err := cmp.Or(d.addRequired(), each(extras, d.addExtra)); err != nil {
-		return fmt.Errorf("%s: %w", pyprojectFile, err)
+		return fmt.Errorf("%s: %w", path.Join(d.dir, pyprojectFile), err)
 	}
 	return nil
 }
@@ -256,7 +276,7 @@ func (d *dependencies) addProject(extras []string) error {
 // addRequired adds the dependencies that the project always has.
 func (d *dependencies) addRequired() error {
 	switch about, poetry := d.file.about(), d.file.Tool.Poetry["dependencies"]; {
-	case !d.isNew("required"):
+	case !d.isNew("required", d.dir, d.markers):
 		return nil
 	case len(about.Dependencies) == 0 && poetry != nil:
 		return d.addTable(poetry, nil)
@@ -275,7 +295,7 @@ func (d *dependencies) addRequired() error {
 
 // addExtra adds some optional dependencies.
 func (d *dependencies) addExtra(extra string) error {
-	if extra = pep508.Normalize(extra); !d.isNew("extra", extra) {
+	if extra = pep508.Normalize(extra); !d.isNew("extra", extra, d.dir, d.markers) {
 		return nil
 	}
 	standard, poetry := d.file.about().Extras, at[map[string]any](d.file.Tool.Poetry, "extras")
@@ -297,6 +317,12 @@ func (d *dependencies) addDeclared(line string) error {
 	if !ok {
 		return fmt.Errorf("the dependency %.200q is not valid; write one like \"django>=4.2\"", line)
 	}
+	if d.exported[r.Name] {
+		return nil
+	}
+	if name := d.localPath(r.URL); name != "" && !isClient(r.Name) {
+		return d.addPath(r, name, nil)
+	}
 	sources := listOf(d.sources[r.Name])
 	if d.isLocatedBy(&r, sources...) {
 		if len(sources) > 1 || at[string](sources[0], "marker") != "" {
@@ -311,6 +337,9 @@ func (d *dependencies) addDeclared(line string) error {
 				d.constraints = append(d.constraints, narrow.String())
 			}
 		}
+	}
+	if d.markers != nil {
+		return d.addFrom(&r, nil)
 	}
 	return d.add(strings.TrimSpace(line), &d.lines)
 }

@@ -118,6 +118,15 @@ func (f *pyproject) about() projectTable {
 	return about
 }
 
+// name returns the normalized name of the project.
+func (f *pyproject) name() string { return pep508.Normalize(f.about().Name) }
+
+// isStatic reports whether the file lists all dependencies of a project, so that no build tool adds any.
+func (f *pyproject) isStatic() bool {
+	isDynamic := slices.ContainsFunc(f.about().Dynamic, func(key string) bool { return strings.HasSuffix(key, "dependencies") })
+	return f.name() != "" && (!isDynamic || f.Tool.Poetry["dependencies"] != nil)
+}
+
 // at returns the value below some keys of nested tables, or zero if there is none with this type.
 func at[T any](value any, keys ...string) T {
 	for _, key := range keys {

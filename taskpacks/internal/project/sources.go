@@ -129,7 +129,7 @@ func (d *dependencies) isLocatedBy(r *pep508.Requirement, sources ...any) bool {
 	for _, source := range sources {
 		for key := range at[map[string]any](source) {
 			if !slices.Contains(plainKeys, key) {
-				return r.URL == "" && !isClient(r.Name) && r.Name != pep508.Normalize(d.file.about().Name)
+				return r.URL == "" && !isClient(r.Name) && r.Name != d.file.name()
 			}
 		}
 	}
@@ -140,6 +140,8 @@ func (d *dependencies) isLocatedBy(r *pep508.Requirement, sources ...any) bool {
 func (d *dependencies) addFrom(r *pep508.Requirement, source any) error {
 	text := func(key string) string { return at[string](source, key) }
 	switch {
+	case d.exported[r.Name]:
+		return nil
 	case !d.isLocatedBy(r, source):
 	case text("git") != "":
 		r.URL = "git+" + strings.TrimPrefix(text("git"), "git+")
@@ -155,25 +157,24 @@ func (d *dependencies) addFrom(r *pep508.Requirement, source any) error {
 	case text("url") != "":
 		r.URL = text("url")
 	case text("path") != "":
-		if d.find(path.Clean(text("path"))) == nil || d.up != "" && normalized(d.file.Tool.UV["sources"])[r.Name] == nil {
-			return fmt.Errorf("the dependency %s is at %s, which is not among the files of the pack; %s",
-				r.Name, text("path"), d.advice)
+		name, isInherited := text("path"), normalized(d.file.Tool.UV["sources"])[r.Name] == nil && d.file.Tool.Poetry == nil
+		if !path.IsAbs(name) && isInherited {
+			name = path.Join(d.up, name)
+		} else if !path.IsAbs(name) {
+			name = path.Join(d.dir, name)
 		}
-		own, _ := d.readOptional(path.Join(text("path"), pyprojectFile))
-		if hasSources.Match(own) { // an installer would use its index instead
-			return d.refuse(r.Name, "sources of its own")
-		}
-		d.direct[r.Name] = append(d.direct[r.Name], listed{Requirement: pep508.Requirement{URL: text("path")}})
-		r.Name, r.Versions = "./"+path.Clean(text("path")), ""
+		return d.addPath(*r, d.relative(name), source)
+	case at[bool](source, "workspace") && d.findMember(r.Name) == "":
+		return fmt.Errorf("the dependency %s is no member of the project's workspace; install the project from its folder "+
+			"in the whole workspace", r.Name)
 	case at[bool](source, "workspace"):
-		return d.refuse(r.Name, "a member of a workspace as its source")
+		return d.addPath(*r, d.findMember(r.Name), source)
 	default:
 		return d.refuse(r.Name, "a source or a condition of an unknown kind")
 	}
+	r.Marker = d.marker(r.Marker)
 	return d.add(r.String(), &d.lines)
 }
-
-var hasSources = regexp.MustCompile(`(?m)^\s*\[+tool\.(uv\.sources|poetry\.source)\b|^\s*(uv\.)?sources\s*[.=]`)
 
 // isClient reports whether a package is pytasks, of which nodes use their own.
 func isClient(name string) bool { return name == "pytasks" || name == "pytasks-cluster" }
@@ -200,12 +201,18 @@ func (d *dependencies) checkIndexes(lock lockFile) error {
 	if err = cmp.Or(err, pdmErr); err != nil || d.settings.noIndexes || isSaid || hasHashes {
 		return err
 	}
-	indexes := slices.Concat(listOf(d.file.Tool.Poetry["source"]), listOf(d.file.Tool.PDM["source"]),
-		listOf(d.pipfile["source"]), listOf(pdmFile["pypi"]))
+	indexes := slices.Concat(listOf(d.file.Tool.PDM["source"]), listOf(d.pipfile["source"]), listOf(pdmFile["pypi"]))
 	for _, named := range at[map[string]any](pdmFile["pypi"]) { // as in [pypi.own]
 		indexes = append(indexes, at[any](named, "url"))
 	}
-	for _, uv := range []map[string]any{d.top.Tool.UV, d.file.Tool.UV, uvFile} {
+	tables, sources := []map[string]any{d.top.Tool.UV, uvFile}, map[string][]any{}
+	for _, s := range append(slices.Collect(maps.Values(d.libraries)), d.scope) {
+		tables, indexes = append(tables, s.file.Tool.UV), append(indexes, listOf(s.file.Tool.Poetry["source"])...)
+		for name, source := range s.sources {
+			sources[name] = append(sources[name], listOf(source)...)
+		}
+	}
+	for _, uv := range tables {
 		for _, key := range []string{"index", "index-url", "extra-index-url", "find-links"} {
 			indexes = append(indexes, listOf(uv[key])...)
 		}
@@ -221,7 +228,7 @@ func (d *dependencies) checkIndexes(lock lockFile) error {
 		return !isPublic[strings.ToLower(at[string](source, "index")+at[string](source, "source"))]
 	}
 	private := slices.DeleteFunc(d.needed(lock), func(name string) bool {
-		return !anyMayBe && !slices.ContainsFunc(listOf(d.sources[name]), isPrivate) &&
+		return !anyMayBe && !slices.ContainsFunc(sources[name], isPrivate) &&
 			!slices.ContainsFunc(lock.packages[name], func(p locked) bool { return !onPyPI.MatchString(p.index) })
 	})
 	if len(private) == 0 {
@@ -247,20 +254,25 @@ func (d *dependencies) findWorkspace() error {
 	}
 	top, _, err := readPyproject(dir)
 	member, _ := filepath.Rel(dir, d.root)
-	lists := func(key string) bool {
-		return slices.ContainsFunc(listOf(at[any](top.Tool.UV, "workspace", key)), func(item any) bool {
-			above, _, isDeep := strings.Cut(path.Clean(at[string](item)), "**")
-			ok, _ := path.Match(path.Clean(at[string](item)), member)
-			return ok || isDeep && strings.HasPrefix(member, above)
-		})
-	}
-	if err == nil && lists("members") && !lists("exclude") {
+	if err == nil && top.hasMember(member) {
 		d.top = top
 		d.up, err = filepath.Rel(d.root, dir)
 	} else if !errors.Is(err, textfile.ErrLimit) {
 		return nil
 	}
 	return err
+}
+
+// hasMember reports whether a folder, given by its path from the file's, belongs to the file's workspace.
+func (f *pyproject) hasMember(member string) bool {
+	lists := func(key string) bool {
+		return slices.ContainsFunc(listOf(at[any](f.Tool.UV, "workspace", key)), func(item any) bool {
+			above, _, isDeep := strings.Cut(path.Clean(at[string](item)), "**")
+			ok, _ := path.Match(path.Clean(at[string](item)), member)
+			return ok || isDeep && strings.HasPrefix(member, above)
+		})
+	}
+	return lists("members") && !lists("exclude")
 }
 
 // readBeside decodes the first of some files at the top of the workspace, even if the pack leaves it out.
@@ -378,7 +390,9 @@ func (d *dependencies) needed(lock lockFile) []string {
 		if name := pep508.Normalize(queue[0]); isPackage && !seen[name] && !isClient(name) {
 			seen[name] = true
 			for _, p := range lock.packages[name] {
-				queue = append(queue, p.needs...)
+				if d.libraries[name].file == nil { // the lock also has the extras of a library that nobody asks for
+					queue = append(queue, p.needs...)
+				}
 			}
 		}
 	}

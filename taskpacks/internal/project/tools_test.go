@@ -41,6 +41,17 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 	poetryANeedsB := entry("a", "1", "dependencies.b = {git = 'https://example.com/a'}")
 	twoVersions := entry("a", "1", "") + entry("a", "2", "")
 	const member = "[tool.uv.sources]\na.workspace = true\n"
+	const outside = "./" + outsideDir + "/"
+	named := func(name, needs string) string {
+		return fmt.Sprintf("[project]\nname = %q\ndependencies = [%s]\n", name, needs)
+	}
+	members := files{
+		pyprojectFile: workspace + member + "b.workspace = true", "apps/x/pyproject.toml": named("x", "'a[e]'"),
+		"apps/a/pyproject.toml": named("a", "") + `optional-dependencies = {e = ["b; os_name == 'nt'"], other = ["z"]}`,
+		"apps/b/pyproject.toml": named("b", "'c'"), "apps/x/export.txt": "-e ./apps/b\nc==1 --hash=sha256:00",
+		uvLock: entry("a", "1", "source.editable = 'apps/a'\noptional-dependencies.other = [{name = 'z'}]") +
+			entry("b", "1", "source.editable = 'apps/b'") + entry("z", "1", "source.editable = 'apps/z'") + entry("c", "1", public),
+	}
 	for name, c := range map[string]struct {
 		files            files
 		folder           string
@@ -56,13 +67,32 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 			files:  files{pyprojectFile: workspace, uvLock: lockA, "apps/alone/pyproject.toml": needsA},
 			folder: "apps/alone", want: "a | ",
 		},
-		"a member as a source": {
-			files: files{pyprojectFile: workspace + member, "apps/x/pyproject.toml": needsA}, folder: "apps/x", refusal: "member of a workspace",
+		"members of members": {
+			files: members, folder: "apps/x",
+			want: "--library=a " + outside + "a/a,--library=b " + outside + "b/b ; (os_name == 'nt'),c ; (os_name == 'nt') | c==1",
+		},
+		"an export with members": {
+			files: members, folder: "apps/x", chosen: []string{"export.txt"},
+			want: "--library=b " + outside + "b/b,c==1 --hash=sha256:00 | ",
+		},
+		"a member that is no package": {files: files{
+			pyprojectFile: needsA + workspace + member, "apps/a/pyproject.toml": named("a", "'c'") + "[tool.uv]\npackage = false",
+		}, want: "c | "},
+		"a member that needs the project": {files: files{
+			pyprojectFile: named("top", "'a'") + workspace + member + "top.workspace = true", "apps/a/pyproject.toml": named("a", "'top'"),
+		}, want: "--library=a ./apps/a | "},
+		"a member that builds another": {files: files{
+			pyprojectFile:           needsA + workspace + member + "b.workspace = true",
+			"apps/a/pyproject.toml": named("a", "") + "[build-system]\nrequires = ['b']",
+		}, refusal: "source of b to build a"},
+		"an upload with a path outside": {files: files{pyprojectFile: needsA + "[tool.uv.sources]\na.path = '..'"}, refusal: "not among"},
+		"a missing member": {
+			files: files{pyprojectFile: workspace + member, "apps/x/pyproject.toml": needsA}, folder: "apps/x", refusal: "no member",
 		},
 		"a library's index": {files: files{
 			pyprojectFile:        needsA + "[tool.uv.sources]\na.path = 'lib'",
-			"lib/pyproject.toml": "[project]\ndependencies = ['b']\n[tool.uv.sources]\nb.index = 'own'",
-		}, refusal: "sources of its own"},
+			"lib/pyproject.toml": named("a", "'b'") + "[tool.uv.sources]\nb.index = 'own'",
+		}, refusal: "take b " + ownIndex},
 		"uv's index":                {files: files{pyprojectFile: needsA + uvIndex}, refusal: ownIndex},
 		"uv.toml":                   {files: files{pyprojectFile: needsA, "uv.toml": "index-url = 'https://example.com'"}, refusal: ownIndex},
 		"pdm.toml":                  {files: files{pyprojectFile: needsA, "pdm.toml": "[pypi]\nurl = 'https://example.com'"}, refusal: ownIndex},
