@@ -233,6 +233,9 @@ func (i *Installer) openNew(ctx context.Context, u *upload, parts []*fsm.Blob) (
 	if err := packdir.CheckNew(u.dir, m); err != nil {
 		return nil, nil, err
 	}
+	if err := packdir.CheckBelowLevel5(u.dir, m); err != nil && !i.awaitLevel(ctx, fsm.Level5) {
+		return nil, nil, err
+	}
 	if m.Calls && i.cfg.Level() < fsm.Level3 {
 		return nil, nil, errCallsNeedUpgrade
 	}

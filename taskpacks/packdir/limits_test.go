@@ -57,7 +57,7 @@ func TestChecksOfNewPacks(t *testing.T) {
 		"exclude-newer":         {script, "a.py", header("[tool.uv]\nexclude-newer = '2024-01-01'"), "set lock = false"},
 		"constraints":           {script, "a.py", header("[tool.uv]\nconstraint-dependencies = ['b<2']"), "cannot follow constraints"},
 		"ignored settings":      {script, "a.py", header("[tool]\nuv.exclude-newer = '2024-01-01'\npytasks.lock = false"), ""},
-		"a script's lock":       {script, "a.py.lock", lock("1.0", "2.0"), "such as b==2.0"},
+		"a script's lock":       {script, "a.py.lock", lock("1.0", "2.0"), "older nodes would ignore a.py.lock"},
 		"a stale lock":          {script, "a.py.lock", lock("1.1", "2.0"), "another version"},
 		"a lock that is pinned": {script, "a.py.lock", "[[package]]\nname = 'a'\nversion = '1.0'", ""},
 		"a script's uv.toml":    {script, "uv.toml", "index-url = 'https://example.com'", ownIndex},
@@ -94,7 +94,10 @@ func TestChecksOfNewPacks(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := CheckNew(dir, m); (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
+		if err = CheckNew(dir, m); err == nil {
+			err = CheckBelowLevel5(dir, m)
+		}
+		if (err == nil) != (c.want == "") || err != nil && !strings.Contains(err.Error(), c.want) {
 			t.Errorf("%s: got %v, want %q", name, err, c.want)
 		}
 	}

@@ -67,7 +67,7 @@ type recipe struct {
 	local    bool     // the requirements name files of the pack, such as ./lib
 
 	isApplication bool
-	constraints   []string // of an application
+	constraints   []string // of an application, or from the lock file of a script
 	lacking       string   // why the node's own Python is not enough for an application
 
 	requirements packRequirements // set by key
@@ -84,6 +84,9 @@ func openEnvironment(ctx context.Context, base interpreter, o *Options) (environ
 	r.required = requirementsFile
 	if o.Manifest.Script != "" {
 		r.required = "the dependencies of " + o.Manifest.Script
+		if err := r.followLock(o.Manifest.Script); err != nil {
+			return environment{}, fmt.Errorf("write the dependencies of the script: %w", err)
+		}
 	}
 	if o.Manifest.Application != nil {
 		r.isApplication, r.required = true, "the dependencies of the project"

@@ -423,7 +423,57 @@ func CheckNew(dir string, m *taskpacks.Manifest) error {
 	if len(header.Dependencies) > 0 { // they replace the requirements file
 		listed.all, table = header.Dependencies, map[string]any{"tool": header.Tool}
 	}
-	return cmp.Or(project.CheckPack(dir, m.Script, listed.all, table), checkWheels(dir))
+	_, err = project.CheckPack(dir, m.Script, listed.all, table)
+	return cmp.Or(err, checkWheels(dir))
+}
+
+// readScriptLock returns nil unless a script has a lock file that changes what nodes install. It ignores a lock that
+// CheckNew refuses, because a stored release may have one.
+func readScriptLock(dir, script string) *project.Locked {
+	if script == "" || !exists(filepath.Join(dir, script+".lock")) {
+		return nil
+	}
+	header, _ := readMetadata(filepath.Join(dir, script), true)
+	locked, _ := project.CheckPack(dir, script, header.Dependencies, map[string]any{"tool": header.Tool})
+	return locked
+}
+
+// followLock applies the lock file of a script, unless an old release has chosen other versions for it.
+func (r *recipe) followLock(script string) error {
+	locked := readScriptLock(r.dir, script)
+	if locked == nil {
+		return nil
+	}
+	versions := map[string][]string{}
+	for _, line := range locked.Constraints {
+		pin, _ := pep508.Parse(line)
+		versions[pin.Name] = append(versions[pin.Name], pin.Versions)
+	}
+	for _, line := range r.packages {
+		name, version, _ := strings.Cut(line, "==")
+		fits := func(pin string) bool { ok, _ := pep440.Matches(version, pin); return ok }
+		if pins := versions[pep508.Normalize(name)]; pins != nil && !slices.ContainsFunc(pins, fits) {
+			return nil
+		}
+	}
+	r.constraints = locked.Constraints
+	return writePublic(filepath.Join(r.dir, requirementsFile), []byte(strings.Join(locked.Requirements, "\n")+"\n"))
+}
+
+// CheckBelowLevel5 returns an error if nodes below cluster level 5 cannot install the packages of a new pack.
+func CheckBelowLevel5(dir string, m *taskpacks.Manifest) error {
+	lines, _ := requirements(filepath.Join(dir, taskpacks.ApplicationRequirements)) // Open reports an error
+	for _, line := range lines {
+		if name, _ := project.CutLibrary(line); name != "" {
+			return fmt.Errorf("older nodes cannot install the dependency %s from its folder; finish the upgrade of the "+
+				"cluster, or depend on a wheel of it", name)
+		}
+	}
+	if !exists(filepath.Join(dir, taskpacks.EnvironmentFile)) && readScriptLock(dir, m.Script) != nil {
+		return fmt.Errorf("older nodes would ignore %s.lock; finish the upgrade of the cluster, pin all packages in the "+
+			"dependencies, or set lock = false under [tool.pytasks]", m.Script)
+	}
+	return nil
 }
 
 // requiresDist matches a requirement in the metadata of a wheel, with the lines that continue it.

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/libraries"
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -132,5 +133,22 @@ func TestDeadEditableIsNotReused(t *testing.T) {
 	os.Remove(source)
 	if got := openPack(t, o).env.path; got == old {
 		t.Errorf("without the folder, got %s, want a new environment", got)
+	}
+}
+
+func TestScriptLock(t *testing.T) {
+	useUV(t)
+	o := options(t, folder(t, "sim", map[string]string{
+		"sim.py":                               "# /// script\n# dependencies = ['greeting']\n# ///\n" + noTasks,
+		"sim.py.lock":                          "[[package]]\nname = 'greeting'\nversion = '1.0'",
+		"wheels/greeting-1.0-py3-none-any.whl": wheel(t, "1.0", "locked"),
+		"wheels/greeting-2.0-py3-none-any.whl": wheel(t, "2.0", "chosen by an old release"),
+	}))
+	o.Manifest = &taskpacks.Manifest{Name: "sim", Script: "sim.py"}
+	for want, stored := range map[string][]string{"greeting==1.0": nil, "greeting==2.0": {"greeting==2.0"}} {
+		o.Packages = stored
+		if got := strings.Join(openPack(t, o).Packages, " "); got != want {
+			t.Errorf("with the stored versions %q, got %s, want %s", stored, got, want)
+		}
 	}
 }

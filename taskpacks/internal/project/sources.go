@@ -28,48 +28,57 @@ const (
 	ignoreLock = "set lock = false under [tool.pytasks]"
 )
 
+// Locked is what nodes install for a script, if its lock file says more than its header.
+type Locked struct{ Requirements, Constraints []string }
+
 // CheckPack applies the rule to a pack that is no application, and returns an error if its pyproject.toml is beyond a
-// limit. Nodes install its requirements as they are. header is the table in the script that lists them, or nil.
-func CheckPack(dir, script string, requirements []string, header map[string]any) error {
+// limit. If the result is nil, nodes install its requirements as they are. header is the table in the script that lists
+// them, or nil.
+func CheckPack(dir, script string, requirements []string, header map[string]any) (*Locked, error) {
 	file, _, err := readPyproject(dir)
 	if errors.Is(err, textfile.ErrLimit) {
-		return err
+		return nil, err
 	} else if err != nil || header != nil { // the pack does not depend on the file
 		file = &pyproject{}
 		file.Tool.UV = at[map[string]any](header, "tool", "uv")
 		file.Tool.Pytasks = at[map[string]any](header, "tool", "pytasks")
 	}
 	if weight(file.Tool.UV) > maxWeight {
-		return textfile.Limitf("[tool.uv] has more than %d values", maxWeight)
+		return nil, textfile.Limitf("[tool.uv] has more than %d values", maxWeight)
 	}
 	s := settings{noLock: file.Tool.Pytasks["lock"] == false, noIndexes: file.Tool.Pytasks["indexes"] == false}
 	d, err := newDependencies(&project{tree: &tree{root: dir, options: &Options{}}, file: file, settings: s})
 	if err = cmp.Or(err, each(requirements, func(line string) error { return d.add(line, &d.lines) })); err != nil {
-		return err
+		return nil, err
 	}
 	if d.indexAdvice = "give " + requirementsFile + " " + oneIndex; header == nil {
-		return d.followTool(true, true)
+		return nil, d.followTool(true, true)
 	}
 	d.advice = `replace that source with "name @ URL" in the dependencies`
 	d.indexAdvice = `write "name @ URL" in the dependencies`
 	for _, name := range d.needed(lockFile{}) {
 		if d.isLocatedBy(&d.direct[name][0].Requirement, listOf(d.sources[name])...) {
-			return d.refuse(name, "a source under [tool.uv.sources]")
+			return nil, d.refuse(name, "a source under [tool.uv.sources]")
 		}
 	}
 	d.advice, d.locks = "pin all packages in the dependencies", []string{script + ".lock"}
+	written := slices.Clone(d.lines)
 	if err := d.followTool(false, false); err != nil {
-		return err
+		return nil, err
 	}
 	isOpen := func(constraint string) bool {
 		r := requirementOf(constraint)
 		return !slices.ContainsFunc(d.direct[r.Name], func(own listed) bool { return own.Versions == r.Versions })
 	}
-	if open := slices.IndexFunc(d.constraints, isOpen); open >= 0 {
-		return fmt.Errorf("nodes cannot follow constraints or a lock file of a script, such as %s; %s, or %s to ignore them",
-			d.constraints[open], d.advice, ignoreLock)
+	open := slices.IndexFunc(d.constraints, isOpen)
+	switch {
+	case open < 0 && slices.Equal(written, d.lines):
+		return nil, nil
+	case open >= 0 && !exists(filepath.Join(dir, d.locks[0])):
+		return nil, fmt.Errorf("nodes cannot follow constraints of a script without a lock file, such as %s; run "+
+			"`uv lock --script`, or %s to ignore them", d.constraints[open], ignoreLock)
 	}
-	return nil
+	return &Locked{d.lines, d.constraints}, nil
 }
 
 // followTool applies the project's lock file and settings. Requirements files that the author has chosen replace both,
@@ -106,7 +115,7 @@ func (d *dependencies) addResolution(isLocked bool) error {
 		pdm["overrides"] != nil || pdm["excludes"] != nil
 	if overrides || !isLocked && (uv["exclude-newer"] != nil || uv["resolution"] != nil) {
 		return fmt.Errorf("nodes cannot override or exclude dependencies, and follow exclude-newer and resolution only "+
-			"through a project's lock file; %s, or %s to ignore these settings", d.advice, ignoreLock)
+			"through a lock file; %s, or %s to ignore these settings", d.advice, ignoreLock)
 	}
 	if constraints, _ := textsOf(uv["constraint-dependencies"]); !isLocked {
 		d.constraints = append(d.constraints, constraints...)
