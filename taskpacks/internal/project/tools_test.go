@@ -69,7 +69,7 @@ func TestFollowsTheProjectsTool(t *testing.T) {
 		},
 		"members of members": {
 			files: members, folder: "apps/x",
-			want: "--library=a " + outside + "a/a,--library=b " + outside + "b/b ; (os_name == 'nt'),c ; (os_name == 'nt') | c==1",
+			want: "--library=a " + outside + "a/a,--library=b " + outside + "b/b ; os_name == 'nt',c ; (os_name == 'nt') | c==1",
 		},
 		"an export with members": {
 			files: members, folder: "apps/x", chosen: []string{"export.txt"},
