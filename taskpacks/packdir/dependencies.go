@@ -2,6 +2,7 @@ package packdir
 
 import (
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/python"
 )
 
@@ -12,4 +13,14 @@ func CheckBelowLevel5(dir string, m *taskpacks.Manifest) error {
 		return nil
 	}
 	return python.CheckBelowLevel5(dir, m)
+}
+
+// AddDependencies makes Open install the locked dependencies in the pyproject.toml of a plain Python
+// pack. It writes them into taskpacks.ApplicationDir, so dir must be a copy. Nodes below cluster
+// level 5 ignore them.
+func AddDependencies(dir string, m *taskpacks.Manifest) (isAdded bool, err error) {
+	if m.Kind != taskpacks.PackPython || m.Application != nil || m.Script != "" || taskpacks.IsScript(m.Version+"+") {
+		return false, nil
+	}
+	return project.AddDependencies(dir)
 }

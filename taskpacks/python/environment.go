@@ -22,6 +22,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/process"
 )
 
@@ -66,7 +67,7 @@ type recipe struct {
 	packages []string // the versions to install; nil means the newest that the requirements allow
 	local    bool     // the requirements name files of the pack, such as ./lib
 
-	isApplication bool
+	isApplication bool     // or a plain pack with the requirements of one
 	constraints   []string // of an application, or from the lock file of a script
 	lacking       string   // why the node's own Python is not enough for an application
 
@@ -88,7 +89,7 @@ func openEnvironment(ctx context.Context, base interpreter, o *Options) (environ
 			return environment{}, fmt.Errorf("write the dependencies of the script: %w", err)
 		}
 	}
-	if o.Manifest.Application != nil {
+	if o.Manifest.Application != nil || o.Manifest.Script == "" && project.HasAddedDependencies(o.Dir) {
 		r.isApplication, r.required = true, "the dependencies of the project"
 		if env, ok, err := r.openApplication(ctx); ok || err != nil {
 			return env, err

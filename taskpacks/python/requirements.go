@@ -406,7 +406,7 @@ func CheckNew(dir string, m *taskpacks.Manifest) error {
 		}
 		return cmp.Or(err, checkWheels(dir))
 	}
-	if m.Application != nil { // packing has applied the rule about packages
+	if m.Application != nil || m.Script == "" && project.HasAddedDependencies(dir) { // packing has applied the rule
 		_, err := readRequirements(dir, taskpacks.ApplicationRequirements, &pep508.Budget{})
 		_, otherErr := readRequirements(dir, taskpacks.ApplicationConstraints, &pep508.Budget{})
 		return cmp.Or(err, otherErr, checkWheels(dir))

@@ -97,6 +97,42 @@ func Pack(w io.Writer, dir string, o Options) (*Packed, error) {
 	return &Packed{Name: p.app.Name, Warnings: p.allWarnings()}, nil
 }
 
+// AddDependencies writes the requirements of an application into a plain pack, if that has a lock file of uv or Poetry
+// and no requirements.txt. The lock file shows that its author runs it with just these packages.
+func AddDependencies(dir string) (isAdded bool, err error) {
+	has := func(name string) bool { return exists(filepath.Join(dir, name)) }
+	if has(requirementsFile) || has(taskpacks.EnvironmentFile) || !has("uv.lock") && !has("poetry.lock") {
+		return false, nil
+	}
+	p := &project{app: taskpacks.Application{Path: []string{"."}}}
+	if p.file, _, err = readPyproject(dir); err != nil {
+		return false, err
+	}
+	if p.tree, err = readTree(dir, &Options{Tracked: true}); err != nil {
+		return false, err
+	}
+	p.settings = plainSettings(p.file)
+	if err := p.addDependencies(); err != nil || p.find(taskpacks.ApplicationRequirements).Size <= 1 {
+		return false, err
+	}
+	own := filepath.Join(dir, taskpacks.ApplicationDir)
+	err = cmp.Or(os.RemoveAll(own), os.Mkdir(own, 0o755))
+	for _, name := range []string{taskpacks.ApplicationRequirements, taskpacks.ApplicationConstraints} {
+		err = cmp.Or(err, os.WriteFile(filepath.Join(dir, name), p.find(name).Content, 0o644))
+	}
+	return err == nil, err
+}
+
+// HasAddedDependencies reports whether the requirements of a plain pack are those from AddDependencies.
+func HasAddedDependencies(dir string) bool {
+	return exists(filepath.Join(dir, taskpacks.ApplicationRequirements)) && !exists(filepath.Join(dir, requirementsFile))
+}
+
+// plainSettings returns the settings for the dependencies of a pack that is no application.
+func plainSettings(file *pyproject) settings {
+	return settings{noLock: file.Tool.Pytasks["lock"] == false, noIndexes: file.Tool.Pytasks["indexes"] == false}
+}
+
 var (
 	projectName  = regexp.MustCompile(`^[\w. -]*$`)
 	notInName    = regexp.MustCompile(`[^A-Za-z0-9_]`)
@@ -194,8 +230,9 @@ func IgnoredOptions(dir string) (warnings []string) {
 		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
 		warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s, %s", pyprojectFile, names, fix))
 	}
-	if len(file.about().Dependencies) > 0 && !exists(filepath.Join(dir, requirementsFile)) {
-		warnings = append(warnings, fmt.Sprintf("%s: nodes do not install its dependencies, %s", pyprojectFile, fix))
+	if len(file.about().Dependencies) > 0 && !exists(filepath.Join(dir, requirementsFile)) && !HasAddedDependencies(dir) {
+		warnings = append(warnings, pyprojectFile+": its dependencies are not installed; list them in "+requirementsFile+
+			", or set application = true under [tool.pytasks]")
 	}
 	return warnings
 }

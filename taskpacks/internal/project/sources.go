@@ -46,8 +46,7 @@ func CheckPack(dir, script string, requirements []string, header map[string]any)
 	if weight(file.Tool.UV) > maxWeight {
 		return nil, textfile.Limitf("[tool.uv] has more than %d values", maxWeight)
 	}
-	s := settings{noLock: file.Tool.Pytasks["lock"] == false, noIndexes: file.Tool.Pytasks["indexes"] == false}
-	d, err := newDependencies(&project{tree: &tree{root: dir, options: &Options{}}, file: file, settings: s})
+	d, err := newDependencies(&project{tree: &tree{root: dir, options: &Options{}}, file: file, settings: plainSettings(file)})
 	if err = cmp.Or(err, each(requirements, func(line string) error { return d.add(line, &d.lines) })); err != nil {
 		return nil, err
 	}
