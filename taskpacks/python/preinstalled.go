@@ -146,8 +146,9 @@ func (in *installed) require(line, extra string, isStrict bool) (lacking string)
 }
 
 func (in *installed) applies(marker, extra string) (applies, ok bool) {
-	variables := map[string]string{"extra": extra}
+	variables := map[string]string{}
 	maps.Copy(variables, in.Markers)
+	variables["extra"] = extra
 	return (&pep508.Machine{Variables: variables, Matches: pep440.Matches}).Applies(marker)
 }
 
