@@ -241,3 +241,34 @@ func TestClientInScriptHeader(t *testing.T) {
 		t.Errorf("the pack uses %s with %q, want a new environment", again.env.path, again.Packages)
 	}
 }
+
+// A package with a hash requires a library, whose name recordingIndex must not hear.
+func TestLibraryBesideHashes(t *testing.T) {
+	for _, installer := range []string{"pip", "uv"} {
+		t.Run(installer, func(t *testing.T) {
+			app := emptyWheel(t, "app", "pytasks-lib")
+			recordingIndex(t, map[string]string{"app-1.0-py3-none-any.whl": app})
+			if installer == "uv" {
+				addUV(t)
+			}
+			const library = "pytasks_lib-1.0-py3-none-any.whl"
+			for _, hashed := range []string{app, "another file"} {
+				p, err := Open(t.Context(), pipOptions(t, folder(t, "edge", map[string]string{
+					"main.py": noTasks, library: emptyWheel(t, "pytasks_lib", "pytasks-top"),
+					requirementsFile: fmt.Sprintf("--library=pytasks-lib ./%s\n-e lib\napp==1.0 --hash=sha256:%x\n",
+						library, sha256.Sum256([]byte(hashed))),
+					"lib/pyproject.toml": "[build-system]\nrequires = []\nbuild-backend = 'backend'\nbackend-path = ['.']\n",
+					"lib/backend.py": "import os, shutil\ndef build_wheel(to, *a, **k):\n" +
+						"    return os.path.basename(shutil.copy('lib-1.0-py3-none-any.whl', to))\n",
+					"lib/lib-1.0-py3-none-any.whl": emptyWheel(t, "lib"),
+				}), sandbox.Config{}))
+				if err == nil {
+					p.Close()
+				}
+				if (err == nil) != (hashed == app) {
+					t.Errorf("got %v, want success: %v", err, hashed == app)
+				}
+			}
+		})
+	}
+}

@@ -82,3 +82,13 @@ func TestNodesInstallProjects(t *testing.T) {
 		})
 	}
 }
+
+func TestPlainPackWorksWithoutItsDependencies(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	l := newLaptop(t, "python3", startAlone(t, []string{"PIP_NO_INDEX=1"}))
+	l.write(l.home+"/plain", files{
+		"pyproject.toml": "[project]\nname = 'other'\ndependencies = ['own-tool']", "uv.lock": "",
+		"main.py": "from pytasks import task\n@task\ndef f() -> int: return 7",
+	})
+	l.prints("$PYTASKS pack install plain >&2; $PYTASKS run --wait plain.main.f", "7", "nodes' Python", "own-tool")
+}
