@@ -184,8 +184,8 @@ func (b *builder) installRequirements(ctx context.Context) error {
 	}
 	for _, folder := range editables(b.path) {
 		if strings.HasPrefix(folder, b.input) {
-			return fmt.Errorf("install %s: the installer has made %s editable, which cannot work on a node; upgrade the "+
-				"node's uv, or remove -e from requirements files outside of the pack", b.required, filepath.Base(folder))
+			return fmt.Errorf("install %s: %s cannot be editable on a node; remove -e from the requirements files outside "+
+				"of the pack", b.required, filepath.Base(folder))
 		}
 	}
 	return nil
@@ -205,7 +205,7 @@ func isUnhashable(line string) bool {
 	return pep508.IsLocated(line) && !archivePattern.MatchString(line) && !hashOption.MatchString(line)
 }
 
-// installInPasses runs the installer: once, unless there are libraries or b.mixesHashes.
+// installInPasses runs the installer: once, unless there are libraries, mixed hashes or editables.
 func (b *builder) installInPasses(ctx context.Context, dir string, install []string) error {
 	var libraries []string
 	alone, checked, rest := map[string]string{}, map[string]string{}, map[string]string{} // the files of each pass
@@ -227,9 +227,6 @@ func (b *builder) installInPasses(ctx context.Context, dir string, install []str
 			}
 		}
 		alone[file], checked[file], rest[file] = strings.Join(first, "\n"), strings.Join(second, "\n"), strings.Join(lines, "\n")
-	}
-	if libraries == nil && !mixesHashes {
-		return b.run(ctx, dir, install)
 	}
 	pass := func(files map[string]string, options ...string) error {
 		if err := b.replaceFiles(packCopy, files); err != nil {
@@ -256,7 +253,16 @@ func (b *builder) installInPasses(ctx context.Context, dir string, install []str
 			return err
 		}
 	}
-	return pass(rest)
+	if libraries == nil && !mixesHashes {
+		rest = nil // the files stay as they are
+	}
+	if err := pass(rest); err != nil {
+		return err
+	}
+	if left := editables(b.path); b.uv != "" && b.local && left != nil { // older versions ignore UV_NO_EDITABLE
+		return pass(alone, append(left, "--no-deps", "--no-sources", "--reinstall")...)
+	}
+	return nil
 }
 
 // replaceFiles gives the files in a folder of the input another text.
@@ -285,7 +291,7 @@ func (b *builder) uvCommands(overrides, constraints string) (create, install []s
 		}
 	}
 	b.env = append(b.env, "UV_BUILD_CONSTRAINT="+joinWords(lookup(b.env, "UV_BUILD_CONSTRAINT"), constraints))
-	b.env = append(b.env, "UV_NO_EDITABLE=1") // for [tool.uv.sources]; older versions would refuse the option
+	b.env = append(b.env, "UV_NO_EDITABLE=1") // for [tool.uv.sources]
 	return []string{b.uv, "venv", "--python", b.base.Executable, b.path}, append(install, "--compile-bytecode")
 }
 
