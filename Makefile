@@ -54,6 +54,7 @@ test-all: ## run every check: it goes on after a failed step, and ends with a ta
 
 test-full: test-deps ## run every test, and the searches at their full size
 	@.ci/install all
+	@for name in poetry pytorch; do python3 -B .ci/tools.py $$name > /dev/null || exit; done
 	@.ci/test -timeout 3h
 
 # These run again on nodes without the log. Three subtests expect that the nodes they see are the voters, and

@@ -2,8 +2,8 @@
 
     install        makes the environment with the libraries, unless it is up to date
     lock           writes the newest releases of .ci/libraries.in into the lock file
-    compare        makes the environment of .ci/compare.lock, and prints the path of its Python
-    lock compare   writes the newest releases of .ci/compare.in into that file
+    NAME           makes the environment of .ci/NAME.lock, and prints the path of its Python: compare, poetry or pytorch
+    lock NAME      writes the newest releases of .ci/NAME.in into that file
 
 Everything is in pytasks-test in the user's cache folder. A Python that the machine lacks comes from conda-forge if
 micromamba is installed, and from uv otherwise.
@@ -122,15 +122,16 @@ def main(arguments: List[str]) -> None:
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(CACHE / "installing", "w") as turn:
         fcntl.flock(turn, fcntl.LOCK_EX)  # all clones share the folder
+        name = "".join(arguments[-1:])
         if arguments == ["install"]:
             uv()
             environment("libraries", LOCK)
         elif arguments == ["lock"]:
             lock_newest(LOCK)
-        elif arguments == ["compare"]:
-            print(environment("compare", CI / "compare.lock"))
-        elif arguments == ["lock", "compare"]:
-            lock_newest(CI / "compare.lock", CI / "compare.in")
+        elif arguments == [name] and (CI / f"{name}.lock").exists():
+            print(environment(name, CI / f"{name}.lock"))
+        elif arguments == ["lock", name]:
+            lock_newest(CI / f"{name}.lock", CI / f"{name}.in")
         else:
             sys.exit(__doc__)
 

@@ -178,6 +178,7 @@ func (n *Node) environments() packs.EnvironmentConfig {
 	return packs.EnvironmentConfig{
 		MaxSize: size, Quota: quota, CheckSpace: n.shipments.CheckSpace,
 		Upload: func(ctx context.Context, r io.Reader) (*fsm.Blob, error) { return parts.Upload(blob.ToRead(ctx), r) },
+		Renew:  parts.Renew,
 		EndUpload: func(ctx context.Context, b *fsm.Blob) error {
 			_, err := n.queue.Do(ctx, &fsm.Command{Kind: &fsm.Command_FilePut{FilePut: &fsm.FilePut{Blob: b, End: true}}})
 			return err

@@ -174,7 +174,7 @@ func (n *Node) openScheduler() error {
 // openPacks opens the loader of installed packs, and the runtime that runs their code.
 func (n *Node) openPacks() (err error) {
 	dirs := map[string]string{}
-	for _, name := range []string{"envs", "wasm"} {
+	for _, name := range []string{"envs", "wasm", "unpacked"} {
 		dir, err := n.dir.Sub(name)
 		if err != nil {
 			return err
@@ -208,6 +208,9 @@ func (n *Node) openPacks() (err error) {
 	}
 	n.onClose(n.runtime.Close)
 	if n.shipments, err = n.runtime.KeepShipments(dirs["shipped"], n.blobs.CheckSpare); err != nil {
+		return err
+	}
+	if err := n.shipments.KeepIn(dirs["unpacked"]); err != nil {
 		return err
 	}
 	n.runtime.SetVariables(func(pack string) ([]string, error) { return n.env.ForPack(pack) })

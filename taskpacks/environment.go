@@ -8,20 +8,27 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
+
+	"pytasks/taskpacks/textfile"
 )
 
 const (
 	// EnvironmentFile is the file in a Python pack that has its Environment.
 	EnvironmentFile = "pytasks-environment.json"
-	// MaxParts limits the parts of an Environment.
+	// MaxParts limits the parts of an Environment, together with their large files.
 	MaxParts = 2000
+
+	maxEnvironmentFile = 8 << 20 // bytes
+	maxPrefixes        = 32
+	maxActivation      = 120 << 10 // bytes of all variables
 )
 
 // The values of Part.Kind.
 const (
 	PartPackage = ""        // a distribution
 	PartPython  = "python"  // the interpreter, or a library that it needs
-	PartLibrary = "library" // a conda package that distributions need
+	PartLibrary = "library" // a conda package, or files that belong to no package
 )
 
 // The values of Part.Fits.
@@ -32,7 +39,7 @@ const (
 )
 
 // Environment lists the Python packages of the machine that has sent a pack with environment="local". The client's
-// _environment/selection.py writes it.
+// _environment/contents.py writes it.
 type Environment struct {
 	Python struct {
 		Version    string `json:"version"`    // such as "3.11.7"
@@ -43,6 +50,16 @@ type Environment struct {
 	Parts   []Part   `json:"parts"`    // if two have the same file, the first one counts
 	Imports []string `json:"imports"`  // the modules that the pack imports
 	LeftOut []string `json:"left_out"` // the modules that the caller has, and no part has
+
+	// Level is the cluster level that the client relies on. Below level 5, nodes ignore all further fields, and
+	// Part.Files and Part.Moved.
+	Level        uint32            `json:"level"`
+	OnlyPython   bool              `json:"only_python"`   // it is for requires-python, and the nodes provide the packages
+	Conda        bool              `json:"conda"`         // the interpreter and the packages have the same prefix
+	Prefixes     []string          `json:"prefixes"`      // the paths of sys.prefix that files or variables have
+	BasePrefixes []string          `json:"base_prefixes"` // likewise of sys.base_prefix
+	Variables    map[string]string `json:"variables"`     // of its activation
+	Excluded     []string          `json:"excluded"`      // the modules of the packages that the user has excluded
 }
 
 // Part is a tar file with the installed files of one package. Its folder site/ is site-packages, and prefix/ is
@@ -54,6 +71,9 @@ type Part struct {
 	Size    int64  `json:"size"` // bytes
 	Kind    string `json:"kind"`
 	Fits    string `json:"fits"`
+
+	Files []PartFile `json:"files"` // those that are too large for the tar file
+	Moved []string   `json:"moved"` // the paths of the files that name a prefix or the interpreter
 
 	Modules        []string `json:"modules"` // those at the top
 	RequiresPython string   `json:"requires_python"`
@@ -68,6 +88,14 @@ type Part struct {
 	Summary string            `json:"summary"`
 }
 
+// PartFile is a large file of a Part. The cluster stores it as it is, so nodes use their copy without unpacking it.
+type PartFile struct {
+	Path    string `json:"path"` // as in the tar file
+	SHA256  string `json:"sha256"`
+	Size    int64  `json:"size"` // bytes
+	Program bool   `json:"program"`
+}
+
 // EnvironmentInfo describes the Environment of a release.
 type EnvironmentInfo struct {
 	ID       string `json:"id"` // changes with the content of any part, and with the version of Python
@@ -79,12 +107,14 @@ type EnvironmentInfo struct {
 var (
 	partName      = regexp.MustCompile(`^[\w][\w.+!~-]{0,199}$`) // installers get it as an argument
 	partDigest    = regexp.MustCompile(`^[0-9a-f]{64}$`)
+	prefixPath    = regexp.MustCompile(`^/[^\x00]{1,1000}$`)
+	variableText  = regexp.MustCompile(`^\w+=[^\x00]*$`)
 	pythonVersion = regexp.MustCompile(`^3\.\d{1,2}\.\d{1,3}$`)
 )
 
 // ReadEnvironment returns the Environment of the pack in dir, or nil if it has none.
 func ReadEnvironment(dir string) (*Environment, error) {
-	text, err := readFile(filepath.Join(dir, EnvironmentFile))
+	text, err := textfile.ReadAtMost(filepath.Join(dir, EnvironmentFile), maxEnvironmentFile)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, nil
 	}
@@ -101,6 +131,12 @@ func ReadEnvironment(dir string) (*Environment, error) {
 	return e, nil
 }
 
+// BringsPackages reports whether the pack in dir has an Environment that replaces its requirements.
+func BringsPackages(dir string) bool {
+	e, _ := ReadEnvironment(dir) // opening the pack reports the error
+	return e != nil && !e.OnlyPython
+}
+
 func (e *Environment) validate() error {
 	switch python := e.Python; {
 	case !pythonVersion.MatchString(python.Version) || len(python.Platform) > maxText:
@@ -110,6 +146,19 @@ func (e *Environment) validate() error {
 	case len(e.Parts) > MaxParts:
 		return fmt.Errorf("it has %d packages, but the limit is %d", len(e.Parts), MaxParts)
 	}
+	for i, prefix := range slices.Concat(e.Prefixes, e.BasePrefixes) {
+		if i == maxPrefixes || !prefixPath.MatchString(prefix) {
+			return fmt.Errorf("the prefix %.80q is no absolute path, or there are more than %d", prefix, maxPrefixes)
+		}
+	}
+	size := 0
+	for name, value := range e.Variables {
+		if size += len(name) + len(value); size > maxActivation || strings.Contains(name, "=") ||
+			!variableText.MatchString(name+"="+value) {
+			return fmt.Errorf("the variable %.80q is not valid, or all have more than %d KiB", name, maxActivation>>10)
+		}
+	}
+	isWrong := func(f PartFile) bool { return !filepath.IsLocal(f.Path) || !partDigest.MatchString(f.SHA256) }
 	for i := range e.Parts {
 		p := &e.Parts[i]
 		if !partName.MatchString(p.Version) { // old installers allowed any text
@@ -117,7 +166,7 @@ func (e *Environment) validate() error {
 		}
 		if !partName.MatchString(p.Name) || !partDigest.MatchString(p.SHA256) || p.Size <= 0 || p.Size > 1<<40 ||
 			!slices.Contains([]string{PartPackage, PartPython, PartLibrary}, p.Kind) ||
-			!slices.Contains([]string{FitsAll, FitsPlatform, FitsPython}, p.Fits) {
+			!slices.Contains([]string{FitsAll, FitsPlatform, FitsPython}, p.Fits) || slices.ContainsFunc(p.Files, isWrong) {
 			return fmt.Errorf("the entry of the package %.80q is not valid", p.Name)
 		}
 	}

@@ -139,6 +139,9 @@ func (s *Store) touch(d Digest) bool {
 // the blob.
 func (s *Store) open(d Digest) (*os.File, error) {
 	f, err := os.Open(s.path(d))
+	if errors.Is(err, fs.ErrPermission) && os.Chmod(s.path(d), 0o555) == nil { // a task has changed the mode of its link
+		f, err = os.Open(s.path(d))
+	}
 	if err != nil {
 		return nil, fmt.Errorf("open blob: %w", err)
 	}

@@ -78,8 +78,11 @@ func (s *Store) isTrusted(d Digest, file fs.FileInfo) bool {
 func (s *Store) Link(f *os.File, path string) error {
 	d, _ := ParseDigest(filepath.Base(f.Name()))
 	before, err := f.Stat()
-	isTrusted := err == nil && s.isTrusted(d, before)
-	if err := f.Chmod(0o644); err != nil {
+	if err != nil {
+		return err
+	}
+	isTrusted := s.isTrusted(d, before)
+	if err := f.Chmod(before.Mode() | 0o444); err != nil { // it may be a program under another name
 		return err
 	}
 	if err := os.Link(f.Name(), path); err != nil {
@@ -91,6 +94,16 @@ func (s *Store) Link(f *os.File, path string) error {
 		s.verified[d] = verified{after, s.verified[d].at}
 	}
 	return nil
+}
+
+// IsLinked reports whether the file of a blob has another name, so that removing the blob would free nothing.
+func (s *Store) IsLinked(d Digest) bool {
+	info, err := os.Stat(s.path(d))
+	if err != nil {
+		return false
+	}
+	_, links := changeOf(info)
+	return links > 1
 }
 
 // check returns ErrDigest and removes the blob if f, its file, is damaged. It leaves f at its start.

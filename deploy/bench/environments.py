@@ -4,6 +4,7 @@
 unchanged  the time to a program's first result once the nodes have its environment, beside prepared nodes
 transfer   the time until three new nodes have 300 MB of packages, beside tar and ssh to one host; needs root
 join       the time until twenty temporary nodes have 50 MB of packages, and which nodes have served them
+pytorch    the first result with PyTorch's 6 GB beside tar and ssh, later ones, memory and disk; needs root and 25 GB
 """
 
 from __future__ import annotations
@@ -24,7 +25,8 @@ from typing import Iterator
 
 import harness
 from harness import (
-    Cluster, Failure, Node, Processes, Table, attempt, family, log, new_parser, output, save, take_turns, within)
+    HERE, Cluster, Failure, Node, Processes, Table, attempt, family, log, megabytes, new_parser, output, save,
+    take_turns, within)
 from hosts import network, serve_ssh
 
 LOCAL = 'environment="local"'
@@ -33,8 +35,10 @@ LIBRARIES = ["numpy", "pandas", "scipy", "sklearn"]
 BULK = [f"bulk{i}" for i in range(10)]  # the distributions of a Venv
 SENT = "pytasks_blob_sent_bytes_total"
 # The program keeps its Executor open until its input ends, so that its release stays in use.
-SCRIPT = """import sys, pytasks, {modules}
-def work(): return [module.__name__ for module in [{modules}]], {edit}
+SCRIPT = """import sys, pytasks{at_top}
+def work():
+    import {modules}
+    return [module.__name__ for module in [{modules}]], {edit}
 if __name__ == "__main__":
     with pytasks.Executor({options}) as pool:
         print(pool.submit(work).result(), flush=True)
@@ -88,7 +92,10 @@ class Site(Cluster):
                         PYTASKS_CONTEXT="none", XDG_CACHE_HOME=str(self.folder / "cache"))
 
     def launch(self, name: str, python: object, modules: list[str], options: str, edit: int = 0) -> None:
-        (self.work / f"{name}.py").write_text(SCRIPT.format(modules=", ".join(modules), options=options, edit=edit))
+        """The program itself imports the modules, too, unless its name is lazy."""
+        names = ", ".join(modules)
+        text = SCRIPT.format(modules=names, at_top="" if name == "lazy" else ", " + names, options=options, edit=edit)
+        (self.work / f"{name}.py").write_text(text)
         self.start(name, python, "-B", f"{name}.py", pipe=True)
 
     def wait_result(self, name: str) -> None:
@@ -150,14 +157,14 @@ def unchanged(options: argparse.Namespace, _: Path) -> Iterator[tuple[str, float
                     yield f"{script} script: difference, s (goal: at most 0.2)", pair["local"] - pair["nodes"]
 
 
-def send_with_tar(program: Path, venv: Venv, rate: int) -> float:
+def send_with_tar(program: Path, folder: Path, rate: int) -> float:
     with Site(program) as site:
         caller, host = network(site, 2, rate)
         ssh = serve_ssh(site, host)
         os.sync()
         start = time.monotonic()
         with caller.entered():
-            site.output("bash", "-o", "pipefail", "-c", 'tar c -C "$0" . | "$@" tar x -C work', venv.site, *ssh)
+            site.output("bash", "-o", "pipefail", "-c", 'tar c -C "$0" . | "$@" tar x -C work', folder, *ssh)
         took = time.monotonic() - start
     return took
 
@@ -182,13 +189,75 @@ def send_with_pytasks(program: Path, venv: Venv, rate: int) -> float:
 
 
 def transfer(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, float]]:
-    venv, senders = Venv(scratch / "venv", 300), {"tar and ssh": send_with_tar, "pytasks": send_with_pytasks}
+    venv = Venv(scratch / "venv", 300)
     for number, rate in take_turns(options.rates, range(options.rounds)):
         link, seconds = f"{rate} Mbit/s" if rate else "no limit", {}
-        for _, name in take_turns(list(senders), [number]):
-            seconds[name] = senders[name](options.program, venv, rate)
+        for _, name in take_turns(["tar and ssh", "pytasks"], [number]):
+            seconds[name] = (send_with_pytasks(options.program, venv, rate) if name == "pytasks"
+                             else send_with_tar(options.program, venv.site, rate))
             yield f"{link}: {name}, s", seconds[name]
         yield f"{link}: ratio (goal: at most 3)", seconds["pytasks"] / seconds["tar and ssh"]
+
+
+def disk_use(folder: Path) -> int:
+    return int(output("du", "-sk", folder).split()[0])
+
+
+def first_result(site: Site, name: str, python: Path, options: str) -> float:
+    start = time.monotonic()
+    site.launch(name, python, ["torch"], options)
+    site.wait_result(name)
+    return time.monotonic() - start
+
+
+def send_pytorch(program: Path, python: Path, rate: int, name: str) -> tuple[float, float]:
+    """Returns the seconds until the first result, and the peak of the program's memory in MiB."""
+    with Site(program) as site:
+        caller, host = network(site, 2, rate)
+        site.output(program, "secret", "new", site.folder / "secret")
+        site.ip = host.ip
+        with host.entered():
+            site.grow(1, f"--secret-file={site.folder}/secret")
+        site.prepare_client()
+        os.sync()
+        with caller.entered():
+            took = first_result(site, name, python, LOCAL)
+        peak = megabytes(site.started[name].pid, "VmHWM") / 1.048576
+    return took, peak
+
+
+def pytorch(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, float]]:
+    python = Path(output(sys.executable, "-B", HERE.parents[1] / ".ci/tools.py", "pytorch").strip())
+    venv = python.parents[1]
+    output("sh", "-c", 'tar c "$0" | wc -c', venv)  # so that all find it in memory
+    for number, rate in take_turns([rate for rate in options.rates if not 0 < rate < 1000], range(options.rounds)):
+        link, took = f"{rate} Mbit/s" if rate else "no limit", {}
+        for _, name in take_turns(["tar and ssh", "eager", "lazy"], [number]):
+            if name == "tar and ssh":
+                took[name] = send_with_tar(options.program, venv, rate)
+            else:
+                took[name], peak = send_pytorch(options.program, python, rate, name)
+                yield f"peak of the {name} program, MiB (goal: under 300, beside PyTorch itself)", peak
+            yield f"{link}: {name}, s", took[name]
+        for name in "eager", "lazy":
+            yield f"{link}: {name}, ratio (goal: at most 1.5)", took[name] / took["tar and ssh"]
+    with Site(options.program) as site:
+        site.grow(1, f"--python={python}")
+        site.prepare_client()
+        seconds: dict[int, dict[str, float]] = {}
+        for number, source in take_turns(["nodes", "local"], range(options.rounds + 1)):  # round 0 warms up
+            pair = seconds.setdefault(number, {})
+            pair[source] = first_result(site, source, python, f'environment="{source}"')
+            site.finish(source)
+            site.wait_idle()
+            if number and len(pair) == 2:
+                yield from ((f"unchanged: {name}, s", value) for name, value in pair.items())
+                yield "unchanged: difference, s (goal: at most 0.5)", pair["local"] - pair["nodes"]
+        site.grow(2)
+        site.wait_prepared("local")
+        site.wait_idle()
+        for name, node in zip(["the voter", "a node without a vote (goal: at most 1.2)"], site.nodes):
+            yield f"times its size on {name}", disk_use(node.folder) / disk_use(venv)
 
 
 def sent_bytes(nodes: list[Node]) -> float:
@@ -222,7 +291,7 @@ def join(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, floa
 
 
 def main() -> int:
-    parser, rows = new_parser(__doc__), {"unchanged": unchanged, "transfer": transfer, "join": join}
+    parser, rows = new_parser(__doc__), {"unchanged": unchanged, "transfer": transfer, "join": join, "pytorch": pytorch}
     add = parser.add_argument
     add("--rows", nargs="+", choices=list(rows), default=list(rows), help="what to measure")
     add("--rounds", type=within(1, 1000), default=3, help="how often to measure each case")

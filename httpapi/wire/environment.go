@@ -14,12 +14,13 @@ type EnvironmentParts struct {
 	Parts    []EnvironmentPart `json:"parts"`
 }
 
-// EnvironmentPart is a tar file with the installed files of one package.
+// EnvironmentPart is a tar file with the installed files of one package, or one large file.
 type EnvironmentPart struct {
 	Name   string `json:"name,omitempty"`
 	SHA256 string `json:"sha256"`
 	Size   int64  `json:"size" doc:"In bytes."`
 	Native bool   `json:"native,omitempty" doc:"It has compiled code, which is useless on other platforms."`
+	File   bool   `json:"file,omitempty" doc:"It is one large file of the package, which nodes do not unpack."`
 }
 
 // MissingParts is the answer to POST /environments/check.

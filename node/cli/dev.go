@@ -22,6 +22,8 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"pytasks/node/cli/internal/term"
+	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/node/internal/remembered"
@@ -74,7 +76,7 @@ func (c *cli) makePrivate(cfg *config.Config, flags *pflag.FlagSet) {
 		cfg.LogLevel = "error"
 	}
 	if !isSet("python", "PYTASKS_PYTHON") {
-		cfg.Python = userPython(os.Args[0], c.getenv)
+		cfg.Python = c.userPython(".")
 	}
 	cfg.DrainTimeout, cfg.MinFreeDisk = 0, privateFreeDisk
 }
@@ -491,30 +493,13 @@ func exitAs(status syscall.WaitStatus) {
 	os.Exit(128 + int(status.Signal()))
 }
 
-// userPython returns the interpreter that the user means: that of the environment from which they have
-// started this program, or else of the active one. command is the program as they have typed it. Links
-// are not followed, because pipx links to an environment that has none of the user's packages.
-func userPython(command string, getenv func(string) string) string {
-	var prefixes []string
-	if path, err := exec.LookPath(command); err == nil {
-		if path, err = filepath.Abs(path); err == nil && isEnvironment(filepath.Dir(filepath.Dir(path))) {
-			prefixes = append(prefixes, filepath.Dir(filepath.Dir(path)))
-		}
+// userPython returns the user's interpreter for a file or folder. It names one that `python3` would not start.
+func (c *cli) userPython(source string) string {
+	python := userpython.Find(source, c.getenv)
+	if first, _ := exec.LookPath("python3"); python.Why != "" && python.Path != first {
+		fmt.Fprintln(c.err, "pytasks: using "+term.Printable(python.String()))
 	}
-	for _, prefix := range append(prefixes, getenv("VIRTUAL_ENV")) {
-		if python, err := exec.LookPath(filepath.Join(prefix, "bin", "python3")); prefix != "" && err == nil {
-			return python
-		}
-	}
-	return "python3"
-}
-
-// isEnvironment reports whether a folder is a virtual environment or one of conda.
-func isEnvironment(dir string) bool {
-	return slices.ContainsFunc([]string{"pyvenv.cfg", "conda-meta"}, func(name string) bool {
-		_, err := os.Stat(filepath.Join(dir, name))
-		return err == nil
-	})
+	return python.Path
 }
 
 // describePython prints a pythonSetup on its last line. With an argument, it also looks for folders.

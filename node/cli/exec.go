@@ -22,6 +22,7 @@ import (
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/execrun"
+	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/term"
 	"pytasks/taskpacks/process"
@@ -78,6 +79,7 @@ if pytasks itself fails.`,
   find . -name '*.wav' -print0 | pytasks exec -0 flac
   pytasks exec --csv --header : --halt soon,fail=1 './align {reads} > {sample}.bam' :::: samples.csv
   pytasks exec --folder . 'make {}' ::: figures tables
+  pytasks exec --environment local 'python train.py --lr {}' ::: 0.1 0.01
   pytasks exec --gpu 1 nvidia-smi`,
 	})
 	flags := cmd.Flags()
@@ -113,6 +115,8 @@ if pytasks itself fails.`,
 	flags.BoolVar(&o.run.Tag, "tag", false, "start each line of output with the arguments")
 	flags.StringVar(&o.run.Folder.Path, "folder", "", "send this whole folder, and apply what the commands change in it; "+
 		`"" sends none (default: folder under [tool.pytasks] in pyproject.toml)`)
+	flags.Var(localenv.Flag{To: &o.run.Environment}, "environment", "with local, commands run in your Python environment, "+
+		"with its programs (default: environment under [tool.pytasks] in pyproject.toml, or nodes)")
 	flags.StringArrayVar(&o.inputs, "input", nil, "also send this file or folder; may have placeholders; can be repeated")
 	flags.BoolVar(&o.run.OnlyInputs, "only-inputs", false, "send only what --input names, and check no paths")
 	flags.StringArrayVar(&o.run.Shared, "shared", nil, "absolute paths in this folder mean the nodes' files; can be repeated")

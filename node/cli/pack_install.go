@@ -22,6 +22,7 @@ import (
 	"pytasks/httpapi"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/term"
+	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
@@ -178,11 +179,14 @@ func (c *cli) environmentFlag(cmd *cobra.Command) {
 // addPackages returns the Python packages of this machine for the archive of a script or folder, or nil if it gets
 // those of the nodes.
 func (c *cli) addPackages(
-	ctx context.Context, api *client.Client, source string, archive []byte, b *term.Bar,
+	ctx context.Context, api *client.Client, source string, archive []byte, needsPython bool, b *term.Bar,
 ) (*localenv.Environment, error) {
 	return localenv.Add(ctx, archive, localenv.Options{
-		Source: source, Asked: c.environment, IsDefault: api.Remembered() != nil, WriteClient: writeClient,
-		Messages: b.Above(c.err),
+		Source: source, Asked: c.environment, IsDefault: api.Remembered() != nil, NeedsPython: needsPython,
+		Config: userpython.Config{
+			WriteClient: writeClient, Forward: api.Forward, Bar: b,
+			Say: func(line string) { fmt.Fprintln(b.Above(c.err), term.Printable(line)) },
+		},
 	})
 }
 
@@ -190,18 +194,48 @@ func (c *cli) addPackages(
 func (c *cli) installWithPackages(
 	ctx context.Context, api *client.Client, source string, archive []byte, query url.Values, b *term.Bar,
 ) (*httpapi.PackView, error) {
-	packages, err := c.addPackages(ctx, api, source, archive, b)
+	install := func(packages *localenv.Environment) (*httpapi.PackView, error) {
+		if packages != nil {
+			defer packages.Close()
+			if err := packages.Send(ctx); err != nil {
+				return nil, err
+			}
+			archive = packages.Archive
+		}
+		return api.InstallArchive(ctx, archive, archiveType(archive), query, b.Upload(source, len(archive)))
+	}
+	packages, err := c.addPackages(ctx, api, source, archive, false, b)
 	if err != nil {
 		return nil, err
 	}
-	if packages != nil {
-		defer packages.Close()
-		if err := packages.Send(ctx, api, b.Update); err != nil {
-			return nil, err
-		}
-		archive = packages.Archive
+	p, refused := install(packages)
+	_, noProject := os.Stat(filepath.Join(source, "pyproject.toml"))
+	if packages != nil || noProject != nil || query.Has("sha256") || !lacksPython(ctx, api, p, refused) {
+		return p, refused
 	}
-	return api.InstallArchive(ctx, archive, archiveType(archive), query, b.Upload(source, len(archive)))
+	// Only now, because without the interpreter, a project has the same release on every machine.
+	if packages, err = c.addPackages(ctx, api, source, archive, true, b); packages == nil {
+		return p, cmp.Or(err, refused)
+	}
+	return install(packages)
+}
+
+// lacksPython reports whether a node has no Python for a project, given the outcome of its installation. Nodes
+// find that out before they install its packages.
+func lacksPython(ctx context.Context, api *client.Client, p *httpapi.PackView, err error) bool {
+	const patience, pause = 5 * time.Second, 50 * time.Millisecond
+	says := func(text string) bool { return strings.Contains(text, "the project requires Python ") }
+	for end := time.Now().Add(patience); err == nil; p, err = api.Release(ctx, p.Name, p.Release) {
+		done, waiting := splitPreparing(p.Nodes, nil)
+		if slices.ContainsFunc(p.Warnings, says) ||
+			slices.ContainsFunc(done, func(n httpapi.PackNode) bool { return says(n.Error) }) {
+			return true
+		}
+		if len(waiting) == 0 || time.Now().After(end) || client.Pause(ctx, pause) != nil {
+			return false
+		}
+	}
+	return err != nil && says(err.Error())
 }
 
 func folderName(path string) string {

@@ -53,6 +53,9 @@ The Python environments of packs with requirements are kept in pytasks/envs in y
 		if err != nil {
 			return err
 		}
+		if !cmd.Flags().Changed("python") && c.getenv("PYTASKS_PYTHON") == "" {
+			cfg.Python = c.userPython(dir)
+		}
 		scratch, err := os.MkdirTemp("", "pytasks-pack-")
 		if err != nil {
 			return fmt.Errorf("create a temporary folder: %w", err)

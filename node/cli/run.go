@@ -29,6 +29,7 @@ import (
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
+	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/taskpacks"
@@ -411,7 +412,7 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 	if _, err := os.Stat(file); err != nil {
 		return nil, err
 	}
-	python, err := exec.LookPath("python3")
+	python, err := exec.LookPath(userpython.Find(file, os.Getenv).Path)
 	if err != nil {
 		return nil, fmt.Errorf("to find out what %s imports, this machine needs Python 3.8 or later: %w", file, err)
 	}
@@ -444,7 +445,7 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 func (c *cli) send(ctx context.Context, api *client.Client, s *localScript) (*httpapi.PackView, error) {
 	b := c.progressBar("sending " + s.Name)
 	defer b.Close()
-	packages, err := c.addPackages(ctx, api, s.file, s.archive, b)
+	packages, err := c.addPackages(ctx, api, s.file, s.archive, false, b)
 	if err != nil {
 		return nil, err
 	}
@@ -457,7 +458,7 @@ func (c *cli) send(ctx context.Context, api *client.Client, s *localScript) (*ht
 	if !isNotFound(err) {
 		return p, err
 	}
-	if err := packages.Send(ctx, api, b.Update); err != nil {
+	if err := packages.Send(ctx); err != nil {
 		return nil, err
 	}
 	p, err = api.InstallArchive(ctx, s.archive, archiveType(s.archive), url.Values{}, b.Upload(s.Name, len(s.archive)))

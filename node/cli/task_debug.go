@@ -51,7 +51,10 @@ with your rights and without a sandbox, so the command asks first if the code or
 		if err := c.confirmCode(ctx, t, *yes); err != nil {
 			return err
 		}
-		return c.debugTask(ctx, api, t, cmp.Or(*interpreter, userPython(os.Args[0], c.getenv)))
+		if *interpreter == "" {
+			*interpreter = c.userPython(".")
+		}
+		return c.debugTask(ctx, api, t, *interpreter)
 	})
 	return c.completeFirst(cmd, completeIDs)
 }

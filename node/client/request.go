@@ -43,6 +43,7 @@ type request struct {
 	json         any // the body as JSON; replaces body
 	body         []byte
 	file         string        // path of a file to send as the body; replaces body
+	stream       *singleUse    // replaces body
 	contentType  string        // of body; default JSON
 	key          string        // Idempotency-Key header, if not empty
 	wait         time.Duration // ?wait=: how long the node may wait for a task to finish
@@ -201,7 +202,10 @@ func (c *Client) send(ctx context.Context, base string, r request) (*http.Respon
 	if progress, ok := ctx.Value(progressKey{}).(func(sent, size int64)); ok && req.ContentLength > 0 {
 		req.Body = countSent(req.Body, req.ContentLength, progress)
 	}
-	if r.body != nil {
+	if r.stream != nil {
+		req.Body, req.ContentLength, req.GetBody = io.NopCloser(r.stream), -1, nil
+	}
+	if r.body != nil || r.stream != nil {
 		req.Header.Set("Content-Type", cmp.Or(r.contentType, "application/json"))
 	}
 	if r.key != "" {

@@ -161,7 +161,7 @@ type Config struct {
 	AllowPrivate bool
 	// MaxPack is the largest archive of a pack in bytes. Default: 64 MiB.
 	MaxPack int64
-	// MaxEnvironment limits the Python packages that a script or pack brings, in bytes. Default: 0, which means 10 GiB.
+	// MaxEnvironment limits the Python packages that a script or pack brings, in bytes. Default: 0, which means 24 GiB.
 	MaxEnvironment int64
 	// EnvironmentQuota limits the different packages in all scripts and packs of a user. Default: 0, which
 	// means twice MaxEnvironment.
@@ -316,7 +316,7 @@ func DefaultDataDir(uid int, getenv func(string) string) string {
 
 // EnvironmentLimits returns MaxEnvironment and EnvironmentQuota, or their defaults.
 func (c *Config) EnvironmentLimits() (size, perUser int64) {
-	size = cmp.Or(c.MaxEnvironment, 10<<30)
+	size = cmp.Or(c.MaxEnvironment, 24<<30)
 	return size, cmp.Or(c.EnvironmentQuota, 2*min(size, 1<<60))
 }
 

@@ -103,7 +103,7 @@ func Options(c *Config) []Option {
 		{"index", "", "URLs or files that list packs by name", &c.Indexes},
 		{"allow-private", "", "allow downloads of packs from loopback and link-local addresses", &c.AllowPrivate},
 		{"max-pack", "", "largest archive of a pack", &c.MaxPack},
-		{"max-environment", "", "size limit for the Python packages that a program sends; 0 means 10 GiB", &c.MaxEnvironment},
+		{"max-environment", "", "size limit for the Python packages that a program sends; 0 means 24 GiB", &c.MaxEnvironment},
 		{"environment-quota", "", "quota for the Python packages of each user; 0 means twice --max-environment",
 			&c.EnvironmentQuota},
 		{"pack-timeout", "", "time limit for downloading, building and importing a pack", &c.PackTimeout},

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/httpapi"
@@ -34,6 +36,8 @@ type EnvironmentConfig struct {
 	Upload func(ctx context.Context, r io.Reader) (*fsm.Blob, error)
 	// Uploaded returns the size of such an upload, or fsm.ErrNotFound.
 	Uploaded func(ctx context.Context, digest [32]byte, user string) (int64, error)
+	// Renew gives such an upload another hour. It may be nil.
+	Renew func(ctx context.Context, b *fsm.Blob) error
 	// EndUpload lets such an upload go before its hour is over.
 	EndUpload func(ctx context.Context, b *fsm.Blob) error
 	// CheckSpace returns fsm.ErrDiskFull if this node has no room for more bytes.
@@ -42,6 +46,8 @@ type EnvironmentConfig struct {
 
 var errEnvironmentsNeedUpgrade = fsm.ErrUpgradeNeeded.WithMessage(`environment="local" needs the new release on all ` +
 	"nodes. Finish the upgrade of the cluster; `pytasks cluster status` shows what is missing.")
+
+const excludeSome = "list those that tasks do not need as exclude-packages under [tool.pytasks] in pyproject.toml"
 
 // UploadPart implements httpapi.Environments.
 func (i *Installer) UploadPart(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
@@ -53,15 +59,21 @@ func (i *Installer) MissingParts(ctx context.Context, e *wire.EnvironmentParts) 
 	const patience, pause = 10 * time.Second, 250 * time.Millisecond // until this node has deleted what they had
 	user, until := fsm.ActorFrom(ctx).GetUser(), time.Time{}
 	for {
-		_, missing, err := i.findParts(ctx, user, e)
+		stored, missing, err := i.findParts(ctx, user, e)
 		digests, size := []string{}, int64(0)
 		for _, p := range missing {
 			digests, size = append(digests, p.SHA256), size+p.Size
+			if !p.File { // it is also unpacked
+				size += p.Size
+			}
 		}
 		if err != nil || size == 0 {
 			return digests, err
 		}
-		if err = i.cfg.Environments.CheckSpace(2 * size); !errors.Is(err, fsm.ErrDiskFull) { // also unpacked
+		if until.IsZero() {
+			i.renew(ctx, stored)
+		}
+		if err = i.cfg.Environments.CheckSpace(size); !errors.Is(err, fsm.ErrDiskFull) {
 			return digests, err
 		}
 		if until.IsZero() && i.trim(ctx, user, 0, "") > 0 {
@@ -69,10 +81,24 @@ func (i *Installer) MissingParts(ctx context.Context, e *wire.EnvironmentParts) 
 		}
 		if time.Now().After(until) {
 			return nil, &httpapi.PackError{Message: fmt.Sprintf("node %s needs %s for your packages, but its disk is too "+
-				`full; free some space there, or use environment="nodes"`, i.cfg.Node, config.RoundSize(2*size))}
+				`full; free some space there, or %s`, i.cfg.Node, config.RoundSize(size), excludeSome)}
 		}
 		time.Sleep(pause)
 	}
+}
+
+// renew keeps the uploads among some parts. On a slow line, the other parts take hours, and the client asks again and
+// again in that time.
+func (i *Installer) renew(ctx context.Context, parts []*fsm.Blob) {
+	var group errgroup.Group
+	group.SetLimit(64)
+	listed := partsOf(i.releases())
+	for _, b := range parts {
+		if listed[blob.Digest(b.Digest)] == 0 && i.cfg.Environments.Renew != nil {
+			group.Go(func() error { return i.cfg.Environments.Renew(ctx, b) })
+		}
+	}
+	_ = group.Wait() // the installation reports a part that has gone
 }
 
 // findParts returns the parts of an environment that a user may refer to, and those that they must upload. Nodes have
@@ -87,7 +113,7 @@ func (i *Installer) findParts(
 		return nil, nil, err
 	}
 	listed, wanted := partsOf(i.releases()), map[blob.Digest]int64{}
-	var largest wire.EnvironmentPart
+	largest, sizes := "", map[string]int64{} // by package
 	for _, p := range e.Parts {
 		d, err := blob.ParseDigest(p.SHA256)
 		if err != nil || p.Size <= 0 || p.Size > 1<<40 {
@@ -97,8 +123,8 @@ func (i *Installer) findParts(
 		if wanted[d] != 0 || !isListed && p.Native && e.Platform != python.Platform {
 			continue
 		}
-		if p.Size > largest.Size {
-			largest = p
+		if sizes[p.Name] += p.Size; sizes[p.Name] > sizes[largest] {
+			largest = p.Name
 		}
 		if wanted[d] = p.Size; !isListed {
 			if size, err = i.cfg.Environments.Uploaded(ctx, d, user); err != nil && !errors.Is(err, fsm.ErrNotFound) {
@@ -113,8 +139,8 @@ func (i *Installer) findParts(
 	}
 	if size, limit := sizeOf(wanted), i.cfg.Environments.MaxSize; size > limit {
 		return nil, nil, &httpapi.PackError{Message: fmt.Sprintf("your packages have %s, but the limit is %s "+
-			`(--max-environment). The largest is %.80s with %s. Use a smaller virtual environment, or environment="nodes"`,
-			config.RoundSize(size), config.RoundSize(limit), largest.Name, config.RoundSize(largest.Size))}
+			`(--max-environment). The largest is %.80s with %s. Raise the limit, or %s`,
+			config.RoundSize(size), config.RoundSize(limit), largest, config.RoundSize(sizes[largest]), excludeSome)}
 	}
 	return stored, missing, i.checkQuota(user, wanted)
 }
@@ -214,10 +240,15 @@ func (i *Installer) partsFor(ctx context.Context, dir string) ([]*fsm.Blob, erro
 		}
 		return nil, err
 	}
+	if !i.awaitLevel(ctx, e.Level) {
+		return nil, errEnvironmentsNeedUpgrade
+	}
 	asked := &wire.EnvironmentParts{Platform: e.Python.Platform}
 	for _, p := range e.Parts {
-		asked.Parts = append(asked.Parts,
-			wire.EnvironmentPart{Name: p.Name, SHA256: p.SHA256, Size: p.Size, Native: p.Fits != taskpacks.FitsAll})
+		for _, f := range storedFiles(&p) {
+			asked.Parts = append(asked.Parts,
+				wire.EnvironmentPart{Name: p.Name, SHA256: f.SHA256, Size: f.Size, Native: p.Fits != taskpacks.FitsAll})
+		}
 	}
 	stored, missing, err := i.findParts(ctx, fsm.ActorFrom(ctx).GetUser(), asked)
 	if err == nil && len(missing) > 0 {
@@ -225,6 +256,15 @@ func (i *Installer) partsFor(ctx context.Context, dir string) ([]*fsm.Blob, erro
 			"machine that has it", missing[0].Name, taskpacks.EnvironmentFile)}
 	}
 	return stored, err
+}
+
+// pin keeps parts on this node while the log does not list their release yet.
+func (i *Installer) pin(parts []*fsm.Blob) (unpin func()) {
+	blobs := map[[32]byte]int64{}
+	for _, b := range parts {
+		blobs[[32]byte(b.Digest)] = b.Size
+	}
+	return i.loader.cfg.Blobs.Pin(blobs)
 }
 
 // keepParts makes sure that a majority of the voters has the parts of a new release. Those in other releases are
@@ -254,9 +294,18 @@ type releaseParts struct {
 }
 
 func (r releaseParts) Has(p *taskpacks.Part) bool {
-	return slices.ContainsFunc(r.stored, func(b *fsm.Blob) bool {
-		return b.Size == p.Size && hex.EncodeToString(b.Digest) == p.SHA256
-	})
+	for _, f := range storedFiles(p) {
+		isIt := func(b *fsm.Blob) bool { return b.Size == f.Size && hex.EncodeToString(b.Digest) == f.SHA256 }
+		if !slices.ContainsFunc(r.stored, isIt) {
+			return false
+		}
+	}
+	return true
+}
+
+// storedFiles returns the tar file of a part, and its large files.
+func storedFiles(p *taskpacks.Part) []taskpacks.PartFile {
+	return append([]taskpacks.PartFile{{SHA256: p.SHA256, Size: p.Size}}, p.Files...)
 }
 
 func (r releaseParts) Open(p *taskpacks.Part) (io.ReadCloser, error) {

@@ -2,7 +2,6 @@ package packs
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -12,7 +11,6 @@ import (
 	"net/http"
 	"os"
 	"path"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -164,6 +162,7 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 	if err != nil {
 		return httpapi.PackView{}, err
 	}
+	defer i.pin(parts)()
 	r, info, err := i.openWithDependencies(ctx, u, parts)
 	if err != nil {
 		return httpapi.PackView{}, packError(err)
@@ -214,49 +213,6 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 		i.loader.reopen(r)
 	}
 	return v, err
-}
-
-// openWithDependencies is openNew, but first tries an archive with packdir.AddDependencies, to which it then changes u.
-// If that fails, the pack may still work with the packages of the nodes' Python.
-func (i *Installer) openWithDependencies(
-	ctx context.Context, u *upload, parts []*fsm.Blob,
-) (r *release, info *taskpacks.PackInfo, err error) {
-	with, failure := i.addDependencies(ctx, u)
-	if with != nil {
-		defer with.discard()
-		if r, info, failure = i.openNew(ctx, with, parts); failure == nil {
-			u.packArchive = with.packArchive
-			return r, info, nil
-		}
-	}
-	if r, info, err = i.openNew(ctx, u, parts); err != nil {
-		return nil, nil, cmp.Or(failure, err)
-	}
-	if failure != nil {
-		u.warnings = append(u.warnings, "tasks get only the packages of the nodes' Python: "+failure.Error())
-	}
-	return r, info, nil
-}
-
-// addDependencies returns nil and no error if there are none to add.
-func (i *Installer) addDependencies(ctx context.Context, u *upload) (*upload, error) {
-	m, err := taskpacks.ReadManifest(u.dir, u.name, packdir.NameOf(u.root))
-	if err != nil {
-		return nil, err
-	}
-	if isAdded, err := packdir.AddDependencies(u.dir, m); !isAdded {
-		return nil, err
-	}
-	defer os.RemoveAll(filepath.Join(u.dir, taskpacks.ApplicationDir))
-	if !i.awaitLevel(ctx, fsm.Level5) {
-		return nil, errors.New("older nodes would ignore the dependencies in pyproject.toml; finish the upgrade of the " +
-			"cluster, or list them in requirements.txt")
-	}
-	with, body := &upload{packArchive: u.packArchive}, &limitedBuffer{left: i.cfg.MaxSize}
-	if err := archive.Pack(body, u.dir); err != nil {
-		return nil, err
-	}
-	return i.store(ctx, with, body, u.root)
 }
 
 // openNew opens a new release on this node. If it succeeds, the caller must call endInstall.

@@ -205,11 +205,7 @@ func (l *Loader) add(pack, id string, digest blob.Digest, size int64, parts []*f
 	r := l.releases[key]
 	if r == nil {
 		r = &release{key: key, pack: pack, id: id, digest: digest, size: size, parts: parts}
-		blobs := map[[32]byte]int64{digest: size}
-		for _, b := range parts {
-			blobs[[32]byte(b.Digest)] = b.Size
-		}
-		r.unpin = l.cfg.Blobs.Pin(blobs)
+		r.unpin = l.cfg.Blobs.Pin(map[[32]byte]int64{digest: size})
 		l.releases[key] = r
 	}
 	return r

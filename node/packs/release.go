@@ -31,7 +31,7 @@ type release struct {
 	digest blob.Digest
 	size   int64
 	parts  []*fsm.Blob // of its environment
-	unpin  func()      // allows the archive and the parts to be removed
+	unpin  func()      // allows the archive to be removed
 
 	opening sync.Mutex // held while the release is opened or closed
 

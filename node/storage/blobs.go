@@ -79,8 +79,9 @@ type Blobs struct {
 	used       usedValues
 	warnCopy   rate.Sometimes // in an outage, each result tries again every second
 
-	count     atomic.Int64  // on this disk, at the last check
-	transfers chan struct{} // has an element for each transfer of FetchAll that is running
+	count      atomic.Int64  // on this disk, at the last check
+	fetchedAll atomic.Int64  // when FetchAll was last called, because the node was to vote; in Unix seconds
+	transfers  chan struct{} // has an element for each transfer of FetchAll that is running
 
 	mu      sync.Mutex
 	missing map[blob.Digest]int64      // sizes of blobs that may have to be fetched; guarded by mu

@@ -152,12 +152,17 @@ func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 	if err != nil {
 		return nil, err
 	}
+	return b, f.Renew(ctx, b)
+}
+
+// Renew lets the actor in ctx refer to a stored file for an hour from now. The caller must check that it is theirs.
+func (f *Files) Renew(ctx context.Context, b *fsm.Blob) error {
 	put := &fsm.FilePut{Blob: b, KeepMs: keepUpload.Milliseconds()}
 	if f.state.Level() >= fsm.Level3 {
 		put.NodeId = f.blobs.cfg.NodeID
 	}
-	_, err = f.queue.Do(ctx, &fsm.Command{Kind: &fsm.Command_FilePut{FilePut: put}})
-	return b, err
+	_, err := f.queue.Do(ctx, &fsm.Command{Kind: &fsm.Command_FilePut{FilePut: put}})
+	return err
 }
 
 // FindFile returns the size of a file that a user may refer to: they have uploaded it, or a task

@@ -172,6 +172,7 @@ func (b *Blobs) findMissing() (referenced, stored map[blob.Digest]int64) {
 // vote. It leaves out blobs that no running node has. If ctx ends, running transfers continue, so the next
 // call takes less time.
 func (b *Blobs) FetchAll(ctx context.Context) error {
+	b.fetchedAll.Store(time.Now().Unix())
 	if err := b.cfg.Cluster.CatchUp(ctx); err != nil {
 		return err
 	}
@@ -278,11 +279,22 @@ func (b *Blobs) RemoveUnused(ctx context.Context) {
 	b.log.Debug("unused blobs removed", "blobs", removed)
 }
 
-// inUse returns a function that reports whether the state refers to a blob, or Pin keeps it.
+// inUse returns a function that reports whether the state refers to a blob, or Pin keeps it. A node that does
+// not vote needs the parts of environments only until it has unpacked them, and other new nodes have fetched them.
 func (b *Blobs) inUse(referenced map[blob.Digest]int64) func(blob.Digest) bool {
+	spare := map[blob.Digest]bool{}
+	if b.isCache() && time.Since(time.Unix(b.fetchedAll.Load(), 0)) > unusedChecks*checkBlobsEvery {
+		for _, p := range b.cfg.State.Packs() {
+			for _, r := range p.Releases {
+				for _, part := range r.Parts {
+					spare[blob.Digest(part.Digest)] = true
+				}
+			}
+		}
+	}
 	return func(d blob.Digest) bool {
 		_, ok := referenced[d]
-		return ok || b.isPinned(d)
+		return ok && (!spare[d] || b.store.IsLinked(d)) || b.isPinned(d)
 	}
 }
 

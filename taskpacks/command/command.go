@@ -49,7 +49,7 @@ func Open(dir string, m *taskpacks.Manifest, h *process.Host) (taskpacks.Pack, e
 		return taskpacks.Pack{}, fmt.Errorf("pack %s: its kind is %q, not %q", m.Name, m.Kind, taskpacks.PackCommand)
 	}
 	if m.Calls {
-		return openShell(m, h)
+		return OpenShell(m, h, process.Program{})
 	}
 	dir, err := filepath.Abs(dir)
 	if err != nil {

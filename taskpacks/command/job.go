@@ -241,13 +241,15 @@ const linger = 5 * time.Second
 type shell struct {
 	host *process.Host
 	bash string // an absolute path
+	base process.Program
 
 	mu      sync.Mutex
 	locales []string // those of this machine, as plainLocale writes them; nil until known; guarded by mu
 }
 
-// openShell returns a pack that runs the commands of its callers. A task's type ends in the name of its program.
-func openShell(m *taskpacks.Manifest, h *process.Host) (taskpacks.Pack, error) {
+// OpenShell returns a pack that runs the commands of its callers. A task's type ends in the name of its program.
+// Each command gets the Env and the Read of base.
+func OpenShell(m *taskpacks.Manifest, h *process.Host, base process.Program) (taskpacks.Pack, error) {
 	bash, err := findProgram(nil, "bash")
 	if err != nil {
 		return taskpacks.Pack{}, fmt.Errorf("pack %s: %w", m.Name, err)
@@ -259,7 +261,7 @@ func openShell(m *taskpacks.Manifest, h *process.Host) (taskpacks.Pack, error) {
 	for _, name := range []string{"dir", "files", "stdin", "env", "locale", "umask"} {
 		spec.Params = append(spec.Params, taskpacks.Param{Name: name, Type: taskpacks.Type{Kind: taskpacks.KindAny}})
 	}
-	s := &shell{host: h, bash: bash}
+	s := &shell{host: h, bash: bash, base: base}
 	return taskpacks.Pack{Name: m.Name, Version: m.Version, Funcs: []taskpacks.Func{taskpacks.NewFunc(spec, s.run)}}, nil
 }
 
@@ -357,7 +359,7 @@ func (s *shell) program(ctx context.Context, job *Job) (p process.Program, notes
 		script = "umask " + job.Umask + "; " + script
 	}
 	p.Argv = []string{s.bash, "--norc", "-c", "--", script, "bash"}
-	p.Linger = linger
+	p.Linger, p.Env, p.Read = linger, slices.Clip(s.base.Env), slices.Clip(s.base.Read)
 	call, _ := taskpacks.CallFrom(ctx)
 	for _, v := range job.Locale {
 		if _, name, _ := strings.Cut(string(v), "="); s.hasLocale(ctx, name) {

@@ -24,3 +24,6 @@ func AddDependencies(dir string, m *taskpacks.Manifest) (isAdded bool, err error
 	}
 	return project.AddDependencies(dir)
 }
+
+// IgnoresDependencies reports whether an installed pack lists dependencies that nodes do not install.
+func IgnoresDependencies(dir string) bool { return project.IgnoresDependencies(dir) }

@@ -90,7 +90,7 @@ func (r *Runtime) OpenWithParts(
 	case taskpacks.PackPython:
 		err = r.openPython(ctx, dir, packages, parts, opened)
 	case taskpacks.PackCommand:
-		opened.Pack, err = command.Open(dir, m, r.processes)
+		err = r.openCommand(ctx, dir, parts, opened)
 	case taskpacks.PackWASM:
 		err = r.openWASM(ctx, dir, opened)
 	default:
@@ -147,12 +147,31 @@ func checkSchedules(p taskpacks.Pack) error {
 	return nil
 }
 
-func (r *Runtime) openPython(ctx context.Context, dir string, packages []string, parts python.Parts, opened *Opened) error {
-	p, err := python.Open(ctx, python.Options{
-		Dir: dir, Manifest: opened.Manifest, Host: r.processes, Envs: r.cfg.EnvDir, Python: r.cfg.Python,
+func (r *Runtime) pythonOptions(dir string, m *taskpacks.Manifest, packages []string, parts python.Parts) python.Options {
+	return python.Options{
+		Dir: dir, Manifest: m, Host: r.processes, Envs: r.cfg.EnvDir, Python: r.cfg.Python,
 		Packages: packages, Interpreters: &r.interpreters, Parts: parts, Shipments: r.shipments,
-		Variables: func() ([]string, error) { return r.variables(opened.Manifest.Name) },
-	})
+		Variables: func() ([]string, error) { return r.variables(m.Name) },
+	}
+}
+
+func (r *Runtime) openCommand(ctx context.Context, dir string, parts python.Parts, opened *Opened) (err error) {
+	if opened.Pack, err = command.Open(dir, opened.Manifest, r.processes); err != nil || !opened.Manifest.Calls {
+		return err
+	}
+	env, err := python.Activate(ctx, r.pythonOptions(dir, opened.Manifest, nil, parts))
+	if env == nil {
+		return err
+	}
+	opened.Packages, opened.Warnings, opened.Environment, opened.Close = env.Packages, env.Warnings, env.Info, env.Close
+	if opened.Pack, err = command.OpenShell(opened.Manifest, r.processes, env.Program); err != nil {
+		return errors.Join(err, env.Close())
+	}
+	return nil
+}
+
+func (r *Runtime) openPython(ctx context.Context, dir string, packages []string, parts python.Parts, opened *Opened) error {
+	p, err := python.Open(ctx, r.pythonOptions(dir, opened.Manifest, packages, parts))
 	if err != nil {
 		return err
 	}

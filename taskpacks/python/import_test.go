@@ -76,7 +76,7 @@ func TestImportErrors(t *testing.T) {
 		if strings.Contains(got.Traceback, "runner-") || strings.Contains(got.Traceback, "importlib") {
 			t.Errorf("%s: the traceback shows more than the pack:\n%s", tt.name, got.Traceback)
 		}
-		if hint := strings.Contains(got.Error(), "; add its package to requirements.txt; or, "); hint != (tt.name == "missing") {
+		if hint := strings.Contains(got.Error(), "; add its package to requirements.txt"); hint != (tt.name == "missing") {
 			t.Errorf("%s: the error suggests requirements.txt: %v\n%v", tt.name, hint, got)
 		}
 	}

@@ -18,6 +18,7 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/rawjson"
 )
@@ -69,10 +70,9 @@ type ImportError struct {
 
 	script string // the file of a script, or ""
 	where  string // the node and the interpreter
-	hint   string // for a missing module, about the option environment
+	hint   string // for a missing module
 
 	isApplication bool
-	isShipped     bool // the pack has a taskpacks.Environment
 }
 
 // Error describes the exception in one line.
@@ -84,33 +84,42 @@ func (e *ImportError) Error() string {
 	if e.where != "" && dependsOnMachine(e.Type) {
 		text = e.where + ", " + text
 	}
-	if hint := cmp.Or(libraryHint(e.Message), gpuHint(e.Message)); hint != "" {
+	if hint := cmp.Or(libraryHint(e.Message), gpuHint(e.Message), e.hint); hint != "" {
 		return text + "; " + hint
 	}
-	if e.Type != "ModuleNotFoundError" || e.hint == "" || strings.Contains(e.Message, "'tasks.packs.") {
-		return e.withAdvice(text)
+	if e.isApplication {
+		return text + applicationHint(e)
 	}
-	if e.isShipped {
-		return text + "; " + e.hint
-	}
-	return e.withAdvice(text) + "; or, " + e.hint
+	return text
 }
 
-// withAdvice adds what the author of a pack can do about the error.
-func (e *ImportError) withAdvice(text string) string {
+// missingModule matches an error about a module, unless the worker has given a reason. It finds its first name.
+var missingModule = regexp.MustCompile(`No module named '(\w+)[\w.]*'($|[^:])`)
+
+// importHint names the change that gives tasks the module which a message is about. Without one, it returns "".
+func (p *Pack) importHint(message string) string {
+	m, s := missingModule.FindStringSubmatch(message), p.shipment
 	switch {
-	case e.isApplication:
-		return text + applicationHint(e)
-	case e.script != "" && e.Type == "ModuleNotFoundError":
-		return text + `; if it is a package, add it to the script's dependencies: see "Use other packages" in ` +
-			"docs/guide/scripts.md"
-	case e.Type != "ModuleNotFoundError", strings.Contains(e.Message, "'tasks.packs."): // a module of the pack
-		return text
-	case strings.HasSuffix(e.Message, "'celery'"):
-		return text + `; use "from pytasks import task" instead: see docs/migrate/celery.md.` +
+	case m == nil || strings.Contains(message, "'tasks.packs."): // a module of the pack
+		return ""
+	case s.hasPackages() && slices.Contains(s.Excluded, m[1]):
+		return "remove its package from exclude-packages under [tool.pytasks]"
+	case s.hasPackages() && slices.Contains(s.LeftOut, m[1]):
+		return "to send it, import it in your program"
+	case s.hasPackages():
+		return "install its package on your machine, and send the code again"
+	case p.app != nil || project.HasAddedDependencies(p.dir):
+		return "if it is a package, add it to the dependencies in pyproject.toml or to " + requirementsFile +
+			"; if it is a file of the project, check that .gitignore does not list it"
+	case p.script != "" && p.env.path != "":
+		return "add its package to the dependencies in the header of " + p.script
+	case p.script != "":
+		return `to give tasks the packages of your machine, use environment="local" or --environment local`
+	case m[1] == "celery":
+		return `use "from pytasks import task" instead: see docs/migrate/celery.md.` +
 			" A pack for the old pytasks can add celery to " + requirementsFile
 	}
-	return text + "; add its package to " + requirementsFile
+	return "add its package to " + requirementsFile
 }
 
 // dependsOnMachine reports whether an import that failed with this class of exception may work on another
@@ -176,13 +185,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 			shipment.close()
 		}
 	}()
-	var base interpreter
-	if shipment != nil {
-		err = shipment.choosePython(ctx)
-		base = shipment.base
-	} else {
-		base, err = o.Interpreters.find(ctx, o.Python, o.Envs, o.Host.Env()...)
-	}
+	base, err := o.choosePython(ctx, shipment)
 	if err != nil {
 		return nil, err
 	}
@@ -203,7 +206,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 		return nil, err
 	}
 	var env environment
-	if shipment != nil {
+	if shipment.hasPackages() {
 		env, err = shipment.open(ctx)
 	} else {
 		env, err = openEnvironment(ctx, base, o)
@@ -222,7 +225,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 		return nil, err
 	}
 	warnings := clientWarnings(env.client)
-	if shipment != nil {
+	if shipment.hasPackages() {
 		warnings = shipment.warnings()
 	}
 	for _, text := range warnings {
@@ -299,7 +302,7 @@ func (p *Pack) Test(ctx context.Context, out io.Writer, args ...string) error {
 // where says where an import has failed, because other nodes may have other packages. node may be empty.
 func (p *Pack) where(node string) string {
 	text := "with Python " + p.base.Version + " at " + p.base.Executable
-	if p.shipment != nil {
+	if p.shipment.hasPackages() {
 		text = "with Python " + p.base.Version + " and the packages of your machine"
 	} else if p.env.path != "" {
 		text += " in a virtual environment"
@@ -312,27 +315,23 @@ func (p *Pack) where(node string) string {
 
 // program returns the command that starts the runner for the pack.
 func (p *Pack) program(mode string) process.Program {
-	python, vars := p.base.Executable, []string(nil)
+	python, active := p.base.Executable, activate(p.host, p.base, p.env, p.shipment)
 	if p.env.path != "" {
 		python = pythonOf(p.env.path)
-		path := cmp.Or(lookup(p.host.Env(), "PATH"), os.Getenv("PATH"))
-		vars = []string{"VIRTUAL_ENV=" + p.env.path, "PATH=" + p.env.programs() + ":" + path}
 	}
-	vars = append(vars, p.shipment.variables()...)
+	vars := active.Env
 	if p.calls {
 		vars = append(vars, "_PYTASKS_CALLS=1")
 	}
 	if p.app != nil {
 		vars = append(vars, p.app.options)
 	}
-	options, startVars := p.flags.launch(p.base.Runner, p.host.Env())
+	options, startVars := p.flags.launch(p.base.Runner, slices.Concat(p.host.Env(), active.Env))
 	return process.Program{
 		Name: p.Name,
 		Argv: slices.Concat([]string{python}, options, []string{p.base.Runner, mode, p.dir, p.Name, p.script}),
 		Env:  append(vars, startVars...),
-		Read: slices.DeleteFunc(
-			append([]string{filepath.Dir(p.base.Runner), p.dir, p.env.path, p.env.outside.path}, p.base.Folders...),
-			func(path string) bool { return path == "" }),
+		Read: append(active.Read, p.dir),
 	}
 }
 
@@ -370,7 +369,7 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 		call, _ := taskpacks.CallFrom(ctx)
 		answer.Fatal.script, answer.Fatal.where = p.script, p.where(call.Node)
 		answer.Fatal.isApplication = p.app != nil
-		answer.Fatal.hint, answer.Fatal.isShipped = p.shipment.importHint(), p.shipment != nil
+		answer.Fatal.hint = p.importHint(answer.Fatal.Message)
 		return nil, answer.Fatal
 	}
 	for i := range answer.Specs { // the pack's code may have changed them
@@ -419,12 +418,12 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 			MaxResult: call.MaxResult, StartEnv: startEnv, Saved: len(call.Saved) > 0,
 			Concurrency: call.Concurrency, Parent: call.Parent, Traceparent: call.Traceparent,
 		})
-		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && slices.Contains(failed.Classes, "ImportError") {
+		// An import at the top of a script may fail, and raise a RuntimeError once a call needs it.
+		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && (slices.Contains(failed.Classes, "ImportError") ||
+			strings.Contains(failed.Message, " failed there: ModuleNotFoundError")) {
 			failed.Message += " (" + p.where(call.Node) + ")"
-			if hint := libraryHint(failed.Message); hint != "" {
+			if hint := cmp.Or(libraryHint(failed.Message), p.importHint(failed.Message)); hint != "" {
 				failed.Message += "; " + hint
-			} else if slices.Contains(failed.Classes, "ModuleNotFoundError") {
-				failed.Message += "; " + p.shipment.importHint()
 			}
 		}
 		return result, err
@@ -544,9 +543,6 @@ var missingVariable = regexp.MustCompile(`^KeyError: '[A-Z][A-Z0-9_]*'$|(?i:envi
 // applicationHint returns the end of the message for an application that cannot be imported.
 func applicationHint(e *ImportError) string {
 	switch {
-	case e.Type == "ModuleNotFoundError":
-		return "; if it is a package, add it to the dependencies in pyproject.toml or to " + requirementsFile +
-			"; if it is a file of the project, check that .gitignore does not list it"
 	case strings.HasPrefix(e.Message, "Unable to configure handler"):
 		return "; if it writes to a file, note that tasks cannot write to the project's folders: use " +
 			"logging.StreamHandler, whose output goes to the log of each task"

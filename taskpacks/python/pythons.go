@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -12,15 +13,15 @@ import (
 	"strings"
 
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/internal/pep440"
+	"pytasks/taskpacks/internal/project"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python/internal/trees"
 )
 
 // This file chooses among the Pythons of a node, and the one that a caller has sent.
 
-// newestMinor is the highest minor version of Python 3 to look for.
-const newestMinor = 30
+// The minor versions of Python 3 to look for.
+const oldestMinor, newestMinor = 8, 30
 
 // minorOf returns "3.11" for "3.11.7".
 func minorOf(version string) string { return version[:max(0, strings.LastIndex(version, "."))] }
@@ -60,19 +61,42 @@ func (o *Options) findOther(ctx context.Context, minor string, accept func(inter
 	return interpreter{}, false
 }
 
-// findAtLeast returns the node's default Python, or its newest one if only that is not older than a minor version.
-func (o *Options) findAtLeast(ctx context.Context, minor string) (interpreter, error) {
-	isAllowed := func(version string) bool {
-		ok, _ := pep440.Matches(version, ">="+minor)
-		return ok
-	}
+// findMatching returns the node's default Python, or its newest one that has some versions if the default does not.
+func (o *Options) findMatching(ctx context.Context, versions string) (interpreter, error) {
+	isAllowed := func(i interpreter) bool { return i.satisfies("", versions) == nil }
 	base, err := o.Interpreters.find(ctx, o.Python, o.Envs, o.Host.Env()...)
-	for n := newestMinor; err == nil && !isAllowed(base.Version) && isAllowed(fmt.Sprint("3.", n)); n-- {
-		if other, ok := o.findOther(ctx, fmt.Sprint("3.", n), func(interpreter) bool { return true }); ok {
+	for n := newestMinor; err == nil && !isAllowed(base) && n >= oldestMinor; n-- {
+		if other, ok := o.findOther(ctx, fmt.Sprint("3.", n), isAllowed); ok {
 			return other, nil
 		}
 	}
 	return base, err
+}
+
+// choosePython returns the interpreter for a pack. s may be nil. Programs that get no packages from their caller rely on
+// those of the node's default Python, so they get another one only if their requires-python rules that out.
+func (o *Options) choosePython(ctx context.Context, s *shipment) (interpreter, error) {
+	if s.hasPackages() {
+		err := s.choosePython(ctx)
+		return s.base, err
+	}
+	who, versions := cmp.Or(o.Manifest.Script, "the project"), ""
+	if app := o.Manifest.Application; app != nil {
+		versions = app.RequiresPython
+	} else if o.Manifest.Script != "" {
+		m, _ := readMetadata(filepath.Join(o.Dir, o.Manifest.Script), false) // applyMetadata reports the error
+		versions = m.RequiresPython
+	} else {
+		versions = project.RequiresPython(o.Dir)
+	}
+	base, err := o.findMatching(ctx, versions)
+	if err = cmp.Or(err, base.satisfies(who, versions)); s == nil || !errors.Is(err, taskpacks.ErrNotEligible) {
+		return base, err
+	}
+	if err = s.choosePython(ctx); err == nil {
+		s.compileSoon("")
+	}
+	return s.base, cmp.Or(err, s.base.satisfies(who, versions))
 }
 
 // choosePython sets s.base to the Python that is most like the caller's.
@@ -80,7 +104,7 @@ func (s *shipment) choosePython(ctx context.Context) (err error) {
 	minor, isSamePlatform := minorOf(s.Python.Version), s.Python.Platform == Platform
 	fits := func(i interpreter) bool { return i.ABI == s.Python.ABI || !isSamePlatform }
 	isSame := func(i interpreter) bool { return fits(i) && i.Version == s.Python.Version }
-	if same, ok := s.o.findOther(ctx, minor, isSame); ok {
+	if same, ok := s.o.findOther(ctx, minor, isSame); ok && !(s.Conda && isSamePlatform) {
 		s.base = same
 		return nil
 	}
@@ -90,12 +114,12 @@ func (s *shipment) choosePython(ctx context.Context) (err error) {
 	}
 	similar, hasSimilar := s.o.findOther(ctx, minor, fits)
 	switch {
-	case sent.problem == "" && (len(sent.Lacking) == 0 || !hasSimilar):
-		s.base = sent.interpreter
+	case sent.problem == "" && (len(sent.Lacking) == 0 || !hasSimilar || s.Conda):
+		s.base, s.pythonLayers = sent.interpreter, sent.layers
 	case hasSimilar:
 		s.base = similar
 	default:
-		if s.base, err = s.o.findAtLeast(ctx, minor); err != nil {
+		if s.base, err = s.o.findMatching(ctx, ">="+minor); err != nil {
 			return fmt.Errorf("%w. Your own Python cannot run here: %s", err, sent.problem)
 		}
 	}
@@ -105,19 +129,19 @@ func (s *shipment) choosePython(ctx context.Context) (err error) {
 // sentPython is the caller's interpreter on this node.
 type sentPython struct {
 	interpreter
+	layers  []layer
 	problem string // why it does not run here
 }
 
 // sentPython unpacks the caller's interpreter. Its error is for problems that may pass, such as a full disk.
 func (s *shipment) sentPython(ctx context.Context) (sentPython, error) {
-	key := []string{"python", s.Python.Executable, s.Python.Version, s.Python.ABI}
 	var parts []*taskpacks.Part
 	for i := range s.Parts {
 		if p := &s.Parts[i]; p.Kind == taskpacks.PartPython {
 			if !s.o.Parts.Has(p) || s.Python.Platform != Platform {
 				return sentPython{problem: fmt.Sprintf("it is for %s, and this node is %s", s.Python.Platform, Platform)}, nil
 			}
-			parts, key = append(parts, p), append(key, p.SHA256)
+			parts = append(parts, p)
 		}
 	}
 	if len(parts) == 0 || s.Python.Executable == "" {
@@ -127,13 +151,13 @@ func (s *shipment) sentPython(ctx context.Context) (sentPython, error) {
 	if err != nil {
 		return sentPython{}, err
 	}
+	key := append([]string{"python", s.Python.Executable, s.Python.Version, s.Python.ABI}, keyOf(layers, s.BasePrefixes)...)
 	_, sent, err := trees.Get(ctx, s.lease, key, func(dir string) (sent sentPython, err error) {
 		sent.Prefix = filepath.Join(dir, "prefix")
 		sent.Real = filepath.Join(sent.Prefix, s.Python.Executable)
 		sent.Executable, sent.Folders = sent.Real, []string{dir}
-		for _, l := range layers {
-			err = cmp.Or(err, trees.Link(filepath.Join(l.dir, "prefix"), dir, "prefix"))
-		}
+		sent.layers = layers
+		err = cmp.Or(os.Mkdir(sent.Prefix, 0o755), s.join(layers, s.BasePrefixes, sent.Prefix, "site"))
 		if err := cmp.Or(err, s.o.Host.Share(dir)); err != nil {
 			return sent, fmt.Errorf("unpack your Python: %w", err)
 		}

@@ -269,7 +269,8 @@ func (i *interpreter) satisfies(who, versions string) error {
 	if ok, err := pep440.Matches(i.Version, versions); err != nil {
 		return fmt.Errorf("%s: requires-python %q: use versions such as \">=3.11\"", who, versions)
 	} else if !ok {
-		return fmt.Errorf("%w: %s requires Python %s, and this node has %s; start it with --python and another version",
+		return fmt.Errorf("%w: %s requires Python %s, and this node has %s; send the code with a Python that fits, "+
+			"or install one on the node",
 			taskpacks.ErrNotEligible, who, versions, i.Version)
 	}
 	return nil
@@ -399,7 +400,7 @@ const (
 // CheckNew returns an error if a file that Open or an installer reads is beyond a limit, or if nodes may install other
 // packages than the author's own tool. Open does not check that, so that installed packs always load.
 func CheckNew(dir string, m *taskpacks.Manifest) error {
-	if exists(filepath.Join(dir, taskpacks.EnvironmentFile)) { // its requirements do not count
+	if taskpacks.BringsPackages(dir) { // its requirements do not count
 		var err error
 		if m.Script != "" {
 			_, err = readMetadata(filepath.Join(dir, m.Script), true)
@@ -469,7 +470,7 @@ func CheckBelowLevel5(dir string, m *taskpacks.Manifest) error {
 				"cluster, or depend on a wheel of it", name)
 		}
 	}
-	if !exists(filepath.Join(dir, taskpacks.EnvironmentFile)) && readScriptLock(dir, m.Script) != nil {
+	if !taskpacks.BringsPackages(dir) && readScriptLock(dir, m.Script) != nil {
 		return fmt.Errorf("older nodes would ignore %s.lock; finish the upgrade of the cluster, pin all packages in the "+
 			"dependencies, or set lock = false under [tool.pytasks]", m.Script)
 	}

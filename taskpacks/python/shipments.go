@@ -1,13 +1,17 @@
 package python
 
 import (
+	"cmp"
 	"context"
+	"fmt"
 	"io"
 	"log/slog"
 	"os"
 	"path/filepath"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
@@ -52,6 +56,15 @@ func NewShipments(dir string, host *process.Host, checkSpace func(size int64) er
 	return s
 }
 
+// KeepIn makes unpacked packages and their bytecode outlast the node, in a folder on the same disk. Call it first.
+func (s *Shipments) KeepIn(dir string) error {
+	dir, err := process.RealPath(dir)
+	if err != nil {
+		return err
+	}
+	return cmp.Or(s.store.KeepIn(dir), s.host.Sandbox().Admit(dir))
+}
+
 // Expect makes Run unpack a part whose pack has yet to come, while the caller sends the other parts. It does not block.
 func (s *Shipments) Expect(sha256 string, size int64, open func() (io.ReadCloser, error)) {
 	select {
@@ -64,19 +77,24 @@ func (s *Shipments) Expect(sha256 string, size int64, open func() (io.ReadCloser
 func (s *Shipments) Run(ctx context.Context) error {
 	tick := time.NewTicker(keepShipped)
 	defer tick.Stop()
+	var group errgroup.Group
+	group.SetLimit(unpacking)
 	for {
 		select {
 		case p := <-s.expected:
-			lease := s.store.Lease()
-			_, _ = s.unpack(ctx, lease, p) // its pack tries again, and reports the error
-			lease.Close()
+			group.Go(func() error {
+				lease := s.store.Lease()
+				defer lease.Close()
+				_, _ = s.unpack(ctx, lease, p) // a taskpacks.PartFile fails at once; the pack reports other errors
+				return nil
+			})
 		case <-tick.C:
 			s.failures.Clear()
 			if err := s.store.Sweep(keepShipped); err != nil {
 				s.log.Warn("could not remove unused packages of callers", "err", err)
 			}
 		case <-ctx.Done():
-			return nil
+			return group.Wait()
 		}
 	}
 }
@@ -92,21 +110,30 @@ func (s *Shipments) CheckSpace(size int64) error {
 
 // unpack returns the folder with the files of a part.
 func (s *Shipments) unpack(ctx context.Context, lease *trees.Lease, p part) (string, error) {
-	dir, _, err := trees.Get(ctx, lease, []string{"part", p.sha256}, func(dir string) (any, error) {
+	return trees.Keep(ctx, lease, []string{"part", s.modes(), p.sha256}, func(dir string) error {
 		file, err := p.open()
 		if err != nil {
-			return nil, err
+			return err
 		}
 		defer file.Close()
-		if err := s.CheckSpace(p.size); err != nil {
-			return nil, err
-		}
-		if err := trees.Unpack(ctx, file, p.size, dir, func() error { return s.CheckSpace(0) }); err != nil {
-			return nil, err
-		}
-		return nil, s.share(dir)
+		return cmp.Or(trees.Unpack(ctx, file, p.size, dir, s.CheckSpace), s.share(dir))
 	})
-	return dir, err
+}
+
+// addFiles returns a folder with the large files of a part.
+func (s *Shipments) addFiles(ctx context.Context, lease *trees.Lease, from Parts, files []taskpacks.PartFile) (string, error) {
+	return trees.Keep(ctx, lease, []string{"files", s.modes(), fmt.Sprintf("%#v", files)}, func(dir string) error {
+		for _, f := range files {
+			content, err := from.Open(&taskpacks.Part{SHA256: f.SHA256, Size: f.Size})
+			if err != nil {
+				return err
+			}
+			if err := cmp.Or(trees.Add(dir, f.Path, f.Program, content), content.Close(), ctx.Err()); err != nil {
+				return err
+			}
+		}
+		return s.share(dir)
+	})
 }
 
 // share is Host.Share for a folder that the node has filled itself. With the usual umask, tasks can read that already,
@@ -116,4 +143,12 @@ func (s *Shipments) share(dir string) error {
 		return s.host.Share(dir)
 	}
 	return s.host.Sandbox().Admit(filepath.Dir(dir))
+}
+
+// modes returns a text that changes if the node starts with settings under which share gives files other modes.
+func (s *Shipments) modes() string {
+	if s.isPublic {
+		return ""
+	}
+	return fmt.Sprint(s.host.Sandbox().SharedUser())
 }

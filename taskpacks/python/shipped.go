@@ -18,7 +18,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -26,6 +25,7 @@ import (
 	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python/client"
+	"pytasks/taskpacks/python/internal/relocation"
 	"pytasks/taskpacks/python/internal/trees"
 )
 
@@ -39,11 +39,7 @@ const (
 	// Platform is that of this node, as a taskpacks.Environment names it.
 	Platform = runtime.GOOS + "/" + runtime.GOARCH
 	// unpacking is how many parts a pack fetches and unpacks at the same time.
-	unpacking = 3
-	// maxCompile limits the time for the bytecode of one package, because all packs wait in one line.
-	maxCompile = 15 * time.Minute
-	// maxLeftOut limits the names of modules that a worker gets in one variable, in bytes.
-	maxLeftOut = 100 << 10
+	unpacking = 4
 )
 
 // Parts are the parts of a pack's taskpacks.Environment in the cluster.
@@ -60,11 +56,12 @@ type shipment struct {
 	o     *Options
 	lease *trees.Lease
 
-	base     interpreter
-	lacking  map[string][]string // the shared libraries that this node lacks, by package
-	layers   []layer             // of the environment
-	unusable []*taskpacks.Part   // optional packages that this node cannot have
-	unmet    []string            // packages that others require only on this node, and that it cannot have
+	base         interpreter
+	pythonLayers []layer             // of base, if the caller has sent it
+	lacking      map[string][]string // the shared libraries that this node lacks, by package
+	layers       []layer             // of the environment
+	unusable     []*taskpacks.Part   // optional packages that this node cannot have
+	unmet        []string            // packages that others require only on this node, and that it cannot have
 
 	stop      context.CancelFunc // ends the compiler
 	compilers sync.WaitGroup
@@ -97,6 +94,12 @@ func (s *shipment) close() {
 	}
 }
 
+// hasPackages reports whether tasks get the caller's packages. s may be nil.
+func (s *shipment) hasPackages() bool { return s != nil && !s.OnlyPython }
+
+// isConda reports whether the environment has its own interpreter, instead of being a virtual one.
+func (s *shipment) isConda() bool { return s.Conda && s.base.Prefix != "" }
+
 // open builds the environment for s.base. If the pack cannot import a package because this node lacks a library, it
 // tries again with a wheel from an index, which brings its libraries.
 func (s *shipment) open(ctx context.Context) (env environment, err error) {
@@ -122,10 +125,7 @@ func (s *shipment) open(ctx context.Context) (env environment, err error) {
 	if err := s.completeEditable(); err != nil {
 		return environment{}, err
 	}
-	compiling, stop := context.WithCancel(context.Background())
-	s.stop = stop
-	path := env.path
-	s.compilers.Go(func() { s.compile(compiling, path) })
+	s.compileSoon(env.path)
 	err = env.linkPrograms()
 	return env, err
 }
@@ -175,24 +175,28 @@ func (s *shipment) gather(ctx context.Context, broken map[string]string) error {
 	return err
 }
 
-// unpack returns the layers of some parts.
+// unpack returns the layers of some parts. The large files of each are a layer of their own.
 func (s *shipment) unpack(ctx context.Context, parts []*taskpacks.Part) ([]layer, error) {
-	layers := make([]layer, len(parts))
+	layers := make([][]layer, len(parts))
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(unpacking)
 	for _, i := range rand.Perm(len(parts)) { // so nodes that start together can fetch from each other
-		group.Go(func() (err error) {
+		group.Go(func() error {
 			p := parts[i]
-			layers[i].Part = p
 			open := func() (io.ReadCloser, error) { return s.o.Parts.Open(p) }
-			layers[i].dir, err = s.o.Shipments.unpack(ctx, s.lease, part{p.SHA256, p.Size, open})
+			dir, err := s.o.Shipments.unpack(ctx, s.lease, part{p.SHA256, p.Size, open})
+			if layers[i] = []layer{{p, dir}}; err == nil && len(p.Files) > 0 {
+				dir, err = s.o.Shipments.addFiles(ctx, s.lease, s.o.Parts, p.Files)
+				layers[i] = append(layers[i], layer{p, dir})
+			}
 			if err != nil {
 				return fmt.Errorf("unpack the package %s: %w", p.Name, err)
 			}
 			return nil
 		})
 	}
-	return layers, group.Wait()
+	err := group.Wait()
+	return slices.Concat(layers...), err
 }
 
 // site returns the path of site-packages in the environment.
@@ -200,10 +204,7 @@ func (s *shipment) site() string { return filepath.Join("lib", s.base.Library, "
 
 // assemble returns a virtual environment with s.layers, and sets s.lacking.
 func (s *shipment) assemble(ctx context.Context) (path string, err error) {
-	key := []string{"env", s.base.Real, s.base.Runner}
-	for _, l := range s.layers {
-		key = append(key, l.Name, l.dir)
-	}
+	key := append([]string{"env", s.base.Real, s.base.Runner, fmt.Sprint(s.Conda)}, keyOf(s.layers, s.Prefixes)...)
 	path, s.lacking, err = trees.Get(ctx, s.lease, key, func(dir string) (map[string][]string, error) {
 		if err := s.link(dir); err != nil {
 			return nil, fmt.Errorf("build the environment: %w", err)
@@ -219,33 +220,73 @@ func (s *shipment) assemble(ctx context.Context) (path string, err error) {
 	return path, err
 }
 
-// link writes a virtual environment as PEP 405 describes it. The module venv would run code outside of our control.
+// keyOf returns all that decides the result of join.
+func keyOf(layers []layer, prefixes []string) []string {
+	key := []string{fmt.Sprintf("%q", prefixes)}
+	for _, l := range layers {
+		key = append(key, l.Name, l.dir, fmt.Sprintf("%q", l.Moved))
+	}
+	return key
+}
+
+// join links some layers into dir, and makes their files name that folder instead of the caller's prefixes. site is the
+// path of site-packages in it.
+func (s *shipment) join(layers []layer, prefixes []string, dir, site string) error {
+	moved := map[string]bool{}
+	for _, l := range layers {
+		for top, at := range map[string]string{"site": site, "prefix": "."} {
+			if err := trees.Link(filepath.Join(l.dir, top), dir, at); err != nil {
+				return fmt.Errorf("add the package %s: %w", l.Name, err)
+			}
+			for _, name := range l.Moved {
+				if name, ok := strings.CutPrefix(name, top+"/"); ok {
+					moved[filepath.Join(at, name)] = true
+				}
+			}
+		}
+	}
+	root, err := os.OpenRoot(dir)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	for name := range moved {
+		if err := (relocation.Move{From: prefixes, To: dir}).File(root, name, s.o.Shipments.CheckSpace); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// link writes a conda environment, or a virtual one as PEP 405 describes it. The module venv would run code outside of
+// our control.
 func (s *shipment) link(dir string) error {
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return err
 	}
 	defer root.Close()
-	config := fmt.Sprintf("home = %s\ninclude-system-site-packages = false\nversion = %s\n",
-		filepath.Dir(s.base.Real), s.base.Version)
 	err = errors.Join(root.MkdirAll(s.site(), 0o755), root.Mkdir("bin", 0o755),
-		root.WriteFile("pyvenv.cfg", []byte(config), 0o444),
 		root.Symlink(filepath.Join(filepath.Dir(s.base.Runner), "pytasks"), filepath.Join(s.site(), "pytasks")))
+	layers, python := s.layers, s.base.Real
+	if s.isConda() {
+		layers, python = slices.Concat(s.pythonLayers, layers), filepath.Base(python)
+	} else {
+		config := fmt.Sprintf("home = %s\ninclude-system-site-packages = false\nversion = %s\n",
+			filepath.Dir(python), s.base.Version)
+		err = errors.Join(err, root.WriteFile("pyvenv.cfg", []byte(config), 0o444))
+	}
 	for _, name := range []string{"python", "python3", "python" + minorOf(s.base.Version)} {
-		err = errors.Join(err, root.Symlink(s.base.Real, filepath.Join("bin", name)))
+		if name != python {
+			err = errors.Join(err, root.Symlink(python, filepath.Join("bin", name)))
+		}
 	}
 	for _, name := range clientNames {
 		info := filepath.Join(s.site(), strings.ReplaceAll(name, "-", "_")+"-"+client.PackageVersion()+".dist-info")
 		metadata := fmt.Appendf(nil, "Metadata-Version: 2.1\nName: %s\nVersion: %s\n", name, client.PackageVersion())
 		err = errors.Join(err, root.Mkdir(info, 0o755), root.WriteFile(filepath.Join(info, "METADATA"), metadata, 0o444))
 	}
-	for _, l := range s.layers {
-		if err == nil {
-			err = errors.Join(trees.Link(filepath.Join(l.dir, "site"), dir, s.site()),
-				trees.Link(filepath.Join(l.dir, "prefix"), dir, "."))
-		}
-	}
-	return cmp.Or(err, s.o.Shipments.share(dir))
+	return cmp.Or(err, s.join(layers, s.Prefixes, dir, s.site()), s.o.Shipments.share(dir))
 }
 
 // step runs a step of shipped.py. p has its further options.
@@ -284,13 +325,22 @@ func (s *shipment) lackingLibraries(
 }
 
 // findBroken adds the packages to broken that the pack's imports cannot load. Many packages have modules that need a
-// library which few machines have, so a missing one alone is only worth a warning.
+// library which few machines have, so a missing one alone means nothing.
 func (s *shipment) findBroken(ctx context.Context, env string, broken map[string]string) error {
-	if len(s.lacking)+len(s.base.Lacking) == 0 {
+	if len(s.lacking)+len(s.base.Lacking) == 0 || len(s.Imports) == 0 {
 		return nil
 	}
-	program := process.Program{Argv: []string{pythonOf(env)}, Read: []string{env, filepath.Dir(s.base.Runner)}}
-	failures, _ := s.step(ctx, s.base, program, append([]string{"imports"}, s.Imports...)...) // describe reports a crash
+	program := activate(s.o.Host, s.base, environment{path: env}, s)
+	program.Argv = []string{pythonOf(env)}
+	args := append([]string{"imports"}, s.Imports...)
+	var failures []byte
+	// The store remembers a success for the next script. After a failure, somebody may install the library.
+	_, _, _ = trees.Get(ctx, s.lease, slices.Concat(args, program.Env), func(string) (_ any, err error) {
+		if failures, err = s.step(ctx, s.base, program, args...); len(failures) > 0 { // describe reports a crash
+			err = errors.New(string(failures))
+		}
+		return nil, err
+	})
 	failed := func(libraries []string) string {
 		return strings.Join(slices.DeleteFunc(slices.Clone(libraries), func(name string) bool {
 			return !strings.Contains(string(failures), name)
@@ -328,123 +378,66 @@ func (s *shipment) warnings() (texts []string) {
 		unusable = append(unusable, p.Name)
 	}
 	if len(unusable) > 0 {
-		texts = append(texts, "the node can neither use nor install your "+list(unusable)+"; your program may not need "+
-			"that, but if it does, import it there to see why")
+		texts = append(texts, "the node can neither use nor install your "+list(unusable)+"; if tasks do not need "+
+			"that, add it to exclude-packages under [tool.pytasks], or else import it in your program to see why")
+	}
+	if s.Conda && s.Python.Platform != Platform {
+		texts = append(texts, "tasks have only the Python packages of your conda environment, because its other programs "+
+			"are for "+s.Python.Platform+"; install those that tasks start on the node")
 	}
 	if len(s.unmet) > 0 {
 		texts = append(texts, "the node could not install "+list(s.unmet)+", which your packages require there")
 	}
-	users := slices.Collect(maps.Keys(s.lacking))
-	libraries := slices.Concat(append(slices.Collect(maps.Values(s.lacking)), s.base.Lacking)...)
-	if len(s.base.Lacking) > 0 {
-		users = append(users, "Python")
-	}
-	if len(libraries) > 0 {
-		texts = append(texts, "the node lacks "+list(libraries)+", so tasks cannot import some modules of "+list(users))
-	}
 	return texts
 }
 
-// completeEditable adds the other files of editable packages to a script. It has their modules as far as it imports
-// them, and these hide the whole package in the environment.
+// completeEditable adds the other files of editable packages to a pack, whose copy hides the one in the environment. A
+// script has their modules only as far as it imports them, and an application lacks those that are compiled.
 func (s *shipment) completeEditable() (err error) {
-	if s.o.Manifest.Script == "" {
-		return nil
+	folders := []string{"."}
+	if app := s.o.Manifest.Application; app != nil {
+		folders = app.Path
 	}
 	for _, l := range s.layers {
+		// In a part, site may be a link, which must not lead this process to other files.
+		if site, _ := os.Lstat(filepath.Join(l.dir, "site")); !l.Editable || site == nil || !site.IsDir() {
+			continue
+		}
 		for _, module := range l.Modules {
-			// In a part, site may be a link, which must not lead this process to other files.
-			site, _ := os.Lstat(filepath.Join(l.dir, "site"))
-			if l.Editable && site != nil && site.IsDir() && !strings.ContainsAny(module, "./") && module != "" &&
-				isDir(filepath.Join(s.o.Dir, module)) {
-				err = errors.Join(err, trees.Link(filepath.Join(l.dir, "site", module), s.o.Dir, module))
+			for _, folder := range folders {
+				at := filepath.Join(folder, module)
+				if !strings.ContainsAny(module, "./") && module != "" && isDir(filepath.Join(s.o.Dir, at)) {
+					err = errors.Join(err, trees.Link(filepath.Join(l.dir, "site", module), s.o.Dir, at))
+				}
 			}
 		}
 	}
 	return cmp.Or(err, s.o.Host.Share(s.o.Dir))
 }
 
-// compile adds bytecode to the environment, while tasks may already run. Callers send none, because it differs on
-// each machine. Without it, a worker needs seconds to import pandas.
-func (s *shipment) compile(ctx context.Context, env string) {
-	if s.base.Prefix != "" {
-		s.compileFolder(ctx, filepath.Join(s.base.Prefix, "lib"), s.base.Prefix, "lib")
-	}
-	for _, isOptional := range []bool{false, true} {
-		for _, l := range s.layers {
-			if l.Kind == taskpacks.PartPackage && l.Optional == isOptional {
-				s.compileFolder(ctx, filepath.Join(l.dir, "site"), env, s.site())
-			}
-		}
-	}
-}
-
-// compileFolder links the bytecode of source into the folder at below dir. If that fails, imports only take longer.
-func (s *shipment) compileFolder(ctx context.Context, source, dir, at string) {
-	// The key has the interpreter, because one that a caller has sent can write whatever it likes.
-	out, _, err := trees.Get(ctx, s.lease, []string{"bytecode", source, s.base.Real}, func(out string) (any, error) {
-		select {
-		case s.o.Shipments.compiling <- struct{}{}:
-			defer func() { <-s.o.Shipments.compiling }()
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-		ctx, cancel := context.WithTimeout(ctx, maxCompile)
-		defer cancel()
-		program := process.Program{
-			User: s.o.Host.NewUser(), Read: []string{filepath.Dir(source)}, Write: []string{out}, Background: true,
-		}
-		err := cmp.Or(s.o.Shipments.checkSpace(0), os.Remove(out), process.MakeFolder(out, program.User))
-		if err == nil {
-			_, err = s.step(ctx, s.base, program, "compile", source, filepath.Join(out, "files"))
-		}
-		return nil, cmp.Or(err, s.o.Host.Share(out))
-	})
-	if err != nil {
-		return
-	}
-	_, _, _ = trees.Get(ctx, s.lease, []string{"linked", out, dir}, func(string) (any, error) {
-		return nil, cmp.Or(trees.Link(filepath.Join(out, "files"), dir, at), s.o.Shipments.share(dir))
-	})
-}
-
-// variables returns those that runner/base/left_out.py gets. s may be nil.
-func (s *shipment) variables() []string {
-	if s == nil {
-		return nil
-	}
-	list := func(names []string) string {
-		text := strings.ReplaceAll(strings.Join(names, ","), "\x00", "")
-		return text[:min(len(text), maxLeftOut)]
-	}
-	var unusable []string
-	for _, p := range s.unusable {
-		unusable = append(unusable, p.Modules...)
-	}
-	return []string{"_PYTASKS_UNSENT=" + list(s.LeftOut), "_PYTASKS_UNUSABLE=" + list(unusable)}
-}
-
-// info returns nil if s is nil.
+// info returns nil unless s has packages.
 func (s *shipment) info() *taskpacks.EnvironmentInfo {
-	if s == nil {
+	if !s.hasPackages() {
 		return nil
 	}
 	info := &taskpacks.EnvironmentInfo{Python: s.Python.Version, Platform: s.Python.Platform}
 	sum := sha256.New()
 	fmt.Fprintln(sum, s.Python)
+	sizes := map[string]int64{}
 	for _, p := range s.Parts {
 		fmt.Fprintln(sum, p.SHA256)
-		info.Size += p.Size
+		sizes[p.SHA256] = p.Size
+		for _, f := range p.Files {
+			fmt.Fprintln(sum, f)
+			sizes[f.SHA256] = f.Size
+		}
+	}
+	for _, size := range sizes {
+		info.Size += size
+	}
+	if len(s.Variables) > 0 {
+		fmt.Fprintf(sum, "%q", s.Variables)
 	}
 	info.ID = hex.EncodeToString(sum.Sum(nil)[:16])
 	return info
-}
-
-// importHint says what to do about a module that tasks cannot find. s is nil if they have the node's packages.
-func (s *shipment) importHint() string {
-	if s == nil {
-		return `to give tasks the packages of your machine, use environment="local"`
-	}
-	return `tasks have those packages of your machine that the program mentions: install it there and import it, or ` +
-		`use environment="nodes" for the packages of the nodes`
 }

@@ -57,7 +57,13 @@ func (a *API) uploadPart(c *rest.Call) (any, error) {
 	if a.Environments == nil {
 		return nil, c.RefuseUpload(errNoEnvironments)
 	}
-	plain, err := gzip.NewReader(c.BeginUpload())
+	var plain io.Reader
+	var err error
+	if c.Request.Header.Get("Content-Type") == "application/deflate" { // gzip without its checksum, which costs the client time
+		plain = flate.NewReader(c.BeginUpload())
+	} else {
+		plain, err = gzip.NewReader(c.BeginUpload())
+	}
 	var b *fsm.Blob
 	if err == nil {
 		b, err = a.Environments.UploadPart(c.WithActor(c.Request.Context()), plain)
@@ -65,7 +71,7 @@ func (a *API) uploadPart(c *rest.Call) (any, error) {
 	_, isCorrupt := errors.AsType[flate.CorruptInputError](err)
 	if isCorrupt || errors.Is(err, gzip.ErrHeader) || errors.Is(err, gzip.ErrChecksum) ||
 		errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return nil, problem.BadRequest("The body must be a tar file that is compressed with gzip.")
+		return nil, problem.BadRequest("The body must be compressed with gzip, or have the type application/deflate.")
 	}
 	if err != nil {
 		return nil, problem.OfChange(err, "Send the package again: repeating the request is safe.")

@@ -72,8 +72,9 @@ func (a *API) Routes() []rest.Route {
 		},
 		{
 			Method: "POST", Pattern: "/environments/parts", Needs: auth.PacksWrite, Handle: a.uploadPart,
-			ID: "uploadEnvironmentPart", Summary: "Upload one Python package as a tar.gz file",
-			Doc:  "The answer describes the tar file. It is deleted after an hour unless a pack lists it by then.",
+			ID: "uploadEnvironmentPart", Summary: "Upload one Python package as a tar file, or one of its large files",
+			Doc: "The body is compressed with gzip, or as RFC 1951 describes if its type is application/deflate. The answer " +
+				"describes the content. That is deleted an hour after the last check that has it, unless a pack lists it.",
 			Body: rest.AnyFile, Answer: wire.EnvironmentPart{}, Errors: rest.Codes(packErrors, wire.CodeUploadQuota),
 		},
 		{

@@ -22,6 +22,11 @@ func Caller(fallback string) string { return cmp.Or(os.Getenv("PYTASKS_TEST_CALL
 // UV returns the path of uv. Its folder has no other program.
 func UV() string { return filepath.Join(cache, "pytasks-test/uv/uv") }
 
+// Program returns a program in the environment poetry or pytorch. "make test-full" installs those.
+func Program(environment, name string) string {
+	return filepath.Join(cache, "pytasks-test", environment, "bin", name)
+}
+
 // Debian is the system's Python. It has CPython's own tests, and the old releases of some libraries that
 // .ci/install lists.
 const Debian = "/usr/bin/python3"

@@ -101,7 +101,7 @@ func Pack(w io.Writer, dir string, o Options) (*Packed, error) {
 // and no requirements.txt. The lock file shows that its author runs it with just these packages.
 func AddDependencies(dir string) (isAdded bool, err error) {
 	has := func(name string) bool { return exists(filepath.Join(dir, name)) }
-	if has(requirementsFile) || has(taskpacks.EnvironmentFile) || !has("uv.lock") && !has("poetry.lock") {
+	if has(requirementsFile) || taskpacks.BringsPackages(dir) || !has("uv.lock") && !has("poetry.lock") {
 		return false, nil
 	}
 	p := &project{app: taskpacks.Application{Path: []string{"."}}}
@@ -126,6 +126,17 @@ func AddDependencies(dir string) (isAdded bool, err error) {
 // HasAddedDependencies reports whether the requirements of a plain pack are those from AddDependencies.
 func HasAddedDependencies(dir string) bool {
 	return exists(filepath.Join(dir, taskpacks.ApplicationRequirements)) && !exists(filepath.Join(dir, requirementsFile))
+}
+
+// RequiresPython returns the versions of Python for which a plain pack's dependencies are locked, or "" if it has none
+// from AddDependencies.
+func RequiresPython(dir string) string {
+	if HasAddedDependencies(dir) {
+		if file, _, err := readPyproject(dir); err == nil {
+			return file.about().RequiresPython
+		}
+	}
+	return ""
 }
 
 // plainSettings returns the settings for the dependencies of a pack that is no application.
@@ -230,11 +241,18 @@ func IgnoredOptions(dir string) (warnings []string) {
 		names := someOf(slices.Sorted(maps.Keys(file.Tool.Pytasks)))
 		warnings = append(warnings, fmt.Sprintf("%s: nodes ignore %s, %s", pyprojectFile, names, fix))
 	}
-	if len(file.about().Dependencies) > 0 && !exists(filepath.Join(dir, requirementsFile)) && !HasAddedDependencies(dir) {
+	if IgnoresDependencies(dir) {
 		warnings = append(warnings, pyprojectFile+": its dependencies are not installed; list them in "+requirementsFile+
 			", or set application = true under [tool.pytasks]")
 	}
 	return warnings
+}
+
+// IgnoresDependencies reports whether a plain pack lists dependencies, and gets the packages of the nodes' Python.
+func IgnoresDependencies(dir string) bool {
+	file, _, err := readPyproject(dir)
+	return err == nil && len(file.about().Dependencies) > 0 && !exists(filepath.Join(dir, requirementsFile)) &&
+		!HasAddedDependencies(dir) && !taskpacks.BringsPackages(dir)
 }
 
 // isPlainPack reports whether the top of a folder has a main.py, an __init__.py, or a module that imports pytasks.

@@ -38,9 +38,9 @@ if "_PYTASKS_PYTHONPATH" in os.environ or "_PYTASKS_PYTHONUSERBASE" in os.enviro
 
     add_paths()
 if "_PYTASKS_UNSENT" in os.environ:  # the packages are those of a caller
-    from _pytasks_runner.base.left_out import LeftOutModules
+    from _pytasks_runner.base import left_out
 
-    sys.meta_path.append(LeftOutModules(os.environ["_PYTASKS_UNSENT"], os.environ.get("_PYTASKS_UNUSABLE", "")))
+    left_out.install()
 
 
 def run_tests(pack, options):

@@ -10,6 +10,7 @@ import (
 
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/localfolder"
+	"pytasks/node/cli/internal/userpython"
 )
 
 // This file has what differs if a whole folder goes along. Then jobs have no inputs, and their outcomes no files.
@@ -18,8 +19,8 @@ func (r *run) openFolder(ctx context.Context) (err error) {
 	if r.Jobs == 1 {
 		r.delivered = make(chan struct{}, 1)
 	}
-	r.folder, err = localfolder.Open(ctx, localfolder.Config{
-		Option: r.Folder, WriteClient: r.WriteClient, Say: r.Say,
+	r.folder, err = localfolder.Open(ctx, r.Folder, userpython.Config{
+		Python: userpython.Find(r.Dir, r.Getenv), WriteClient: r.WriteClient, Say: r.Say,
 		Forward: func(w http.ResponseWriter, request *http.Request) {
 			if request.Method != http.MethodPost {
 				r.API.Forward(w, request)

@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
@@ -40,12 +41,13 @@ type input struct {
 // finder decides which files go along with each command.
 type finder struct {
 	*Config
-	scanner *cmdline.Scanner
-	warn    func(string)
-	inputs  map[inputKey]*input
-	scripts map[scriptKey]*script // nil for files that are none
-	checked map[string]bool       // programs
-	root    string                // the folder that goes along as a whole, or ""
+	scanner  *cmdline.Scanner
+	warn     func(string)
+	packages *localenv.Environment // may be nil
+	inputs   map[inputKey]*input
+	scripts  map[scriptKey]*script // nil for files that are none
+	checked  map[string]bool       // programs
+	root     string                // the folder that goes along as a whole, or ""
 
 	hasReplacedLink bool // see warnReplaced
 }
@@ -124,6 +126,9 @@ func (f *finder) checkVariables(names []string) {
 
 // staysHere reports whether a variable has a value here that commands do not get.
 func (f *finder) staysHere(name string) bool {
+	if f.packages != nil && name != "PATH" && slices.Contains(f.packages.Variables, name) {
+		return false
+	}
 	isSet := func(v string) bool { return strings.HasPrefix(v, name+"=") }
 	return f.Getenv(name) != "" && !slices.ContainsFunc(f.Env, isSet) && !slices.ContainsFunc(f.Locale, isSet) &&
 		name != "PWD" && name != "TMPDIR" && name != "_" && !strings.HasPrefix(name, "PYTASKS_")
@@ -141,6 +146,9 @@ func (f *finder) addAll(j *job, texts []string, c certainty) error {
 // add lets a file go along if a text names one. It also adds the folders on the way to it, even if the file does
 // not exist: the command may create it there.
 func (f *finder) add(j *job, text string, c certainty) error {
+	if c == wholeWord && !slices.ContainsFunc(j.inputs, func(in *input) bool { return in.isTree }) {
+		f.checkProgramPath(text)
+	}
 	if f.root != "" {
 		return f.checkOutside(text, c)
 	}

@@ -20,6 +20,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
@@ -53,6 +54,7 @@ type Config struct {
 	Environ    []string // all variables here, as KEY=value; they are not sent
 
 	Folder      localfolder.Option     // replaces Inputs, OnlyInputs, Target and Overwrite
+	Environment string                 // the value of --environment, or ""
 	Command     string                 // the text of Template
 	WriteClient func(dir string) error // writes the Python client into a folder
 
@@ -113,6 +115,7 @@ type run struct {
 	name     string // in the cluster; "" if that is too old to have runs
 	tag      string // of its tasks
 	release  string
+	packages *localenv.Environment // nil if the commands get those of the nodes
 	stdin    *taskpacks.File
 	uploader *uploader
 	hasTasks bool // the cluster may have some
@@ -150,6 +153,10 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 		}
 		defer r.folder.Close()
 	}
+	if err := r.openEnvironment(ctx); err != nil {
+		return 0, err
+	}
+	defer r.packages.Close()
 	earlierFailures, err := r.plan(ctx)
 	if err != nil {
 		return 0, err
@@ -202,7 +209,7 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 // left out commands that have failed.
 func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 	f := &finder{
-		Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn,
+		Config: r.Config, scanner: cmdline.NewScanner(r.Dir, r.Env), warn: r.warn, packages: r.packages,
 		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{}, checked: map[string]bool{},
 	}
 	if r.folder != nil {
@@ -295,7 +302,7 @@ func (r *run) leaveOutLogged() (earlierFailures bool, err error) {
 
 // prepare opens everything that the run needs.
 func (r *run) prepare(ctx context.Context) error {
-	_, r.release = pack()
+	_, r.release = r.pack()
 	hasRuns, err := r.connect(ctx)
 	if err != nil {
 		return err

@@ -78,14 +78,17 @@ func hasCode(err error, codes ...string) bool {
 }
 
 // pack returns the archive of the pack that runs commands, and its release.
-func pack() (archive []byte, release string) {
+func (r *run) pack() (archive []byte, release string) {
 	var out bytes.Buffer
 	files := zip.NewWriter(&out) // writing to a buffer cannot fail
 	manifest, _ := files.CreateHeader(&zip.FileHeader{Name: taskpacks.ManifestFile})
 	_, _ = manifest.Write([]byte(packManifest))
 	_ = files.Close()
-	sum := sha256.Sum256(out.Bytes())
-	return out.Bytes(), fmt.Sprintf("script+%x", sum[:16])
+	if archive = out.Bytes(); r.packages != nil {
+		archive = r.packages.Archive
+	}
+	sum := sha256.Sum256(archive)
+	return archive, fmt.Sprintf("script+%x", sum[:16])
 }
 
 // connect makes sure that the cluster can run commands, and reports whether it has runs.
@@ -111,18 +114,26 @@ func (r *run) connect(ctx context.Context) (hasRuns bool, err error) {
 }
 
 func (r *run) install(ctx context.Context) error {
-	archive, release := pack()
+	archive, release := r.pack()
+	var unsent error // Python has been patient already
 	err := patiently(ctx, func() error {
 		_, err := r.API.Release(ctx, packName, release)
-		if _, refused := errors.AsType[*client.APIError](err); refused {
-			_, err = r.API.InstallArchive(ctx, archive, "application/zip", url.Values{}, nil)
+		if _, refused := errors.AsType[*client.APIError](err); !refused {
+			return err
+		}
+		if unsent = r.packages.Send(ctx); unsent != nil {
+			return nil
+		}
+		p, err := r.API.InstallArchive(ctx, archive, "application/zip", url.Values{}, nil)
+		for i := 0; err == nil && i < len(p.Warnings); i++ {
+			r.warn(p.Warnings[i])
 		}
 		return err
 	})
 	if hasCode(err, wire.CodeBadPack) && strings.Contains(err.Error(), "must list its tasks") {
 		return errors.New("this node is too old for pytasks exec; upgrade all nodes of the cluster")
 	}
-	return err
+	return cmp.Or(unsent, err)
 }
 
 // submit queues all jobs, and passes them to queued in order. It starts their waits in g.

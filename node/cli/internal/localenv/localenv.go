@@ -1,26 +1,21 @@
-// Package localenv sends the Python packages of this machine along with a script or a pack, for --environment local.
+// Package localenv sends the Python packages of this machine along with a script, a pack or shell commands.
 // The Python client chooses and reads them, as it does for a program: see its _environment/command.py.
 package localenv
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
+	"regexp"
+	"slices"
 
-	"github.com/klauspost/compress/gzip"
-
-	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/term"
-	"pytasks/node/client"
+	"pytasks/node/cli/internal/userpython"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -45,59 +40,55 @@ func (f Flag) Set(value string) error {
 
 // Unlike other uses of the client, this one must see PYTHONPATH and `pip install --user`, so it runs without -I.
 const program = `import sys
-sys.path[:0 if getattr(sys.flags, "safe_path", False) else 1] = [sys.argv[1]]
+sys.path[:0 if getattr(sys.flags, "safe_path", False) else 1] = [sys.argv.pop()]
 from pytasks._environment.command import main
 from pytasks._program.script import zip_of
-main(zip_of, *sys.argv[2:])`
+main(zip_of, *sys.argv[1:])`
 
 // Options configure Add.
 type Options struct {
-	Source      string                 // the script or folder that the archive is made of
-	Asked       string                 // the value of --environment, or ""
-	IsDefault   bool                   // whether to send the packages if nothing else decides
-	WriteClient func(dir string) error // writes the package pytasks into a folder
-	Messages    io.Writer              // gets what the user should read
+	userpython.Config        // without Python and Args
+	Source            string // the script or folder that the archive is made of; for commands, the working directory
+	Asked             string // the value of --environment, or ""
+	IsDefault         bool   // whether to send the packages if nothing else decides
+	NeedsPython       bool   // send the interpreter if the packages stay, because a node has none that fits
 }
 
 // Environment is the packages for one archive.
 type Environment struct {
-	Archive []byte // with the list of the packages
+	Archive   []byte   `json:"-"` // with the list of the packages
+	Prefix    string   // the folder of the environment
+	Variables []string // the names of those that go along
+	NoGPU     string   // why its PyTorch cannot use a GPU, or ""
 
-	parts  wire.EnvironmentParts
-	dir    string
-	python *exec.Cmd
-	in     io.WriteCloser
-	out    *bufio.Reader
-	stderr bytes.Buffer
-	show   io.Writer
+	python *userpython.Process
+	bar    *term.Bar
 }
 
-// Add returns nil if an archive gets the packages of the nodes. Otherwise, the caller must call Close.
+// Add returns nil if an archive gets nothing from this machine. Otherwise, the caller must call Close.
 func Add(ctx context.Context, archive []byte, o Options) (_ *Environment, err error) {
 	source, err := filepath.Abs(o.Source)
 	isAsked := o.Asked == Local || fileMentionsOption(source) || o.Asked == "" && mentionsOption(source)
-	if err != nil || !isAsked && (!o.IsDefault || o.Asked == Nodes) {
+	if err != nil || !isAsked && (!o.IsDefault || o.Asked == Nodes) && !o.NeedsPython && !mentions(source, "requires-python") {
 		return nil, err
 	}
-	python, err := exec.LookPath("python3")
-	if err != nil && !isAsked {
+	e := &Environment{bar: o.Bar}
+	o.Python, o.Args = userpython.Find(source, os.Getenv), []string{"-B", "-c", program, source, fmt.Sprint(o.Bar != nil)}
+	if e.python, err = userpython.Start(o.Config); errors.Is(err, exec.ErrNotFound) && !isAsked {
 		return nil, nil
 	} else if err != nil {
 		return nil, fmt.Errorf("to send the packages of this machine, it needs Python 3.8 or later: %w", err)
 	}
-	e := &Environment{show: o.Messages}
-	if e.dir, err = os.MkdirTemp("", "pytasks-environment-"); err != nil {
-		return nil, err
+	file := filepath.Join(e.python.Dir, "archive")
+	err = cmp.Or(os.WriteFile(file, archive, 0o600), e.python.Ask(ctx, map[string]any{
+		"operation": "add", "file": file, "asked": o.Asked, "is_default": o.IsDefault, "needs_python": o.NeedsPython,
+		"python": o.Python.String(),
+	}, e))
+	if err == nil {
+		e.Archive, err = os.ReadFile(file)
 	}
-	fallback := map[bool]string{true: Local, false: Nodes}[o.IsDefault]
-	e.python = exec.CommandContext(ctx, python, "-B", "-c", program, e.dir, source, o.Asked, fallback)
-	if err = cmp.Or(o.WriteClient(e.dir), e.start()); err == nil {
-		err = e.readArchive(archive)
-	}
-	if err != nil {
-		if failure := e.Close(); failure != nil || errors.Is(err, io.EOF) {
-			err = failure // nil if Python has chosen the packages of the nodes
-		}
+	if err != nil || bytes.Equal(e.Archive, archive) {
+		e.Close()
 		return nil, err
 	}
 	return e, nil
@@ -115,105 +106,30 @@ func mentionsOption(path string) bool {
 }
 
 func fileMentionsOption(path string) bool {
+	return mentions(path, `environment["']?\s*=`, "tool", "pytasks")
+}
+
+// mentions reports whether a file matches all of some patterns.
+func mentions(path string, patterns ...string) bool {
 	if info, err := os.Stat(path); err != nil || !info.Mode().IsRegular() {
 		return false
 	}
 	text, _ := textfile.ReadASCII(path)
-	return bytes.Contains(text, []byte("environment")) && bytes.Contains(text, []byte("tool")) &&
-		bytes.Contains(text, []byte("pytasks"))
+	return !slices.ContainsFunc(patterns, func(pattern string) bool { return !regexp.MustCompile(pattern).Match(text) })
 }
 
-func (e *Environment) start() (err error) {
-	e.python.Stderr = &e.stderr
-	if e.in, err = e.python.StdinPipe(); err != nil {
-		return err
-	}
-	out, err := e.python.StdoutPipe()
-	if err != nil {
-		return err
-	}
-	e.out = bufio.NewReader(out)
-	return e.python.Start()
-}
-
-func (e *Environment) readArchive(archive []byte) error {
-	if _, err := fmt.Fprintf(e.in, "%d\n%s", len(archive), archive); err != nil {
-		return err
-	}
-	line, err := e.out.ReadBytes('\n')
-	answer := struct {
-		Size     int
-		Question *wire.EnvironmentParts
-	}{Question: &e.parts}
-	if err = cmp.Or(err, json.Unmarshal(line, &answer)); err != nil {
-		return err
-	}
-	e.Archive = make([]byte, answer.Size)
-	_, err = io.ReadFull(e.out, e.Archive)
-	return err
-}
-
-// Send uploads the packages that the cluster lacks. progress gets the fraction that is done. e may be nil.
-func (e *Environment) Send(ctx context.Context, api *client.Client, progress func(float64, string)) error {
+// Send uploads the packages that the cluster lacks. e may be nil.
+func (e *Environment) Send(ctx context.Context) error {
 	if e == nil {
 		return nil
 	}
-	missing, err := api.MissingParts(ctx, e.parts)
-	if err != nil {
-		return err
-	}
-	digests, total, sent := "", int64(0), int64(0)
-	for _, p := range missing {
-		digests, total = digests+" "+p.SHA256, total+p.Size
-	}
-	fmt.Fprintln(e.in, digests) // reading reports that Python has ended
-	for line, err := e.out.ReadString('\n'); err == nil && line != "\n"; line, err = e.out.ReadString('\n') {
-		fmt.Fprintln(e.show, term.Printable(strings.TrimSpace(line)))
-	}
-	for _, p := range missing {
-		progress(float64(sent)/float64(total), "sending "+p.Name)
-		file := filepath.Join(e.dir, "part") // so that the request can be repeated
-		if err := compress(file, e.out, p.Size); err != nil {
-			return cmp.Or(e.Close(), err)
-		}
-		stored, err := api.UploadPart(ctx, file, p.Size)
-		if err != nil {
-			return fmt.Errorf("send the package %s: %w", p.Name, err)
-		}
-		if sent += p.Size; stored.SHA256 != p.SHA256 {
-			return fmt.Errorf("the package %s has changed while it was sent; wait until nothing installs or edits it, and "+
-				"try again", p.Name)
-		}
-	}
-	return nil
+	defer e.bar.Update(term.Unknown, "a node installs the packages")
+	return e.python.Ask(ctx, map[string]any{"operation": "send"}, new(struct{}))
 }
 
-func compress(path string, r io.Reader, size int64) error {
-	file, err := os.Create(path)
-	if err != nil {
-		return err
+// Close ends Python. It is safe to call twice, and for nil.
+func (e *Environment) Close() {
+	if e != nil {
+		e.python.Close()
 	}
-	z, _ := gzip.NewWriterLevel(file, gzip.BestSpeed)
-	_, err = io.CopyN(z, r, size)
-	return errors.Join(err, z.Close(), file.Close())
-}
-
-// Close ends Python, and returns its error if it has failed. It is safe to call twice, and for nil.
-func (e *Environment) Close() (err error) {
-	if e == nil || e.dir == "" {
-		return nil
-	}
-	if e.python.Process != nil {
-		e.in.Close()
-		_, _ = io.Copy(io.Discard, e.out) // the rest of the parts, after a failed upload
-		if e.python.Wait() != nil {
-			text := strings.TrimSpace(e.stderr.String())
-			err = errors.New(cmp.Or(text, "Python has ended while it read the packages of this machine"))
-		} else {
-			fmt.Fprint(e.show, e.stderr.String())
-		}
-	}
-	os.RemoveAll(e.dir)
-	e.dir = ""
-	return err
 }

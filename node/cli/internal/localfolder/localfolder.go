@@ -1,30 +1,21 @@
 // Package localfolder sends a folder of this machine along with commands, and brings back what they write there.
-// The Python client does both, as it does for a program: see its _folder/command.py. It reaches the cluster through a
-// proxy in this process, so it needs none of the settings and credentials of the command line.
+// The Python client does both, as it does for a program: see its _folder/command.py.
 package localfolder
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
-	"crypto/rand"
-	"crypto/subtle"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
-	"net"
-	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"sync"
 	"syscall"
-	"time"
 
 	"github.com/BurntSushi/toml"
 
+	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
 	"pytasks/taskpacks/textfile"
 )
@@ -63,57 +54,27 @@ func OfProject(dir string) (Option, error) {
 	return Option{path, file}, nil
 }
 
-// Config configures Open.
-type Config struct {
-	Option
-	WriteClient func(dir string) error // writes the package pytasks into a folder
-	Forward     http.HandlerFunc       // sends a request to the cluster
-	Say         func(line string)      // gets what the user should read
-}
-
 // Folder is safe for concurrent use. After an error, all further calls return that error.
 type Folder struct {
 	Root string // absolute, and without links
 
-	dir    string // has the Python client
-	proxy  *http.Server
-	python *exec.Cmd
-	say    func(string)
-
-	mu  sync.Mutex // held from a request until its answer
-	in  io.WriteCloser
-	out *bufio.Reader
-	err error
+	python *userpython.Process
 }
 
-const program = "import sys; sys.path.insert(0, sys.argv[1]); from pytasks._folder.command import main; main(*sys.argv[2:])"
+const program = "import sys; sys.path.insert(0, sys.argv.pop()); from pytasks._folder.command import main; main(*sys.argv[1:])"
 
-// Open checks the folder, but sends nothing yet. The caller must call Close.
-func Open(ctx context.Context, cfg Config) (_ *Folder, err error) {
-	python, err := exec.LookPath("python3")
-	if err != nil {
+// Open checks the folder, but sends nothing yet. It sets cfg.Args. The caller must call Close.
+func Open(ctx context.Context, o Option, cfg userpython.Config) (*Folder, error) {
+	cfg.Args = []string{"-I", "-B", "-c", program, o.Path, filepath.Dir(o.File), o.File}
+	python, err := userpython.Start(cfg)
+	if errors.Is(err, exec.ErrNotFound) {
 		return nil, fmt.Errorf(`%s: to send a folder, this machine needs Python 3.8 or later as python3; install it, `+
-			`or use --folder="" to send only the files that a command names`, cmp.Or(cfg.File, "--folder"))
-	}
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
+			`or use --folder="" to send only the files that a command names`, cmp.Or(o.File, "--folder"))
+	} else if err != nil {
 		return nil, fmt.Errorf("--folder: %w", err)
 	}
-	token := rand.Text() // other users of this machine can connect, too
-	f := &Folder{say: cfg.Say, proxy: &http.Server{ReadHeaderTimeout: time.Minute}}
-	f.proxy.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if subtle.ConstantTimeCompare([]byte(r.Header.Get("Authorization")), []byte("Bearer "+token)) != 1 {
-			w.WriteHeader(http.StatusUnauthorized)
-			return
-		}
-		cfg.Forward(w, r)
-	})
-	go f.proxy.Serve(listener) // until Close
-	if err := f.start(python, cfg); err != nil {
-		f.Close()
-		return nil, fmt.Errorf("--folder: %w", err)
-	}
-	a, err := f.ask(ctx, map[string]any{"address": "http://" + listener.Addr().String(), "token": token})
+	f := &Folder{python: python}
+	a, err := f.ask(ctx, map[string]any{"operation": "root"})
 	if err != nil {
 		f.Close()
 		return nil, err
@@ -122,56 +83,15 @@ func Open(ctx context.Context, cfg Config) (_ *Folder, err error) {
 	return f, nil
 }
 
-func (f *Folder) start(python string, cfg Config) (err error) {
-	if f.dir, err = os.MkdirTemp("", "pytasks-folder-"); err != nil {
-		return err
-	}
-	cmd := exec.Command(python, "-I", "-B", "-c", program, f.dir, cfg.Path, filepath.Dir(cfg.File), cfg.File)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // ask decides what a signal from the terminal does
-	in, inErr := cmd.StdinPipe()
-	out, outErr := cmd.StdoutPipe()
-	if err := cmp.Or(inErr, outErr, cfg.WriteClient(f.dir)); err != nil {
-		return err
-	}
-	cmd.Stderr = cmd.Stdout
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	f.python, f.in, f.out = cmd, in, bufio.NewReader(out)
-	return nil
-}
-
 type answer struct {
-	Root                     []byte
-	Version, Key, Why, Error string
+	Root              []byte
+	Version, Key, Why string
 }
 
 // ask sends a request to Python. If ctx ends, Python stops, but first finishes a task whose files it has begun to write.
 func (f *Folder) ask(ctx context.Context, request map[string]any) (a answer, err error) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	if err := cmp.Or(context.Cause(ctx), f.err); err != nil {
-		return a, err
-	}
-	defer context.AfterFunc(ctx, func() {
-		f.proxy.Close()
-		_ = f.python.Process.Signal(os.Interrupt) // it may have ended
-	})()
-	_ = json.NewEncoder(f.in).Encode(request) // reading reports that Python has ended
-	for f.err == nil {
-		line, err := f.out.ReadBytes('\n')
-		switch {
-		case err != nil:
-			f.err = errors.New("--folder: Python has ended early; check that python3 is Python 3.8 or later")
-		case json.Unmarshal(line, &a) != nil:
-			f.say(string(bytes.TrimSpace(line)))
-		case a.Error != "":
-			f.err = errors.New(a.Error)
-		default:
-			return a, nil
-		}
-	}
-	return a, cmp.Or(context.Cause(ctx), f.err)
+	err = f.python.Ask(ctx, request, &a)
+	return a, err
 }
 
 // Run describes the commands that a snapshot is for.
@@ -221,12 +141,4 @@ func (f *Folder) WhyMissing(ctx context.Context, path string) string {
 }
 
 // Close ends Python, which saves what it knows about the folder.
-func (f *Folder) Close() {
-	f.proxy.Close()
-	if f.python != nil {
-		f.in.Close()
-		_, _ = io.Copy(io.Discard, f.out)
-		_ = f.python.Wait() // ask has reported any failure that matters
-	}
-	os.RemoveAll(f.dir)
-}
+func (f *Folder) Close() { f.python.Close() }

@@ -25,7 +25,7 @@ const (
 // Unpack writes the files and symbolic links in a tar file of size bytes into dir. Nobody may write to the files. A
 // link may lead anywhere, so whoever reads them outside of the sandbox must use an os.Root. Small files take more
 // room than they have in the tar file, so Unpack calls checkSpace from time to time.
-func Unpack(ctx context.Context, r io.Reader, size int64, dir string, checkSpace func() error) error {
+func Unpack(ctx context.Context, r io.Reader, size int64, dir string, checkSpace func(size int64) error) error {
 	into, err := openFolders(dir)
 	if err != nil {
 		return err
@@ -37,8 +37,8 @@ func Unpack(ctx context.Context, r io.Reader, size int64, dir string, checkSpace
 		if errors.Is(err, io.EOF) {
 			return nil
 		}
-		if err == nil && count%checkEvery == checkEvery-1 {
-			err = checkSpace()
+		if err == nil && count%checkEvery == 0 {
+			err = checkSpace(size - 512*int64(count)) // what is left, without the headers so far
 		}
 		if err != nil {
 			return err
@@ -71,6 +71,30 @@ func writeFile(folder int, name string, mode uint32, content io.Reader, buffer [
 	file := os.NewFile(uintptr(fd), name)
 	_, err = io.CopyBuffer(struct{ io.Writer }{file}, content, buffer) // File.ReadFrom would not use the buffer
 	return errors.Join(err, file.Close())
+}
+
+// Add gives dir a file that nobody may write to. If content is a file on the same disk, that is a hard link to it.
+func Add(dir, name string, isProgram bool, content io.Reader) error {
+	into, err := openFolders(dir)
+	if err != nil {
+		return err
+	}
+	defer into.close(0)
+	name, mode := path.Clean(name), fs.FileMode(0o444)
+	folder, err := into.open(path.Dir(name))
+	if err != nil {
+		return err
+	}
+	if isProgram {
+		mode |= 0o111
+	}
+	if file, ok := content.(*os.File); ok {
+		info, err := file.Stat()
+		if err == nil && unix.Linkat(unix.AT_FDCWD, file.Name(), folder, path.Base(name), 0) == nil {
+			return file.Chmod(mode | info.Mode()&0o111) // it may be a program in another folder
+		}
+	}
+	return writeFile(folder, path.Base(name), uint32(mode), content, nil)
 }
 
 // Link gives the folder at below dir a hard link to each file in the folder from, and a copy of each symbolic link. It

@@ -1,8 +1,8 @@
 // Package trees keeps folders that packs share and never change: unpacked packages, and the environments that are
 // made of hard links to their files.
 //
-// A Store knows its folders only in memory, and its owner clears the directory before each start. So a node that dies
-// or loses power while it writes can never take half a folder for a whole one, and no write has to wait for the disk.
+// A Store knows the folders of Get only in memory, and its owner clears the directory before each start. Those of Keep
+// outlast a restart. A node that dies or loses power while it writes never takes half a folder for a whole one.
 package trees
 
 import (
@@ -11,6 +11,7 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"strings"
@@ -20,7 +21,7 @@ import (
 
 // Store has folders by key. It is safe for concurrent use.
 type Store struct {
-	dir string
+	dir, kept string // for Get and for Keep
 
 	mu    sync.Mutex
 	trees map[string]*tree // by path; guarded by mu
@@ -37,7 +38,7 @@ type tree struct {
 }
 
 // New returns a Store in dir, which must be empty.
-func New(dir string) *Store { return &Store{dir: dir, trees: map[string]*tree{}} }
+func New(dir string) *Store { return &Store{dir: dir, kept: dir, trees: map[string]*tree{}} }
 
 // Lease keeps the folders that Get has returned for it, until Close.
 type Lease struct {
@@ -61,28 +62,52 @@ func (l *Lease) Close() {
 // Get returns the folder for a key, and what fill has returned for it. If the store lacks the folder, fill gets an empty
 // one, and other callers wait. The key must have everything that decides the content.
 func Get[T any](ctx context.Context, l *Lease, key []string, fill func(dir string) (T, error)) (string, T, error) {
-	var none T
+	dir := filepath.Join(l.store.dir, nameOf(key))
+	value, err := l.once(ctx, dir, func() (any, error) {
+		if err := empty(dir); err != nil {
+			return nil, err
+		}
+		return fill(dir)
+	})
+	typed, _ := value.(T)
+	return dir, typed, err
+}
+
+func nameOf(key []string) string {
 	sum := sha256.Sum256([]byte(strings.Join(key, "\x00")))
-	dir := filepath.Join(l.store.dir, key[0]+"-"+hex.EncodeToString(sum[:16]))
+	return key[0] + "-" + hex.EncodeToString(sum[:16])
+}
+
+// once returns the result of the first call of fill that has succeeded for a folder.
+func (l *Lease) once(ctx context.Context, dir string, fill func() (any, error)) (_ any, err error) {
 	t := l.hold(dir)
 	select {
 	case t.busy <- struct{}{}:
 		defer func() { <-t.busy }()
 	case <-ctx.Done():
-		return "", none, fmt.Errorf("wait for another pack with the same packages: %w", context.Cause(ctx))
+		return nil, fmt.Errorf("wait for another pack with the same packages: %w", context.Cause(ctx))
 	}
 	if !t.isFilled {
-		err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o755))
-		if err == nil {
-			t.value, err = fill(dir)
-		}
-		if err != nil {
-			return "", none, errors.Join(err, os.RemoveAll(dir))
+		if t.value, err = fill(); err != nil {
+			return nil, errors.Join(err, remove(dir))
 		}
 		t.isFilled = true
 	}
-	value, _ := t.value.(T)
-	return dir, value, nil
+	return t.value, nil
+}
+
+func empty(dir string) error { return errors.Join(remove(dir), os.Mkdir(dir, 0o755)) }
+
+func remove(dir string) error {
+	if os.RemoveAll(dir) != nil { // without root, a task can change the modes
+		_ = filepath.WalkDir(dir, func(path string, d fs.DirEntry, err error) error {
+			if err == nil && d.IsDir() {
+				return os.Chmod(path, 0o700)
+			}
+			return nil
+		})
+	}
+	return errors.Join(os.RemoveAll(dir+sumSuffix), os.RemoveAll(dir))
 }
 
 func (l *Lease) hold(dir string) *tree {
@@ -114,7 +139,7 @@ func (s *Store) Sweep(unused time.Duration) (err error) {
 	}
 	s.mu.Unlock()
 	for dir, t := range due {
-		err = errors.Join(err, os.RemoveAll(dir))
+		err = errors.Join(err, remove(dir))
 		t.isFilled, t.value = false, nil
 		s.mu.Lock()
 		if t.users == 0 {

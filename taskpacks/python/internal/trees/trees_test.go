@@ -55,7 +55,7 @@ func unpack(t *testing.T, entries ...tar.Header) (dir string, err error) {
 		}
 	}
 	dir = t.TempDir()
-	return dir, Unpack(t.Context(), &archive, int64(archive.Len()), dir, nil)
+	return dir, Unpack(t.Context(), &archive, int64(archive.Len()), dir, func(int64) error { return nil })
 }
 
 func TestNothingIsWrittenOutside(t *testing.T) {

@@ -3,16 +3,56 @@ in another way, so without this, a result could differ from the caller's and nob
 
 from __future__ import annotations
 
+import os
 import sys
+from importlib.machinery import ExtensionFileLoader
+
+from pytasks._base.notices import tell
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any
+
+REASONS = {  # by the variable that lists the modules, with commas between them
+    "_PYTASKS_UNSENT": "it was not sent; to send it, import it in your program",
+    "_PYTASKS_UNUSABLE": "this node cannot use or install your version",
+    "_PYTASKS_EXCLUDED": "it is excluded; if results depend on it, remove its package from exclude-packages",
+}
+
+
+def install() -> None:
+    sys.meta_path.append(LeftOutModules())
+    create = ExtensionFileLoader.create_module
+
+    def create_module(loader: ExtensionFileLoader, spec: Any) -> Any:
+        try:
+            return create(loader, spec)
+        except ImportError as err:
+            library, is_missing, _ = str(err).partition(": cannot open shared object file")
+            if is_missing and library in os.environ.get("_PYTASKS_LACKING", "").split(","):
+                tell("the code imports %s, which needs %s; if your machine has that, install it on the node, too" % (
+                    spec.name, library))
+            raise
+
+    setattr(ExtensionFileLoader, "create_module", create_module)
+    if os.environ.get("CUDA_VISIBLE_DEVICES"):
+        from .on_import import after_import
+
+        after_import("torch", check_cuda)
+
+
+def check_cuda(torch: Any) -> None:
+    if not any(getattr(getattr(torch, "version", None), kind, None) for kind in ("cuda", "hip", "xpu")):
+        from pytasks._environment.versions import NO_GPU
+
+        tell(NO_GPU)
 
 
 class LeftOutModules:
     """The last entry of sys.meta_path. It finds nothing."""
 
-    def __init__(self, unsent: str, unusable: str) -> None:
-        """Each argument has names of modules, with commas between them."""
-        self.reasons = dict.fromkeys(unsent.split(","), "it was not sent; to send it, import it in your program")
-        self.reasons.update(dict.fromkeys(unusable.split(","), "this node cannot use or install your version"))
+    def __init__(self) -> None:
+        self.reasons = {name: why for key, why in REASONS.items() for name in os.environ.get(key, "").split(",")}
 
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         reason = self.reasons.pop(name, "")

@@ -29,6 +29,8 @@ outside: dict[str, str] = {}  # the values of VARIABLES without a local cluster
 class Node(Nodes):
     """The process of a temporary node. Once it has ended, requests fail at once: another program may get its port."""
 
+    has_this_python = True
+
     def __init__(self, program: str, flags: list[str]) -> None:
         super().__init__([])
         self.owner, self.stopped = os.getpid(), False

@@ -1,5 +1,6 @@
 """Finds the script and the settings for the call of a task, and sends the script if the cluster lacks it."""
 
+import contextlib
 import os
 import sys
 import threading
@@ -100,15 +101,19 @@ def script_in(request):
 def send_script(script, nodes):
     """Installs a script on the cluster. nodes is a pytasks._transport.nodes.Nodes."""
     from .._base.signature import NOT_CONVERTED
+    from .._environment.progress import Progress
+    from .._environment.setting import header_of
     from .._transport.connection import LINES
 
+    installs = bool(header_of(script.source, script.path).get("dependencies"))
     if script.environment:
         from .._environment import sending
 
-        sending.send(script.environment, nodes)
+        installs = sending.send(script.environment, nodes) or installs and not script.environment.has_packages
     # If the request is cut off, the installation continues, and the next attempt waits for it.
     headers = {"Content-Type": "application/zip", "Accept": LINES}
-    pack = nodes.request("POST", "/packs", script.archive, headers, wait=INSTALL_TIMEOUT)
+    with Progress("a node installs the packages", is_long=True) if installs else contextlib.nullcontext():
+        pack = nodes.request("POST", "/packs", script.archive, headers, wait=INSTALL_TIMEOUT)
     if script.environment and len(pack.get("nodes", ())) > 1:
         own = [text[len(REQUIREMENTS):] for text in pack.get("warnings", ()) if text.startswith(REQUIREMENTS)]
         sending.watch_nodes(nodes, pack["name"], script.release, "; ".join(own))

@@ -24,6 +24,7 @@ from typing import AbstractSet, Any, Callable
 from .._base.json_text import JSONError
 from .._base.notices import tell
 from .._base.runtime import original
+from .._base.secret_names import looks_secret
 from .._checks.process_state import Setters, check_assigned, check_process, sends_command_line
 from .._program import hooks
 from .._program.classifier import LARGE, Kind, classify, has_metaclass, is_in_callers_home, is_stale
@@ -35,7 +36,7 @@ from .._program.reach import (
 )
 from .._program.values import (
     Fingerprint, fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_namespace, is_per_process,
-    is_proxy, literal, looks_secret, memory_of, parts_of, reference_to, secret_in, snapshot,
+    is_proxy, literal, memory_of, parts_of, reference_to, secret_in, snapshot,
 )
 from .._program.views import address_of, bounds_of, is_array, overlapping
 from .._source.sources import UNSET, Scope, in_order, is_own, main_frames

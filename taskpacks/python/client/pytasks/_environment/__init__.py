@@ -1,15 +1,22 @@
-"""Sends the packages of this Python to the cluster, for environment="local".
+"""Sends the environment of this Python to the cluster, for environment="local".
 
-An environment is a list of parts. Each is a tar file that is named by its SHA-256, and has one distribution or the
-interpreter. The list is a file in the archive of a script or pack, so another environment means another release.
+An environment is a list of parts. Each has one package: a tar file, and its large files as they are. All are named by
+their SHA-256. The list is a file in the archive of a script or pack, so another environment means another release.
 
     setting.py      decides whether a program sends its environment
+    prefixes.py     the folders of this Python, and which of them go whole
     installed.py    finds the installed distributions and their files
-    parts.py        makes a tar file of those, and remembers its digest
-    interpreter.py  the parts of Python itself, and conda's libraries
-    selection.py    chooses the parts for a program, and writes the list
-    sending.py      uploads the parts that the cluster lacks
+    editable.py     finds those that are outside of site-packages
+    conda.py        reads conda's packages
+    interpreter.py  the part with Python itself
+    activation.py   the variables of the environment
+    parts.py        reads the files of a part, and remembers their digests
+    metadata.py     what a node and selection.py must know about a distribution
+    selection.py    chooses among the packages of a Python that does not go whole
+    contents.py     gives each file to a part, and writes the list
+    sending.py      uploads what the cluster lacks
+    progress.py     shows how far all that is
     command.py      does the same for the command line
     versions.py     says what differs for a program that uses the packages of the nodes
 
-taskpacks.Environment is the list on the node's side, and shipped.go builds a virtual environment from it."""
+taskpacks.Environment is the list on the node's side, and shipped.go builds the environment from it."""

@@ -1,4 +1,4 @@
-"""Adds this Python's environment to an archive of the command line, which sends it: see node/cli/internal/localenv."""
+"""Adds this Python's environment to an archive of the command line, and sends it: see node/cli/internal/localenv."""
 
 from __future__ import annotations
 
@@ -10,48 +10,67 @@ import re
 import sys
 import tarfile
 import zipfile
-from typing import Callable
+from pathlib import Path
+from typing import Any, Callable
 
 from .._source import application
-from .._values.failures import ClusterError
+from .._transport.command_line import Proxy, answer, serve
+from .._transport.features import has_nodes_below
 from . import sending, setting
-from .selection import FILE, Environment
+from .contents import FILE, LEVEL, Environment, Program
+from .installed import read_text
+from .prefixes import OWN, SITE
+from .progress import Progress
+from .versions import NO_GPU
 
 REQUIREMENTS = ("requirements.txt", application.FOLDER + "/requirements.txt")
 
 
-def main(zip_of: Callable[[dict[str, bytes]], bytes], source: str, asked: str, default: str) -> None:
-    """Reads the size of an archive as a line, and then the archive, which was made of the script or folder source. If
-    it gets no environment, this writes nothing. Otherwise it writes a line of JSON and the new archive. Then it
-    answers each line with the digests of some parts by writing these."""
-    archive = sys.stdin.buffer.read(int(sys.stdin.buffer.readline()))
-    is_script, out = os.path.isfile(source), sys.stdout.buffer
-    try:
-        files = read_zip(archive) if is_script else read_tar(archive)
-        if is_script:
-            path = json.loads(files["package.json"])["script"]
-            chosen = setting.of_script(files[path], path, os.path.dirname(source), asked)
+def main(zip_of: Callable[[dict[str, bytes]], bytes], source: str, has_bar: str) -> None:
+    """source is a script, the folder of a pack, or the working directory of shell commands."""
+    if has_bar == "true":
+        Progress.sink = lambda text, fraction: answer({"progress": text, "fraction": fraction})
+    serve({"add": Command.add, "send": Command.send}, lambda: Command(zip_of, source))
+
+
+class Command:
+    def __init__(self, zip_of: Callable[[dict[str, bytes]], bytes], source: str) -> None:
+        self.zip_of, self.source = zip_of, source
+
+    def add(self, nodes: Proxy, file: str, asked: str, is_default: bool, needs_python: bool, python: str) -> Any:
+        """Adds the list to the archive in a file, if that gets an environment. python says which one this is."""
+        archive, source = Path(file).read_bytes(), self.source
+        is_zip = archive.startswith(b"PK")
+        files = read_zip(archive) if is_zip else read_tar(archive)
+        if os.path.isfile(source):
+            path, folder = json.loads(files["package.json"])["script"], os.path.dirname(source)
+            chosen = setting.of_script(files[path], path, folder, asked)
+            needs_python = setting.needs_python(files[path], path)
+            program = Program(files, setting.excluded(folder, files[path], path), script=os.path.realpath(source))
         else:
             lists_packages = any(re.search(rb"(?m)^\s*[^#\s]", files.get(name, b"")) for name in REQUIREMENTS)
             chosen = asked or setting.of_project(source) or (setting.NODES if lists_packages else "")
-        if (chosen or default) != setting.LOCAL:
-            return
-        environment = Environment(files, project="" if is_script else source)
-        manifest, question = environment.manifest, sending.question(environment)
-        archive = zip_of({**files, FILE: manifest}) if is_script else add_to_tar(archive, manifest)
-        out.write(json.dumps({"size": len(archive), "question": question}).encode() + b"\n" + archive)
-        out.flush()
-        for line in sys.stdin.buffer:
-            parts = [environment.parts[digest] for digest in line.decode().split()]
-            sent = [sending.announcement(environment, parts)] if parts else []
-            for text in [*sending.left_behind(environment), *sent]:
-                out.write(" ".join(text.split()).encode(errors="replace") + b"\n")
-            out.write(b"\n")
-            for part in parts:
-                out.writelines(part.chunks())
-            out.flush()
-    except (OSError, ValueError, ClusterError) as err:
-        sys.exit(str(err))
+            project = "" if is_zip else os.path.realpath(source)
+            program = Program(files, setting.excluded(source), project=project, is_command=is_zip)
+        is_local = chosen == setting.LOCAL or not chosen and is_default
+        is_old = (is_local or needs_python) and has_nodes_below(nodes, LEVEL)
+        if not is_local and (is_old or not needs_python):
+            return {}
+        if is_old and program.is_command:
+            raise ValueError("commands get your environment only on cluster level %d; upgrade all nodes, or add"
+                             " --environment nodes" % LEVEL)
+        print("pytasks: using " + python, file=sys.stderr, flush=True)
+        self.environment = Environment(program if is_local else None, is_old)
+        manifest = self.environment.manifest
+        Path(file).write_bytes(self.zip_of({**files, FILE: manifest}) if is_zip else add_to_tar(archive, manifest))
+        torch = "".join(read_text(part.paths.get(SITE + "torch/version.py", "")) for part, _ in self.environment.parts)
+        lacks_gpu = torch and sys.platform == "linux" and not re.search(r"""(?m)^(cuda|hip|xpu)\b.*= *["']""", torch)
+        variables = ["VIRTUAL_ENV", *self.environment.fields.get("variables", ())]
+        return {"prefix": OWN, "variables": variables, "noGPU": NO_GPU if lacks_gpu else ""}
+
+    def send(self, nodes: Proxy) -> Any:
+        sending.send(self.environment, nodes)
+        return {}
 
 
 def read_zip(archive: bytes) -> dict[str, bytes]:

@@ -9,11 +9,13 @@ import json
 import os
 import re
 import sys
-from typing import Any, Iterator
+from typing import Any, Collection, Container, Iterable
 from urllib.parse import unquote, urlsplit
 
 from .._source.exact_default import read_file
-from .._source.own_modules import PACKAGE_FOLDERS, PRIVATE_FILE, files_in, is_too_wide, locate
+from .._source.own_modules import PACKAGE_FOLDERS
+from . import editable
+from .prefixes import PREFIX, SITE, USUAL, has, is_inside, is_whole, name_in, prefix_of, walk
 
 CLIENT = ("pytasks", "pytasks-cluster")  # nodes bring their own
 INFO = (".dist-info", ".egg-info")
@@ -23,9 +25,6 @@ ABOUT_INSTALLATION = (
     "RECORD", "INSTALLER", "REQUESTED", "direct_url.json", "uv_cache.json", "uv_build.json", "SOURCES.txt",
 )
 TO_INSTALL = re.compile(r"(console|gui)_scripts|distutils\.|egg_info\.|pipx\.|pyinstaller40")  # groups of entry points
-CODE = (".py", ".pyi", ".so", ".pyd")
-NOT_IN_PROJECT = ("test", "tests", "docs", "examples", "scripts", "build")
-SITE, PREFIX = "site/", "prefix/"  # begin the paths in a part: below site-packages, and below sys.prefix
 
 
 def normalize(name: str) -> str:
@@ -39,31 +38,34 @@ def module_of(entry: str) -> str:
 
 
 class Distribution:
-    """An installed distribution. A module in site-packages that belongs to none counts as one without metadata."""
+    """An installed distribution. A module or a .pth file that belongs to none counts as one without metadata."""
 
     def __init__(self, folder: str, entry: str, entries: dict[str, list[str]]) -> None:
-        """entry is the name of its metadata in folder, or that of such a module. entries has the files and folders in
+        """entry is the name of its metadata in folder, or that of such a file. entries has the files and folders in
         folder, by module."""
         self.folder, self.info = folder, os.path.join(folder, entry) if entry.endswith(INFO) else ""
         name, _, rest = entry.rpartition(".")[0].partition("-") if self.info else (entry, "", "")
         self.name = re.sub(r"[^a-z0-9-]|^-", "_", normalize(name))
         self.version = rest.partition("-")[0]
         self.record = self.read("RECORD")
+        self.hooks = [entry] if entry.endswith(".pth") else re.findall(  # its .pth files
+            r"(?m)^([^/,\n]+\.pth),", self.record if ".pth," in self.record else "")
         self.origin = self.read_origin() if "direct_url.json" in self.record else {}
         is_developed = not self.record and os.path.basename(folder) not in PACKAGE_FOLDERS  # setup.py develop
         self.is_editable = is_developed or bool(self.origin.get("dir_info", {}).get("editable"))
         recorded = set(map(module_of, set(re.findall(r'\n"?([^/,"\n]+)', "\n" + self.record))))
         named = {name.partition("/")[0] for name in self.read("top_level.txt").split()} if not self.record else set()
         modules = recorded or named or {name.replace("-", "_"), name.replace("-", "_").lower()}
-        self.roots = {  # the files and folders of each module that it has
-            module: [os.path.join(folder, item) for item in entries[module]]
-            for module in sorted(modules) if module in entries and not module.startswith(("__editable__", "_editable_"))
-        }
-        if self.is_editable and self.record:
-            self.roots.update(self.find_sources())
-        for added in self.added_folders() if not self.is_editable else ():
-            for name in filter(module_of, os.listdir(added) if is_installed(added) else ()):
-                self.roots[module_of(name)] = [os.path.join(added, name)]
+        # Its files and folders: their paths below site-packages on a node, and on this machine.
+        self.places = [(item, os.path.join(folder, item)) for one in sorted(modules) for item in entries.get(one, ())]
+        self.nested: list[str] = []  # the modules in folders of the environment that its .pth files add
+        self.follow_hooks()
+        tops = [place.partition("/")[0] for place, _ in self.places]
+        self.roots = sorted(set(map(module_of, tops + self.nested)) - {""})  # its modules at the top
+        # The method files fills these.
+        self.own: set[str] = set()  # the paths in the part that belong to it even if they are links
+        self.left_behind: list[str] = []  # its files that would be wrong on a node
+        self.withheld: list[str] = []  # and those that look secret
 
     def read(self, name: str) -> str:
         """Returns a file of the metadata, or ""."""
@@ -81,35 +83,49 @@ class Distribution:
             line.partition(",")[0] for line in lines if line
         ]
 
-    def added_folders(self) -> list[str]:
-        """Returns the folders that its .pth files add to sys.path."""
-        files = [path for path in self.recorded() if path.endswith(".pth")] if ".pth" in self.record else []
-        lines = [line for file in files for line in read_text(os.path.join(self.folder, file)).splitlines() if line]
-        return [path for path in (os.path.join(self.folder, line) for line in lines) if os.path.isdir(path)]
+    def hook_lines(self) -> list[str]:
+        lines = (line for file in self.hooks for line in read_text(os.path.join(self.folder, file)).splitlines())
+        return [line.lstrip("\ufeff").rstrip() for line in lines if line.strip() and not line.startswith("#")]
+
+    def runs_at_start(self) -> bool:
+        return not self.is_editable and any(line.startswith("import") for line in self.hook_lines())
+
+    def follow_hooks(self) -> None:
+        """Adds what its .pth files point to. They add paths to sys.path, or install a finder."""
+        if not self.hooks:
+            return
+        own = self.name.replace("-", "_")
+        names = {own, own.partition("_")[0], *self.read("top_level.txt").split()} - {""}
+        found: list[tuple[str, str]] = []
+        for line in self.hook_lines():
+            path = os.path.realpath(os.path.join(self.folder, line))
+            if line.startswith("import ") and self.is_editable:
+                source = read_text(os.path.join(self.folder, re.split(r"\W+", line)[1] + ".py"))
+                found += [item for item in editable.from_finder(names, source) if self.is_in_project(item[1])
+                          or item[1].endswith(".so")]  # the folder of a build may be anywhere
+            elif not os.access(path, os.R_OK) or path.endswith(PACKAGE_FOLDERS):
+                continue
+            elif is_kept(path, self.folder):
+                self.nested += os.listdir(path) if os.path.isdir(path) else ()
+            else:
+                found += editable.in_folder(path, names) if os.path.isdir(path) else [(os.path.basename(path), path)]
+        for place, path in found:
+            module = place.partition("/")[0].partition(".")[0]
+            if module != "pytasks" and not has(self.folder, module + ".py", module + "/__init__.py"):  # it would win
+                self.places.append((place, path))
+                self.is_editable = self.is_editable or not self.info
+
+    def tags(self) -> list[str]:
+        """Returns those of the wheel that has brought its files."""
+        return re.findall(r"(?m)^Tag: *(\S+)", "" if self.is_editable else self.read("WHEEL"))
+
+    def is_from_system(self) -> bool:
+        return self.read("INSTALLER").strip() in ("", "debian")
 
     def is_in_project(self, path: str) -> bool:
         """Reports whether a path is below the folder that an editable install was made of."""
         project = os.path.realpath(unquote(urlsplit(str(self.origin.get("url"))).path))
         return bool(self.origin) and os.path.realpath(path).startswith(project + os.sep)
-
-    def find_sources(self) -> Iterator[tuple[str, list[str]]]:
-        """Yields the modules of an editable install. It either adds a folder to sys.path, or has a finder."""
-        own = self.name.replace("-", "_")
-        names = {own, own.partition("_")[0], *self.read("top_level.txt").split()}
-        for folder in self.added_folders():
-            names.update(
-                module_of(name) for name in os.listdir(folder) if name not in NOT_IN_PROJECT and (
-                    os.path.basename(folder) == "src" or os.path.isfile(os.path.join(folder, name, "__init__.py"))
-                )
-            )
-        for name in sorted(names - {""}):
-            file, folders = locate(name, None, ())
-            # Any folder on sys.path counts as a namespace package, also the whole repository.
-            paths = [os.path.dirname(file)] if file and folders else [file] if file else folders
-            paths = [path for path in paths if os.path.exists(path) and not is_too_wide(path)]
-            paths = [path for path in paths if self.is_in_project(path) and not is_installed(path)]
-            if paths:
-                yield name, paths
 
     def hosts(self) -> set[str]:
         """Returns the first word of each group that it has entry points in, such as "pytest" for pytest11. That is
@@ -118,92 +134,90 @@ class Distribution:
         return {re.split(r"[-._]|(?<=pytest)11", group)[0] for group in groups if not TO_INSTALL.match(group)}
 
     def has_only(self, ending: str) -> bool:
-        return all(path.endswith(ending) for paths in self.roots.values() for path in paths)
-
-    def is_loaded(self) -> bool:
-        """Reports whether this process has imported it. What a .pth file imports for every program does not count."""
-        public = [module for module in self.roots if not module.startswith("_")]
-        return any(getattr(sys.modules.get(module), "__dict__", {}).get("__file__") for module in public or self.roots)
+        return all(path.endswith(ending) for _, path in self.places)
 
     def programs(self) -> list[str]:
         return re.findall(r"\.\./bin/([\w.-]+),", self.record) if "../bin/" in self.record else []
 
-    def files(self, with_sources: bool = True) -> tuple[dict[str, str], set[str]]:
-        """Returns the path of each file by its path in the part, and those that belong to the distribution even if they
-        are links. Without with_sources, an editable one has only metadata."""
-        files: dict[str, str] = {}
-        is_complete = bool(self.record) and not self.is_editable
+    def files(self, existing: Container[str] = ()) -> dict[str, str]:
+        """Returns the path of each file by its path in the part. existing has some files that are known to exist."""
+        files = {SITE + name: os.path.join(self.folder, name) for name in self.hooks}
+        prefix, is_complete = prefix_of(self.folder), bool(self.record)
         for path in self.recorded():
-            if "__pycache__" in path or self.is_editable and "/" not in path:
+            if "__pycache__" in path:
                 continue
-            full, name = self.folder + "/" + path, SITE + path
-            if ".." in path or path.startswith("/"):
+            full, name = self.folder + os.sep + path.replace("/", os.sep), SITE + path
+            if ".." in path or path.startswith("/"):  # a program or a data file
                 full = os.path.normpath(os.path.join(self.folder, path))
-                name = self.outside(full)
-            if name and os.access(full, os.F_OK):
+                name = PREFIX + name_in(prefix, full) if is_inside(full, prefix) else ""
+            if name and (full in existing or os.access(full, os.F_OK)):
                 files[name] = full
             elif name.startswith(SITE) and not path.endswith(".pyc"):
                 is_complete = False  # Debian renames files after the installation
-        recorded = set(files)
-        if not is_complete:
-            roots = self.roots.items() if with_sources or not self.is_editable else ()
-            for module, root in [*((module, root) for module, paths in roots for root in paths), ("", self.info)]:
-                top = SITE + (module if module and os.path.isdir(root) else os.path.basename(root))
-                for full in self.files_below(root):
-                    name = top + full[len(root):].replace(os.sep, "/")
-                    files.setdefault(name, full)
-                    if self.is_editable and os.path.islink(full) and self.is_in_project(full):
-                        recorded.add(name)  # a wheel would have the content, too
-        for name in ABOUT_INSTALLATION:
-            files.pop(SITE + os.path.basename(self.info) + "/" + name, None)
-        return files, recorded
+        self.own = set(files)
+        for place, root in [*self.places, (os.path.basename(self.info), self.info)]:
+            is_installed = is_inside(root, self.folder) and (bool(self.record) or not self.is_editable)
+            if is_installed and is_complete:
+                continue
+            is_work = root != self.info and not (is_installed and (self.info or is_whole(prefix)))
+            for full in editable.files_below(root, self.withheld) if is_work else walk(root):
+                name = SITE + place + full[len(root):].replace(os.sep, "/")
+                files.setdefault(name, full)
+                if full == root or is_work and os.path.islink(full) and self.is_in_project(full):
+                    self.own.add(name)  # a wheel would have the content, too
+        about = [os.path.basename(self.info) + "/" + name for name in ABOUT_INSTALLATION if self.info]
+        for name in [*about, *self.hooks]:
+            files.pop(SITE + name, None)
+            self.left_behind.append(os.path.join(self.folder, *name.split("/")))
+        return files
 
-    def outside(self, full: str) -> str:
-        """Returns the path in the part for a program or a data file, or "" if it is not below the prefix."""
-        prefix = re.sub(r"[\\/][Ll]ib\w*([\\/]p[^\\/]*)*[\\/]\w+-packages$", "", self.folder)
-        return PREFIX + full[len(prefix) + 1:].replace(os.sep, "/") if full.startswith(prefix + os.sep) else ""
+    def generated(self, files: Collection[str]) -> dict[str, bytes]:
+        """Returns the files of its part that differ from those on this machine."""
+        texts = {
+            SITE + name: "".join(map(self.moved_line, read_text(os.path.join(self.folder, name)).splitlines(True)))
+            for name in self.hooks
+        }
+        texts = {name: text for name, text in texts.items() if text.strip()}
+        if self.record:
+            record = SITE + os.path.basename(self.info) + "/RECORD"
+            names = [*sorted(name for name in files if name in self.own or self.is_editable), *texts, record]
+            paths = [name[len(SITE):] if name.startswith(SITE) else "../../../" + name[len(PREFIX):] for name in names]
+            texts[record] = "".join(['"%s",,\n' % path.replace('"', '""') for path in paths])
+        return {name: text.encode(errors="surrogateescape") for name, text in texts.items()}
 
-    def files_below(self, root: str) -> Iterator[str]:
-        if self.info and not self.is_editable or not os.path.isdir(root):
-            return walk(root)
-        # The folder is somebody's work, and may have what a wheel of it would not.
-        return (
-            full for full in files_in(root)
-            if full.endswith(CODE) or not any(map(PRIVATE_FILE.fullmatch, full[len(root):].split(os.sep)))
-        )
+    def moved_line(self, line: str) -> str:
+        """Returns a line of a .pth file for a node, which has everything in its own environment."""
+        if line.startswith(("import ", "import\t")):
+            adds_site = re.search(r"""addsitedir\(["']/.*-packages""", line)  # as with uv run --with
+            return "" if adds_site or self.is_editable and self.info else line
+        path = os.path.realpath(os.path.join(self.folder, line.lstrip("\ufeff").rstrip()))
+        if not os.path.exists(path) or path.endswith(PACKAGE_FOLDERS):
+            return ""
+        if is_kept(path, self.folder):
+            return os.path.relpath(path, self.folder).replace(os.sep, "/") + "\n"
+        return os.path.basename(path) + "\n" if os.path.isfile(path) else ""
 
 
-def is_installed(path: str) -> bool:
-    return os.path.basename(os.path.dirname(path)) in PACKAGE_FOLDERS
+def is_kept(path: str, site: str) -> bool:
+    """Reports whether a path has the same place in the environment on a node."""
+    prefix = prefix_of(site)
+    return is_inside(path, site) or is_whole(prefix) and any(is_inside(path, prefix + os.sep + top) for top in USUAL)
 
 
 def read_text(path: str) -> str:
     return (read_file(path) or b"").decode(errors="surrogateescape")
 
 
-def walk(root: str, skip: tuple[str, ...] = ()) -> Iterator[str]:
-    """Yields the files and links in a folder, or the file itself. It leaves out the entries at the top in skip."""
-    if os.path.isfile(root):
-        yield root
-    folders = [root] if os.path.isdir(root) else []
-    for folder in folders:
-        for entry in list(os.scandir(folder)):
-            if entry.name == "__pycache__" or folder is root and entry.name in skip:
-                continue
-            if entry.is_dir(follow_symlinks=False):
-                folders.append(entry.path)
-            else:
-                yield entry.path
-
-
 class Installed:
     """All distributions that this process can import."""
 
     def __init__(self) -> None:
-        self.state = state_of_path()
+        self.folders = list(dict.fromkeys(os.path.realpath(path) for path, _ in state_of_path()))
+        self.hidden: list[Distribution] = []  # installed, but not to be sent
         self.by_name: dict[str, Distribution] = {}
         self.by_module: dict[str, list[Distribution]] = {}  # several share a namespace package
-        for folder in dict.fromkeys(os.path.abspath(path) for path, _ in self.state):
+        self.plugins: dict[str, list[Distribution]] = {}  # by the module that loads them
+        for folder in self.folders:
             names = sorted(os.listdir(folder)) if os.path.isdir(folder) and os.access(folder, os.R_OK) else []
             entries: dict[str, list[str]] = {}
             for name in names:
@@ -212,26 +226,35 @@ class Installed:
             infos = [name for name in names if name.endswith(INFO) and name[0] not in "~-"]  # or pip was interrupted
             found = [Distribution(folder, name, entries) for name in infos]
             if os.path.basename(folder) in PACKAGE_FOLDERS:
-                taken = {module for known in found for module in known.roots} | self.by_module.keys()
-                loose = [name for name in sorted(entries.keys() - taken) if not name.startswith("__editable__")]
-                found += [Distribution(folder, name, entries) for name in loose if not name.endswith("customize")]
+                taken = {name for known in found for name in [*known.roots, *known.hooks]}
+                loose = sorted({*entries, *(name for name in names if re.fullmatch(r"[^.].*\.pth", name))} - taken)
+                found += [Distribution(folder, name, entries) for name in loose]
             for distribution in found:
                 self.add(distribution)
-        self.plugins: dict[str, list[Distribution]] = {}  # by the module that loads them, or "" if that is unknown
-        for distribution in self.by_name.values():
-            for host in sorted(distribution.hosts()):
-                self.plugins.setdefault(host if host in self.by_module else "", []).append(distribution)
 
     def add(self, new: Distribution) -> None:
+        if not new.info and new.name in self.by_name and not any(map(self.by_module.get, new.roots)):
+            new.name += "-%d" % len(self.by_name)  # it has only the name in common with the other one
         known = self.by_name.get(new.name)
         # Building an editable install leaves an .egg-info in the project, which lacks its programs.
-        if new.name in CLIENT or known and not (known.is_editable and not known.record and new.is_editable):
-            return
-        for module in known.roots if known else ():
-            self.by_module[module] = [other for other in self.by_module[module] if other is not known]
+        if known and known.is_editable and not known.record and new.is_editable:
+            self.hide(known)
+        elif new.name in CLIENT or known or not (new.info or new.hooks) and self.of_modules(new.roots):
+            return self.hidden.append(new)
         self.by_name[new.name] = new
         for module in new.roots:
             self.by_module.setdefault(module, []).append(new)
+        for host in new.hosts():
+            self.plugins.setdefault(host, []).append(new)
+
+    def hide(self, found: Distribution) -> None:
+        self.hidden.append(self.by_name.pop(found.name))
+        for others in [*self.by_module.values(), *self.plugins.values()]:
+            if found in others:
+                others.remove(found)
+
+    def of_modules(self, modules: Iterable[str]) -> list[Distribution]:
+        return [found for module in modules for found in self.by_module.get(module.partition(".")[0], ())]
 
 
 def state_of_path() -> list[tuple[str, int]]:

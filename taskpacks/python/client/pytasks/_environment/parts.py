@@ -10,21 +10,24 @@ import os
 import re
 import stat
 import time
-from typing import Any, Callable, Collection, Iterator, Optional
+from typing import Any, Callable, Collection, Iterator, Sequence
 
 from .._values.failures import ClusterError
-from .installed import PREFIX, SITE
+from .prefixes import PREFIX, SITE, is_inside, spellings
+from .progress import Progress, Workers
 
 CHUNK = 256 << 10  # bytes
 BLOCK = 512  # of a tar file
 MAX_SCRIPT = 1 << 20  # bytes of a program whose first line may name the interpreter
 SETTLED = 2_000_000_000  # ns; until then, a file can change without getting another time on some file systems
-FORMAT = 2  # of the cache
+FORMAT = 3  # of the cache
+MIN_LARGE, MAX_LARGE = 4 << 20, 100  # from this size, so many files of a part travel alone
+LONG = 200_000_000  # reading so many bytes is worth a message
+READERS = 8  # threads at most
 # pyenv writes the folder of libpython into the interpreter. LD_LIBRARY_PATH would also reach all other programs.
 LIBRARY_FOLDER = re.compile(rb"(?<=[\0:])/[^\0:]{9,}/lib(?=[\0:])")
 SCRIPT_START = re.compile(rb"\A#!(/bin/sh\n'''exec' .*\n' '''|.*python[\d.]*[a-z]?)\r?\n")
-
-Visit = Optional[Callable[[str, bytes], None]]  # gets the path and the content of each Python file
+ANY_PYTHON = b"#!/usr/bin/env python\n"  # the same for all users; the node writes its path there
 
 
 class Changed(ClusterError):
@@ -33,49 +36,134 @@ class Changed(ClusterError):
                          " try again." % (name, why and " (%s)" % why), "environment_changed")
 
 
-class Part:
-    """Some files as they are now. read sets sha256, size and facts."""
+class Upload:
+    """Some files as they are now, which the cluster stores as one. read_all sets sha256, size and facts."""
 
-    def __init__(self, name: str, source: str, files: dict[str, str], followed: Collection[str] = (), record: str = ""):
-        """files has their paths on this machine, by those in the part. A link stays a link, because it may lead to
-        anything, unless it is in followed. source names the part in the cache. record is where to list the files."""
-        self.name, self.source, self.record = name, source, record
+    def __init__(self, name: str, source: str, files: dict[str, str], prefix: str = "") -> None:
+        """files has their paths on this machine, by those in the part. source names it in the cache. prefix is the
+        folder around them, if a node has that in another place."""
+        self.name, self.source, self.prefix = name, source, prefix
         self.files = sorted(files.items())
-        self.followed = followed
-        self.states = self.read_states()
-        self.size = sum(state[1] for state in self.states)
-        self.sha256 = ""
+        self.followed: Collection[str] = ()  # other links stay links, because they may lead to anything
+        self.unmoved: Collection[str] = ()  # files in site-packages that cannot mean the prefix
+        self.generated: dict[str, bytes] = {}  # more files
+        self.describe: Callable[[], dict[str, Any]] = dict  # returns the facts
+        self.states: list[tuple[int, int, int, int]] = []
+        self.sha256, self.size = "", 0
         self.facts: dict[str, Any] = {}
+        self.moved: dict[str, bool] = {}  # the files that a node must change, and whether they have the prefix
 
     def read_states(self) -> list[tuple[int, int, int, int]]:
-        try:
-            found = [os.stat(full) if name in self.followed else os.lstat(full) for name, full in self.files]
-        except OSError as err:
-            raise Changed(self.name, err) from None
-        return [(info.st_mode, info.st_size, info.st_mtime_ns, info.st_ctime_ns) for info in found]
+        states = []
+        for name, full in self.files:
+            try:
+                info = os.lstat(full)
+                if stat.S_ISLNK(info.st_mode) and name in self.followed and not self.inner_target(full):
+                    info = os.stat(full) if os.path.isfile(full) else info
+            except OSError as err:
+                raise Changed(self.name, err) from None
+            states.append((info.st_mode, info.st_size, info.st_mtime_ns, info.st_ctime_ns))
+        return states
 
-    def read(self, describe: Callable[[], dict[str, Any]] = dict, visit: Visit = None) -> None:
-        """Reads all files, unless they are the same as last time. describe returns the facts, after the visits."""
+    def inner_target(self, link: str) -> str:
+        """Returns the relative path to which a link leads, if both are below the prefix. Otherwise it returns ""."""
+        folder, name = os.path.split(os.path.join(os.path.dirname(link), os.readlink(link)))
+        target = os.path.normpath(os.path.join(os.path.realpath(folder), name))
+        is_inner = is_inside(link, self.prefix) and is_inside(target, self.prefix)
+        return os.path.relpath(target, os.path.dirname(link)) if is_inner else ""
 
-        def compute() -> dict[str, Any]:
+    def read(self, count: Callable[[int], None] | None) -> bool:
+        """Reads all files, unless they are the same as last time. Without count, it only reports whether they are."""
+
+        def compute() -> Any:
+            if count is None:
+                return None
             sha256, size = hashlib.sha256(), 0
-            for chunk in self.chunks(visit):
+            for chunk in self.chunks():
                 sha256.update(chunk)
                 size += len(chunk)
-            facts = describe()
+                count(len(chunk))
+            facts = self.describe()
             if self.read_states() != self.states:
                 raise Changed(self.name)
-            return {"sha256": sha256.hexdigest(), "size": size, "facts": facts}
+            return sha256.hexdigest(), size, facts, self.moved
 
         is_settled = time.time_ns() - max((state[3] for state in self.states), default=0) > SETTLED
-        known = cached(self.source, (self.files, self.states), compute, is_settled)
-        self.sha256, self.size, self.facts = known["sha256"], known["size"], known["facts"]
+        state = self.files, self.states, self.generated, spellings(self.prefix)
+        known = cached(self.source, state, compute, is_settled and count is not None)
+        if known:
+            self.sha256, self.size, self.facts, self.moved = known
+        return bool(known)
 
-    def chunks(self, visit: Visit = None) -> Iterator[bytes]:
+    def chunks(self) -> Iterator[bytes]:
+        """Yields the content, which is that of the only file."""
+        (name, full), = self.files
+        return self.searched(name, self.read_file(full, self.states[0][1]))
+
+    def searched(self, name: str, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        """Yields the chunks of a file. The first time, it notes whether they have the prefix."""
+        is_known = self.sha256 or name in self.unmoved and name.startswith(SITE)
+        paths, last = [] if is_known else list(map(os.fsencode, spellings(self.prefix))), b""
+        for chunk in chunks:
+            if paths and any(path in chunk or path in last[-len(path):] + chunk[:len(path)] for path in paths):
+                self.moved[name], paths = True, []
+            last = chunk
+            yield chunk
+
+    def read_file(self, path: str, size: int) -> Iterator[bytes]:
+        """Yields a file of a known size. It saves the other system calls that open makes."""
+        try:
+            file = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
+            try:
+                while size:
+                    content = os.read(file, min(size + 1, CHUNK))
+                    if not 0 < len(content) <= size:
+                        raise Changed(self.name)
+                    size -= len(content)
+                    yield content
+            finally:
+                os.close(file)
+        except PermissionError:
+            raise ClusterError("Cannot send the package %s: you may not read %s." % (self.name, path)) from None
+        except OSError as err:  # must not look like a broken connection
+            raise Changed(self.name, err) from None
+
+
+class Part(Upload):
+    """A tar file, and the large files that a node uses as they are. It keeps only one copy of those."""
+
+    def __init__(self, name: str, source: str, files: dict[str, str], prefix: str = "") -> None:
+        super().__init__(name, source, files, prefix)
+        self.paths = files
+        self.large: list[Upload] = []
+
+    def split(self, most: int) -> None:
+        """Looks at the files, and takes the largest out of the tar file."""
+        self.states = self.read_states()
+        sizes = sorted((-state[1], index) for index, state in enumerate(self.states) if state[1] >= MIN_LARGE)
+        for index in sorted((index for _, index in sizes[:most]), reverse=True):
+            name, full = self.files.pop(index)
+            file = Upload(self.name, full, {name: full}, self.prefix)
+            file.states, file.followed, file.unmoved = [self.states.pop(index)], self.followed, self.unmoved
+            self.large.append(file)
+
+    def names_prefix(self) -> bool:
+        return any(any(one.moved.values()) for one in (self, *self.large))
+
+    def entry(self) -> dict[str, Any]:
+        """Returns the fields of taskpacks.Part that all kinds have."""
+        files = [
+            {"path": one.files[0][0], "sha256": one.sha256, "size": one.size, "program": bool(one.states[0][0] & 0o100)}
+            for one in self.large
+        ]
+        moved = [name for one in (self, *self.large) for name in one.moved]
+        return {"name": self.name, "sha256": self.sha256, "size": self.size, "files": files, "moved": moved}
+
+    def chunks(self) -> Iterator[bytes]:
         """Yields the tar file."""
         pending: list[bytes] = []
         size = 0
-        for piece in self.pieces(visit):
+        for piece in self.pieces():
             pending.append(piece)
             size += len(piece)
             if size >= CHUNK:
@@ -83,56 +171,61 @@ class Part:
                 pending, size = [], 0
         yield b"".join(pending) + bytes(2 * BLOCK)
 
-    def pieces(self, visit: Visit) -> Iterator[bytes]:
+    def pieces(self) -> Iterator[bytes]:
         for (name, full), (mode, size, _, _) in zip(self.files, self.states):
-            try:
-                if stat.S_ISLNK(mode):
-                    yield header(name, 0, False, self.target_of(name, full))
-                elif stat.S_ISREG(mode):
-                    yield from self.pieces_of(name, full, size, bool(mode & 0o100), visit)
-            except PermissionError:
-                raise ClusterError("Cannot send the package %s: you may not read %s." % (self.name, full)) from None
-            except OSError as err:  # must not look like a broken connection
-                raise Changed(self.name, err) from None
-        if self.record:
-            paths = [name[len(SITE):] for name, _ in self.files if name.startswith(SITE)] + [self.record[len(SITE):]]
-            text = os.fsencode("".join('"%s",,\n' % path.replace('"', '""') for path in paths))
-            yield header(self.record, len(text), False) + text + bytes(-len(text) % BLOCK)
+            if stat.S_ISLNK(mode):
+                yield header(name, 0, False, self.target_of(name, full))
+            elif stat.S_ISREG(mode) and name.startswith(PREFIX + "bin/") and size <= MAX_SCRIPT:
+                content = self.movable(name, b"".join(self.read_file(full, size)))
+                yield from self.member(name, len(content), mode, iter([content]))
+            elif stat.S_ISREG(mode):
+                yield from self.member(name, size, mode, self.read_file(full, size))
+        for name, content in sorted(self.generated.items()):
+            yield from self.member(name, len(content), 0, iter([content]))
 
-    def pieces_of(self, name: str, full: str, size: int, is_program: bool, visit: Visit) -> Iterator[bytes]:
-        is_script = name.startswith(PREFIX + "bin/") and size <= MAX_SCRIPT
-        if is_script or name.endswith(".py"):
-            content = b"".join(self.read_file(full, size))
-            if is_script and content.startswith(b"\x7fELF") and self.name == "python":
-                content = LIBRARY_FOLDER.sub(lambda path: b"$ORIGIN/../lib".ljust(len(path[0]), b"/"), content)
-            elif is_script:  # a task has the programs of its environment first on the PATH
-                content = SCRIPT_START.sub(b"#!/usr/bin/env python\n", content)
-            elif visit:
-                visit(name, content)
-            yield header(name, len(content), is_program) + content + bytes(-len(content) % BLOCK)
-        else:
-            yield header(name, size, is_program)
-            yield from self.read_file(full, size)
-            yield bytes(-size % BLOCK)
+    def member(self, name: str, size: int, mode: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
+        yield header(name, size, bool(mode & 0o100))
+        yield from self.searched(name, chunks)
+        yield bytes(-size % BLOCK)
 
-    def read_file(self, path: str, size: int) -> Iterator[bytes]:
-        """Yields a file of a known size. It saves the other system calls that open makes."""
-        file = os.open(path, os.O_RDONLY | getattr(os, "O_BINARY", 0))
-        try:
-            while size:
-                content = os.read(file, min(size + 1, CHUNK))
-                if not 0 < len(content) <= size:
-                    raise Changed(self.name)
-                size -= len(content)
-                yield content
-        finally:
-            os.close(file)
+    def movable(self, name: str, program: bytes) -> bytes:
+        if program.startswith(b"\x7fELF") and self.name == "python":
+            return LIBRARY_FOLDER.sub(lambda path: b"$ORIGIN/../lib".ljust(len(path[0]), b"/"), program)
+        if SCRIPT_START.match(program):
+            self.moved.setdefault(name, False)
+        return SCRIPT_START.sub(ANY_PYTHON, program)
 
     def target_of(self, name: str, full: str) -> str:
-        """Returns where a link leads. One that leaves site-packages or the prefix can only find a file of the node."""
-        target = os.readlink(full)
+        """Returns where a link leads. One that leaves the environment can only find a file of the node."""
+        try:
+            inner, target = self.inner_target(full), os.readlink(full)
+        except OSError as err:
+            raise Changed(self.name, err) from None
         inside = os.path.normpath(os.path.join(os.path.dirname(name), target))
-        return target if inside.startswith(name.partition("/")[0] + os.sep) else os.path.realpath(full)
+        return inner or (target if inside.startswith(name.partition("/")[0] + os.sep) else os.path.realpath(full))
+
+
+def read_all(parts: Sequence[Part], progress: Progress, only_tar: bool) -> None:
+    """Finds the digests of the parts that have none yet."""
+    parts = [part for part in parts if not part.sha256]
+    for part in parts:
+        part.split(0 if only_tar else MAX_LARGE)
+    small: list[Upload] = [part for part in parts if not part.read(None)]
+    large = [one for part in parts for one in part.large if not one.read(None)]
+    large.sort(key=lambda one: -one.states[0][1])
+    progress.total += sum(state[1] for one in small + large for state in one.states)
+    progress.is_long, workers = progress.total > LONG, Workers()
+
+    def count(size: int) -> None:
+        workers.check()
+        progress.add(size)
+
+    def read(_: int, uploads: list[Upload]) -> None:
+        for upload in uploads:
+            upload.read(count)
+
+    # One thread takes all small files, because several would only wait for each other's turn in Python.
+    workers.run(min(os.cpu_count() or 1, READERS), [small, *([one] for one in large)], read)
 
 
 def header(name: str, size: int, is_program: bool, target: str = "") -> bytes:

@@ -3,99 +3,95 @@
 from __future__ import annotations
 
 import json
+import os
+import struct
 import sys
 import threading
 import time
 import zlib
-from typing import Any, Iterator, Mapping, Sequence
+from typing import Any, Iterator, Sequence
 from urllib.parse import quote
 
 from .._base.notices import tell
 from .._transport.nodes import CallNodes
 from .._values.failures import ClusterError
-from .parts import Changed, Part, forget
-from .selection import Environment
+from . import interpreter
+from .contents import Environment
+from .parts import Changed, Part, Upload, forget
+from .progress import NAMED, Progress, Workers, largest_of, megabytes, start
 
 UPLOADS = 6  # at the same time: while a node copies one part to the others, the line is free for the next
-FAST = 25_000_000  # on a faster line, compressing would take longer than it saves; in bytes per second
-MEASURE_FOR = 0.5  # seconds until the speed of the line is known
+FAST = 100_000_000  # on a faster line, compressing would take longer than it saves; in bytes per second
 SLOWEST_COPY = 16 << 10  # between nodes, in bytes per second; as in package blob
 WAIT = 180  # for an answer, because a node may have to make room on its disk; in seconds
-NAMED = 4  # how many packages a message names
+RENEW_AFTER = 900  # the cluster keeps an upload for an hour after the last question; in seconds
 WATCH_FOR = 600  # how long to wait for the other nodes, in seconds
+LARGE = 500_000_000  # from this size, the user hears how to send less; in bytes
+MAX_STORED = 0xFFFF  # bytes in a block of RFC 1951 that is not compressed
+THREAD_TIME = getattr(time, "thread_time", time.process_time)  # macOS has it since Python 3.10
 
 
-def question(environment: Environment) -> dict[str, Any]:
-    """Returns the body of POST /environments/check."""
-    parts = [
-        {"name": entry["name"], "sha256": entry["sha256"], "size": entry["size"], "native": "fits" in entry}
-        for entry in environment.entries
-    ]
-    return {"platform": json.loads(environment.manifest)["python"]["platform"], "parts": parts}
-
-
-def send(environment: Environment, nodes: Any) -> None:
-    """Makes sure that the cluster has the parts that it can use."""
-    body = json.dumps(question(environment)).encode()
+def missing_from(nodes: Any, environment: Environment) -> list[Upload]:
+    """Returns what the cluster lacks and can use."""
+    uploads = [(one, fields) for part, fields in environment.parts for one in (part, *part.large)]
+    body = json.dumps({"platform": interpreter.describe()["platform"], "parts": [
+        {"name": one.name, "sha256": one.sha256, "size": one.size, "native": bool(fields.get("fits")),
+         **({} if isinstance(one, Part) else {"file": True})} for one, fields in uploads
+    ]})
     try:
-        missing = nodes.request("POST", "/environments/check", body, wait=WAIT)["missing"]
+        missing = nodes.request("POST", "/environments/check", body.encode(), wait=WAIT)["missing"]
     except ClusterError as err:
-        if err.status != 404:
+        if err.status != 404 and not (err.status == 400 and err.code):
             raise
         raise ClusterError('The cluster is too old for environment="local". Upgrade all of its nodes, or use'
                            ' environment="nodes".', "upgrade_needed", 409) from None
-    parts = sorted((environment.parts[digest] for digest in missing), key=lambda part: part.size)
-    for line in left_behind(environment):
-        tell(line)
-    if not parts:
-        return
-    print("pytasks: " + announcement(environment, parts), file=sys.stderr)
-    transfer = Transfer(nodes, parts)
-    threads = [threading.Thread(target=transfer.run, args=[n], daemon=True) for n in range(1, min(UPLOADS, len(parts)))]
-    threads = [thread for thread in threads if start(thread)]
-    transfer.run(0)
-    for thread in threads:
-        thread.join()
-    if transfer.errors:
-        transfer.show("stopped after %s" % megabytes(transfer.sent), is_last=True)
-        environment.installed.state = []  # the next call looks at the files again
-        raise transfer.errors[0]
-    transfer.show("sent %s in %.1f s" % (megabytes(transfer.total), time.monotonic() - transfer.began), is_last=True)
+    by_digest = {one.sha256: one for one, _ in uploads}
+    return [by_digest[digest] for digest in missing]
 
 
-def start(thread: threading.Thread) -> bool:
-    try:
-        thread.start()
-    except RuntimeError:  # the program ends
+def send(environment: Environment, nodes: Any) -> bool:
+    """Makes sure that the cluster has the parts that it can use. Reports whether it has lacked any."""
+    # Nodes unpack the tar files while the others arrive.
+    uploads = sorted(missing_from(nodes, environment), key=lambda one: (not isinstance(one, Part), -one.size))
+    if environment.is_old and environment.fields.get("variables"):
+        tell("tasks lack the variables of your environment, and files that name its folder do not work there: upgrade"
+             " all nodes of the cluster")
+    if not uploads:
         return False
+    for line in announcement(environment, uploads):
+        print("pytasks: " + line, file=sys.stderr)
+    progress = Progress("sending your packages", sum(one.size for one in uploads), is_long=True)
+    transfer = Transfer(nodes, environment, progress)
+    try:
+        with progress:
+            transfer.run(UPLOADS, uploads, transfer.upload)
+    except BaseException:
+        print("pytasks: stopped after %s" % megabytes(progress.done), file=sys.stderr)
+        environment.state = []  # the next call looks at the files again
+        raise
+    took = time.monotonic() - progress.began
+    print("pytasks: sent %s in %.1f s" % (megabytes(progress.total), took), file=sys.stderr)
     return True
 
 
-def announcement(environment: Environment, parts: Sequence[Part]) -> str:
-    sizes = {part.name: part.size for part in parts}
-    return "sending %d of %d packages to the cluster, %s: %s" % (
-        len(parts), len(environment.parts), megabytes(sum(part.size for part in parts)), largest_of(sizes),
-    )
-
-
-def left_behind(environment: Environment) -> Iterator[str]:
-    if environment.large:
-        yield "not sending %s; to send one of these, import it in your program" % largest_of(environment.large)
-    paths = environment.withheld()
+def announcement(environment: Environment, uploads: Sequence[Upload]) -> Iterator[str]:
+    sizes: dict[str, int] = {}
+    for one in uploads:
+        sizes[one.name] = sizes.get(one.name, 0) + one.size
+    paths = [path for found in environment.packages if found.name in sizes for path in dict.fromkeys(found.withheld)]
     if paths:
-        yield "not sending %s%s: files stay here if no installer has recorded them, or if they look secret" % (
+        yield "not sending %s%s, because they look secret; if tasks need one, rename it or pass it as an argument" % (
             ", ".join(paths[:NAMED]), " and %d more files" % (len(paths) - NAMED) if len(paths) > NAMED else "",
         )
-
-
-def largest_of(sizes: Mapping[str, int]) -> str:
-    names = sorted(sizes, key=lambda name: -sizes[name])
-    text = ", ".join("%s (%s)" % (name, megabytes(sizes[name])) for name in names[:NAMED])
-    return text + (" and %d more" % (len(names) - NAMED) if len(names) > NAMED else "")
-
-
-def megabytes(size: int) -> str:
-    return "%.0f MB" % (size / 1e6) if size >= 1e6 else "%.0f kB" % (size / 1e3)
+    total = sum(sizes.values())
+    if not environment.has_packages:
+        yield "sending your Python %s for requires-python, %s" % (interpreter.VERSION, megabytes(total))
+        return
+    yield "sending %d of %d packages to the cluster, %s: %s" % (
+        len(sizes), len({part.name for part, _ in environment.parts}), megabytes(total), largest_of(sizes),
+    )
+    if total > LARGE:
+        yield 'to leave one out, write exclude-packages = ["NAME"] under [tool.pytasks] in pyproject.toml'
 
 
 class Route(CallNodes):
@@ -109,73 +105,76 @@ class Route(CallNodes):
         self.shared, self.preferred = shared, given[number % len(given)]
 
 
-class Transfer:
-    """The uploads of some parts, which several threads share."""
+class Transfer(Workers):
+    """The uploads of an environment."""
 
-    def __init__(self, nodes: Any, parts: list[Part]) -> None:
-        self.nodes, self.waiting, self.total = nodes, list(parts), sum(part.size for part in parts)
-        self.errors: list[BaseException] = []
-        self.last_error = getattr(sys, "last_value", None)
-        self.sent = self.on_line = 0  # bytes before and after compression
-        self.began = self.shown_at = time.monotonic()
-        self.is_terminal, self.lock = bool(sys.stderr and sys.stderr.isatty()), threading.Lock()
+    def __init__(self, nodes: Any, environment: Environment, progress: Progress) -> None:
+        super().__init__()
+        self.nodes, self.environment, self.progress = nodes, environment, progress
+        self.routes: list[Any] = [Route(nodes, number) for number in range(UPLOADS)]
+        self.running: set[int] = set()
+        self.lock, self.cpus = threading.Lock(), os.cpu_count() or 1
+        self.counted_at = self.asked_at = time.monotonic()
+        self.spare = 0.0  # seconds that the line has cost lately beyond a fast one, and that the CPUs have not used
 
-    def run(self, number: int) -> None:
-        nodes: Any = Route(self.nodes, number)
-        while not self.errors:
-            with self.lock:
-                if not self.waiting:
-                    return
-                part = self.waiting.pop()
-            try:
-                self.nodes.keep_token_valid()
-                headers, wait = {"Content-Type": "application/gzip"}, WAIT + part.size // SLOWEST_COPY
-                stored = nodes.request("POST", "/environments/parts", Body(part, self), headers, wait)
-                if stored["sha256"] != part.sha256:
-                    raise Changed(part.name)
-            except BaseException as err:
-                if isinstance(err, Changed):
-                    forget(part.source)
-                self.errors.append(err)
+    def upload(self, number: int, upload: Upload) -> None:
+        self.nodes.keep_token_valid()
+        headers = {"Content-Type": "application/gzip" if self.environment.is_old else "application/deflate"}
+        self.running.add(number)
+        try:
+            wait = WAIT + upload.size // SLOWEST_COPY
+            stored = self.routes[number].request("POST", "/environments/parts", Body(upload, self), headers, wait)
+            if stored["sha256"] != upload.sha256:
+                raise Changed(upload.name)
+        except Changed:
+            forget(upload.source)
+            raise
+        finally:
+            self.running.remove(number)
 
-    def is_interrupted(self) -> bool:
-        """Reports whether Ctrl-C has ended the program or the cell. Python would wait for this thread."""
-        error = getattr(sys, "last_value", None)
-        return isinstance(error, KeyboardInterrupt) and error is not self.last_error
-
-    def is_slow(self) -> bool:
-        elapsed = time.monotonic() - self.began
-        return elapsed > MEASURE_FOR and self.on_line < FAST * elapsed
-
-    def count(self, sent: int, on_line: int) -> None:
+    def count(self, sent: int, on_line: int, cpu_time: float) -> None:
+        """Takes the size of a chunk before and after compression, and the seconds of work for it. Compressing may use
+        two thirds of the time that a slow line leaves, so it never becomes the limit itself."""
+        self.progress.add(sent)
         with self.lock:
-            self.sent, self.on_line = self.sent + sent, self.on_line + on_line
-            if time.monotonic() - self.shown_at > (0.2 if self.is_terminal else 5):
-                self.show("sent %s of %s" % (megabytes(self.sent), megabytes(self.total)))
-
-    def show(self, text: str, is_last: bool = False) -> None:
-        self.shown_at, end = time.monotonic(), "" if self.is_terminal and not is_last else "\n"
-        print("\r\x1b[K" * self.is_terminal + "pytasks: " + text, end=end, file=sys.stderr, flush=True)
+            now = time.monotonic()
+            used = on_line / FAST + 1.5 * cpu_time / min(self.cpus, len(self.running))
+            self.spare, self.counted_at = max(-0.5, min(self.spare + now - self.counted_at - used, 0.5)), now
+            if now - self.asked_at < RENEW_AFTER:
+                return
+            self.asked_at = now
+        self.nodes.keep_token_valid()
+        missing_from(self.nodes, self.environment)
 
 
 class Body:
-    """A part as the body of a request, which may be sent several times. Each chunk is a gzip stream of its own, so
-    that the compression can follow the speed of the line."""
+    """The body of a request, which may be sent several times. Each chunk has its own blocks of RFC 1951, so that the
+    compression can follow the speed of the line."""
 
-    def __init__(self, part: Part, transfer: Transfer) -> None:
-        self.part, self.transfer, self.sent = part, transfer, 0
+    def __init__(self, upload: Upload, transfer: Transfer) -> None:
+        self.upload, self.transfer, self.sent = upload, transfer, 0
 
     def __iter__(self) -> Iterator[bytes]:
-        self.transfer.count(-self.sent, 0)
+        transfer, is_gzip, cpu_time = self.transfer, self.transfer.environment.is_old, THREAD_TIME()
+        transfer.progress.add(-self.sent)
         self.sent = 0
-        for chunk in self.part.chunks():
-            if self.transfer.errors or self.transfer.is_interrupted():
-                raise ClusterError("The upload of the packages was stopped.")
-            compressor = zlib.compressobj(1 if self.transfer.is_slow() else 0, wbits=16 + zlib.MAX_WBITS)
-            data = compressor.compress(chunk) + compressor.flush()
+        for chunk in self.upload.chunks():
+            transfer.check()
+            if transfer.spare > 0 or is_gzip:
+                compressor = zlib.compressobj(int(transfer.spare > 0), wbits=31 if is_gzip else -15)
+                data = compressor.compress(chunk) + compressor.flush(zlib.Z_FINISH if is_gzip else zlib.Z_SYNC_FLUSH)
+            else:  # zlib would copy it several times
+                blocks = [memoryview(chunk)[at:at + MAX_STORED] for at in range(0, len(chunk), MAX_STORED)]
+                data = b"".join(piece for block in blocks for piece in (stored_block(len(block)), block))
             yield data
-            self.sent += len(chunk)
-            self.transfer.count(len(chunk), len(data))
+            self.sent, before, cpu_time = self.sent + len(chunk), cpu_time, THREAD_TIME()
+            transfer.count(len(chunk), len(data), cpu_time - before)
+        if not is_gzip:
+            yield stored_block(0, is_last=True)
+
+
+def stored_block(size: int, is_last: bool = False) -> bytes:
+    return struct.pack("<?HH", is_last, size, size ^ MAX_STORED)
 
 
 def watch_nodes(nodes: Any, pack: str, release: str, known: str) -> None:

@@ -2,11 +2,14 @@
 
 from __future__ import annotations
 
-from typing import Mapping
+import re
+from typing import Any, Mapping
 
 from .._base.notices import tell
+from .setting import header_of
 
 SEND_YOURS = 'To give the workers the packages of your machine, use environment="local".'
+NO_GPU = "the task asks for a GPU, but your PyTorch was built without CUDA and cannot use it; install a build with CUDA"
 
 
 def modules_of(files: Mapping[str, bytes]) -> tuple[set[str], set[str]]:
@@ -44,14 +47,23 @@ def is_library(module: str) -> bool:
     return any(name in path for path in (file, *folders) for name in PACKAGE_FOLDERS)
 
 
-def explain_import(error: BaseException, sends_packages: bool) -> None:
-    """Adds advice to the exception of a call if its worker has lacked a module."""
-    module = str(error.name).partition(".")[0] if isinstance(error, ModuleNotFoundError) else ""
-    if not module or is_library(module) == sends_packages:
-        return  # the worker has said why it was left out, or the option would not help
-    advice = SEND_YOURS
-    if sends_packages:
-        advice = 'Workers get only what is installed on your machine: install %s, or use environment="nodes".' % module
+def explain_import(error: BaseException, script: Any) -> None:
+    """Adds advice to the exception of a call if its worker has lacked a module. Pack.importHint does that for tasks."""
+    text = error.args[0] if type(error) in (ModuleNotFoundError, RuntimeError) and error.args else ""
+    match = re.search(r"No module named '(\w+)[\w.]*'$", text) if type(text) is str else None
+    if not match or script is None:
+        return
+    module, environment = match[1], script.environment
+    if environment and environment.has_packages:
+        advice = (
+            "Remove its package from exclude-packages under [tool.pytasks]." if module in environment.fields["excluded"]
+            else "To send it, import it in your program." if module in environment.fields["left_out"]
+            else "Install its package on your machine."
+        )
+    elif "dependencies" in header_of(script.source, script.path):
+        advice = "Add its package to the dependencies in the header of %s." % script.path
+    else:
+        advice = SEND_YOURS if is_library(module) else 'Install it on your machine, and use environment="local".'
     vars(error).setdefault("__notes__", []).append(advice)  # Python prints them since 3.11
     if hasattr(error.__cause__, "tb"):
         setattr(error.__cause__, "tb", "%s\n%s" % (getattr(error.__cause__, "tb"), advice))

@@ -51,9 +51,9 @@ def crash_in(error: BaseException, name: str) -> Optional[BrokenProcessPool]:
 class Reader:
     """Reads the answers for one session."""
 
-    def __init__(self, wrap: Wrap, needs_one_worker: Callable[[], bool], sends_packages: Callable[[], bool]) -> None:
+    def __init__(self, wrap: Wrap, needs_one_worker: Callable[[], bool], script: Callable[[], object]) -> None:
         """needs_one_worker reports whether the program may rely on all calls running in the same process."""
-        self.wrap, self.needs_one_worker, self.sends_packages = wrap, needs_one_worker, sends_packages
+        self.wrap, self.needs_one_worker, self.script = wrap, needs_one_worker, script
         self.workers = 0  # how many have started
         self.has_one_initialized = False  # the pool has one worker, with an initializer
         self.differences = Differences()
@@ -81,7 +81,7 @@ class Reader:
                     answer.notes.setdefault("versions", []).extend(differences(value.versions, is_worker=False))
             elif type(value) is Failure:
                 values[index], errors[index] = None, exception_of(value, id, url)
-                explain_import(errors[index], self.sends_packages())
+                explain_import(errors[index], self.script())
                 if value.result:
                     errors[index] = self.wrap(errors[index], "result", value.result)
                 elif value.is_fatal:

@@ -23,6 +23,7 @@ from .. import stored
 from .._base import runtime
 from .._base.module_names import NOTEBOOK
 from .._base.notices import tell
+from .._base.secret_names import looks_secret
 from .._checks.hashes import check_calls
 from .._checks.process_state import Setters, check_process, sends_command_line
 from .._folder import option as folder_option
@@ -32,7 +33,7 @@ from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, sources_of
-from .._program.values import fingerprint, is_immutable, is_per_process, looks_secret, parts_of, secret_in
+from .._program.values import fingerprint, is_immutable, is_per_process, parts_of, secret_in
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
@@ -413,9 +414,6 @@ class CodeTracker:
             self.script = self.script and self.script.for_folder(self.root)
         source = self.script or getattr(runtime.runtime, "pack")
         return source.name, source.release
-
-    def sends_packages(self) -> bool:
-        return bool(self.script and self.script.environment)
 
     def reads_number(self, program: Any) -> bool:
         """Reports whether the functions, or the modules of the program that they use, may ask for their process."""

@@ -127,7 +127,8 @@ class Session:
             folder,
         )
         is_single = max_workers == 1 and max_tasks_per_child is None
-        reader = Reader(wrap, self.tracker.has_state if is_single else lambda: False, self.tracker.sends_packages)
+        tracker = self.tracker  # the reader must not keep this session alive
+        reader = Reader(wrap, tracker.has_state if is_single else lambda: False, lambda: tracker.script)
         reader.has_one_initialized = is_single and initializer is not None
         limit, given = max_workers and int(max_workers), {"timeout": NO_TIMEOUT, **given}
         self.dispatcher = Dispatcher(self.tracker, reader, self.workers, limit, given, breaks)

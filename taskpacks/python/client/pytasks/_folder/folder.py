@@ -16,7 +16,7 @@ from .._base import runtime
 from .._base.interruptible import holding
 from .._base.notices import tell
 from .._display.screens import upload_of
-from .._environment.sending import largest_of, megabytes
+from .._environment.progress import largest_of, megabytes
 from . import locks, rules
 from .format import OWN_PREFIX, Entry
 from .index import UNSURE, Index

@@ -17,6 +17,7 @@ from typing import Any, Iterable, Iterator, NamedTuple, Sequence
 from .._base.errors import REASONS
 from .._base.module_names import NoSource
 from .._base.notices import tell
+from .._base.secret_names import SECRET_NAME
 from .._source.digests import Uses, local_names
 from .._source.hints import is_alias
 from .._source.sources import UNSET, Cell, Part, Scope, cells_of, header_in, imports_in
@@ -25,7 +26,7 @@ from .._source.statements import (
 )
 from . import hooks
 from .reach import Reach, attributes_of, closure_of, is_builtin_of_shell
-from .values import SECRET_NAME, is_namespace, literal, reference_to, secret_in
+from .values import is_namespace, literal, reference_to, secret_in
 
 # What these calls return cannot be copied, but calling them again is harmless.
 FACTORIES = frozenset((

@@ -18,8 +18,6 @@ from typing import Any, Iterator
 from .._base import runtime
 from .._source.statements import FUNCTIONS, bound_by, changed_by, first_line, has_docstring
 
-INSTALL = '; add its package to the dependencies of your program: see "Use other packages" in docs/guide/scripts.md'
-
 
 class Missing:
     """Stands for a value that the worker does not have. During the import, it passes for anything that is merely
@@ -141,9 +139,8 @@ class Loader(SourceFileLoader):
 
     def missing(self, name: str, node: ast.stmt, err: BaseException) -> Missing:
         cause = err.__cause__ if isinstance(err, RuntimeError) and err.__cause__ else err
-        advice = INSTALL if isinstance(cause, ModuleNotFoundError) and ": " not in str(cause) else ""  # see LeftOut
-        return Missing("the cluster has no value for %s, because line %d of %s failed there: %s: %s%s" % (
-            name, node.lineno, self.shown, type(cause).__name__, cause, advice,
+        return Missing("the cluster has no value for %s, because line %d of %s failed there: %s: %s" % (
+            name, node.lineno, self.shown, type(cause).__name__, cause,
         ), cause)
 
 

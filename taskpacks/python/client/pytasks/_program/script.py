@@ -46,7 +46,7 @@ class Script:
         self.folder = folder
         self.places = {}  # where its files are on this machine, by path
         self.own_folder = None  # the result of default_folder
-        self.environment = None  # the pytasks._environment.selection.Environment in its archive
+        self.environment = None  # the pytasks._environment.contents.Environment in its archive
         self.set_files({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
 
     def set_files(self, files):
@@ -62,12 +62,13 @@ class Script:
     def for_cluster(self, nodes, asked="", used=()):
         """Returns the script to send to a pytasks._transport.nodes.Nodes: this one, or a copy with the packages of this
         machine. asked is the option environment of a pool. used are functions and classes that its calls need."""
-        key = asked or nodes.environment, nodes.dialer is not None
+        key = asked or nodes.environment, nodes.dialer is not None, nodes.has_this_python
         variant = self.variants.get(key)
         if key not in self.variants or variant and variant.environment.is_outdated():
             chosen = setting.of_script(self.source, self.path, self.folder, key[0])
             is_local = chosen == setting.LOCAL or not chosen and key[1]
-            variant = self.variants[key] = self.with_environment(used) if is_local else None
+            is_sent = is_local or not nodes.has_this_python and setting.needs_python(self.source, self.path)
+            variant = self.variants[key] = self.with_environment(nodes, used, is_local) if is_sent else None
         return variant or self
 
     def default_folder(self):
@@ -88,17 +89,22 @@ class Script:
             self.with_folders[key] = script
         return self.with_folders[key]
 
-    def with_environment(self, used):
+    def with_environment(self, nodes, used, has_packages):
         import copy
 
-        from .._environment.selection import FILE, Environment
+        from .._environment.contents import FILE, LEVEL, Environment, Program
+        from .._transport.features import has_nodes_below
         from .reach import sources_of
 
-        script = copy.copy(self)
+        script, is_old = copy.copy(self), has_nodes_below(nodes, LEVEL)
+        if is_old and not has_packages:
+            return None
         modules = [str(getattr(item, "__module__", "")) for item in used]
         # The archive of a notebook has only some definitions, and the other cells make their arguments.
         cells = sources_of(vars(sys.modules["__main__"])) if self.name == CELLS else ()
-        script.environment = Environment(self.files, modules, cells)
+        program = Program(self.files, setting.excluded(self.folder, self.source, self.path),
+                          os.path.realpath(self.places.get(self.path, "")), used=modules, texts=cells)
+        script.environment = Environment(program if has_packages else None, is_old)
         script.set_files({**self.files, FILE: script.environment.manifest})
         return script
 

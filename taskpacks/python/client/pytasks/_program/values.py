@@ -16,23 +16,12 @@ import sys
 import types
 from typing import Any, Container, Iterable, Iterator, NamedTuple
 
+from .._base.secret_names import looks_secret
 from .._source.sources import UNSET, is_own
 from .reach import ATOMS, MAX_ITEMS, attributes_of
 from .views import is_array, owner_of
 
 MAX_LITERAL = 10_000  # characters
-SECRET_NAME = re.compile(
-    r"(?i)secret|passw(or)?d|passphrase|credential|(api|access|private|auth|license)_?key"
-    r"|(?<![a-z])(pwd|pass|auth|dsn)(?![a-z])"
-)
-VAGUE_NAME = re.compile(r"(?i)(token|key)$")  # also in PAD_TOKEN and SORT_KEY, so more decides
-PLAIN_NAME = re.compile(
-    r"(?i)(^|_)((sort|order|group|join|merge|index|id|primary|foreign|partition|column|label|target|cache)_?key"
-    r"|(pad|bos|eos|unk|sep|cls|mask|start|stop|end)_?token)$"
-)
-SECRET_TEXT = re.compile(
-    r"://[^/\s:@]*:[^/\s@]+@|-----BEGIN [A-Z ]*PRIVATE KEY|\b(sk-|ghp_|github_pat_|xox[bp]-|hf_|AKIA|Bearer )[\w-]{12}"
-)
 
 
 def reference_to(value: object) -> tuple[str, str] | None:
@@ -138,17 +127,6 @@ def secret_in(name: str, value: Any, depth: int = 0) -> str:
         parts = [("%s.%s" % (name, key), item) for (key, item), _ in zip(members.items(), range(MAX_ITEMS))]
     depth += 1 if len(parts) < 50 else 3  # a large table is no place for settings, so it gets the quick test
     return next(filter(None, (secret_in(part, item, depth) for part, item in parts)), "")
-
-
-def looks_secret(name: str, text: str) -> bool:
-    if SECRET_TEXT.search(text):
-        return True
-    if not text or re.search(r"(?i)_(file|path|dir|name|url|mode|type|method)$", name) or name == "PWD":
-        return False
-    if PLAIN_NAME.search(name) and not SECRET_NAME.search(name) and len(text) < 24:
-        return False
-    is_random = len(text) >= 8 and re.search(r"\d", text) and " " not in text or len(text) >= 24
-    return bool(SECRET_NAME.search(name) or VAGUE_NAME.search(name) and (is_random or os.environ.get(name) == text))
 
 
 def has_secret_option(argv: list[str]) -> bool:

@@ -68,7 +68,7 @@ def is_application(folder: str, document: Dict[str, Any]) -> bool:
         return False
     if options.keys() & {"application", "celery", "django", "modules"}:
         return options.get("application") is not False
-    has_options = options.keys() - {"exact", "environment", "folder"}
+    has_options = options.keys() - {"exact", "environment", "exclude-packages", "folder"}
     is_project = has_options or "project" in document or "poetry" in table(document, "tool")
     return bool(is_project or has_manage(folder)) and not is_plain_pack(folder)
 

@@ -105,7 +105,7 @@ class Files:
         if compiled:
             self.left_out[top if found[0][1] not in map(self.full_path, self.find(top)) else name] = (
                 "it is not sent, because %s is compiled for one platform: build a wheel, and list it in the script's"
-                " dependencies, or install it on the nodes" % os.path.basename(compiled[0])
+                ' dependencies, or install it as editable and use environment="local"' % os.path.basename(compiled[0])
             )
             return []
         near = set(map(self.full_path, self.find(name))) | {self.file}
@@ -341,7 +341,7 @@ def included(source, path):
     table = tools.get("pytasks", {}) if isinstance(tools, dict) else {}
     if not isinstance(table, dict):
         raise ValueError("%s: tool.pytasks must be a table: write [tool.pytasks] in a line of its own" % path)
-    known = ("include", "exact", "indexes", "lock", "environment")
+    known = ("include", "exact", "indexes", "lock", "environment", "exclude-packages")
     for key in table.keys() - set(known):
         print("pytasks: %s: [tool.pytasks] has no setting %s, only %s" % (path, key, ", ".join(known)), file=sys.stderr)
     patterns = table.get("include", [])

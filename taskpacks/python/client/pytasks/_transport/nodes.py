@@ -145,6 +145,7 @@ class Nodes:
 
     eager: Any = None  # while pytasks.testing runs tasks in this process: what takes the place of every cluster
     outbox: Any = None  # a pytasks._transport.outbox.Outbox, from the first upload_soon on
+    has_this_python = False  # whether tasks are known to run in the interpreter of this program
 
     def __init__(self, addresses, wait=None, dialer=None):
         """addresses are from read_addresses. wait is how long to try again if no node can accept a request, in

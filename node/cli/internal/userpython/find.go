@@ -1,0 +1,101 @@
+// Package userpython finds the user's Python for all commands, and runs parts of the Python client in it.
+package userpython
+
+import (
+	"cmp"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// Python is an interpreter of the user.
+type Python struct {
+	Path string // "python3" if there is none
+	Why  string // why it is this one; "" if it is merely the first on the PATH
+}
+
+// String says which one it is, and why.
+func (p Python) String() string { return p.Path + " (" + cmp.Or(p.Why, "the first on the PATH") + ")" }
+
+// Find returns the interpreter that the user means for a file or folder: that of the active environment, or else of the
+// project's. Whoever types env/bin/pytasks means that environment.
+func Find(source string, getenv func(string) string) Python {
+	first, _ := exec.LookPath("python3")
+	conda := getenv("CONDA_PREFIX")
+	if getenv("CONDA_DEFAULT_ENV") == "base" { // it is active in every shell
+		conda = ""
+	}
+	active := cmp.Or(getenv("VIRTUAL_ENV"), conda)
+	if first == in(conda) { // it was activated later
+		active = cmp.Or(conda, active)
+	}
+	if path := in(ownEnvironment(getenv("PATH"))); path != "" {
+		return Python{path, "the environment of this program"}
+	}
+	if path := in(active); path != "" {
+		return Python{path, "the active environment"}
+	}
+	if path := in(ofProject(source, getenv)); path != "" {
+		return Python{path, "the project's environment"}
+	}
+	return Python{Path: cmp.Or(first, "python3")}
+}
+
+// in returns the interpreter of an environment, or "".
+func in(prefix string) string {
+	if path, err := exec.LookPath(filepath.Join(prefix, "bin", "python3")); prefix != "" && err == nil {
+		return path
+	}
+	return ""
+}
+
+// ownEnvironment returns the environment of this program, unless that is on the PATH: uvx puts one there that has none
+// of the user's packages. pipx links to such a one, so links are not followed.
+func ownEnvironment(path string) string {
+	bin, err := filepath.Abs(filepath.Dir(os.Args[0]))
+	if err != nil || !strings.Contains(os.Args[0], "/") || slices.Contains(filepath.SplitList(path), bin) {
+		return ""
+	}
+	if prefix := filepath.Dir(bin); exists(prefix, "pyvenv.cfg") || exists(prefix, "conda-meta") {
+		return prefix
+	}
+	return ""
+}
+
+// ofProject returns the environment of the project or workspace around a file or folder, or "".
+func ofProject(source string, getenv func(string) string) string {
+	start, _ := filepath.Abs(source)
+	work, _ := os.Getwd()
+	for dir := start; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
+		isProject, prefix := exists(dir, "pyproject.toml"), cmp.Or(getenv("UV_PROJECT_ENVIRONMENT"), ".venv")
+		if !filepath.IsAbs(prefix) {
+			prefix = filepath.Join(dir, prefix)
+		}
+		isNear := dir == start || dir == work || dir == filepath.Dir(start) && !exists(start, ".")
+		if (isProject || isNear) && in(prefix) != "" && isTrusted(prefix) {
+			return prefix
+		}
+		if isProject && exists(dir, "poetry.lock") && isTrusted(dir) { // Poetry keeps its environments elsewhere
+			ask := exec.Command("poetry", "env", "info", "--path")
+			ask.Dir = dir
+			out, _ := ask.Output() // empty without Poetry, or without an environment
+			return strings.TrimSpace(string(out))
+		}
+	}
+	return ""
+}
+
+// isTrusted reports whether a folder belongs to this user or to root. Anybody can create /tmp/.venv.
+func isTrusted(dir string) bool {
+	var info unix.Stat_t
+	return unix.Lstat(dir, &info) == nil && (info.Uid == 0 || int(info.Uid) == os.Getuid())
+}
+
+func exists(dir, name string) bool {
+	_, err := os.Stat(dir + "/" + name)
+	return err == nil
+}
