@@ -38,7 +38,7 @@ func TestKilledWhileUnpacking(t *testing.T) {
 	var killer sync.WaitGroup
 	killer.Go(func() {
 		for t.Context().Err() == nil {
-			if found, _ := filepath.Glob(victim.DataDir() + "/shipped/part-*/site/many"); len(found) > 0 {
+			if found, _ := filepath.Glob(victim.DataDir() + "/unpacked/part-*/site/many"); len(found) > 0 {
 				_ = victim.Cmd.Process.Kill()
 				return
 			}
@@ -75,9 +75,9 @@ func TestFullDisk(t *testing.T) {
 	install := func(megabytes int) {
 		l.install("big", "1", files{"big/__init__.py": "", "big/data": strings.Repeat("x", megabytes<<20)})
 	}
-	install(90)
+	install(150)
 	l.fails(run, "node small needs", "its disk is too full")
-	for _, megabytes := range []int{40, 41} { // the second takes the place of the first
+	for _, megabytes := range []int{70, 71} { // the second takes the place of the first
 		install(megabytes)
 		l.prints(run, fmt.Sprint(megabytes<<20))
 	}
@@ -191,6 +191,8 @@ func TestBadRequests(t *testing.T) {
 		`[`: "unexpected end", `{}`: "is no version of Python",
 		`{"python": {"version": "3.11.0", "executable": "../../bin/sh"}}`:     "outside of the environment",
 		`{"python": {"version": "3.11.0"}, "parts": [{"name": "--upgrade"}]}`: "is not valid",
+		`{"python": {"version": "3.11.0"}, "prefixes": [""]}`:                 "is no absolute path",
+		`{"python": {"version": "3.11.0"}, "variables": {"A=B": "c"}}`:        "is not valid",
 	} {
 		archive := harness.ArchiveOf(t, "main.py", "", "pytasks-environment.json", manifest)
 		harness.CheckContains(t, string(node.Request(422, "POST", "/packs?name=x", archive, "Content-Type", "application/gzip").Body), want)

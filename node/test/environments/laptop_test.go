@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 func TestMain(m *testing.M) { harness.Main(m) }
@@ -39,8 +40,16 @@ func newLaptop(t *testing.T, python string, nodes ...*harness.Process) *laptop {
 	l.env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "XDG_CACHE_HOME="+l.home+"/cache",
 		"PATH="+l.home+"/venv/bin:"+filepath.Dir(harness.Program(t))+":"+os.Getenv("PATH"), "PYTASKS="+harness.Program(t),
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"),
-		"PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+l.home+"/bytecode")
+		"VIRTUAL_ENV=", "CONDA_PREFIX=", "PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+l.home+"/bytecode")
 	l.site, _ = l.sh(true, python+" -m venv --without-pip venv; echo $PWD/venv/lib/python3*/site-packages")
+	return l
+}
+
+// withTools puts the real uv and Poetry on the PATH, in place of the virtual environment.
+func (l *laptop) withTools() *laptop {
+	l.t.Helper()
+	l.sh(true, "mkdir tools; ln -s "+libraries.UV()+" "+libraries.Program("poetry", "poetry")+" tools; tools/poetry --version")
+	l.env = append(l.env, "PATH="+l.home+"/tools:"+os.Getenv("PATH"))
 	return l
 }
 

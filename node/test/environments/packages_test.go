@@ -21,6 +21,8 @@ func TestPackages(t *testing.T) {
 		"what goes along": testContents, "only what is new travels": testChanges, "where to set it": testSettings,
 		"editable": testEditable, "cache": testCache, "without the option": testWithout, "packs": testPacks,
 		"users": testUsers, "invited node": testInvited, "remembered cluster": testRemembered,
+		"system's Python": testSystem, "excluded": testExcluded, "pth files": testPth, "activation": testActivation,
+		"shell commands": testExec,
 	} {
 		t.Run(name, func(t *testing.T) {
 			nodes.ReportTo(t)
@@ -38,34 +40,26 @@ def facts():
     data = [path.read_text() for path in sorted(pathlib.Path(__file__).parent.glob("*.txt")) if path.exists()]
     plugins = [point.load() for point in importlib.metadata.entry_points(group="anything.else")]
     return importlib.metadata.version("shop"), data, plugins, needed.x, optional.x, len(importlib.metadata.files("shop"))
-def guess():
-    try:
-        return eval("__imp" + "ort__")("unre" + "lated").__name__
-    except ImportError:
-        return "fallback"
 `,
 		"shop/data.txt": "data", "@METADATA": "Requires-Dist: Needed>=1\n",
 		"@direct_url.json":      `{"url": "https://ann:password-in-url@example.com/shop.zip"}`,
 		"../../../bin/shopping": "#!" + l.home + "/venv/bin/python\nimport needed; print(needed.x)\n",
 	})
-	l.write(l.site, files{long: "long", "shop/token": "password-beside-package", "_helper.py": "x = 5", "loose.py": "'password-in-no-package'"})
+	l.write(l.site, files{long: "long", "shop/added.txt": "added", "_helper.py": "x = 5",
+		"../../../nltk_data/words": "words", "../../../pip.conf": "password-of-index"})
 	l.sh(true, fmt.Sprintf(`echo '"%s",,' >> %s/shop-1.5.dist-info/RECORD`, long, l.site))
 	l.install("needed", "1", files{"needed.py": "x = 1"})
 	l.install("optional", "1", files{"optional.py": "x = 2"})
 	l.install("addon", "1", files{"addon.py": "x = 3", "@entry_points.txt": "[anything.else]\nx = addon:x\n"})
 	l.install("unrelated", "1", files{"unrelated.py": "x = 'unrelated-content'", "py.py": ""})
 
-	body := `import shop, subprocess; return shop.facts(), subprocess.check_output("shopping")`
-	l.prints(l.call(body, local), `(('1.5', ['data', 'long'], [3], 1, 2, 6), b'1\n')`, "packages to the cluster", "pytasks: sent ",
-		"not sending shop/token: ")
+	body := `import shop, shutil, subprocess; return shop.facts(), subprocess.check_output(shutil.which("shopping"), env={})`
+	l.prints(l.call(body, local), `(('1.5', ['added', 'data', 'long'], [3], 1, 2, 7), b'1\n')`, "packages to the cluster",
+		"pytasks: sent ")
 	nodes.WaitPackReady("call", 3)
-	checkNotStored(t, nodes[0], "password-in-url", "password-beside-package", "unrelated-content")
-	l.prints(l.call("import shop; return shop.guess()", local), "fallback", "looks for the module unrelated", "it was not sent")
-	l.write(l.home, files{"name": "unrelated"})
-	l.prints(l.call("import importlib; return importlib.import_module(name).x", local)+" $(cat name)", "unrelated-content")
-	l.install("loader", "1", files{"loader.py": "import importlib\ndef load(name): return importlib.import_module(name)"})
-	l.prints(l.call("import loader; return loader.load(name).x", local)+" $(cat name)", "unrelated-content")
-	checkNotStored(t, nodes[0], "password-in-no-package")
+	checkNotStored(t, nodes[0], "password-in-url", "password-of-index")
+	body = `return eval("__imp" + "ort__")("unre" + "lated").x, open(sys.prefix + "/nltk_data/words").read()`
+	checkSilent(t, l.prints(l.call(body, local), "('unrelated-content', 'words')"))
 	l.install("nested_sdk", "1", files{"nested.pth": "nested_sdk\n", "nested_sdk/inner/__init__.py": "x = 4"})
 	l.prints(l.call("import inner, _helper; return inner.x, _helper.x", local), "(4, 5)")
 }
@@ -134,6 +128,7 @@ func testSettings(t *testing.T, l *laptop, _ harness.Cluster) {
 		{"", "local", `pytasks.connect(environment="nodes"); ` + remote, "False", ""},
 		{"# [tool.pytasks]\n# environment = 'local'", "nodes", remote, "True", ""},
 		{"# dependencies = []", "local", connect + remote, "False", "has no effect, because the header of app.py"},
+		{"# dependencies = ['Mine==1', 'pytasks']", "", connect + remote, "True", ""},
 	} {
 		all := files{"app.py": script + c.main, "pyproject.toml": ""}
 		if c.header != "" {
@@ -204,7 +199,6 @@ if __name__ == "__main__":
     print(rate.remote())
 `})
 	first, _ := l.sh(true, "python cached.py")
-	l.install("unrelated", "1", files{"unrelated.py": ""})
 	l.prints("python cached.py", first)
 	l.install("rates", "1", files{"rates.py": "x = 2"}) // the same version
 	l.prints("python cached.py | cut -c1", "2")
@@ -220,7 +214,7 @@ func testWithout(t *testing.T, l *laptop, _ harness.Cluster) {
 
 	l.install("numpy", "0.5", files{"numpy.py": ""})
 	l.prints(l.call("import numpy; return 1", ""), "1", "the cluster has numpy ", "instead of your 0.5", local)
-	l.fails(l.call("import scipy", local), "No module named 'scipy'", `environment="nodes"`)
+	l.fails(l.call("import scipy", local), "No module named 'scipy'", "Install its package on your machine")
 }
 
 func testPacks(t *testing.T, l *laptop, nodes harness.Cluster) {
@@ -282,6 +276,7 @@ func testUsers(t *testing.T, ann *laptop, nodes harness.Cluster) {
 func testInvited(t *testing.T, l *laptop, nodes harness.Cluster) {
 	l.install("unseen", "1", files{"unseen.py": "x = 'not-for-the-guest'"})
 	l.prints(l.call("import unseen; return unseen.x", local), "not-for-the-guest")
+	l.sh(true, "rm -r "+l.site+"/unseen*")
 	guest := nodes.StartInvited("guest", "--python", python, "--label", "guest=yes")
 	defer guest.Stop()
 	l.install("mine", "1", files{"mine.py": "x = 'for the guest'"})

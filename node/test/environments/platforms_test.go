@@ -47,28 +47,6 @@ func TestNodeWithoutPython(t *testing.T) {
 	l.fails("MACHINE=riscv64 "+l.call("pass", local), "Your own Python cannot run here: it is for linux/riscv64")
 }
 
-// TestConda copies Debian's Python into the layout of conda, with a library in a package of its own.
-func TestConda(t *testing.T) {
-	t.Parallel()
-	harness.LeaveToTestAll(t)
-	l := newLaptop(t, python, startAlone(t, nil, "--python", python))
-	version := filepath.Base(filepath.Dir(l.site))
-	l.sh(true, fmt.Sprintf(`rm -r venv; mkdir -p venv/bin venv/lib/%[1]s; cp /usr/bin/%[1]s venv/bin; ln -s %[1]s venv/bin/python
-		tar c -C /usr/lib/%[1]s --exclude test --exclude __pycache__ . | tar x -C venv/lib/%[1]s`, version))
-	l.site = l.home + "/venv/lib/" + version + "/dist-packages"
-	l.write(l.home+"/venv", files{
-		"lib/libanswer.so.1.0": l.compile("int answer() { return 42; }", "-Wl,-soname,libanswer.so.1"), "lib/unused": "of-another-package",
-		"conda-meta/libanswer-1-0.json": `{"name": "libanswer", "version": "1", "files": ["lib/libanswer.so.1", "lib/libanswer.so.1.0"]}`,
-		"conda-meta/other-1-0.json":     `{"name": "other", "version": "1", "files": ["lib/unused"]}`,
-		"conda-meta/fast-1-0.json": `{"name": "fast", "version": "1", "depends": ["libanswer >=1", "python"], "files": ["lib/` +
-			version + `/dist-packages/fast-1.dist-info/METADATA"]}`,
-	})
-	must(t, os.Symlink("libanswer.so.1.0", l.home+"/venv/lib/libanswer.so.1"))
-	l.install("fast", "1", files{"fast/__init__.py": loadsLibrary, "@WHEEL": native, "@direct_url.json": `{"url": "file:///build"}`,
-		"fast/fast.so": l.compile(callsAnswer, `venv/lib/libanswer.so.1 '-Wl,-rpath,$ORIGIN/../../..'`)})
-	l.prints(l.call("import fast; return fast.x", local), "42", "sending 3 of 3 packages", "libanswer (")
-}
-
 const (
 	callsAnswer  = "int answer(); int run() { return answer(); }"
 	loadsLibrary = "import ctypes\nx = ctypes.CDLL(__path__[0] + '/fast.so').run()"
@@ -184,7 +162,9 @@ func TestPackagesThatDoNotFit(t *testing.T) {
 		l.install("partly", "1", files{"partly/__init__.py": "x = 1", "partly/gpu.so": library, "@WHEEL": native})
 		l.fails(l.call("import linked", local), "your package linked 1", "it needs libanswer.so.1, which this node lacks",
 			"Install the library on the node")
-		l.prints(l.call("import partly; return partly.x", local), "1", "lacks libanswer.so.1", "some modules of partly")
+		checkSilent(t, l.prints(l.call("import partly; return partly.x", local), "1"))
+		l.prints(l.call("try: __import__('partly.gpu')\n    except ImportError: return 2", local), "2",
+			"imports partly.gpu, which needs libanswer.so.1")
 	})
 }
 
@@ -201,12 +181,16 @@ func TestOtherPythons(t *testing.T) {
 	l.install("mine", "1", files{"mine.py": "x = 7"})
 	const version = `import mine; return sys.version_info[:2], "/shipped/" in sys.base_prefix`
 	l.prints(l.call(version, local), "((3, 9), False)")
-	// Without the option, programs rely on the packages of the node's default Python.
-	l.fails(`sed -i -e 's/import mine; //' -e '1i # /// script\n# requires-python = "<3.10,>=3.9"\n# ///' -e 's/`+local+`//' call.py; `+
-		"python call.py", "requires Python <3.10,>=3.9, and this node has 3.11")
+	withHeader := `sed -i -e 's/import mine; //' -e '1i # /// script\n# requires-python = "==3.9.*"\n# ///' -e 's/` + local +
+		`//' call.py; python call.py`
+	l.prints(withHeader, "((3, 9), False)")
+	l.fails("sed -i s/3.9/3.99/ call.py; python call.py", "requires Python ==3.99.*")
 
-	// This node has neither that version, nor can it run the caller's interpreter.
-	l.env = append(l.env, "PYTASKS_ADDR="+startAlone(t, withoutPython(t), "--python", python).URL, "MACHINE=riscv64")
+	// This node lacks that version. For another machine, it cannot run the caller's interpreter either.
+	l.env = append(l.env, "PYTASKS_ADDR="+startAlone(t, withoutPython(t), "--python", python).URL)
+	l.call(version, local)
+	l.prints(withHeader, "((3, 9), True)", "sending your Python 3.9.")
+	l.env = append(l.env, "MACHINE=riscv64")
 	l.prints(l.call("import mine; return mine.x", local), "7", "cannot run your 3.9.")
 	l.install("mine", "1", files{"mine.py": "x = 8", "@METADATA": "Requires-Python: <3.10\n"})
 	l.fails("python call.py", "your package mine 1", "it requires Python <3.10", "install Python 3.9 on the node")

@@ -1,13 +1,14 @@
 package environments
 
 import (
+	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 )
 
 // probe is a module whose task imports some others, and says which six it has and who has installed that.
@@ -34,8 +35,6 @@ const workspace = `uv init -q --package --name "$PACK"; cp ../probe.py "src/$PAC
 // TestNodesInstallProjects lets the real uv and Poetry write projects, and lock an old version of six.
 func TestNodesInstallProjects(t *testing.T) {
 	harness.LeaveToTestAll(t)
-	uv, err := exec.LookPath("uv")
-	must(t, err)
 	const addSix = "\nuv add -q --frozen six; uv lock -q -P six==1.15.0\n"
 	const members, plain = "own_core,own_base", "cp ../probe.py main.py\n"
 	const packaged = `; cp ../probe.py "src/$PACK/jobs.py"`
@@ -59,10 +58,10 @@ func TestNodesInstallProjects(t *testing.T) {
 			env := []string{"PATH=/usr/bin:/bin"}
 			if installer == "uv" { // settings of pip would make the node prefer that
 				env = []string{
-					"PATH=/usr/bin:/bin:" + filepath.Dir(uv), "PIP_CONFIG_FILE=" + os.DevNull, "PIP_CERT=", "PIP_FIND_LINKS=",
+					"PATH=/usr/bin:/bin:" + filepath.Dir(libraries.UV()), "PIP_CONFIG_FILE=" + os.DevNull, "PIP_CERT=", "PIP_FIND_LINKS=",
 				}
 			}
-			l := newLaptop(t, "/usr/bin/python3", startAlone(t, env))
+			l := newLaptop(t, "/usr/bin/python3", startAlone(t, env)).withTools()
 			l.env = append(l.env, "UV_PYTHON=/usr/bin/python3")
 			file, content := wheel(t, "pytasks_cluster", "1", nil)
 			l.write(l.home, files{"probe.py": probe, file: content})
@@ -78,7 +77,7 @@ func TestNodesInstallProjects(t *testing.T) {
 					l.prints("rm -r "+p.pack+"; $PYTASKS run --wait "+p.pack+"."+p.module+".probe names="+p.imports, want)
 				})
 			}
-			l.prints("uv add -q --frozen --script probe.py six; uv lock -q --script probe.py -P six==1.15.0; python probe.py", want)
+			l.prints("uv add -q --frozen --script probe.py six; uv lock -q --script probe.py -P six==1.15.0; venv/bin/python probe.py", want)
 		})
 	}
 }
@@ -91,4 +90,40 @@ func TestPlainPackWorksWithoutItsDependencies(t *testing.T) {
 		"main.py": "from pytasks import task\n@task\ndef f() -> int: return 7",
 	})
 	l.prints("$PYTASKS pack install plain >&2; $PYTASKS run --wait plain.main.f", "7", "nodes' Python", "own-tool")
+}
+
+// TestProjectsGetTheirPython has a node whose Python is older than what uv writes into requires-python, behind one that
+// has the right one.
+func TestProjectsGetTheirPython(t *testing.T) {
+	t.Parallel()
+	harness.LeaveToTestAll(t)
+	nodes := harness.StartClusterWith(t, []string{"--python", libraries.Python()}, []string{"--python", python, "--label", "old=yes"})
+	l := newLaptop(t, python, nodes...).withTools()
+	l.env = append(l.env, "UV_PYTHON="+libraries.Python())
+	want, _ := l.sh(true, `$UV_PYTHON -c 'import sys; print(sys.version_info[1])'`)
+	l.write(l.home, files{"minor.py": "import six, sys\nfrom pytasks import task\n@task\ndef get() -> int: return sys.version_info[1]\n"})
+	for i, node := range nodes {
+		l.env = append(l.env, "PYTASKS_ADDR="+node.URL, fmt.Sprint("N=", i))
+		for _, write := range []string{
+			"P=flat$N; uv init -q --no-package $P; cp minor.py $P/main.py", "P=app$N; uv init -q --package $P; cp minor.py $P/src/$P/main.py",
+		} {
+			l.prints(write+"; uv add -q --project $P six; $PYTASKS pack install $P >&2; "+
+				"timeout 100 $PYTASKS run $P.main.get --where old=yes --wait", want, ".venv/bin/python3 (the project's environment)")
+		}
+	}
+	l.prints("uv add -q --script minor.py six; uv lock -q --script minor.py; "+
+		"uv run -q $PYTASKS run minor.py --where old=yes --wait", want)
+}
+
+func TestPlainPackKeepsThePackagesOfTheNodes(t *testing.T) {
+	t.Parallel()
+	harness.LeaveToTestAll(t)
+	l := newLaptop(t, python, startAlone(t, nil, "--python", python))
+	l.write(l.home+"/plain", files{
+		"pyproject.toml": "[project]\nname = 'other'\ndependencies = ['six==1.15.0']",
+		"main.py":        "from pytasks import task\n@task\ndef f() -> str: return __import__('numpy').__name__",
+	})
+	for _, change := range []string{"", "touch plain/uv.lock; "} {
+		l.prints(change+"$PYTASKS pack install plain >&2; $PYTASKS run --wait plain.main.f", `"numpy"`, "are not installed")
+	}
 }

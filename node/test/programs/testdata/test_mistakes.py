@@ -45,11 +45,11 @@ class Mistakes(ProgramTest):
         self.short(TASK + GUARD + POOL % "bytes(2 << 20)", "This token is invalid. ", PYTASKS_TOKEN="wrong")
         missing = "import sys\nsys.path.append('site-packages')\nimport only_here\n"
         missing += TASK.replace("/ x", "/ only_here.N")
-        self.short(missing + GUARD + POOL % 1, "No module named 'only_here'; add its package", tracebacks=2)
+        self.short(missing + GUARD + POOL % 1, "'only_here'\n", tracebacks=2)
         version = missing.replace("only_here.N", "getattr(only_here, '__version__', 1)")
-        self.fails(version + GUARD + POOL % 1, "No module named 'only_here'; add its package")
+        self.fails(version + GUARD + POOL % 1, 'use environment="local"')
         loop = "import joblib; pytasks.joblib_backend(); joblib.Parallel()([joblib.delayed(work)(1)])"
-        self.short(missing + GUARD + loop, "No module named 'only_here'; add its package", tracebacks=2)
+        self.short(missing + GUARD + loop, "'only_here'\n", tracebacks=2)
         self.assertNotIn("parallel.py", self.fails(TASK + GUARD + loop.replace("(1)", "(0)"), "line 3, in work"))
 
     def test_what_stays(self):

@@ -7,7 +7,7 @@ import os
 import sys
 from importlib.machinery import ExtensionFileLoader
 
-from pytasks._base.notices import tell
+from pytasks._base import notices
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -18,6 +18,13 @@ REASONS = {  # by the variable that lists the modules, with commas between them
     "_PYTASKS_UNUSABLE": "this node cannot use or install your version",
     "_PYTASKS_EXCLUDED": "it is excluded; if results depend on it, remove its package from exclude-packages",
 }
+for_caller: set[str] = set()  # the Watcher puts these into the notes of a result
+
+
+def tell(text: str) -> None:
+    notices.tell(text)
+    if "_PYTASKS_CALLS" not in os.environ:  # only pools show the output of their workers
+        for_caller.add(text)
 
 
 def install() -> None:
@@ -57,5 +64,4 @@ class LeftOutModules:
     def find_spec(self, name: str, path: object = None, target: object = None) -> None:
         reason = self.reasons.pop(name, "")
         if reason:
-            text = "pytasks: the code looks for the module %s, which your machine has, but %s" % (name, reason)
-            print(text, file=sys.stderr)
+            tell("the code looks for the module %s, which your machine has, but %s" % (name, reason))

@@ -82,6 +82,10 @@ class Watcher(DenialWatcher):
         missed, self.missed = self.missed, None
         if missed and missed.found:
             notes["environment"] = missed.found
+        left_out = sys.modules.get("_pytasks_runner.base.left_out")  # only with the packages of a caller
+        if left_out and left_out.for_caller:
+            notes["packages"] = sorted(left_out.for_caller)
+            left_out.for_caller.clear()
         self.request = request if continues else None
         return notes
 

@@ -10,7 +10,7 @@ With "even_empty", an empty folder at a missing path would have made a differenc
 call from an absolute path, and "advice" says what to do. The value is "sandbox", "owner" if the task's user lacks the
 rights, or "unknown" if the sandbox also hides whether the path exists.
 
-The note "changed" is from runner/checks/changed_arguments.py."""
+The note "changed" is from runner/checks/changed_arguments.py, and "packages" from runner/base/left_out.py."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ import sys
 from typing import Any, Dict, Iterator, List, Sequence, Set, Tuple
 
 from .._base.errors import SEND_FOLDER
+from .._base.notices import tell
 from . import written_files
 
 MAX_WARNINGS = 3  # of one kind for one function; each call of a map may miss another file
@@ -53,6 +54,8 @@ class Differences:
             if remedy:
                 found.setdefault((kind, remedy), {})[path] = None
         messages = []
+        for text in notes.get("packages", ()):
+            tell(text)
         if notes.get("written") and self.is_new(name, "written"):
             messages.append(written_files.message(notes["written"], name))
         for (kind, remedy), names in found.items():
@@ -105,6 +108,9 @@ class Differences:
 
 def remedy_for(path: str, place: str, root: str) -> str:
     """Returns "" if the path needs no warning. root is the folder that has gone along with the call, or ""."""
+    if os.path.abspath(path).startswith(tuple(os.path.join(sys.prefix, top, "") for top in ("bin", "lib", "share"))):
+        if sys.prefix != sys.base_prefix or os.path.isdir(os.path.join(sys.prefix, "conda-meta")):
+            return 'your environment has another path there: with environment="local", find the file inside the task'
     if root:
         from .._folder.folder import folders
 

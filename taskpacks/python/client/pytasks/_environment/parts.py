@@ -67,10 +67,14 @@ class Upload:
 
     def inner_target(self, link: str) -> str:
         """Returns the relative path to which a link leads, if both are below the prefix. Otherwise it returns ""."""
-        folder, name = os.path.split(os.path.join(os.path.dirname(link), os.readlink(link)))
-        target = os.path.normpath(os.path.join(os.path.realpath(folder), name))
-        is_inner = is_inside(link, self.prefix) and is_inside(target, self.prefix)
-        return os.path.relpath(target, os.path.dirname(link)) if is_inner else ""
+        if not is_inside(link, self.prefix):
+            return ""
+        folder, written = os.path.dirname(link), os.readlink(link)
+        target = os.path.normpath(os.path.join(folder, written))
+        if not os.path.isabs(written) and is_inside(target, self.prefix):  # conda has thousands of these
+            return written
+        target = os.path.join(os.path.realpath(os.path.dirname(target)), os.path.basename(target))
+        return os.path.relpath(target, folder) if is_inside(target, self.prefix) else ""
 
     def read(self, count: Callable[[int], None] | None) -> bool:
         """Reads all files, unless they are the same as last time. Without count, it only reports whether they are."""
