@@ -26,4 +26,5 @@ type EnvironmentPart struct {
 // MissingParts is the answer to POST /environments/check.
 type MissingParts struct {
 	Missing []string `json:"missing" doc:"The SHA-256 of each part to upload."`
+	Level   uint32   `json:"level,omitempty" doc:"The cluster level. From 5 on, large files may be parts of their own."`
 }

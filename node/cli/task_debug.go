@@ -37,7 +37,7 @@ with your rights and without a sandbox, so the command asks first if the code or
 	})
 	_ = cmd.Flags().MarkHidden("json") // the output is that of pdb
 	interpreter := cmd.Flags().String("python", "",
-		"the interpreter (default: that of the active virtual environment, or python3)")
+		"the interpreter (default: that of the active environment or the project, or python3)")
 	yes := cmd.Flags().BoolP("yes", "y", false, "run the code of other users without asking")
 	cmd.RunE = c.withID(findTask, func(ctx context.Context, api *client.Client, id string) error {
 		t, err := reproduce.Find(ctx, api, id)

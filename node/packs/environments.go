@@ -49,6 +49,9 @@ var errEnvironmentsNeedUpgrade = fsm.ErrUpgradeNeeded.WithMessage(`environment="
 
 const excludeSome = "list those that tasks do not need as exclude-packages under [tool.pytasks] in pyproject.toml"
 
+// Level returns the cluster level, by which clients choose the format of their parts.
+func (i *Installer) Level() uint32 { return i.cfg.Level() }
+
 // UploadPart implements httpapi.Environments.
 func (i *Installer) UploadPart(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 	return i.cfg.Environments.Upload(ctx, r)

@@ -7,6 +7,8 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -357,5 +359,36 @@ func testVoterFetches(t *testing.T) {
 	defer f.Close()
 	if got, err := io.ReadAll(f); err != nil || string(got) != "late" {
 		t.Errorf("got content %q, error %v, want %q", got, err, "late")
+	}
+}
+
+func TestOnlyVotersKeepTheTarFilesOfEnvironments(t *testing.T) {
+	c := newTestCluster(t)
+	release := &fsm.PackRelease{}
+	for _, n := range c.nodes {
+		tar, _ := n.Save([]byte("tar file"))
+		large, _ := n.Save([]byte("large file"))
+		release.Parts = []*fsm.Blob{tar, large}
+		file, err := n.openRef(t.Context(), large)
+		if err == nil {
+			err = errors.Join(os.Link(file.Name(), t.TempDir()+"/unpacked"), file.Close())
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	c.change(func() { c.voters, c.packs = []string{"a"}, []*fsm.Pack{{Releases: []*fsm.PackRelease{release}}} })
+	if err := c.nodes["b"].FetchAll(t.Context()); err != nil { // it is about to vote
+		t.Fatal(err)
+	}
+	for id, n := range c.nodes {
+		for range unusedChecks {
+			n.RemoveUnused(t.Context())
+		}
+		for i, want := range []bool{id != "c", runtime.GOOS == "linux" || id != "c"} {
+			if got := n.Has(blob.Digest(release.Parts[i].Digest)); got != want {
+				t.Errorf("node %s has part %d: got %v, want %v", id, i, got, want)
+			}
+		}
 	}
 }

@@ -49,7 +49,11 @@ func (a *API) checkEnvironment(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, a.failPack(err, "", "")
 	}
-	return wire.MissingParts{Missing: missing}, nil
+	answer := wire.MissingParts{Missing: missing}
+	if known, ok := a.Environments.(interface{ Level() uint32 }); ok {
+		answer.Level = known.Level()
+	}
+	return answer, nil
 }
 
 // uploadPart is POST /environments/parts.

@@ -1,12 +1,15 @@
 package upgrade
 
 import (
+	"fmt"
 	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"pytasks/fsm"
+	"pytasks/node/test/harness"
 	"pytasks/node/test/libraries"
 )
 
@@ -61,4 +64,25 @@ func virtualEnvironment(t *testing.T) string {
 		must(t, os.WriteFile(path, []byte(text), 0o644))
 	}
 	return filepath.Join(dir, "bin", "python3")
+}
+
+// TestEnvironmentsDuringUpgrade: today's client sends a large file to a node of 0.4.0, to an upgraded one whose level
+// has yet to rise, and to one of today's level.
+func TestEnvironmentsDuringUpgrade(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	python, p := virtualEnvironment(t), harness.NewProcess(t, "n1", "--bootstrap-expect", "1")
+	module := filepath.Join(python, "../../lib", "python"+pythonVersion(t), "site-packages/units.py")
+	p.Program = releaseOf(t, "be65e8e4").program(t)
+	for i, level := range []uint32{4, 4, fsm.MaxLevel} {
+		p.Env = append(p.Env, "PYTASKS_UPGRADE_DELAY="+[]string{"1h", "1h", "0s"}[i])
+		p.Start()
+		p.WaitReady()
+		s := newSession(p, adminPassword(harness.Cluster{p}))
+		s.await("/cluster", fmt.Sprintf(`{"level":%d}`, level))
+		must(t, os.WriteFile(module, []byte("INCHES = 12\n"+strings.Repeat("#", 5<<20+i)), 0o644))
+		outputOf(t, s.command(current, "shipped", python, "convert.py"))
+		p.Stop()
+		p.Program = harness.Program(t)
+	}
 }

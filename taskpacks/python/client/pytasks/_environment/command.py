@@ -15,9 +15,8 @@ from typing import Any, Callable
 
 from .._source import application
 from .._transport.command_line import Proxy, answer, serve
-from .._transport.features import has_nodes_below
 from . import sending, setting
-from .contents import FILE, LEVEL, Environment, Program
+from .contents import FILE, LEVEL, Environment, Program, is_below_level
 from .installed import read_text
 from .prefixes import OWN, SITE
 from .progress import Progress
@@ -53,11 +52,11 @@ class Command:
             project = "" if is_zip else os.path.realpath(source)
             program = Program(files, setting.excluded(source), project=project, is_command=is_zip)
         is_local = chosen == setting.LOCAL or not chosen and is_default
-        is_old = (is_local or needs_python) and has_nodes_below(nodes, LEVEL)
+        is_old = (is_local or needs_python) and is_below_level(nodes)
         if not is_local and (is_old or not needs_python):
             return {}
         if is_old and program.is_command:
-            raise ValueError("commands get your environment only on cluster level %d; upgrade all nodes, or add"
+            raise ValueError("commands get your environment only on cluster level %d; finish the upgrade, or add"
                              " --environment nodes" % LEVEL)
         print("pytasks: using " + python, file=sys.stderr, flush=True)
         self.environment = Environment(program if is_local else None, is_old)

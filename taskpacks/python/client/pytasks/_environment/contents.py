@@ -14,6 +14,7 @@ from typing import Any, Collection, Iterable, Mapping, NamedTuple, Sequence
 from .._base import runtime
 from .._base.notices import tell
 from .._source import application
+from .._values.failures import ClusterError
 from . import activation, interpreter, metadata, prefixes
 from .conda import Conda
 from .installed import Distribution, Installed, normalize, state_of_path
@@ -27,6 +28,15 @@ FILE = "pytasks-environment.json"  # in the archive; see taskpacks.EnvironmentFi
 LEVEL = 5  # older clusters take no large files, and neither move nor activate an environment
 MAX_TEXT = 1 << 20  # larger files of a program are data, and name no packages; in bytes
 CHECK_EVERY = 0.05  # how often to look for new packages, in seconds
+
+
+def is_below_level(nodes: Any) -> bool:
+    """Reports whether a cluster says that it is below LEVEL, as it is for a day after an upgrade."""
+    try:
+        answer = json.loads(nodes.read("POST", "/environments/check", b'{"parts": []}', patience=0))
+    except (ClusterError, ValueError) as err:
+        return getattr(err, "status", 0) in (404, 409)  # the call reports other errors
+    return bool(answer.get("level", 0) < LEVEL)
 
 
 class Program(NamedTuple):

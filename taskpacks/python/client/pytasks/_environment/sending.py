@@ -41,7 +41,7 @@ def missing_from(nodes: Any, environment: Environment) -> list[Upload]:
     try:
         missing = nodes.request("POST", "/environments/check", body.encode(), wait=WAIT)["missing"]
     except ClusterError as err:
-        if err.status != 404 and not (err.status == 400 and err.code):
+        if err.status != 404:
             raise
         raise ClusterError('The cluster is too old for environment="local". Upgrade all of its nodes, or use'
                            ' environment="nodes".', "upgrade_needed", 409) from None
@@ -54,8 +54,8 @@ def send(environment: Environment, nodes: Any) -> bool:
     # Nodes unpack the tar files while the others arrive.
     uploads = sorted(missing_from(nodes, environment), key=lambda one: (not isinstance(one, Part), -one.size))
     if environment.is_old and environment.fields.get("variables"):
-        tell("tasks lack the variables of your environment, and files that name its folder do not work there: upgrade"
-             " all nodes of the cluster")
+        tell("tasks lack the variables of your environment, and files that name its folder do not work there: finish the"
+             " upgrade of the cluster; `pytasks cluster status` shows what is missing")
     if not uploads:
         return False
     for line in announcement(environment, uploads):

@@ -92,11 +92,10 @@ class Script:
     def with_environment(self, nodes, used, has_packages):
         import copy
 
-        from .._environment.contents import FILE, LEVEL, Environment, Program
-        from .._transport.features import has_nodes_below
+        from .._environment.contents import FILE, Environment, Program, is_below_level
         from .reach import sources_of
 
-        script, is_old = copy.copy(self), has_nodes_below(nodes, LEVEL)
+        script, is_old = copy.copy(self), is_below_level(nodes)
         if is_old and not has_packages:
             return None
         modules = [str(getattr(item, "__module__", "")) for item in used]
