@@ -36,6 +36,10 @@ func TestRealEnvironments(t *testing.T) {
 			},
 		},
 		{
+			"uv run --with", "uv init -q --package top; uv add -q --project top six", "uv run -q --project top --with tabulate",
+			[]string{"import six, tabulate, top; return tabulate.tabulate([[six.PY3]])"},
+		},
+		{
 			"Poetry", "poetry new -q --flat poem; poetry -C poem add -q black; poetry -C poem install -q", "poetry -P poem run",
 			[]string{fmt.Sprintf(shell, "python -c 'import poem'; black -c 'x=1'")},
 		},
@@ -48,6 +52,11 @@ func TestRealEnvironments(t *testing.T) {
 				`import ssl, zoneinfo; return len(zoneinfo.available_timezones()), ` +
 					`ssl.create_default_context(cafile=ssl.get_default_verify_paths().openssl_cafile).cert_store_stats()`,
 			},
+		},
+		{
+			"on top of conda", "micromamba create -qy -p $PWD/env --override-channels -c conda-forge python=3.14 jq; env/bin/python -m venv top",
+			`micromamba run -p $PWD/env sh -c '. top/bin/activate; exec "$@"' sh`,
+			[]string{fmt.Sprintf(shell, "jq -n 12345678901234567891; $CONDA_PREFIX/bin/jq --version")},
 		},
 		{
 			"PyTorch", "", ". " + libraries.Program("pytorch", "activate") + ";",

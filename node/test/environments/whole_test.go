@@ -60,6 +60,8 @@ sys.meta_path.append(sys.modules[__name__])`,
 	const code = "import single, helper, zipped, outer.inner; print(single.x, helper.x, zipped.x, outer.inner.x)"
 	l.prints(`$PYTASKS exec --environment local -q python -c "`+code+`"`, "data 2 3 4")
 	checkNotStored(t, nodes[0], "output-of-the-project")
+	l.prints(`$PYTASKS exec --environment local --folder . -q python -c "import helper, pathlib; `+
+		`print(pathlib.Path(helper.__file__).with_name('results.csv').read_text())"`, "output-of-the-project")
 }
 
 func testActivation(t *testing.T, l *laptop, _ harness.Cluster) {
@@ -87,7 +89,9 @@ func testExec(t *testing.T, l *laptop, _ harness.Cluster) {
 	l.write(l.home, files{"project/pyproject.toml": "[tool.pytasks]\nenvironment = 'local'\nfolder = '.'\n"})
 	l.prints("mv train.py project; mv venv project/.venv; cd project; $PYTASKS exec"+train, "moo\nmoo\nminemine",
 		".venv/bin/python3 (the project's environment)")
-	l.fails("cd project; $PYTASKS exec --environment nodes cowsay", "not found")
+	l.fails("cd project; $PYTASKS exec --environment nodes cowsay", "cowsay is in your environment")
+	l.fails("cd project; $PYTASKS exec -q python -c 'import absent'", "lacks the module absent")
+	l.fails(`cd project; echo "exclude-packages = ['mine']" >> pyproject.toml; $PYTASKS exec python train.py`, "remove it there")
 }
 
 func TestOneCopyOutlastsRestart(t *testing.T) {

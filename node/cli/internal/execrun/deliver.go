@@ -157,6 +157,10 @@ func (r *run) hint(ctx context.Context, j *job, errorOutput string) {
 	if j.task.Error == nil {
 		return
 	}
+	if advice := r.adviseEnvironment(j.task.Error.Traceback); advice != "" {
+		r.warn(advice)
+		return
+	}
 	switch stderr := j.task.Error.Traceback; {
 	case strings.Contains(stderr, "command not found"):
 		r.warn("programs must be installed on the nodes, or named with a relative path such as ./tool; " +

@@ -3,9 +3,11 @@ package execrun
 import (
 	"context"
 	"fmt"
+	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 
 	"pytasks/node/cli/internal/localenv"
@@ -24,6 +26,40 @@ func (r *run) openEnvironment(ctx context.Context) (err error) {
 		r.warn(r.packages.NoGPU)
 	}
 	return err
+}
+
+var missingName = regexp.MustCompile(`No module named '?(\w+)|([\w.+-]+): command not found`)
+
+// adviseEnvironment names the change that gives a command the module or the program that it has missed. It returns ""
+// if that is not about the environment.
+func (r *run) adviseEnvironment(stderr string) string {
+	m := missingName.FindStringSubmatch(stderr)
+	if m == nil {
+		return ""
+	}
+	if r.python == "" {
+		r.python = userpython.Find(r.Dir, r.Getenv).Path
+	}
+	has := func(dir string, patterns ...string) bool {
+		return slices.ContainsFunc(patterns, func(pattern string) bool {
+			found, _ := fs.Glob(os.DirFS(dir), pattern)
+			return found != nil
+		})
+	}
+	name, prefix := m[1]+m[2], filepath.Dir(filepath.Dir(r.python))
+	site := "lib/*/site-packages/" + name
+	switch isInstalled := isEnvironment(prefix) && has(prefix, "bin/"+name, site, site+"[.\\-]*"); {
+	case isInstalled && r.packages == nil:
+		return name + " is in your environment; to send that, add --environment local"
+	case r.packages == nil:
+	case name == "uv" || name == "poetry" || name == "conda":
+		return "commands already run in your environment; leave out `" + name + " run`"
+	case isInstalled:
+		return "if the package of " + name + " is in exclude-packages under [tool.pytasks], remove it there"
+	case m[1] != "" && !has(r.Dir, name, name+".py", "*/"+name, "*/"+name+".py"):
+		return "your environment lacks the module " + name + "; install its package there"
+	}
+	return ""
 }
 
 // isInEnvironment reports whether a program with a name goes along with the environment.
@@ -46,7 +82,7 @@ func isEnvironment(dir string) bool {
 // checkProgramPath warns about a path such as .venv/bin/python. Only that one file would go along.
 func (f *finder) checkProgramPath(text string) {
 	if bin := filepath.Dir(text); filepath.Base(bin) == "bin" && !filepath.IsAbs(text) && isEnvironment(filepath.Dir(bin)) {
-		f.warn(fmt.Sprintf("on a node, %s lacks its environment; write just %s, and use --environment local",
+		f.warn(fmt.Sprintf("on a node, %s lacks its environment; with --environment local, write just %s",
 			text, filepath.Base(text)))
 	}
 }

@@ -115,6 +115,7 @@ type run struct {
 	name     string // in the cluster; "" if that is too old to have runs
 	tag      string // of its tasks
 	release  string
+	python   string                // the user's; "" until adviseEnvironment needs it
 	packages *localenv.Environment // nil if the commands get those of the nodes
 	stdin    *taskpacks.File
 	uploader *uploader

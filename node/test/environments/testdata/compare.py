@@ -4,6 +4,7 @@ before the activation."""
 import hashlib
 import os
 import pkgutil
+import re
 import shutil
 import subprocess
 import sys
@@ -25,11 +26,14 @@ def modules(path, above=""):
 
 
 def describe(variables, laptop):
+    sites = [path for path in sys.path if path.endswith("site-packages")]  # a node joins several into one
+    prefixes = [os.environ.get("CONDA_PREFIX") or sys.prefix, *(path.rpartition("/lib/")[0] for path in sites)]
+
     def plain(text):
-        return text.replace(sys.prefix, "PREFIX")
+        return re.sub("|".join(map(re.escape, prefixes)), "PREFIX", text)
 
     found = [one for one in metadata.distributions() if "pytasks" not in one.name]
-    own = [folder for folder in os.get_exec_path() if folder.startswith(sys.prefix + "/") and os.path.isdir(folder)]
+    own = [folder for folder in os.get_exec_path() if plain(folder).startswith("PREFIX/") and os.path.isdir(folder)]
     programs = [shutil.which(name) for folder in own for name in os.listdir(folder) if shutil.which(name, path=folder)]
     sees_laptop = subprocess.run(["sh"], input="ls " + laptop, text=True, capture_output=True).returncode == 0
     return sees_laptop, {

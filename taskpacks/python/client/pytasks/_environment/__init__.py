@@ -7,6 +7,7 @@ their SHA-256. The list is a file in the archive of a script or pack, so another
     prefixes.py     the folders of this Python, and which of them go whole
     installed.py    finds the installed distributions and their files
     editable.py     finds those that are outside of site-packages
+    from_folder.py  on a node, imports them from the caller's folder
     conda.py        reads conda's packages
     interpreter.py  the part with Python itself
     activation.py   the variables of the environment

@@ -11,7 +11,7 @@ from .._base.secret_names import looks_secret
 from .._values.failures import ClusterError
 from .installed import read_text
 from .parts import cached
-from .prefixes import OWN, has, is_inside, is_whole, spellings
+from .prefixes import BASE, OWN, active_conda, is_inside, is_whole, spellings
 
 # These are about the shell, its history or the node.
 NOT_SENT = re.compile(
@@ -25,16 +25,17 @@ TIMEOUT = 60  # of conda's scripts, in seconds
 def variables() -> dict[str, str]:
     """Returns what activating sets, whether the user has done that or not, and each variable that leads into the
     environment. Those that look secret stay here."""
-    is_conda = has(OWN, "conda-meta")
-    if not spellings(OWN) or not is_conda and not is_whole(OWN):
+    conda = active_conda()
+    if not spellings(OWN) or not conda and not is_whole(OWN):
         return {}
-    found = of_conda() if is_conda else {}
-    if os.environ.get("CONDA_PREFIX") in spellings(OWN):  # the user may have changed some since
+    found, paths = of_conda() if conda else {}, {*spellings(OWN), *spellings(conda)}
+    if os.environ.get("CONDA_PREFIX") in paths:  # the user may have changed some since
         found = {name: os.environ[name] for name in found if name in os.environ}
+    found = {name: text.replace(conda.replace(" ", "%20"), conda) for name, text in found.items()}  # in a URL
     for name, value in {**os.environ, **found}.items():
-        own = [path for path in value.split(":") if any(is_inside(path, prefix) for prefix in spellings(OWN))]
+        own = [path for path in value.split(":") if any(is_inside(path, prefix) for prefix in paths)]
         if name == "PATH":
-            own = [path for path in own if os.path.realpath(path) != os.path.join(OWN, "bin")]
+            own = [path for path in own if os.path.realpath(path) not in (OWN + "/bin", conda + "/bin")]
             found.pop(name, None)
         if own and name not in found:
             found[name] = ":".join(dict.fromkeys(own))
@@ -43,11 +44,11 @@ def variables() -> dict[str, str]:
 
 def of_conda() -> dict[str, str]:
     """Returns what `conda activate` sets in a new shell."""
-    parent, name = os.path.split(OWN)
-    name = "base" if not is_whole(OWN) else name if os.path.basename(parent) == "envs" else OWN
-    found = {"CONDA_PREFIX": OWN, "CONDA_DEFAULT_ENV": name}
-    folder = glob.escape(os.path.join(OWN, "etc", "conda"))
-    for path in [*sorted(glob.glob(folder + "/env_vars.d/*")), os.path.join(OWN, "conda-meta", "state")]:
+    parent, name = os.path.split(BASE)
+    name = "base" if not is_whole(BASE) else name if os.path.basename(parent) == "envs" else BASE
+    found = {"CONDA_PREFIX": BASE, "CONDA_DEFAULT_ENV": name}
+    folder = glob.escape(os.path.join(BASE, "etc", "conda"))
+    for path in [*sorted(glob.glob(folder + "/env_vars.d/*")), os.path.join(BASE, "conda-meta", "state")]:
         try:
             listed = json.loads(read_text(path) or "{}")
             listed = listed.get("env_vars", {}) if path.endswith("conda-meta/state") else listed
@@ -55,14 +56,14 @@ def of_conda() -> dict[str, str]:
         except (ValueError, AttributeError):
             raise ClusterError("Cannot activate your conda environment: %s has no valid variables." % path) from None
     scripts = sorted(glob.glob(folder + "/activate.d/*.sh"))
-    state = found, list(map(read_text, scripts)), os.stat(os.path.join(OWN, "conda-meta")).st_mtime_ns
+    state = found, list(map(read_text, scripts)), os.stat(os.path.join(BASE, "conda-meta")).st_mtime_ns
     return dict(cached(folder, state, lambda: run_scripts(scripts, found))) if scripts else found
 
 
 def run_scripts(scripts: list[str], given: dict[str, str]) -> dict[str, str]:
     import subprocess
 
-    env = {"PATH": OWN + "/bin:" + os.defpath, "HOME": os.path.expanduser("~"), **given}
+    env = {"PATH": BASE + "/bin:" + os.defpath, "HOME": os.path.expanduser("~"), **given}
     try:
         out = subprocess.run(
             ["bash", "--norc", "-c", SOURCE, "bash", *scripts], env=env, timeout=TIMEOUT, check=True,

@@ -117,7 +117,7 @@ class Environment:
             part = self.packages[found]
             check_loaded(found, part)
             self.add(part, modules=list(found.roots), optional=found not in needed, **part.facts["entry"])
-        self.add_libraries(chosen, excluded, None if BASE in sites or program.is_command else text)
+        self.add_libraries(chosen, excluded, None if prefixes.is_whole(BASE) or program.is_command else text)
         for prefix, folder in sites.items():
             self.add_unclaimed(prefix, folder)
         sent = own.union(*(found.roots for found in chosen))
@@ -180,7 +180,7 @@ class Environment:
         """Adds the packages of conda: all of them without a text, and otherwise those that a program needs or names."""
         conda = self.conda
         names = list(map(conda.owner_of, chosen))
-        if OWN != BASE and not any(names) or not conda.packages:
+        if not prefixes.active_conda() and not any(names) or not conda.packages:
             return
         programs = {"bin/" + word for word in words_in(text or b"")}
         names += [name for name, one in conda.packages.items() if text is None or programs.intersection(one["files"])]
@@ -231,7 +231,7 @@ class Environment:
         # A prefix that nothing names stays out, so that equal environments give equal releases.
         named = {(fields.get("kind") == "python", part.prefix) for part, fields in self.parts if part.names_prefix()}
         moved = {prefix for is_python, prefix in named if not is_python}
-        moved |= {OWN} if self.fields.get("variables") else set()
+        moved |= {OWN, prefixes.active_conda()} if self.fields.get("variables") else set()
         return json.dumps({
             "python": interpreter.describe(), "parts": [{**part.entry(), **fields} for part, fields in self.parts],
             "level": 0 if self.is_old else LEVEL, **self.fields,

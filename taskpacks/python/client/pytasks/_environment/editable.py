@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import importlib.util
 import os
+import pkgutil
 import re
 import sys
-from typing import Any, Collection, Iterator, Tuple
+from typing import Any, Collection, Iterable, Iterator, Tuple
 
 from .._source.own_modules import PRIVATE_FILE, files_in, is_own, is_too_wide, locate
-from .prefixes import has, is_inside, name_in
+from .prefixes import SITE, has, is_inside, name_in
 
 CODE = (".py", ".pyi", ".so", ".pyd")
 Places = Iterator[Tuple[str, str]]  # files and folders: their paths below site-packages, and on this machine
@@ -63,6 +64,18 @@ def resources(place: str, folder: Any) -> Places:
             yield place + "/" + os.path.basename(item), os.fspath(item)
         else:
             yield from resources(place + "/" + item.name, item)
+
+
+def hook_for(name: str, places: Iterable[tuple[str, str]]) -> dict[str, str]:
+    """Returns the files with which a distribution uses from_folder.py, for the modules that are in one folder."""
+    found: dict[str, set[str]] = {}
+    for place, path in places:
+        root = os.path.realpath(path[:-len(place)]) if path.endswith(os.sep + place) and is_own(path) else ""
+        found.setdefault(re.split("[/.]", place)[0], set()).add(root)
+    roots = {module: min(folders) for module, folders in found.items() if len(folders) == 1 and min(folders)}
+    line = 'import os; "_PYTASKS_FOLDER" in os.environ and __import__("_pytasks_folder").Finder(%a)\n' % roots
+    source = (pkgutil.get_data(__name__, "from_folder.py") or b"").decode()
+    return {SITE + "_pytasks_folder.py": source, SITE + "_pytasks_%s.pth" % name: line} if roots else {}
 
 
 def is_private(root: str, path: str) -> bool:

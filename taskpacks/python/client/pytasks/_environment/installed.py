@@ -9,7 +9,7 @@ import json
 import os
 import re
 import sys
-from typing import Any, Collection, Container, Iterable
+from typing import Any, Collection, Container, Iterable, Iterator
 from urllib.parse import unquote, urlsplit
 
 from .._source.exact_default import read_file
@@ -83,12 +83,15 @@ class Distribution:
             line.partition(",")[0] for line in lines if line
         ]
 
-    def hook_lines(self) -> list[str]:
-        lines = (line for file in self.hooks for line in read_text(os.path.join(self.folder, file)).splitlines())
-        return [line.lstrip("\ufeff").rstrip() for line in lines if line.strip() and not line.startswith("#")]
+    def hook_lines(self, *files: str) -> Iterator[str]:
+        """Yields the lines of some .pth files. Code that only adds folders, as with uv run --with, counts as those."""
+        for line in (line for file in files for line in read_text(os.path.join(self.folder, file)).splitlines()):
+            line = line.lstrip("\ufeff").rstrip()
+            paths = re.findall(r"""\(b?["'](/.*?)["']\)""", line) if re.match(r"import site; *site\.adds", line) else []
+            yield from paths or ([line] if line and not line.startswith("#") else [])
 
     def runs_at_start(self) -> bool:
-        return not self.is_editable and any(line.startswith("import") for line in self.hook_lines())
+        return not self.is_editable and any(line.startswith("import") for line in self.hook_lines(*self.hooks))
 
     def follow_hooks(self) -> None:
         """Adds what its .pth files point to. They add paths to sys.path, or install a finder."""
@@ -97,7 +100,7 @@ class Distribution:
         own = self.name.replace("-", "_")
         names = {own, own.partition("_")[0], *self.read("top_level.txt").split()} - {""}
         found: list[tuple[str, str]] = []
-        for line in self.hook_lines():
+        for line in self.hook_lines(*self.hooks):
             path = os.path.realpath(os.path.join(self.folder, line))
             if line.startswith("import ") and self.is_editable:
                 source = read_text(os.path.join(self.folder, re.split(r"\W+", line)[1] + ".py"))
@@ -173,24 +176,21 @@ class Distribution:
 
     def generated(self, files: Collection[str]) -> dict[str, bytes]:
         """Returns the files of its part that differ from those on this machine."""
-        texts = {
-            SITE + name: "".join(map(self.moved_line, read_text(os.path.join(self.folder, name)).splitlines(True)))
-            for name in self.hooks
-        }
+        texts = {SITE + name: "".join(map(self.moved_line, self.hook_lines(name))) for name in self.hooks}
         texts = {name: text for name, text in texts.items() if text.strip()}
         if self.record:
             record = SITE + os.path.basename(self.info) + "/RECORD"
             names = [*sorted(name for name in files if name in self.own or self.is_editable), *texts, record]
             paths = [name[len(SITE):] if name.startswith(SITE) else "../../../" + name[len(PREFIX):] for name in names]
             texts[record] = "".join(['"%s",,\n' % path.replace('"', '""') for path in paths])
+        texts.update(editable.hook_for(self.name, self.places) if self.is_editable else {})
         return {name: text.encode(errors="surrogateescape") for name, text in texts.items()}
 
     def moved_line(self, line: str) -> str:
         """Returns a line of a .pth file for a node, which has everything in its own environment."""
         if line.startswith(("import ", "import\t")):
-            adds_site = re.search(r"""addsitedir\(["']/.*-packages""", line)  # as with uv run --with
-            return "" if adds_site or self.is_editable and self.info else line
-        path = os.path.realpath(os.path.join(self.folder, line.lstrip("\ufeff").rstrip()))
+            return "" if self.is_editable and self.info else line + "\n"
+        path = os.path.realpath(os.path.join(self.folder, line))
         if not os.path.exists(path) or path.endswith(PACKAGE_FOLDERS):
             return ""
         if is_kept(path, self.folder):

@@ -30,6 +30,13 @@ def is_whole(prefix: str) -> bool:
     return bool(prefix) and (has(prefix, "pyvenv.cfg") or has(prefix, "conda-meta") and not is_base)
 
 
+def active_conda() -> str:
+    """Returns the prefix of conda if this Python is in there, or in a virtual environment on top of it while it is
+    active. Otherwise it returns ""."""
+    is_active = OWN == BASE or is_whole(BASE) and os.environ.get("CONDA_PREFIX") in spellings(BASE)
+    return BASE if is_active and has(BASE, "conda-meta") else ""
+
+
 def goes_whole(folder: str) -> bool:
     """Reports whether all packages in a folder of sys.path go. A virtual environment may also see the system's."""
     return is_whole(prefix_of(folder)) or is_whole(OWN) and (OWN == BASE or not folder.endswith(PACKAGE_FOLDERS))

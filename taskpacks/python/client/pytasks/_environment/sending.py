@@ -56,6 +56,11 @@ def send(environment: Environment, nodes: Any) -> bool:
     if environment.is_old and environment.fields.get("variables"):
         tell("tasks lack the variables of your environment, and files that name its folder do not work there: finish the"
              " upgrade of the cluster; `pytasks cluster status` shows what is missing")
+    paths = [path for found in environment.packages for path in dict.fromkeys(found.withheld)]
+    if paths:
+        tell("not sending %s%s, because they look secret; if tasks need one, rename it or pass it as an argument" % (
+            ", ".join(paths[:NAMED]), " and %d more files" % (len(paths) - NAMED) if len(paths) > NAMED else "",
+        ))
     if not uploads:
         return False
     for line in announcement(environment, uploads):
@@ -78,11 +83,6 @@ def announcement(environment: Environment, uploads: Sequence[Upload]) -> Iterato
     sizes: dict[str, int] = {}
     for one in uploads:
         sizes[one.name] = sizes.get(one.name, 0) + one.size
-    paths = [path for found in environment.packages if found.name in sizes for path in dict.fromkeys(found.withheld)]
-    if paths:
-        yield "not sending %s%s, because they look secret; if tasks need one, rename it or pass it as an argument" % (
-            ", ".join(paths[:NAMED]), " and %d more files" % (len(paths) - NAMED) if len(paths) > NAMED else "",
-        )
     total = sum(sizes.values())
     if not environment.has_packages:
         yield "sending your Python %s for requires-python, %s" % (interpreter.VERSION, megabytes(total))
