@@ -82,6 +82,7 @@ func TestImportErrors(t *testing.T) {
 	}
 
 	celery := &ImportError{Type: "ModuleNotFoundError", Message: "No module named 'celery'"}
+	celery.hint = new(Pack).importHint(celery.Message)
 	if !strings.Contains(celery.Error(), `'celery'; use "from pytasks import task" instead`) {
 		t.Errorf("a pack that imports Celery: %v", celery)
 	}

@@ -149,7 +149,7 @@ func TestScriptErrors(t *testing.T) {
 	o := pipOptions(t, "", sandbox.Config{})
 	for source, want := range map[string]string{
 		"x = 1\n":                           "sim.py has no tasks: add the decorator @task",
-		"import missing\n" + returning("1"): "sim.py cannot be imported: ModuleNotFoundError: No module named 'missing'; if it is a package",
+		"import missing\n" + returning("1"): "sim.py cannot be imported: ModuleNotFoundError: No module named 'missing'; to give tasks the packages",
 		"1/0\n":                             "sim.py cannot be imported: ZeroDivisionError",
 		"import sys\nn = sys.argv[1]\n":     "sim.py cannot be imported: IndexError",
 		"# /// script\n# requires-python = \">=4\"\n# ///\n" + returning("1"):      "sim.py requires Python >=4, and this node has",

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -77,10 +76,10 @@ func testChanges(t *testing.T, l *laptop, _ harness.Cluster) {
 	}
 
 	// The client remembers digests only of files that are some seconds old.
-	harness.Eventually(t, time.Minute, "the client remembers all parts", func() error {
+	harness.Eventually(t, time.Minute, "the client remembers both packages", func() error {
 		l.prints(run, "b")
-		if found, _ := filepath.Glob(l.home + "/cache/pytasks/parts/*"); len(found) != 3 {
-			return fmt.Errorf("got %d", len(found))
+		if found, _ := l.sh(true, "grep -l requires cache/pytasks/parts/* | wc -l"); found != "2" {
+			return fmt.Errorf("got %s", found)
 		}
 		return nil
 	})
