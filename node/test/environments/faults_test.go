@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -100,9 +101,14 @@ func TestChangedDuringUpload(t *testing.T) {
 	forward := httputil.NewSingleHostReverseProxy(target)
 	forward.ErrorLog = log.New(io.Discard, "", 0) // the client breaks off its uploads
 	changes := make(chan string, 1)
+	var breaks atomic.Int32 // how many uploads to break off
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/environments/check" && len(changes) > 0 {
 			_ = exec.Command("sh", "-c", <-changes, l.site+"/mine.py").Run()
+		}
+		if r.URL.Path == "/environments/parts" && breaks.Add(-1) >= 0 {
+			_, _ = r.Body.Read(make([]byte, 1))
+			panic(http.ErrAbortHandler)
 		}
 		forward.ServeHTTP(w, r)
 	}))
@@ -120,6 +126,11 @@ func TestChangedDuringUpload(t *testing.T) {
 	}
 	l.install("mine", "1", files{"mine.py": "x = 5"})
 	l.prints(run, "5")
+	for i := range 12 {
+		l.install(fmt.Sprint("more", i), "1", nil)
+	}
+	breaks.Store(3)
+	l.prints("$PYTASKS exec --environment local -q python -c 'import mine; print(mine.x)'", "5")
 }
 
 func TestLimits(t *testing.T) {

@@ -198,7 +198,7 @@ class Environment:
     def add_conda(self, kind: str, names: list[str]) -> None:
         taken = {full for part, fields in self.parts if "modules" in fields or part.name == "python"
                  for full in part.paths.values()} if names else set()
-        real = functools.lru_cache(maxsize=None)(os.path.realpath)  # another package may have made a folder a link
+        real: Any = functools.lru_cache(maxsize=None)(os.path.realpath)  # another package may have made a folder a link
         for name in names:
             paths = [real(os.path.dirname(path)) + os.sep + os.path.basename(path) for path in self.conda.files(name)]
             files = {

@@ -72,7 +72,7 @@ def hook_for(name: str, places: Iterable[tuple[str, str]]) -> dict[str, str]:
     for place, path in places:
         root = os.path.realpath(path[:-len(place)]) if path.endswith(os.sep + place) and is_own(path) else ""
         found.setdefault(re.split("[/.]", place)[0], set()).add(root)
-    roots = {module: min(folders) for module, folders in found.items() if len(folders) == 1 and min(folders)}
+    roots = {module: min(folders) for module, folders in found.items() if len(folders) == 1 and all(folders)}
     line = 'import os; "_PYTASKS_FOLDER" in os.environ and __import__("_pytasks_folder").Finder(%a)\n' % roots
     source = (pkgutil.get_data(__name__, "from_folder.py") or b"").decode()
     return {SITE + "_pytasks_folder.py": source, SITE + "_pytasks_%s.pth" % name: line} if roots else {}

@@ -54,8 +54,8 @@ def send(environment: Environment, nodes: Any) -> bool:
     # Nodes unpack the tar files while the others arrive.
     uploads = sorted(missing_from(nodes, environment), key=lambda one: (not isinstance(one, Part), -one.size))
     if environment.is_old and environment.fields.get("variables"):
-        tell("tasks lack the variables of your environment, and files that name its folder do not work there: finish the"
-             " upgrade of the cluster; `pytasks cluster status` shows what is missing")
+        tell("tasks lack the variables of your environment, and files that name its folder do not work there: finish"
+             " the upgrade of the cluster; `pytasks cluster status` shows what is missing")
     paths = [path for found in environment.packages for path in dict.fromkeys(found.withheld)]
     if paths:
         tell("not sending %s%s, because they look secret; if tasks need one, rename it or pass it as an argument" % (
@@ -103,6 +103,12 @@ class Route(CallNodes):
     def __init__(self, shared: Any, number: int) -> None:
         given = [address for address in shared.in_turn() if address in (*shared.addresses, shared.preferred)]
         self.shared, self.preferred = shared, given[number % len(given)]
+
+    def learn(self) -> None:
+        self.shared.learn()  # a Proxy must not learn other addresses
+
+    def send(self, *args: Any, **options: Any) -> Any:
+        return self.shared.send(*args, **options)
 
 
 class Transfer(Workers):

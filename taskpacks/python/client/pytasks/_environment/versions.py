@@ -6,7 +6,6 @@ import re
 from typing import Any, Mapping
 
 from .._base.notices import tell
-from .setting import header_of
 
 SEND_YOURS = 'To give the workers the packages of your machine, use environment="local".'
 NO_GPU = "the task asks for a GPU, but your PyTorch was built without CUDA and cannot use it; install a build with CUDA"
@@ -53,6 +52,8 @@ def explain_import(error: BaseException, script: Any) -> None:
     match = re.search(r"No module named '(\w+)[\w.]*'$", text) if type(text) is str else None
     if not match or script is None:
         return
+    from .setting import header_of  # workers import this file, too
+
     module, environment = match[1], script.environment
     if environment and environment.has_packages:
         advice = (
