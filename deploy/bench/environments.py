@@ -245,7 +245,7 @@ def pytorch(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, f
         site.grow(1, f"--python={python}")
         site.prepare_client()
         seconds: dict[int, dict[str, float]] = {}
-        for number, source in take_turns(["nodes", "local"], range(options.rounds + 1)):  # round 0 warms up
+        for number, source in take_turns(["nodes", "local"], range(3 * options.rounds + 1)):  # round 0 warms up
             pair = seconds.setdefault(number, {})
             pair[source] = first_result(site, source, python, f'environment="{source}"')
             site.finish(source)
