@@ -103,7 +103,7 @@ func TestChangedDuringUpload(t *testing.T) {
 	changes := make(chan string, 1)
 	var breaks atomic.Int32 // how many uploads to break off
 	proxy := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/environments/check" && len(changes) > 0 {
+		if r.URL.Path == "/environments/check" && r.ContentLength > 100 && len(changes) > 0 { // it lists the parts
 			_ = exec.Command("sh", "-c", <-changes, l.site+"/mine.py").Run()
 		}
 		if r.URL.Path == "/environments/parts" && breaks.Add(-1) >= 0 {
