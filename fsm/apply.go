@@ -371,6 +371,9 @@ func (a *applier) putTask(old, t *Task) {
 		t.Unconfirmed, t.LeaseMs = false, 0
 	}
 	if t.Status.Final() {
+		if t.Program && t.ResultFiles == nil { // it was cancelled or lost
+			t.ResultFiles = t.Saved.GetFiles()
+		}
 		t.Saved = nil
 	}
 	if t.Status.Final() && t.Error == old.GetError() {

@@ -388,7 +388,9 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 // putOutcome stores a task after a Finish, and counts what the attempt has used. u is nil below Level4.
 func (a *applier) putOutcome(old, t *Task, u *Measured) *Outcome {
 	if t.Status.Final() {
-		t.Usage = u
+		if t.Usage = u; u.GetReads() != "" {
+			t.Usage = record.Detach(u) // the text is a part of the log entry
+		}
 	}
 	a.putTask(old, t)
 	if u != nil {

@@ -15,7 +15,7 @@ const MaxIdleRuns = runs.MaxIdle
 const maxResume = 64 << 10
 
 func validRun(n *NewTask) bool {
-	return n.Run == "" && n.Resume == nil || runs.ValidName(n.Run) && n.Resume.SizeVT() <= maxResume
+	return n.Run == "" && n.Resume == nil && !n.Program || runs.ValidName(n.Run) && n.Resume.SizeVT() <= maxResume
 }
 
 func (c *contents) loadRuns(tx store.Tx) (err error) {
@@ -27,7 +27,7 @@ func (c *contents) loadRuns(tx store.Tx) (err error) {
 // tasks of its batch, too.
 func (a *applier) joinRun(t *Task, n *NewTask) error {
 	var isCancelled bool
-	if t.RunStart, isCancelled = a.runs.Join(t); isCancelled {
+	if t.RunStart, isCancelled = a.runs.Join(t); isCancelled && !t.Program {
 		t.Attempt, t.NodeBoot, t.AssignedMs = 0, nil, 0
 		endTask(t, a.clock(), Status_REVOKED, ReasonRunCancelled)
 	}

@@ -439,6 +439,10 @@ func forNode(t *fsm.Task) *fsm.Task {
 	if t.Attempt == 1 && t.Step == nil && len(t.After)+len(t.Tags) == 0 && t.Resume == nil {
 		return t // it has little else
 	}
+	var resume *fsm.Resume // the node needs no keys
+	if t.Resume != nil && t.Folder != nil {
+		resume = &fsm.Resume{}
+	}
 	return &fsm.Task{
 		Key: t.Key, CustomId: t.CustomId, Type: t.Type, Release: t.Release,
 		Args: t.Args, ArgsBlob: t.ArgsBlob, Files: t.Files, Tagged: t.Tagged, Cache: t.Cache,
@@ -447,7 +451,7 @@ func forNode(t *fsm.Task) *fsm.Task {
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort, Unconfirmed: t.Unconfirmed,
 		RunsCode: t.RunsCode, Protected: t.Protected, Saved: t.Saved, LostAfterMs: t.LostAfterMs, Limit: t.Limit,
 		GivenBack: t.GivenBack, Run: t.Run, CreatedMs: t.CreatedMs, AssignedMs: t.AssignedMs,
-		Graph: t.Graph, ProgramStart: t.ProgramStart, Folder: t.Folder,
+		Graph: t.Graph, ProgramStart: t.ProgramStart, Folder: t.Folder, Program: t.Program, Resume: resume,
 	}
 }
 

@@ -37,6 +37,18 @@ type FolderCopy interface {
 	Release()
 }
 
+// ErrBeingWritten is what FolderSaver.Save returns if a later moment would be better.
+var ErrBeingWritten = errors.New("a process is in the middle of writing a file")
+
+// FolderSaver is a FolderCopy for a submitted program, which saves it many times instead of calling End.
+type FolderSaver interface {
+	// Save stores all changes so far. The last ones become those of the task. pids are the program's processes, which must
+	// be stopped. With mayWait, the error may be ErrBeingWritten.
+	Save(ctx context.Context, pids []int, mayWait bool) ([]File, error)
+	// Restore applies a result of Save before the process starts. It returns the paths that were only appended to.
+	Restore(ctx context.Context, save []File) (appended []string, err error)
+}
+
 // FolderPlace says where a FolderCopy is.
 type FolderPlace struct {
 	Path  string // of the folder on the caller's machine

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"pytasks/taskpacks/transcript"
 )
 
 // Run is the body of a func. It takes the arguments as a JSON object and returns the result as
@@ -84,6 +86,9 @@ type Call struct {
 	Traceparent string // the W3C trace context of the submission; may be ""
 	// ProgramStart differs for each start of the caller's program, whose state must not meet. 0 means none.
 	ProgramStart uint64
+	// Run is the name of the task's run, or "". Output is nil unless the task is the submitted program of that.
+	Run    string
+	Output *transcript.Transcript
 
 	// Concurrency is how many calls may share CPU, Memory and GPUs with this one, including itself. 0
 	// means that they are its own.

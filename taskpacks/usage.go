@@ -17,6 +17,8 @@ type Usage struct {
 	// Succeeded and Failed count the calls of a task that contains several. If both are zero, all of them
 	// have the outcome of the task.
 	Succeeded, Failed uint32
+
+	Reads string // what the call has read of its Folder, as that describes it
 }
 
 // UsageFrom returns where the func of ctx's call notes what it has used. Only the goroutine of the call may change

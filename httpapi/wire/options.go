@@ -290,6 +290,7 @@ const (
 	OptionInputs
 	OptionReaders
 	OptionFolder
+	OptionProgram
 )
 
 // OptionTable declares every option of a task. Nodes and the command line read it when they run. The
@@ -558,6 +559,12 @@ var OptionTable = []Option{
 			"has what it has written. In Python and for `pytasks exec`, the option is the path of the folder.",
 		Without: "an empty folder",
 	},
+	OptionProgram: {
+		Name: "program", Kind: KindBool, In: InBody | InGo | InRetry, Example: `true`,
+		Doc: "With `run`: the task is the run's program, as `pytasks submit` sends it. It starts the run, and its token " +
+			"can send scripts.",
+		Without: "an ordinary task",
+	},
 }
 
 // TaskOptions has the options up to OptionConcurrency. Its length is part of its type, so it cannot grow.
@@ -621,7 +628,8 @@ type Submission struct {
 	Inputs  []any `json:"inputs,omitempty"` // ids of tasks, or positions in the batch
 	Readers *int  `json:"readers,omitempty"`
 
-	Folder string `json:"folder,omitempty"`
+	Folder  string `json:"folder,omitempty"`
+	Program bool   `json:"program,omitempty"`
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

@@ -26,6 +26,7 @@ type Run struct {
 	Status    string    `json:"status" enum:"RUNNING,SUCCESS,FAILURE,CANCELLED,STOPPED" doc:"STOPPED means that its program has gone before it sent all calls. More tasks can make any run RUNNING again, unless it was cancelled with POST /runs/{name}/cancel."`
 	Types     []string  `json:"types" doc:"The first three task types of its calls."`
 	Starts    int       `json:"starts,omitempty" doc:"How often a program has started it in order to resume it. All other fields are about the latest start."`
+	Program   string    `json:"program,omitempty" doc:"The id of the task of its latest submitted program."`
 	Calls     RunCounts `json:"calls"`
 	Subtasks  RunCounts `json:"subtasks" doc:"The tasks that are not calls of the program, such as those that its calls submit."`
 	StartedAt time.Time `json:"started_at"`

@@ -87,6 +87,8 @@ type Task struct {
 	FailedInput  string   `json:"failed_input,omitempty" doc:"With the reason input_failed: the task where the failure began."`
 	Readers      int      `json:"readers,omitempty" doc:"The result is an intermediate value for this many tasks."`
 	Folder       string   `json:"folder,omitempty" doc:"The version of its caller's folder that it starts in."`
+	Reads        string   `json:"reads,omitempty" doc:"What it has read of that folder, if it has resume_keys. Only the Python client knows the format."`
+	Program      bool     `json:"program,omitempty" doc:"It is the submitted program of its run."`
 	Changes      []File   `json:"changes,omitempty" doc:"What it has changed there, in a format for the Python client."`
 	Held         bool     `json:"held,omitempty" doc:"The result was too large for the log, and only tasks can read it: it is null here, or refers to files that you cannot download."`
 	Recomputes   string   `json:"recomputes,omitempty" doc:"The task whose lost intermediate value this one computes again."`

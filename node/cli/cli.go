@@ -161,7 +161,7 @@ func (c *cli) root() *cobra.Command {
 			c.devCommand(), c.upCommand(), c.downCommand(), c.startCommand(), c.doctorCommand(), c.hostCommand(),
 		}},
 		{"Use a cluster", []*cobra.Command{
-			c.dashboardCommand(), c.runCommand(), c.execCommand(), c.runsCommand(), c.taskCommand(),
+			c.dashboardCommand(), c.runCommand(), c.submitCommand(), c.execCommand(), c.runsCommand(), c.taskCommand(),
 			c.workflowCommand(), c.scheduleCommand(), c.eventsCommand(), c.packCommand(), c.envCommand(), c.topCommand(),
 		}},
 		{"Operate a cluster", []*cobra.Command{

@@ -46,6 +46,7 @@ type execOptions struct {
 	array, replace, colsep, header, name    string
 	null, link, quote, once, csv, skipBlank bool
 	retries                                 int
+	isProgram                               bool // the command is `submit`, whose words all belong to the program
 }
 
 // notForExec are the task options that `exec` sets itself, or whose flags mean something else in GNU parallel.
@@ -119,10 +120,8 @@ if pytasks itself fails.`,
 		"with its programs (default: environment under [tool.pytasks] in pyproject.toml, or nodes)")
 	flags.StringArrayVar(&o.inputs, "input", nil, "also send this file or folder; may have placeholders; can be repeated")
 	flags.BoolVar(&o.run.OnlyInputs, "only-inputs", false, "send only what --input names, and check no paths")
-	flags.StringArrayVar(&o.run.Shared, "shared", nil, "absolute paths in this folder mean the nodes' files; can be repeated")
 	flags.StringVar(&o.run.Target, "output-dir", ".", "save new files in this folder")
 	flags.BoolVar(&o.run.Overwrite, "overwrite", false, "replace files that exist")
-	flags.StringArrayVar(&o.env, "env", nil, "send this variable: NAME or NAME=VALUE; all who see the task can read it")
 	flags.StringVar(&o.run.JobLog, "joblog", "", "write how each command ended to this file; +FILE appends")
 	flags.BoolVar(&o.run.Resume, "resume", false, "run only the commands that the last run did not finish")
 	flags.BoolVar(&o.run.ResumeFailed, "resume-failed", false, "like --resume, and also run those that failed")
@@ -135,8 +134,24 @@ if pytasks itself fails.`,
 		other := map[string]string{"dryrun": "dry-run", "col-sep": "colsep", "maxargs": "max-args", "halt-on-error": "halt"}
 		return pflag.NormalizedName(cmp.Or(other[name], name))
 	})
+	o.addCommonFlags(flags, notForExec)
+	rewriteFlag(flags.Lookup("limit"), refuseLimitCommand)
+	cmd.SetFlagErrorFunc(execFlagError)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := c.configureExec(cmd, &o, args); err != nil {
+			return &exitError{execrun.StatusError, err}
+		}
+		return c.runExec(cmd.Context(), o.run, execrun.Run)
+	}
+	return cmd
+}
+
+// addCommonFlags adds the flags that `submit` has, too. without are the task options that get none.
+func (o *execOptions) addCommonFlags(flags *pflag.FlagSet, without []int) {
+	flags.StringArrayVar(&o.env, "env", nil, "send this variable: NAME or NAME=VALUE; all who see the task can read it")
+	flags.StringArrayVar(&o.run.Shared, "shared", nil, "absolute paths in this folder mean the nodes' files; can be repeated")
 	for _, option := range wire.OptionsIn(wire.InFlag) {
-		if option.In&wire.InBody != 0 && !slices.ContainsFunc(notForExec, func(i int) bool {
+		if option.In&wire.InBody != 0 && !slices.ContainsFunc(without, func(i int) bool {
 			return wire.OptionTable[i].Name == option.Name
 		}) {
 			value := addOptionFlag(flags, option)
@@ -144,15 +159,6 @@ if pytasks itself fails.`,
 		}
 	}
 	flags.Lookup("timeout").Usage += " (default: no limit)"
-	rewriteFlag(flags.Lookup("limit"), refuseLimitCommand)
-	cmd.SetFlagErrorFunc(execFlagError)
-	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := c.configureExec(cmd, &o, args); err != nil {
-			return &exitError{execrun.StatusError, err}
-		}
-		return c.runExec(cmd.Context(), o.run)
-	}
-	return cmd
 }
 
 // refuseLimitCommand refuses what --limit means in GNU parallel: a command that says whether another one may start.
@@ -263,7 +269,7 @@ func (c *cli) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 	}
 	for _, word := range args[min(1, len(args)):] {
 		name, _, _ := strings.Cut(strings.TrimPrefix(word, "--"), "=")
-		if word != name && slices.Contains(misplacedFlags, name) {
+		if word != name && slices.Contains(misplacedFlags, name) && cmd.Flag(name) != nil {
 			c.warn("--" + name + " goes to the command; flags of pytasks must come before it")
 		}
 	}
@@ -331,10 +337,15 @@ func (o *execOptions) readRows(sources []cmdline.Source, stdin io.Reader, option
 }
 
 // misplacedFlags are flags that few other programs have, or whose loss would hurt.
-var misplacedFlags = []string{"addr", "token", "dry-run", "resume-failed", "joblog", "output-dir", "overwrite", "array"}
+var misplacedFlags = []string{
+	"addr", "token", "dry-run", "resume-failed", "joblog", "output-dir", "overwrite", "array", "detach", "no-restart",
+}
 
 // sources returns the words of the command, and the sources in the flags and after it.
 func (o *execOptions) sources(cmd *cobra.Command, args []string) (words []string, sources []cmdline.Source, err error) {
+	if o.isProgram {
+		return args, nil, nil
+	}
 	if cmd.Flags().Changed("array") {
 		values, err := cmdline.Array(o.array)
 		if err != nil {
@@ -390,7 +401,7 @@ func isPipe(w io.Writer) bool {
 	return err == nil && info.Mode()&fs.ModeNamedPipe != 0
 }
 
-func (c *cli) runExec(ctx context.Context, cfg execrun.Config) error {
+func (c *cli) runExec(ctx context.Context, cfg execrun.Config, run func(context.Context, execrun.Config) (int, error)) error {
 	// The commands must be cancelled if the terminal closes, or if the reader of the output has had enough.
 	if !signal.Ignored(syscall.SIGHUP) {
 		var stop context.CancelFunc
@@ -409,7 +420,7 @@ func (c *cli) runExec(ctx context.Context, cfg execrun.Config) error {
 	}
 	cfg.ShowsLog = bar != nil && !isPipe(c.out) // the reader of a pipe would print into those lines
 	cfg.Say = func(line string) { fmt.Fprintln(cfg.Stderr, term.Printable(line)) }
-	status, err := execrun.Run(ctx, cfg)
+	status, err := run(ctx, cfg)
 	switch {
 	case err != nil && ctx.Err() != nil:
 		return &exitError{exitInterrupted, err}

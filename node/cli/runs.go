@@ -23,7 +23,7 @@ import (
 const maxCauses = 5
 
 func (c *cli) runsCommand() *cobra.Command {
-	cmd := c.runsListCommand("runs", "List, show, cancel and retry runs")
+	cmd := c.runsListCommand("runs", "List, show, attach to, cancel and retry runs")
 	cmd.Long = `A run is the tasks that one program sends, such as a map in Python or "pytasks exec". Without a
 command, this lists the runs.`
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -34,7 +34,7 @@ command, this lists the runs.`
 			cmp.Or(suggestCommand(cmd, args[0]), "; to see a run, use `pytasks runs show NAME`"))
 	}
 	cmd.AddCommand(c.runsListCommand("ls", "List runs, newest first"), c.runsShowCommand(), c.runsCancelCommand(),
-		c.runsRetryCommand())
+		c.runsRetryCommand(), c.runsAttachCommand())
 	return cmd
 }
 
@@ -146,6 +146,7 @@ func (c *cli) showRunDetails(ctx context.Context, api *client.Client, r *wire.Ru
 		{"owner", r.Owner},
 		{"status", r.Status},
 		{"waiting", r.Pending},
+		{"program's task", r.Program},
 		{"types", strings.Join(r.Types, ", ")},
 		{"calls", runview.Counts(r.Calls)},
 		{"subtasks", runview.Counts(r.Subtasks)},

@@ -41,6 +41,13 @@ func (c *Client) ResumableTasks(ctx context.Context, name string) (tasks []wire.
 	}
 }
 
+// Output returns the next part of what a submitted program has printed. after is "" or that of the last answer.
+func (c *Client) Output(ctx context.Context, id, after string) (*wire.Output, error) {
+	return withoutRaw(call[wire.Output](ctx, c, request{
+		method: http.MethodGet, path: taskPath(id) + "/output", query: optionalQuery("after", after), work: logSilence,
+	}))
+}
+
 // CancelRun cancels the unfinished tasks of a run, and those that its program sends later.
 func (c *Client) CancelRun(ctx context.Context, owner, name string) (*wire.RunCancellation, error) {
 	return withoutRaw(call[wire.RunCancellation](ctx, c, request{

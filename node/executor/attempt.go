@@ -13,6 +13,7 @@ import (
 	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
+	"pytasks/taskpacks/transcript"
 )
 
 // stopTimeout is how long code may take to return after its timeout. Processes are killed after 4 s, so
@@ -38,11 +39,12 @@ type attempt struct {
 	callsReady  bool // see taskpacks.Func.CallsReady
 	inWorker    bool // see taskpacks.Func.InWorker
 	log         TaskLog
-	items       *taskpacks.Items // what the code has yielded; apart from the attempt, because recentLogs keeps that
-	started     time.Time        // set before the code starts
-	timeout     time.Duration    // set before the code starts
-	toDeadline  bool             // timeout ends at the deadline of the task; set before the code starts
-	heldUp      bool             // the code returned taskpacks.ErrHeldUp
+	output      *transcript.Transcript // nil unless the task is a program
+	items       *taskpacks.Items       // what the code has yielded; apart from the attempt, because recentLogs keeps that
+	started     time.Time              // set before the code starts
+	timeout     time.Duration          // set before the code starts
+	toDeadline  bool                   // timeout ends at the deadline of the task; set before the code starts
+	heldUp      bool                   // the code returned taskpacks.ErrHeldUp
 
 	accepted time.Time       // when it came to this node
 	taken    time.Time       // when it got its resources
@@ -211,9 +213,11 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 		Ready:   func() error { return e.ready(ctx, a) },
 		Save:    func(state []byte) error { return saver.save(ctx, state) },
-		Saved:   a.saved, Stopping: stopping,
+		Saved:   a.saved, Stopping: stopping, Run: a.task.Run, Output: a.output,
 	}), args)
-	log.end()
+	if log.end(); a.output != nil {
+		a.output.End()
+	}
 	if errors.Is(err, taskpacks.ErrMove) && isClosed(stopping) && !errors.Is(context.Cause(ctx), errTimeout) {
 		return e.handBack(a, code)
 	}

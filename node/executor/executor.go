@@ -15,6 +15,7 @@ import (
 	"pytasks/node/internal/loops"
 	"pytasks/node/internal/socket"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/transcript"
 )
 
 const (
@@ -315,6 +316,9 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 		group: groupOf(t, code), callsReady: code != nil && code.CallsReady, inWorker: code != nil && code.InWorker,
 		accepted:    time.Now(),
 		noticeIndex: notice.GetIndex(), envIndex: notice.GetEnvIndex(), lease: lease{length: t.Lease()},
+	}
+	if t.Program {
+		a.output = new(transcript.Transcript)
 	}
 	e.attempts[k] = a
 	e.addWaiting(a)

@@ -20,6 +20,9 @@ const (
 	// However little memory a node has, minWaits attempts may wait for other tasks, or minWaitsPerCPU for
 	// each CPU if that is more: the attempts on all CPUs may start to wait at the same time.
 	minWaits, minWaitsPerCPU = 64, 2
+	// lendAfterRequest is how long a submitted program lends its CPUs after a request. The next one usually comes sooner,
+	// and one that only polls must leave the leader time to start a call.
+	lendAfterRequest = time.Second
 )
 
 // room tracks the free resources of a node, and the attempts that wait for other tasks. The executor's mu
@@ -126,7 +129,7 @@ func (r *room) lend(a *attempt) (ok bool) {
 	case s == nil: // the attempt has ended, but a part of its code still runs
 		return true
 	case a.waits > 0:
-	case s.waits+1 == s.attempts && r.lent >= r.maxLent:
+	case s.waits+1 == s.attempts && r.lent >= r.maxLent && !a.task.Program: // programs have a limit of their own
 		return false
 	default:
 		r.countWaiting(s, 1)
@@ -232,7 +235,9 @@ func (e *Executor) LendCPUs(ctx context.Context, t *fsm.Task) (resume func()) {
 	a := e.attempts[fsm.Key(t.Key)]
 	e.mu.Unlock()
 	if a != nil && a.task == t {
-		if resume, err := e.wait(ctx, a); err == nil {
+		if resume, err := e.wait(ctx, a); err == nil && t.Program {
+			return func() { time.AfterFunc(lendAfterRequest, resume) }
+		} else if err == nil {
 			return resume
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/rawjson"
+	"pytasks/taskpacks/transcript"
 )
 
 const (
@@ -192,6 +193,16 @@ func (e *Executor) Log(key fsm.Key, number uint32) *TaskLog {
 		if l.key == key && l.attempt == number {
 			return l.log
 		}
+	}
+	return nil
+}
+
+// Output returns the transcript of a program that runs on this node, or nil.
+func (e *Executor) Output(key fsm.Key, number uint32) *transcript.Transcript {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if a := e.attempts[key]; a != nil && a.task.Attempt == number {
+		return a.output
 	}
 	return nil
 }

@@ -224,6 +224,9 @@ func (i *Installer) openNew(ctx context.Context, u *upload, parts []*fsm.Blob) (
 	if err := m.CheckInstall(i.cfg.Level() >= fsm.Level3); err != nil {
 		return nil, nil, err
 	}
+	if u.onlyScript && !taskpacks.IsScript(m.Version+"+") {
+		return nil, nil, fsm.ErrForbidden.WithMessage("A submitted program cannot install a pack. Do that on your machine.")
+	}
 	if err := i.checkOwner(fsm.ActorFrom(ctx), m); err != nil {
 		return nil, nil, err
 	}

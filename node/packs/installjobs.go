@@ -43,6 +43,8 @@ type packArchive struct {
 	digest blob.Digest
 	size   int64
 	name   string // overrides the name in the archive, unless empty
+
+	onlyScript bool
 }
 
 // request is a call of Install. It waits until its job is done, or ctx ends.
@@ -138,7 +140,7 @@ func (i *Installer) afterUpload(r *request, from httpapi.PackSource) (*installat
 	}
 	i.jobs.mu.Lock()
 	defer i.jobs.mu.Unlock()
-	return i.join(packArchive{digest, size, from.Name}, demand{latest: r})
+	return i.join(packArchive{digest, size, from.Name, from.OnlyScript}, demand{latest: r})
 }
 
 // afterDownload starts a download unless it is under way, waits for it, and returns the archive's installation.
@@ -173,7 +175,7 @@ func (i *Installer) runDownload(
 ) error {
 	from := source
 	digest, size, err := i.receive(ctx, &from)
-	a := packArchive{digest, size, from.Name}
+	a := packArchive{digest, size, from.Name, from.OnlyScript}
 	i.jobs.mu.Lock()
 	defer i.jobs.mu.Unlock()
 	delete(i.jobs.downloads, source)

@@ -49,9 +49,10 @@ var saveScript string
 // produce that again.
 type resumable struct {
 	host           *process.Host
-	work           *workdir // the working directory, with its input files; may be nil
-	returnsFiles   bool     // the changes in work are part of the result
-	stdout, stderr *spool   // nil unless the result has them as streams
+	work           *workdir   // the working directory, with its input files; may be nil
+	returnsFiles   bool       // the changes in work are part of the result
+	stdout, stderr *spool     // nil unless the result has them as streams
+	submitted      *submitted // nil unless the task is the program of its run
 
 	own      *workdir // has the names above
 	printed  []byte   // process.Output.Stdout of earlier attempts
@@ -72,6 +73,9 @@ func (r *resumable) run(ctx context.Context, p process.Program, s process.Stream
 		var wg sync.WaitGroup
 		saving, cancel := context.WithCancel(ctx)
 		wg.Go(func() { r.serve(running, requests, func() error { return r.save(saving, hold) }) })
+		if r.submitted != nil {
+			wg.Go(func() { r.submitted.saveRegularly(saving) })
+		}
 		call, _ := taskpacks.CallFrom(ctx)
 		select {
 		case <-call.Stopping:
@@ -141,6 +145,12 @@ func (r *resumable) prepare(ctx context.Context, p *process.Program) (*os.File, 
 			return nil, err
 		}
 	}
+	if r.submitted != nil {
+		if err := r.submitted.begin(ctx, r.own, &saved, p); err != nil {
+			return nil, fmt.Errorf("restore the last save: %w", err)
+		}
+		r.hasSaved = saved.Program.HasCheckpoint
+	}
 	dir := p.Dir
 	if err := folder.GiveTo(p, "."); err != nil {
 		return nil, err
@@ -195,6 +205,8 @@ type snapshot struct {
 	Printed Text   `json:"printed,omitempty"` // process.Output.Stdout
 	Stdout  Stream `json:"stdout,omitzero"`
 	Stderr  Stream `json:"stderr,omitzero"`
+
+	Program programState `json:"program,omitzero"`
 }
 
 var errChanged = errors.New("the folder changed while it was being saved; finish writing before you save")
@@ -226,6 +238,10 @@ func (r *resumable) save(ctx context.Context, hold process.HoldOutput) error {
 		err = s.addChanges(r.work)
 	}
 	if err := errors.Join(err, stdoutErr, stderrErr, ctx.Err()); err != nil {
+		return err
+	}
+	if r.submitted != nil {
+		_, err := r.submitted.save(ctx, &s.Folder, hold, false)
 		return err
 	}
 	return taskpacks.Save(ctx, &s)

@@ -22,6 +22,7 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/program"
+	"pytasks/taskpacks/transcript"
 )
 
 // This file has what pytasks exec and the nodes send to each other, and the shell that runs a job.
@@ -54,6 +55,8 @@ type Outcome struct {
 	Stderr Stream `json:"stderr,omitzero"`
 	Files  Tree   `json:"files,omitzero"`     // what the command has created, changed or deleted
 	Notes  []Text `json:"warnings,omitempty"` // why the outcome may differ from that of a local command
+
+	Output []taskpacks.File `json:"output,omitempty"` // of a submitted program, in place of Stdout and Stderr
 }
 
 // Stream is the output of a command: a text if it is short, and otherwise a file.
@@ -316,6 +319,12 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		streams.Stdin = stdin
 	}
 	r := &resumable{host: s.host, work: w, returnsFiles: true, stdout: stdout, stderr: stderr}
+	if call, _ := taskpacks.CallFrom(ctx); call.Output != nil {
+		r.submitted = &submitted{call: call, folder: w.Saver()}
+		streams.Stdout = io.MultiWriter(printer{call, transcript.Stdout}, textOnly{taskpacks.Log(ctx)})
+		streams.Stderr = printer{call, transcript.Stderr}
+		streams.Started = func(freeze process.Freeze) { r.submitted.freeze = freeze }
+	}
 	out, err := r.run(ctx, p, streams)
 	if _, notPrepared := errors.AsType[*prepareError](err); notPrepared || errors.Is(err, taskpacks.ErrMove) {
 		return nil, err
@@ -327,7 +336,12 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 	if err == nil && out.Exit != 0 {
 		err = exitError(out)
 	}
-	if lost := w.SaveChanges(ctx, err); lost != nil {
+	o := &Outcome{Exit: out.Exit, Signal: out.Signal}
+	if r.submitted != nil {
+		if lost := r.submitted.end(ctx, o); lost != nil {
+			err = fileError(lost)
+		}
+	} else if lost := w.SaveChanges(ctx, err); lost != nil {
 		return nil, lost
 	}
 	if out.CutShort {
@@ -337,8 +351,7 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 	if hint := s.host.Sandbox().Hint(string(out.Stderr)); hint != "" { // a pipeline can hide the error in a status of 0
 		notes = append(notes, Text(strings.ToLower(hint[:1])+hint[1:]))
 	}
-	o := &Outcome{Exit: out.Exit, Signal: out.Signal, Notes: notes}
-	if o.Signal != 0 {
+	if o.Notes = notes; o.Signal != 0 {
 		o.Exit = 128 + o.Signal
 	}
 	// The node hides secrets in the texts of an error, so a failure has its exact output only in files.

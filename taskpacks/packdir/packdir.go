@@ -164,7 +164,12 @@ func (r *Runtime) openCommand(ctx context.Context, dir string, parts python.Part
 		return err
 	}
 	opened.Packages, opened.Warnings, opened.Environment, opened.Close = env.Packages, env.Warnings, env.Info, env.Close
-	if opened.Pack, err = command.OpenShell(opened.Manifest, r.processes, env.Program); err != nil {
+	list := filepath.Join(dir, taskpacks.EnvironmentFile) // the scripts of a submitted program get the same
+	env.Program.Env, env.Program.Read = append(env.Program.Env, "_PYTASKS_ENVIRONMENT="+list), append(env.Program.Read, dir)
+	if opened.Pack, err = command.OpenShell(opened.Manifest, r.processes, env.Program); err == nil {
+		err = r.processes.Share(dir)
+	}
+	if err != nil {
 		return errors.Join(err, env.Close())
 	}
 	return nil

@@ -145,3 +145,11 @@ func (f *Folder) SaveChanges(ctx context.Context, outcome error) error {
 	}
 	return f.caller.End(ctx, 0, outcome)
 }
+
+// Saver returns the copy of the caller's folder, or nil if there is none.
+func (f *Folder) Saver() (saver taskpacks.FolderSaver) {
+	if f.caller != nil {
+		saver, _ = f.caller.FolderCopy.(taskpacks.FolderSaver)
+	}
+	return saver
+}

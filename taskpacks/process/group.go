@@ -13,6 +13,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/cgroup"
+	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -150,6 +151,17 @@ func (g *group) has(pid int) bool {
 	}
 	of, err := syscall.Getpgid(pid)
 	return err == nil && of == g.pid
+}
+
+// freeze implements Freeze. A process stops only after its system call, so freeze waits a while for that.
+func (g *group) freeze(f func(pids []int)) {
+	g.signal(-g.pid, syscall.SIGSTOP)
+	defer g.signal(-g.pid, syscall.SIGCONT)
+	pids := members(g.pid)
+	for end := time.Now().Add(time.Second); slices.ContainsFunc(pids, procfs.IsBusy) && time.Now().Before(end); {
+		time.Sleep(time.Millisecond)
+	}
+	f(pids)
 }
 
 // interrupt asks the process to stop.

@@ -35,7 +35,12 @@ type Streams struct {
 
 	// During runs beside the program, and must return when ctx ends, which it does with the program. It may be nil.
 	During func(ctx context.Context, hold HoldOutput)
+	// Started is called before During. It may be nil.
+	Started func(Freeze)
 }
+
+// Freeze calls f while the processes of a program are stopped.
+type Freeze func(f func(pids []int))
 
 // HoldOutput calls f when the writers of Streams have all that the program has written so far. They get nothing
 // more until f returns. stdout is Output.Stdout until now.
@@ -131,6 +136,9 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	running, ended := context.WithCancel(context.WithoutCancel(ctx))
 	var sampled int64
 	copying.Go(func() { sampled = samplePeak(running, g.pid) })
+	if s.Started != nil {
+		s.Started(g.freeze)
+	}
 	if s.During != nil {
 		copying.Go(func() {
 			s.During(running, func(f func([]byte)) {

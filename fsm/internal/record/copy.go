@@ -73,6 +73,7 @@ func CopyTask(r *Task) *Task {
 		Unconfirmed:   r.Unconfirmed,
 		Cancelled:     r.Cancelled,
 		FilesDeleted:  r.FilesDeleted,
+		Program:       r.Program,
 	}
 }
 
@@ -145,6 +146,7 @@ func CopyTaskTo(to, r *Task) *Task {
 	to.Unconfirmed = r.Unconfirmed
 	to.Cancelled = r.Cancelled
 	to.FilesDeleted = r.FilesDeleted
+	to.Program = r.Program
 	return to
 }
 

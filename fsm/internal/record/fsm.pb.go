@@ -16,12 +16,13 @@
 package record
 
 import (
-	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
-	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
-	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 	reflect "reflect"
 	sync "sync"
 	unsafe "unsafe"
+
+	protoreflect "google.golang.org/protobuf/reflect/protoreflect"
+	protoimpl "google.golang.org/protobuf/runtime/protoimpl"
+	descriptorpb "google.golang.org/protobuf/types/descriptorpb"
 )
 
 const (
@@ -1407,7 +1408,9 @@ type NewTask struct {
 	// Names one start of the caller's program. Tasks of different starts get different workers. 0 for none.
 	ProgramStart uint64 `protobuf:"fixed64,46,opt,name=program_start,json=programStart,proto3" json:"program_start,omitempty"`
 	// The id of a version of the owner's folder, 32 bytes; empty for none. The nodes keep its files beside the log.
-	Folder        []byte `protobuf:"bytes,47,opt,name=folder,proto3" json:"folder,omitempty"`
+	Folder []byte `protobuf:"bytes,47,opt,name=folder,proto3" json:"folder,omitempty"`
+	// It is the program of its run: each attempt starts the run again, and its last checkpoint's files outlast it.
+	Program       bool `protobuf:"varint,48,opt,name=program,proto3" json:"program,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1706,6 +1709,13 @@ func (x *NewTask) GetFolder() []byte {
 		return x.Folder
 	}
 	return nil
+}
+
+func (x *NewTask) GetProgram() bool {
+	if x != nil {
+		return x.Program
+	}
+	return false
 }
 
 // Resume lets a program that starts again find the results of its calls. Apply does not read it.
@@ -3468,6 +3478,7 @@ type Measured struct {
 	Succeeded     uint32 `protobuf:"varint,9,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
 	Failed        uint32 `protobuf:"varint,10,opt,name=failed,proto3" json:"failed,omitempty"`
 	Crowded       bool   `protobuf:"varint,11,opt,name=crowded,proto3" json:"crowded,omitempty"` // its machine had more work than CPUs, so it may have wanted more than cpu_us
+	Reads         string `protobuf:"bytes,12,opt,name=reads,proto3" json:"reads,omitempty"`      // what it has read of its folder, if it can be resumed; see node/internal/folders
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3577,6 +3588,13 @@ func (x *Measured) GetCrowded() bool {
 		return x.Crowded
 	}
 	return false
+}
+
+func (x *Measured) GetReads() string {
+	if x != nil {
+		return x.Reads
+	}
+	return ""
 }
 
 // Again changes a task for its next attempt. What is absent stays as it is.
@@ -7991,6 +8009,7 @@ type Task struct {
 	Unconfirmed   bool `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                       // the current attempt waits for its Begin
 	Cancelled     bool `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                           // see Cancel.let_finish
 	FilesDeleted  bool `protobuf:"varint,75,opt,name=files_deleted,json=filesDeleted,proto3" json:"files_deleted,omitempty"` // see FilesDelete
+	Program       bool `protobuf:"varint,90,opt,name=program,proto3" json:"program,omitempty"`                               // see NewTask
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8494,6 +8513,13 @@ func (x *Task) GetFilesDeleted() bool {
 	return false
 }
 
+func (x *Task) GetProgram() bool {
+	if x != nil {
+		return x.Program
+	}
+	return false
+}
+
 // Graph says how values flow to and from a task. See inputs.go and lineage.go.
 type Graph struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8760,15 +8786,17 @@ func (x *Inputs) GetInputs() []*Input {
 
 // Run is the record of the tasks that have the same owner and the same Task.run.
 type Run struct {
-	state     protoimpl.MessageState `protogen:"open.v1"`
-	Owner     string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	Name      string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                         // "" for a record that only has what all tasks of the owner have used
-	Starts    uint32                 `protobuf:"varint,3,opt,name=starts,proto3" json:"starts,omitempty"`                    // how many RunReports have started it
-	StartId   uint64                 `protobuf:"fixed64,4,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"`  // of the last of them
-	FirstKey  []byte                 `protobuf:"bytes,5,opt,name=first_key,json=firstKey,proto3" json:"first_key,omitempty"` // the lowest and the highest key of its tasks
-	LastKey   []byte                 `protobuf:"bytes,6,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
-	ChangedMs int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"` // in the cluster's time
-	Types     []string               `protobuf:"bytes,11,rep,name=types,proto3" json:"types,omitempty"`                          // the first few
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                         // "" for a record that only has what all tasks of the owner have used
+	Starts        uint32                 `protobuf:"varint,3,opt,name=starts,proto3" json:"starts,omitempty"`                    // how many RunReports have started it
+	StartId       uint64                 `protobuf:"fixed64,4,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"`  // of the last of them
+	FirstKey      []byte                 `protobuf:"bytes,5,opt,name=first_key,json=firstKey,proto3" json:"first_key,omitempty"` // the lowest and the highest key of its tasks
+	LastKey       []byte                 `protobuf:"bytes,6,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
+	ChangedMs     int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`                                      // in the cluster's time
+	Types         []string               `protobuf:"bytes,11,rep,name=types,proto3" json:"types,omitempty"`                                                               // the first few
+	ProgramTask   string                 `protobuf:"bytes,30,opt,name=program_task,json=programTask,proto3" json:"program_task,omitempty"`                                // id of its latest task with NewTask.program
+	ProgramStatus Status                 `protobuf:"varint,31,opt,name=program_status,json=programStatus,proto3,enum=pytasks.fsm.Status" json:"program_status,omitempty"` // of that task; 0 if another program has started the run since
 	// The rest is about the latest start.
 	StartedMs     int64       `protobuf:"varint,8,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"` // by the members' clocks
 	EndedMs       int64       `protobuf:"varint,9,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`       // when it last moved, by the members' clocks
@@ -8865,6 +8893,20 @@ func (x *Run) GetTypes() []string {
 		return x.Types
 	}
 	return nil
+}
+
+func (x *Run) GetProgramTask() string {
+	if x != nil {
+		return x.ProgramTask
+	}
+	return ""
+}
+
+func (x *Run) GetProgramStatus() Status {
+	if x != nil {
+		return x.ProgramStatus
+	}
+	return Status_UNKNOWN
 }
 
 func (x *Run) GetStartedMs() int64 {
@@ -12334,7 +12376,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xdb\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xfb\n" +
 	"\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
@@ -12376,7 +12418,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06inputs\x18, \x01(\rB\x04\xc0\x8b$\x04R\x06inputs\x12\x1e\n" +
 	"\areaders\x18- \x01(\rB\x04\xc0\x8b$\x04R\areaders\x12)\n" +
 	"\rprogram_start\x18. \x01(\x06B\x04\xc0\x8b$\x05R\fprogramStart\x12\x1c\n" +
-	"\x06folder\x18/ \x01(\fB\x04\xc0\x8b$\x05R\x06folder\"<\n" +
+	"\x06folder\x18/ \x01(\fB\x04\xc0\x8b$\x05R\x06folder\x12\x1e\n" +
+	"\aprogram\x180 \x01(\bB\x04\xc0\x8b$\x05R\aprogram\"<\n" +
 	"\x06Resume\x12\x18\n" +
 	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
 	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\x84\x01\n" +
@@ -12518,7 +12561,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05value\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x04R\x05value\x12-\n" +
 	"\x05files\x18\x02 \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x04R\x05files\x128\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootB\x04\xc0\x8b$\x04R\bnodeBoot\x12\x1a\n" +
-	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\x84\x03\n" +
+	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\xa0\x03\n" +
 	"\bMeasured\x12\x1c\n" +
 	"\x06worker\x18\x01 \x01(\rB\x04\xc0\x8b$\x04R\x06worker\x12!\n" +
 	"\tqueued_us\x18\x02 \x01(\x03B\x04\xc0\x8b$\x04R\bqueuedUs\x12+\n" +
@@ -12533,7 +12576,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tsucceeded\x18\t \x01(\rB\x04\xc0\x8b$\x04R\tsucceeded\x12\x1c\n" +
 	"\x06failed\x18\n" +
 	" \x01(\rB\x04\xc0\x8b$\x04R\x06failed\x12\x1e\n" +
-	"\acrowded\x18\v \x01(\bB\x04\xc0\x8b$\x04R\acrowded\"\xc3\x02\n" +
+	"\acrowded\x18\v \x01(\bB\x04\xc0\x8b$\x04R\acrowded\x12\x1a\n" +
+	"\x05reads\x18\f \x01(\tB\x04\xc0\x8b$\x05R\x05reads\"\xc3\x02\n" +
 	"\x05Again\x12\x1f\n" +
 	"\bdelay_ms\x18\x01 \x01(\x03B\x04\xc0\x8b$\x03R\adelayMs\x12\x18\n" +
 	"\x04args\x18\x02 \x01(\fB\x04\xc0\x8b$\x03R\x04args\x124\n" +
@@ -12874,7 +12918,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Batch\x120\n" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\x9f\x12\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb9\x12\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -12952,7 +12996,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tprotected\x18F \x01(\bR\tprotected\x12 \n" +
 	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
 	"\tcancelled\x18D \x01(\bR\tcancelled\x12#\n" +
-	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\"\xda\x02\n" +
+	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\x12\x18\n" +
+	"\aprogram\x18Z \x01(\bR\aprogram\"\xda\x02\n" +
 	"\x05Graph\x12\x16\n" +
 	"\x06inputs\x18\x01 \x01(\rR\x06inputs\x12!\n" +
 	"\ffailed_input\x18\x02 \x01(\tR\vfailedInput\x12\x18\n" +
@@ -12976,7 +13021,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06holder\x18\x06 \x01(\tR\x06holder\x12\x16\n" +
 	"\x06remade\x18\a \x01(\rR\x06remade\"4\n" +
 	"\x06Inputs\x12*\n" +
-	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xdb\x03\n" +
+	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xba\x04\n" +
 	"\x03Run\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -12986,7 +13031,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\blast_key\x18\x06 \x01(\fR\alastKey\x12\x1d\n" +
 	"\n" +
 	"changed_ms\x18\a \x01(\x03R\tchangedMs\x12\x14\n" +
-	"\x05types\x18\v \x03(\tR\x05types\x12\x1d\n" +
+	"\x05types\x18\v \x03(\tR\x05types\x12!\n" +
+	"\fprogram_task\x18\x1e \x01(\tR\vprogramTask\x12:\n" +
+	"\x0eprogram_status\x18\x1f \x01(\x0e2\x13.pytasks.fsm.StatusR\rprogramStatus\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\b \x01(\x03R\tstartedMs\x12\x19\n" +
 	"\bended_ms\x18\t \x01(\x03R\aendedMs\x12\x1c\n" +
@@ -13670,47 +13717,48 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	21,  // 156: pytasks.fsm.Input.result_blob:type_name -> pytasks.fsm.Blob
 	22,  // 157: pytasks.fsm.Input.files:type_name -> pytasks.fsm.File
 	96,  // 158: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
-	99,  // 159: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
-	99,  // 160: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
-	100, // 161: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
-	10,  // 162: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
-	15,  // 163: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	104, // 164: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 165: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	16,  // 166: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	109, // 167: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	113, // 168: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	45,  // 169: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	45,  // 170: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	44,  // 171: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	20,  // 172: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	112, // 173: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
-	116, // 174: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	115, // 175: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	21,  // 176: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
-	75,  // 177: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	118, // 178: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	5,   // 179: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	58,  // 180: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	121, // 181: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	5,   // 182: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
-	72,  // 183: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 184: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	19,  // 185: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	130, // 186: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 187: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	94,  // 188: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	25,  // 189: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	135, // 190: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	20,  // 191: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	134, // 192: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	20,  // 193: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	136, // 194: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	195, // [195:195] is the sub-list for method output_type
-	195, // [195:195] is the sub-list for method input_type
-	195, // [195:195] is the sub-list for extension type_name
-	194, // [194:195] is the sub-list for extension extendee
-	0,   // [0:194] is the sub-list for field type_name
+	0,   // 159: pytasks.fsm.Run.program_status:type_name -> pytasks.fsm.Status
+	99,  // 160: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
+	99,  // 161: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
+	100, // 162: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
+	10,  // 163: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
+	15,  // 164: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	104, // 165: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 166: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	16,  // 167: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	109, // 168: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	113, // 169: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	45,  // 170: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	45,  // 171: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	44,  // 172: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	20,  // 173: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	112, // 174: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
+	116, // 175: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	115, // 176: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	21,  // 177: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
+	75,  // 178: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	118, // 179: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 180: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	58,  // 181: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	121, // 182: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	5,   // 183: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
+	72,  // 184: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 185: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	19,  // 186: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	130, // 187: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 188: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	94,  // 189: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	25,  // 190: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	135, // 191: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	20,  // 192: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	134, // 193: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	20,  // 194: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	136, // 195: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	196, // [196:196] is the sub-list for method output_type
+	196, // [196:196] is the sub-list for method input_type
+	196, // [196:196] is the sub-list for extension type_name
+	195, // [195:196] is the sub-list for extension extendee
+	0,   // [0:195] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }

@@ -146,7 +146,9 @@ func (s *Runs) unshelve(r *run) {
 
 // count adds an unfinished task (by is 1), or removes it (-1).
 func (r *run) count(t *record.Task, by int) {
-	r.unfinished += by
+	if r.unfinished += by; t.Program {
+		return
+	}
 	open, n := &r.OpenCalls, int(t.Calls)
 	if n == 0 {
 		open, n = &r.OpenSubtasks, 1
@@ -193,6 +195,9 @@ func (s *Runs) Join(t *record.Task) (start uint32, isCancelled bool) {
 // Follow counts a change of a task that has a run. old is nil for a new task.
 func (s *Runs) Follow(in subject.Input, old, t *record.Task) {
 	r := s.open(in, t.Owner, t.Run)
+	if t.Program {
+		s.followProgram(in, r, old, t)
+	}
 	r.ChangedMs, r.EndedMs = in.Now, in.Clock
 	if old != nil {
 		r.count(old, -1)
@@ -205,6 +210,31 @@ func (s *Runs) Follow(in subject.Input, old, t *record.Task) {
 		r.count(t, 1)
 	}
 	s.close(r)
+}
+
+// followProgram starts a run for a submitted program, and again for each further attempt: that counts the finished calls
+// as reused.
+func (s *Runs) followProgram(in subject.Input, r *run, old, t *record.Task) {
+	switch before := r.Run; {
+	case old == nil:
+		s.start(in, r)
+		r.ProgramTask = t.ID()
+	case r.ProgramTask != t.ID():
+		return
+	case old.Attempt != t.Attempt && t.Attempts() > 1:
+		s.start(in, r)
+		r.Cancelled, r.StartedMs, r.Used = before.Cancelled, before.StartedMs, before.Used
+	}
+	r.ProgramStatus = t.Status
+}
+
+// start begins the counts of an open run at zero.
+func (s *Runs) start(in subject.Input, r *run) {
+	next := newRecord(in, r.Owner, r.Name)
+	next.Starts, next.FirstKey, next.LastKey, next.ProgramTask = r.Starts+1, r.FirstKey, r.LastKey, r.ProgramTask
+	next.Types = r.Types // a start may find all of its tasks
+	r.Run = next
+	s.table.Put(r.key, next)
 }
 
 // include notes the key and the type of a new task.
@@ -254,11 +284,8 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 	r := s.open(in, owner, c.Name)
 	defer s.close(r)
 	if c.StartId != 0 && c.StartId != r.StartId {
-		next := newRecord(in, r.Owner, r.Name)
-		next.Starts, next.StartId, next.FirstKey, next.LastKey = r.Starts+1, c.StartId, r.FirstKey, r.LastKey
-		next.Types = r.Types // a start may find all of its tasks
-		r.Run = next
-		s.table.Put(r.key, next)
+		s.start(in, r)
+		r.StartId = c.StartId
 	}
 	if !r.Program.Equal(p) {
 		r.Program, r.ChangedMs, r.EndedMs = record.Detach(p), in.Now, in.Clock

@@ -13,6 +13,10 @@ import (
 
 // CheckFolderLevel returns a problem unless the cluster can give tasks a folder.
 func (r *Rules) CheckFolderLevel(ctx context.Context) *problem.Problem {
+	return r.checkLevel5(ctx, "Folders need")
+}
+
+func (r *Rules) checkLevel5(ctx context.Context, whatNeeds string) *problem.Problem {
 	if r.State == nil || r.State.Level() >= fsm.Level5 {
 		return nil
 	}
@@ -22,7 +26,7 @@ func (r *Rules) CheckFolderLevel(ctx context.Context) *problem.Problem {
 		return &problem.Problem{Err: fsm.ErrNoLeader}
 	}
 	if r.State.Level() < fsm.Level5 {
-		return needsUpgrade("Folders need")
+		return needsUpgrade(whatNeeds)
 	}
 	return nil
 }

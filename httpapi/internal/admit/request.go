@@ -28,7 +28,7 @@ const MaxDepth = 100
 // checks them.
 type Request struct {
 	TaskType, Args []byte
-	Options        [wire.OptionFolder + 1][]byte // one for each row of wire.OptionTable
+	Options        [wire.OptionProgram + 1][]byte // one for each row of wire.OptionTable
 
 	// Repeats is the task whose stored args these are, for a retry; otherwise nil.
 	Repeats *fsm.Task
@@ -215,7 +215,7 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 	if p := s.setCache(ctx, r, n, spec); p != nil {
 		return p
 	}
-	if p := s.setRun(ctx, r, n, spec); p != nil {
+	if p := cmp.Or(s.setRun(ctx, r, n, spec), s.setProgram(ctx, r, n, spec)); p != nil {
 		return p
 	}
 	s.setOrigin(r, n)
@@ -224,6 +224,9 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 		// A task often waits for the tasks that it submits, and keeps its memory meanwhile. So these
 		// start before other tasks that may wait as well.
 		n.Priority = min(s.Task.Priority+1, fsm.MaxPriority)
+		if s.Task.Program { // its calls take turns with those of other users
+			n.Priority = s.Task.Priority
+		}
 	}
 	return nil
 }

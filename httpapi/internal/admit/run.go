@@ -51,13 +51,13 @@ func (s *Submitter) setRun(ctx context.Context, r *Request, n *fsm.NewTask, spec
 			}
 		}
 	case r.isStep():
-	case s.Task.GetRun() != "":
+	case s.Task.GetRun() != "" && !(s.Task.Program && jsonbuf.IsSet(name)):
 		n.Run = s.Task.Run
 	case jsonbuf.IsSet(name):
 		if p := s.rules.CheckRunLevel(); p != nil {
 			return p
 		}
-		n.Run, n.Calls = s.runName(&p, name), 1
+		n.Run, n.Calls = cmp.Or(s.Task.GetRun(), s.runName(&p, name)), 1
 		if jsonbuf.IsSet(calls) {
 			count, err := strconv.ParseUint(string(calls), 10, 32)
 			if n.Calls = uint32(count); err != nil || count > wire.MaxCalls {

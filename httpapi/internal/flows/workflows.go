@@ -139,7 +139,7 @@ func (a *API) changeableWorkflow(c *rest.Call, how string, consistency rest.Cons
 	if c.TokenProblem != nil {
 		return nil, c.TokenProblem
 	}
-	if c.Task != nil {
+	if c.IsPackCode() {
 		return nil, problem.Forbidden("The token of a running task cannot " + how + " workflows.")
 	}
 	id := c.Param("id")

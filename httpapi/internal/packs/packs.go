@@ -62,6 +62,8 @@ type PackSource struct {
 
 	Name   string // overrides the name in the pack, unless empty
 	SHA256 string // expected hash of the archive, 64 hexadecimal digits; empty means any
+
+	OnlyScript bool // refuse a pack that is no script
 }
 
 // PackError tells the author of a pack what is wrong with it.
@@ -205,7 +207,7 @@ func (a *API) noSuchPack(name, release string) error {
 // installPack is POST /packs.
 func (a *API) installPack(c *rest.Call) (any, error) {
 	q := c.Query
-	from := PackSource{Name: q.Get("name"), SHA256: q.Get("sha256")}
+	from := PackSource{Name: q.Get("name"), SHA256: q.Get("sha256"), OnlyScript: c.Task != nil}
 	received := make(chan struct{})
 	bodyEnded := sync.OnceFunc(func() { close(received) })
 	if isArchive(c.Request.Header.Get("Content-Type")) {
@@ -217,6 +219,8 @@ func (a *API) installPack(c *rest.Call) (any, error) {
 			return nil, err
 		}
 		from.Archive = endReader{http.MaxBytesReader(c.Writer, c.Request.Body, a.MaxPack), bodyEnded}
+	} else if from.OnlyScript {
+		return nil, problem.Forbidden(rest.OnlyScripts)
 	} else if err := readPackSource(c, &from); err != nil {
 		return nil, err
 	} else {

@@ -29,7 +29,7 @@ func (a *API) Routes() []rest.Route {
 			Answer: wire.PackList{},
 		},
 		{
-			Method: "POST", Pattern: "/packs", Needs: auth.PacksWrite, NoLog: true, Handle: a.installPack,
+			Method: "POST", Pattern: "/packs", Needs: auth.PacksWrite, NoLog: true, Handle: a.installPack, SendsScripts: true,
 			OtherBodies: archiveTypes,
 			ID:          "installPack", Summary: "Install a pack: send an archive, or JSON with the URL or the name of a pack",
 			Doc: "The installation continues if the connection ends; repeat the request to get its outcome. With " +
@@ -65,13 +65,13 @@ func (a *API) Routes() []rest.Route {
 			Params: []openapi.Param{releaseParam}, Answer: wire.Pack{}, Errors: packErrors,
 		},
 		{
-			Method: "POST", Pattern: "/environments/check", Needs: auth.PacksWrite, Handle: a.checkEnvironment,
+			Method: "POST", Pattern: "/environments/check", Needs: auth.PacksWrite, Handle: a.checkEnvironment, SendsScripts: true,
 			ID: "checkEnvironment", Summary: "Find out which of a caller's Python packages the cluster lacks",
 			Doc:  "If the disk is too full for them, this removes the caller's scripts with packages that no task needs.",
 			Body: wire.EnvironmentParts{}, Answer: wire.MissingParts{}, Errors: packErrors,
 		},
 		{
-			Method: "POST", Pattern: "/environments/parts", Needs: auth.PacksWrite, Handle: a.uploadPart,
+			Method: "POST", Pattern: "/environments/parts", Needs: auth.PacksWrite, Handle: a.uploadPart, SendsScripts: true,
 			ID: "uploadEnvironmentPart", Summary: "Upload one Python package as a tar file, or one of its large files",
 			Doc: "The body is compressed with gzip, or as RFC 1951 describes if its type is application/deflate. The answer " +
 				"describes the content. That is deleted an hour after the last check that has it, unless a pack lists it.",

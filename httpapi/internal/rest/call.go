@@ -62,6 +62,9 @@ type Call struct {
 func (c *Call) handle(rt *Route) {
 	c.route = rt
 	err := c.prepare(rt)
+	if c.Task.GetProgram() && c.Entrance == nil { // it may wait for its calls in any language, and in any way
+		defer c.Server.LendCPUs(c.Request.Context(), c.Task)()
+	}
 	reads := rt.reads()
 	switch {
 	case err != nil:

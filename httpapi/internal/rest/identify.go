@@ -102,6 +102,8 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 // such route that does not say otherwise needs the right to submit tasks.
 func (c *Call) checkChange(rt *Route) *problem.Problem {
 	switch {
+	case c.Task != nil && rt.Needs == auth.PacksWrite && !rt.SendsScripts:
+		return problem.Forbidden(OnlyScripts)
 	case rt.reads(), rt.Revokes:
 		return nil
 	case c.APIKey.GetReadOnly():
@@ -216,7 +218,7 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 
 // verifyTask returns the claims and the caller for the token of a running task, or an error if t is
 // nil. The task acts for its owner: it may submit what the owner may submit now, and see the
-// owner's tasks. It has no scopes. The token outlasts a new password of the owner.
+// owner's tasks. Only a program has a scope: see checkChange. The token outlasts a new password of the owner.
 func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 	if t == nil {
 		return nil, nil, auth.ErrTaskEnded
@@ -228,8 +230,19 @@ func (c *Call) verifyTask(t *fsm.Task) (*auth.Claims, *auth.Principal, error) {
 	c.Task, c.OwnerSendsCode = t, principal(c.anonymous(), u.Name, access.RightsOf(u)).May(auth.PacksWrite)
 	c.User = u
 	claims := &auth.Claims{Sub: u.Name, Allowed: []string{"*"}}
-	return claims, principal(c.anonymous(), u.Name, claims.Rights(), access.RightsOf(u)), nil
+	rights := claims.Rights()
+	if t.Program {
+		rights.Scopes = []string{auth.PacksWrite}
+	}
+	return claims, principal(c.anonymous(), u.Name, rights, access.RightsOf(u)), nil
 }
+
+// IsPackCode reports whether the caller is a running task other than a submitted program, whose code is its owner's.
+func (c *Call) IsPackCode() bool { return c.Task != nil && !c.Task.Program }
+
+// OnlyScripts is why a submitted program cannot do all that packs:write allows. An invited node may have its token.
+const OnlyScripts = "A submitted program can send scripts, but cannot manage installed packs or variables. " +
+	"Do that on your machine."
 
 // currentUser returns the user that a token was made for. The error is auth.ErrRevoked if the user
 // was removed since then, or if accepts says that the token is no longer valid for them.

@@ -450,7 +450,7 @@ func (c *Call) entrance() (string, error) {
 		caller := &fsm.Task{
 			Key: t.Key, CustomId: t.CustomId, Type: t.Type, Release: t.Release, Attempt: t.Attempt,
 			Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Priority: t.Priority, Trace: t.Trace, Run: t.Run,
-			ProgramStart: t.ProgramStart,
+			ProgramStart: t.ProgramStart, Program: t.Program,
 		}
 		var err error
 		if e.Task, err = caller.MarshalVT(); err != nil {

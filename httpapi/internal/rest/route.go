@@ -27,6 +27,8 @@ type Route struct {
 	Cancels bool
 	// Revokes means that the route revokes an API key. Any key may do that to itself.
 	Revokes bool
+	// SendsScripts means that a submitted program may use the route, although it needs the scope packs:write.
+	SendsScripts bool
 	// CatchUp makes the node catch up with the leader before it answers, which writes a log entry.
 	// Routes that show nodes, packs, users or keys need it, so that a change made through one node
 	// is visible on all others at once. Clients that poll can avoid the wait with

@@ -24,7 +24,7 @@ func checkChange(c *rest.Call) error {
 		return c.TokenProblem
 	case c.Caller.Sub == "":
 		return rest.NeedsToken(rest.AnyToken)
-	case c.Task != nil: // its token is only for its own pack
+	case c.IsPackCode():
 		return problem.Forbidden("A running task cannot change a run. Do that in the program that has started it.")
 	}
 	return nil
@@ -39,7 +39,7 @@ func (a *API) report(c *rest.Call) (any, error) {
 	if err := c.ReadStruct(&body); err != nil {
 		return nil, err
 	}
-	name := c.Param("name")
+	name := runName(c)
 	if !admit.ValidRunName(name) {
 		return nil, problem.BadRequest("The name of a run must be " + admit.RunNameRule)
 	}
@@ -66,7 +66,7 @@ func (a *API) report(c *rest.Call) (any, error) {
 			Done: fix.Done, Failed: fix.Failed, Cancelled: fix.Cancelled, Running: fix.Running,
 		}
 	}
-	if body.Start {
+	if body.Start && c.Task == nil { // the attempt of a submitted program has started its run
 		cmd.StartId = rand.Uint64() | 1
 	}
 	if _, err := a.Do(c.WriteContext(), &fsm.Command{Kind: &fsm.Command_RunReport{RunReport: cmd}}); err != nil {
@@ -150,6 +150,9 @@ func (a *API) retry(c *rest.Call) (any, error) {
 	answer := wire.Retried{IDs: []string{}, Skipped: []wire.SkippedTask{}}
 	// Calls that run again submit their subtasks again.
 	isCall := func(t *fsm.Task) bool { return t.RunStart == r.Starts && (t.Calls > 0 || t.Parent == "") }
+	if r.ProgramStatus != 0 { // and a program its calls
+		isCall = func(t *fsm.Task) bool { return t.ID() == r.ProgramTask }
+	}
 	err = eachPage(c, r, url.Values{"status": {"FAILURE", "REVOKED"}, "retried": {"false"}}, func() (string, error) {
 		page, err := a.RetryPage(c, isCall)
 		if err != nil {
@@ -161,7 +164,8 @@ func (a *API) retry(c *rest.Call) (any, error) {
 		return page.NextCursor, nil
 	})
 	answer.Warnings = c.Warnings
-	if v := view(r, c.Server.Now()); v.Status == wire.RunStopped || v.Calls.Cancelled > int(r.Calls.Cancelled) {
+	if v := view(r, c.Server.Now()); v.Status == wire.RunStopped ||
+		v.Calls.Cancelled > int(r.Calls.Cancelled) && r.ProgramStatus == 0 {
 		answer.Warnings = append(answer.Warnings, "the program has not sent all of its calls; start it again to run them")
 	} else if err == nil && answer.Retried+len(answer.Skipped) == 0 {
 		answer.Warnings = append(answer.Warnings, nothingToRetry(v))

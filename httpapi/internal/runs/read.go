@@ -31,9 +31,17 @@ func maySee(c *rest.Call, owner string) bool {
 	return c.Caller.Sub == owner || c.Caller.May(auth.TasksRead)
 }
 
+// runName returns the run of a request. All calls of a submitted program join its run, whatever name it gives them.
+func runName(c *rest.Call) string {
+	if c.Task.GetProgram() {
+		return c.Task.Run
+	}
+	return c.Param("name")
+}
+
 // find returns the run that a request names, if the caller may see it.
 func (a *API) find(c *rest.Call, consistency rest.Consistency) (*fsm.RunState, error) {
-	name, owner := c.Param("name"), c.Caller.Sub
+	name, owner := runName(c), c.Caller.Sub
 	if c.Query.Has("owner") {
 		owner = c.Query.Get("owner")
 	}
@@ -62,6 +70,10 @@ func (a *API) checkLevel(c *rest.Call) error {
 	return nil
 }
 
+var endsOfPrograms = map[fsm.Status]string{
+	fsm.Status_SUCCESS: wire.RunSuccess, fsm.Status_FAILURE: wire.RunFailure, fsm.Status_REVOKED: wire.RunCancelled,
+}
+
 // view converts a run.
 func view(r *fsm.RunState, now time.Time) wire.Run {
 	counts := func(e *fsm.Ended, open fsm.Unfinished) wire.RunCounts {
@@ -73,7 +85,7 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 	sum := func(c *wire.RunCounts) int { return c.Done + c.Failed + c.Cancelled + c.Running + c.Waiting }
 	v := wire.Run{
 		Name: r.Name, Owner: r.Owner, Types: append([]string{}, r.Types...), Starts: int(r.Starts),
-		Calls: counts(r.Calls, r.OpenCalls), Subtasks: counts(r.Subtasks, r.OpenSubtasks),
+		Calls: counts(r.Calls, r.OpenCalls), Subtasks: counts(r.Subtasks, r.OpenSubtasks), Program: r.ProgramTask,
 		StartedAt: time.UnixMilli(r.StartedMs).UTC(), Usage: tasks.ViewUsage(r.Used),
 	}
 	calls, program := &v.Calls, r.Program
@@ -96,6 +108,8 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 	switch {
 	case r.OpenCalls != fsm.Unfinished{} || r.OpenSubtasks != fsm.Unfinished{}:
 		v.Status = wire.RunRunning
+	case r.ProgramStatus != 0:
+		v.Status = cmp.Or(endsOfPrograms[r.ProgramStatus], wire.RunRunning)
 	case r.Cancelled && (calls.Cancelled+v.Subtasks.Cancelled > 0 || sum(calls) == 0): // it may have ended before
 		v.Status = wire.RunCancelled
 	case calls.Waiting > 0 || sum(calls)+sum(&v.Subtasks) == 0:
@@ -206,7 +220,7 @@ func (a *API) whyWaiting(c *rest.Call, r *fsm.RunState) string {
 	f := filterOf(r)
 	f.Limit, f.Statuses = 1, []fsm.Status{fsm.Status_PENDING, fsm.Status_SCHEDULED, fsm.Status_RETRY}
 	switch running := r.OpenCalls.Running + r.OpenSubtasks.Running; {
-	case running+r.OpenCalls.Waiting+r.OpenSubtasks.Waiting == 0:
+	case running+r.OpenCalls.Waiting+r.OpenSubtasks.Waiting == 0 && r.ProgramStatus == 0:
 		return "the cluster waits for the program to send calls"
 	case running > 0: // the leader explains it if the task's node is silent
 		f.Statuses = []fsm.Status{fsm.Status_STARTED}
@@ -252,7 +266,9 @@ func (a *API) timeline(c *rest.Call) (any, error) {
 	}
 	b := timeline.New(r, view(r, c.Server.Now()).Seconds, a.Runs.Nodes())
 	next, err := a.Runs.Scan(c.Context(), filterOf(r), rest.Stale, func(t *fsm.Task) bool {
-		b.Add(t)
+		if !t.Program { // it would be the straggler of each run
+			b.Add(t)
+		}
 		return true
 	})
 	if err != nil {

@@ -80,6 +80,15 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(errors, "bad_cursor"),
 		},
 		{
+			Method: "GET", Pattern: "/task/:id/output", Needs: rest.TokenOrRead, Handle: a.output,
+			ID: "getProgramOutput", Summary: "Get the next part of what a submitted program has printed",
+			Doc: "If there is nothing new, the request waits for a few seconds.",
+			Params: []openapi.Param{
+				rest.Text("after", "The field `after` of the last answer, or `end` for the last megabyte or two."),
+			},
+			Answer: wire.Output{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
+		},
+		{
 			Method: "POST", Pattern: "/runs/:name/cancel", Needs: rest.TokenOrSubmit, Handle: a.cancel, Cancels: true,
 			ID: "cancelRun", Summary: "Cancel the tasks of a run, and those that its program still sends",
 			Params: []openapi.Param{owner}, Answer: wire.RunCancellation{}, Errors: rest.Codes(errors, rest.WriteErrors),

@@ -189,6 +189,9 @@ func (a *API) resultFiles(c *rest.Call) (t *fsm.Task, files []*fsm.File, err err
 	if t, err = Visible(c, a.Tasks, id); err == nil && a.mayLackFiles(c, t) {
 		t, err = visibleWith(c, a.Tasks, id, rest.Linearizable)
 	}
+	if list := findFile(t.GetSaved().GetFiles(), wire.ProgramFilesName); list != nil && t.Program {
+		return t, []*fsm.File{list}, err
+	}
 	if err != nil || t.Parts == nil {
 		return t, t.GetResultFiles(), err
 	}

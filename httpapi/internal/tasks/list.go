@@ -341,7 +341,7 @@ type changedTasks struct {
 func (a *API) changeMany(
 	c *rest.Call, how string, statuses []fsm.Status, change func(ctx context.Context, id string) error,
 ) (r changedTasks, err error) {
-	if c.Task != nil && !strings.HasPrefix(c.Query.Get("type"), fsm.PackOf(c.Task.Type)+".") {
+	if c.IsPackCode() && !strings.HasPrefix(c.Query.Get("type"), fsm.PackOf(c.Task.Type)+".") {
 		p := onlyOwnPack(c, how)
 		p.Message += " Send ?type=" + fsm.PackOf(c.Task.Type) + ".*"
 		return r, p

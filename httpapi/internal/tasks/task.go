@@ -165,7 +165,7 @@ func onlyOwnPack(c *rest.Call, how string) *problem.Problem {
 // mayChangeTask returns nil if the caller may cancel or delete this task: their own, or any with
 // the scope tasks:write. A running task may change only its owner's tasks of its own pack.
 func mayChangeTask(c *rest.Call, t *fsm.Task, how string) error {
-	if c.Task != nil && (t.Owner != c.Task.Owner || fsm.PackOf(t.Type) != fsm.PackOf(c.Task.Type)) {
+	if c.IsPackCode() && (t.Owner != c.Task.Owner || fsm.PackOf(t.Type) != fsm.PackOf(c.Task.Type)) {
 		return onlyOwnPack(c, how)
 	}
 	if p := c.CheckCovers(t.Type); p != nil && how != "cancel" {

@@ -62,6 +62,12 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 		b = append(b, '}')
 	}
 	b = e.appendContext(b, t)
+	if t.Program {
+		b = append(b, `,"program":true`...)
+	}
+	if reads := t.Usage.GetReads(); reads != "" {
+		b = jsonbuf.Text(b, "reads", reads)
+	}
 	if t.Folder != nil {
 		b = jsonbuf.Text(b, "folder", hex.EncodeToString(t.Folder))
 		if changes := changesOf(t); changes != nil {

@@ -17,6 +17,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/executor"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/transcript"
 )
 
 // Methods that backends call on each other: arguments -> result. The names never change.
@@ -31,6 +32,7 @@ const (
 	methodLog          = "log"      // logRequest -> part of an attempt's log, on the node that runs it
 	methodItems        = "items"    // logRequest -> part of what an attempt has yielded, on the node that runs it
 	methodStack        = "stack"    // logRequest -> stack trace of an attempt, on the node that runs it
+	methodOutput       = "output"   // logRequest -> part of a program's transcript, on the node that runs it
 	methodProgress     = "progress" // logRequest -> Progress of an attempt, on the node that runs it
 )
 
@@ -64,6 +66,7 @@ type Scheduler interface {
 type Executor interface {
 	Log(key fsm.Key, attempt uint32) *executor.TaskLog
 	Items(key fsm.Key, attempt uint32) *taskpacks.Items
+	Output(key fsm.Key, attempt uint32) *transcript.Transcript
 	Stack(ctx context.Context, key fsm.Key, attempt uint32) (string, error)
 	ProgressOf(key fsm.Key, attempt uint32) *fsm.Progress
 }

@@ -3,9 +3,11 @@ package backend
 import (
 	"context"
 	"errors"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/taskpacks/transcript"
 )
 
 // Run returns a run. It is as fresh as the first page of List.
@@ -37,3 +39,22 @@ func (t *Tasks) Scan(ctx context.Context, f fsm.Filter, c httpapi.Consistency, f
 
 // Nodes returns the records of all nodes.
 func (t *Tasks) Nodes() []*fsm.Node { return t.State.Nodes() }
+
+// outputWait is how long Output waits for news.
+const outputWait = 3 * time.Second
+
+// Output returns the next records of a running program at or after a position. The error is fsm.ErrStale at their end.
+func (t *Tasks) Output(ctx context.Context, task *fsm.Task, at int64) (transcript.Segment, error) {
+	part, err := t.runningPart(methodOutput)(ctx, task, at, outputWait)
+	if part.ended {
+		err = fsm.ErrStale
+	}
+	return transcript.Segment{Start: part.next - int64(len(part.output)), Data: part.output}, err
+}
+
+func (t *Tasks) localOutput(ctx context.Context, r *logRequest) ([]byte, error) {
+	if output := t.Executor.Output(r.key, r.attempt); output != nil {
+		return readPart(ctx, r, output.Read), nil
+	}
+	return nil, fsm.ErrNotFound
+}

@@ -65,6 +65,7 @@ func (t *Tasks) Handlers() map[string]cluster.Handler {
 		methodLog:      attemptHandler(t.localLog),
 		methodItems:    attemptHandler(t.localItems),
 		methodStack:    attemptHandler(t.localStack),
+		methodOutput:   attemptHandler(t.localOutput),
 		methodProgress: attemptHandler(t.localProgress),
 	}
 }

@@ -293,6 +293,7 @@ func (g *Guard) finish(ctx context.Context, from string, c *fsm.Command) error {
 			*us = min(max(*us, 0), longest.Microseconds())
 		}
 		u.Memory = min(max(u.Memory, 0), fsm.MaxMemory)
+		u.Reads = clip(u.Reads, maxReport)
 	}
 	if e := f.Error; e == nil {
 		f.Reason, f.Again = "", nil

@@ -58,6 +58,8 @@ type changesHead struct {
 	Resumed bool `json:"resumed,omitempty"`
 	// Missed has the files that were open for reading when the call wrote them. Those readers have the old content.
 	Missed []string `json:"missed,omitempty"`
+	// Program is nil unless these changes are a save.
+	Program *programHead `json:"program,omitempty"`
 }
 
 // End implements taskpacks.FolderCopy.
@@ -78,7 +80,13 @@ func (t *tree) end(ctx context.Context, pid int, outcome error) error {
 	t.mu.Unlock()
 	u, call := useOf(ctx)
 	isResumed := u.task.Saved != nil
+	noteReads := func(w *changesWriter) {
+		if u.task.Resume != nil && pid != 0 {
+			taskpacks.UsageFrom(ctx).Reads = t.describeReads(u, w, u.counts(outcome))
+		}
+	}
 	if isUntouched && !isResumed {
+		noteReads(&changesWriter{})
 		return nil
 	}
 	t.open = t.openFiles(pid)
@@ -90,15 +98,16 @@ func (t *tree) end(ctx context.Context, pid int, outcome error) error {
 	defer w.cursor.close()
 	maps.DeleteFunc(marks, func(name string, m mark) bool { return t.isUnchanged(w.cursor, name, m) })
 	if w.isResumed = isResumed; len(marks) == 0 && !isResumed {
+		noteReads(&changesWriter{})
 		return nil
 	}
 	if u.task.Graph.GetRemakes() == nil { // otherwise, the caller has the files of the first time
-		t.serial++
+		t.serial, w.order = t.serial+1, slices.Sorted(maps.Keys(marks))
 		if u.changes, err = saveParts(call.Files, min(partSize, t.shelf.store.cfg.MaxFile), w.write); err != nil {
 			return err
 		}
 	}
-	if !u.counts(outcome) || u.changes == nil {
+	if noteReads(w); !u.counts(outcome) || u.changes == nil {
 		return errors.Join(t.restore(ctx, slices.Sorted(maps.Keys(marks))), t.resetClock())
 	}
 	t.tasks[call.ID] = true
@@ -186,6 +195,8 @@ type changesWriter struct {
 	sources map[Hash]source   // the blocks that these paths had before, so that a renamed file need not travel
 	entries map[string]*entry // what they have now
 
+	order     []string     // the keys of marks
+	program   *programHead // nil unless it writes a save
 	isResumed bool
 }
 
@@ -197,9 +208,13 @@ type source struct {
 func (w *changesWriter) write(to io.Writer) error {
 	t := w.tree
 	head := changesHead{Tree: t.id, Serial: t.serial, Top: t.top, After: map[int]string{}, Resumed: w.isResumed}
-	for name := range w.marks {
+	head.Program = w.program
+	for _, name := range w.order {
 		if t.swapOf(name) == missed {
 			head.Missed = append(head.Missed, name)
+		}
+		if w.program != nil {
+			continue
 		}
 		if own := t.own[name]; own != nil && own.serial > t.version.head.Applied[t.id] {
 			head.After[own.serial] = own.task
@@ -213,7 +228,7 @@ func (w *changesWriter) write(to io.Writer) error {
 	text, _ := json.Marshal(head) // cannot fail
 	w.out = bufio.NewWriterSize(to, 64<<10)
 	w.out.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...))
-	for _, name := range slices.Sorted(maps.Keys(w.marks)) {
+	for _, name := range w.order {
 		if err := w.writeChange(name, w.marks[name]); err != nil {
 			return fmt.Errorf("%s: %w", name, err)
 		}
@@ -266,6 +281,8 @@ func (w *changesWriter) writeFile(was, e *entry, m mark) error {
 	_, _ = rand.Read(e.slot[:])
 	old, op, start := cmp.Or(was, &entry{kind: kindFile}), byte(opReplace), int64(0)
 	switch {
+	case w.program != nil:
+		e.slot = w.slotOf(e.path, &info)
 	case m&^altered == appended && w.hasOnlyGrown(file, old, e, m):
 		op, start = opAppend, old.size
 	case m&(replaced|renamed) == 0:
@@ -273,7 +290,7 @@ func (w *changesWriter) writeFile(was, e *entry, m mark) error {
 	}
 	w.out.Write(e.appendTo(was.appendContent([]byte{op})))
 	if op != opAppend {
-		if e.blocks, err = cut(file, 0, e.size, old.blocks, w.writeBlock); err == nil {
+		if e.blocks, err = cut(file, 0, e.size, old.blocks, w.writeBlock); err == nil && w.program == nil {
 			w.tree.keep(file, e, &info)
 		}
 		return errors.Join(err, w.out.WriteByte(endOfAll))

@@ -36,7 +36,8 @@ const (
 	renames
 	links
 	alters
-	asks // whether it may write, which a worker with a user of its own may not before it has a copy
+	asks  // whether it may write, which a worker with a user of its own may not before it has a copy
+	looks // it asks about a file, and does not open it
 )
 
 // trapped describes a system call by the positions of its arguments.
@@ -95,7 +96,7 @@ type response struct {
 }
 
 // filter returns the program for the kernel. The calls of other architectures all wait, and make the tree blind.
-func filter(all map[uint32]trapped) []unix.SockFilter {
+func filter(all map[uint32]trapped, waitsAlways bool) []unix.SockFilter {
 	load := func(offset int) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: uint32(offset)}
 	}
@@ -111,7 +112,10 @@ func filter(all map[uint32]trapped) []unix.SockFilter {
 		jump(unix.BPF_JEQ, unix.SYS_IO_URING_SETUP, 0, 1), answer(unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)),
 	}
 	for _, number := range slices.Sorted(maps.Keys(all)) {
-		if c := all[number]; c.mask == 0 {
+		if c := all[number]; c.effect == looks && c.flags != none { // fstat needs no wait
+			program = append(program,
+				jump(unix.BPF_JEQ, number, 0, 4), load(16+8*c.flags), jump(unix.BPF_JSET, unix.AT_EMPTY_PATH, 1, 0), wait, allow)
+		} else if c.mask == 0 || waitsAlways {
 			program = append(program, jump(unix.BPF_JEQ, number, 0, 1), wait)
 		} else {
 			program = append(program,
@@ -132,7 +136,11 @@ type trap struct {
 func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
 	tr := &trap{tree: t, calls: maps.Clone(calls), thread: unix.Gettid()}
 	maps.Copy(tr.calls, oldCalls)
-	maps.DeleteFunc(tr.calls, func(_ uint32, c trapped) bool { return c.effect == asks && !hasOwnUser })
+	if t.reads.isWatched {
+		maps.Copy(tr.calls, readingCalls)
+	} else {
+		maps.DeleteFunc(tr.calls, func(_ uint32, c trapped) bool { return c.effect == looks || c.effect == asks && !hasOwnUser })
+	}
 	// Since Linux 5.6, there is openat2, and a call can continue.
 	probe, err := unix.Openat2(unix.AT_FDCWD, "/", &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC})
 	if err != nil {
@@ -146,7 +154,7 @@ func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
 	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
 		return nil, err
 	}
-	listener, err := listen(filter(tr.calls))
+	listener, err := listen(filter(tr.calls, t.reads.isWatched))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("seccomp: %w", err), unix.Close(ends[0]), unix.Close(ends[1]))
 	}
@@ -170,6 +178,8 @@ func listen(program []unix.SockFilter) (fd int, err error) {
 		n, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
 			unix.SECCOMP_FILTER_FLAG_NEW_LISTENER|more, uintptr(unsafe.Pointer(&text)))
 		if err = errno; errno == 0 {
+			// Since Linux 6.6, the process and the node can take turns on one CPU, which is several times as fast.
+			_ = unix.IoctlSetInt(int(n), unix.SECCOMP_IOCTL_NOTIF_SET_FLAGS, unix.SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP)
 			return int(n), nil
 		}
 	}
@@ -235,7 +245,8 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 	}
 	for i, o := range c.paths {
 		a, follows := accessOf(c.effect, i, flags)
-		if a.mark == 0 && !a.needsCopy {
+		changes, isWatched := a.mark != 0 || a.needsCopy && (c.effect != asks || tr.tree.user != 0), tr.tree.reads.isWatched
+		if !changes && !isWatched {
 			continue
 		}
 		var name []byte
@@ -247,6 +258,11 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		dir := unix.AT_FDCWD
 		if o.dir != cwd {
 			dir = int(int32(n.args[o.dir]))
+		}
+		if isWatched {
+			if err := tr.noteRead(p, dir, string(name), readingOf(c.effect, i, flags, string(name))); err != nil || !changes {
+				return nil, err
+			}
 		}
 		if a.path, a.isOpenFile, err = p.resolve(dir, string(name), follows); err != nil {
 			return nil, err
@@ -288,8 +304,8 @@ func accessOf(e effect, position int, flags uint64) (a access, follows bool) {
 	case e == truncates:
 		return access{mark: written, needsCopy: true}, true
 	case e == asks:
-		return access{needsCopy: true}, true
-	case flags&(unix.O_PATH|unix.O_DIRECTORY) != 0:
+		return access{needsCopy: flags&unix.W_OK != 0}, true
+	case e == looks || flags&(unix.O_PATH|unix.O_DIRECTORY) != 0:
 		return access{}, false
 	case flags&writerFlags == 0:
 		isReplacer := flags&replacerFlags == replacerFlags

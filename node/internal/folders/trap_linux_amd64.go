@@ -21,4 +21,7 @@ var oldCalls = map[uint32]trapped{
 	unix.SYS_UTIMES:    {alters, []operand{{cwd, 0}}, none, 0},
 	unix.SYS_FUTIMESAT: {alters, []operand{{0, 1}}, none, 0},
 	unix.SYS_ACCESS:    {asks, []operand{{cwd, 0}}, 1, unix.W_OK},
+	unix.SYS_STAT:      {looks, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_LSTAT:     {looks, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_READLINK:  {looks, []operand{{cwd, 0}}, none, 0},
 }

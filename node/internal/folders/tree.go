@@ -44,6 +44,7 @@ type tree struct {
 	hasBegun bool                 // the worker has had a call
 	isBroken bool
 	stopTrap func()
+	reads    reads
 
 	startedAt, idleAt time.Time
 
@@ -128,6 +129,9 @@ func (t *tree) Place() taskpacks.FolderPlace {
 // Begin implements taskpacks.FolderCopy.
 func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	u, call := useOf(ctx)
+	if pid == 0 { // the key of a command covers the whole folder
+		t.reads.isWatched = false
+	}
 	isNew := !t.hasBegun && u.version == t.version // then another worker would have the same files
 	switch {
 	case !t.hasBegun: // the caller's own import has already done what that of the worker has

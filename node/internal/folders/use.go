@@ -24,6 +24,8 @@ type Use struct {
 	version *version
 	task    *fsm.Task
 	changes []taskpacks.File
+
+	savedState Hash // of the tree when a program saved changes; see planSave
 }
 
 // Fetch returns the folder of a task, when this node has all of it. The caller must call Close. If no node has it, the
@@ -108,6 +110,7 @@ func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
 			return nil, notCopied(err)
 		}
 	}
+	t.reads = reads{isWatched: u.task.Resume != nil, paths: map[string]reading{}}
 	if err := t.start(ctx, u.version); err != nil {
 		t.remove()
 		return nil, notCopied(err)

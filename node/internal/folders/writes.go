@@ -268,6 +268,11 @@ func (t *tree) takeMarks() (map[string]mark, error) {
 		}
 	}
 	t.mu.Unlock()
+	return t.completeMarks(marks)
+}
+
+// completeMarks adds what is in renamed folders, and removes what never travels.
+func (t *tree) completeMarks(marks map[string]mark) (map[string]mark, error) {
 	c, moved := t.cursor(), map[string]bool{}
 	c.unlocks = true
 	defer c.close()

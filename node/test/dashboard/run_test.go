@@ -65,6 +65,26 @@ func TestRun(t *testing.T) {
 	u.CheckConsoleAndRequests()
 }
 
+func TestSubmittedProgram(t *testing.T) {
+	harness.NeedPython(t)
+	u := newUser(t)
+	ps := startCluster(t, nil, []string{"--cpus", "1"})
+	submit := exec.Command(harness.Program(t), "submit", "--addr", ps[0].URL, "--run", "study", "--environment", "nodes",
+		"--token", ps[0].Login(config.FirstUser, ps.AdminPassword()), "--detach",
+		`echo '<i>so far</i>' | tee '<img src=x>'; $PYTASKS_SAVE; echo saved >&2; sleep 1000`)
+	submit.Dir, submit.Env = t.TempDir(), append(os.Environ(), "XDG_CACHE_HOME="+t.TempDir())
+	if out, err := submit.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	u.Goto(ps[0].URL + "/#runs/study")
+	u.signIn(config.FirstUser, ps.AdminPassword())
+	u.Until(`/<i>so far<.i>\s+saved/.test(document.querySelector("[role=log]")?.innerText)`)
+	u.ClickNamed("button", "Cancel")
+	u.ClickNamed("button", "Cancel the run")
+	u.sees("Cancelled", "has written 1 file", "<img src=x>", "pytasks runs attach study")
+	u.seesNoMarkup()
+}
+
 func (u user) seesNoMarkup() {
 	u.t.Helper()
 	if found := u.Eval(`document.querySelector("main img, main i")?.outerHTML || ""`); found != "" {

@@ -38,6 +38,9 @@ func (c *cluster) run(t *testing.T, env []string, classes ...string) {
 		seeds = 1
 	}
 	args := append([]string{"-B", "check.py", "-v", "-k", *only}, classes...)
+	if strings.HasSuffix(classes[0], ".py") { // another file has them
+		args = append([]string{"-B", classes[0], "-v", "-k", *only}, classes[1:]...)
+	}
 	cmd := exec.CommandContext(t.Context(), libraries.Caller("python3"), args...)
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "DATA_DIRS="+strings.Join(dirs, ","),
@@ -97,6 +100,36 @@ func TestKilledProgram(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	user.newCluster(t, 1).run(t, nil, "KilledProgram")
+}
+
+func TestReads(t *testing.T) {
+	for _, m := range []machine{user, root, translated, blindUser} {
+		t.Run(m.name, func(t *testing.T) {
+			if harness.SkipIfShort(t); m != user {
+				harness.LeaveToTestAll(t)
+			}
+			t.Parallel()
+			m.newCluster(t, 1).run(t, nil, "reads.py")
+		})
+	}
+}
+
+func TestSubmit(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	user.newCluster(t, 1, "--cpus", "1").run(t, nil, "submitted.py", "Programs")
+}
+
+func TestRestartedProgram(t *testing.T) {
+	for _, m := range []machine{translated, root, blindUser} {
+		t.Run(m.name, func(t *testing.T) {
+			if harness.SkipIfShort(t); m != translated {
+				harness.LeaveToTestAll(t)
+			}
+			t.Parallel()
+			m.newCluster(t, 1).run(t, nil, "submitted.py", "Restarts")
+		})
+	}
 }
 
 func TestRestartedNode(t *testing.T) {

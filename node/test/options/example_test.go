@@ -51,10 +51,10 @@ func taskOf(taskType string) map[string]any {
 // task returns the body of POST /task with the example.
 func (e example) task() map[string]any {
 	task := taskOf(plain)
-	if e.Name == "calls" || e.Name == "resume_keys" { // they have no effect without a run
+	if e.Name == "calls" || e.Name == "resume_keys" || e.Name == "program" { // they have no effect without a run
 		task["run"] = "with-" + e.Name
 	}
-	if e.Name == "folder" {
+	if e.Name == "folder" || e.Name == "program" {
 		task["type"], task["release"], task["args"] = shell, e.shellRelease, map[string]any{"command": "true"}
 	}
 	if field, part, isPart := strings.Cut(e.path(), "."); isPart {

@@ -319,6 +319,9 @@ func (r *run) fetch(ctx context.Context, j *job) {
 		j.outcome, j.err = nil, fmt.Errorf("read the result: %w", err)
 		return
 	}
+	if j.task.Program { // its output and files have come in other ways
+		return
+	}
 	room := int64(maxFetchAhead)
 	keep := func(f taskpacks.File) (json.RawMessage, error) {
 		if f.Size < 0 || f.Size > room || j.contents[f.Digest] != nil {

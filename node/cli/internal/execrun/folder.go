@@ -43,6 +43,7 @@ func (r *run) snapshot(ctx context.Context) (err error) {
 	if r.folder != nil {
 		r.version, r.folderKey, err = r.folder.Snapshot(ctx, localfolder.Run{
 			Name: r.Task.Run, Command: r.Command, IsResumed: len(r.earlier) > 0, Outputs: []string{r.JobLog},
+			HasEnvironment: r.packages != nil,
 		})
 	}
 	return err

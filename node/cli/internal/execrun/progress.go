@@ -32,15 +32,19 @@ func (r *run) chooseName(hasRuns bool) {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q %q", r.Dir, r.Task.Run))
 		r.name, r.tag = r.Task.Run, fmt.Sprintf("exec-%x", sum[:8])
 	case hasRuns:
-		var id [4]byte
-		_, _ = rand.Read(id[:]) // it never fails
-		r.name = fmt.Sprintf("%s-%x", label, id)
+		r.name = newName(label)
 	}
 	if r.name != "" {
 		label, page = r.name, "pytasks: "+r.PageHint(r.API.RunPage("", r.name))
 	}
 	r.meter = runview.NewMeter(label, len(r.jobs))
 	r.Bar.Show(r.meter, page)
+}
+
+func newName(label string) string {
+	var id [4]byte
+	_, _ = rand.Read(id[:]) // it never fails
+	return fmt.Sprintf("%s-%x", label, id)
 }
 
 // startReports reports to the cluster what it cannot count, until stop is called. For a named run, it first marks

@@ -309,16 +309,8 @@ func (r *run) prepare(ctx context.Context) error {
 		return err
 	}
 	r.chooseName(hasRuns)
-	r.uploader = &uploader{api: r.API, meter: r.meter, dir: r.Dir}
-	if r.Stdin != nil {
-		file, err := r.uploader.generated(ctx, "stdin", func(w io.Writer) error {
-			_, err := io.Copy(w, r.Stdin)
-			return err
-		})
-		if err != nil {
-			return err
-		}
-		r.stdin = &file
+	if err := r.openUploader(ctx); err != nil {
+		return err
 	}
 	if err := os.MkdirAll(r.Target, 0o777); err != nil {
 		return fmt.Errorf("create the target folder: %w", err)
@@ -342,6 +334,19 @@ func (r *run) prepare(ctx context.Context) error {
 		r.leaveOutCreated()
 	}
 	return nil
+}
+
+// openUploader also sends the standard input.
+func (r *run) openUploader(ctx context.Context) error {
+	if r.uploader = (&uploader{api: r.API, meter: r.meter, dir: r.Dir}); r.Stdin == nil {
+		return nil
+	}
+	file, err := r.uploader.generated(ctx, "stdin", func(w io.Writer) error {
+		_, err := io.Copy(w, r.Stdin)
+		return err
+	})
+	r.stdin = &file
+	return err
 }
 
 func (r *run) runAll(ctx context.Context) error {

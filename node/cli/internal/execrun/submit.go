@@ -52,14 +52,11 @@ func patiently(ctx context.Context, try func() error) error {
 	for {
 		err := try()
 		refused, isRefusal := errors.AsType[*client.APIError](err)
-		_, isLocal := errors.AsType[*fs.PathError](err)
 		switch {
-		case err == nil || isLocal || ctx.Err() != nil:
+		case !isTemporary(err) || ctx.Err() != nil:
 			return err
 		case isRefusal && refused.Status == http.StatusTooManyRequests: // the queue is full, until some commands end
 			giveUp = time.Time{}
-		case isRefusal && refused.Status <= http.StatusInternalServerError:
-			return err
 		case giveUp.IsZero():
 			giveUp = time.Now().Add(outage)
 		case time.Now().After(giveUp):
@@ -69,6 +66,15 @@ func patiently(ctx context.Context, try func() error) error {
 			return err
 		}
 	}
+}
+
+// isTemporary reports whether a request has failed, and may succeed later.
+func isTemporary(err error) bool {
+	if refused, ok := errors.AsType[*client.APIError](err); ok {
+		return refused.Status == http.StatusTooManyRequests || refused.Status > http.StatusInternalServerError
+	}
+	_, isLocal := errors.AsType[*fs.PathError](err)
+	return err != nil && !isLocal
 }
 
 // hasCode reports whether a node has refused a request with one of these codes.

@@ -63,7 +63,8 @@ type Folder struct {
 
 const program = "import sys; sys.path.insert(0, sys.argv.pop()); from pytasks._folder.command import main; main(*sys.argv[1:])"
 
-// Open checks the folder, but sends nothing yet. It sets cfg.Args. The caller must call Close.
+// Open checks the folder, but sends nothing yet. It sets cfg.Args. The caller must call Close. Without a path,
+// it can only receive the files of a submitted program, and chooses a folder for them.
 func Open(ctx context.Context, o Option, cfg userpython.Config) (*Folder, error) {
 	cfg.Args = []string{"-I", "-B", "-c", program, o.Path, filepath.Dir(o.File), o.File}
 	python, err := userpython.Start(cfg)
@@ -100,6 +101,8 @@ type Run struct {
 	Command   string   // with its placeholders
 	IsResumed bool     // the cluster has tasks of an earlier start
 	Outputs   []string // files that stay here, because this program writes them, like its standard output and error
+
+	HasEnvironment bool // the user's environment goes along, too
 }
 
 // Snapshot sends the folder as it is now, and returns the value for the task option folder. For a run with a name, key
@@ -119,7 +122,7 @@ func (f *Folder) Snapshot(ctx context.Context, r Run) (version, key string, err 
 	}
 	a, err := f.ask(ctx, map[string]any{
 		"operation": "snapshot", "outputs": outputs, "run": r.Name, "command": r.Command,
-		"start": map[bool]int{false: 1, true: 2}[r.IsResumed],
+		"start": map[bool]int{false: 1, true: 2}[r.IsResumed], "has_environment": r.HasEnvironment,
 	})
 	return a.Version, a.Key, err
 }
@@ -130,7 +133,8 @@ func (f *Folder) Receive(ctx context.Context, t *client.Task, fetched map[string
 		return nil
 	}
 	task := map[string]any{"id": t.ID, "type": t.Type, "run": t.Run, "folder": t.Folder, "changes": t.Changes}
-	_, err := f.ask(ctx, map[string]any{"operation": "receive", "task": task, "fetched": fetched})
+	operation := map[bool]string{false: "receive", true: "receive_program"}[t.Program]
+	_, err := f.ask(ctx, map[string]any{"operation": operation, "task": task, "fetched": fetched})
 	return err
 }
 

@@ -89,7 +89,7 @@ func (b *Bar) Show(view View, heading string) {
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.view, b.heading = view, heading
+	b.view, b.heading, b.viewSeen = view, heading, false
 }
 
 // PrintIfSlow prints a line above the bar if the command takes long.

@@ -7,7 +7,8 @@ import functools
 import os
 import re
 import sys
-from importlib.machinery import ModuleSpec, SourceFileLoader
+from importlib.machinery import FileFinder, ModuleSpec, SourceFileLoader
+from posix import access  # the original, which nobody watches
 from typing import Any, Dict, List, Sequence
 
 from pytasks._base import runtime
@@ -44,10 +45,37 @@ class FolderCopy:
                 self.places[packed] = place
                 self.sources.update({place: packed, os.path.dirname(place): os.path.dirname(packed)})
         sys.path += [os.path.normpath(os.path.join(self.root, path)) for path in settings.get("path", ())]
+        if sys.platform == "linux":
+            self.import_without_listing()
         if settings.get("umask") is not None:
             os.umask(settings["umask"])
         with contextlib.suppress(OSError):  # the file is read-only if the node sees this very call
             self.note_writes(os.open(os.environ["_PYTASKS_FOLDER_NOTES"], os.O_WRONLY | os.O_APPEND))
+
+    def import_without_listing(self) -> None:
+        """Imports list the folders on sys.path. In a named run, each call would then depend on all names in there, so
+        ask for single names instead. See unwatchedSuffix in reads.go for the search for installed packages."""
+        fill = getattr(FileFinder, "_fill_cache", None)
+
+        def fill_cache(finder: Any) -> None:
+            if self.contains(finder.path):
+                finder._path_cache = Names(finder.path)
+            elif fill is not None:
+                fill(finder)
+
+        def adapt(module: Any) -> None:
+            def children(path: Any) -> Any:
+                with contextlib.suppress(OSError):
+                    if self.contains(str(path.root)):
+                        return os.listdir("%s/./." % path.root)
+                return original(path)
+
+            with contextlib.suppress(AttributeError):  # then calls depend on more than they need to
+                original, module.FastPath.children = module.FastPath.children, children
+
+        setattr(FileFinder, "_fill_cache", fill_cache)
+        for name in "importlib.metadata", "importlib_metadata":
+            after_import(name, adapt)
 
     def link_from_home(self, relative: str) -> Dict[str, str]:
         """Makes paths such as ~/project/data work. Returns the new link with the path that it stands for, if any."""
@@ -123,6 +151,16 @@ class FolderCopy:
 
     def is_unreachable(self, full: str) -> bool:
         return self.is_moved and (full + "/").startswith(self.path + "/")
+
+
+class Names:
+    """Stands for the set of the names in a folder."""
+
+    def __init__(self, folder: str) -> None:
+        self.folder = folder
+
+    def __contains__(self, name: str) -> bool:
+        return access(os.path.join(self.folder, name), os.F_OK)
 
 
 def is_same(first: str, second: str) -> bool:

@@ -7,14 +7,16 @@ from __future__ import annotations
 
 import contextlib
 import errno
+import json
+import mmap
 import os
 import re
 import shutil
 import stat
 import time
-from typing import Callable, Dict, Iterator, List, Optional, Set, Tuple, Union
+from typing import Any, Callable, Dict, Iterator, List, Optional, Set, Tuple, Union
 
-from .._base import runtime
+from .._base import runtime, submitted
 from .._base.notices import tell
 from . import locks, rules
 from .format import FILE, FOLDER, LINK, NOTHING, Entry
@@ -79,12 +81,34 @@ class Conflicts:
 class Merge:
     """The changes of one task. The caller holds the lock of the folder."""
 
-    def __init__(self, scanner: Scanner, conflicts: Conflicts, journal: Optional[Journal], name: str) -> None:
+    def __init__(
+        self, scanner: Scanner, conflicts: Conflicts, journal: Optional[Journal], name: str, task: Dict[str, Any] = {}
+    ) -> None:
         """name is different for the changes of each task."""
         self.scanner, self.index, self.root = scanner, scanner.index, scanner.root
         self.conflicts, self.journal, self.name = conflicts, journal, name
         self.folders = {"": ""}  # the prefixes that are real folders here, by those of the call
         self.open: Optional[Set[Tuple[int, int]]] = None  # the files of this process
+        self.timeline, self.task = journal.timeline if journal else None, task
+
+    def with_appends(self, changes: List[Change], grown: Dict[str, int]) -> Iterator[Change]:
+        """Takes the changes of a submitted program, whose files are whole. grown has the old sizes of those to which it
+        has only appended. If others have done that, too, the file gets the new end, unless it has it."""
+        for change in changes:
+            path, size = change.entry.path, grown.get(change.entry.path)
+            info = None if size is None else lstat(self.root + "/" + path)
+            is_changed = state_of(info)[0] > 0 and self.identity_of(path, info) != change.base
+            if size is not None and is_changed:
+                with open(change.staged, "rb") as staged, locks.opened(self.root + "/" + path) as fd:
+                    staged.seek(size)
+                    end = staged.read()
+                    with mmap.mmap(fd, 0, access=mmap.ACCESS_READ) as content:
+                        if content.find(end, size) >= 0:
+                            continue
+                change = Change(APPEND, change.base, change.entry._replace(size=len(end)), change.staged + ".end")
+                with open(change.staged, "wb") as file:
+                    file.write(end)
+            yield change
 
     def apply(self, changes: List[Change]) -> None:
         """A file that is renamed gets its new name before it loses the old one. A folder must be empty before a file
@@ -97,6 +121,7 @@ class Merge:
             self.put(change)
         for change in reversed(deleted):
             self.delete(change)
+            self.note_step(change.entry.path)
         for change in [one for one in others if one.base[:1] == FOLDER and one.entry.kind != FOLDER]:
             self.put(change)
 
@@ -127,6 +152,11 @@ class Merge:
         """Reports whether a path has what the call has found, or the work of calls that it could not see."""
         if identity in (change.base, NOTHING) or self.is_earlier(path, info):
             return True
+        called_at = self.timeline.moments.get(self.task["id"]) if self.timeline and submitted.RUN else None
+        if self.timeline and called_at is not None and not self.timeline.steps_around(path, called_at)[1]:
+            # The result is from an earlier start. The folder is only a copy, and the call would have replaced this now.
+            if info is not None and self.index.signatures.get(path) in (UNSURE, signature_of(info)):
+                return True
         is_output = info is not None and self.index.outputs.get(path) == signature_of(info)
         return is_output and change.base == NOTHING and change.entry.kind != FOLDER
 
@@ -156,7 +186,8 @@ class Merge:
                 self.conflicts.tell_first(TWICE, [path])
         elif is_known and not is_foreign and self.make_empty(path, info):
             has_links = identity[:1] == FILE and info and info.st_nlink > 1
-            if has_links and change.operation == WRITE and not runtime.current().id:  # a task has those of its node
+            is_on_node = runtime.current().id or submitted.RUN  # which makes such links itself
+            if has_links and change.operation == WRITE and not is_on_node:
                 self.conflicts.tell_first(LINKED, [path])
             self.write(path, change, info)
         elif entry.kind == FOLDER or not self.is_derived(path) and (path, entry.identity()) not in self.conflicts.kept:
@@ -248,6 +279,7 @@ class Merge:
         else:
             entry = entry._replace(mode=info.st_mode & 0o777) if entry.kind == FOLDER else entry
             self.index.put(entry, UNSURE if entry.path in self.scanner.watch.mapped else signature_of(info))
+        self.note_step(entry.path)
 
     def is_open(self, info: os.stat_result) -> bool:
         """Reports whether the program would miss a new file in place of this one, as a connection of SQLite would."""
@@ -260,6 +292,8 @@ class Merge:
         return (info.st_dev, info.st_ino) in self.open and info.st_nlink == 1
 
     def append(self, path: str, change: Change, info: Optional[os.stat_result]) -> None:
+        if self.timeline and not self.scanner.why_stays(path, False)[1]:
+            self.timeline.add_append(path, json.loads(self.task.get("reads", "{}")).get("grown", {}).get(path))
         if self.journal and self.name in self.journal.appended_to(path, state_of(info)):
             return
         full, size, now = self.root + "/" + path, info.st_size if info else 0, time.time_ns()
@@ -298,6 +332,11 @@ class Merge:
         with self.noted(path, info, ABSENT, appender):
             (os.rmdir if stat.S_ISDIR(info.st_mode) else os.remove)(self.root + "/" + path)
         self.index.remove(path)
+
+    def note_step(self, path: str) -> None:
+        """Notes that a path is now as the call has left it."""
+        if self.timeline:
+            self.timeline.add(path, self.index.get(path), True)
 
 
 def turn_of(change: Change) -> int:

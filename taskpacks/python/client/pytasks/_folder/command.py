@@ -5,26 +5,35 @@ from __future__ import annotations
 import base64
 import os
 import signal
-from typing import Any, Dict
+from typing import Any, Dict, Optional
 
+from .._base.notices import tell
 from .._transport.command_line import Proxy, serve
 from .folder import Folder, folder_at
+from .index import Index
 from .option import check
+from .reader import is_inside
+from .rules import ENVIRONMENT
 
 
 def main(path: str, base: str, where: str) -> None:
     """Takes the arguments of option.check."""
     operations = {"root": root, "snapshot": snapshot, "receive": receive, "explain": explain}
-    serve(operations, lambda: folder_at(check(path, base, where) or ""))
+    operations["receive_program"] = receive_program
+    serve(operations, lambda: folder_at(check(path, base, where) or "") if path else None)
 
 
-def root(folder: Folder, nodes: Proxy) -> Dict[str, str]:
-    return {"root": base64.b64encode(os.fsencode(folder.root)).decode()}
+def root(folder: Optional[Folder], nodes: Proxy) -> Dict[str, str]:
+    return {"root": base64.b64encode(os.fsencode(folder.root if folder else "")).decode()}
 
 
-def snapshot(folder: Folder, nodes: Proxy, outputs: Any, run: str, command: str, start: int) -> Dict[str, str]:
+def snapshot(
+    folder: Folder, nodes: Proxy, outputs: Any, run: str, command: str, start: int, has_environment: bool = False
+) -> Dict[str, str]:
     """outputs has the device and the inode of each file to which the command line prints."""
     folder.scanner.streams.update((device, inode) for device, inode in outputs or ())
+    if has_environment:  # "not sending .venv" would mislead
+        folder.quiet.add(ENVIRONMENT)
     # The commands of one start do not depend on each other's files. Those of another command line are input, even if
     # it has used the same name.
     name = "%s (%s)" % (run, command)
@@ -32,7 +41,7 @@ def snapshot(folder: Folder, nodes: Proxy, outputs: Any, run: str, command: str,
         folder.begin_run(name, start)
         folder.receiver.journals[run] = folder.receiver.journals[name]
     version = folder.snapshot(nodes, durable=True).resolve(nodes)
-    return {"version": version, "key": folder.key_for(nodes, name)[0] if run else ""}
+    return {"version": version, "key": folder.key_for(nodes, name) if run else ""}
 
 
 def receive(folder: Folder, nodes: Proxy, task: Dict[str, Any], fetched: Dict[str, str]) -> Dict[str, str]:
@@ -41,6 +50,27 @@ def receive(folder: Folder, nodes: Proxy, task: Dict[str, Any], fetched: Dict[st
     folder.receiver.receive(nodes, task)
     signal.signal(signal.SIGINT, handler)
     return {}
+
+
+def receive_program(folder: Optional[Folder], nodes: Proxy, task: Dict[str, Any], fetched: None) -> Dict[str, str]:
+    written = nodes.request("GET", "/task/%s/files/pytasks-files.json" % task["id"])
+    folder = folder or folder_at(folder_for(written["root"], written["dir"]))
+    name = "%s (%s)" % (task["run"], task["id"])  # the second time makes no further copies of files with two versions
+    folder.begin_run(name, 2)
+    folder.receiver.journals[task["run"]] = folder.receiver.journals[name]
+    tell("bringing %s file%s into %s" % (format(written["count"], ","), "s" * (written["count"] != 1), folder.root))
+    return receive(folder, nodes, task, {})
+
+
+def folder_for(root: str, directory: str) -> str:
+    """Returns where the files of a program belong on this machine. It was submitted in a directory, with a root."""
+    here, inside = os.getcwd(), "/" + os.path.relpath(directory, root)
+    is_home = is_inside(os.path.realpath(os.path.expanduser("~")), here) or here == "/"
+    if (is_home or here == directory or is_inside(here, root)) and os.path.exists(Index(root).file):  # it was sent from here
+        return check(root) or ""
+    if is_home:
+        raise ValueError("the program's files need a folder of their own: go into one, or name it with --folder")
+    return check(here[:-len(inside)] if here.endswith(inside) else here) or ""
 
 
 def explain(folder: Folder, nodes: Proxy, path: str) -> Dict[str, str]:

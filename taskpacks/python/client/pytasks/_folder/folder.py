@@ -5,14 +5,16 @@ from __future__ import annotations
 import atexit
 import collections
 import contextlib
+import functools
+import itertools
 import os
 import stat
 import tempfile
 import threading
 import weakref
-from typing import Any, Counter, Dict, Iterable, List, Mapping, Tuple
+from typing import Any, Counter, Dict, List, Mapping, Tuple
 
-from .._base import runtime
+from .._base import runtime, submitted
 from .._base.interruptible import holding
 from .._base.notices import tell
 from .._display.screens import upload_of
@@ -24,9 +26,11 @@ from .journal import Journal
 from .link import Link, Version
 from .reader import IsPrivateKey, Reader, is_inside
 from .receiver import Receiver
+from .reuse import Reuse
 from .scan import Found, Scanner, lstat, split
 from .sender import Sender
 from .staging import remove_litter
+from .timeline import Timeline
 from .watch import will_show_writes
 
 LARGE = 20_000_000  # the user hears of an upload with so many bytes
@@ -50,7 +54,8 @@ class Folder:
         self.generation = 0  # how often the program or the user has changed files
         self.changed: List[str] = []  # the first ones
         self.inputs: Dict[str, Tuple[int, str]] = {}  # by the name of a run: a generation, and its Journal.inputs_key
-        self.has_told = False
+        self.reuses: Dict[str, Reuse] = {}  # by the name of a run
+        self.has_told, self.quiet = False, set(QUIET)
 
     def snapshot(self, nodes: Any, durable: bool) -> Version:
         """Returns the folder as it is now, and sends what the program has changed. With durable, it outlasts a node."""
@@ -65,27 +70,42 @@ class Folder:
                 self.index.save_soon()
             return version
 
-    def begin_run(self, run: str, start: int, tasks: Iterable[str] = ()) -> None:
-        """Opens the journal of a named run. That may undo a change of a killed start, so call it before snapshot.
-        tasks are the ids of those that its earlier starts have sent."""
+    def begin_run(self, run: str, start: int) -> None:
+        """Opens the journal of a named run. That may undo a change of a killed start, so call it before snapshot."""
         with holding(self.lock):
             journal = self.receiver.journals.get(run)
             if journal is None or journal.start != start:
-                self.receiver.journals[run] = Journal(self.index, run, start, tasks)
+                self.receiver.journals[run] = Journal(self.index, run, start)
                 self.inputs.pop(run, None)
+                self.reuses.pop(run, None)
 
-    def key_for(self, nodes: Any, run: str) -> Tuple[str, str]:
-        """Returns what a call of a named run depends on: the program's files, and those from earlier calls."""
+    def is_followed(self, nodes: Any, run: str) -> bool:
+        """Reports whether a named run can tell that files have changed. If not, the user hears of that."""
+        if self.links[nodes].is_in_place and self.receiver.journals[run].start > 1:
+            tell("the run %s uses earlier results even if files in %s have changed, because the nodes use that"
+                 " folder in place" % (run, self.root))
+        return not self.links[nodes].is_in_place
+
+    def key_for(self, nodes: Any, run: str) -> str:
+        """Returns what a command of a named run depends on: all files but those that its commands have written."""
         with holding(self.lock):
-            journal = self.receiver.journals[run]
-            if self.links[nodes].is_in_place:
-                if journal.start > 1:
-                    tell("the run %s uses earlier results even if files in %s have changed, because the nodes use that"
-                         " folder in place" % (run, self.root))
-                return "", ""
+            if not self.is_followed(nodes, run):
+                return ""
             if self.inputs.get(run, (-1, ""))[0] != self.generation:
-                self.inputs[run] = self.generation, journal.inputs_key(self.changed)
-            return self.inputs[run][1] + os.path.relpath(os.getcwd(), self.root), journal.results_key()
+                self.inputs[run] = self.generation, self.receiver.journals[run].inputs_key(self.changed)
+            return self.inputs[run][1]
+
+    def checker_for(self, nodes: Any, earlier: Any) -> Any:
+        """Returns Reuse.checker for a call that is made now, or None if no check is needed. The lock is held."""
+        if not earlier.tasks or not self.is_followed(nodes, earlier.name):
+            return None
+        journal = self.receiver.journals[earlier.name]
+        if journal.timeline is None or journal.timeline.unsure:
+            self.read_appended(nodes, self.links[nodes])
+        if journal.timeline is None:
+            journal.timeline = Timeline(self.index, journal.originals())
+            self.reuses[earlier.name] = Reuse(self.receiver, journal.timeline, earlier)
+        return functools.partial(self.reuses[earlier.name].checker, journal.timeline.moment())
 
     def refresh(self, nodes: Any, link: Link, is_committing: bool = False) -> None:
         """Brings the index up to date. Before that, versions without an id get theirs."""
@@ -99,6 +119,8 @@ class Folder:
                 if version.generation == self.generation:
                     link.commit(nodes, version)
             self.index.update(entries, gone)
+            for timeline, path in itertools.product([one.timeline for one in self.reuses.values()], changed):
+                timeline.add(path, self.index.get(path), False)
             self.generation, self.changed = self.generation + bool(changed), self.changed or changed
         self.scanner.done()
         if not self.has_told:
@@ -119,7 +141,7 @@ class Folder:
         unless the cluster may well have them: then the node says what it lacks."""
         index, sender, entries = self.index, Sender(nodes), []
         sizes = {one.path: one.info.st_size for one in found if stat.S_ISREG(one.info.st_mode)}
-        sends = not runtime.current().id and not os.path.exists(index.file + ".sending")
+        sends = not (runtime.current().id or submitted.RUN) and not os.path.exists(index.file + ".sending")
         reader = Reader(index, sender.add if sends else None, [*link.rules["opened"], *link.rules["shared"]])
         moved = [entry for entry in map(index.get, [*gone, *index.marks]) if entry is not None]
         reader.known.update(block.hash for entry in moved for block in entry.blocks())
@@ -168,7 +190,7 @@ class Folder:
         stayed = self.scanner.stayed
         for path in [path for path in stayed if split(path)[1].startswith(OWN_PREFIX)]:
             remove_litter(self.root + "/" + path)
-        paths = sorted((path for path in stayed if stayed[path] not in QUIET), key=lambda path: (
+        paths = sorted((path for path in stayed if stayed[path] not in self.quiet), key=lambda path: (
             stayed[path] not in (rules.SECRET, rules.UNREADABLE), path.count("/"), path,
         ))
         if paths and not runtime.current().id:

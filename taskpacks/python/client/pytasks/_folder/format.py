@@ -65,8 +65,11 @@ class Entry(NamedTuple):
         Rules count only through what they let go along."""
         if self.path.endswith(IGNORE):
             return 0
-        text = b"%s\0%s%d%s" % (self.path.encode(*ENCODING), self.kind, self.mode >> 6 & 1, self.content)
-        return int.from_bytes(hashlib.blake2b(text, digest_size=16).digest(), "big")
+        return term_of(b"%s\0%s%d%s" % (self.path.encode(*ENCODING), self.kind, self.mode >> 6 & 1, self.content))
+
+
+def term_of(text: bytes) -> int:
+    return int.from_bytes(hashlib.blake2b(text, digest_size=16).digest(), "big")
 
 
 def page_of(path: str) -> int:

@@ -14,11 +14,13 @@ import os
 import stat
 from typing import Any, Dict, Iterable, List, NamedTuple, Optional, Set, Tuple
 
+from .._base import submitted
 from .._base.notices import tell
 from .format import digest_of
 from .index import Index
 from .rules import IGNORE, listing
 from .scan import lstat
+from .timeline import Timeline
 
 State = Tuple[int, int]  # of a path: the size and the time of a file, or one of these
 ABSENT, IS_FOLDER, IS_LINK = (-1, 0), (-2, 0), (-3, 0)
@@ -42,21 +44,22 @@ class Written(NamedTuple):
 
 
 class Journal:
-    def __init__(self, index: Index, run: str, start: int, earlier_tasks: Iterable[str]) -> None:
+    def __init__(self, index: Index, run: str, start: int) -> None:
         """start counts those of the run, from 1."""
-        self.index, self.run, self.start, self.earlier_tasks = index, run, start, set(earlier_tasks)
+        self.index, self.run, self.start = index, run, start
         self.file = "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
+        if submitted.RUN:  # the next attempt may have the folder at another path
+            inside = os.path.relpath(index.root, submitted.folder())
+            self.file = os.path.join(submitted.NOTES, hashlib.sha256(os.fsencode(inside)).hexdigest()[:16])
+        is_first = start == 1 and not submitted.RUN  # other processes of the program may have begun
         self.paths: Dict[str, Written] = {}
-        self.results = 0  # stands for the changes that this start has got
-        self.calls = 0  # how often it has asked for results_key
-        # The changes and the keys of each earlier start that has got all the changes that this one has.
-        self.starts: Dict[int, Tuple[Set[str], List[str]]] = {}
+        self.timeline: Optional[Timeline] = None  # only if this start may use earlier results
         self.inputs: Set[str] = set()  # the first results of inputs_key in earlier starts
         self.has_begun = False
         self.fd = -1
         with contextlib.suppress(OSError):
             os.makedirs(os.path.dirname(self.file), 0o700, exist_ok=True)
-            self.fd = os.open(self.file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_TRUNC * (start == 1), 0o600)
+            self.fd = os.open(self.file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_TRUNC * is_first, 0o600)
             with open(self.fd, "rb", closefd=False) as file:
                 self.load(file)
 
@@ -70,9 +73,6 @@ class Journal:
                 last = [*record[:3], *map(tuple, record[3:])] if isinstance(record, list) else []
                 if isinstance(record, str):
                     self.inputs.add(record)
-                elif isinstance(record, dict):
-                    changes, keys = self.starts.setdefault(record["start"], (set(), []))
-                    keys.append(record["key"]) if "key" in record else changes.add(record["changes"])
         if last:
             self.write(None)
             self.recover(*last)
@@ -127,34 +127,25 @@ class Journal:
         with contextlib.suppress(OSError):
             self.write(None)
 
-    def note_changes(self, name: str, task: str) -> None:
-        """Takes the changes of a task, when they are in the folder. If an earlier start has sent the task and none has
-        got them, the last one has ended too soon."""
+    def confirm(self) -> None:
+        """Notes that all changes so far have happened."""
         with contextlib.suppress(OSError):
-            self.write({"start": self.start, "changes": name})
-        self.results ^= int.from_bytes(hashlib.sha256(name.encode()).digest()[:16], "big")
-        alike = {number: start for number, start in self.starts.items() if name in start[0]}
-        is_late = not alike and task in self.earlier_tasks and self.start - 1 in self.starts
-        self.starts = {self.start - 1: self.starts[self.start - 1]} if is_late else alike
+            self.write(True)
 
-    def results_key(self) -> str:
-        """Returns what stands for the files from earlier calls, for the next call. Which of these have arrived is a
-        matter of timing. So while this start gets only what an earlier one has got, it repeats the keys of that."""
-        earlier = [keys[self.calls] for _, keys in self.starts.values() if self.calls < len(keys)]
-        key, self.calls = earlier[-1] if earlier else "%x" % self.results, self.calls + 1
-        with contextlib.suppress(OSError):
-            self.write({"start": self.start, "key": key})
-        return key
+    def originals(self) -> Dict[str, int]:
+        """Returns the Entry.term that each path had before the calls, if it is still as they have left it."""
+        return {
+            path: written.original for path, written in self.paths.items()
+            if written.state == state_of(lstat(self.index.root + "/" + path))
+        }
 
     def inputs_key(self, changed: List[str]) -> str:
-        """Returns the digest of the folder without the work of the calls. changed has the paths that are new to the
-        index."""
-        terms, own = self.index.terms, set()
-        for path, written in self.paths.items():
+        """Returns the digest of the folder without the work of the calls, for the keys of commands. changed has the
+        paths that are new to the index."""
+        terms, own = self.index.terms, self.originals()
+        for path, original in own.items():
             entry = self.index.get(path)
-            if written.state == state_of(lstat(self.index.root + "/" + path)):
-                terms += written.original - (entry.term() if entry else 0)
-                own.add(path)
+            terms += original - (entry.term() if entry else 0)
         key = digest_of(terms).hex()
         if not self.has_begun:
             self.has_begun, names = True, [path for path in changed if path not in own and not path.endswith(IGNORE)]

@@ -8,7 +8,7 @@ import sys
 from types import FunctionType
 from typing import Any, Dict, Mapping, Optional, Tuple
 
-from .._base import runtime
+from .._base import runtime, submitted
 from .._base.interruptible import holding
 from .._base.umask import current_umask
 from .._base.text import decode_source
@@ -58,22 +58,27 @@ def chosen(given: Optional[str], nodes: Any, script: Any) -> str:
     for root in given, nodes.folder:
         if root is not None:
             return str(root)
+    if submitted.is_own(nodes):
+        return check(submitted.folder()) or ""
     if script is not None:
         return str(script.default_folder())
     copy = getattr(getattr(runtime.runtime, "pack", None), "folder_copy", None)
     return "" if copy is None else str(copy.root)
 
 
-def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple[str, ...]]:
-    """Returns the Version for a call that is made now, and what its key needs if the run has a name."""
+def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple[str, ...], Any]:
+    """Returns the Version for a call that is made now. If the run has a name, it also returns what the call's key needs,
+    and the result of Folder.checker_for."""
     from .folder import folder_at
 
     folder = folder_at(root)
     with holding(folder.lock):
         earlier = run and run.earlier
-        if earlier:
-            folder.begin_run(earlier.name, earlier.start, (task.id for task in earlier.tasks))
-        return folder.snapshot(nodes, durable), folder.key_for(nodes, earlier.name) if earlier else ()
+        if not earlier:
+            return folder.snapshot(nodes, durable), (), None
+        folder.begin_run(earlier.name, earlier.start)
+        version = folder.snapshot(nodes, durable)
+        return version, (os.path.relpath(os.getcwd(), root),), folder.checker_for(nodes, earlier)
 
 
 def cache_names(source: bytes) -> Dict[str, Any]:

@@ -10,7 +10,7 @@ from urllib.parse import quote
 
 from .._base.notices import tell
 from .._values.failures import ClusterError
-from .changes import Conflicts, Merge
+from .changes import TWICE, Conflicts, Merge
 from .journal import Journal
 from .scan import Scanner
 from .staging import Staging, remove_litter
@@ -116,9 +116,13 @@ class Receiver:
             journal = self.journals.get(staging.task.get("run", ""))
             self.count += 1
             tree.settled.add(serial)  # a second try would append lines twice
-            Merge(self.scanner, self.conflicts, journal, name).apply(changes)
+            merge = Merge(self.scanner, self.conflicts, journal, name, staging.task)
+            if "program" in staging.head:
+                self.conflicts.told.add(TWICE)  # it may have been fetched before
+                changes = list(merge.with_appends(changes, staging.head["program"]["grown"]))
+            merge.apply(changes)
             self.applied[id] = max(serial, self.applied.pop(id, 0))
             if len(self.applied) > MAX_TREES:
                 del self.applied[next(iter(self.applied))]
             if journal is not None:
-                journal.note_changes(name, staging.task["id"])
+                journal.confirm()

@@ -12,7 +12,7 @@ import os
 import re
 import sys
 
-from .._base import interpreter_flags, runtime
+from .._base import interpreter_flags, runtime, submitted
 from .._base.runtime import original, sources, started
 from .._environment import setting
 from .._folder import option as folder_option
@@ -64,9 +64,12 @@ class Script:
         machine. asked is the option environment of a pool. used are functions and classes that its calls need."""
         key = asked or nodes.environment, nodes.dialer is not None, nodes.has_this_python
         variant = self.variants.get(key)
-        if key not in self.variants or variant and variant.environment.is_outdated():
+        if key not in self.variants or variant and variant.environment and variant.environment.is_outdated():
             chosen = setting.of_script(self.source, self.path, self.folder, key[0])
             is_local = chosen == setting.LOCAL or not chosen and key[1]
+            if submitted.ENVIRONMENT and submitted.is_own(nodes) and key[0] != setting.NODES:
+                self.variants[key] = self.with_submitted_environment()
+                return self.variants[key]
             is_sent = is_local or not nodes.has_this_python and setting.needs_python(self.source, self.path)
             variant = self.variants[key] = self.with_environment(nodes, used, is_local) if is_sent else None
         return variant or self
@@ -88,6 +91,15 @@ class Script:
             script.set_files({**self.files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
             self.with_folders[key] = script
         return self.with_folders[key]
+
+    def with_submitted_environment(self):
+        """The cluster has all its parts, and the nodes have built it."""
+        import copy
+
+        script = copy.copy(self)
+        with open(submitted.ENVIRONMENT, "rb") as file:
+            script.set_files({**self.files, os.path.basename(file.name): file.read()})
+        return script
 
     def with_environment(self, nodes, used, has_packages):
         import copy

@@ -9,7 +9,7 @@ import threading
 import weakref
 from typing import Any, Dict, List, Optional
 
-from .._base import runtime
+from .._base import runtime, submitted
 from .._base.notices import tell
 from .._calls.options import convert
 from .._display.screens import shell
@@ -34,6 +34,9 @@ def resumed(nodes: Any, name: str) -> Optional[Run]:
         if Nodes.eager is None:
             tell("the run %s cannot be resumed, because a task starts it: name the run in the program" % name)
         return None
+    if submitted.is_own(nodes) and name != submitted.RUN:
+        tell("the calls for the run %s join %s, which the program was submitted as" % (name, submitted.RUN))
+        name = submitted.RUN
     with lock:
         run = named.setdefault(nodes, {}).get(name)
         if run is None or run.is_left or run.cell != getattr(shell(), "execution_count", 0):
@@ -43,8 +46,8 @@ def resumed(nodes: Any, name: str) -> Optional[Run]:
 
 def chosen(nodes: Any, name: Optional[str]) -> Optional[Run]:
     """Returns the run for a call with this value of the option run, or None if the program has not chosen one."""
-    if name is not None:
-        return resumed(nodes, name)
+    if name is not None or submitted.is_own(nodes):
+        return resumed(nodes, name or submitted.RUN)
     block = innermost.get()
     if block is None and threading.current_thread() is not threading.main_thread():  # it inherits no context
         block = next((one for one in blocks[::-1] if one._thread is threading.main_thread()), None)

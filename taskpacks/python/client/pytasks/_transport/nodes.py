@@ -13,13 +13,14 @@ import time
 from typing import Any, Iterable
 from urllib.parse import urlsplit
 
+from .._base import submitted
 from .._base.interruptible import holding
 from .._base.notices import tell
 from .._base.text import clean_variable, read_passwords, read_text
 from .._base.unread_calls import log
 from .._values.failures import ClusterError
 from .._values.plain import Tagged, decode_answer
-from .backoff import Backoff, Stopwatch
+from .backoff import STREAM_PATIENCE, Backoff, Stopwatch
 from .connection import (
     ANSWER_TIMEOUT, TEMPORARY, Response, connect, error_of, exchange, explain_tls, is_temporary, not_a_node,
 )
@@ -300,6 +301,8 @@ class Nodes:
         may never fit. send replaces the method of that name."""
         if Nodes.eager is not None:
             Nodes.eager.refuse(method, path)
+        # Nobody is there to start a submitted program again. Its node stops it if the cluster stays away.
+        is_endless = submitted.is_own(self) and (patience is None and self.waits_for_room or patience == STREAM_PATIENCE)
         patience = self.patience if patience is None else patience
         backoff, logged_in_again, announced = Backoff(), False, False
         may_be_done = False  # whether an attempt has ended without a clear refusal
@@ -357,7 +360,7 @@ class Nodes:
             if problem.code == "queue_full" and divisible and (not may_be_done or backoff.elapsed > PATIENCE):
                 raise problem
             waits_for_room = self.waits_for_room and ends_by_itself(problem, path)
-            if not self.reached or backoff.elapsed >= patience and not waits_for_room:
+            if not is_endless and (not self.reached or backoff.elapsed >= patience and not waits_for_room):
                 raise problem
             if waits_for_room and backoff.elapsed > patience and not announced:
                 log.warning("waiting for the cluster: %s To limit the time, pass wait= to pytasks.connect.", problem)

@@ -7,6 +7,7 @@ import { bytes, count, duration, plural, sentence, short } from "../../lib/forma
 import { doneInWords, progressBar, runAddress, runBadge } from "../../lib/runs.js";
 import { argsInWords } from "../../lib/tasklist.js";
 import { actionButton, card, confirm, facts, notice, say, signInTo, time, withCode } from "../../lib/ui.js";
+import { loadFiles, program } from "./program.js";
 import "./timeline.js";
 
 const shownCauses = 5;
@@ -34,6 +35,7 @@ async function refresh(view, consistency) {
     view.run = null;
     if (!owner && page.can.read) await findOwner(view);
   }
+  if (view.run?.program) await loadFiles(view);
   draw(view);
   if (view.run) findFailures(view); // the counts do not wait for them
 }
@@ -79,7 +81,7 @@ async function failedCall({ task: id, type }, signal) {
 function draw(view) {
   const { page, run } = view;
   if (!run) return missing(page, view.name);
-  page.render(run.name, heading(view), progress(run), failures(view), timeline(view));
+  page.render(run.name, heading(view), progress(run), program(view), failures(view), timeline(view));
 }
 
 function heading({ page, run, path, owner }) {

@@ -1,6 +1,6 @@
 // Shows what a task prints and yields while it runs.
 
-import { blob, lines, sleep, Unreachable, visible } from "../../lib/api.js";
+import { blob, get, lines, sleep, Unreachable, visible } from "../../lib/api.js";
 import { Terminal } from "../../lib/ansi.js";
 import { h, render } from "../../lib/dom.js";
 import { readable } from "../../lib/exact.js";
@@ -21,16 +21,7 @@ export const log = (page, id, { hideEmpty } = {}) =>
 async function followLog(page, id, element, hideEmpty) {
   let terminal = new Terminal(maxLines), decoder, after, ended;
   const draw = () => {
-    const view = element.querySelector(".log");
-    const atEnd = !view || view.scrollTop + view.clientHeight >= view.scrollHeight - 30;
-    const { isEmpty, dropped } = terminal;
-    if (isEmpty && hideEmpty) return;
-    render(element, card("Log", { actions: !isEmpty && downloadButton(id) },
-      dropped > 0 && h("p", { class: "muted" }, `Only the last ${count(maxLines)} lines are shown here.`),
-      isEmpty ? h("p", { class: "muted" }, ended ? "This task has printed nothing." : "Nothing printed yet.")
-        : h("div", { class: "log", role: "log", "aria-label": "Log", tabindex: 0 }, terminal.view(lineClass))));
-    const drawn = element.querySelector(".log");
-    if (atEnd && drawn) drawn.scrollTop = drawn.scrollHeight;
+    if (!terminal.isEmpty || !hideEmpty) drawTerminal(element, "Log", terminal, ended, downloadButton(id));
   };
   const drawSoon = soon(draw);
   await follow(page, element, async (signal) => {
@@ -54,6 +45,39 @@ async function followLog(page, id, element, hideEmpty) {
     if (!ended) throw new Unreachable(true);
     terminal.write(decoder.decode());
     draw();
+  });
+}
+
+function drawTerminal(element, title, terminal, ended, action) {
+  const view = element.querySelector(".log");
+  const atEnd = !view || view.scrollTop + view.clientHeight >= view.scrollHeight - 30;
+  const { isEmpty, dropped } = terminal;
+  render(element, card(title, { actions: !isEmpty && action },
+    dropped > 0 && h("p", { class: "muted" }, `Only the last ${count(maxLines)} lines are shown here.`),
+    isEmpty ? h("p", { class: "muted" }, ended ? "This task has printed nothing." : "Nothing printed yet.")
+      : h("div", { class: "log", role: "log", "aria-label": title, tabindex: 0 }, terminal.view(lineClass))));
+  const drawn = element.querySelector(".log");
+  if (atEnd && drawn) drawn.scrollTop = drawn.scrollHeight;
+}
+
+// programOutput shows the end of what a submitted program prints.
+export const programOutput = (page, id) =>
+  h("div", { key: "output " + id, created: (element) => followProgram(page, id, element) });
+
+function followProgram(page, id, element) {
+  const terminal = new Terminal(maxLines), decoder = new TextDecoder();
+  let after = "end";
+  return follow(page, element, async (signal) => {
+    for (let answer; !answer?.end; await sleep(drawEvery, signal)) {
+      answer = await get(`task/${encodeURIComponent(id)}/output`, { after }, { signal });
+      if (answer.left_out) terminal.write("\n--- some output is left out here ---\n");
+      for (const part of answer.parts) {
+        const text = decoder.decode(bytesOf(part), { stream: true });
+        terminal.write(["notice", "restart"].includes(part.stream) ? `--- ${text} ---\n` : text);
+      }
+      after = answer.after;
+      drawTerminal(element, "Output", terminal, answer.end);
+    }
   });
 }
 

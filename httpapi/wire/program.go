@@ -1,0 +1,44 @@
+package wire
+
+// The values of OutputPart.Stream.
+const (
+	OutputStdout     = "stdout"
+	OutputStderr     = "stderr"
+	OutputSuperseded = "superseded"
+	OutputNotice     = "notice"
+	OutputRestart    = "restart"
+	OutputCheckpoint = "checkpoint"
+)
+
+// Output is the answer to GET /task/:id/output.
+type Output struct {
+	LeftOut int64        `json:"left_out,omitempty" doc:"About how many bytes before these parts were not kept."`
+	Parts   []OutputPart `json:"parts"`
+	After   string       `json:"after" doc:"The ?after= of the next request."`
+	End     bool         `json:"end,omitempty" doc:"The task has finished, and there is no more output."`
+	Pending string       `json:"pending_reason,omitempty" doc:"Why the program does not run."`
+}
+
+// OutputPart is a piece of the output of a submitted program.
+type OutputPart struct {
+	Stream string `json:"stream" enum:"stdout,stderr,superseded,notice,restart,checkpoint" doc:"superseded is the stdout of an attempt whose work was repeated. notice and restart are sentences of the node. A restart repeats what follows the last checkpoint."`
+	Data   []byte `json:"base64"`
+}
+
+// ProgramFilesName is the file of a submitted program's task that has its ProgramFiles.
+const ProgramFilesName = "pytasks-files.json"
+
+// ProgramFiles lists the files that a submitted program has written in its folder.
+type ProgramFiles struct {
+	Root  string        `json:"root"` // the folder, on the machine that has submitted it
+	Dir   string        `json:"dir"`  // the working directory there
+	Count int           `json:"count"`
+	Bytes int64         `json:"bytes"`
+	Files []ProgramFile `json:"files,omitempty"` // the first 1,000
+}
+
+// ProgramFile is one of ProgramFiles.
+type ProgramFile struct {
+	Path string `json:"path"`
+	Size int64  `json:"size"`
+}
