@@ -46,6 +46,8 @@ type Options struct {
 	Audit     Audit
 	Snapshots Snapshots
 	Stats     Stats
+	// Libraries returns the versions of this node's Python packages by name. It may be nil.
+	Libraries func(context.Context) map[string]string
 
 	// State is this node's copy of the replicated state, and Do sends a command that changes it and waits for the
 	// commit. Without them, cache keys leave out variables, workflows cannot be deleted, and there are no API keys.
@@ -193,7 +195,7 @@ func New(o Options) http.Handler {
 	}
 	w := &flows.API{API: t, Workflows: o.Workflows, State: o.State}
 	if o.Runs != nil {
-		s.Add(&runs.API{API: t, Runs: o.Runs})
+		s.Add(&runs.API{API: t, Runs: o.Runs, Libraries: o.Libraries})
 	}
 	s.Add(
 		w, t,

@@ -94,6 +94,9 @@ type RunCorrection struct {
 type ResumableTasks struct {
 	Items      []ResumableTask `json:"items" doc:"Newest first."`
 	NextCursor string          `json:"next_cursor,omitempty" doc:"The ?cursor= of the next page; absent on the last page."`
+
+	Outdated  int               `json:"outdated,omitempty" doc:"How many tasks this page leaves out because their pack or variables have changed."`
+	Libraries map[string]string `json:"libraries,omitempty" doc:"On the first page, the versions of this node's Python packages."`
 }
 
 // ResumableTask is a task that has results for a program that starts again, or may get some.
@@ -103,6 +106,9 @@ type ResumableTask struct {
 	Release string   `json:"release" optional:"true"`
 	Status  Status   `json:"status"`
 	Keys    []string `json:"keys" doc:"Its option resume_keys."`
+
+	AnyRelease bool  `json:"any_release,omitempty" doc:"Its caller could send code, so other versions of the script can trust its keys."`
+	FinishedMs int64 `json:"finished_ms,omitempty" doc:"When it finished, in Unix milliseconds."`
 }
 
 // Timeline is the answer to GET /runs/:name/timeline. Its times are in seconds from the run's started_at.

@@ -155,6 +155,12 @@ func (r *Runtime) pythonOptions(dir string, m *taskpacks.Manifest, packages []st
 	}
 }
 
+// Libraries returns the versions of the packages of this node's Python, by name.
+func (r *Runtime) Libraries(ctx context.Context) map[string]string {
+	o := r.pythonOptions("", nil, nil, nil)
+	return o.Libraries(ctx)
+}
+
 func (r *Runtime) openCommand(ctx context.Context, dir string, parts python.Parts, opened *Opened) (err error) {
 	if opened.Pack, err = command.Open(dir, opened.Manifest, r.processes); err != nil || !opened.Manifest.Calls {
 		return err

@@ -13,6 +13,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -43,6 +44,7 @@ const sharedBytecode = "PREBUILT_PYTASKS_BYTECODE"
 type interpreter struct {
 	Executable string   // an absolute path
 	Folders    []string // with everything that belongs to it
+	Path       []string // its sys.path
 	Version    string   // such as "3.11.7"
 	Platform   string   // such as "linux-x86_64"
 	Runner     string   // the runner's __main__.py, compiled for this interpreter; its folder has all that it needs
@@ -107,6 +109,7 @@ print(json.dumps({
         sys.prefix, sys.exec_prefix, sys.base_prefix, sys.base_exec_prefix, os.path.dirname(os.__file__),
         os.path.dirname(os.path.realpath(sys.executable)),
     }),
+    "Path": sys.path,
     "Version": "%d.%d.%d" % sys.version_info[:3],
     "Platform": sysconfig.get_platform(),
     "Runner": runner,
@@ -196,6 +199,28 @@ func (i *Interpreters) find(ctx context.Context, name, dir string, env ...string
 		i.found[key] = knownInterpreter{found, changeTimes(path, found.Executable)}
 	}
 	return found, err
+}
+
+// metadataFolder matches the name and the version of an installed package.
+var metadataFolder = regexp.MustCompile(`^([^-]+)-([^-]+).*\.(dist|egg)-info$`)
+
+// Libraries returns the versions of the packages that o.Python has now, by name. It is empty without that Python.
+func (o *Options) Libraries(ctx context.Context) map[string]string {
+	found, _ := o.Interpreters.find(ctx, o.Python, o.Envs, o.Host.Env()...)
+	return found.libraries()
+}
+
+func (i interpreter) libraries() map[string]string {
+	versions, dashes := map[string]string{}, strings.NewReplacer("_", "-", ".", "-")
+	for _, folder := range slices.Backward(i.Path) {
+		entries, _ := os.ReadDir(folder) // not all exist
+		for _, entry := range entries {
+			if m := metadataFolder.FindStringSubmatch(entry.Name()); m != nil {
+				versions[dashes.Replace(strings.ToLower(m[1]))] = m[2]
+			}
+		}
+	}
+	return versions
 }
 
 // changeTimes returns when two files were changed. If the first one is a script that chooses an

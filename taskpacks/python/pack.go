@@ -352,8 +352,6 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 		Specs    []taskpacks.Spec `json:"specs"`
 		Warnings []string         `json:"warnings"`
 		Fatal    *ImportError     `json:"fatal"`
-
-		Libraries map[string]string `json:"libraries"`
 	}
 	if len(output.FD4) < 4 || int(binary.BigEndian.Uint32(output.FD4)) != len(output.FD4)-4 {
 		return nil, &ImportError{
@@ -382,7 +380,7 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 	}
 	p.Warnings = answer.Warnings
 	if p.flags != nil && p.env.path == "" {
-		p.Libraries = answer.Libraries
+		p.Libraries = p.base.libraries()
 	}
 	return answer.Specs, nil
 }

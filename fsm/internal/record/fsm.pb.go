@@ -1710,9 +1710,13 @@ func (x *NewTask) GetFolder() []byte {
 
 // Resume lets a program that starts again find the results of its calls. Apply does not read it.
 type Resume struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Keys          []byte                 `protobuf:"bytes,1,opt,name=keys,proto3" json:"keys,omitempty"` // 16 bytes for each call, chosen by the program
-	Code          []byte                 `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"` // digest of the code and the variables that the task was accepted with
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Keys  []byte                 `protobuf:"bytes,1,opt,name=keys,proto3" json:"keys,omitempty"` // 16 bytes for each call, chosen by the program
+	Code  []byte                 `protobuf:"bytes,2,opt,name=code,proto3" json:"code,omitempty"` // digest of the code and the variables that the task was accepted with
+	// The task is from a script, and its caller may send code. Then the keys say which code counts, and code has only
+	// the variables, so the result outlives its release.
+	AnyRelease    bool     `protobuf:"varint,3,opt,name=any_release,json=anyRelease,proto3" json:"any_release,omitempty"`
+	Secrets       []string `protobuf:"bytes,4,rep,name=secrets,proto3" json:"secrets,omitempty"` // with any_release, the names of the variables that the task declares
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1757,6 +1761,20 @@ func (x *Resume) GetKeys() []byte {
 func (x *Resume) GetCode() []byte {
 	if x != nil {
 		return x.Code
+	}
+	return nil
+}
+
+func (x *Resume) GetAnyRelease() bool {
+	if x != nil {
+		return x.AnyRelease
+	}
+	return false
+}
+
+func (x *Resume) GetSecrets() []string {
+	if x != nil {
+		return x.Secrets
 	}
 	return nil
 }
@@ -12376,10 +12394,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06inputs\x18, \x01(\rB\x04\xc0\x8b$\x04R\x06inputs\x12\x1e\n" +
 	"\areaders\x18- \x01(\rB\x04\xc0\x8b$\x04R\areaders\x12)\n" +
 	"\rprogram_start\x18. \x01(\x06B\x04\xc0\x8b$\x05R\fprogramStart\x12\x1c\n" +
-	"\x06folder\x18/ \x01(\fB\x04\xc0\x8b$\x05R\x06folder\"<\n" +
+	"\x06folder\x18/ \x01(\fB\x04\xc0\x8b$\x05R\x06folder\"\x83\x01\n" +
 	"\x06Resume\x12\x18\n" +
 	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
-	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\x84\x01\n" +
+	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\x12%\n" +
+	"\vany_release\x18\x03 \x01(\bB\x04\xc0\x8b$\x05R\n" +
+	"anyRelease\x12\x1e\n" +
+	"\asecrets\x18\x04 \x03(\tB\x04\xc0\x8b$\x05R\asecrets\"\x84\x01\n" +
 	"\tRunReport\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bstart_id\x18\x02 \x01(\x06R\astartId\x12\x15\n" +

@@ -12,6 +12,7 @@ import (
 	"unicode/utf8"
 
 	"pytasks/fsm"
+	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/wire"
@@ -45,9 +46,9 @@ func (s *Submitter) setRun(ctx context.Context, r *Request, n *fsm.NewTask, spec
 	case old != nil:
 		if old.Run != "" && old.Owner == s.Caller.Sub { // the retry belongs to the caller
 			n.Run, n.Calls, n.RetryOf = old.Run, old.Calls, old.Key
-			// The keys of a script's calls name its version, so the results of another version do not belong to them.
+			// The keys of a script's calls describe its code, so the results of another version do not belong to them.
 			if old.Resume != nil && (n.Release == old.Release || !taskpacks.IsScript(old.Release)) {
-				n.Resume = &fsm.Resume{Keys: old.Resume.Keys}
+				n.Resume = &fsm.Resume{Keys: old.Resume.Keys, AnyRelease: old.Resume.AnyRelease}
 			}
 		}
 	case r.isStep():
@@ -65,7 +66,7 @@ func (s *Submitter) setRun(ctx context.Context, r *Request, n *fsm.NewTask, spec
 			}
 		}
 		if jsonbuf.IsSet(keys) {
-			n.Resume = &fsm.Resume{Keys: p.resumeKeys(keys)}
+			n.Resume = &fsm.Resume{Keys: p.resumeKeys(keys), AnyRelease: s.trustsKeys(spec, n.Release)}
 		}
 	case jsonbuf.IsSet(calls) || jsonbuf.IsSet(keys):
 		s.Warn("ignored calls and resume_keys, which need the option run")
@@ -79,8 +80,24 @@ func (s *Submitter) setRun(ctx context.Context, r *Request, n *fsm.NewTask, spec
 	if p := s.awaitVariables(ctx, spec); p != nil {
 		return p
 	}
-	n.Resume.Code = s.rules.ResumeCode(spec, n.Release)
+	if n.Resume.AnyRelease {
+		n.Resume.Secrets, n.Resume.Code = spec.Secrets, s.rules.ResumeSecrets(n.Type, spec.Secrets)
+	} else {
+		n.Resume.Code = s.rules.ResumeCode(spec, n.Release)
+	}
 	return nil
+}
+
+// trustsKeys reports whether other versions of a script may take a task's result on the word of its keys. A caller
+// who may not send code could otherwise pass off the result of any function as that of another.
+func (s *Submitter) trustsKeys(spec *taskpacks.Spec, release string) bool {
+	return taskpacks.IsScript(release) && !spec.AllSecrets && (spec.RunsCode || s.Caller.May(auth.PacksWrite)) &&
+		(s.rules.State == nil || s.rules.State.Level() >= fsm.Level5)
+}
+
+// ResumeSecrets is ResumeCode for a task with Resume.AnyRelease. It needs nothing of the release.
+func (r *Rules) ResumeSecrets(taskType string, secrets []string) []byte {
+	return r.ResumeCode(&taskpacks.Spec{Name: taskType, Secrets: secrets}, "")
 }
 
 // ReadStart returns the value of wire.StartHeader, or 0 if it is missing or invalid.

@@ -271,6 +271,9 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 	}
 	f, page, keys := filterOf(r), wire.ResumableTasks{Items: []wire.ResumableTask{}}, 0
 	f.Cursor = c.Query.Get("cursor")
+	if f.Cursor == "" && a.Libraries != nil {
+		page.Libraries = a.Libraries(c.Context())
+	}
 	codes := map[[2]string][]byte{} // by type and release
 	page.NextCursor, err = a.Runs.Scan(c.Context(), f, rest.Stale, func(t *fsm.Task) bool {
 		if t.Resume == nil || t.Status == fsm.Status_REVOKED || t.FilesDeleted {
@@ -278,10 +281,13 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 		}
 		item := wire.ResumableTask{
 			ID: strings.Clone(t.ID()), Type: strings.Clone(t.Type), Release: strings.Clone(t.Release),
-			Status: wire.Status(t.Status.String()), Keys: []string{},
+			Status: wire.Status(t.Status.String()), Keys: []string{}, FinishedMs: t.FinishedMs,
+			AnyRelease: t.Resume.AnyRelease,
 		}
 		code, ok := codes[[2]string{item.Type, item.Release}]
-		if !ok {
+		if item.AnyRelease {
+			code = a.Rules.ResumeSecrets(item.Type, t.Resume.Secrets)
+		} else if !ok {
 			code = a.currentCode(item.Type, item.Release)
 			codes[[2]string{item.Type, item.Release}] = code
 		}
@@ -290,6 +296,8 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 				item.Keys = append(item.Keys, base64.RawURLEncoding.EncodeToString(key))
 			}
 			page.Items, keys = append(page.Items, item), keys+len(item.Keys)+5
+		} else {
+			page.Outdated++
 		}
 		return keys < maxResumeKeys
 	})
@@ -297,7 +305,7 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 }
 
 // currentCode returns the Resume.Code that a task would get now, or nil if its code is gone or replaced. A program
-// names the release of its script in its keys. For an installed pack, only the current release counts.
+// compares the release of its script itself. For an installed pack, only the current release counts.
 func (a *API) currentCode(taskType, release string) []byte {
 	spec, current, _ := a.Catalog.Spec(taskType)
 	if taskpacks.IsScript(release) {

@@ -307,6 +307,29 @@ func TestResumeScript(t *testing.T) {
 	ann.wantResumable("aba")
 }
 
+// TestResumeAnyRelease checks that only a caller who may send code leaves results for other versions of a script.
+// Those outlive their release, but not a change of their variables.
+func TestResumeAnyRelease(t *testing.T) {
+	c := newCluster(t)
+	coder, release := c.user("coder", auth.TasksWrite, auth.PacksWrite), `,"release":"script+old"`
+	c.install("script+old", nil)
+	for _, spec := range c.catalog.ByKey {
+		spec.Secrets = []string{"KEY"}
+	}
+	c.ann.submit(keyed("a") + release)
+	coder.submit(keyed("b") + release)
+	c.state.level = fsm.Level4
+	coder.submit(keyed("c") + release)
+	if got := ask[wire.ResumableTasks](c.ann, "GET /runs/r/resume", "").Items[0]; got.AnyRelease {
+		t.Errorf("got %+v, want a task that only its own release can use", got)
+	}
+	clear(c.catalog.ByKey)
+	c.ann.wantResumable("")
+	coder.wantResumable("b")
+	c.must(&fsm.Command{Kind: &fsm.Command_EnvPut{EnvPut: &fsm.EnvPut{Name: "KEY", Pack: "test", Sealed: []byte("new")}}})
+	coder.wantResumable("")
+}
+
 // TestResumePages reads more keys than fit on one page.
 func TestResumePages(t *testing.T) {
 	c := newCluster(t)

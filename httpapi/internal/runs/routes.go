@@ -15,7 +15,8 @@ import (
 // API serves runs.
 type API struct {
 	*tasks.API
-	Runs Runs
+	Runs      Runs
+	Libraries func(context.Context) map[string]string // see httpapi.Options
 }
 
 // Runs reads runs and their tasks. The methods are those of fsm.State, after waiting for fresh data.

@@ -2,9 +2,6 @@
 
 import collections.abc as abc
 import itertools
-import os
-import re
-import sys
 
 from pytasks._base import runtime
 from pytasks._base.signature import signature
@@ -26,20 +23,11 @@ def describe(pack):
         runtime.runtime.is_exact = is_exact_folder(pack.folder, pack.script)
         pack.load(warn=True)
         pack.warnings += [text[0].lower() + text[1:] for text in denials()]
-        answer = {"specs": read_specs(pack), "warnings": pack.warnings, "libraries": read_libraries()}
+        answer = {"specs": read_specs(pack), "warnings": pack.warnings}
     except BaseException as err:
         answer = {"fatal": describe_error(pack, err, "the pack's import")}
     channel.write(to_json(answer))
     return 0
-
-
-def read_libraries() -> "dict[str, str]":
-    """Returns the versions of the installed packages by name, as the folders of their metadata have them."""
-    versions: "dict[str, str]" = {}
-    for folder in (path for path in sys.path if str(path).endswith("-packages") and os.access(path, os.R_OK)):
-        for match in filter(None, (re.fullmatch(r"([^-]+)-([^-]+).*\.(dist|egg)-info", name) for name in os.listdir(folder))):
-            versions.setdefault(re.sub(r"[_.]+", "-", match[1]).lower(), match[2])
-    return versions
 
 
 def upload_default(file):
