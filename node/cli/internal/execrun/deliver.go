@@ -250,6 +250,7 @@ func (r *run) summarize(stopped bool) {
 			r.Say(fmt.Sprintf("  and %d more", l.count-len(l.lines)))
 		}
 	}
+	r.sayReused()
 	if r.target.same > 0 {
 		r.Say(fmt.Sprintf("pytasks: files that existed with the same content were left alone: %d", r.target.same))
 	}

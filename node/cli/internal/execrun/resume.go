@@ -62,6 +62,21 @@ func (r *run) adopt(batch []*job, tasks []client.Submission) (fresh []*job, toSe
 	return fresh, toSend
 }
 
+// sayReused says how many results came from earlier starts, if those have left any.
+func (r *run) sayReused() {
+	if len(r.earlier) == 0 {
+		return
+	}
+	text := fmt.Sprintf("pytasks: the run %s reused %d result", r.name, r.adoptedDone)
+	if r.adoptedDone != 1 {
+		text += "s"
+	}
+	if r.adoptedDone+r.adoptedFailed < min(len(r.earlier), r.finished) {
+		text += "; the other commands differ from the earlier ones in their text, position, options or files"
+	}
+	r.Say(text)
+}
+
 // warnUnadopted warns about unfinished tasks of earlier starts that no job has taken. Call it when all have a task.
 // They are not cancelled, because the user may start their commands again.
 func (r *run) warnUnadopted() {
