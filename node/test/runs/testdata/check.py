@@ -8,6 +8,7 @@ import textwrap
 import unittest
 from urllib.parse import quote
 
+from edits import Edits, EditsWithLibraries, RandomEdits  # noqa: F401
 from support import WORK, Case, api, until
 
 
@@ -158,7 +159,7 @@ class Resume(Resumed):
         (out, errors), (other_out, other_errors) = first.communicate(), second.communicate()
         self.assertEqual([out.strip(), other_out.strip()], [total(40)] * 2)
         self.assertIn("another process has started the run", errors)
-        self.assertEqual(other_errors, "")
+        self.assertRegex(other_errors, r"\Apytasks: the run \w+ reused \d+ results\n\Z")
 
     def test_only_equal_calls_are_reused(self):
         witness = self.witness()
@@ -168,7 +169,7 @@ class Resume(Resumed):
         self.assertEqual(self.output("executor", -8, self.name, FACTOR=4), "224")
         self.write(WORK.replace("n * FACTOR  # the formula", "n + FACTOR"))
         self.assertEqual(self.output("executor", -8, self.name), "80")
-        self.assertIn("the code has changed", self.errors)
+        self.assertIn("reused 0 results, but not 8 more, because the global FACTOR and the function", self.errors)
 
     def test_chunk_is_reused_as_a_whole(self):
         self.write(program(top="""

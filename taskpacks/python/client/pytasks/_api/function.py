@@ -123,7 +123,8 @@ class RemoteTask:
             rewrite = self.rewriter(request, args, kwargs)
             again = look_again if rewrite is None else lambda old, err: (
                 old if isinstance(err, TypeError) else look_again(old, err))  # it would write the futures again
-            future = self.cluster._submit(request, again, queue, lambda future: in_run.hold(run, future, rewrite, folder_key))
+            future = self.cluster._submit(
+                request, again, queue, lambda future: in_run.hold(run, future, rewrite, folder_key, self.task))
         else:
             future = self.cluster._submit(request, look_again, queue)
         if run is not None and self.run is None:

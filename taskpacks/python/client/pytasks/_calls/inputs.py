@@ -112,16 +112,16 @@ def must_wait(request: Submission) -> bool:
 class OwnTask(Job):
     has_futures = is_eager = is_task = True
 
-    def __init__(self, run: Any, request: Submission, release: Optional[str], old_key: str) -> None:
-        """run is None unless it can be resumed. release is None for an installed pack."""
+    def __init__(self, run: Any, request: Submission, draft: Any) -> None:
+        """draft is that of its key, or None unless the run can be resumed."""
         super().__init__(run, 1)
-        self.request, self.release, self.old_key = request, release, old_key
+        self.request, self.draft = request, draft
 
     def key_with_inputs(self, call: Call) -> str:
-        return self.old_key or super().key_with_inputs(call)
+        return str(self.run.earlier.key_for(self.draft, [str(input.origin) for input in call.inputs]))
 
     def place_of(self, call: Call) -> Optional[Tuple[Any, int]]:
-        place: Optional[Tuple[Any, int]] = self.run.earlier.find(call.key, self.request.type, self.release)
+        place: Optional[Tuple[Any, int]] = self.run.earlier.places.get(call.key)
         return place if place is not None and place[0].status != "FAILURE" else None
 
 
@@ -147,6 +147,7 @@ def hold(future: Any, job: OwnTask, key: str, rewrite: Optional[Rewrite]) -> Non
         other.add_done_callback(lambda _: engine.post(InputChanged(input, None, other._origin or other._id, True)))
         return input
 
+    call.marks = job.draft.basis.keys if key else ()
     call.awaits_inputs = job.request.folder is not None
     call.key, call.inputs = key, [input_for(other) for other in (*job.request.inputs, *job.request.awaited)]
     engine.future_for(call, future)

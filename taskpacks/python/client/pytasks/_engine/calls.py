@@ -21,7 +21,8 @@ GROWTH = 16  # a chunk has at most so many times the calls that have been measur
 MAX_CALLS = 50_000  # in an automatic chunk
 MAX_BYTES = 4 << 20  # no more calls join a task after so many
 MAX_FILES = 400  # the same; the cluster takes 1,000
-MAX_KEYS = 999  # the cluster takes 1,000 for a task, and one is its token
+MAX_MARK_KEYS = 64  # see Basis in _runs/basis.py
+MAX_KEYS = 999 - MAX_MARK_KEYS  # the cluster takes 1,000 for a task, and one is its token
 
 
 def key_of(description: bytes) -> str:
@@ -39,6 +40,8 @@ class Call:
     task: Any = None  # the Task that has it, or has had it
     error: Optional[BaseException] = None  # why it has failed, or must not run
     key = ""  # finds its result in a named run
+    draft: Any = None  # the Summary of its arguments; once it has a key, the Draft of that if it has inputs
+    marks: Sequence[str] = ()  # more keys for its task, from which a later start learns what has changed
     losses = 0  # how often a task has had it in vain, because a value was lost
     origin = ""  # names its result in the keys of its readers: equal calls need not have equal results
 
@@ -92,6 +95,7 @@ class Task:
     def keys(self) -> List[str]:
         """Returns its keys in a named run. The rest of a chunk that was cut has none, so all of that runs again."""
         keys = [call.key for call in self.calls if call.number % self.job.calls_per_key == 0]
+        keys += self.calls[0].marks
         return [*keys, self.token] if self.token else keys
 
 

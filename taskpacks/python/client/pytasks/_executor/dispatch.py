@@ -65,8 +65,8 @@ class Dispatcher(Adapter):
     def add(self, job: Calls, calls: List[Call]) -> None:
         run, first = job.run, calls[0]
         if run.earlier is not None:
-            run.earlier.cancel_outdated(self.queue, job.type_for(first), first.code.release)
-            resume.add_keys(run.earlier, job, calls)
+            run.earlier.queue = self.queue
+            resume.add_keys(run.earlier, job, calls, self.tracker, self.max_workers == 1)
         is_small = job.has_futures and not (first.key or first.inputs or first.files) and first.size < MAX_DIRECT
         self.start(job, calls, calls[-1].code.reads_number, is_small)
 

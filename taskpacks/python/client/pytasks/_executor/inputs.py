@@ -44,6 +44,7 @@ def collect(session: Any, values: Sequence[Any], known: Sequence[Call]) -> Tuple
         pickled = session.store.dump(values)
     finally:
         writing.input_for = None
+    pickled.inputs = {future: positions[input] for future, input in inputs.items()}
     for other in {getattr(getattr(future._engine, "adapter", None), "tracker", None) for future in inputs}:
         if other is not None and other is not session.tracker:  # its results may have classes of the program
             with other.lock:

@@ -26,6 +26,7 @@ class Code(NamedTuple):
     reads_number: bool  # it may ask for the number of its worker, and so rely on the worker keeping it
     folder: Any = None  # a pytasks._folder.link.Version
     folder_key: Tuple[str, ...] = ()  # what that adds to the key of a call in a named run
+    summaries: Any = None  # in a named run, those of the setup: see resume.summarize_setup
 
 
 class Calls(Job):
@@ -33,6 +34,7 @@ class Calls(Job):
 
     has_futures = True
     function: Optional[Parcel] = None  # see Request for these
+    summary: Any = None  # of the function, in a named run
     keywords: Tuple[str, ...] = ()
     fresh = False
     guesses_chunks = False  # its calls share objects, and a local pool may have had other chunks
@@ -46,14 +48,15 @@ class Calls(Job):
         return "%s.call.%s" % (call.code.pack, self.type_name)
 
     def place_of(self, call: Call) -> Optional[Tuple[Any, int]]:
-        place: Optional[Tuple[Any, int]] = self.run.earlier.find(call.key, self.type_for(call), call.code.release)
+        place: Optional[Tuple[Any, int]] = self.run.earlier.places.get(call.key)
         return place
 
     def key_with_inputs(self, call: Call) -> str:
         """Release 0.4.0 has stored the call under the ids of its inputs."""
         ids = [getattr(getattr(input.task, "earlier", None), "id", "") for input in call.inputs]
-        old: str = self.run.earlier.key_for(repr((call.key, ids)).encode()) if all(ids) else ""
-        return old if old in self.run.earlier.places else super().key_with_inputs(call)
+        earlier, draft = self.run.earlier, call.draft
+        old = earlier.numbered(repr((draft.old, ids)).encode()) if draft.old and all(ids) else ""
+        return str(earlier.key_for(draft._replace(old=old), [str(input.origin) for input in call.inputs]))
 
     def splits(self, call: Call) -> bool:
         return type(call.arguments) is Parcel
@@ -89,6 +92,7 @@ class Mapped(Calls):
         """Returns a job for one of its calls, which has inputs."""
         job = Mapped(self.name, self.run, 1, self.sink)
         job.function, job.keywords, job.fresh, job.parent = self.function, self.keywords, self.fresh, self
+        job.summary = self.summary
         return job
 
     def deliver(self, calls: List[Call], values: List[Any], errors: Dict[int, BaseException]) -> None:

@@ -217,6 +217,9 @@ def new_exception(cls: Any, args: Tuple[Any, ...]) -> Any:
 class Pickled:
     """Values that have been pickled. The buffers still point at their memory."""
 
+    inputs: Dict[Any, int] = {}  # the futures that it has as an Input, and their positions
+    summaries: Optional[Dict[int, Any]] = None  # if it is a head: see resume.summary_of
+
     def __init__(
         self, values: Sequence[Any], apart: Sequence[Any], inspect: Optional[Inspect], pickler: Any,
         head: Optional[Pickled], format: int,

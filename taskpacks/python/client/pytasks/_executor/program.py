@@ -37,7 +37,7 @@ from .._program.values import fingerprint, is_immutable, is_per_process, parts_o
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
-from . import pickling
+from . import pickling, resume
 from .envelope import Inherited, Setup
 from .jobs import Code
 from .pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
@@ -327,6 +327,9 @@ class CodeTracker:
         self.initializer: Optional[Parcel] = None
         self.code: Optional[Code] = None
         self.inherited = Inherited()
+        self.has_keys = False  # calls of a named run use it
+        self.initializer_summary: Any = None
+        self.summaries: Dict[Any, Any] = {}  # of the variables, by name and digest
         main = vars(sys.modules["__main__"])
         self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
         self.known_options = self.options.read()
@@ -387,13 +390,14 @@ class CodeTracker:
         pack, release = self.place_of(program)
         if self.unsent is not None:
             arguments = self.connect({("", "an argument of the initializer"): self.unsent}, program).dump(self.unsent)
-            self.initializer, self.unsent = self.store.parcel(arguments, shared=True), None
-        last = self.code
+            self.initializer = self.store.parcel(arguments, shared=True)
+            self.initializer_summary, self.unsent = self.has_keys and resume.summary_of(self.unsent, arguments), None
+        last = self.code if not self.has_keys or self.code and self.code.summaries else None
         is_new = last is None or last.release != release or self.read_objects != count
         reads_number = last is not None and last.reads_number or is_new and self.reads_number(program)
         self.read_objects = count
         if last is not None and self.digests == digests and self.markers == (program.markers, program.nans):
-            code = Code(pack, release, last.setup, reads_number)
+            code = Code(pack, release, last.setup, reads_number, summaries=last.summaries)
             return last if code == last else code
         state: Dict[str, Dict[str, Any]] = {}
         for module, name in digests:
@@ -404,7 +408,8 @@ class CodeTracker:
         inherited = {**settings(), **self.inherited.read()}
         setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
         self.digests, self.markers = digests, (program.markers, program.nans)
-        return Code(pack, release, setup, reads_number)
+        summaries = resume.summarize_setup(self, setup, connected) if self.has_keys else None
+        return Code(pack, release, setup, reads_number, summaries=summaries)
 
     def place_of(self, program: Any) -> Tuple[str, str]:
         """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""

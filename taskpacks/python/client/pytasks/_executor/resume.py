@@ -6,14 +6,20 @@ import hashlib
 import itertools
 import pickle
 import sys
-from typing import Any, List, Optional, Sequence
+import types
+from typing import Any, Dict, List, Optional, Sequence
 
+from .. import stored
 from .._engine.calls import Call
+from .._program.script import _scripts
+from .._program.values import is_namespace
 from .._runs.earlier import Earlier
-from .envelope import Answer, Failure, Part
-from .jobs import Calls, Code
+from .._runs.summary import Summary, summarize
+from .envelope import Answer, Failure, Part, Setup
+from .joblib_worker import run_batch
+from .jobs import Calls, weight_of
 from .live import cut
-from .pickling import PROTOCOL, Parcel
+from .pickling import PROTOCOL, Parcel, Pickled, find_cloudpickle, is_atom
 
 
 def digest_of(parcel: Optional[Parcel]) -> bytes:
@@ -32,37 +38,89 @@ def digest_of(parcel: Optional[Parcel]) -> bytes:
     return hashlib.sha256(repr(described).encode()).digest()
 
 
-def add_keys(earlier: Earlier, job: Calls, calls: List[Call]) -> None:
-    """A key covers the program's code and variables, the initializer, the function and the arguments. With a
-    chunksize, it is that of a whole chunk: its calls share objects, so each may depend on those before it."""
-    code: Any = None
-    chunk: Any = None
-    common = shared = b""
+def summary_of(values: Sequence[Any], pickled: Optional[Pickled] = None) -> Summary:
+    """Call it when the values have been sent, so that their Files have digests."""
+    if values[0] is run_batch:
+        # Each import may add a filter for warnings, and only the first batches are watched.
+        settings = values[1]._replace(filters=[one for one in values[1].filters if one[0] == "error"])
+        values = [tuple(settings), values[2], *values[4:]]
+    head = pickled.head if pickled else None
+    if head is not None and head.summaries is None:
+        head.summaries = dict.fromkeys(head.memo.copy())
+    return summarize(list(values), pickled.inputs if pickled else {}, head.summaries if head else {}, find_cloudpickle)
+
+
+def summarize_setup(tracker: Any, setup: Setup, connected: Any) -> Dict[Any, Summary]:
+    """Returns the variables for a Basis, as they have just been pickled. connected is their Connected."""
+    from .._runs.basis import PROCESS
+
+    found: Dict[Any, Summary] = {}
+    known, tracker.summaries = tracker.summaries, {}
+    names = {**{id(value): name for name, value in connected.values.items() if not is_atom(value)}, **connected.named}
+    for (module, name), value in connected.values.items():
+        parts = {(module, name): value}
+        if module in stored.OPTIONS.values():
+            parts = {("", PROCESS): [sorted(setup.settings["threads"].items()), value]}
+        elif module in ("", "sys"):
+            parts = {("", "sys.argv"): value[1:]} if module else {("", "the environment variable " + name): value}
+        elif is_namespace(value):
+            parts = {(module, name + " " + key): item for key, item in vars(value).items()}
+        # Code can tell with "is" which other variables have the same objects.
+        same = [(at, names[key]) for at, key in enumerate(connected.parts[module, name]) if key in names]
+        for label, part in parts.items():
+            key = label, setup.digests[module, name], repr(same)
+            found[label] = tracker.summaries[key] = known.get(key) or summary_of([same, part])
+    found["", "the initializer"] = tracker.initializer_summary or Summary(digest_of(setup.initializer))
+    return found
+
+
+def add_keys(earlier: Earlier, job: Calls, calls: List[Call], tracker: Any, has_one_worker: bool) -> None:
+    """With a chunksize, a key is that of a whole chunk: its calls share objects, so each may depend on those before."""
+    from .._runs.basis import Basis  # only named runs need the analysis
+
+    function = job.summary or Summary()
+    common = ascii((function.digest, job.keywords, job.fresh, job.calls_per_key)).encode()
     for _, group in itertools.groupby(calls, lambda call: call.number // job.calls_per_key):
-        unit, described = list(group), []
+        unit, used, described = list(group), Summary().take(function), [common]
         for call in unit:
-            if call.code is not code:
-                code, common = call.code, digest_of_code(job, call.code)
-            if type(call.arguments) is Part:
-                if call.arguments.chunk is not chunk:
-                    chunk, shared = call.arguments.chunk, digest_of(call.arguments.chunk)
-                own = b"part %s %d" % (shared, call.arguments.position)
-            elif type(call.arguments) is Parcel:
-                own = b"parcel " + digest_of(call.arguments)
-            else:
-                own = pickle.dumps(call.arguments, PROTOCOL)
-            described.append(b"%s %d %d %s" % (common, call.number % job.calls_per_key, len(own), own))
-        key = earlier.key_for(b"".join(described))
+            own = summarize(call.arguments) if type(call.arguments) is tuple else call.draft or Summary()
+            used.take(own)
+            described.append(b"%d %d %s" % (call.number % job.calls_per_key, len(own.digest), own.digest))
+        code, paths, used.paths = unit[-1].code, used.paths, set()
+        # Code of the pool's other calls may be in an input, or may have left something in the worker.
+        if unit[0].inputs or has_one_worker or tracker.initializer and not tracker.initializer_summary:
+            used.named.update((id(obj), obj) for obj in list(tracker.objects.values()))
+        script = _scripts.get(code.release)
+        more = ("the folder", code.folder_key), ("the pack", None if script else code.release)
+        basis = earlier.basis(
+            (code.release, more, *code.summaries.values(), *map(identity, used.named.values()), *used.compiled),
+            lambda: Basis(script, used, code.summaries, earlier.libraries, more),
+        )
+        draft = earlier.draft(basis, b"".join(described), paths, weight_of(unit), job.type_for(unit[0]), code.release)
+        if earlier.has_old_keys and not code.folder_key:
+            draft = draft._replace(old=earlier.numbered(b"".join(describe_old(job, call) for call in unit)))
+        key = draft.exact if unit[0].inputs else earlier.key_for(draft)
         for call in unit:
-            call.key = key
+            call.key, call.marks, call.draft = key, basis.keys, draft if call.inputs else None
 
 
-def digest_of_code(job: Calls, code: Code) -> bytes:
-    setup = code.setup
-    return hashlib.sha256(repr((
+def identity(obj: Any) -> object:
+    """A loop may create any number of closures from the same code."""
+    return id(obj.__code__ if isinstance(obj, types.FunctionType) and "<" in obj.__qualname__ else obj)
+
+
+def describe_old(job: Calls, call: Call) -> bytes:
+    """Returns what release 0.4.0 has made the key of a call from."""
+    code, setup, arguments = call.code, call.code.setup, call.arguments
+    common = hashlib.sha256(repr((
         code.pack, code.release, digest_of(setup.variables), digest_of(setup.initializer), setup.settings,
-        digest_of(job.function), job.keywords, job.fresh, job.calls_per_key, *code.folder_key,
+        digest_of(job.function), job.keywords, job.fresh, job.calls_per_key,
     )).encode()).digest()
+    if type(arguments) is Part:
+        own = b"part %s %d" % (digest_of(arguments.chunk), arguments.position)
+    else:
+        own = b"parcel " + digest_of(arguments) if type(arguments) is Parcel else pickle.dumps(arguments, PROTOCOL)
+    return b"%s %d %d %s" % (common, call.number % job.calls_per_key, len(own), own)
 
 
 def usable_part(earlier: Earlier, answer: Optional[Answer], calls: List[Call], positions: Sequence[int]) -> Answer:

@@ -23,7 +23,7 @@ from .._folder import option as folder_option
 from .._runs import names
 from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
-from . import display, exits
+from . import display, exits, resume
 from .answers import Reader, Wrap
 from .capacity import format_of, level_of
 from .dispatch import REFUSES_ALL, Dispatcher
@@ -189,6 +189,7 @@ class Session:
         run, plan, weight, preview = part_of or (self.runs.get(self.store.nodes), None, 1, "")
         job, future = self.job_for(name or display.name_of(fn), tuple(kwargs), run, part_of is None), Future()
         run.add(weight, plan)
+        self.tracker.has_keys |= run.earlier is not None
         try:
             values = [*args, *kwargs.values()]
             pickled, inputs = self.dump_call([fn, *values], unchanged)
@@ -197,6 +198,7 @@ class Session:
                 job.chunksize = 1
             preview = preview or display.preview_arguments(values, job.keywords)
             call = self.call(0, code, pickled, preview, None, self.dispatcher.is_ephemeral(run))
+            call.draft = run.earlier and resume.summary_of([fn, *values], pickled)
         except Exception as err:
             run.ended(failed=weight, has_task=False)
             future.set_exception(err)
@@ -309,10 +311,12 @@ class Job(Mapped):
         self.accepted = 0  # the largest upload of such a piece that was not refused for its size, in bytes
         self.common: Sequence[Call] = ()  # the inputs in the function
         self.error: Optional[Exception] = None  # why the function cannot be sent
+        session.tracker.has_keys |= self.run.earlier is not None
         try:
             pickled, self.common = session.dump_call([fn])
             self.code = session.with_folder(session.tracker.current(pickled.named, is_busy=False), self.run)
             self.function = session.store.parcel(pickled, shared=True, ephemeral=self.is_ephemeral)
+            self.summary = self.run.earlier and resume.summary_of([fn], pickled)
             self.fresh = fresh and not any(fn is obj for obj in pickled.named if "<" not in obj.__qualname__)
         except Exception as err:
             self.error = err
@@ -413,6 +417,7 @@ class Job(Mapped):
             self.check_size(parcel)
         preview = display.preview_arguments(items[0])
         first = Call(start, self.code, Part(parcel, 0), preview, *weigh(parcel))
+        first.draft = self.run.earlier and resume.summary_of(items, pickled)
         return [first, *(Call(start + at, self.code, Part(parcel, at), preview) for at in range(1, len(items)))]
 
     def check_size(self, parcel: Parcel) -> None:
@@ -436,7 +441,9 @@ class Job(Mapped):
             pickled, inputs = self.session.dump_call(item, unchanged, self.common)
             self.use_code_for(pickled.named)
             preview = display.preview_arguments(item)
-            return self.session.call(number, self.code, pickled, preview, unchanged, self.is_ephemeral), inputs
+            call = self.session.call(number, self.code, pickled, preview, unchanged, self.is_ephemeral)
+            call.draft = self.run.earlier and resume.summary_of(item, pickled)
+            return call, inputs
         except ClusterError as err:
             if err.status in REFUSES_ALL:  # do not wait again for each item
                 self.error = err

@@ -3,39 +3,67 @@
 from __future__ import annotations
 
 import itertools
+import json
 import weakref
 from typing import Any, Iterable, List, Optional, Sequence
 
+from .._base.runtime import original
 from .._calls import inputs
-from .._calls.submission import write_object
+from .._calls.locate import script_in
+from .._calls.submission import SETTINGS, write_object
 from .._values.failures import RunCancelled
-from .earlier import Earlier
+from .earlier import HALF, Draft, Earlier
 from .output import MAX_FOLLOWED, LogPrinter
 from .run import Run
 
 
-def hold(run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite], folder_key: Sequence[str] = ()) -> None:
-    """Gives a call to the engine, with its key if the run has a name."""
-    request, earlier, key, release = future.request, run.earlier if run else None, "", None
+def hold(
+    run: Optional[Run], future: Any, rewrite: Optional[inputs.Rewrite], folder_key: Sequence[str], task: Any
+) -> None:
+    """Gives a call to the engine, with its key if the run has a name. task is a Task, if its code is here."""
+    request, earlier, key, draft = future.request, run.earlier if run else None, "", None
     if earlier is not None:
-        release = request.release if str(request.release).startswith("script+") else None
-        earlier.cancel_outdated(future.queue, request.type, release)
-        described = "%s %s %s" % (request.type, request.release, write_object(request.args))
-        described += " intermediate" if "readers" in request.options else ""  # such a task has no result to reuse
-        key = earlier.key_for(" ".join([described, *folder_key]).encode(errors="surrogatepass"))
-        future._old_key = "" if rewrite or folder_key else old_key(earlier, request, release, described, key)
-    inputs.hold(future, inputs.OwnTask(run, request, release, future._old_key), key, rewrite)
+        earlier.queue = future.queue
+        future._old_key = old_key(earlier, request) if earlier.has_old_keys and not rewrite and not folder_key else ""
+        draft = draft_of(earlier, request, folder_key, task)._replace(old=future._old_key)
+        key = draft.exact if request.inputs or request.awaited else earlier.key_for(draft)
+    inputs.hold(future, inputs.OwnTask(run, request, draft), key, rewrite)
 
 
-def old_key(earlier: Earlier, request: Any, release: Optional[str], described: str, key: str) -> str:
-    """Returns the key under which release 0.4.0 has stored a call and all its inputs, or "". It wrote no tokens."""
-    if request.inputs:
-        if not all(one._old_key or one._engine is None for one in request.inputs) or not earlier.tasks:
-            return ""
-        described += "".join(" " + (one._old_key or one.id) for one in request.inputs)
-        key = earlier.key_for(described.encode(errors="surrogatepass"))
-    place = earlier.find(key, request.type, release)
-    return key if place is not None and place[0].token == key and place[0].status != "FAILURE" else ""
+def draft_of(earlier: Earlier, request: Any, folder_key: Sequence[str], task: Any) -> Draft:
+    from .basis import PROCESS, Basis  # only named runs need the analysis
+    from .summary import summarize
+
+    script, args = task and script_in(request), dict(request.args)
+    text, arguments = args.pop(SETTINGS, "{}"), write_object(args)
+    has_objects = '"$' in arguments or "$pytasks" in text
+
+    def make() -> Basis:
+        settings, used = json.loads(text), summarize(script and original(task.fn))
+        sent = settings.pop("values", {}).items()
+        values: Any = {"the global " + name.replace("__main__:", ""): {**value, "id": None} for name, value in sent}
+        values[PROCESS] = {**settings, "code": None, "again": {**settings.get("again", {}), "id": None}}
+        more = [("the folder", tuple(folder_key)), ("the pack", None if script else (request.release, text))]
+        variables = {("", name): summarize(value) for name, value in values.items()}
+        return Basis(script, used, variables, earlier.libraries, more, has_objects)
+
+    basis = earlier.basis((request.type, request.release, text, has_objects, *folder_key), make)
+    # The pack of a main.py has the name of its folder. A task with readers has no result to reuse.
+    name = request.type.partition(".")[2] if script and not task.spec().get("secrets") else request.type
+    call = summarize([name, "readers" in request.options, arguments.count('"$from"'), json.loads(arguments)])
+    release = request.release if str(request.release).startswith("script+") else None
+    return earlier.draft(basis, call.digest, call.paths, 1, request.type, release)
+
+
+def old_key(earlier: Earlier, request: Any) -> str:
+    """Returns the key under which release 0.4.0 has stored a call and all its inputs, or ""."""
+    if not all(one._old_key or one._engine is None for one in request.inputs):
+        return ""
+    described = "%s %s %s" % (request.type, request.release, write_object(request.args))
+    described += " intermediate" if "readers" in request.options else ""
+    described += "".join(" " + (one._old_key or one.id) for one in request.inputs)
+    key = earlier.numbered(described.encode(errors="surrogatepass"))
+    return key if key[:HALF] in earlier.exact and earlier.exact[key[:HALF]][0].status != "FAILURE" else ""
 
 
 def join(run: Run, future: Any) -> None:

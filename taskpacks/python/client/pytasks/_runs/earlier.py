@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
+import contextlib
 import hashlib
 import json
+import os
+import stat
 import sys
 import threading
-from typing import Any, Dict, NamedTuple, Optional, Set, Tuple
+from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Sequence, Set, Tuple
 from urllib.parse import quote
 
 from .._base import runtime
 from .._calls import cancel
-from .._calls.future import FINAL, TaskFuture
+from .._calls.future import TaskFuture
 from .._display.screens import display, shell
 from .._engine.calls import key_of
 from .._values.failures import ClusterError
+
+HALF = 11  # the characters of each half of a key
+MARKS = "___"  # begins the keys that hold marks: see Basis
+MAX_NAMED = 4  # changes in a message
+MAX_BASES = 256  # that are kept for the next call
+MAX_OUTPUTS = 256  # files that a call names and creates
+OPTION = "PYTASKS_REUSE"
 
 
 class Sent(NamedTuple):
@@ -25,6 +35,48 @@ class Sent(NamedTuple):
     release: str
     status: str  # when this start began
     token: str  # see Task
+    marks: Tuple[str, ...]  # none if release 0.4.0 has sent it
+    any_release: bool  # its sender may send code, so its keys can be trusted
+    finished: float  # Unix time; infinite if it has not
+
+
+Place = Tuple[Sent, int]  # a task, and the position of a key in it
+
+
+class FileState(NamedTuple):
+    changed: float  # Unix time, which no program can set
+    path: str
+    size: int
+    modified: int
+
+
+class Draft(NamedTuple):
+    """A key, before the inputs of its call are known."""
+
+    basis: Any  # a Basis
+    exact: str
+    loose: str
+    files: List[FileState]
+    weight: int  # how many calls of the program it is for
+    type: str
+    release: Optional[str]  # None for an installed pack
+    old: str = ""  # the key of release 0.4.0
+
+    def accepts(self, task: Sent) -> bool:
+        """Whoever may submit any task as this user can choose its keys. Unless they may also send code, the task must
+        have run this very release."""
+        return task.any_release or task.type == self.type and self.release in (None, task.release)
+
+
+def files_at(paths: Iterable[str]) -> List[FileState]:
+    """Returns the regular files among some paths, the last one that has changed first."""
+    files = []
+    for path in paths:
+        with contextlib.suppress(OSError, ValueError):
+            info = os.stat(path)
+            if stat.S_ISREG(info.st_mode) and not path.startswith(("/proc/", "/sys/")):
+                files.append(FileState(info.st_ctime, path, info.st_size, info.st_mtime_ns))
+    return sorted(files, reverse=True)
 
 
 def process_path() -> object:
@@ -34,17 +86,32 @@ def process_path() -> object:
 
 
 class Earlier:
-    """Each call has a key: a digest of its code and arguments, and of the number of equal calls before it. Equal calls
-    need not have equal results, so each must find a task of its own. For the same reason, each process
-    of a program and each cell of a notebook has its own keys."""
+    """Each call has a key. Its exact half is a digest of the arguments and of their Basis. Its loose half leaves the
+    Basis out, and so finds the same call in another version of the program.
+
+    Both include the number of equal calls before it. Equal calls need not have equal results, so each must find a task
+    of its own. For the same reason, each process of a program and each cell of a notebook has its own keys."""
 
     def __init__(self, nodes: Any, path: str, name: str) -> None:
         """Starts the run on the cluster."""
         self.name, self.lock = name, threading.Lock()
         self.seen: Dict[bytes, int] = {}  # how many calls of this start have had each digest
-        self.places: Dict[str, Tuple[Sent, int]] = {}  # the task of each key, and the position of the call in it
+        self.takes_any = os.environ.get(OPTION) == "any"  # earlier results count whatever has changed
+        if os.environ.get(OPTION) and not self.takes_any:
+            raise ValueError('%s=%s: use "any", or unset it' % (OPTION, os.environ[OPTION]))
+        self.exact: Dict[str, Place] = {}  # by half of a key
+        self.loose: Dict[str, Place] = {}
+        self.places: Dict[str, Place] = {}  # by the key of a call of this start
         self.tasks: Set[Sent] = set()
-        self.checked: Set[str] = set()  # packs
+        self.queued: Dict[Sent, None] = {}  # the tasks that had not started, and that no call has taken; newest first
+        self.withdrawn: Dict[Sent, Any] = {}  # each with its TaskFuture
+        self.compared: Set[object] = set()
+        self.bases: Dict[object, Any] = {}
+        self.libraries: Dict[str, str] = {}  # the versions of the nodes' packages
+        self.replaced = self.unused = 0  # tasks that the cluster does not offer; results that calls have not taken
+        self.changes: Dict[str, None] = {}  # why they have not
+        self.has_warned = False
+        self.queue: Any = None  # that of the cluster; set before the first call
         self.cell = getattr(shell(), "parent_header", {}).get("metadata", {}).get("cellId")
         try:
             self.start: int = json.loads(nodes.read("PUT", path, b'{"start":true}'))["starts"]
@@ -56,39 +123,127 @@ class Earlier:
         cursor: Optional[str] = ""
         while cursor is not None:
             page = json.loads(nodes.read("GET", "%s/resume?cursor=%s" % (path, quote(cursor)), wait=30))
+            self.libraries.update(page.get("libraries", {}))
+            self.replaced += page.get("outdated", 0)
             for item in page["items"]:
-                task = Sent(item["id"], item["type"], item["release"], item["status"], "".join(item["keys"][-1:]))
-                self.tasks.add(task)
-                for position, key in enumerate(item["keys"]):
-                    self.places.setdefault(key, (task, position))  # an older task has failed, or left the call out
+                self.add(item)
             cursor = page.get("next_cursor")
+        self.has_old_keys = any(not task.marks for task in self.tasks)
 
-    def key_for(self, description: bytes) -> str:
-        """Returns the key of the next call. description has all that its result depends on."""
+    def add(self, item: Dict[str, Any]) -> None:
+        keys = item["keys"]
+        task = Sent(
+            item["id"], item["type"], item["release"], item["status"], "".join(keys[-1:]),
+            tuple(sys.intern(key) for key in keys if key.startswith(MARKS) and key.endswith("A")),
+            item.get("any_release", False), item.get("finished_ms", float("inf")) / 1000,
+        )
+        self.tasks.add(task)
+        if task.status == "PENDING":
+            self.queued[task] = None
+        for position, key in enumerate(keys):
+            place = task, position
+            self.exact.setdefault(key[:HALF], place)  # an older task has failed, or left the call out
+            if self.loose.setdefault(key[HALF:], place)[0].status != "SUCCESS" and task.status == "SUCCESS":
+                self.loose[key[HALF:]] = place
+
+    def numbered(self, description: bytes) -> str:
+        """Returns a digest of a description, and of how often this start has had it."""
         digest = hashlib.sha256(b"%r %r %s" % (self.cell, process_path(), description)).digest()[:16]
         with self.lock:
             number = self.seen[digest] = self.seen.get(digest, 0) + 1
         return key_of(b"%s%d" % (digest, number))
 
-    def find(self, key: str, type: str, release: Optional[str]) -> Optional[Tuple[Sent, int]]:
-        """Returns the task that has a call, and the call's position. Whoever may submit any task as this user can
-        choose its keys, so the task must also have run the same code. release is None for an installed pack."""
-        place = self.places.get(key)
-        return place if place and place[0].type == type and release in (None, place[0].release) else None
+    def basis(self, key: object, make: Callable[[], Any]) -> Any:
+        if len(self.bases) > MAX_BASES:
+            self.bases = {}
+        return self.bases.get(key) or self.bases.setdefault(key, make())
+
+    def draft(self, basis: Any, call: bytes, paths: Set[str], weight: int, type: str, release: Optional[str]) -> Draft:
+        """Numbers the next call. call describes its function and its arguments, and paths are those in them."""
+        exact, loose = self.numbered(basis.digest.encode() + call), self.numbered(b"loose " + call)
+        return Draft(basis, exact, loose, files_at(paths | basis.paths), weight, type, release)
+
+    def key_for(self, draft: Draft, origins: Sequence[str] = ()) -> str:
+        """Returns the key of a call, and adds its earlier task to places. origins name the results that it takes."""
+        def exact(files: List[FileState]) -> str:
+            return key_of(ascii((draft.exact, sorted(file[1:] for file in files), *origins)).encode())[:HALF]
+
+        def find(index: Dict[str, Place], half: str) -> Optional[Place]:
+            return index[half] if half in index and draft.accepts(index[half][0]) else None
+
+        files = draft.files
+        key = exact(files) + key_of(" ".join([draft.loose, *origins]).encode())[HALF:]
+        place = find(self.exact, key[:HALF]) or find(self.exact, draft.old[:HALF])
+        similar = find(self.loose, key[HALF:])
+        for count in range(1, min(len(files), MAX_OUTPUTS) + 1) if similar and not place else ():
+            found = find(self.exact, exact(files[count:]))  # the newest files may be what the call has written
+            place = place or (found if found and files[0].changed <= found[0].finished + 0.001 else None)
+        if self.takes_any and similar and not (place and place[0].status == "SUCCESS"):
+            place = similar
+        if place is None:
+            self.note_miss(draft, similar[0] if similar else None)
+            return key
+        with self.lock:
+            self.queued.pop(place[0], None)
+        if place[0] not in self.withdrawn or not is_revoked(self.withdrawn[place[0]]):
+            self.places[key] = place
+        return key
 
     def forget(self, key: str) -> None:
         self.places.pop(key, None)
 
-    def cancel_outdated(self, queue: Any, type: str, release: Optional[str]) -> None:
-        """Cancels the tasks that run a function in another version of the program: they would only be in the way. Only
-        the first call tells, because the script of an Executor grows with the functions that it gets."""
-        pack = type.partition(".")[0] + "."
-        if release is None or pack in self.checked:
+    def note_miss(self, draft: Draft, similar: Optional[Sent]) -> None:
+        """Notes why a call has no earlier task, and withdraws the queued tasks of other versions of its function. They
+        would only be in the way. similar had the same arguments."""
+        basis, marks = draft.basis, similar and similar.marks
+        if similar and similar.status == "SUCCESS":
+            files = ["the file " + file.path for file in draft.files if file.changed > similar.finished]
+            self.note_unused(draft.weight, *(basis.changes(marks) + files or ["the program or one of its files"]))
+        if not self.queued or self.takes_any or (basis.digest, marks) in self.compared:
             return
-        self.checked.add(pack)
-        same_type = [task for task in self.tasks if task.type == type]
-        if same_type and all(task.release != release for task in self.tasks):
-            display.say("pytasks: the code has changed, so the run %s cannot use its earlier results" % self.name)
-            unfinished = [TaskFuture(queue, id=task.id) for task in same_type if task.status not in FINAL]
-            if unfinished:
-                cancel.cancel(unfinished)
+        with self.lock:
+            self.compared.add((basis.digest, marks))
+            outdated = {
+                task: TaskFuture(self.queue, id=task.id) for task in reversed(self.queued)
+                if task.type == draft.type and task.marks != basis.keys and task not in self.withdrawn
+                and (task.marks == marks or draft.release not in (None, task.release))
+            }
+            self.withdrawn.update(outdated)
+        cancel.cancel(outdated.values(), only_unstarted=True)
+
+    def note_unused(self, count: int, *changes: str) -> None:
+        """Notes that earlier results were not used because something has changed, such as "the file data.csv"."""
+        with self.lock:
+            self.unused += count
+            self.changes.update(dict.fromkeys(changes))
+
+    def reason(self) -> str:
+        names = list(self.changes)
+        names[MAX_NAMED:] = ["%d more" % len(names[MAX_NAMED:])] if names[MAX_NAMED:] else []
+        what = names[0] + " has" if len(names) == 1 else "%s and %s have" % (", ".join(names[:-1]), names[-1])
+        return "because %s changed. To take the earlier results anyway, set %s=any" % (what, OPTION)
+
+    def warn(self) -> None:
+        """Speaks before hours of work are repeated."""
+        if self.changes and not self.has_warned:
+            self.has_warned = True
+            display.say("pytasks: the run %s computes calls again, %s" % (self.name, self.reason()))
+
+    def say(self, reused: int) -> None:
+        """Prints the line about this start, if the run had earlier tasks."""
+        text = "pytasks: the run %s reused %d result%s" % (self.name, reused, "s" * (reused != 1))
+        if self.changes:
+            text += ", but not %d more, %s" % (self.unused, self.reason())
+        elif not reused and (self.replaced or not all(task.any_release and task.marks for task in self.tasks)):
+            text += ": the earlier calls have failed, or had other arguments, other secrets or another release"
+        elif not reused:
+            text += ": the earlier calls have not succeeded, or had other functions or arguments"
+        if self.tasks or self.replaced:
+            display.say(text)
+
+
+def is_revoked(future: Any) -> bool:
+    """Settles the race between a call that wants a queued task, and the thread that withdraws it."""
+    with contextlib.suppress(ClusterError):
+        return bool(future._withdraw() or future.info()["status"] == "REVOKED")
+    return True

@@ -28,9 +28,11 @@ from .output import Output
 TICK = 0.5  # how often the thread looks at the runs, in seconds
 EVERY = 1.0  # between two requests of the same kind, in seconds
 STALLED = 5.0  # after so many seconds without an outcome, the display says why
+WARN_AFTER = 3.0  # a shorter run says only at its end that it has computed calls again, in seconds
 ASK_AGAIN = 15.0  # whether a cluster has runs, in seconds
 
 asked: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()  # when it said no; infinite after a yes
+unsaid: List[Run] = []  # the named runs that have yet to say what they have reused
 
 
 def cluster_has_runs(nodes: Any) -> bool:
@@ -77,6 +79,9 @@ class Run(Meter):
         self.abandoned: List[Any] = []  # the futures of dropped maps, until it is clear that Ctrl-C was not the reason
         if resumes:
             self.earlier = Earlier(nodes, self.path, name)
+            unsaid.append(self)
+            if shell() is not None and say_reused not in shell().events.callbacks["post_run_cell"]:
+                shell().events.register("post_run_cell", say_reused)
         is_program = Nodes.eager is None and not runtime.current().id  # the calls of a task join the run of that task
         self.is_remote = self.reports = resumes or is_program and cluster_has_runs(nodes)
         if self.is_remote:
@@ -277,6 +282,8 @@ class Tracker:
         if self.runs[run] != ended:
             self.runs[run], run.moved_at, run.why = ended, now, ""
         is_old = now - run.began >= TICK
+        if run.earlier is not None and now - run.began >= WARN_AFTER and run.is_busy():
+            run.earlier.warn()
         if is_old and now - run.reported_at >= EVERY and run.is_open and run.is_due():
             run.report()
         if run.output is not None and run.is_open:
@@ -311,6 +318,15 @@ def end_all() -> None:
         if run.abandoned or run.is_busy():
             run.keeps_tasks(isinstance(getattr(sys, "last_value", None), KeyboardInterrupt))
         run.end()
+    say_reused()
+
+
+def say_reused(result: object = None) -> None:
+    """Runs at the end of the program, or of a cell."""
+    while unsaid:
+        run = unsaid.pop(0)
+        if run.earlier is not None and run.process == os.getpid() and run.added:
+            run.earlier.say(run.reused)
 
 
 if hasattr(os, "register_at_fork"):  # not on Windows

@@ -173,6 +173,8 @@ class Files:
 class Pack:
     """The code of a pack, in parts."""
 
+    known: Mapping[str, Sight] | None = None  # replaces MODULES
+
     def __init__(self, files: Files, package: str, script: str) -> None:
         self.files = files
         trees = {path: tree for path, tree in ((path, files.parse(path)) for path in files.sources) if tree}
@@ -183,18 +185,18 @@ class Pack:
         whole = [
             Part(path, node) for path, tree in trees.items() for node in statements(tree.body[has_docstring(tree):])
         ]
-        names = Names(files, package, script, [part.uses for part in whole])
+        names = self.names = Names(files, package, script, [part.uses for part in whole])
         self.definitions = Definitions(names.imported, names.assigned)
         self.parts: list[Part] = []
         self.by_name: dict[str, list[Part]] = {}
         for part in whole:
-            if part.path in files.imported and isinstance(part.node, ast.stmt):
-                part.name, effects = self.definitions.split(part.node)
+            if part.path in files.imported:
+                part.name, effects = self.split(part)
                 self.parts += [Part(part.path, effect) for effect in effects]
             self.parts.append(part)
         has_lookups = "__getattr__" in names.assigned  # a module with this function notices what others import from it
         for part in self.parts:
-            part.sight = sight_of(part.uses, names.imported, names.modules)
+            part.sight = self.sight(part)
             if not self.unread.isdisjoint(part.uses.names):
                 part.sight = Sight.SOURCE
             # This import has worked, and whoever uses what it imports has the same names in their own code.
@@ -205,6 +207,12 @@ class Pack:
             self.by_name.setdefault(part.name, []).append(part)
         self.always = self.reach({"", ENTRY}, set())
         self.has_binaries = any(path.endswith(BINARY_MODULES) for path in files.paths)
+
+    def split(self, part: Part) -> tuple[str, list[ast.AST]]:
+        return self.definitions.split(part.node) if isinstance(part.node, ast.stmt) else ("", [])
+
+    def sight(self, part: Part) -> Sight:
+        return sight_of(part.uses, self.names.imported, self.names.modules, self.known or MODULES)
 
     def reach(self, names: set[str], known: set[str]) -> set[str]:
         """Returns the names of the definitions that some names lead to, with known, which it does not follow again."""
@@ -416,7 +424,9 @@ SPECIAL_NAMES = {
 LOG_FIELDS = _names("lineno pathname")  # in the text of a format
 
 
-def sight_of(uses: Uses, imported: Mapping[str, AbstractSet[str]], modules: AbstractSet[str]) -> Sight:
+def sight_of(
+    uses: Uses, imported: Mapping[str, AbstractSet[str]], modules: AbstractSet[str], known: Mapping[str, Sight]
+) -> Sight:
     """Returns what some code can see. imported says what the names in the pack stand for that come from outside, such
     as {"np": {"numpy"}}, with "*" for star imports. modules has the names that stand for the pack's own modules."""
     found = [Sight.SOURCE for _ in uses.variables & BUILTINS]
@@ -426,9 +436,9 @@ def sight_of(uses: Uses, imported: Mapping[str, AbstractSet[str]], modules: Abst
     read = uses.variables | uses.attributes | uses.words
     found += [SPECIAL_NAMES.get(name, Sight.SOURCE) for name in read if SPECIAL.fullmatch(name)]
     for chain in uses.chains:
-        found += [module_sight(".".join((source, *chain))) for source in stars]
+        found += [module_sight(".".join((source, *chain)), known) for source in stars]
         for i, name in enumerate(chain):
-            found += [module_sight(".".join((source, *chain[i + 1:]))) for source in imported.get(name, ())]
+            found += [module_sight(".".join((source, *chain[i + 1:])), known) for source in imported.get(name, ())]
         if chain[-1] in modules:  # whoever gets a module can look at all of it
             found.append(Sight.CODE)
     if "__del__" in uses.assigned:  # even a variable that nobody reads keeps an object alive
@@ -438,11 +448,11 @@ def sight_of(uses: Uses, imported: Mapping[str, AbstractSet[str]], modules: Abst
     return max(found, default=Sight.NAMES)
 
 
-def module_sight(name: str) -> Sight:
+def module_sight(name: str, known: Mapping[str, Sight]) -> Sight:
     """Returns the sight of something that is not in the pack, such as "os.path.join"."""
-    while name and name not in MODULES:
+    while name and name not in known:
         name = name.rpartition(".")[0]
-    return MODULES.get(name, Sight.CODE)
+    return known.get(name, Sight.CODE)
 
 
 # ---- The names that some code uses ----

@@ -1,0 +1,158 @@
+"""Digests of values that are the same in every start of a program, on every machine.
+
+The pickle that travels will not do. It has the order of sets, the lines of lambdas and the place of the folder, and it
+depends on which strings are the same object."""
+
+from __future__ import annotations
+
+import contextlib
+import functools
+import hashlib
+import os
+import pathlib
+import pickle
+import sys
+import types
+from typing import Any, Mapping
+
+from .._base import runtime
+from .._base.notices import tell
+from .._engine.future import Future
+from .._program.reach import attributes_of, closure_of, read_code, sources_of
+from .._program.values import reference_to
+from .._values.files import File
+
+LARGE = 2000  # a value with so many items has a digest of its own, which the calls that share it compute once
+MAX_PATH = 4096
+HEAP_TYPE = 1 << 9  # the flag of classes that are not built in
+NUMBERS = frozenset((type(None), bool, int, float))
+SIZED = frozenset((str, bytes, list, tuple, dict, set, frozenset))
+OF_PYTHON = ("__dict__", "__firstlineno__", "__slotnames__", "__weakref__", "_abc_impl")  # in the __dict__ of a class
+
+
+class Summary:
+    """The digest of a value, and what else the value brings into a call."""
+
+    def __init__(self, digest: bytes = b"") -> None:
+        self.digest = digest  # without the compiled code, which counts as a part of the program
+        self.named: dict[int, Any] = {}  # its functions, classes and modules, by id
+        self.compiled: list[types.CodeType] = []  # of those that travel without source
+        self.paths: set[str] = set()  # its absolute paths outside of the folder
+
+    def take(self, *others: Summary) -> Summary:
+        """Adds everything of other summaries but their digests."""
+        for other in others:
+            self.named.update(other.named)
+            self.compiled += other.compiled
+            self.paths |= other.paths
+        return self
+
+
+def summarize(
+    value: Any, inputs: Mapping[Any, int] = {}, shared: dict[int, Any] | None = None, find_cloudpickle: Any = None
+) -> Summary:
+    """inputs has the positions of the futures that are inputs. shared has the ids of objects that do not change, and
+    keeps their summaries."""
+    for find in lambda: pickle.Pickler, lambda: find_cloudpickle().CloudPickler:
+        with contextlib.suppress(Exception):
+            return Reader(find(), inputs, shared or {}).read(value)
+    tell("some calls cannot be resumed, because their values cannot be compared with those of another start")
+    return Summary(os.urandom(16))
+
+
+class Reader:
+    """Pickles a value into a hash, with stand-ins for the objects whose pickles vary."""
+
+    def __init__(self, pickler: Any, inputs: Mapping[Any, int], shared: dict[int, Any] | None) -> None:
+        """shared is None inside of a large value."""
+        self.pickler, self.inputs, self.shared, self.summary = pickler, inputs, shared, Summary()
+        self.texts: dict[Any, Any] = {}
+        self.stand_ins: dict[int, tuple[Any, Any]] = {}  # by id; each after its object, so that the id stays taken
+
+    def read(self, value: Any) -> Summary:
+        sha256 = hashlib.sha256()
+        writer = with_stand_ins(self.pickler)(
+            types.SimpleNamespace(write=sha256.update), 5, buffer_callback=lambda buffer: sha256.update(buffer.raw()))
+        writer.reader = self
+        writer.dump(value)
+        self.summary.digest = sha256.digest()
+        return self.summary
+
+    def replace(self, obj: Any) -> Any:
+        if type(obj) is str and len(obj) < MAX_PATH:
+            return self.texts.get(obj) or self.texts.setdefault(obj, self.without_place(obj))
+        if id(obj) not in self.stand_ins:
+            stand_in = self.stand_in(obj)
+            if stand_in is None:
+                return None
+            self.stand_ins[id(obj)] = obj, stand_in
+        return self.stand_ins[id(obj)][1]
+
+    def without_place(self, text: str) -> str:
+        if os.path.isabs(text):
+            for root in list(runtime.folders):
+                if (text + "/").startswith(root + "/"):
+                    return "\0folder" + text[len(root):]
+            self.summary.paths.add(text)
+        return text
+
+    def stand_in(self, obj: Any) -> list[Any] | None:
+        cls = type(obj)
+        is_table = cls.__name__ in ("ndarray", "DataFrame") and cls.__module__.startswith(("numpy", "pandas"))
+        if self.shared is not None and (len(obj) if cls in SIZED else obj.size if is_table else 0) >= LARGE:
+            large = self.shared.get(id(obj)) or Reader(self.pickler, self.inputs, None).read(obj)
+            if id(obj) in self.shared:
+                self.shared[id(obj)] = large
+            self.summary.take(large)
+            return ["large", large.digest.hex()]
+        if cls in (set, frozenset):
+            return [cls.__name__, *sorted(obj, key=rank)]
+        if cls is File:
+            return ["file", obj.name, obj.sha256 or os.urandom(16)]
+        if issubclass(cls, Future):
+            return ["input", self.inputs[obj]] if obj in self.inputs else ["result", obj.result()]
+        if issubclass(cls, pathlib.PurePath) and cls.__module__.startswith("pathlib"):
+            return [cls.__name__, str(obj)]
+        is_code = issubclass(cls, (type, types.FunctionType, types.ModuleType))
+        if is_code or callable(obj) and reference_to(obj) and not hasattr(obj, "__self__"):
+            self.summary.named[id(obj)] = obj
+        return self.describe_code(obj) if is_code else None
+
+    def describe_code(self, obj: Any) -> list[Any]:
+        if isinstance(obj, types.ModuleType):
+            return ["module", obj.__name__]
+        name = ["code", obj.__module__, obj.__qualname__]
+        is_typed = obj.__module__ == "__main__" and not any(sources_of(vars(sys.modules["__main__"])))  # python -c
+        if reference_to(obj) and not is_typed or isinstance(obj, type) and not obj.__flags__ & HEAP_TYPE:
+            return name
+        if isinstance(obj, type):
+            return [*name, type(obj), obj.__bases__, [item for item in vars(obj).items() if item[0] not in OF_PYTHON]]
+        self.summary.compiled.append(obj.__code__)
+        scope = obj.__globals__
+        has_module = attributes_of(sys.modules.get(scope.get("__name__"))) is scope  # or its globals travel with it
+        used = [] if has_module else [scope.get(chain[0]) for chain in read_code(obj.__code__)[0]]
+        return [*name, obj.__defaults__, obj.__kwdefaults__, vars(obj), list(closure_of(obj)), used]
+
+
+@functools.lru_cache(maxsize=None)
+def with_stand_ins(pickler: type) -> Any:
+    def persistent_id(self: Any, obj: Any) -> Any:
+        return None if type(obj) in NUMBERS else self.reader.replace(obj)
+
+    return type("Pickler", (pickler,), {"persistent_id": persistent_id})
+
+
+def rank(item: Any) -> str:
+    """Orders the items of a set. An order that varies only makes a call run again."""
+    return repr(sorted(map(rank, item)) if type(item) is frozenset else item)
+
+
+def without_lines(code: Any) -> Any:
+    """Describes compiled code, or one of its constants, apart from where it was written."""
+    if not isinstance(code, types.CodeType):
+        return rank(code)
+    return (
+        code.co_code, code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars, code.co_flags,
+        code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, getattr(code, "co_exceptiontable", b""),
+        list(map(without_lines, code.co_consts)),
+    )
