@@ -9,6 +9,7 @@ import (
 	"google.golang.org/protobuf/encoding/protowire"
 
 	"pytasks/fsm/internal/record"
+	"pytasks/fsm/internal/runs"
 	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
 )
@@ -63,8 +64,8 @@ func (h *holdings) side(pinned bool) *holding {
 // ownerResults are the finished tasks of one user.
 type ownerResults struct {
 	holdings
-	// sinceMs is where a purge starts to look for them: tables.BucketFinished has no earlier record of this user.
-	// It only saves time, and may differ between nodes.
+	// sinceMs is where a purge starts to look for them: tables.BucketFinished has no earlier record of this user,
+	// except in archives. It only saves time, and may differ between nodes.
 	sinceMs int64
 }
 
@@ -282,12 +283,16 @@ type finishedKey struct {
 	// have those of one holder, so a purge can pass over them without reading any task.
 	mixed bool
 	holder
+	run *runs.Entry // whose archive has the record, if any; parseFinishedKey cannot tell
 }
 
 const mixedKeyLen = 16
 
 func (k *finishedKey) bytes() []byte {
 	key := make([]byte, 0, mixedKeyLen+1+len(k.workflow)+len(k.owner))
+	if k.run != nil {
+		key = archivePrefix(k.run)
+	}
 	key = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(key, uint64(k.ms)), k.index)
 	switch {
 	case k.mixed:
@@ -301,6 +306,9 @@ func (k *finishedKey) bytes() []byte {
 }
 
 func parseFinishedKey(key []byte) (k finishedKey, err error) {
+	if isArchiveKey(key) {
+		key = key[archivePrefixLen:]
+	}
 	if len(key) < mixedKeyLen || len(key) > mixedKeyLen && len(key) <= mixedKeyLen+int(key[mixedKeyLen]) {
 		return k, store.Damaged("the finished tasks have a record with the key %x", key)
 	}
@@ -325,6 +333,10 @@ func (a *applier) fileFinished(r *result, task Key, ms int64, index uint64) {
 	if a.byHolder {
 		key.holder = r.holder
 	}
+	a.fileAt(key, r, task)
+}
+
+func (a *applier) fileAt(key finishedKey, r *result, task Key) {
 	i := len(a.finishedRecords) - 1 // most tasks belong with the one before them
 	for i >= 0 && a.finishedRecords[i].key != key {
 		i--
@@ -444,10 +456,10 @@ func (f *fairLimits[O]) exceeded() bool {
 // isOver reports whether a user still has too much.
 func (f *fairLimits[O]) isOver(owner string) bool {
 	o := f.owners[owner]
-	return o != nil && slices.ContainsFunc(f.limits, func(l fairLimit[O]) bool {
-		return uint64(*l.total) > l.max && l.amount(o) > l.level
-	})
+	return o != nil && slices.ContainsFunc(f.limits, func(l fairLimit[O]) bool { return l.isOver(o) })
 }
+
+func (l fairLimit[O]) isOver(o *O) bool { return uint64(*l.total) > l.max && l.amount(o) > l.level }
 
 // over returns the users who have too much.
 func (f *fairLimits[O]) over() map[string]*O {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"iter"
+	"maps"
 	"slices"
 
 	"pytasks/fsm/internal/record"
@@ -20,7 +21,7 @@ import (
 // see flushIfNeeded. The outcome's Count tells the leader whether there may be more to delete.
 func (a *applier) purge(c *Purge) (*Outcome, error) {
 	var most uint32
-	a.runs.Purge(c.FinishedBeforeMs)
+	a.runs.Purge(c.FinishedBeforeMs, c.RunsBeforeMs == 0)
 	err := a.view(func(tx store.Tx) error {
 		for _, purge := range []func(store.Tx, *Purge) (uint32, error){
 			a.purgeTasks, a.purgeKeys, a.audit.Purge, a.purgeUploads, a.purgeEvents,
@@ -60,13 +61,16 @@ func (a *applier) purgeTasks(tx store.Tx, c *Purge) (seen uint32, err error) {
 		err = p.deleteOldest()
 		return p.seen, err
 	}
+	if err = p.deleteExpiredRuns(); err != nil {
+		return p.seen, err
+	}
 	if err = p.deleteAged(p.limits()); err != nil || !exceeds(p.Purge, a.finished.total.kept.usage()) {
 		return p.seen, err
 	}
 	if a.finished.mixed > 0 || a.splitMixed {
 		err = p.split()
 	} else {
-		err = p.deleteExcess(p.limits())
+		err = p.makeRoom(p.limits())
 	}
 	return p.seen, err
 }
@@ -94,7 +98,7 @@ func (p *taskPurge) limits() *fairLimits[ownerResults] {
 func (p *taskPurge) each(fromMs int64, visit func(at *finishedKey, val []byte) (bool, error)) (int64, error) {
 	cur := p.tx.Bucket(tables.BucketFinished).Cursor()
 	var at finishedKey
-	for k, val := cur.Seek(tables.U64(uint64(fromMs))); k != nil; k, val = cur.Next() {
+	for k, val := cur.Seek(tables.U64(uint64(fromMs))); k != nil && !isArchiveKey(k); k, val = cur.Next() {
 		if p.gone[string(k)] {
 			continue
 		}
@@ -144,16 +148,18 @@ func (p *taskPurge) deleteAged(limits *fairLimits[ownerResults]) error {
 }
 
 // deleteExcess deletes the oldest tasks of the users who have most, until the rest is within the limits.
-func (p *taskPurge) deleteExcess(limits *fairLimits[ownerResults]) error {
+// It stops at the time beforeMs, and leaves out the spared users.
+func (p *taskPurge) deleteExcess(limits *fairLimits[ownerResults], beforeMs int64, spared map[string]bool) error {
 	over, fromMs := limits.over(), int64(never)
+	maps.DeleteFunc(over, func(name string, _ *ownerResults) bool { return spared[name] })
 	for _, o := range over {
 		fromMs = min(fromMs, o.sinceMs)
 	}
 	untilMs, err := p.each(fromMs, func(at *finishedKey, val []byte) (bool, error) {
-		if !limits.isOver(at.owner) {
-			return limits.exceeded(), nil
+		if !limits.isOver(at.owner) || spared[at.owner] {
+			return at.ms < beforeMs && limits.exceeded(), nil
 		}
-		if p.isHeld(at) {
+		if at.ms >= beforeMs || p.isHeld(at) {
 			return false, nil
 		}
 		o := over[at.owner]
@@ -174,7 +180,7 @@ func (p *taskPurge) deleteYoung(at *finishedKey, val []byte) error {
 }
 
 // delete removes a record of tables.BucketFinished and deletes its tasks, except for those that count as finished
-// at keepSince or later. It files these again, at the time againMs.
+// at keepSince or later. It files these again, at the time againMs. Those that a run keeps go to its archive.
 func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64) error {
 	err := p.remove(at, val, func(t *Task) error {
 		w, err := p.workflows.of(p.applier, t)
@@ -183,6 +189,9 @@ func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64
 		}
 		keep := needsTasks(w, keepSince) || p.index.awaitedID(t) != nil
 		if !keep {
+			if p.archive(t, *at, keepSince == never) {
+				return nil
+			}
 			if keep, err = p.purgeOutcome(t, keepSince > p.now); err != nil {
 				return err
 			}
@@ -194,6 +203,9 @@ func (p *taskPurge) delete(at *finishedKey, val []byte, keepSince, againMs int64
 		}
 		if bytes.Equal(w.GetLastTask(), t.Key) {
 			p.mem.Workflows.Put(Key(w.Key), nil)
+		}
+		if keepSince == never && p.RunsBeforeMs != 0 {
+			p.runs.CountDeleted(t)
 		}
 		p.forgetTask(t)
 		return nil
@@ -233,6 +245,7 @@ func (p *taskPurge) remove(at *finishedKey, val []byte, f func(*Task) error) err
 	return eachFinished(val, func(key Key, status Status, size int64) error {
 		p.seen++
 		if skip, err := p.skipDeleted(p.tx, key, status, size); skip || err != nil {
+			p.runs.CountArchived(at.run, -1, size, nil)
 			return err
 		}
 		t, err := p.task(key)
@@ -242,6 +255,7 @@ func (p *taskPurge) remove(at *finishedKey, val []byte, f func(*Task) error) err
 		if t == nil {
 			return store.Damaged("finished task %s has no record", key)
 		}
+		p.runs.CountArchived(at.run, -1, size, t)
 		return f(t)
 	})
 }

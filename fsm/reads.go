@@ -278,7 +278,7 @@ func (s *State) Oldest() (finishedMs, keyMs int64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	_ = s.view(func(tx store.Tx) error {
-		if k, _ := tx.Bucket(tables.BucketFinished).Cursor().First(); k != nil {
+		if k, _ := tx.Bucket(tables.BucketFinished).Cursor().First(); k != nil && !isArchiveKey(k) {
 			finishedMs = int64(tables.ReadU64(k[:8]))
 		}
 		if k, _ := tx.Bucket(tables.BucketKeyExpiry).Cursor().First(); k != nil {
@@ -286,7 +286,7 @@ func (s *State) Oldest() (finishedMs, keyMs int64) {
 		}
 		return nil
 	})
-	if runMs := s.runs.Oldest(); runMs != 0 && (finishedMs == 0 || runMs < finishedMs) {
+	if runMs := s.runs.Oldest(s.Level() < Level5); runMs != 0 && (finishedMs == 0 || runMs < finishedMs) {
 		finishedMs = runMs
 	}
 	return finishedMs, keyMs

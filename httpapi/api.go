@@ -54,6 +54,8 @@ type Options struct {
 
 	// Runs reads runs. nil means that there are no routes for them; otherwise State and Do are required.
 	Runs Runs
+	// KeepRuns is how long the leader keeps a named run after its last change. With 0, runs do not say it.
+	KeepRuns time.Duration
 
 	// Environments stores the Python packages of callers. nil means that the node refuses them.
 	Environments Environments
@@ -193,7 +195,7 @@ func New(o Options) http.Handler {
 	}
 	w := &flows.API{API: t, Workflows: o.Workflows, State: o.State}
 	if o.Runs != nil {
-		s.Add(&runs.API{API: t, Runs: o.Runs})
+		s.Add(&runs.API{API: t, Runs: o.Runs, Keep: o.KeepRuns})
 	}
 	s.Add(
 		w, t,

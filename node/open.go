@@ -158,6 +158,7 @@ func (n *Node) openScheduler() error {
 		Packs:        n.catalog.Keys,
 		Schedules:    n.planner,
 		KeepFinished: cfg.KeepFinished, MaxFinished: cfg.MaxFinished, MaxFinishedBytes: cfg.MaxFinishedBytes,
+		KeepRuns:     cfg.KeepRuns,
 		MaxFileBytes: cfg.MaxFileBytes,
 		MaxKeys:      cfg.MaxIdempotencyKeys, MaxKeyBytes: cfg.MaxIdempotencyBytes,
 		KeepAudit: cfg.KeepAudit, MaxAuditBytes: cfg.MaxAuditBytes,

@@ -96,9 +96,10 @@ func (t *term) nextPurge() *fsm.Purge {
 	finished, key := t.state.Oldest()
 	_, upload := t.state.FileUsage()
 	audit, _ := t.state.AuditUsage()
+	runs, hasRuns := t.cfg.State.(interface{ HasExpiredRun(beforeMs int64) bool }) // as fsm.State has
 	before := func(ms, limit int64) bool { return ms != 0 && ms < limit }
 	if before(finished, p.FinishedBeforeMs) || before(key, now+1) || before(upload, now+1) ||
-		before(audit, p.AuditBeforeMs) || t.exceeds(p) {
+		before(audit, p.AuditBeforeMs) || t.exceeds(p) || hasRuns && runs.HasExpiredRun(p.RunsBeforeMs) {
 		return p
 	}
 	return nil
@@ -115,6 +116,9 @@ func (t *term) configuredPurge() *fsm.Purge {
 	if t.state.Level() >= fsm.Level2 {
 		p.MaxKeys, p.MaxKeyBytes = uint64(t.cfg.MaxKeys), uint64(t.cfg.MaxKeyBytes)
 		p.MaxFileBytes, p.MaxEventBytes = uint64(t.cfg.MaxFileBytes), uint64(t.cfg.MaxEventBytes)
+	}
+	if t.state.Level() >= fsm.Level5 {
+		p.RunsBeforeMs = now - max(t.cfg.KeepRuns, t.cfg.KeepFinished).Milliseconds()
 	}
 	if t.cfg.KeepAudit > 0 {
 		// Clocks that are ahead for a moment must not delete anything.

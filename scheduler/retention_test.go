@@ -239,3 +239,21 @@ func TestUnusedEnvironmentsAreRemoved(t *testing.T) {
 		}
 	})
 }
+
+func TestNamedRunsAreKeptLonger(t *testing.T) {
+	serve(t, Config{KeepFinished: time.Minute, KeepRuns: time.Hour}, nil, func(t *testing.T, r *reign) {
+		r.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level5}}})
+		start := &fsm.RunReport{Name: "r", StartId: 1, Program: &fsm.RunProgram{}}
+		r.do(&fsm.Command{Kind: &fsm.Command_RunReport{RunReport: start}})
+		for _, want := range []bool{true, false} {
+			r.end()
+			time.Sleep(40 * time.Minute)
+			r.lead()
+			time.Sleep(10 * upkeepEvery)
+			synctest.Wait()
+			if _, err := r.state.Run("", "r"); (err == nil) != want {
+				t.Errorf("got %v, want the run to be kept: %t", err, want)
+			}
+		}
+	})
+}

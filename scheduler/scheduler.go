@@ -58,6 +58,8 @@ type Config struct {
 	Schedules Schedules
 	// KeepFinished is how long finished tasks are kept. 0 means 24 hours.
 	KeepFinished time.Duration
+	// KeepRuns is how long a named run and its tasks are kept after its last change. Less than KeepFinished means that.
+	KeepRuns time.Duration
 	// MaxFinished and MaxFinishedBytes limit the finished tasks, and separately those that unfinished
 	// workflows keep. The users who have most lose their oldest. 0 means 1,000,000 tasks and 4 GiB.
 	MaxFinished      int

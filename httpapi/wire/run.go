@@ -33,6 +33,10 @@ type Run struct {
 	Left      float64   `json:"seconds_left,omitempty" doc:"An estimate. Absent unless it runs, and the total is known."`
 	Pending   string    `json:"pending_reason,omitempty" doc:"Why nothing runs although calls wait. Lists have it only for stopped runs."`
 	Usage     Usage     `json:"usage" doc:"The sums of its finished tasks; peak_memory is the highest."`
+
+	KeptUntil    time.Time `json:"kept_until,omitzero" doc:"Until when a named run and its results stay, if there is room. Each change of the run moves it. Absent for other runs, and below cluster level 5."`
+	Fetched      bool      `json:"fetched,omitempty" doc:"Its user has all results, so they are not the last to go when room is short."`
+	DeletedEarly int       `json:"deleted_early,omitempty" doc:"How many tasks of a named run were deleted before kept_until, to make room."`
 }
 
 // RunCounts are the numbers of a run. The tasks of an Executor contain many calls, and each of these counts.
@@ -80,6 +84,7 @@ type RunReport struct {
 	Uploading float64 `json:"uploading_seconds,omitempty" doc:"How long it has uploaded arguments."`
 
 	Correction *RunCorrection `json:"correction,omitempty" doc:"Needs cluster level 5."`
+	Fetched    bool           `json:"fetched,omitempty" doc:"The user has all results of this named run. Without other fields, the last report stays. Ignored while the run has unfinished tasks, and below cluster level 5. A new start or task takes it back."`
 }
 
 // RunCorrection is what to add to the counts of the calls, after the program has taken some out of their tasks.

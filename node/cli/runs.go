@@ -156,6 +156,12 @@ func (c *cli) showRunDetails(ctx context.Context, api *client.Client, r *wire.Ru
 		{"peak memory", used.Memory},
 		{"bottleneck", cmp.Or(timeline.Bottleneck, &wire.Bottleneck{}).Text},
 	})
+	if !r.KeptUntil.IsZero() {
+		table.Row("kept until", r.KeptUntil.Local().Format(time.DateTime)+map[bool]string{false: ", not fetched yet"}[r.Fetched])
+	}
+	if r.DeletedEarly > 0 {
+		table.Row("deleted early", plural(r.DeletedEarly, "task")+", to make room")
+	}
 	for _, note := range timeline.Notes {
 		table.Row("note", note)
 	}

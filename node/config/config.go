@@ -82,6 +82,9 @@ type Config struct {
 	UpgradeDelay time.Duration
 	// KeepFinished is how long to keep finished tasks. Default: 24h.
 	KeepFinished time.Duration
+	// KeepRuns is how long to keep a named run and its tasks after its last change. Less than KeepFinished means that.
+	// Default: 720h.
+	KeepRuns time.Duration
 	// MaxFinished is how many finished tasks to keep. Default: 1,000,000.
 	MaxFinished int
 	// MaxFinishedBytes is how many bytes of finished tasks to keep. Default: 4 GiB.
@@ -261,6 +264,7 @@ func Default() Config {
 		LogFormat:           "text",
 		DrainTimeout:        30 * time.Second,
 		UpgradeDelay:        24 * time.Hour,
+		KeepRuns:            30 * 24 * time.Hour,
 		KeepFinished:        24 * time.Hour,
 		MaxFinished:         1_000_000,
 		MaxFinishedBytes:    4 << 30,

@@ -62,6 +62,7 @@ func Options(c *Config) []Option {
 			&c.UpgradeDelay},
 		{"drain-timeout", "", "how long running tasks may take to finish when the node stops", &c.DrainTimeout},
 		{"keep-finished", "", "how long to keep finished tasks", &c.KeepFinished},
+		{"keep-runs", "", "how long to keep the results of a named run, at least --keep-finished", &c.KeepRuns},
 		{"max-finished", "", "how many finished tasks to keep", &c.MaxFinished},
 		{"max-finished-bytes", "", "size limit for finished tasks", &c.MaxFinishedBytes},
 		{"max-finished-file-bytes", "", "size limit for the files of finished tasks", &c.MaxFileBytes},

@@ -1763,11 +1763,13 @@ func (x *Resume) GetCode() []byte {
 
 // RunReport stores what only the program of the actor's run knows. It creates the run if necessary.
 type RunReport struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
-	StartId       uint64                 `protobuf:"fixed64,2,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"` // random; unless it is 0 or the run has it already, the run starts again
-	AgeMs         int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`        // how long ago the program began the run
-	Program       *RunProgram            `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
+	state   protoimpl.MessageState `protogen:"open.v1"`
+	Name    string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	StartId uint64                 `protobuf:"fixed64,2,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"` // random; unless it is 0 or the run has it already, the run starts again
+	AgeMs   int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`        // how long ago the program began the run
+	Program *RunProgram            `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
+	// The user has all results. It is ignored while the run has unfinished tasks. With it, program is optional.
+	Fetched       bool `protobuf:"varint,5,opt,name=fetched,proto3" json:"fetched,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1828,6 +1830,13 @@ func (x *RunReport) GetProgram() *RunProgram {
 		return x.Program
 	}
 	return nil
+}
+
+func (x *RunReport) GetFetched() bool {
+	if x != nil {
+		return x.Fetched
+	}
+	return false
 }
 
 // RunProgram is what a program knows about its run.
@@ -4152,8 +4161,10 @@ type Purge struct {
 	KeepFromIndex uint64 `protobuf:"varint,11,opt,name=keep_from_index,json=keepFromIndex,proto3" json:"keep_from_index,omitempty"`
 	// Size of the uploads to keep that a task has finished with. The oldest end early. 0 means unlimited.
 	MaxUsedUploadBytes uint64 `protobuf:"varint,12,opt,name=max_used_upload_bytes,json=maxUsedUploadBytes,proto3" json:"max_used_upload_bytes,omitempty"`
-	unknownFields      protoimpl.UnknownFields
-	sizeCache          protoimpl.SizeCache
+	// Delete the named runs that last changed earlier, and keep the tasks of the others. With 0, they are like other runs.
+	RunsBeforeMs  int64 `protobuf:"varint,13,opt,name=runs_before_ms,json=runsBeforeMs,proto3" json:"runs_before_ms,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Purge) Reset() {
@@ -4266,6 +4277,13 @@ func (x *Purge) GetKeepFromIndex() uint64 {
 func (x *Purge) GetMaxUsedUploadBytes() uint64 {
 	if x != nil {
 		return x.MaxUsedUploadBytes
+	}
+	return 0
+}
+
+func (x *Purge) GetRunsBeforeMs() int64 {
+	if x != nil {
+		return x.RunsBeforeMs
 	}
 	return 0
 }
@@ -8770,15 +8788,22 @@ type Run struct {
 	ChangedMs int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"` // in the cluster's time
 	Types     []string               `protobuf:"bytes,11,rep,name=types,proto3" json:"types,omitempty"`                          // the first few
 	// The rest is about the latest start.
-	StartedMs     int64       `protobuf:"varint,8,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"` // by the members' clocks
-	EndedMs       int64       `protobuf:"varint,9,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`       // when it last moved, by the members' clocks
-	Cancelled     bool        `protobuf:"varint,10,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                 // see RunCancel
-	Calls         *Ended      `protobuf:"bytes,12,opt,name=calls,proto3" json:"calls,omitempty"`
-	Subtasks      *Ended      `protobuf:"bytes,13,opt,name=subtasks,proto3" json:"subtasks,omitempty"`
-	Used          *Used       `protobuf:"bytes,14,opt,name=used,proto3" json:"used,omitempty"`
-	Program       *RunProgram `protobuf:"bytes,15,opt,name=program,proto3" json:"program,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	StartedMs    int64       `protobuf:"varint,8,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"` // by the members' clocks
+	EndedMs      int64       `protobuf:"varint,9,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`       // when it last moved, by the members' clocks
+	Cancelled    bool        `protobuf:"varint,10,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                 // see RunCancel
+	Calls        *Ended      `protobuf:"bytes,12,opt,name=calls,proto3" json:"calls,omitempty"`
+	Subtasks     *Ended      `protobuf:"bytes,13,opt,name=subtasks,proto3" json:"subtasks,omitempty"`
+	Used         *Used       `protobuf:"bytes,14,opt,name=used,proto3" json:"used,omitempty"`
+	Program      *RunProgram `protobuf:"bytes,15,opt,name=program,proto3" json:"program,omitempty"`
+	Fetched      bool        `protobuf:"varint,16,opt,name=fetched,proto3" json:"fetched,omitempty"`                               // see RunReport
+	DeletedEarly int64       `protobuf:"varint,17,opt,name=deleted_early,json=deletedEarly,proto3" json:"deleted_early,omitempty"` // tasks that purges have deleted to make room
+	// The entries in its archive, of all starts: see archive.go. They count until a purge removes them, even if a user
+	// has deleted their tasks. A file counts for each task that refers to it.
+	ArchivedTasks     int64 `protobuf:"varint,18,opt,name=archived_tasks,json=archivedTasks,proto3" json:"archived_tasks,omitempty"`
+	ArchivedBytes     int64 `protobuf:"varint,19,opt,name=archived_bytes,json=archivedBytes,proto3" json:"archived_bytes,omitempty"`
+	ArchivedFileBytes int64 `protobuf:"varint,20,opt,name=archived_file_bytes,json=archivedFileBytes,proto3" json:"archived_file_bytes,omitempty"`
+	unknownFields     protoimpl.UnknownFields
+	sizeCache         protoimpl.SizeCache
 }
 
 func (x *Run) Reset() {
@@ -8914,6 +8939,41 @@ func (x *Run) GetProgram() *RunProgram {
 		return x.Program
 	}
 	return nil
+}
+
+func (x *Run) GetFetched() bool {
+	if x != nil {
+		return x.Fetched
+	}
+	return false
+}
+
+func (x *Run) GetDeletedEarly() int64 {
+	if x != nil {
+		return x.DeletedEarly
+	}
+	return 0
+}
+
+func (x *Run) GetArchivedTasks() int64 {
+	if x != nil {
+		return x.ArchivedTasks
+	}
+	return 0
+}
+
+func (x *Run) GetArchivedBytes() int64 {
+	if x != nil {
+		return x.ArchivedBytes
+	}
+	return 0
+}
+
+func (x *Run) GetArchivedFileBytes() int64 {
+	if x != nil {
+		return x.ArchivedFileBytes
+	}
+	return 0
 }
 
 // Ended counts finished calls or tasks.
@@ -12379,12 +12439,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06folder\x18/ \x01(\fB\x04\xc0\x8b$\x05R\x06folder\"<\n" +
 	"\x06Resume\x12\x18\n" +
 	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
-	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\x84\x01\n" +
+	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\"\xa4\x01\n" +
 	"\tRunReport\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bstart_id\x18\x02 \x01(\x06R\astartId\x12\x15\n" +
 	"\x06age_ms\x18\x03 \x01(\x03R\x05ageMs\x121\n" +
-	"\aprogram\x18\x04 \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\"\xf4\x01\n" +
+	"\aprogram\x18\x04 \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x1e\n" +
+	"\afetched\x18\x05 \x01(\bB\x04\xc0\x8b$\x05R\afetched\"\xf4\x01\n" +
 	"\n" +
 	"RunProgram\x12\x14\n" +
 	"\x05total\x18\x01 \x01(\x03R\x05total\x12\x16\n" +
@@ -12572,7 +12633,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04args\x18\x02 \x01(\fR\x04args\x12\x16\n" +
 	"\x06result\x18\x03 \x01(\fR\x06result\"\x1c\n" +
 	"\x04Tick\x12\x14\n" +
-	"\x05limit\x18\x01 \x01(\rR\x05limit\"\xe1\x03\n" +
+	"\x05limit\x18\x01 \x01(\rR\x05limit\"\x8d\x04\n" +
 	"\x05Purge\x12,\n" +
 	"\x12finished_before_ms\x18\x01 \x01(\x03R\x10finishedBeforeMs\x12\x1b\n" +
 	"\tmax_count\x18\x02 \x01(\x04R\bmaxCount\x12\x1b\n" +
@@ -12586,7 +12647,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0fmax_event_bytes\x18\n" +
 	" \x01(\x04B\x04\xc0\x8b$\x02R\rmaxEventBytes\x12,\n" +
 	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\x127\n" +
-	"\x15max_used_upload_bytes\x18\f \x01(\x04B\x04\xc0\x8b$\x04R\x12maxUsedUploadBytes\"\x82\x03\n" +
+	"\x15max_used_upload_bytes\x18\f \x01(\x04B\x04\xc0\x8b$\x04R\x12maxUsedUploadBytes\x12*\n" +
+	"\x0eruns_before_ms\x18\r \x01(\x03B\x04\xc0\x8b$\x05R\frunsBeforeMs\"\x82\x03\n" +
 	"\x06NodeUp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -12976,7 +13038,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06holder\x18\x06 \x01(\tR\x06holder\x12\x16\n" +
 	"\x06remade\x18\a \x01(\rR\x06remade\"4\n" +
 	"\x06Inputs\x12*\n" +
-	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xdb\x03\n" +
+	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\x98\x05\n" +
 	"\x03Run\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -12995,7 +13057,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05calls\x18\f \x01(\v2\x12.pytasks.fsm.EndedR\x05calls\x12.\n" +
 	"\bsubtasks\x18\r \x01(\v2\x12.pytasks.fsm.EndedR\bsubtasks\x12%\n" +
 	"\x04used\x18\x0e \x01(\v2\x11.pytasks.fsm.UsedR\x04used\x121\n" +
-	"\aprogram\x18\x0f \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\"Q\n" +
+	"\aprogram\x18\x0f \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x18\n" +
+	"\afetched\x18\x10 \x01(\bR\afetched\x12#\n" +
+	"\rdeleted_early\x18\x11 \x01(\x03R\fdeletedEarly\x12%\n" +
+	"\x0earchived_tasks\x18\x12 \x01(\x03R\rarchivedTasks\x12%\n" +
+	"\x0earchived_bytes\x18\x13 \x01(\x03R\rarchivedBytes\x12.\n" +
+	"\x13archived_file_bytes\x18\x14 \x01(\x03R\x11archivedFileBytes\"Q\n" +
 	"\x05Ended\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\x03R\x04done\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\x03R\x06failed\x12\x1c\n" +

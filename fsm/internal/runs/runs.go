@@ -8,6 +8,7 @@ package runs
 import (
 	"bytes"
 	"cmp"
+	"maps"
 	"slices"
 	"strings"
 
@@ -93,11 +94,16 @@ func (s *Runs) open(in subject.Input, owner, name string) *run {
 		r = s.add(newRecord(in, strings.Clone(owner), strings.Clone(name)))
 	}
 	s.unshelve(r)
+	s.edit(r)
+	return r
+}
+
+// edit lets the caller change the fields of a run that do not affect its place on a shelf.
+func (s *Runs) edit(r *run) {
 	if s.table.Active[r.key] != r.Run { // the flusher may be reading it
 		r.Run = record.Detach(r.Run)
 		s.table.Put(r.key, r.Run)
 	}
-	return r
 }
 
 func newRecord(in subject.Input, owner, name string) *record.Run {
@@ -107,18 +113,22 @@ func newRecord(in subject.Input, owner, name string) *record.Run {
 	}
 }
 
-func (s *Runs) remove(r *run) {
+// Delete deletes a run, or returns false if its archive is not empty.
+func (s *Runs) Delete(r *Entry) bool {
+	if r.ArchivedTasks > 0 {
+		return false
+	}
 	s.unshelve(r)
 	delete(s.byID, id{r.Owner, r.Name})
 	s.table.Put(r.key, nil)
+	return true
 }
 
-// close ends a change of a run. If the run is idle now, and its owner has too many such, close deletes the oldest.
+// close ends a change of a run. If the run is idle now, and its owner has too many such, close deletes one.
 func (s *Runs) close(r *run) {
 	s.shelve(r)
 	if idle := s.idle[shelf{r.Owner, r.Starts > 0}]; r.isIdle && idle.Len() > MaxIdle {
-		oldest, _ := idle.Min()
-		s.remove(oldest)
+		s.Delete(leastNeeded(idle)) // if it has an archive, a purge does that
 	}
 }
 
@@ -129,9 +139,7 @@ func (s *Runs) shelve(r *run) {
 	}
 	at := shelf{r.Owner, r.Starts > 0}
 	if s.idle[at] == nil {
-		s.idle[at] = btree.NewG(8, func(a, b *run) bool {
-			return cmp.Or(cmp.Compare(a.ChangedMs, b.ChangedMs), cmp.Compare(a.Name, b.Name)) < 0
-		})
+		s.idle[at] = btree.NewG(8, func(a, b *run) bool { return byAge(a, b) < 0 })
 	}
 	s.idle[at].ReplaceOrInsert(r)
 	r.isIdle = true
@@ -193,7 +201,7 @@ func (s *Runs) Join(t *record.Task) (start uint32, isCancelled bool) {
 // Follow counts a change of a task that has a run. old is nil for a new task.
 func (s *Runs) Follow(in subject.Input, old, t *record.Task) {
 	r := s.open(in, t.Owner, t.Run)
-	r.ChangedMs, r.EndedMs = in.Now, in.Clock
+	r.ChangedMs, r.EndedMs, r.Fetched = in.Now, in.Clock, false
 	if old != nil {
 		r.count(old, -1)
 	} else {
@@ -248,6 +256,9 @@ func (s *Runs) Use(in subject.Input, t *record.Task, u *record.Measured) {
 // Report stores what the actor's program says about a run.
 func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) record.Code {
 	p := c.Program
+	if p == nil && c.Fetched {
+		return s.markFetched(s.byID[id{owner, c.Name}])
+	}
 	if !ValidName(c.Name) || p == nil || min(p.Total, p.Reused, p.Failed, p.Dropped, c.AgeMs) < 0 {
 		return record.Code_INVALID
 	}
@@ -257,6 +268,7 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 		next := newRecord(in, r.Owner, r.Name)
 		next.Starts, next.StartId, next.FirstKey, next.LastKey = r.Starts+1, c.StartId, r.FirstKey, r.LastKey
 		next.Types = r.Types // a start may find all of its tasks
+		next.ArchivedTasks, next.ArchivedBytes, next.ArchivedFileBytes = r.ArchivedTasks, r.ArchivedBytes, r.ArchivedFileBytes
 		r.Run = next
 		s.table.Put(r.key, next)
 	}
@@ -264,6 +276,9 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 		r.Program, r.ChangedMs, r.EndedMs = record.Detach(p), in.Now, in.Clock
 	}
 	r.StartedMs = min(r.StartedMs, in.Clock-c.AgeMs)
+	if c.Fetched {
+		return s.markFetched(r)
+	}
 	return record.Code_OK
 }
 
@@ -278,11 +293,13 @@ func (s *Runs) Cancel(in subject.Input, c *record.RunCancel) record.Code {
 	return record.Code_OK
 }
 
-// Purge deletes the runs without unfinished tasks that have not changed since a time.
-func (s *Runs) Purge(beforeMs int64) {
+// Purge deletes the runs without unfinished tasks that have not changed since a time, but named ones only withNamed.
+func (s *Runs) Purge(beforeMs int64, withNamed bool) {
 	for at, idle := range s.idle {
 		for r, ok := idle.Min(); ok && r.ChangedMs < beforeMs; r, ok = idle.Min() {
-			s.remove(r)
+			if at.resumable && !withNamed || !s.Delete(r) {
+				break
+			}
 		}
 		if idle.Len() == 0 {
 			delete(s.idle, at)
@@ -291,9 +308,9 @@ func (s *Runs) Purge(beforeMs int64) {
 }
 
 // Oldest returns the time of the first run that Purge would delete, or 0 if there is none.
-func (s *Runs) Oldest() (ms int64) {
-	for _, idle := range s.idle {
-		if r, ok := idle.Min(); ok && (ms == 0 || r.ChangedMs < ms) {
+func (s *Runs) Oldest(withNamed bool) (ms int64) {
+	for at, idle := range s.idle {
+		if r, ok := idle.Min(); ok && (withNamed || !at.resumable) && (ms == 0 || r.ChangedMs < ms) {
 			ms = r.ChangedMs
 		}
 	}
@@ -323,4 +340,93 @@ func (r *run) copy() *record.RunState {
 	state := r.RunState
 	state.Run = record.Detach(r.Run)
 	return &state
+}
+
+// Entry is a run itself, not a copy. Other packages only read it.
+type Entry = run
+
+func byAge(a, b *run) int {
+	return cmp.Or(cmp.Compare(a.ChangedMs, b.ChangedMs), cmp.Compare(a.key, b.key))
+}
+
+// Named returns the run of a task if a program has started it by name, and otherwise nil.
+func (s *Runs) Named(t *record.Task) *Entry {
+	if r := s.of(t); r != nil && r.Starts > 0 {
+		return r
+	}
+	return nil
+}
+
+func (s *Runs) markFetched(r *run) record.Code {
+	if r == nil {
+		return record.Code_NOT_FOUND
+	}
+	s.edit(r)
+	r.Fetched = r.unfinished == 0 && r.Starts > 0
+	return record.Code_OK
+}
+
+// CountArchived adds an entry to the archive of r, if any (by is 1), or removes it (-1). t is nil if it was deleted.
+func (s *Runs) CountArchived(r *Entry, by, size int64, t *record.Task) {
+	if r == nil {
+		return
+	}
+	s.edit(r)
+	r.ArchivedBytes += by * size
+	for _, f := range slices.Concat(t.GetFiles(), t.GetResultFiles()) {
+		r.ArchivedFileBytes += by * f.Blob.GetSize()
+	}
+	if r.ArchivedTasks += by; r.ArchivedTasks == 0 {
+		r.ArchivedFileBytes = 0 // nobody has subtracted the files that users have deleted
+	}
+}
+
+// CountDeleted notes that a purge deletes a task to make room.
+func (s *Runs) CountDeleted(t *record.Task) {
+	if r := s.Named(t); r != nil {
+		s.edit(r)
+		r.DeletedEarly++
+	}
+}
+
+// Archives returns the runs with an archive of each user that matches, oldest first.
+func (s *Runs) Archives(match func(owner string) bool) [][]*Entry {
+	owned := map[string][]*run{}
+	for _, r := range s.byID {
+		if r.ArchivedTasks > 0 && match(r.Owner) {
+			owned[r.Owner] = append(owned[r.Owner], r)
+		}
+	}
+	for _, runs := range owned {
+		slices.SortFunc(runs, byAge)
+	}
+	return slices.SortedFunc(maps.Values(owned), func(a, b []*run) int { return byAge(a[0], b[0]) })
+}
+
+// Expired returns the next named run that has been idle since before a time or exceeds MaxIdle, nil if there is none.
+func (s *Runs) Expired(beforeMs int64) (first *Entry) {
+	for at, idle := range s.idle {
+		r, ok := idle.Min()
+		if !ok || !at.resumable || r.ChangedMs >= beforeMs && idle.Len() <= MaxIdle {
+			continue
+		}
+		if r.ChangedMs >= beforeMs {
+			r = leastNeeded(idle)
+		}
+		if first == nil || byAge(r, first) < 0 {
+			first = r
+		}
+	}
+	return first
+}
+
+// leastNeeded returns the oldest fetched run of a shelf, or else its oldest run.
+func leastNeeded(idle *btree.BTreeG[*run]) (found *run) {
+	idle.Ascend(func(r *run) bool {
+		if found == nil || r.Fetched {
+			found = r
+		}
+		return r.Starts > 0 && !r.Fetched // only named runs get the mark
+	})
+	return found
 }

@@ -66,6 +66,13 @@ func (a *API) report(c *rest.Call) (any, error) {
 			Done: fix.Done, Failed: fix.Failed, Cancelled: fix.Cancelled, Running: fix.Running,
 		}
 	}
+	cmd.Fetched = body.Fetched && a.Rules.State.Level() >= fsm.Level5
+	if body == (wire.RunReport{Fetched: true}) {
+		if v, err := a.get(c); err != nil || !cmd.Fetched {
+			return v, err
+		}
+		cmd.Program = nil
+	}
 	if body.Start {
 		cmd.StartId = rand.Uint64() | 1
 	}

@@ -4,6 +4,7 @@ import (
 	"net/http"
 	"strings"
 	"testing"
+	"time"
 
 	"google.golang.org/protobuf/proto"
 
@@ -272,3 +273,21 @@ type keysOf struct {
 }
 
 func (k keysOf) Set() *auth.KeySet { return k.set }
+
+func TestFetchedAndKeptUntil(t *testing.T) {
+	const keep, mark = 720 * time.Hour, `{"fetched":true}`
+	c := newCluster(t, func(o *httpapi.Options) { o.KeepRuns = keep })
+	if got := c.ann.send("PUT /runs/r", mark).Code; got != http.StatusNotFound {
+		t.Errorf("got %d for an unknown run, want 404", got)
+	}
+	ask[wire.Run](c.ann, "PUT /runs/r", `{"start":true,"total":3,"reused":3}`)
+	c.state.level = fsm.Level4
+	if got := ask[wire.Run](c.ann, "PUT /runs/r", mark); got.Fetched || !got.KeptUntil.IsZero() || got.Calls.Done != 3 {
+		t.Errorf("got %+v at level 4, want 3 calls, no mark and no time", got)
+	}
+	c.state.level = fsm.Level5
+	got := ask[wire.Run](c.ann, "PUT /runs/r", mark)
+	if !got.Fetched || got.KeptUntil.Sub(got.StartedAt) != keep || got.Calls.Done != 3 {
+		t.Errorf("got %+v, want 3 calls, the mark and 30 days", got)
+	}
+}

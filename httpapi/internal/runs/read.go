@@ -126,6 +126,16 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 	return v
 }
 
+// show is view with what is kept of a named run.
+func (a *API) show(r *fsm.RunState, now time.Time) wire.Run {
+	v := view(r, now)
+	v.Fetched, v.DeletedEarly = r.Fetched, int(r.DeletedEarly)
+	if r.Starts > 0 && a.Keep > 0 && a.Rules.State.Level() >= fsm.Level5 {
+		v.KeptUntil = v.StartedAt.Add(time.Duration(v.Seconds) * time.Second).Add(a.Keep)
+	}
+	return v
+}
+
 // list is GET /runs.
 func (a *API) list(c *rest.Call) (any, error) {
 	status, limit := strings.ToUpper(c.Query.Get("status")), tasks.DefaultLimit
@@ -148,7 +158,7 @@ func (a *API) list(c *rest.Call) (any, error) {
 	}
 	list := wire.RunList{Items: []wire.Run{}}
 	for _, r := range found {
-		if v := view(r, c.Server.Now()); status == "" || v.Status == status {
+		if v := a.show(r, c.Server.Now()); status == "" || v.Status == status {
 			list.Items = append(list.Items, v)
 		}
 	}
@@ -193,7 +203,7 @@ func (a *API) get(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	v := view(r, c.Server.Now())
+	v := a.show(r, c.Server.Now())
 	isQuiet := c.Server.Now().Sub(time.UnixMilli(r.EndedMs)) > time.Second
 	if v.Status == wire.RunRunning && isQuiet {
 		v.Pending = a.whyWaiting(c, r)

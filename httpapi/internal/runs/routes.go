@@ -4,6 +4,7 @@ package runs
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/rest"
@@ -16,6 +17,7 @@ import (
 type API struct {
 	*tasks.API
 	Runs Runs
+	Keep time.Duration // see httpapi.Options.KeepRuns
 }
 
 // Runs reads runs and their tasks. The methods are those of fsm.State, after waiting for fresh data.

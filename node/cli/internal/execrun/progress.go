@@ -79,6 +79,10 @@ func (r *run) startReports(ctx context.Context) (stop func(), err error) {
 			send(sending, false)
 		}
 		send(sending, true)
+		if r.isNamed() && ctx.Err() == nil && r.report.delivered == len(r.jobs) {
+			// Nodes of earlier releases would refuse the whole report with this field.
+			_ = r.API.ReportRun(sending, r.name, wire.RunReport{Fetched: true})
+		}
 	})
 	if r.Bar != nil {
 		running.Go(func() { r.meter.Watch(waiting, r.API, r.Say) })

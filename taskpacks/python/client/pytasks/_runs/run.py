@@ -187,6 +187,15 @@ class Run(Meter):
             if not cancel.start(thread):
                 self.report()
 
+    def mark_fetched(self) -> None:
+        """Tells the cluster if the program has all results. Earlier releases would refuse a report with this field."""
+        has_all = self.done + self.failed + self.dropped >= self.planned and not self.plans and not self.is_left
+        if self.earlier is not None and has_all and self.process == os.getpid():
+            with contextlib.suppress(ClusterError, ValueError):
+                found = json.loads(self.nodes.read("GET", self.path, patience=0))
+                if "kept_until" in found and found["starts"] == self.earlier.start and self.reports:
+                    self.nodes.read("PUT", self.path, b'{"fetched":true}', patience=0)
+
     # ---- What the tracker does ----
 
     def to_report(self) -> Dict[str, Any]:
@@ -311,6 +320,8 @@ def end_all() -> None:
         if run.abandoned or run.is_busy():
             run.keeps_tasks(isinstance(getattr(sys, "last_value", None), KeyboardInterrupt))
         run.end()
+        if not hasattr(sys, "last_value"):  # a program that has crashed will need the results again
+            run.mark_fetched()
 
 
 if hasattr(os, "register_at_fork"):  # not on Windows

@@ -123,6 +123,8 @@ function progress(run) {
     facts(
       ["Started", [time(run.started_at), run.owner && ` by ${run.owner}`, run.starts > 1 && `, start ${count(run.starts)}`]],
       [run.status === "RUNNING" ? "Running for" : "Took", duration(seconds)],
+      ["Kept until", run.kept_until && [new Date(run.kept_until).toLocaleString(), !run.fetched && ", not fetched yet"]],
+      ["Deleted early", run.deleted_early && `${count(run.deleted_early)} of its tasks, to make room`],
       ["CPU time", usage.cpu_seconds && duration(usage.cpu_seconds)],
       ["Peak memory of a task", usage.peak_memory && bytes(usage.peak_memory)],
       ["Subtasks", countsOf(subtasks).map((name) => `${count(subtasks[name])} ${name}`).join(", ")],
