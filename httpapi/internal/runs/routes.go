@@ -4,6 +4,7 @@ package runs
 import (
 	"context"
 	"fmt"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/rest"
@@ -17,6 +18,7 @@ type API struct {
 	*tasks.API
 	Runs      Runs
 	Libraries func(context.Context) map[string]string // see httpapi.Options
+	Keep      time.Duration                           // see httpapi.Options.KeepRuns
 }
 
 // Runs reads runs and their tasks. The methods are those of fsm.State, after waiting for fresh data.
