@@ -30,10 +30,10 @@ const (
 const (
 	// maxReads limits the description of a task's reads, in bytes. Beyond that, folders stand for their files.
 	maxReads = 32 << 10
-	// readCost is about what a path takes of that beside its name.
-	readCost = 100
-	// unwatchedSuffix ends the paths that a worker lists for itself, and not for a call.
-	unwatchedSuffix = "/./."
+	// readCost is about what a path takes of that beside its name, and termCost what each of its terms takes.
+	readCost, termCost = 20, 42
+	// unwatchedMark is in the paths that a worker uses for itself, and not for a call.
+	unwatchedMark = "/./././"
 )
 
 // readsRecord is the field reads of a task. A worker may remember what it has read for earlier calls, so the record
@@ -50,7 +50,7 @@ type readsRecord struct {
 type readPath struct {
 	Path string  `json:"path"`
 	How  reading `json:"how"`
-	Was  term    `json:"was"`
+	Was  term    `json:"was,omitzero"`
 	Left term    `json:"left,omitzero"` // the content that the call has given to a path that it did not find
 }
 
@@ -149,10 +149,10 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 	for _, name := range w.order {
 		if w.marks[name]&^altered == appended && room > 0 {
 			record.Grown[name] = [2]term{t.lookup(name).term(readsContent), changes[name].term(readsContent)}
-			room -= len(name) + readCost
+			room -= len(name) + 2*termCost
 		}
 	}
-	paths = coarsen(paths)
+	paths = coarsen(paths, func(name string) bool { return t.lookup(name) != nil || changes[name] != nil })
 	for _, name := range slices.Sorted(maps.Keys(paths)) {
 		for how := readsName; how <= readsAll; how <<= 1 {
 			if p := (readPath{Path: name, How: paths[name] & how}); p.How != 0 {
@@ -171,11 +171,15 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 }
 
 // coarsen replaces the deepest paths with their folders, until all fit into a record.
-func coarsen(paths map[string]reading) map[string]reading {
+func coarsen(paths map[string]reading, hasTerm func(name string) bool) map[string]reading {
 	for {
 		size, depth := 0, 0
 		for name, how := range paths {
-			size, depth = size+(len(name)+readCost)*bits.OnesCount8(uint8(how)), max(depth, strings.Count(name, "/"))
+			cost := len(name) + readCost
+			if hasTerm(name) {
+				cost += termCost
+			}
+			size, depth = size+cost*bits.OnesCount8(uint8(how)), max(depth, strings.Count(name, "/"))
 			if !utf8.ValidString(name) { // JSON cannot have it
 				size += maxReads
 			}

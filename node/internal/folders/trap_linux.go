@@ -11,6 +11,7 @@ import (
 	"os"
 	"path"
 	"regexp"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -115,6 +116,12 @@ func filter(all map[uint32]trapped, waitsAlways bool) []unix.SockFilter {
 		if c := all[number]; c.effect == looks && c.flags != none { // fstat needs no wait
 			program = append(program,
 				jump(unix.BPF_JEQ, number, 0, 4), load(16+8*c.flags), jump(unix.BPF_JSET, unix.AT_EMPTY_PATH, 1, 0), wait, allow)
+		} else if number == unix.SYS_EXECVE || number == unix.SYS_CHDIR {
+			// Go makes these two between fork and exec, when the node may be unable to answer. So they pass if their address is
+			// near the node's code. Other programs call them in the C library, which is far away.
+			here, _, _, _ := runtime.Caller(0)
+			program = append(program,
+				jump(unix.BPF_JEQ, number, 0, 4), load(12), jump(unix.BPF_JEQ, uint32(here>>32), 1, 0), wait, allow)
 		} else if c.mask == 0 || waitsAlways {
 			program = append(program, jump(unix.BPF_JEQ, number, 0, 1), wait)
 		} else {

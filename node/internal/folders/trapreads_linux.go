@@ -29,7 +29,7 @@ var installed = regexp.MustCompile(`^/(?:usr|lib|lib64|etc|sys)/|^/.*/lib/python
 func readingOf(e effect, position int, flags uint64, name string) reading {
 	isOpen := e == opens || e == opensHow
 	switch {
-	case position > 0 || name == "" || strings.HasSuffix(name, unwatchedSuffix):
+	case position > 0 || name == "" || strings.Contains(name, unwatchedMark):
 		return 0
 	case e == renames:
 		return readsContent | readsAll
@@ -37,7 +37,7 @@ func readingOf(e effect, position int, flags uint64, name string) reading {
 		return readsName
 	case e == looks && strings.HasSuffix(name, ".py"): // as Path(__file__).resolve() does; the key has the code
 		return readsName
-	case !isOpen:
+	case !isOpen || flags&unix.O_PATH != 0:
 		return readsContent
 	case flags&unix.O_TRUNC != 0, flags&(unix.O_ACCMODE|unix.O_APPEND) == unix.O_WRONLY|unix.O_APPEND:
 		return 0

@@ -109,7 +109,9 @@ func TestReads(t *testing.T) {
 				harness.LeaveToTestAll(t)
 			}
 			t.Parallel()
-			m.newCluster(t, 1).run(t, nil, "reads.py")
+			c := m.newCluster(t, 1)
+			c.nodes[0].Env = append(c.nodes[0].Env, "GOMAXPROCS=1") // then a worker that waits before its exec stops the node
+			c.run(t, nil, "reads.py")
 		})
 	}
 }

@@ -132,7 +132,9 @@ func (r *run) bringFiles(ctx context.Context, j *job) error {
 	if err := r.folder.Receive(ctx, j.task, nil); err != nil {
 		return err
 	}
-	// FETCHED
+	marking, stop := context.WithTimeout(ctx, reportTime)
+	defer stop()
+	_ = r.API.ReportRun(marking, r.name, wire.RunReport{Fetched: true}) // without it, the results only stay longer
 	return nil
 }
 

@@ -1,6 +1,7 @@
 """A named run computes a call again if, and only if, a file that it may have read has changed."""
 
 import os
+import shutil
 import unittest
 
 from support import Case
@@ -10,10 +11,11 @@ IS_BLIND = "blind" in os.environ["MACHINE"]  # then any file counts
 WAYS = {
     "plain": "read('plain')",
     "child": "subprocess.getoutput('cat child')",
+    "binary": "subprocess.call('./binary')",
     "size": "os.path.getsize('size')",
     "new/deep/file": "subprocess.call(['test', '-e', 'new/deep/file'])",
     "listed/b": "sorted(os.listdir('listed'))",
-    "many/7": "''.join(read('many/%d' % n) for n in range(400))",
+    "many/7": "''.join(read('many/%d' % n) for n in range(600))",
     "link": "read('link/file')",
     "late.py": "__import__('importlib.util').util.find_spec('la' + 'te') is None",
 }
@@ -25,9 +27,10 @@ class Reads(Case):
         self.run_name = "run-" + os.urandom(4).hex()
 
     def test_each_way_to_read(self):
-        names = ["plain", "child", "size", "listed/a", "one/file", "two/file", *("many/%d" % n for n in range(400))]
+        names = ["plain", "child", "size", "listed/a", "one/file", "two/file", *("many/%d" % n for n in range(600))]
         self.write({name: name for name in names})
         (self.folder / "link").symlink_to("one")
+        shutil.copy("/bin/true", self.folder / "binary")
 
         def start(**env):
             lines = self.story("""
@@ -49,6 +52,7 @@ class Reads(Case):
         self.write({name: "# a new content" for name in WAYS if name != "link"})
         (self.folder / "link").unlink()
         (self.folder / "link").symlink_to("two")
+        shutil.copy("/bin/false", self.folder / "binary")
         self.assertEqual(start(PYTASKS_REUSE="any"), (["False"] * len(WAYS), {1 + IS_BLIND}), self.errors)
         self.assertEqual(start(), (right, {2 + IS_BLIND}), self.errors)
         self.assertRegex(self.errors, "reused 0 .* %s" % ("the folder" if IS_BLIND else "plain, child"))

@@ -54,7 +54,7 @@ class FolderCopy:
 
     def import_without_listing(self) -> None:
         """Imports list the folders on sys.path. In a named run, each call would then depend on all names in there, so
-        ask for single names instead. See unwatchedSuffix in reads.go for the search for installed packages."""
+        ask for single names instead. See unwatchedMark in reads.go for the search for installed packages."""
         fill = getattr(FileFinder, "_fill_cache", None)
 
         def fill_cache(finder: Any) -> None:
@@ -67,7 +67,7 @@ class FolderCopy:
             def children(path: Any) -> Any:
                 with contextlib.suppress(OSError):
                     if self.contains(str(path.root)):
-                        return os.listdir("%s/./." % path.root)
+                        return os.listdir("%s/./././" % path.root)
                 return original(path)
 
             with contextlib.suppress(AttributeError):  # then calls depend on more than they need to
@@ -160,7 +160,9 @@ class Names:
         self.folder = folder
 
     def __contains__(self, name: str) -> bool:
-        return access(os.path.join(self.folder, name), os.F_OK)
+        """Libraries try hundreds of optional imports, so the node hears only of missing packages and .py files."""
+        is_rare = name.endswith((".so", ".pyc"))
+        return access(self.folder + "/././." * is_rare + "/" + name, os.F_OK)
 
 
 def is_same(first: str, second: str) -> bool:

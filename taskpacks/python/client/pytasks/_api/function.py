@@ -37,7 +37,6 @@ class RemoteTask:
     run = None  # the Run of the map that has this copy
     is_fixed = False  # no code of the program runs between the items of that map
     frozen = None  # then all of them get this result of folder_option.snapshot
-    results_key = ()  # the second part of its first key
 
     def __init__(self, cluster, type, signature, options=None, parameters=None):
         self.cluster, self.type, self.signature = cluster, type, signature
@@ -149,14 +148,13 @@ class RemoteTask:
         root = self.folder_root(queue.nodes)
         if not root:
             return request, ()
-        version, key = self.frozen or folder_option.snapshot(root, queue.nodes, run, durable=True)
-        if self.run is not None:  # the results of a map must not change the keys of its other calls
-            self.results_key = self.results_key or key[1:]
-            self.frozen, key = (version, key) if self.is_fixed else None, key[:1] + self.results_key
+        version, key, moment = self.frozen or folder_option.snapshot(root, queue.nodes, run, durable=True)
+        if self.run is not None and self.is_fixed:
+            self.frozen = version, key, moment
         if request.release == self.release and self.release in scripts:
             request = request.with_options({"release": json.dumps(scripts[self.release].for_folder(root).release)})
         awaited = [one for one in tasks_in(self._options.get("after", ())) if isinstance(one, TaskFuture)]
-        return request._replace(folder=version, awaited=tuple(awaited)), key
+        return request._replace(folder=version, moment=moment, awaited=tuple(awaited)), key
 
     def rewriter(self, request, args, kwargs):
         """Returns an inputs.Rewrite if a call takes the future of a pool. Its other arguments stay as they are now."""

@@ -13,7 +13,7 @@ import weakref
 from concurrent.futures import CancelledError
 from typing import Any, Callable, Dict, List, Optional, Tuple
 
-from .._engine.calls import ENDED, OUTSIDE, Call, Job, Task
+from .._engine.calls import ENDED, OUTSIDE, Call, Job, Task, key_of
 from .._engine.engine import Adapter, value_of
 from .._engine.events import InputChanged
 from .._transport.features import UPGRADE, has_nodes_below
@@ -106,7 +106,7 @@ Rewrite = Callable[[Dict[int, Any]], Submission]  # writes a call again, with va
 def must_wait(request: Submission) -> bool:
     if request.folder is not None:
         return bool(request.inputs or request.awaited)
-    return any(not isinstance(future, TaskFuture) or future._call is not None for future in request.inputs)
+    return any(not isinstance(one, TaskFuture) or one._call is not None or one._is_outdated for one in request.inputs)
 
 
 class OwnTask(Job):
@@ -132,7 +132,7 @@ def hold(future: Any, job: OwnTask, key: str, rewrite: Optional[Rewrite]) -> Non
     def input_for(other: Any) -> Any:
         if not isinstance(other, TaskFuture):
             return engine.input_for(other)
-        if call.awaits_inputs:
+        if call.awaits_inputs or other._folder and other._engine:  # an earlier result may turn out to be outdated
             return end_of(other)
         input = other._call
         if input is None or other._engine is not engine:
@@ -167,6 +167,8 @@ class Tasks(Adapter):
                 return
             if task.earlier:
                 future._is_earlier, future._printer = True, None
+                if request.moment:
+                    request.moment.guard(future, task.earlier.id, 1, self.sender_of(task))
                 future.queued(task.earlier.id)
                 future.queue.watcher.add([future])
                 return
@@ -179,6 +181,20 @@ class Tasks(Adapter):
             future.queue.submitter.add(future)
         except Exception as err:
             future.fail(err)
+
+    def sender_of(self, task: Task) -> Callable[[], None]:
+        """Returns a function that sends a call after all, although it has got the task of an earlier start."""
+        call = copy.copy(task.calls[0])  # the engine is done with it
+        own, future, look_again = Task(task.job, [call]), call.future, call.future.look_again
+        call.inputs, own.token = list(map(copy.copy, call.inputs)), key_of(os.urandom(16))
+
+        def send() -> None:
+            future.request, future.look_again, future._origin = own.job.request, look_again, own.token
+            future._id, future._task, future._is_earlier = None, None, False
+            self.send(own)
+            future.queue.submitter.hurry()
+
+        return send
 
     def fail(self, calls: List[Call], error: BaseException, task: Optional[Task]) -> None:
         for call in calls:

@@ -33,6 +33,7 @@ class Submission(NamedTuple):
     inputs: Tuple[Any, ...] = ()  # the TaskFutures whose results it takes
     folder: Any = None  # a pytasks._folder.link.Version, which with_folder turns into the option
     awaited: Tuple[Any, ...] = ()  # more TaskFutures whose files it needs
+    moment: Any = None  # a pytasks._folder.reuse.Moment, if it may get an earlier result that depends on files
 
     @classmethod
     def of(cls, task: Mapping[str, Any], write: Callable[[Any], str] = dump) -> Submission:

@@ -290,7 +290,8 @@ class Stream:
         futures = self.take(task["id"])
         has_files = task.get("status") == "SUCCESS" and (type(task) is Tagged and b'"preview"' in line or VALUE in line)
         fetches = has_files and "readers" not in task and not all(future._is_input for future in futures)
-        if fetches or "changes" in task and any(future._folder for future in futures):
+        has_check = "folder" in task and any(future._is_outdated for future in futures)
+        if fetches or has_check or "changes" in task and any(future._folder for future in futures):
             if fetches:
                 task.pop("args", None)
             self.watcher.fetcher.add(futures, task, fetches)
@@ -375,6 +376,12 @@ class Fetcher:
                 size += sum(file.size for file in others[-1][2])
         try:
             self.fetch_together(small or [], others)
+            for future in [one for one in futures if one._is_outdated]:
+                is_outdated, future._is_outdated = future._is_outdated, None
+                if is_outdated(self.nodes, task):
+                    futures.remove(future)
+            if not futures:
+                return True
             for folder in {future._folder for future in futures if future._folder} if "changes" in task else ():
                 folder.receiver.receive(self.nodes, task)
             if small is not None and type(task) is Tagged:

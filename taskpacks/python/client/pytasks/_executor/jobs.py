@@ -26,6 +26,7 @@ class Code(NamedTuple):
     reads_number: bool  # it may ask for the number of its worker, and so rely on the worker keeping it
     folder: Any = None  # a pytasks._folder.link.Version
     folder_key: Tuple[str, ...] = ()  # what that adds to the key of a call in a named run
+    moment: Any = None  # as in a Submission
     summaries: Any = None  # in a named run, those of the setup: see resume.summarize_setup
 
 

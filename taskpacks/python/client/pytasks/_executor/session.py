@@ -255,8 +255,8 @@ class Session:
         if not self.tracker.root:
             return code
         durable = durable or not self.dispatcher.is_ephemeral(run)
-        version, key = folder_option.snapshot(self.tracker.root, self.store.nodes, run, durable)
-        return code._replace(folder=version, folder_key=key)
+        version, key, moment = folder_option.snapshot(self.tracker.root, self.store.nodes, run, durable)
+        return code._replace(folder=version, folder_key=key, moment=moment)
 
     def call(
         self, number: int, code: Optional[Code], pickled: Pickled, preview: str, unchanged: Optional[Unchanged] = None,
@@ -366,13 +366,14 @@ class Job(Mapped):
         except Exception as err:
             self.error = err
             return
-        now = now._replace(folder_key=now.folder_key[:1] + self.code.folder_key[1:])
         self.code = self.code if now == self.code else now
 
     def use_code_for(self, named: Iterable[Any]) -> None:
         if not self.session.tracker.knows(named):
             code, last = self.session.code_for(named), self.code
-            self.code = code._replace(folder=last.folder, folder_key=last.folder_key) if last.folder else code
+            if last.folder:
+                code = code._replace(folder=last.folder, folder_key=last.folder_key, moment=last.moment)
+            self.code = code
 
     def hand_over(self, calls: List[Call], job: Optional[Calls] = None) -> None:
         if calls:

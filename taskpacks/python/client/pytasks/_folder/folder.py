@@ -5,14 +5,13 @@ from __future__ import annotations
 import atexit
 import collections
 import contextlib
-import functools
 import itertools
 import os
 import stat
 import tempfile
 import threading
 import weakref
-from typing import Any, Counter, Dict, List, Mapping, Tuple
+from typing import Any, Counter, Dict, List, Mapping, Optional, Tuple
 
 from .._base import runtime, submitted
 from .._base.interruptible import holding
@@ -26,7 +25,7 @@ from .journal import Journal
 from .link import Link, Version
 from .reader import IsPrivateKey, Reader, is_inside
 from .receiver import Receiver
-from .reuse import Reuse
+from .reuse import Moment, Reuse
 from .scan import Found, Scanner, lstat, split
 from .sender import Sender
 from .staging import remove_litter
@@ -95,8 +94,8 @@ class Folder:
                 self.inputs[run] = self.generation, self.receiver.journals[run].inputs_key(self.changed)
             return self.inputs[run][1]
 
-    def checker_for(self, nodes: Any, earlier: Any) -> Any:
-        """Returns Reuse.checker for a call that is made now, or None if no check is needed. The lock is held."""
+    def moment_for(self, nodes: Any, earlier: Any) -> Optional[Moment]:
+        """Returns that of a call that is made now, or None if earlier results need no check. The lock is held."""
         if not earlier.tasks or not self.is_followed(nodes, earlier.name):
             return None
         journal = self.receiver.journals[earlier.name]
@@ -105,7 +104,7 @@ class Folder:
         if journal.timeline is None:
             journal.timeline = Timeline(self.index, journal.originals())
             self.reuses[earlier.name] = Reuse(self.receiver, journal.timeline, earlier)
-        return functools.partial(self.reuses[earlier.name].checker, journal.timeline.moment())
+        return Moment(self.reuses[earlier.name], journal.timeline.moment())
 
     def refresh(self, nodes: Any, link: Link, is_committing: bool = False) -> None:
         """Brings the index up to date. Before that, versions without an id get theirs."""

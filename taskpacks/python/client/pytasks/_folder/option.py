@@ -68,7 +68,7 @@ def chosen(given: Optional[str], nodes: Any, script: Any) -> str:
 
 def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple[str, ...], Any]:
     """Returns the Version for a call that is made now. If the run has a name, it also returns what the call's key needs,
-    and the result of Folder.checker_for."""
+    and the result of Folder.moment_for."""
     from .folder import folder_at
 
     folder = folder_at(root)
@@ -78,7 +78,7 @@ def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple
             return folder.snapshot(nodes, durable), (), None
         folder.begin_run(earlier.name, earlier.start)
         version = folder.snapshot(nodes, durable)
-        return version, (os.path.relpath(os.getcwd(), root),), folder.checker_for(nodes, earlier)
+        return version, (os.path.relpath(os.getcwd(), root),), folder.moment_for(nodes, earlier)
 
 
 def cache_names(source: bytes) -> Dict[str, Any]:

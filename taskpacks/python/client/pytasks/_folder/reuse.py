@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import threading
-from typing import Any, Callable, Dict, List, Optional, Tuple
+from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 from urllib.parse import quote
 
 from .._values.failures import ClusterError
@@ -17,6 +17,25 @@ from .timeline import Timeline
 UNKNOWN = "."  # stands for any file
 
 
+class Moment(NamedTuple):
+    """When a call was made."""
+
+    reuse: Reuse
+    number: int  # see Timeline
+
+    def guard(self, future: Any, id: str, calls: int, again: Callable[[], object]) -> None:
+        """Takes the TaskFuture that follows an earlier task. If its result is outdated, again is called instead."""
+        def is_outdated(nodes: Any, task: Dict[str, Any]) -> bool:
+            has_run = task["status"] == "SUCCESS" or "reads" in task
+            changed = self.reuse.changed_for(nodes, task) if has_run and not earlier.takes_any else ""
+            if changed:
+                earlier.note_unused(calls, "the folder" if changed == UNKNOWN else changed)
+                again()
+            return bool(changed)
+
+        earlier, self.reuse.timeline.moments[id], future._is_outdated = self.reuse.earlier, self.number, is_outdated
+
+
 class Reuse:
     """It belongs to one start of a run, and is safe to use from several threads."""
 
@@ -24,20 +43,6 @@ class Reuse:
         """earlier is a pytasks._runs.earlier.Earlier."""
         self.receiver, self.timeline, self.earlier, self.lock = receiver, timeline, earlier, threading.Lock()
         self.verdicts: Dict[Tuple[str, int], str] = {}  # the results of changed_for, by tree and serial number
-
-    def checker(self, moment: int, id: str, calls: int, again: Callable[[], object]) -> Callable[[Any, Any], bool]:
-        """Takes an earlier task for some calls of this start. Returns a function that gets the Nodes and that task when
-        it has finished. If the result does not hold, the function calls again, and returns True."""
-        def is_outdated(nodes: Any, task: Dict[str, Any]) -> bool:
-            has_run = task["status"] == "SUCCESS" or "reads" in task
-            changed = self.changed_for(nodes, task) if has_run and not self.earlier.takes_any else ""
-            if changed:
-                self.earlier.note_unused(calls, "the folder" if changed == UNKNOWN else changed)
-                again()
-            return bool(changed)
-
-        self.timeline.moments[id] = moment
-        return is_outdated
 
     def changed_for(self, nodes: Any, task: Dict[str, Any]) -> str:
         """Returns a path that a finished task may have read, and that is different now; or "". Its worker may have

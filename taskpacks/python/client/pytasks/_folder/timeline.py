@@ -65,7 +65,7 @@ class Timeline:
 
     def fits(self, read: Dict[str, Any], moment: int) -> bool:
         """Reports whether a call that is made at a moment may find what an earlier one has read."""
-        path, how, was = read["path"], read["how"], int(read["was"], 16)
+        path, how, was = read["path"], read["how"], int(read.get("was", "0"), 16)
         if how >= LIST:
             if (path, how, moment) not in self.sums:
                 self.sums[path, how, moment] = self.sums_of(path, how, moment)

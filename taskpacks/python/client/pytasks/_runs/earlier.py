@@ -12,7 +12,7 @@ import threading
 from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Sequence, Set, Tuple
 from urllib.parse import quote
 
-from .._base import runtime
+from .._base import runtime, submitted
 from .._calls import cancel
 from .._calls.future import TaskFuture
 from .._display.screens import display, shell
@@ -113,6 +113,8 @@ class Earlier:
         self.has_warned = False
         self.queue: Any = None  # that of the cluster; set before the first call
         self.cell = getattr(shell(), "parent_header", {}).get("metadata", {}).get("cellId")
+        if submitted.is_own(nodes):  # each further start of a script is like another cell
+            self.cell = submitted.count_before(repr((os.path.basename(sys.argv[0]), process_path()))) or None
         try:
             self.start: int = json.loads(nodes.read("PUT", path, b'{"start":true}'))["starts"]
         except ClusterError as err:
