@@ -6,7 +6,7 @@ import itertools
 import json
 import time
 
-from .._base import runtime
+from .._base import runtime, submitted
 from .._base.signature import signature as signature_of
 from .._calls import inputs
 from .._calls.arguments import Parameters, Shared, shrink
@@ -104,7 +104,7 @@ class RemoteTask:
     def send(self, request, look_again, queue, args, kwargs):
         """Is Cluster._submit for a call that may belong to a run, or take futures."""
         run = self.run
-        if run is None and (names.blocks or "run" in self._options):
+        if run is None and (names.blocks or "run" in self._options or submitted.RUN):
             run = names.chosen(queue.nodes, self._options.get("run"))
             if run is not None and run.is_remote:  # the calls of a map have it in their options
                 request = request.with_options({"run": json.dumps(run.name)})
