@@ -81,7 +81,7 @@ func goldenCommands() []*Command {
 		{Kind: &Command_Purge{Purge: &Purge{
 			FinishedBeforeMs: 1700000000000, MaxCount: 1000, MaxBytes: 1 << 30, Limit: 50,
 			AuditBeforeMs: 1690000000000, MaxAuditBytes: 1 << 26, MaxKeys: 1_000_000, MaxKeyBytes: 1 << 29,
-			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20, KeepFromIndex: 812, MaxUsedUploadBytes: 1 << 28,
+			MaxFileBytes: 10 << 30, MaxEventBytes: 64 << 20, KeepFromIndex: 812, RunsBeforeMs: 1690000000000, MaxUsedUploadBytes: 1 << 28,
 		}}},
 		{Actor: root, Kind: &Command_FilesDelete{FilesDelete: &FilesDelete{Tasks: []*TaskRest{
 			{Id: "nightly", Args: []byte(`{"call":"1"}`), Result: []byte(`{"value":"2"}`)}, {Id: "weekly"},
@@ -190,7 +190,7 @@ func goldenCommands() []*Command {
 		redeem("0a1b2c3d4e", "id1"),
 		credentialRemove("id1", true),
 		{Actor: root, Kind: &Command_RunReport{RunReport: &RunReport{
-			Name: "search", StartId: 0x5eed, AgeMs: 1500,
+			Name: "search", StartId: 0x5eed, AgeMs: 1500, Fetched: true,
 			Program: &RunProgram{
 				Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300,
 				Correction: &RunCorrection{Done: 1, Failed: -2, Cancelled: -3, Running: -4},
@@ -266,7 +266,7 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"invitation_put": func(c *Command) { c.GetInvitationPut().Invitation.Origin = nil },
 		"requeue":        func(c *Command) { c.GetRequeue().Lost = nil },
-		"run_report":     func(c *Command) { c.GetRunReport().Program.Correction = nil },
+		"run_report":     func(c *Command) { c.GetRunReport().Program.Correction, c.GetRunReport().Fetched = nil, false },
 		"cancel":         func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]
@@ -309,7 +309,7 @@ func TestGoldenBefore(t *testing.T) {
 		"purge": func(c *Command) {
 			p := c.GetPurge()
 			p.AuditBeforeMs, p.MaxAuditBytes, p.MaxKeys, p.MaxKeyBytes, p.MaxFileBytes = 0, 0, 0, 0, 0
-			p.MaxEventBytes, p.KeepFromIndex, p.MaxUsedUploadBytes = 0, 0, 0
+			p.MaxEventBytes, p.KeepFromIndex, p.MaxUsedUploadBytes, p.RunsBeforeMs = 0, 0, 0, 0
 		},
 	}
 	for _, c := range goldenCommands() {
