@@ -43,7 +43,7 @@ func TestRuns(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	nodes := start(t, 1)
-	for _, class := range []string{"Counts", "Cancel", "Resume", "Display"} {
+	for _, class := range []string{"Counts", "Cancel", "Resume", "Ahead", "Display"} {
 		t.Run(class, func(t *testing.T) {
 			t.Parallel()
 			check(t, nodes, nil, class)
@@ -54,6 +54,11 @@ func TestRuns(t *testing.T) {
 func TestRunsWithLibraries(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	check(t, start(t, 3), nil, "Libraries", "EachWay", "Bottlenecks")
+}
+
+func TestEachWayGoesOnWithoutItsProgram(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	check(t, start(t, 1), nil, "EachWayAhead")
 }
 
 func TestResumeAcrossKilledLeader(t *testing.T) {

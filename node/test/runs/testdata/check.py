@@ -203,6 +203,105 @@ class Resume(Resumed):
         self.assertEqual(self.output(self.name).split(), first)
 
 
+class Waiting(Case):
+    def waiting(self, body, tasks=40):
+        """Starts a program whose calls do not end, and waits until the cluster has so many tasks."""
+        self.seen, top = self.witness(), WORK.partition("if __name__")[0]
+        self.seen.limit = 0
+        self.write(program(body, top + "import itertools\nRUN = %r" % self.name))
+        running = self.start()
+        until(lambda: self.tasks() >= tasks or running.poll() is not None and self.fail(running.communicate()))
+        return running
+
+    def tasks(self, query=""):
+        return api("GET", "/tasks/count?run=" + self.name + query)["total"]
+
+    def goes_on(self, body, workers=None):
+        running = self.waiting(body)
+        running.kill()
+        running.wait()
+        if workers:
+            until(lambda: self.seen.count >= workers)
+            self.assertEqual(self.tasks("&status=STARTED"), workers)
+        self.seen.go_on.set()
+        until(lambda: self.tasks("&status=SUCCESS") == 40)
+        self.assertEqual(self.seen.runs, dict.fromkeys(range(40), 1))
+
+
+class Ahead(Waiting):
+    def test_one_worker_goes_on_in_order(self):
+        self.goes_on("print(sum(pytasks.Pool(1, run=RUN).imap(compute, (n for n in range(40)))))", 1)
+        self.assertEqual(list(self.seen.runs), list(range(40)))
+        self.assertNotIn("fetched", api("GET", self.path()))
+        self.assertEqual((self.output(), self.seen.count), (total(40), 40))
+        self.assertTrue(api("GET", self.path())["fetched"])
+
+
+class EachWayAhead(Waiting):
+    def test_map(self):
+        self.goes_on("pool_map(range(40), processes=2, run=RUN)", 2)
+
+    def test_submit_with_folder(self):
+        self.goes_on("submit(range(40), max_workers=2, run=RUN, folder='.')", 2)
+
+    def test_executor(self):
+        self.goes_on("executor(range(40), run=RUN)")
+
+    def test_task_with_folder(self):
+        self.goes_on("task_map(range(40), run=RUN, folder='.')")
+
+    def test_joblib(self):
+        self.goes_on("print(sum(with_joblib(range(40), n_jobs=2, run=RUN)))", 2)
+        self.assertEqual((self.output(), self.seen.count), (total(40), 40))
+
+    def test_limit_includes_earlier_starts(self):
+        self.waiting("pool_map(range(int(os.environ.get('FIRST', 5)), 45), processes=2, run=RUN)").kill()
+        second = self.start(FIRST=0)
+        until(lambda: self.tasks() == 45 and self.seen.count >= 2)
+        self.assertEqual(self.tasks("&status=STARTED"), 2)
+        self.seen.go_on.set()
+        self.assertEqual(second.wait(60), 0)
+
+    def test_ctrl_c_says_if_calls_are_unsent(self):
+        for items, is_cut in ("range(40)", False), ("itertools.count()", True), ("range(9000)", True):
+            self.setUp()
+            running = self.waiting("with pytasks.Pool(2, run=RUN) as pool: list(pool.imap(compute, %s))" % items)
+            running.send_signal(signal.SIGINT)
+            self.assertEqual("others were not sent" in running.communicate()[1], is_cut)
+            self.assertEqual(self.tasks("&status=REVOKED"), 0)
+            api("POST", self.path("/cancel"))
+
+    def test_leaving_the_loop(self):
+        for how, revoked in (signal.SIGTERM, 38), (signal.SIGINT, 0):
+            self.setUp()
+            running = self.waiting("""
+                import signal
+                signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+                with pytasks.Executor(2, run=RUN) as pool:
+                    list(pool.map(compute, range(40)))
+                """)
+            until(lambda: self.seen.count == 2)
+            running.send_signal(how)
+            until(lambda: self.tasks("&status=REVOKED") == revoked)
+            self.seen.go_on.set()
+            running.wait(60)
+            until(lambda: self.tasks("&status=SUCCESS") == 40 - revoked)
+
+    def test_error_in_the_items_of_joblib(self):
+        running = self.waiting("with_joblib((n + 0 // (100 - n) for n in range(200)), n_jobs=2, run=RUN)", 1)
+        self.assertIn("ZeroDivisionError", running.communicate(timeout=60)[1])
+
+    def test_terminate(self):
+        running = self.waiting("""
+            import signal
+            signal.signal(signal.SIGTERM, lambda *_: sys.exit())
+            pool_map(range(1200), processes=2, run=RUN)
+            """, 1200)
+        running.terminate()
+        running.wait(60)
+        self.assertEqual(self.tasks("&status=REVOKED"), 1200)
+
+
 class Display(Case):
     def test_terminal(self):
         witness = self.witness()

@@ -14,6 +14,7 @@ from typing import Any, Callable, Deque, List, Optional, Sequence, Tuple
 HELD, WAITING, SENT, OUTSIDE, ENDED = "held", "waiting", "sent", "outside", "ended"
 
 TARGET = 0.2  # how long an automatic chunk should take, in seconds
+TARGET_AHEAD = 0.1  # the same beyond the window: the program may be gone when a worker hands calls back
 SHORTEST = 0.02  # a shorter chunk is not worth a task, in seconds
 SHORTEST_SHARE = 0.004  # the same if workers would be idle otherwise
 TRUSTED = 8  # after so many maps of a function, the next one is expected to be like the last
@@ -61,6 +62,7 @@ class Call:
 class Task:
     """The calls that travel together."""
 
+    size = 0  # of its calls, in bytes, if it is from Job.take
     worker = 1  # the number that its process has; only a successor in the cluster has the same
     has_successor = False  # a task that waits for this one has taken over its number
     is_passable = False  # its result is that of one call, so another task can name it as an input
@@ -116,6 +118,7 @@ class Job:
     has_futures = False
     is_eager = False  # its calls get a task each, and do not wait for the window
     is_task = False  # the future of a call is that of its task, so the engine is done with a call once it is sent
+    goes_ahead = False  # its tasks may exceed the window, because the cluster limits how many of them run
     joins_chunks = False  # short chunks may share a task, in which each gets its own copy of the function
     is_cut = False  # a chunk was too large to be sent in one piece
     parent: Optional[Job] = None  # the map that its only call is from
@@ -150,7 +153,7 @@ class Job:
             self.waiting.popleft()
         return self.waiting[0] if self.waiting else None
 
-    def next_size(self, slots: int) -> int:
+    def next_size(self, slots: int, is_ahead: bool = False) -> int:
         """Returns how many calls the next task gets. slots is the number of tasks that can run at once, or 0."""
         seconds, measured = self.cost.seconds, self.cost.measured
         if self.has_fixed_tasks() or not measured or not slots:
@@ -159,7 +162,8 @@ class Job:
         # Each worker gets some, unless the calls are known to be too short for that.
         each = max(math.ceil(self.count / slots), SHORTEST_SHARE / seconds if self.cost.jobs >= TRUSTED else 0)
         least = min(SHORTEST / seconds, each)
-        size = int(min(max(share, least), TARGET / seconds, measured * GROWTH, self.cost.most))
+        wanted = TARGET_AHEAD / seconds if is_ahead else min(max(share, least), TARGET / seconds)
+        size = int(min(wanted, measured * GROWTH, self.cost.most))
         step = self.chunksize or 1
         return max(step, size + -size % step)
 
@@ -171,10 +175,10 @@ class Job:
     def position_at(self, key: int, call: Call) -> int:
         return key * self.calls_per_key + call.number % self.calls_per_key
 
-    def take(self, slots: int, max_bytes: float, following: Callable[[], Optional[Call]]) -> Task:
+    def take(self, slots: int, max_bytes: float, following: Callable[[], Optional[Call]], is_ahead: bool = False) -> Task:
         """Returns the task for the next waiting calls. Unless it is one, they have at most max_bytes. following returns
         the next call that may join."""
-        count, first = self.next_size(slots), self.first()
+        count, first = self.next_size(slots, is_ahead), self.first()
         assert first is not None
         task, size, files, step = self.task_for(first), first.size, first.files, self.chunksize
         calls, positions = task.calls, list(task.positions)
@@ -206,5 +210,5 @@ class Job:
             call.stage = SENT
             calls.append(call)
             size, files = size + call.size, files + call.files
-        task.positions = positions
+        task.positions, task.size = positions, size
         return task

@@ -58,6 +58,12 @@ class Resized(NamedTuple):
     slots: int  # how many tasks the cluster can run at once
 
 
+class Lasted(NamedTuple):
+    """The work has lasted for a while, so the calls of named runs no longer wait for the window."""
+
+    tasks: int  # how many may be in the cluster
+
+
 class InputChanged(NamedTuple):
     """An input from outside has got a task that others can name, or has ended."""
 
@@ -116,7 +122,7 @@ class Overran(NamedTuple):
 
 Event = Union[
     Added, Adopted, Wanted, Cancelled, Dropped, Aborted, Resized, InputChanged, Finished, Answered, Split, Failed,
-    Overran, Lost,
+    Overran, Lost, Lasted,
 ]
 
 

@@ -1,7 +1,7 @@
 """The decisions of an engine. This has no I/O, clock, lock or thread, so a test can drive it with any events.
 
 Only a few tasks are in the cluster at a time. So a call that waits can be cancelled at no cost, the size of chunks can
-follow what calls really take, and no map fills the queue.
+follow what calls really take, and no map fills the queue. Only a named run sends more: see on_lasted.
 
 A call with inputs has a task of its own, which names their tasks. It is sent as soon as they are, and the cluster
 starts it when they have succeeded. It ends after them, or with the first of their errors. Without a limit, neither it
@@ -17,7 +17,7 @@ from typing import Any, Callable, Deque, Dict, List, Optional
 
 from . import events
 from .calls import ENDED, HELD, MAX_CALLS, SENT, WAITING, Call, Task, key_of
-from .window import Window
+from .window import MOST_AHEAD_BYTES, Window
 
 MAX_TASKS = 10_000  # in the cluster; further calls wait here until their inputs have ended, unless their job is eager
 
@@ -123,6 +123,21 @@ class State:
                 self.end(event.call, event.error)
             else:
                 self.offer(event.call)
+
+    def on_lasted(self, event: events.Lasted) -> None:
+        size, slots = sum(task.size for task in self.tasks), self.window.slots
+
+        def allows(job: Any, count: int) -> bool:  # calls that a single worker hands back would lose their turn
+            return bool(job.goes_ahead and (self.window.max_workers != 1 or count == 1 or job.has_fixed_tasks()))
+
+        if self.window.is_pinned or not all(allows(task.job, len(task.calls)) for task in self.tasks):
+            return
+        while len(self.tasks) < event.tasks and size < MOST_AHEAD_BYTES and (call := self.first()) is not None:
+            if not allows(call.job, call.job.next_size(slots, is_ahead=True)):
+                return
+            self.start(call.job.take(slots, self.max_bytes, call.job.first, is_ahead=True))
+            size += call.task.size
+            self.visit_due()
 
     # ---- Events of the cluster ----
 
@@ -333,5 +348,5 @@ HANDLERS: Dict[type, Callable[[State, Any], None]] = {
     events.Cancelled: State.on_cancelled, events.Dropped: State.on_dropped, events.Aborted: State.on_aborted,
     events.InputChanged: State.on_input_changed, events.Resized: State.on_resized, events.Finished: State.on_finished,
     events.Answered: State.on_answered, events.Overran: State.on_overran, events.Split: State.on_split,
-    events.Failed: State.on_failed, events.Lost: State.on_lost,
+    events.Failed: State.on_failed, events.Lost: State.on_lost, events.Lasted: State.on_lasted,
 }

@@ -17,6 +17,8 @@ AHEAD = 0.2  # so much work waits for each slot, in seconds; some workers may be
 TRIPS = 3  # or the work for so many round trips: under load, a task also waits for the requests before its own
 SHORT = 0.005  # shorter tasks count as this long, in seconds
 RECENT = 32  # tasks
+MOST_AHEAD, MOST_AHEAD_BYTES = 5000, 64 << 20  # the tasks of a named run beyond the window, and their arguments
+RAMP = 5.0  # how long it takes to get there, in seconds: the first calls may still show that all are short
 
 
 class Pace:

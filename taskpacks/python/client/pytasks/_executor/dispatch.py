@@ -2,14 +2,16 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import itertools
 import json
 import operator
+import os
 import time
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
-from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
+from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
 
 from .._base.notices import tell
 from .._calls import cancel
@@ -17,25 +19,27 @@ from .._calls.future import TaskFuture
 from .._calls.submission import Submission
 from .._calls.submitter import MAX_DIRECT, is_too_large
 from .._engine import events
-from .._engine.calls import Call, Task
-from .._engine.engine import Adapter, Engine
+from .._engine.calls import Call, Task, key_of
+from .._engine.engine import TICK, Adapter, Engine
 from .._engine.future import Future
+from .._engine.window import MOST_AHEAD, MOST_AHEAD_BYTES, RAMP
 from .._runs.calls import oldest
 from .._runs.run import Run
 from .._transport.features import UPGRADE, refusal
 from .._values.failures import ClusterError, RunCancelled, TaskFailed
 from . import answers, display, exits, inputs, losses, resume
-from .capacity import cluster_slots
+from .capacity import ask, cluster_slots
 from .cleanup import Cleaner
-from .envelope import Answer, Failure, Request, configured_loggers, seal, unseal
+from .envelope import Answer, Failure, Request, blobs_of, configured_loggers, seal, unseal
 from .jobs import Calls, weight_of
 from .live import Overruns, Printer, is_output_seen
-from .pickling import is_atom
+from .pickling import Parcel, is_atom
 from .program import CodeTracker
 from .uploads import Upload, make_durable
 
 LONGEST = 0.5  # after this time, a worker hands back the rest of an automatic chunk, in seconds
 MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
+MAX_TAGS = 16  # of a task
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
 
 encode = json.JSONEncoder(separators=(",", ":"), default=Upload.reference).encode
@@ -59,6 +63,11 @@ class Dispatcher(Adapter):
         self.loggers: Dict[str, Any] = {}  # as they were when the work began
         self.shown: Set[Run] = set()  # those that can ask for its tasks, until the work is done
         self.wait_at_exit = True  # the end of the program waits for the calls, instead of aborting them
+        self.began = self.lasted = 0.0  # when the work began, and how long it had lasted at the last look, in seconds
+        self.ahead = 0  # how many tasks of a named run may be in the cluster by now
+        self.read_ahead: Optional[Callable[[], None]] = None  # adds calls, as far as wants allows
+        self.largest = 1  # the most bytes that a call of a named run has not shared with the one before it
+        self.last_files: Optional[Dict[str, int]] = None  # the sizes of that one's files, by their digests
 
     # ---- What the program's threads call ----
 
@@ -67,15 +76,38 @@ class Dispatcher(Adapter):
         if run.earlier is not None:
             run.earlier.cancel_outdated(self.queue, job.type_for(first), first.code.release)
             resume.add_keys(run.earlier, job, calls)
+            self.prepare_ahead(job, calls[-1])
         is_small = job.has_futures and not (first.key or first.inputs or first.files) and first.size < MAX_DIRECT
         self.start(job, calls, calls[-1].code.reads_number, is_small)
+
+    def prepare_ahead(self, job: Calls, call: Call) -> None:
+        """Lets a job of a named run go on without the program, unless that would change what its calls do."""
+        run, options, most = job.run, self.options, self.max_workers
+        run.last_calls[self.workers] = call
+        blobs = blobs_of(call.arguments) if type(call.arguments) is Parcel else []
+        files = {blob.json["$file"]: blob.file.size or 0 for blob in blobs if type(blob) is Upload}
+        known, self.last_files = files if self.last_files is None else self.last_files, files
+        self.largest = max(self.largest, call.size + sum(size for name, size in files.items() if name not in known))
+        is_in_turn = most == 1 and (call.code.folder is not None or "retry" in options)
+        if job.goes_ahead or is_in_turn or most and "limit" in options or "expires" in options or "deadline" in options:
+            return
+        if most and "limit" not in self.written:  # it also counts the tasks of this pool in earlier starts
+            owner = ask(self.store.nodes, run.path, "owner")  # all users share the keys
+            key = key_of(repr((owner, run.name, run.earlier.key_for(b"limit"))).encode())
+            self.written["limit"] = encode({"key": "pool-" + key, "running": most})
+        job.tag = "map-" + os.urandom(8).hex() if len(options.get("tags", ())) < MAX_TAGS else ""
+        job.goes_ahead = True
+
+    def wants(self, unfinished: int) -> bool:
+        """Reports whether a map that reads its items little by little should add to so many unfinished calls."""
+        return unfinished < min(self.ahead, MOST_AHEAD_BYTES // self.largest)
 
     def start(self, job: Calls, calls: List[Call], is_pinned: bool = False, is_small: bool = False) -> None:
         if calls[0].code.folder is not None and calls[0].inputs:
             calls[0].awaits_inputs = True
         with self.engine.lock:
             if self.engine.is_idle:
-                self.loggers = configured_loggers()
+                self.loggers, self.began, self.lasted, self.ahead = configured_loggers(), time.monotonic(), 0.0, 0
             if job.run.output is not None and job.run not in self.shown:
                 self.shown.add(job.run)
                 job.run.tasks[self] = functools.partial(self.tasks_of, job.run)
@@ -208,6 +240,8 @@ class Dispatcher(Adapter):
         options = {**self.written, "release": encode(code.release)}
         if job.run.is_remote:
             options.update(run=encode(job.run.name), calls=str(min(weight_of(calls), MAX_WEIGHT)))
+        if job.tag:
+            options["tags"] = encode([*self.options.get("tags", ()), job.tag])
         if first.key:
             options["resume_keys"] = encode(task.keys())
         args = {"workers": encode(workers), "call": encode(self.preview(calls)), "data": encode(data)}
@@ -228,11 +262,21 @@ class Dispatcher(Adapter):
         tasks = [task for task in tasks if task.future is not None and not task.job.run.is_left]
         for task in tasks if only_unstarted else ():
             task.withdrawn += task.calls
+        for tag in {task.job.tag for task in tasks} - {""} if self.ahead else ():  # one by one, many would start first
+            path = "/tasks/cancel?limit=1000&tag=" + tag + ("&status=PENDING&running=finish" if only_unstarted else "")
+            with contextlib.suppress(ClusterError):
+                while json.loads(self.store.nodes.read("POST", path, b"", patience=0))["cancelled"] == 1000:
+                    pass
         if tasks:
             cancel.cancel([task.future for task in tasks], only_unstarted)
 
     def look_at(self, tasks: Iterable[Task]) -> None:
         self.overruns.follow(tasks)
+        if self.last_files is not None and (lasted := time.monotonic() - self.began) >= self.lasted + TICK:
+            self.lasted, self.ahead = lasted, int(MOST_AHEAD * min(1.0, lasted / RAMP) ** 2)
+            if read_ahead := self.read_ahead:
+                read_ahead()
+            self.engine.post(events.Lasted(self.ahead))
 
     def rest(self) -> None:
         while self.shown:

@@ -12,12 +12,14 @@ import multiprocessing
 import pickle
 import sys
 import threading
+import time
 import warnings
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Dict, List, Optional, Set
 
 from .._calls.submitter import is_too_large
 from .._checks.process_state import is_generator
+from .._engine.engine import TICK
 from .._engine.future import Future
 from .display import name_of, preview_arguments
 from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
@@ -164,7 +166,7 @@ class Backend:
         """Starts a joblib.parallel.BatchedCalls."""
         assert self._loop is not None
         if self._loop.run is None:
-            self._loop.begin(getattr(self.parallel, "n_tasks", None) or fits_of_search())
+            self._loop.begin(getattr(self.parallel, "n_tasks", None) or fits_of_search(), self.parallel)
         return self._loop.submit(func.items, callback)
 
     apply_async = submit
@@ -227,17 +229,31 @@ class Loop:
         self.shared = Presumed()  # joblib reads calls ahead, so with its own workers, a change has no defined effect
         self.has_ended = False
         self.error: Optional[BaseException] = None  # one that joblib does not know of
-        self.batches = 0
+        self.batches = self.finished = 0
+        self.may_share = False  # the session combines short calls, because joblib must not
         self.max_calls = sys.maxsize  # in one task; fewer after a batch was too large
         self.warnings: List[Caught] = []
         self.generators: Dict[int, Any] = {}  # among the arguments of the first calls, by id
         self.differences: Set[str] = set()  # sentences for the program
         self.run: Any = None  # None until the first batch
 
-    def begin(self, total: Optional[int]) -> None:
+    def begin(self, total: Optional[int], parallel: Any) -> None:
         self.session.check_open()
         self.run = self.session.runs.get(self.session.store.nodes)
         self.run.plan(self, total)
+        self.may_share = self.run.earlier is not None and parallel.batch_size == "auto"
+        may_take_results = total is None and getattr(parallel, "return_generator", False)  # to make its next items
+        if self.run.earlier and str(parallel.pre_dispatch).replace(" ", "") == "2*n_jobs" and not may_take_results:
+            self.session.dispatcher.read_ahead = functools.partial(self.read_ahead, parallel)
+
+    def read_ahead(self, parallel: Any) -> None:
+        """Takes more calls than the default of pre_dispatch allows, in the way of joblib's own callback."""
+        end = time.monotonic() + TICK / 2  # the items may be slow, and this thread also sends them
+        while self.session.dispatcher.wants(self.batches - self.finished) and time.monotonic() < end:
+            with parallel._lock:
+                if self.has_ended or parallel._original_iterator is None:
+                    return
+                parallel.dispatch_next()
 
     def submit(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> Batch:
         batch = Batch(calls, callback)
@@ -260,7 +276,8 @@ class Loop:
         try:
             arguments = self.settings, shapes, self.batches <= WATCHED_BATCHES, *values
             _, args, kwargs = calls[0]
-            part = Batched(self.run, self, len(calls), preview_arguments([*args, *kwargs.values()], list(kwargs)))
+            preview = preview_arguments([*args, *kwargs.values()], list(kwargs))
+            part = Batched(self.run, self, len(calls), preview, self.may_share)
             future = self.session.submit(run_batch, arguments, {}, batch.name, self.shared, part)
         except Exception as err:  # joblib calls this in our callback, where nobody would see it
             future = Future()
@@ -268,6 +285,7 @@ class Loop:
         future.add_done_callback(functools.partial(self.receive, batch, len(calls)))
 
     def receive(self, batch: Batch, count: int, future: Any) -> None:
+        self.finished += 1
         try:
             outcome: Outcome = future.result()
             batch.results += outcome.values
@@ -299,7 +317,7 @@ class Loop:
         batch.ended.set()
 
     def abort(self) -> None:
-        self.has_ended = True
+        self.has_ended, self.session.dispatcher.read_ahead = True, None
         if self.run is not None:
             self.run.end_plan(self, is_complete=sys.exc_info()[1] is None)
         self.session.abort()

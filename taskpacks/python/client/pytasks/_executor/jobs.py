@@ -35,6 +35,7 @@ class Calls(Job):
     function: Optional[Parcel] = None  # see Request for these
     keywords: Tuple[str, ...] = ()
     fresh = False
+    tag = ""  # of its tasks, if they may be too many to cancel one by one
     guesses_chunks = False  # its calls share objects, and a local pool may have had other chunks
     fails_as_one = False  # the program gets no result if one call has none
 

@@ -551,6 +551,7 @@ class IMapIterator(multiprocessing.pool.IMapIterator):  # type: ignore[type-arg]
 
 AHEAD = 2.0  # the calls that have not ended should be work for about so many seconds
 MAX_PENDING = 100_000  # calls that have not ended
+STEP = 16  # calls that a named run adds at a time, beyond those for AHEAD
 MAX_UNREAD = 100_000  # results that the program has not asked for, if the iterable has no length
 STABLE = (list, tuple, range)  # iterating over them runs none of the program's code
 
@@ -596,9 +597,9 @@ class Feeder:
                     results._changed.wait(0.05)  # reading a result wakes nobody, because that must be fast
                     continue
                 room: int = min(max(least, self.ended_lately()), MAX_PENDING) - self.job.count + results._delivered
-                if room > 0:
-                    return room
-                results._changed.wait()
+                if room > 0 or self.job.session.dispatcher.wants(self.job.count - results._delivered + STEP):
+                    return room if room > 0 else STEP
+                results._changed.wait(0.25 if self.job.goes_ahead else None)  # it wants more as time passes
         return 0
 
     def ended_lately(self) -> int:

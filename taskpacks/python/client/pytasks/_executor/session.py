@@ -13,6 +13,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Named
 
 from .._api.cluster import cluster
 from .._base import runtime
+from .._calls import cancel
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, read
 from .._calls.submitter import is_too_large
 from .._engine import events
@@ -40,6 +41,7 @@ EPHEMERAL_LEVEL = 5  # and nodes take values that have one copy
 NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task has one; in seconds
 BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
 SLOW_ITEMS = 0.01  # if the items of a map take longer than this, they are handed over at once, in seconds
+UNWINDING = 0.2  # Ctrl-C in the body of a loop looks like break, until it reaches the pool within so many seconds
 REFUSED = {  # the options of tasks that make no sense here
     "cache": "a result is a pickle, which only the program that made the call may read. Use @task(cache=True)",
     "id": "each task needs an id of its own. Use tags",
@@ -58,6 +60,7 @@ class Batched(NamedTuple):
     plan: object  # the key of the map in the run
     weight: int
     preview: str  # of the first
+    may_share: bool  # a task with others
 
 
 class RunChoice:
@@ -186,8 +189,8 @@ class Session:
     ) -> Future:
         """Starts one call. If it cannot be sent, the future has the error. part_of is for a batch of calls."""
         self.check_open()
-        run, plan, weight, preview = part_of or (self.runs.get(self.store.nodes), None, 1, "")
-        job, future = self.job_for(name or display.name_of(fn), tuple(kwargs), run, part_of is None), Future()
+        run, plan, weight, preview, may_share = part_of or (self.runs.get(self.store.nodes), None, 1, "", True)
+        job, future = self.job_for(name or display.name_of(fn), tuple(kwargs), run, may_share), Future()
         run.add(weight, plan)
         try:
             values = [*args, *kwargs.values()]
@@ -445,8 +448,10 @@ class Job(Mapped):
     def cancel(self, has_calls: bool = True) -> None:
         """Ends the map. The calls that have not started get a CancelledError, if it has any."""
         self.end_plan(is_complete=False)
-        if has_calls:  # in a named run, this may be Ctrl-C in the body of a loop
-            self.session.engine.post(events.Dropped(CancelledError(), self, withdraws=self.run.earlier is None))
+        if has_calls:
+            post, dropped = self.session.engine.post, events.Dropped(CancelledError(), self, withdraws=True)
+            is_later = self.run.earlier is not None and cancel.start(threading.Timer(UNWINDING, post, [dropped]))
+            post(dropped._replace(withdraws=not is_later))
 
 
 def groups(items: Iterable[Any], size: int) -> Iterator[Tuple[Any, ...]]:

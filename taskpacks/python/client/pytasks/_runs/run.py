@@ -70,7 +70,8 @@ class Run(Meter):
         self.follows_all = True
         self.moved_at, self.reported_at, self.read_at = self.began, 0.0, 0.0
         self.reported: Optional[Dict[str, Any]] = None
-        self.is_left = self.is_tracked = False
+        self.is_left = self.is_tracked = self.is_cut = False  # is_cut: a map without a length has ended early
+        self.last_calls: Dict[str, Any] = {}  # of each pool, which sends its calls in order
         self.tasks: Dict[object, Callable[[], List[Any]]] = {}  # each returns some unfinished futures, oldest first
         self.output = Output() if is_watched(is_wanted) else None
         self.earlier: Optional[Earlier] = None
@@ -94,6 +95,7 @@ class Run(Meter):
     def end_plan(self, key: object, is_complete: bool = True) -> None:
         """Notes that a map adds no more calls. Unless it is complete, the others count as dropped."""
         with self.lock:
+            self.is_cut |= not is_complete and self.plans.get(key, 0) is None
             left = self.plans.pop(key, None) or 0
             if not is_complete:
                 self.planned, self.dropped = self.planned + left, self.dropped + left
@@ -158,9 +160,11 @@ class Run(Meter):
         if not self.is_left:
             self.is_left, self.abandoned = True, []
             self.end()
+            has_all = self.total == self.added and all(call.task for call in list(self.last_calls.values()))
+            rest = "" if has_all and not self.is_cut else ", but others were not sent yet"
             display.say(
-                "pytasks: the calls that were sent go on. Start the program again to resume them, or cancel them with"
-                " `pytasks runs cancel %s`" % shlex.quote(self.name)
+                "pytasks: the calls that were sent go on%s. Start the program again to resume them, or cancel them with"
+                " `pytasks runs cancel %s`" % (rest, shlex.quote(self.name))
             )
         return True
 

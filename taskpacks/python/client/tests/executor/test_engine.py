@@ -40,7 +40,7 @@ class World:
 
     def job(self, name, chunksize=None, has_futures=True):
         job = self.jobs.setdefault(name, Named(self.places, chunksize))
-        job.has_futures = has_futures
+        job.has_futures, job.goes_ahead = has_futures, self.places is not None
         return job
 
     def call(self, number, inputs=()):
@@ -198,6 +198,8 @@ class World:
         happened = [self.inbox.popleft() for _ in range(self.random.randint(1, len(self.inbox)))] if self.inbox else []
         if self.state.needs_capacity():
             happened.append(events.Resized(self.random.choice([1, 2, 2, 8])))
+        if self.places is not None and self.random.random() < 0.1:
+            happened.append(events.Lasted(30))
         while happened:
             self.seen.update(type(event).__name__ for event in happened)
             happened = [event for one in self.state.handle(*happened) for event in self.carry_out(one)]
@@ -219,7 +221,7 @@ class World:
             assert call.stage != HELD or call.unfinished, "a call is held for nothing"
         assert window.users == collections.Counter(task.worker for task in state.tasks)
         if self.max_workers:
-            assert max(window.users, default=0) <= self.max_workers
+            assert max(window.users, default=0) <= (30 if self.seen["Lasted"] else self.max_workers)
             ready = [task.worker for task in state.tasks if not task.is_finished and not task.calls[0].unfinished
                      and not task.calls[0].error]
             assert len(ready) == len(set(ready)), "two calls may run on one worker"
@@ -273,6 +275,23 @@ class RandomEvents(unittest.TestCase):
         job.cost.add(1000, 0.001)
         sent = state.handle(*(events.Added(job, [Call(0, None, ())]) for _ in range(1000)))
         self.assertEqual([len(instruction.task.calls) for instruction in sent], [500, 500])
+
+    def test_what_a_named_run_sends_ahead(self):
+        for name, workers, seconds, size, is_pinned, want in [
+            ("no result yet", 2, 0, 64, False, [1] * 98),
+            ("long calls", 2, 60, 64, False, [1] * 98),
+            ("short calls", 2, 0.02, 64, False, [5] * 98),
+            ("large calls", 2, 0, 4 << 20, False, [1] * 14),
+            ("chunks of one worker", 1, 0.01, 64, False, []),
+            ("numbered workers", 2, 0, 64, True, []),
+        ]:
+            state, job = State(workers, b""), Job(None, None)
+            job.goes_ahead = True
+            if seconds:
+                job.cost.add(100, 100 * seconds)
+            calls = [Call(number, None, (), size=size) for number in range(1000)]
+            state.handle(events.Resized(8), events.Added(job, calls, is_pinned))
+            self.assertEqual([len(one.task.calls) for one in state.handle(events.Lasted(100))], want, name)
 
     def test_a_call_that_awaits_its_inputs_is_sent_after_their_end(self):
         for max_workers, awaits in itertools.product([None, 1, 3], [False, True]):
