@@ -4,6 +4,7 @@ package up
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -154,11 +155,14 @@ func TestSubmittedProgramOutlastsItsNodes(t *testing.T) {
 	lost := s.advance(10)
 	s.hosts[lost].Host.SwitchOff()
 	harness.Eventually(t, patience, "the restart", func() error {
-		if s.advance(20) == lost {
-			return fmt.Errorf("the program is still on %s", lost)
+		if !strings.Contains(s.laptop.Run("sh", "-c", "pytasks task ls --tag submit; true"), "PENDING") {
+			return errors.New("the program does not wait for a CPU yet")
 		}
 		return nil
 	})
+	if s.advance(20) == lost {
+		t.Fatalf("the program is still on %s", lost)
+	}
 	s.switchOn(lost)
 
 	lost = s.status().Leader
