@@ -221,3 +221,17 @@ class EditsWithLibraries(Edited):
         for old, new, want in ("2 * n", "3 * n", "[16, 19]"), ("= 10", "= 0", "[5, 7]"), ("+ off", "- off", "[-5, -3]"):
             self.assertEqual(self.run_source(source.replace(old, new)), want)
             self.assertIn("reused 6 results", self.errors)
+
+    def test_notebook(self):
+        import nbclient
+        import nbformat
+
+        call = "with pytasks.run(%r), pytasks.Pool() as p:\n    print(p.map(f, [1]), t.remote(1))" % self.name
+        top = "import pytasks\ndef f(x): return x + 1\n@pytasks.task\ndef t(x): return f(x)"
+        cells = [top, call, "other = 3", call, "def f(x): return x + 2", call]
+        notebook = nbformat.v4.new_notebook(cells=list(map(nbformat.v4.new_code_cell, cells)))
+        nbclient.NotebookClient(notebook, resources={"metadata": {"path": str(self.folder)}}).execute()
+        shown = ["".join(output.get("text", "") for output in cell.outputs) for cell in notebook.cells]
+        self.assertIn("reused 2 results", shown[3])
+        self.assertIn("[3] 3", shown[5])
+        self.assertIn("but not 2 more, because the function f has changed", shown[5])

@@ -71,7 +71,8 @@ class Basis:
             objects = list(used.named.values())
             for passed in (obj for obj in objects if isinstance(obj, types.ModuleType)):
                 reach.use_module(passed, ())
-            reach.add(objects)
+            reach.todo += [(obj, None, ()) for obj in objects]  # add would also take the function around a lambda
+            reach.add(filter(reference_to, objects))
             read = {(one.module, one.name): one.attributes for one in reach.variables.values()}
             names = {name.partition(".")[0] for _, name in read} | (source.types() if has_objects else set())
             names |= {obj.__name__ for obj in objects if isinstance(obj, types.FunctionType)}  # a @task of a library

@@ -107,6 +107,9 @@ class Reader:
             return ["large", large.digest.hex()]
         if cls in (set, frozenset):
             return [cls.__name__, *sorted(obj, key=rank)]
+        if (cls.__module__, cls.__name__) == ("sklearn.utils.parallel", "_FuncWrapper"):  # each import may add filters
+            errors = [one for one in vars(obj).get("warning_filters", ()) if one[0] == "error"]
+            return [cls, {**vars(obj), "warning_filters": errors}]
         if cls is File:
             return ["file", obj.name, obj.sha256 or os.urandom(16)]
         if issubclass(cls, Future):
