@@ -159,7 +159,7 @@ class Resume(Resumed):
         (out, errors), (other_out, other_errors) = first.communicate(), second.communicate()
         self.assertEqual([out.strip(), other_out.strip()], [total(40)] * 2)
         self.assertIn("another process has started the run", errors)
-        self.assertRegex(other_errors, r"\Apytasks: the run \w+ reused \d+ results\n\Z")
+        self.assertRegex(other_errors, r"\Apytasks: the run \w+ reused \d+ results.*\n\Z")
 
     def test_only_equal_calls_are_reused(self):
         witness = self.witness()

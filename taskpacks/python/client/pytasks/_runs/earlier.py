@@ -35,9 +35,9 @@ class Sent(NamedTuple):
     release: str
     status: str  # when this start began
     token: str  # see Task
-    marks: Tuple[str, ...]  # none if release 0.4.0 has sent it
-    any_release: bool  # its sender may send code, so its keys can be trusted
-    finished: float  # Unix time; infinite if it has not
+    marks: Tuple[str, ...] = ()  # none if release 0.4.0 has sent it
+    any_release: bool = False  # its sender may send code, so its keys can be trusted
+    finished: float = 0  # Unix time; infinite if it has not
 
 
 Place = Tuple[Sent, int]  # a task, and the position of a key in it
@@ -229,15 +229,15 @@ class Earlier:
             self.has_warned = True
             display.say("pytasks: the run %s computes calls again, %s" % (self.name, self.reason()))
 
-    def say(self, reused: int) -> None:
+    def say(self, reused: int, calls: int) -> None:
         """Prints the line about this start, if the run had earlier tasks."""
         text = "pytasks: the run %s reused %d result%s" % (self.name, reused, "s" * (reused != 1))
         if self.changes:
             text += ", but not %d more, %s" % (self.unused, self.reason())
-        elif not reused and (self.replaced or not all(task.any_release and task.marks for task in self.tasks)):
-            text += ": the earlier calls have failed, or had other arguments, other secrets or another release"
-        elif not reused:
-            text += ": the earlier calls have not succeeded, or had other functions or arguments"
+        elif calls > reused:
+            text += "; the other calls had not succeeded, or have new arguments"
+            if self.replaced or not all(task.any_release and task.marks for task in self.tasks):
+                text += ", secrets or code"
         if self.tasks or self.replaced:
             display.say(text)
 

@@ -326,7 +326,7 @@ def say_reused(result: object = None) -> None:
     while unsaid:
         run = unsaid.pop(0)
         if run.earlier is not None and run.process == os.getpid() and run.added:
-            run.earlier.say(run.reused)
+            run.earlier.say(run.reused, run.added)
 
 
 if hasattr(os, "register_at_fork"):  # not on Windows

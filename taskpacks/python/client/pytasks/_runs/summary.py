@@ -110,6 +110,8 @@ class Reader:
         if (cls.__module__, cls.__name__) == ("sklearn.utils.parallel", "_FuncWrapper"):  # each import may add filters
             errors = [one for one in vars(obj).get("warning_filters", ()) if one[0] == "error"]
             return [cls, {**vars(obj), "warning_filters": errors}]
+        if cls.__name__ == "CallbackContext" and cls.__module__.startswith("sklearn."):  # it has a UUID and the time
+            return None if vars(obj).get("_callbacks", True) else [cls]
         if cls is File:
             return ["file", obj.name, obj.sha256 or os.urandom(16)]
         if issubclass(cls, Future):
