@@ -62,6 +62,7 @@ fails after ten minutes without a working node; its task continues. [Errors](err
 
 VARIABLES = {
     "PYTASKS_PROGRESS": "With `0`, there is no [progress display](runs.md#the-display).",
+    "PYTASKS_REUSE": "With `any`, a named run [takes earlier results](runs.md#resuming) although its code has changed.",
     "PYTASKS_ADDR": "the URL of a node, or several with commas between them. The default is your current cluster, or"
     " `http://127.0.0.1:8080`",
     "PYTASKS_CONTEXT": "the name of [a remembered cluster](../guide/clusters.md) to use instead, or `none`",
