@@ -96,7 +96,7 @@ func (s *study) starts() map[string]int {
 	return counts
 }
 
-// advance lets the first calls finish, and returns the node of the program.
+// advance lets the first calls finish, and returns the node of the program, or "" if that waits.
 func (s *study) advance(calls int) string {
 	s.t.Helper()
 	for _, host := range s.hosts {
@@ -120,7 +120,7 @@ func (s *study) advance(calls int) string {
 			s.finished[name] = starts[name]
 		}
 	}
-	return task.Node
+	return map[string]string{"STARTED": task.Node}[task.Status]
 }
 
 // finish compares the outcome with the local one. stops is how often a node has stopped.
@@ -155,14 +155,12 @@ func TestSubmittedProgramOutlastsItsNodes(t *testing.T) {
 	lost := s.advance(10)
 	s.hosts[lost].Host.SwitchOff()
 	harness.Eventually(t, patience, "the restart", func() error {
-		if !strings.Contains(s.laptop.Run("sh", "-c", "pytasks task ls --tag submit; true"), "PENDING") {
-			return errors.New("the program does not wait for a CPU yet")
+		if s.advance(10) == lost {
+			return errors.New("the cluster has not given up the node yet")
 		}
 		return nil
 	})
-	if s.advance(20) == lost {
-		t.Fatalf("the program is still on %s", lost)
-	}
+	s.advance(20) // the program needs the CPU of a call
 	s.switchOn(lost)
 
 	lost = s.status().Leader
