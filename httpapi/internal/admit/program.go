@@ -27,7 +27,7 @@ func (s *Submitter) setProgram(ctx context.Context, r *Request, n *fsm.NewTask, 
 		return problem.Invalid("program", "program must be false, or true for a command with run and without cache")
 	}
 	if s.Task != nil {
-		return problem.Forbidden("A running task cannot submit a program. Run it directly, or with pytasks exec.")
+		return problem.Forbidden("A running task cannot submit a program. Run it directly.")
 	}
 	if p := s.rules.checkLevel5(ctx, "Submitted programs need"); p != nil {
 		return p

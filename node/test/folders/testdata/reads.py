@@ -55,7 +55,7 @@ class Reads(Case):
         shutil.copy("/bin/false", self.folder / "binary")
         self.assertEqual(start(PYTASKS_REUSE="any"), (["False"] * len(WAYS), {1 + IS_BLIND}), self.errors)
         self.assertEqual(start(), (right, {2 + IS_BLIND}), self.errors)
-        self.assertRegex(self.errors, "reused 0 .* %s" % ("the folder" if IS_BLIND else "plain, child"))
+        self.assertRegex(self.errors, "reused 0 .* %s" % ("the folder" if IS_BLIND else "./plain, ./child"))
 
     def test_what_a_worker_remembers(self):
         for text in "old", "new", "new":

@@ -106,7 +106,9 @@ class Programs(Submitting):
         for _ in range(2):
             self.assertEqual(self.attach(7), "first\n")
             self.assertIn("to ***\n", self.errors)
-            self.assertEqual(self.files(), {"log": "old\nuser\nprogram\n", "mine": "user", "mine.conflict-1": "program"})
+            self.assertEqual(self.files(), {
+                "log": "old\nuser\nprogram\n", "mine": "user", "mine.conflict-1": "program",
+            })
         self.second_laptop()
         self.attach(7)
         self.assertEqual(self.files(), {"log": "old\nprogram\n", "mine": "program"})
@@ -186,7 +188,8 @@ class Programs(Submitting):
         got = self.end(self.program("", """
             for request in [
                 ("POST", "/packs", Path("pack.zip").read_bytes(), {"Content-Type": "application/zip"}),
-                ("POST", "/packs", b'{"name": "planted"}'), ("DELETE", "/packs/exec"), ("GET", "/env"), ("GET", "/users"),
+                ("POST", "/packs", b'{"name": "planted"}'), ("DELETE", "/packs/exec"),
+                ("GET", "/env"), ("GET", "/users"),
             ]:
                 try:
                     pytasks.cluster._queue.nodes.request(*request)

@@ -186,7 +186,7 @@ class Tasks(Adapter):
         """Returns a function that sends a call after all, although it has got the task of an earlier start."""
         call = copy.copy(task.calls[0])  # the engine is done with it
         own, future, look_again = Task(task.job, [call]), call.future, call.future.look_again
-        call.inputs, own.token = list(map(copy.copy, call.inputs)), key_of(os.urandom(16))
+        call.inputs, own.token = [copy.copy(one) for one in call.inputs], key_of(os.urandom(16))
 
         def send() -> None:
             future.request, future.look_again, future._origin = own.job.request, look_again, own.token

@@ -66,7 +66,8 @@ def folder_for(root: str, directory: str) -> str:
     """Returns where the files of a program belong on this machine. It was submitted in a directory, with a root."""
     here, inside = os.getcwd(), "/" + os.path.relpath(directory, root)
     is_home = is_inside(os.path.realpath(os.path.expanduser("~")), here) or here == "/"
-    if (is_home or here == directory or is_inside(here, root)) and os.path.exists(Index(root).file):  # it was sent from here
+    was_sent_from_here = os.path.isdir(root) and os.path.exists(Index(root).file)
+    if was_sent_from_here and (is_home or here == directory or is_inside(here, root)):
         return check(root) or ""
     if is_home:
         raise ValueError("the program's files need a folder of their own: go into one, or name it with --folder")

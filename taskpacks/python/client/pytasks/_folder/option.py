@@ -67,7 +67,7 @@ def chosen(given: Optional[str], nodes: Any, script: Any) -> str:
 
 
 def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple[str, ...], Any]:
-    """Returns the Version for a call that is made now. If the run has a name, it also returns what the call's key needs,
+    """Returns the Version for a call that is made now. If the run has a name, it also returns what the key needs,
     and the result of Folder.moment_for."""
     from .folder import folder_at
 

@@ -26,14 +26,14 @@ class Moment(NamedTuple):
     def guard(self, future: Any, id: str, calls: int, again: Callable[[], object]) -> None:
         """Takes the TaskFuture that follows an earlier task. If its result is outdated, again is called instead."""
         def is_outdated(nodes: Any, task: Dict[str, Any]) -> bool:
-            has_run = task["status"] == "SUCCESS" or "reads" in task
+            earlier, has_run = self.reuse.earlier, task["status"] == "SUCCESS" or "reads" in task
             changed = self.reuse.changed_for(nodes, task) if has_run and not earlier.takes_any else ""
             if changed:
-                earlier.note_unused(calls, "the folder" if changed == UNKNOWN else changed)
+                earlier.note_unused(calls, "the folder" if changed == UNKNOWN else "./" + changed)
                 again()
             return bool(changed)
 
-        earlier, self.reuse.timeline.moments[id], future._is_outdated = self.reuse.earlier, self.number, is_outdated
+        self.reuse.timeline.moments[id], future._is_outdated = self.number, is_outdated
 
 
 class Reuse:
