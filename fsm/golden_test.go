@@ -35,7 +35,8 @@ func goldenCommands() []*Command {
 		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true}, Tagged: true,
 		Parent: "order-7", Latest: true, After: []string{"order-8"}, Unconfirmed: true, RunsCode: true, Protected: true,
 		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"}, LostAfterMs: 300000,
-		Run: "search", Calls: 20, Resume: &Resume{Keys: rangeKey[:], Code: []byte{0xc0, 0xde}}, RetryOf: rangeKey[:],
+		Run: "search", Calls: 20, RetryOf: rangeKey[:],
+		Resume: &Resume{Keys: rangeKey[:], Code: []byte{0xc0, 0xde}, AnyRelease: true, Secrets: []string{"KEY"}},
 		Inputs: 1, Readers: 2, ProgramStart: 0x57a7, Folder: bytes.Repeat([]byte{0xf0}, 32),
 	}
 	task.OnAbort = &OnAbort{
