@@ -33,7 +33,7 @@ func testFolder(t *testing.T, nodes harness.Cluster, token string) {
 
 	resumable := []string{"--run", "folder", "--joblog", "jobs", "echo {} >>log; echo $PYTASKS_TASK_ID", ":::", "1", "2"}
 	first := u.run("", resumable...)
-	u.want(result{0, first.stdout, ""}, resumable...)
+	u.want(result{0, first.stdout, "reused 2 results"}, resumable...)
 	wantFile("log", "0\n1\n2\n")
 	u.write("../data/a", "c\n")
 	if got := u.run("", resumable...); got.status != 0 || got.stdout == first.stdout {

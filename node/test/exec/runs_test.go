@@ -146,12 +146,13 @@ func TestRuns(t *testing.T) {
 			first := u.read("out/1")
 			cmd, stderr = u.begin(2, args...)
 			close(u.gate)
-			if err := cmd.Wait(); err != nil || stderr.Len() > 0 || u.read("out/1") != first || u.read("out/3") == first {
+			said := "pytasks: the run " + name + " reused 3 results\n"
+			if err := cmd.Wait(); err != nil || stderr.String() != said || u.read("out/1") != first || u.read("out/3") == first {
 				t.Errorf("got %v, %q and the files %v, want the old first file, and another third", err, stderr, listing(t, u.dir))
 			}
 			u.wantRun(name, wire.RunSuccess, wire.RunCounts{Total: 3, Done: 3, Reused: 3})
 			check(t, os.RemoveAll(u.dir+"/out"))
-			if u.want(result{0, output, ""}, args...); u.starts.Load() != 3 || u.read("out/1") != first {
+			if u.want(result{0, output, said}, args...); u.starts.Load() != 3 || u.read("out/1") != first {
 				t.Errorf("got %d starts and %q, want 3 and the first file again", u.starts.Load(), u.read("out/1"))
 			}
 		})
@@ -163,7 +164,11 @@ func TestRuns(t *testing.T) {
 		step := func(what string, runs int32, flags ...string) {
 			t.Helper()
 			before := u.starts.Load()
-			if u.want(result{0, want, ""}, append(flags, "--run", "changes", command)...); u.starts.Load()-before != runs {
+			said := fmt.Sprint("reused ", 1-runs)
+			if before == 0 {
+				said = ""
+			}
+			if u.want(result{0, want, said}, append(flags, "--run", "changes", command)...); u.starts.Load()-before != runs {
 				t.Errorf("%s: the command ran %d times, want %d", what, u.starts.Load()-before, runs)
 			}
 		}
@@ -189,11 +194,11 @@ func TestRuns(t *testing.T) {
 		args := []string{"--run", "failures", "./work.sh {} out/{#}", ":::", "a", "fail"}
 		u.want(result{1, "a\nfail\n", "status 1"}, args...)
 		close(u.gate)
-		if u.want(result{0, "a\nfail\n", ""}, args...); u.starts.Load() != 3 {
+		if u.want(result{0, "a\nfail\n", "reused 1 result\n"}, args...); u.starts.Load() != 3 {
 			t.Errorf("got %d starts, want 3", u.starts.Load())
 		}
 		u.wantRun("failures", wire.RunSuccess, wire.RunCounts{Total: 2, Done: 2, Reused: 1})
 		// Another command of the same run gets those files.
-		u.want(result{0, "1\n2\n", ""}, "--run", "failures", "ls out")
+		u.want(result{0, "1\n2\n", "the other commands differ"}, "--run", "failures", "ls out")
 	})
 }
