@@ -175,7 +175,9 @@ class Job:
     def position_at(self, key: int, call: Call) -> int:
         return key * self.calls_per_key + call.number % self.calls_per_key
 
-    def take(self, slots: int, max_bytes: float, following: Callable[[], Optional[Call]], is_ahead: bool = False) -> Task:
+    def take(
+        self, slots: int, max_bytes: float, following: Callable[[], Optional[Call]], is_ahead: bool = False
+    ) -> Task:
         """Returns the task for the next waiting calls. Unless it is one, they have at most max_bytes. following returns
         the next call that may join."""
         count, first = self.next_size(slots, is_ahead), self.first()
