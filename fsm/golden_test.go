@@ -37,7 +37,7 @@ func goldenCommands() []*Command {
 		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"}, LostAfterMs: 300000,
 		Run: "search", Calls: 20, RetryOf: rangeKey[:],
 		Resume: &Resume{Keys: rangeKey[:], Code: []byte{0xc0, 0xde}, AnyRelease: true, Secrets: []string{"KEY"}},
-		Inputs: 1, Readers: 2, ProgramStart: 0x57a7, Folder: bytes.Repeat([]byte{0xf0}, 32),
+		Inputs: 1, Readers: 2, ProgramStart: 0x57a7, Folder: bytes.Repeat([]byte{0xf0}, 32), Program: true,
 	}
 	task.OnAbort = &OnAbort{
 		Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources,
@@ -70,7 +70,7 @@ func goldenCommands() []*Command {
 			},
 			Usage: &Measured{
 				Worker: 2, QueuedUs: 10, EnvironmentUs: 20, ImportUs: 30, TransferUs: 40, ComputeUs: 1164, CpuUs: 900,
-				Memory: 15 << 20, Succeeded: 7, Failed: 1, Crowded: true,
+				Memory: 15 << 20, Succeeded: 7, Failed: 1, Crowded: true, Reads: "{}",
 			},
 		}}},
 		{Kind: &Command_Requeue{Requeue: &Requeue{
@@ -257,7 +257,7 @@ func TestGoldenBefore(t *testing.T) {
 		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
 		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
 		n.LostAfterMs, n.Run, n.Calls, n.Resume, n.RetryOf = 0, "", 0, nil, nil
-		n.Inputs, n.Readers, n.ProgramStart, n.Folder = 0, 0, 0, nil
+		n.Inputs, n.Readers, n.ProgramStart, n.Folder, n.Program = 0, 0, 0, nil, false
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
