@@ -5,6 +5,8 @@ small   the time to the first result with many files of 1 kB, beside rsync, and 
 large   the same with one large file, and the bytes that travel when 1 MB of it is overwritten or inserted
 memory  the peaks of the program and the node, when a call copies a file of a tenth of that size, and the large one
 rate    the calls per second of a map of no-ops, with 10,000 files and without a folder
+reads   the time in which a call reads 10,000 files, with and without the name of a run
+submit  `pytasks submit --detach` with nothing new, with those files and scikit-learn, and the disk after a large output
 """
 
 from __future__ import annotations
@@ -27,13 +29,18 @@ RECEIVED = "pytasks_folder_received_bytes_total"
 SCRIPT = """import json, os, resource, shutil, sys, time, pytasks
 def work(path): return path and os.path.getsize(path)
 def copy(path): shutil.copyfile(path, "copy")
+def read_all():
+    began = time.monotonic()
+    [open("%d/%d.bin" % (number // 1000, number), "rb").read() for number in range(10_000)]
+    return time.monotonic() - began
 def rate(pool):
     began = time.monotonic()
     return len(pool.map(work, [0] * 300_000)) / (time.monotonic() - began)
 if __name__ == "__main__":
     folder, action, path = sys.argv[1:]
-    with pytasks.Pool(folder=folder or False) as pool:
+    with pytasks.Pool(folder=folder or False, run=os.urandom(4).hex() if action == "named" else None) as pool:
         value = pool.apply(copy if action == "copy" else work, [path])
+        value = pool.apply(read_all) if "named" in action else value
         answer = {"at": time.time(), "value": max(rate(pool), rate(pool)) if action == "rate" else value}
     print(json.dumps({**answer, "peak": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024 / 1e6}))
 """
@@ -174,8 +181,39 @@ def rate(options: argparse.Namespace, scratch: Path) -> Figures:
             yield "ratio (goal: at least 0.8)", rates["10,000 files"] / rates["no folder"]
 
 
+def reads(options: argparse.Namespace, scratch: Path) -> Figures:
+    write_small(scratch / "reads", 10_000)
+    with lab(options) as started:
+        for _, name in take_turns(["unnamed", "named"], range(options.rounds)):
+            yield f"{name}, s", started.run(scratch / "reads", action=name)["value"]
+
+
+def submit(options: argparse.Namespace, scratch: Path) -> Figures:
+    folder = write_small(scratch / "submit", 10_000).parents[1]
+    harness.output(sys.executable, "-m", "venv", folder / ".venv")
+    harness.output(folder / ".venv/bin/pip", "install", "scikit-learn", "pandas", timeout=harness.TIMEOUT)
+    with lab(options) as started:
+        def shell(line: str) -> str:
+            env = {**started.env, "PYTHONPATH": ""}
+            return harness.output("sh", "-ec", line, options.program, cwd=folder, env=env, timeout=harness.TIMEOUT)
+
+        def disk() -> float:
+            return int(shell(f"du -sk {started.folder} || true").split()[0]) * 1024 / 1e6
+
+        shell("$0 submit true </dev/null; sleep 60")  # the node compiles the packages
+        for _ in range(options.rounds):
+            began = time.monotonic()
+            name = shell("$0 submit --detach true </dev/null")
+            yield "--detach, s (goal: at most 2)", time.monotonic() - began
+            shell(f"$0 runs attach {name}")
+        before = disk()
+        if shell(f"$0 submit 'yes | head -c {options.size}MB; echo end' </dev/null | tail -n 1").strip() != "end":
+            raise Failure("the end of the output is missing")
+        yield f"{options.size} MB of output: MB on the disk", disk() - before
+
+
 def main() -> int:
-    parser, rows = new_parser(__doc__), {"small": small, "large": large, "memory": memory, "rate": rate}
+    parser, rows = new_parser(__doc__), {row.__name__: row for row in (small, large, memory, rate, reads, submit)}
     add = parser.add_argument
     add("--rows", nargs="+", choices=list(rows), default=list(rows), help="what to measure")
     add("--rounds", type=within(1, 1000), default=3, help="how often to measure each case")

@@ -50,6 +50,7 @@ type submitted struct {
 	mu           sync.Mutex // held during a whole save; guards the following
 	checkpoint   Tree       // snapshot.Folder
 	state        programState
+	savedAt      time.Time
 	clientFiles  []Entry          // what state.Client is made of
 	storedOutput []taskpacks.File // state.Output, once this attempt has saved it
 }
@@ -148,7 +149,7 @@ func (s *submitted) save(
 		})
 	}
 	took = time.Since(began)
-	if err != nil && checkpoint != nil {
+	if err != nil && (checkpoint != nil || time.Since(s.savedAt) < saveEvery) {
 		return took, err
 	} else if err != nil { // the output is still worth saving
 		*state, clientFiles = s.state, s.clientFiles
@@ -172,6 +173,7 @@ func (s *submitted) save(
 	}
 	if failed == nil {
 		s.checkpoint, s.state, s.clientFiles, s.storedOutput = next.Folder, *state, clientFiles, state.Output
+		s.savedAt = time.Now()
 	}
 	return took, errors.Join(err, failed)
 }

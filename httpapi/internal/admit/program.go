@@ -2,6 +2,7 @@ package admit
 
 import (
 	"context"
+	"strings"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/internal/jsonbuf"
@@ -12,12 +13,14 @@ import (
 
 // maxPrograms is how many programs of a user run at once, unless they have a limit of their own. Each lends its CPUs
 // while it waits for calls, so all of them would start, and fill the memory.
-const maxPrograms = 64
+const maxPrograms, programsKey = 64, "submitted-programs-of-"
 
 // setProgram reads the option program. The token of such a task can send scripts, so its code must be the caller's own.
 func (s *Submitter) setProgram(ctx context.Context, r *Request, n *fsm.NewTask, spec *taskpacks.Spec) *problem.Problem {
 	value := r.Options[wire.OptionProgram]
-	switch {
+	switch user, isReserved := strings.CutPrefix(n.Limit.GetKey(), programsKey); {
+	case isReserved && user != s.Caller.Sub:
+		return problem.Forbidden("This limit is for the submitted programs of " + user + ". Use another key.")
 	case r.Repeats.GetProgram() && r.Repeats.Owner != s.Caller.Sub:
 		return problem.Forbidden("This task is the program of another user, so only that user can run it again.")
 	case r.Repeats.GetProgram():
@@ -33,7 +36,7 @@ func (s *Submitter) setProgram(ctx context.Context, r *Request, n *fsm.NewTask, 
 		return p
 	}
 	if n.Program, n.Calls = true, 0; n.Limit == nil {
-		n.Limit = &fsm.Limit{Key: "programs-" + s.Caller.Sub, Running: maxPrograms}
+		n.Limit = &fsm.Limit{Key: programsKey + s.Caller.Sub, Running: maxPrograms}
 	}
 	return nil
 }

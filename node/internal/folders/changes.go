@@ -82,6 +82,7 @@ func (t *tree) end(ctx context.Context, pid int, outcome error) error {
 	isResumed := u.task.Saved != nil
 	noteReads := func(w *changesWriter) {
 		if u.task.Resume != nil && pid != 0 {
+			t.noteOpenReads(pid)
 			taskpacks.UsageFrom(ctx).Reads = t.describeReads(u, w, u.counts(outcome))
 		}
 	}
@@ -326,6 +327,7 @@ func (w *changesWriter) writeBlock(b block, content []byte) error {
 	from, isKnown := w.sources[b.hash]
 	record := binary.BigEndian.AppendUint32(append([]byte{fromHere}, b.hash[:]...), uint32(b.size))
 	if isKnown {
+		w.tree.addRead(from.path, readsContent) // a later start needs the same file to apply these changes
 		record[0], content = fromFile, []byte(from.path)
 		record = binary.BigEndian.AppendUint16(binary.BigEndian.AppendUint64(record, uint64(from.offset)), uint16(len(content)))
 	}

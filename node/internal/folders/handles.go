@@ -17,6 +17,7 @@ type handle struct {
 	name       string
 	info       string // the path of a descriptor's fdinfo; "" for a mapping
 	canWrite   bool
+	onlyWrites bool
 	isUnlinked bool // the name no longer leads to this file
 }
 
@@ -33,6 +34,7 @@ func (t *tree) handles(pid int) (found []handle, err error) {
 		if h := parse(target); h.name != "" && target[0] == '/' {
 			link, err := fd.Info()
 			h.info, h.canWrite = dir+"/fdinfo/"+fd.Name(), err == nil && link.Mode()&0o200 != 0
+			h.onlyWrites = h.canWrite && link.Mode()&0o400 == 0
 			found = append(found, h)
 		}
 	}

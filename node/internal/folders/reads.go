@@ -105,12 +105,33 @@ func (t *tree) noteRead(given, real string, how reading) {
 	if strings.TrimPrefix(real, t.top) == t.path {
 		name = "."
 	}
+	if dir, cached, ok := strings.Cut("/"+name+"/", "/__pycache__/"); strings.HasSuffix(cached, ".pyc/") {
+		module, _, _ := strings.Cut(cached, ".") // Python has only asked about its source
+		t.addRead(path.Join(".", dir, module+".py"), readsContent)
+	} else if name != "" && !ok {
+		t.addRead(name, how)
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	if name != "" && !strings.Contains("/"+name+"/", "/__pycache__/") {
+	t.reads.hasLinks = t.reads.hasLinks || given != real && name+t.nameOf(given) != ""
+}
+
+func (t *tree) addRead(name string, how reading) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.reads.isWatched {
 		t.reads.paths[name] |= how
 	}
-	t.reads.hasLinks = t.reads.hasLinks || given != real && name+t.nameOf(given) != ""
+}
+
+// noteOpenReads notes the files that a worker can read without opening them again, such as a database.
+func (t *tree) noteOpenReads(pid int) {
+	handles, _ := t.handles(pid)
+	for _, h := range handles {
+		if !h.onlyWrites {
+			t.addRead(h.name, readsContent)
+		}
+	}
 }
 
 // describeReads returns the record for a call, before its changes count as the worker's own. With isLast, the attempt is

@@ -80,6 +80,27 @@ class Reads(Case):
             self.assertEqual(got, [" ".join([text] * 16)])
         self.assertEqual(self.witness.runs["call"], 32, self.errors)
 
+    def test_a_file_that_stays_open_and_bytecode(self):
+        for second, answer in ("b", "1"), ("c", "1"), ("c", "22"):
+            self.write({"tool.py": "print(%s)" % answer})
+            got = self.story("""
+                def look():
+                    sys.kept = getattr(sys, "kept", None) or os.open("table", os.O_RDWR)
+                    return os.pread(sys.kept, 1, 0).decode()
+
+                def start(n):
+                    return subprocess.getoutput("python3 -Ec 'import tool'")
+            """, """
+                with pytasks.Executor(1, folder=".", run=sys.argv[1]) as named:
+                    for text in "a", sys.argv[2]:
+                        write("table", text)
+                        print(named.submit(look).result())
+                for n in range(3):
+                    with pytasks.Executor(folder=".", run=sys.argv[1], max_tasks_per_child=1) as named:
+                        print(named.submit(start, n).result())
+            """, self.run_name, second)
+            self.assertEqual(got, ["a", second, answer, answer, answer], self.errors)
+
     def test_files_between_stages(self):
         """Equal calls find other files, which the program and other calls have written."""
         for texts in "ab", "ab", "ac", "ab":
