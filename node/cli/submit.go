@@ -75,8 +75,17 @@ func (c *cli) configureSubmit(cmd *cobra.Command, o *execOptions, args []string)
 	case cmd.Flags().Changed("folder") && o.run.Folder.Path == "":
 		return usagef("--folder needs a path; to send only the files that a command names, use `pytasks exec`")
 	}
-	o.env = slices.Insert(o.env, 0, "PYTHONUNBUFFERED=1") // as in a terminal, lines appear when they are printed
+	if c.getenv(execrun.ReuseVariable) != "" {
+		o.env = slices.Insert(o.env, 0, execrun.ReuseVariable)
+	}
 	err := c.configureExec(cmd, o, args)
+	forCalls := "_PYTASKS_VARIABLES="
+	for _, text := range o.run.Env {
+		if name, _, _ := strings.Cut(text, "="); !strings.HasPrefix(name, "PYTASKS_") {
+			forCalls += name + " "
+		}
+	}
+	o.run.Env = slices.Insert(o.run.Env, 0, forCalls, "PYTHONUNBUFFERED=1") // lines appear when they are printed
 	if o.run.Folder.Path == "" {
 		o.run.Folder.Path, o.run.Folder.File = ".", ""
 	}
@@ -88,7 +97,7 @@ func (c *cli) runsAttachCommand() *cobra.Command {
 		Use: "attach NAME", Short: "Get the output, the files and the exit status of a submitted program",
 		Long: `Print what the program of "pytasks submit" has printed so far, and follow it. When it has ended, bring back
 the files that it has written, and exit with its status, or with 255 if pytasks fails. Ctrl-C leaves the
-program running. You can attach from any machine, and as often as you like.`,
+program running. You can attach from any machine, and as often as you like, but only to your own runs.`,
 		Example: `  pytasks runs attach study`,
 	})
 	cfg := execrun.Config{WriteClient: writeClient, Getenv: c.getenv}
@@ -108,6 +117,9 @@ program running. You can attach from any machine, and as often as you like.`,
 	}).RunE
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		err := attach(cmd, args)
+		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == wire.CodeNotFound {
+			refused.Message += " Only its owner can attach to a run."
+		}
 		if _, hasStatus := errors.AsType[*exitError](err); err != nil && !hasStatus {
 			return &exitError{execrun.StatusError, err}
 		}

@@ -22,6 +22,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/transcript"
 )
 
 // This file lets a program ask for checkpoints. A snapshot is their content.
@@ -79,7 +80,9 @@ func (r *resumable) run(ctx context.Context, p process.Program, s process.Stream
 		call, _ := taskpacks.CallFrom(ctx)
 		select {
 		case <-call.Stopping:
-			r.announceStop()
+			if r.announceStop(); r.submitted != nil {
+				call.Output.Add(transcript.Notice, []byte("node "+call.Node+" is stopping, and will interrupt the program"))
+			}
 		case <-running.Done():
 		}
 		<-running.Done()
@@ -90,6 +93,9 @@ func (r *resumable) run(ctx context.Context, p process.Program, s process.Stream
 		wg.Wait()
 	}
 	out, err = r.host.RunStreams(ctx, p, s)
+	if r.submitted != nil && r.submitted.freeze != nil {
+		r.submitted.lost = r.submitted.end(ctx, out)
+	}
 	if len(r.printed) > 0 {
 		out.Stdout = slices.Concat(r.printed, out.Stdout)
 	}

@@ -21,7 +21,7 @@
 // its result. Package process starts the programs, each in its own process and folder.
 //
 // A pack with "calls": true has no tasks of its own. It runs the shell commands of pytasks exec: see
-// Job and Outcome.
+// Job and Outcome. The program of pytasks submit is such a command: see submitted.go.
 //
 // Start reading at Open. The folder example has a pack in C.
 package command

@@ -57,6 +57,7 @@ type Outcome struct {
 	Notes  []Text `json:"warnings,omitempty"` // why the outcome may differ from that of a local command
 
 	Output []taskpacks.File `json:"output,omitempty"` // of a submitted program, in place of Stdout and Stderr
+	Client Tree             `json:"client,omitzero"`  // of such a program; the next one of its run gets this as Job.Files
 }
 
 // Stream is the output of a command: a text if it is short, and otherwise a file.
@@ -302,8 +303,11 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		return nil, err
 	}
 	defer w.Remove()
-	if err := w.fill(ctx, &job.Files); err != nil {
-		return nil, err
+	call, _ := taskpacks.CallFrom(ctx)
+	if call.Output == nil {
+		if err := w.fill(ctx, &job.Files); err != nil {
+			return nil, err
+		}
 	}
 	p, notes := s.program(ctx, job)
 	stdout, stderr := &spool{store: w.store, name: "stdout"}, &spool{store: w.store, name: "stderr"}
@@ -319,8 +323,8 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		streams.Stdin = stdin
 	}
 	r := &resumable{host: s.host, work: w, returnsFiles: true, stdout: stdout, stderr: stderr}
-	if call, _ := taskpacks.CallFrom(ctx); call.Output != nil {
-		r.submitted = &submitted{call: call, folder: w.Saver()}
+	if call.Output != nil {
+		r.submitted = &submitted{call: call, folder: w.Saver(), state: programState{Client: job.Files}}
 		streams.Stdout = io.MultiWriter(printer{call, transcript.Stdout}, textOnly{taskpacks.Log(ctx)})
 		streams.Stderr = printer{call, transcript.Stderr}
 		streams.Started = func(freeze process.Freeze) { r.submitted.freeze = freeze }
@@ -337,9 +341,9 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		err = exitError(out)
 	}
 	o := &Outcome{Exit: out.Exit, Signal: out.Signal}
-	if r.submitted != nil {
-		if lost := r.submitted.end(ctx, o); lost != nil {
-			err = fileError(lost)
+	if whole := r.submitted; whole != nil {
+		if o.Output, o.Client = whole.state.Output, whole.state.Client; whole.lost != nil {
+			err = fileError(whole.lost)
 		}
 	} else if lost := w.SaveChanges(ctx, err); lost != nil {
 		return nil, lost

@@ -45,7 +45,8 @@ type submitted struct {
 	call   taskpacks.Call
 	folder taskpacks.FolderSaver // nil if the program has no copy of a folder
 	client *workdir
-	freeze process.Freeze
+	freeze process.Freeze // nil until the program has started
+	lost   error          // the result of end
 
 	mu           sync.Mutex // held during a whole save; guards the following
 	checkpoint   Tree       // snapshot.Folder
@@ -57,7 +58,9 @@ type submitted struct {
 
 // begin restores what earlier attempts have saved, and tells the user about them.
 func (s *submitted) begin(ctx context.Context, own *workdir, saved *snapshot, p *process.Program) error {
-	s.checkpoint, s.state = saved.Folder, saved.Program
+	if len(s.call.Saved) > 0 {
+		s.checkpoint, s.state = saved.Folder, saved.Program
+	}
 	s.client = &workdir{Folder: own.Folder, store: own.store, dir: clientDir}
 	if err := errors.Join(own.Root.Mkdir(clientDir, 0o755), s.client.fill(ctx, &s.state.Client)); err != nil {
 		return err
@@ -207,12 +210,21 @@ func (s *submitted) saveOutput() (files []taskpacks.File, err error) {
 	return files, nil
 }
 
-// end stores the folder and the output of a program that has ended in any way. After an error, those of the last save stay.
-func (s *submitted) end(ctx context.Context, o *Outcome) (err error) {
+// end stores the folder and the output of a program that has ended. After an error, those of the last save stay.
+func (s *submitted) end(ctx context.Context, out process.Output) (err error) {
+	if errors.Is(ctx.Err(), context.Canceled) {
+		// Its node has interrupted it. Unless it has handled that, a file may be half written.
+		if taskpacks.Stopping(ctx) && out.Signal == 0 && (out.Exit == 0 || out.Exit == moveStatus) {
+			_, err = s.save(context.WithoutCancel(ctx), nil, nil, false)
+		}
+		return err
+	}
 	if s.folder != nil {
-		_, err = s.folder.Save(ctx, nil, false)
+		if _, err = s.folder.Save(ctx, nil, false); err == nil {
+			_, err = s.saveClient(&s.state)
+		}
 	}
 	var failed error
-	o.Output, failed = s.saveOutput()
+	s.state.Output, failed = s.saveOutput()
 	return errors.Join(err, failed)
 }

@@ -316,6 +316,19 @@ type callerFlags struct {
 	HashSeed      *uint32 `json:"hash_seed"`      // nil if its seed is random
 	HashAlgorithm string  `json:"hash_algorithm"` // sys.hash_info.algorithm; "" if its seed is random
 	Optimize      uint8   `json:"optimize"`       // 1 for -O, 2 for -OO
+
+	Variables []string `json:"variables"` // KEY=value, from `pytasks submit --env`
+}
+
+// variables returns those that the workers get. f may be nil.
+func (f *callerFlags) variables() []string {
+	if f == nil {
+		return nil
+	}
+	return slices.DeleteFunc(slices.Clone(f.Variables), func(v string) bool {
+		name, _, hasValue := strings.Cut(v, "=")
+		return !hasValue || nodeVariable.MatchString(name)
+	})
 }
 
 // readCallerFlags returns the flags in the manifest of a script, or nil for a pack that somebody has installed.

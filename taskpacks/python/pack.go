@@ -319,6 +319,7 @@ func (p *Pack) program(mode string) process.Program {
 	if p.env.path != "" {
 		python = pythonOf(p.env.path)
 	}
+	active.Env = append(active.Env, p.flags.variables()...)
 	vars := active.Env
 	if p.calls {
 		vars = append(vars, "_PYTASKS_CALLS=1")

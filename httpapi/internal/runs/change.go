@@ -170,7 +170,10 @@ func (a *API) retry(c *rest.Call) (any, error) {
 		answer.Skipped = append(answer.Skipped, page.Skipped[:min(len(page.Skipped), maxListed-len(answer.Skipped))]...)
 		return page.NextCursor, nil
 	})
-	answer.Warnings = c.Warnings
+	if answer.Warnings = c.Warnings; r.ProgramStatus != 0 && answer.Retried > 0 {
+		answer.Warnings = append(answer.Warnings, "the program starts with its folder as it was submitted; "+
+			"only `pytasks submit` continues with the files that it has written")
+	}
 	if v := view(r, c.Server.Now()); v.Status == wire.RunStopped ||
 		v.Calls.Cancelled > int(r.Calls.Cancelled) && r.ProgramStatus == 0 {
 		answer.Warnings = append(answer.Warnings, "the program has not sent all of its calls; start it again to run them")

@@ -302,7 +302,7 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 	}
 	codes := map[[2]string][]byte{} // by type and release
 	page.NextCursor, err = a.Runs.Scan(c.Context(), f, rest.Stale, func(t *fsm.Task) bool {
-		if t.Resume == nil || t.Status == fsm.Status_REVOKED || t.FilesDeleted {
+		if t.Resume == nil || t.Status == fsm.Status_REVOKED || t.FilesDeleted || c.Task.GetProgram() && t.RunStart == r.Starts {
 			return true
 		}
 		item := wire.ResumableTask{

@@ -36,6 +36,9 @@ func testFolder(t *testing.T, nodes harness.Cluster, token string) {
 	u.want(result{0, first.stdout, "reused 2 results"}, resumable...)
 	wantFile("log", "0\n1\n2\n")
 	u.write("../data/a", "c\n")
+	u.env = append(u.env, "PYTASKS_REUSE=any")
+	u.want(result{0, first.stdout, "reused 2 results"}, resumable...)
+	u.env = u.env[:len(u.env)-1]
 	if got := u.run("", resumable...); got.status != 0 || got.stdout == first.stdout {
 		t.Errorf("after a change: got %v, want new tasks", got)
 	}

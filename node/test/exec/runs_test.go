@@ -199,6 +199,6 @@ func TestRuns(t *testing.T) {
 		}
 		u.wantRun("failures", wire.RunSuccess, wire.RunCounts{Total: 2, Done: 2, Reused: 1})
 		// Another command of the same run gets those files.
-		u.want(result{0, "1\n2\n", "the other commands differ"}, "--run", "failures", "ls out")
+		u.want(result{0, "1\n2\n", "no earlier command with the same text"}, "--run", "failures", "ls out")
 	})
 }

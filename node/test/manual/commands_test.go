@@ -299,7 +299,7 @@ func (c *command) check(args []string) error {
 		return fmt.Errorf("%s has no command %s", c.path, args[0])
 	}
 	for _, arg := range args {
-		if arg == "--" || c.path == "pytasks dev" && strings.HasSuffix(arg, ".py") {
+		if arg == "--" || (c.path == "pytasks dev" || c.path == "pytasks submit") && strings.HasSuffix(arg, ".py") {
 			break // the rest is for another program
 		}
 		flag, isFlag := strings.CutPrefix(arg, "--")

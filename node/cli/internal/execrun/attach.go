@@ -3,14 +3,17 @@ package execrun
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"regexp"
+	"strings"
 	"sync"
 	"time"
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -27,7 +30,7 @@ const (
 // Attach prints the output of a run's program until that ends. Then it brings the files, and returns the exit status.
 // Without Config.Folder, it chooses one.
 func Attach(ctx context.Context, cfg Config, of *wire.Run) (status int, err error) {
-	r := &run{Config: &cfg, name: of.Name, warned: map[string]bool{}}
+	r := &run{Config: &cfg, name: of.Name, wasFetched: of.Fetched, warned: map[string]bool{}}
 	if r.Folder.Path != "" { // a mistake must not show only at the end
 		err = r.openFolder(ctx)
 	}
@@ -56,6 +59,9 @@ func (r *run) attach(ctx context.Context, j *job) (status int, err error) {
 	case hasCode(err, wire.CodeNotFound):
 		return 0, fmt.Errorf("the output and the files of %s have been deleted", r.name)
 	case err != nil:
+		if !errors.Is(err, ErrOutputClosed) && j.task == nil {
+			v.say(r.name + " goes on. " + r.howToAttach())
+		}
 		return 0, err
 	}
 	if r.fetch(ctx, j); j.outcome != nil {
@@ -64,16 +70,29 @@ func (r *run) attach(ctx context.Context, j *job) (status int, err error) {
 		}
 	}
 	if r.Task.Program { // the hints are about the machine that has sent it
-		r.hint(ctx, j, v.errorOutput.String())
+		r.hintForProgram(ctx, j, v.errorOutput.String())
 	}
 	status, why := j.status()
 	switch {
 	case j.task.Status == "REVOKED" && j.task.Reason != "expired":
 		v.say(r.name + " was cancelled; its output and files are those of its last save")
+	case strings.Contains(why, "must not run again"):
+		v.say(r.name + " has ended, because its node was lost or stopped, and it has --no-restart")
 	case why != "" && why != exitText(status):
 		v.say(r.name + " has failed: " + why)
 	}
 	return status, nil
+}
+
+func (r *run) hintForProgram(ctx context.Context, j *job, errorOutput string) {
+	switch {
+	case j.task.Error != nil && strings.HasSuffix(j.program, ".py") && strings.HasPrefix(errorOutput, "bash: "):
+		r.warn("to run a Python file, write python before it")
+	case strings.Contains(errorOutput, "Permission denied: '../"):
+		r.warn("the program has only the folder " + r.folder.Root + "; to send the one above, add --folder ..")
+	default:
+		r.hint(ctx, j, errorOutput)
+	}
 }
 
 var numbers = regexp.MustCompile(`\d+`)
@@ -86,7 +105,7 @@ func (r *run) follow(ctx context.Context, j *job, v *viewer) error {
 	defer counter.Wait()
 	defer stop()
 	counter.Go(func() { r.showCounts(counting) })
-	said, since := "", time.Now()
+	said, since, refusals := "", time.Now(), 0
 	for after := ""; ; {
 		out, err := r.API.Output(ctx, j.id, after)
 		if err == nil && out.End {
@@ -97,7 +116,9 @@ func (r *run) follow(ctx context.Context, j *job, v *viewer) error {
 		why := out.Pending
 		switch {
 		case err == nil:
-			after, err = out.After, v.show(out)
+			after, refusals, err = out.After, 0, v.show(out)
+		case hasCode(err, wire.CodeToken) && refusals < 5: // a node on this machine makes a new token when it starts
+			refusals, err = refusals+1, client.Pause(ctx, time.Second)
 		case isTemporary(err):
 			why, err = "the cluster does not answer; the program does not need this machine", client.Pause(ctx, time.Second)
 		}
@@ -129,7 +150,8 @@ func (r *run) bringFiles(ctx context.Context, j *job) error {
 			return err
 		}
 	}
-	if err := r.folder.Receive(ctx, j.task, nil); err != nil {
+	when := map[bool]string{false: localfolder.FirstTime, true: localfolder.Again}[r.wasFetched]
+	if err := r.folder.ReceiveProgram(ctx, j.task, when); err != nil {
 		return err
 	}
 	marking, stop := context.WithTimeout(ctx, reportTime)

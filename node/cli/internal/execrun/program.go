@@ -3,7 +3,6 @@ package execrun
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"path"
 	"regexp"
@@ -13,7 +12,10 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
+	"pytasks/node/client"
+	"pytasks/taskpacks/command"
 )
 
 // Submit queues the single command of cfg as the program of a run. Unless detach is set, it then does what Attach does.
@@ -57,11 +59,18 @@ func labelOf(command string) string {
 
 // sendProgram does at the same time what can be, because the user waits for it to leave.
 func (r *run) sendProgram(ctx context.Context) error {
+	var earlier *client.Task
 	g, opening := errgroup.WithContext(ctx)
 	g.Go(func() error { return r.openFolder(opening) })
 	g.Go(func() error { return r.openEnvironment(opening) })
-	g.Go(func() error { return r.checkIdle(opening) })
+	g.Go(func() (err error) {
+		earlier, err = r.earlierProgram(opening)
+		return err
+	})
 	if err := g.Wait(); err != nil {
+		return err
+	}
+	if err := r.takeOver(ctx, earlier); err != nil {
 		return err
 	}
 	if _, err := r.plan(ctx); err != nil {
@@ -74,23 +83,46 @@ func (r *run) sendProgram(ctx context.Context) error {
 	if err := r.openUploader(ctx); err != nil {
 		return err
 	}
+	if r.stdin != nil && r.stdin.Size > 0 {
+		r.Say("pytasks: the program gets all of standard input; to leave that alone, add </dev/null")
+	}
 	r.Bar.Show(r.meter, "")
 	defer r.Bar.Show(nil, "")
 	return r.submitBatch(ctx, r.jobs)
 }
 
-// checkIdle returns an error if the run has a program that has not ended. Attach could find only one of the two.
-func (r *run) checkIdle(ctx context.Context) error {
+// earlierProgram returns the run's last program, or nil. It must have ended, because Attach finds only the latest.
+func (r *run) earlierProgram(ctx context.Context) (task *client.Task, err error) {
 	earlier, err := r.API.Run(ctx, "", r.name)
-	if err == nil && earlier.Program != "" && earlier.Status == wire.RunRunning {
-		task, failed := r.API.Task(ctx, earlier.Program, 0)
-		if err = failed; err == nil && !task.Finished() {
-			return errors.New("the program of " + r.name + " has not ended; follow it with `pytasks runs attach " +
-				cmdline.Quote(r.name) + "`, stop it with `pytasks runs cancel " + cmdline.Quote(r.name) + "`, or use another name")
+	if r.wasFetched = earlier.Fetched; err == nil && earlier.Program != "" {
+		if task, err = r.API.Task(ctx, earlier.Program, 0); err == nil && !task.Finished() {
+			return nil, fmt.Errorf("the program of %s has not ended; follow it with `pytasks runs attach %s`, stop it with "+
+				"`pytasks runs cancel %[2]s`, or use another name", r.name, cmdline.Quote(r.name))
 		}
 	}
 	if hasCode(err, wire.CodeNotFound) {
+		return nil, nil
+	}
+	return task, err
+}
+
+// takeOver lets the new program find what a second start on this machine would: the files of the earlier one, which may
+// be nil, and the journal of what its calls have written.
+func (r *run) takeOver(ctx context.Context, earlier *client.Task) error {
+	wasFetched := r.wasFetched
+	if r.wasFetched = false; earlier == nil {
 		return nil
+	}
+	if !wasFetched {
+		if err := r.folder.ReceiveProgram(ctx, earlier, localfolder.BeforeNext); err != nil {
+			return err
+		}
+	}
+	files, _, err := r.API.Files(ctx, earlier.ID)
+	for _, f := range files {
+		if f.In == "result" && strings.HasPrefix(f.Name, "journal-") {
+			r.journals = append(r.journals, command.Entry{Path: command.Text(f.Name), Mode: 0o600, Content: &f.File})
+		}
 	}
 	return err
 }

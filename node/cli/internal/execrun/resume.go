@@ -20,6 +20,15 @@ import (
 
 // This file resumes a run that the user has named. The cluster has the tasks of its earlier starts, each with a key.
 
+// ReuseVariable has the value "any" if the user wants earlier results whatever has changed.
+const ReuseVariable = "PYTASKS_REUSE"
+
+// looseKey is the second key of a task. It finds the same command with other files or options.
+func looseKey(j *job) string {
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d %s", j.number, j.command))
+	return base64.RawURLEncoding.EncodeToString(sum[:16])
+}
+
 // resumeKey returns a hash of all that the result of a task depends on. Its args have the command, the variables,
 // and the digest, mode and time of each file. They also have the number of the command, in PARALLEL_SEQ, so equal
 // commands of one start have different keys.
@@ -38,11 +47,13 @@ func (r *run) readEarlier(ctx context.Context) error {
 	tasks, err := r.API.ResumableTasks(ctx, r.name)
 	r.earlier = map[string]wire.ResumableTask{}
 	for _, t := range tasks {
-		if len(t.Keys) != 1 || !strings.HasPrefix(t.Type, packName+".") || t.Status == "FAILURE" {
+		if !strings.HasPrefix(t.Type, packName+".") || t.Status == "FAILURE" {
 			continue
 		}
-		if newer, ok := r.earlier[t.Keys[0]]; !ok || newer.Status != "SUCCESS" && t.Status == "SUCCESS" {
-			r.earlier[t.Keys[0]] = t
+		for _, key := range t.Keys {
+			if newer, ok := r.earlier[key]; !ok || newer.Status != "SUCCESS" && t.Status == "SUCCESS" {
+				r.earlier[key] = t
+			}
 		}
 	}
 	return err
@@ -51,8 +62,14 @@ func (r *run) readEarlier(ctx context.Context) error {
 // adopt gives the jobs of a batch their tasks from earlier starts. It returns the other jobs, and their tasks.
 func (r *run) adopt(batch []*job, tasks []client.Submission) (fresh []*job, toSend []client.Submission) {
 	for i, j := range batch {
-		if keys := tasks[i].ResumeKeys; keys != nil && r.earlier[keys[0]].ID != "" {
-			t := r.earlier[keys[0]]
+		var t wire.ResumableTask
+		if keys := tasks[i].ResumeKeys; keys != nil {
+			t = r.earlier[keys[0]]
+			if j.hasChanged = t.ID == "" && r.earlier[keys[1]].Status == "SUCCESS"; j.hasChanged && r.Getenv(ReuseVariable) == "any" {
+				t, j.hasChanged = r.earlier[keys[1]], false
+			}
+		}
+		if t.ID != "" {
 			j.id, j.isAdopted, j.wasDone = t.ID, true, t.Status == "SUCCESS"
 			continue
 		}
@@ -71,8 +88,11 @@ func (r *run) sayReused() {
 	if r.adoptedDone != 1 {
 		text += "s"
 	}
-	if r.adoptedDone+r.adoptedFailed < min(len(r.earlier), r.finished) {
-		text += "; the other commands differ from the earlier ones in their text, position, options or files"
+	if i := slices.IndexFunc(r.jobs, func(j *job) bool { return j.hasChanged }); i >= 0 {
+		text += fmt.Sprintf("; files, variables or options have changed, first for command %d. "+
+			"To take the earlier results anyway, set %s=any", r.jobs[i].number, ReuseVariable)
+	} else if r.adoptedDone == 0 {
+		text += ", because no earlier command with the same text and number has succeeded"
 	}
 	r.Say(text)
 }

@@ -85,14 +85,15 @@ type job struct {
 	// appenders has the files of the command and of each of its scripts, if that appends to any.
 	appenders [][]cmdline.Mention
 
-	id        string        // of its task
-	isAdopted bool          // an earlier start has queued the task
-	wasDone   bool          // it had succeeded before this start
-	halts     bool          // its end has halted the run
-	isDropped bool          // Config.Halt has ended it, so it counts as not run
-	finished  chan struct{} // closed when task or err is set
-	task      *client.Task
-	err       error // why there is no task or no outcome
+	id         string        // of its task
+	isAdopted  bool          // an earlier start has queued the task
+	wasDone    bool          // it had succeeded before this start
+	hasChanged bool          // an earlier start has a result for it with other inputs
+	halts      bool          // its end has halted the run
+	isDropped  bool          // Config.Halt has ended it, so it counts as not run
+	finished   chan struct{} // closed when task or err is set
+	task       *client.Task
+	err        error // why there is no task or no outcome
 
 	fetched  chan struct{}     // closed when outcome and contents are set
 	outcome  *command.Outcome  // nil if the command did not run to an end
@@ -130,6 +131,10 @@ type run struct {
 	version   string              // of folder, for the batch that submit is sending
 	folderKey string              // stands for version in the keys of a named run
 	delivered chan struct{}       // gets a value after each job if the next one must see its files; otherwise nil
+
+	// Only for a submitted program:
+	wasFetched bool            // some machine has got its files
+	journals   []command.Entry // see takeOver
 
 	// Only for a named run:
 	earlier     map[string]wire.ResumableTask // by their keys

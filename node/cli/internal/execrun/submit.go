@@ -317,6 +317,7 @@ func (r *run) submission(ctx context.Context, j *job) (task client.Submission, e
 	if args.Files, err = r.uploader.tree(ctx, j.inputs); err != nil {
 		return task, err
 	}
+	args.Files.Entries = append(args.Files.Entries, r.journals...)
 	task = r.Task
 	task.Run, task.Folder = r.name, r.version
 	task.Type, task.Release, task.Tags = packName+".call."+typeName(j.program), r.release, []string{r.tag}
@@ -332,7 +333,7 @@ func (r *run) submission(ctx context.Context, j *job) (task client.Submission, e
 		keyed := task
 		keyed.Folder = r.folderKey // the version differs in each start
 		key, err = resumeKey(keyed)
-		task.ResumeKeys = []string{key}
+		task.ResumeKeys = []string{key, looseKey(j)}
 	}
 	return task, err
 }

@@ -129,12 +129,27 @@ func (f *Folder) Snapshot(ctx context.Context, r Run) (version, key string, err 
 
 // Receive puts what a finished task has changed into the folder. fetched may have some of its files, by SHA-256.
 func (f *Folder) Receive(ctx context.Context, t *client.Task, fetched map[string][]byte) error {
+	return f.receive(ctx, t, map[string]any{"operation": "receive", "fetched": fetched})
+}
+
+// The occasions for ReceiveProgram.
+const (
+	FirstTime  = "first"
+	Again      = "again"       // the folder may have the files from another machine
+	BeforeNext = "before next" // the user submits to the same run, and has not asked for them
+)
+
+// ReceiveProgram is Receive for a submitted program.
+func (f *Folder) ReceiveProgram(ctx context.Context, t *client.Task, when string) error {
+	return f.receive(ctx, t, map[string]any{"operation": "receive_program", "when": when})
+}
+
+func (f *Folder) receive(ctx context.Context, t *client.Task, request map[string]any) error {
 	if len(t.Changes) == 0 {
 		return nil
 	}
-	task := map[string]any{"id": t.ID, "type": t.Type, "run": t.Run, "folder": t.Folder, "changes": t.Changes}
-	operation := map[bool]string{false: "receive", true: "receive_program"}[t.Program]
-	_, err := f.ask(ctx, map[string]any{"operation": operation, "task": task, "fetched": fetched})
+	request["task"] = map[string]any{"id": t.ID, "type": t.Type, "run": t.Run, "folder": t.Folder, "changes": t.Changes}
+	_, err := f.ask(ctx, request)
 	return err
 }
 

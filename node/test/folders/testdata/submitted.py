@@ -11,7 +11,7 @@ import tempfile
 import textwrap
 import threading
 import time
-import unittest
+import unittest.mock
 
 from support import DATA_DIRS, PATIENCE, PRELUDE, SEEDS, Case, ask
 
@@ -141,6 +141,32 @@ class Programs(Submitting):
         self.assertIn("reused 3 results", self.errors)
         self.assertEqual(sorted(self.files()), ["input", "log", "models/0", "models/1", "results"])
 
+    def test_the_next_program_continues(self):
+        """It gets the files that nobody has fetched. Reused calls append nothing, in whichever process they are."""
+        self.write({"step.py": PRELUDE + textwrap.dedent("""
+            def note(name):
+                append("rows", "%s%s " % (name, subprocess.getoutput("sh scale.sh")))
+
+            if __name__ == "__main__":
+                pytasks.Executor().submit(note, sys.argv[1]).result()
+        """), "scale.sh": "echo $SCALE"})
+        loop = "for name in %s; do python step.py $name; done"
+        self.end(self.submit("--detach", "--env", "SCALE=1", "echo text > first; " + loop % "b c"))
+        self.end(self.begin("task", "get", self.describe()["program"], "--wait"))
+        self.assertEqual(self.end(self.submit("--env", "SCALE=1", "cat first; " + loop % "a b")), "text\n")
+        self.assertEqual(self.files()["rows"], "b1 c1 a1 ", self.errors)
+        with unittest.mock.patch.dict(os.environ, PYTASKS_REUSE="any"):
+            self.end(self.submit("--env", "SCALE=3", loop % "a"))
+        self.end(self.submit("--env", "SCALE=2", loop % "a"))
+        self.assertEqual(self.files()["rows"], "b1 c1 a1 a2 ", self.errors)
+        self.assertIn("the variable SCALE has changed", self.errors)
+
+    def test_two_programs_append_the_same_line(self):
+        names = [self.end(self.begin("submit", "--detach", "echo line >> log")).strip() for _ in range(2)]
+        for self.name in names * 2:
+            self.attach()
+        self.assertEqual(self.files(), {"log": "line\nline\n"})
+
     def test_programs_share_one_cpu(self):
         """Each starts one script twice, which must get new results."""
         self.write({"draw.py": "import os, pytasks\nif __name__ == '__main__':\n"
@@ -253,6 +279,21 @@ class Restarts(Submitting):
             want = self.output("story.py") + self.outcome()
             self.assertSame(got, want)
             self.assertSame(again, want)
+
+    def test_a_drain_keeps_what_a_handler_writes(self):
+        reached, _ = self.hold("program")
+        command = self.program("", """
+            try:
+                meet("program")
+                print(read("state"))
+            except KeyboardInterrupt:
+                write("state", "saved")
+        """)
+        reached()
+        self.end(self.begin("node", "drain", "n1", "--timeout", "1s", "--force"))
+        self.end(self.begin("node", "resume", "n1"))
+        self.assertEqual(self.end(command), "saved\n")
+        self.assertIn("node n1 is stopping", self.errors)
 
     def test_no_restart(self):
         self.witness.actions["program"] = self.restart

@@ -6,6 +6,8 @@ import functools
 import os
 import sys
 
+from . import submitted
+
 
 def for_manifest() -> dict[str, object]:
     """Returns the fields for the manifest of a script. Most programs have none."""
@@ -14,6 +16,8 @@ def for_manifest() -> dict[str, object]:
         flags.update(hash_seed=hash_seed(), hash_algorithm=sys.hash_info.algorithm)
     if sys.flags.optimize:
         flags["optimize"] = min(sys.flags.optimize, 2)
+    if submitted.VARIABLES:
+        flags["variables"] = submitted.VARIABLES
     return {"python_flags": flags} if flags else {}
 
 

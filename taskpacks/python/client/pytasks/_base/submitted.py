@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-import contextlib
-import itertools
 import os
-import zlib
 
 RUN = os.environ.get("_PYTASKS_RUN", "")  # the name; "" in any other program
 NOTES = os.environ.get("_PYTASKS_PROGRAM", "")  # a folder that the node saves together with the program's files
 ENVIRONMENT = os.environ.get("_PYTASKS_ENVIRONMENT", "") if RUN else ""  # the file that lists its parts
 TOKEN = os.environ.get("PYTASKS_TOKEN") if RUN else None
+VARIABLES = sorted({  # those of --env, which its calls get, too
+    name + "=" + os.environ[name] for name in os.environ.get("_PYTASKS_VARIABLES", "").split() if name in os.environ
+})
 
 
 def is_own(nodes: object) -> bool:
@@ -23,14 +23,3 @@ def folder() -> str:
     path = os.environ["_PYTASKS_FOLDER"]
     copy = os.environ["_PYTASKS_FOLDER_TOP"] + path
     return path if os.path.exists(path) and os.path.samefile(path, copy) else copy
-
-
-def count_before(process: str) -> int:
-    """Returns how many processes of this attempt have asked with the same description. A shell script may start one
-    program twice, and the second time must not get the results of the first."""
-    stem = "%s-%x" % (NOTES, zlib.crc32(os.fsencode(process)))
-    for number in itertools.count():
-        with contextlib.suppress(FileExistsError):
-            os.mkdir("%s-%d" % (stem, number))
-            break
-    return number

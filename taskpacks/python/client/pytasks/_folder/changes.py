@@ -93,7 +93,7 @@ class Merge:
 
     def with_appends(self, changes: List[Change], grown: Dict[str, int]) -> Iterator[Change]:
         """Takes the changes of a submitted program, whose files are whole. grown has the old sizes of those to which it
-        has only appended. If others have done that, too, the file gets the new end, unless it has it."""
+        has only appended. If others have done that, too, the file gets the new end, but only once."""
         for change in changes:
             path, size = change.entry.path, grown.get(change.entry.path)
             info = None if size is None else lstat(self.root + "/" + path)
@@ -103,7 +103,7 @@ class Merge:
                     staged.seek(size)
                     end = staged.read()
                     with mmap.mmap(fd, 0, access=mmap.ACCESS_READ) as content:
-                        if content.find(end, size) >= 0:
+                        if self.task["is_repeated"] and content.find(end, size) >= 0:
                             continue
                 change = Change(APPEND, change.base, change.entry._replace(size=len(end)), change.staged + ".end")
                 with open(change.staged, "wb") as file:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import os
+import shlex
 import signal
 from typing import Any, Dict, Optional
 
@@ -52,14 +53,22 @@ def receive(folder: Folder, nodes: Proxy, task: Dict[str, Any], fetched: Dict[st
     return {}
 
 
-def receive_program(folder: Optional[Folder], nodes: Proxy, task: Dict[str, Any], fetched: None) -> Dict[str, str]:
+def receive_program(folder: Optional[Folder], nodes: Proxy, task: Dict[str, Any], when: str) -> Dict[str, str]:
     written = nodes.request("GET", "/task/%s/files/pytasks-files.json" % task["id"])
     folder = folder or folder_at(folder_for(written["root"], written["dir"]))
     name = "%s (%s)" % (task["run"], task["id"])  # the second time makes no further copies of files with two versions
     folder.begin_run(name, 2)
-    folder.receiver.journals[task["run"]] = folder.receiver.journals[name]
-    tell("bringing %s file%s into %s" % (format(written["count"], ","), "s" * (written["count"] != 1), folder.root))
-    return receive(folder, nodes, task, {})
+    journal = folder.receiver.journals[task["run"]] = folder.receiver.journals[name]
+    files = "%s file%s" % (format(written["count"], ","), "s" * (written["count"] != 1))
+    if when == "before next":
+        if journal.is_confirmed:
+            return {}
+        if written["root"] != folder.root:
+            raise ValueError("the last program of this run has written %s in %s; get them first with `pytasks runs"
+                             " attach %s`, or use another name" % (files, written["root"], shlex.quote(task["run"])))
+        files += " of the last program"
+    tell("bringing %s into %s" % (files, folder.root))
+    return receive(folder, nodes, {**task, "is_repeated": when == "again" or bool(journal.paths)}, {})
 
 
 def folder_for(root: str, directory: str) -> str:

@@ -50,12 +50,12 @@ class Journal:
         self.file = "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
         if submitted.RUN:  # the next attempt may have the folder at another path
             inside = os.path.relpath(index.root, submitted.folder())
-            self.file = os.path.join(submitted.NOTES, hashlib.sha256(os.fsencode(inside)).hexdigest()[:16])
+            self.file = "%s/journal-%s" % (submitted.NOTES, hashlib.sha256(os.fsencode(inside)).hexdigest()[:16])
         is_first = start == 1 and not submitted.RUN  # other processes of the program may have begun
         self.paths: Dict[str, Written] = {}
         self.timeline: Optional[Timeline] = None  # only if this start may use earlier results
         self.inputs: Set[str] = set()  # the first results of inputs_key in earlier starts
-        self.has_begun = False
+        self.has_begun = self.is_confirmed = False  # the second says that an earlier start has ended with confirm
         self.fd = -1
         with contextlib.suppress(OSError):
             os.makedirs(os.path.dirname(self.file), 0o700, exist_ok=True)
@@ -68,6 +68,7 @@ class Journal:
         for line in lines:
             with contextlib.suppress(ValueError):  # the disk was full
                 record = json.loads(line)
+                self.is_confirmed = record is True
                 if last and record is not None:
                     self.add(last[0], last[1], last[2], last[3], last[4], is_earlier=True)
                 last = [*record[:3], *map(tuple, record[3:])] if isinstance(record, list) else []
@@ -149,7 +150,7 @@ class Journal:
         key = digest_of(terms).hex()
         if not self.has_begun:
             self.has_begun, names = True, [path for path in changed if path not in own and not path.endswith(IGNORE)]
-            if self.inputs and key not in self.inputs:
+            if self.inputs and key not in self.inputs and os.environ.get("PYTASKS_REUSE") != "any":
                 tell(
                     "the folder has changed%s, so the run %s cannot use earlier results. If calls do not read"
                     " such a file, list it in %s" % (" (%s)" % listing(names) if names else "", self.run, IGNORE)

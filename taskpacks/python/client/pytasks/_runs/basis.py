@@ -91,7 +91,9 @@ class Basis:
 
         manifest = json.loads(script.files["package.json"])
         yield "the header of " + script.path, header_of(script.source, script.path)
-        yield "PYTHONHASHSEED or -O", manifest.get("python_flags")
+        flags = manifest.get("python_flags", {})
+        yield from (("the variable " + text.partition("=")[0], text) for text in flags.pop("variables", ()))
+        yield "PYTHONHASHSEED or -O", flags
         yield "the top level of " + script.path, manifest.get("imports")
         for path, content in sorted(script.files.items()):
             if path in manifest.get("include", ()) or not path.endswith(".py") and path not in ("package.json", FILE):

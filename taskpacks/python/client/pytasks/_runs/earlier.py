@@ -113,8 +113,9 @@ class Earlier:
         self.has_warned = False
         self.queue: Any = None  # that of the cluster; set before the first call
         self.cell = getattr(shell(), "parent_header", {}).get("metadata", {}).get("cellId")
-        if submitted.is_own(nodes):  # each further start of a script is like another cell
-            self.cell = submitted.count_before(repr((os.path.basename(sys.argv[0]), process_path()))) or None
+        # The processes of a submitted program count their calls together: a shell script may start one program twice.
+        flags, self.counted = os.O_RDWR | os.O_CREAT | os.O_APPEND, 0
+        self.shared = os.open(submitted.NOTES + "-calls", flags, 0o600) if submitted.is_own(nodes) else -1
         try:
             self.start: int = json.loads(nodes.read("PUT", path, b'{"start":true}'))["starts"]
         except ClusterError as err:
@@ -152,8 +153,19 @@ class Earlier:
         """Returns a digest of a description, and of how often this start has had it."""
         digest = hashlib.sha256(b"%r %r %s" % (self.cell, process_path(), description)).digest()[:16]
         with self.lock:
+            if self.shared >= 0:
+                self.count_others(digest + os.getpid().to_bytes(4, "big"))
             number = self.seen[digest] = self.seen.get(digest, 0) + 1
         return key_of(b"%s%d" % (digest, number))
+
+    def count_others(self, own: bytes) -> None:
+        """Adds the record of a call to the shared file, and counts those of other processes before it."""
+        os.write(self.shared, own)
+        while True:
+            record, self.counted = os.pread(self.shared, len(own), self.counted), self.counted + len(own)
+            if record in (own, b""):
+                return
+            self.seen[record[:16]] = self.seen.get(record[:16], 0) + 1
 
     def basis(self, key: object, make: Callable[[], Any]) -> Any:
         if len(self.bases) > MAX_BASES:

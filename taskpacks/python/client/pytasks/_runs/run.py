@@ -15,7 +15,7 @@ import weakref
 from typing import Any, Callable, Dict, List, Optional
 from urllib.parse import quote
 
-from .._base import runtime
+from .._base import runtime, submitted
 from .._calls import cancel
 from .._display.meter import Meter, preparing, uploading
 from .._display.screens import display, is_watched, shell
@@ -165,6 +165,8 @@ class Run(Meter):
         if not self.is_left:
             self.is_left, self.abandoned = True, []
             self.end()
+            if submitted.RUN:  # its node stops it, and says why
+                return True
             has_all = self.total == self.added and all(call.task for call in list(self.last_calls.values()))
             rest = "" if has_all and not self.is_cut else ", but others were not sent yet"
             display.say(
