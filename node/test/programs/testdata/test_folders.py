@@ -191,7 +191,7 @@ class Keys(FolderTest):
         self.write({"a": "other"})
         output, warnings = self.python("job.py")
         self.assertNotIn("first", output)
-        self.assertIn("the folder has changed (a)", warnings)
+        self.assertIn("./a has changed", warnings)
 
 
 class Refusals(FolderTest):

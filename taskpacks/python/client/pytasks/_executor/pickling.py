@@ -219,6 +219,7 @@ class Pickled:
 
     inputs: Dict[Any, int] = {}  # the futures that it has as an Input, and their positions
     summaries: Optional[Dict[int, Any]] = None  # if it is a head: see resume.summary_of
+    placed: Sequence[Tuple[Any, int, int]] = ()  # where the method parcel has put its buffers
 
     def __init__(
         self, values: Sequence[Any], apart: Sequence[Any], inspect: Optional[Inspect], pickler: Any,
@@ -267,7 +268,7 @@ class Pickled:
 
     def parcel(self, place: Place, apart: int = MAX_APART) -> Parcel:
         """apart is how many buffers get a blob of their own."""
-        buffers = place_buffers(self.buffers, place, apart) if self.buffers else []
+        buffers = self.placed = place_buffers(self.buffers, place, apart) if self.buffers else []
         head = self.head.sent if self.head else NOTHING
         return Parcel([*head.segments, *map(place, self.segments)], head.buffers + buffers, self.files, self.versions)
 

@@ -47,7 +47,14 @@ def summary_of(values: Sequence[Any], pickled: Optional[Pickled] = None) -> Summ
     head = pickled.head if pickled else None
     if head is not None and head.summaries is None:
         head.summaries = dict.fromkeys(head.memo.copy())
-    return summarize(list(values), pickled.inputs if pickled else {}, head.summaries if head else {}, find_cloudpickle)
+    hashed = {
+        (id(view.obj), size): blob.json["$file"]
+        for one in (head, pickled) if one for view, (blob, _, size) in zip(one.buffers, one.placed)
+        if type(blob) is not bytes and not blob.is_ephemeral and blob.file.size == size
+        and memoryview(view.obj).nbytes == size  # two parts of one object may have the same size
+    }
+    inputs, shared = pickled.inputs if pickled else {}, head.summaries if head else {}
+    return summarize(list(values), inputs, shared, find_cloudpickle, hashed)
 
 
 def summarize_setup(tracker: Any, setup: Setup, connected: Any) -> Dict[Any, Summary]:

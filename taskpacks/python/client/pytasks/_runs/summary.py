@@ -49,13 +49,14 @@ class Summary:
 
 
 def summarize(
-    value: Any, inputs: Mapping[Any, int] = {}, shared: dict[int, Any] | None = None, find_cloudpickle: Any = None
+    value: Any, inputs: Mapping[Any, int] = {}, shared: dict[int, Any] | None = None, find_cloudpickle: Any = None,
+    hashed: Mapping[tuple[int, int], str] = {},
 ) -> Summary:
     """inputs has the positions of the futures that are inputs. shared has the ids of objects that do not change, and
-    keeps their summaries."""
+    keeps their summaries. hashed has the SHA-256 of some buffers, by the id of their object and their size."""
     for find in lambda: pickle.Pickler, lambda: find_cloudpickle().CloudPickler:
         with contextlib.suppress(Exception):
-            return Reader(find(), inputs, shared or {}).read(value)
+            return Reader(find(), inputs, shared or {}, hashed).read(value)
     tell("some calls cannot be resumed, because their values cannot be compared with those of another start")
     return Summary(os.urandom(16))
 
@@ -63,16 +64,20 @@ def summarize(
 class Reader:
     """Pickles a value into a hash, with stand-ins for the objects whose pickles vary."""
 
-    def __init__(self, pickler: Any, inputs: Mapping[Any, int], shared: dict[int, Any] | None) -> None:
+    def __init__(self, pickler: Any, inputs: Mapping[Any, int], shared: dict[int, Any] | None, hashed: Any) -> None:
         """shared is None inside of a large value."""
         self.pickler, self.inputs, self.shared, self.summary = pickler, inputs, shared, Summary()
+        self.hashed = hashed
         self.texts: dict[Any, Any] = {}
         self.stand_ins: dict[int, tuple[Any, Any]] = {}  # by id; each after its object, so that the id stays taken
 
     def read(self, value: Any) -> Summary:
+        def add(buffer: pickle.PickleBuffer) -> None:
+            view = buffer.raw()
+            sha256.update((self.hashed.get((id(view.obj), len(view))) or hashlib.sha256(view).hexdigest()).encode())
+
         sha256 = hashlib.sha256()
-        writer = with_stand_ins(self.pickler)(
-            types.SimpleNamespace(write=sha256.update), 5, buffer_callback=lambda buffer: sha256.update(buffer.raw()))
+        writer = with_stand_ins(self.pickler)(types.SimpleNamespace(write=sha256.update), 5, buffer_callback=add)
         writer.reader = self
         writer.dump(value)
         self.summary.digest = sha256.digest()
@@ -100,7 +105,7 @@ class Reader:
         cls = type(obj)
         is_table = cls.__name__ in ("ndarray", "DataFrame") and cls.__module__.startswith(("numpy", "pandas"))
         if self.shared is not None and (len(obj) if cls in SIZED else obj.size if is_table else 0) >= LARGE:
-            large = self.shared.get(id(obj)) or Reader(self.pickler, self.inputs, None).read(obj)
+            large = self.shared.get(id(obj)) or Reader(self.pickler, self.inputs, None, self.hashed).read(obj)
             if id(obj) in self.shared:
                 self.shared[id(obj)] = large
             self.summary.take(large)
