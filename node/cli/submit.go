@@ -94,7 +94,7 @@ func (c *cli) configureSubmit(cmd *cobra.Command, o *execOptions, args []string)
 
 func (c *cli) runsAttachCommand() *cobra.Command {
 	cmd := c.clientFlags(&cobra.Command{
-		Use: "attach NAME", Short: "Get the output, the files and the exit status of a submitted program",
+		Use: "attach NAME", Short: "Get the output and the files of a submitted program",
 		Long: `Print what the program of "pytasks submit" has printed so far, and follow it. When it has ended, bring back
 the files that it has written, and exit with its status, or with 255 if pytasks fails. Ctrl-C leaves the
 program running. You can attach from any machine, and as often as you like, but only to your own runs.`,

@@ -27,7 +27,9 @@ func (s *Submitter) setProgram(ctx context.Context, r *Request, n *fsm.NewTask, 
 	case !jsonbuf.IsSet(value) || string(value) == "false":
 		return nil
 	case string(value) != "true" || n.Run == "" || !spec.RunsCode || n.Cache != nil:
-		return problem.Invalid("program", "program must be false, or true for a command with run and without cache")
+		var p optionParser
+		p.refuse("program", value, "false, or true for a command with run and without cache")
+		return &problem.Problem{Code: wire.CodeInvalid, Message: p.faults[0].Message, Faults: p.faults}
 	}
 	if s.Task != nil {
 		return problem.Forbidden("A running task cannot submit a program. Run it directly.")

@@ -95,10 +95,10 @@ func fullTask(status fsm.Status) *fsm.Task {
 		PastAttempts: []*fsm.PastAttempt{{Attempt: 1, Node: 1, StartMs: 1, EndMs: 2, Reason: "error", Message: "m"}},
 		LostAfterMs:  60_000,
 		Run:          "search", Calls: 3, Log: []byte("printed"),
-		Usage: &fsm.Measured{EnvironmentUs: 1, ImportUs: 1, TransferUs: 1, ComputeUs: 1, CpuUs: 1, Memory: 1},
+		Usage: &fsm.Measured{EnvironmentUs: 1, ImportUs: 1, TransferUs: 1, ComputeUs: 1, CpuUs: 1, Memory: 1, Reads: "{}"},
 		Saved: &fsm.Saved{Number: 1, Attempt: 1, TimeMs: 2, Files: []*fsm.File{{Blob: &fsm.Blob{Size: 1}}}, Release: "1"},
 
-		Folder:      make([]byte, 32),
+		Folder: make([]byte, 32), Program: true,
 		ResultFiles: []*fsm.File{{Blob: &fsm.Blob{Digest: make([]byte, 32), Size: 1}, Name: "c", Type: taskpacks.ChangesType}},
 	}
 }
