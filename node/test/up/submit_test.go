@@ -104,13 +104,12 @@ func (s *study) advance(calls int) string {
 	}
 	var task struct{ Node, Status string }
 	harness.Eventually(s.t, 2*patience, "the calls", func() error {
-		var run struct {
-			Program string
-			Calls   struct{ Done int }
+		if got := len(s.starts()); got < calls { // the program may still wait for a CPU, and then counts nothing
+			return fmt.Errorf("%d have started, want %d", got, calls)
 		}
-		if err := s.get(&run, "runs", "show", "study"); err != nil || run.Calls.Done < calls-3*cpusOfStudy {
-			time.Sleep(time.Second)
-			return fmt.Errorf("got %+v and %v, want about %d calls", run, err, calls)
+		var run struct{ Program string }
+		if err := s.get(&run, "runs", "show", "study"); err != nil {
+			return err
 		}
 		return s.get(&task, "task", "get", run.Program)
 	})
