@@ -113,6 +113,9 @@ func (s *study) advance(calls int) string {
 		}
 		return s.get(&task, "task", "get", run.Program)
 	})
+	if s.t.Logf("after %d calls, the program is %+v", calls, task); task.Status == "FAILURE" {
+		s.t.Fatal(s.refused("runs", "attach", "study"))
+	}
 	log, starts := s.laptop.Run("sh", "-c", "cd clone; timeout 2 pytasks runs attach study 2>/dev/null; true"), s.starts()
 	for number := range min(strings.Count(log, "\n"), calls) { // the program has these results
 		if name := fmt.Sprint(number); s.finished[name] == 0 {
