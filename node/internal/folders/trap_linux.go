@@ -196,8 +196,12 @@ func listen(program []unix.SockFilter) (fd int, err error) {
 // run answers until no process has the filter, or something arrives on stop.
 func (tr *trap) run(listener, stop int) {
 	ioctl := func(request uintptr, arg unsafe.Pointer) bool {
-		_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), request, uintptr(arg))
-		return errno == 0
+		for { // without an answer, the process would wait for ever
+			_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), request, uintptr(arg))
+			if errno != unix.EINTR || request == unix.SECCOMP_IOCTL_NOTIF_RECV {
+				return errno == 0
+			}
+		}
 	}
 	for {
 		fds := []unix.PollFd{{Fd: int32(listener), Events: unix.POLLIN}, {Fd: int32(stop), Events: unix.POLLIN}}
