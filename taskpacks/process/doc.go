@@ -78,6 +78,7 @@
 //	                      and package cgroup
 //	files.go, folders.go  the files in arguments and results, and the folders of calls
 //	callerfolder.go       the folder of the caller
+//	resources.go          the threads and GPUs of a worker
 //	cpu.go, memory.go     keep tasks from taking what the node needs
 //	usage.go              what a call has used
 package process

@@ -239,17 +239,6 @@ func (p *Pool) removeIdle(i int) *worker {
 	return w
 }
 
-// freeGPUs ends the idle workers that have used one of these GPUs, and waits until they are gone.
-// Libraries such as PyTorch keep the memory of a GPU until their process ends.
-func (h *Host) freeGPUs(r resources) {
-	if r.gpus == "" {
-		return
-	}
-	for _, w := range h.removeIdle(func(w *worker) bool { return w.sharesGPU(r) }) {
-		<-w.cleanedUp
-	}
-}
-
 // removeIdle retires the idle workers of all pools that match, and returns them.
 func (h *Host) removeIdle(match func(*worker) bool) (ended []*worker) {
 	h.mu.Lock()
