@@ -4,7 +4,6 @@ tasks whose callers may send code anyway. A process that has run one such task r
 from __future__ import annotations
 
 import functools
-import hashlib
 import json
 import logging
 import os
@@ -12,7 +11,6 @@ import pickle
 import sys
 import threading
 import time
-import types
 from binascii import b2a_base64, crc32
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
@@ -30,6 +28,7 @@ from pytasks._values.plain import encode
 from ..base.errors import describe_error
 from ..base.on_import import after_import
 from ..base.timing import timing
+from ..checks.generators import Generators
 from ..checks.sockets import Sockets
 from ..values.results import ResultFiles
 
@@ -205,35 +204,6 @@ class Observer:
             self.size += len(data)
             if self.live is not None and self.size < MAX_LIVE:
                 self.live.send(self.output)
-
-
-class Generators:
-    """The global generators of random numbers, before the first calls of a worker. If the program has seeded one, every
-    worker has the same stream."""
-
-    def __init__(self) -> None:
-        found = {
-            "random": getattr(sys.modules.get("random"), "_inst", None),
-            "numpy.random": getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None),
-        }
-        self.generators = {name: value for name, value in found.items() if value is not None}
-        self.before = {name: state_of(value) for name, value in self.generators.items()}
-
-    def used(self, pack: Any) -> List[str]:
-        """Returns the name and the first state of each generator that the calls have drawn from. It returns none if a
-        function of the program sets a seed, because then each call may have its own stream."""
-        used = [name for name, value in self.generators.items() if state_of(value) != self.before[name]]
-        modules = [module for module in list(sys.modules.values()) if used and hasattr(module, "__dict__")]
-        for module in [module for module in modules if pack.modules.contains(vars(module).get("__file__"))]:
-            for value in list(vars(module).values()):
-                for function in list(vars(value).values()) if isinstance(value, type) else [value]:
-                    if isinstance(function, types.FunctionType) and "seed" in function.__code__.co_names:
-                        return []
-        return ["%s %s" % (name, self.before[name]) for name in used]
-
-
-def state_of(generator: object) -> str:
-    return hashlib.sha256(pickle.dumps(generator)).hexdigest()
 
 
 NAME = "PytasksWorker-%d"
