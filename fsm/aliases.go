@@ -597,7 +597,7 @@ type Run = record.Run
 // Ended counts finished calls or tasks.
 type Ended = record.Ended
 
-// Used has the sums of what finished tasks have used, see Measured. cpu_us and memory include their earlier attempts.
+// Used has the sums of what finished tasks have used, see Measured. CPUs, memory and GPUs include their earlier attempts.
 type Used = record.Used
 
 // TaskCache says which result of an equal task a task may use, and which one it has used.
@@ -700,6 +700,9 @@ type AssignmentNotice = record.AssignmentNotice
 
 // Heartbeat is the message that each node sends to the leader every second.
 type Heartbeat = record.Heartbeat
+
+// Card says who uses one GPU of a node.
+type Card = record.Card
 
 // HeldGroup says how many reservations a group of attempts holds on a node, see Resources.concurrency.
 type HeldGroup = record.HeldGroup

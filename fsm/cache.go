@@ -49,7 +49,11 @@ func callKey(t *Task) string { return string(t.Cache.Options.Key) + t.Owner }
 // decides when a task starts and when it gives up. Otherwise, a task could wait for an equal one that
 // no node can run or that a limit holds back, or fail with one that had fewer attempts.
 func waitKey(t *Task) string {
-	key := fmt.Sprintf("%s\n%s\n%s\n%v", callKey(t), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
+	n := t.Resources.Needs()
+	key := fmt.Sprintf("%s\n%s\n%s\n{%d %d %d}", callKey(t), PackKey(t.Type, t.Release), t.Where, n.CPU, n.Memory, n.GPUs)
+	if n.GPUShare > 0 { // other keys are as in earlier releases
+		key += fmt.Sprint(n.GPUShare)
+	}
 	if !t.Cache.Options.SameOptions {
 		return key
 	}

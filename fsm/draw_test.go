@@ -395,6 +395,9 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 		nil, {MaxAttempts: 2}, {MaxAttempts: 5}, {MaxAttempts: 5, On: &RetryOn{Failures: []string{"worker_lost"}}}, {On: &RetryOn{}},
 	}).Draw(rt, "retry")
 	n.Resources = rapid.SampledFrom([]*Resources{nil, nil, {CpuMilli: 2000, Memory: 1 << 30}}).Draw(rt, "resources")
+	if m.level >= Level5 && n.Resources != nil && rapid.Bool().Draw(rt, "share") {
+		n.Resources = &Resources{CpuMilli: 2000, Memory: 1 << 30, GpuShare: 250}
+	}
 	n.Files = drawFiles(rt)
 	n.Expires, n.Deadline = drawMoment(rt, m, "expires"), drawMoment(rt, m, "deadline")
 	n.Limit = drawLimit(rt)

@@ -29,7 +29,7 @@ func goldenCommands() []*Command {
 		Retry: &Retry{MaxAttempts: 5, InitialMs: 100, Factor: 2.5, MaxMs: 10000, Jitter: 0.25, On: &RetryOn{Failures: []string{ReasonTimeout, "ValueError"}}},
 		Tags:  []string{"a", "b"}, NodeBoot: at, Release: "1.0+3fa9c1e2b4d5",
 		ArgsBlob: &Blob{Digest: bytes.Repeat([]byte{0xa7}, 32), Size: 70000}, Where: "gpu=yes,zone=eu",
-		Resources: &Resources{CpuMilli: 500, Memory: 4 << 30, Gpus: 1, Concurrency: 200, Group: "g"}, Files: []*File{plot},
+		Resources: &Resources{CpuMilli: 500, Memory: 4 << 30, Gpus: 1, GpuShare: 250, Concurrency: 200, Group: "g"}, Files: []*File{plot},
 		Limit:   &Limit{Key: "customer-42", Running: 3, Rate: &Rate{Tasks: 10, PerMs: 60000}},
 		Expires: &Moment{AfterMs: 60000, AtMs: 1700000060000, TimerMs: 1}, Deadline: &Moment{AfterMs: 90000, AtMs: 1700000090000, TimerMs: 1},
 		Cache: &Cache{Key: bytes.Repeat([]byte{0xca}, 32), MaxAgeMs: 604800000, Renew: true, SameOptions: true}, Tagged: true,
@@ -71,6 +71,7 @@ func goldenCommands() []*Command {
 			Usage: &Measured{
 				Worker: 2, QueuedUs: 10, EnvironmentUs: 20, ImportUs: 30, TransferUs: 40, ComputeUs: 1164, CpuUs: 900,
 				Memory: 15 << 20, Succeeded: 7, Failed: 1, Crowded: true, Reads: "{}",
+				GpuUs: 600, GpuBusyUs: 300, GpuMemory: 2 << 30,
 			},
 		}}},
 		{Kind: &Command_Requeue{Requeue: &Requeue{
@@ -92,7 +93,7 @@ func goldenCommands() []*Command {
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
 			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}},
 			Temporary: true, Invited: true,
-			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, Concurrency: 1, Group: "g"},
+			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, GpuShare: 1, Concurrency: 1, Group: "g"},
 		}}},
 		{Kind: &Command_NodeDown{NodeDown: &NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},
 		{Kind: &Command_NodeDrain{NodeDrain: &NodeDrain{NodeBoot: at, Draining: true, UntilResumed: true, TimeoutMs: 30000, Force: true}}},
@@ -257,7 +258,7 @@ func TestGoldenBefore(t *testing.T) {
 		n.Parent, n.Trace, n.Latest, n.After, n.OnAbort, n.Unconfirmed = "", nil, false, nil, nil, false
 		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
 		n.LostAfterMs, n.Run, n.Calls, n.Resume, n.RetryOf = 0, "", 0, nil, nil
-		n.Inputs, n.Readers, n.ProgramStart, n.Folder, n.Program = 0, 0, 0, nil, false
+		n.Inputs, n.Readers, n.ProgramStart, n.Folder, n.Program, n.Resources.GpuShare = 0, 0, 0, nil, false, 0
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },

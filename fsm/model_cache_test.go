@@ -40,7 +40,11 @@ func (m *model) sameCall(t *Task) (runner *Task, waiting []*Task) {
 
 // waitOf returns a text that is the same for all tasks that can wait for each other.
 func waitOf(t *Task) string {
-	text := fmt.Sprintf("%s\n%s\n%s\n%v", callOf(t), PackKey(t.Type, t.Release), t.Where, t.Resources.Needs())
+	n := t.Resources.Needs()
+	text := fmt.Sprintf("%s\n%s\n%s\n%v", callOf(t), PackKey(t.Type, t.Release), t.Where, struct{ a, b, c int64 }{n.CPU, n.Memory, n.GPUs})
+	if n.GPUShare > 0 {
+		text += fmt.Sprint(n.GPUShare)
+	}
 	if t.Cache.Options.SameOptions {
 		limit, _ := proto.Marshal(t.Limit)
 		retry, _ := proto.Marshal(t.Retry)

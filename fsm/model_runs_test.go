@@ -99,6 +99,8 @@ func (m *model) addUsage(t *Task, u *Measured) {
 	}
 	for _, sum := range sums {
 		sum.CpuUs, sum.Memory = sum.CpuUs+u.CpuUs, max(sum.Memory, u.Memory)
+		sum.GpuUs, sum.GpuBusyUs = sum.GpuUs+u.GpuUs, sum.GpuBusyUs+u.GpuBusyUs
+		sum.GpuMemory = max(sum.GpuMemory, u.GpuMemory)
 		if !t.Status.Final() {
 			continue
 		}
@@ -203,6 +205,9 @@ func drawRun(rt *rapid.T, m *model, n *NewTask) {
 func drawUsage(rt *rapid.T, m *model) *Measured {
 	if m.level < Level4 {
 		return nil
+	}
+	if m.level >= Level5 && rapid.IntRange(0, 4).Draw(rt, "gpu") == 0 {
+		return &Measured{ComputeUs: 8000, GpuUs: 2000, GpuBusyUs: 500, GpuMemory: rapid.Int64Range(0, 2).Draw(rt, "bytes")}
 	}
 	return rapid.SampledFrom([]*Measured{
 		{Worker: 1, QueuedUs: 10, EnvironmentUs: 200, ImportUs: 300, TransferUs: 40, ComputeUs: 5000, CpuUs: 600, Memory: 70},

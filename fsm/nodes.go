@@ -360,6 +360,7 @@ func cloneLabel(l *Label) *Label {
 // validResources reports whether a task may ask for these resources.
 func validResources(r *Resources) bool {
 	return r.GetCpuMilli() <= MaxCPU && r.GetMemory() >= 0 && r.GetMemory() <= MaxMemory && r.GetGpus() <= MaxGPUs &&
+		(r.GetGpuShare() == 0 || r.GetGpuShare() < 1000 && r.GetGpus() == 0) &&
 		r.GetConcurrency() <= MaxConcurrency && len(r.GetGroup()) <= record.MaxNameLen
 }
 

@@ -16,6 +16,7 @@ func TestNeeds(t *testing.T) {
 		{nil, Amounts{CPU: 1000}},
 		{&Resources{Memory: 5}, Amounts{CPU: 1000, Memory: 5}},
 		{&Resources{CpuMilli: 250, Memory: 5, Gpus: 2}, Amounts{CPU: 250, Memory: 5, GPUs: 2}},
+		{&Resources{GpuShare: 250}, Amounts{CPU: 1000, GPUShare: 250}},
 	} {
 		if got := tt.asked.Needs(); got != tt.want {
 			t.Errorf("%v needs %+v, want %+v", tt.asked, got, tt.want)
@@ -55,7 +56,8 @@ func TestFitsIn(t *testing.T) {
 func TestQueueOfNeeds(t *testing.T) {
 	m := newCluster(t)
 	large := &Resources{CpuMilli: 2000, Memory: 1 << 30}
-	for _, r := range []*Resources{{Memory: -1}, {Memory: MaxMemory + 1}, {CpuMilli: MaxCPU + 1}, {Gpus: MaxGPUs + 1}} {
+	for _, r := range []*Resources{{Memory: -1}, {Memory: MaxMemory + 1}, {CpuMilli: MaxCPU + 1}, {Gpus: MaxGPUs + 1},
+		{GpuShare: 1000}, {Gpus: 1, GpuShare: 500}} {
 		m.gives(Code_INVALID, submit(task(1, needing(r))))
 	}
 	m.ok(submit(task(1), task(2, needing(large)), task(3, needing(large)), task(4, needing(&Resources{CpuMilli: 1000}))))

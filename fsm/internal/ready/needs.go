@@ -5,31 +5,36 @@ type Amounts struct {
 	CPU    int64 // in thousandths of a CPU
 	Memory int64 // in bytes
 	GPUs   int64
+	// GPUShare is a part of one GPU, in thousandths. A task has either this or GPUs. A sum may have both.
+	GPUShare int64
 }
+
+// MilliGPUs returns GPUs and GPUShare together, in thousandths.
+func (a Amounts) MilliGPUs() int64 { return 1000*a.GPUs + a.GPUShare }
 
 // OneCPU is what a task gets if it does not ask for any resources.
 var OneCPU = Amounts{CPU: 1000}
 
 // Plus returns a + b.
 func (a Amounts) Plus(b Amounts) Amounts {
-	return Amounts{a.CPU + b.CPU, a.Memory + b.Memory, a.GPUs + b.GPUs}
+	return Amounts{a.CPU + b.CPU, a.Memory + b.Memory, a.GPUs + b.GPUs, a.GPUShare + b.GPUShare}
 }
 
 // Minus returns a - b. The amounts can be negative.
 func (a Amounts) Minus(b Amounts) Amounts {
-	return Amounts{a.CPU - b.CPU, a.Memory - b.Memory, a.GPUs - b.GPUs}
+	return Amounts{a.CPU - b.CPU, a.Memory - b.Memory, a.GPUs - b.GPUs, a.GPUShare - b.GPUShare}
 }
 
 // Times returns n times a.
 func (a Amounts) Times(n int) Amounts {
-	return Amounts{a.CPU * int64(n), a.Memory * int64(n), a.GPUs * int64(n)}
+	return Amounts{a.CPU * int64(n), a.Memory * int64(n), a.GPUs * int64(n), a.GPUShare * int64(n)}
 }
 
 // FitsIn reports whether room has enough of everything that a needs. What a does not need may be
-// negative in room.
+// negative in room. It does not know on which cards the free GPU shares lie.
 func (a Amounts) FitsIn(room Amounts) bool {
 	return (a.CPU == 0 || a.CPU <= room.CPU) && (a.Memory == 0 || a.Memory <= room.Memory) &&
-		(a.GPUs == 0 || a.GPUs <= room.GPUs)
+		(a.MilliGPUs() == 0 || a.MilliGPUs() <= room.MilliGPUs())
 }
 
 // Group identifies attempts that share their resources if they run on the same node and need the same

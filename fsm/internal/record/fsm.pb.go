@@ -2573,7 +2573,9 @@ type Resources struct {
 	// Only for tasks: up to this many attempts of a group share the amounts above. 0 and 1 mean no sharing.
 	Concurrency uint32 `protobuf:"varint,4,opt,name=concurrency,proto3" json:"concurrency,omitempty"`
 	// Attempts form a group if they have the same release and the same Resources, including this text.
-	Group         string `protobuf:"bytes,5,opt,name=group,proto3" json:"group,omitempty"`
+	Group string `protobuf:"bytes,5,opt,name=group,proto3" json:"group,omitempty"`
+	// Only for tasks: a share of one GPU, in thousandths, below 1000. Then gpus is 0.
+	GpuShare      uint32 `protobuf:"varint,6,opt,name=gpu_share,json=gpuShare,proto3" json:"gpu_share,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2641,6 +2643,13 @@ func (x *Resources) GetGroup() string {
 		return x.Group
 	}
 	return ""
+}
+
+func (x *Resources) GetGpuShare() uint32 {
+	if x != nil {
+		return x.GpuShare
+	}
+	return 0
 }
 
 // Blob refers to data that is too large for the log and is stored as a file next to it. A majority of
@@ -3503,8 +3512,11 @@ type Measured struct {
 	// Calls of the task. If both are 0, all of them have the task's outcome. The rest are sent again in other tasks.
 	Succeeded     uint32 `protobuf:"varint,9,opt,name=succeeded,proto3" json:"succeeded,omitempty"`
 	Failed        uint32 `protobuf:"varint,10,opt,name=failed,proto3" json:"failed,omitempty"`
-	Crowded       bool   `protobuf:"varint,11,opt,name=crowded,proto3" json:"crowded,omitempty"` // its machine had more work than CPUs, so it may have wanted more than cpu_us
-	Reads         string `protobuf:"bytes,12,opt,name=reads,proto3" json:"reads,omitempty"`      // what it has read of its folder, if it can be resumed; see node/internal/folders
+	Crowded       bool   `protobuf:"varint,11,opt,name=crowded,proto3" json:"crowded,omitempty"`                        // its machine had more work than CPUs, so it may have wanted more than cpu_us
+	Reads         string `protobuf:"bytes,12,opt,name=reads,proto3" json:"reads,omitempty"`                             // what it has read of its folder, if it can be resumed; see node/internal/folders
+	GpuUs         int64  `protobuf:"varint,13,opt,name=gpu_us,json=gpuUs,proto3" json:"gpu_us,omitempty"`               // the time in which it had the worker, multiplied by its GPUs or its share
+	GpuBusyUs     int64  `protobuf:"varint,14,opt,name=gpu_busy_us,json=gpuBusyUs,proto3" json:"gpu_busy_us,omitempty"` // the part of gpu_us in which those cards computed, for whichever process
+	GpuMemory     int64  `protobuf:"varint,15,opt,name=gpu_memory,json=gpuMemory,proto3" json:"gpu_memory,omitempty"`   // the most that was in use on one of its cards, in bytes; 0 if unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3621,6 +3633,27 @@ func (x *Measured) GetReads() string {
 		return x.Reads
 	}
 	return ""
+}
+
+func (x *Measured) GetGpuUs() int64 {
+	if x != nil {
+		return x.GpuUs
+	}
+	return 0
+}
+
+func (x *Measured) GetGpuBusyUs() int64 {
+	if x != nil {
+		return x.GpuBusyUs
+	}
+	return 0
+}
+
+func (x *Measured) GetGpuMemory() int64 {
+	if x != nil {
+		return x.GpuMemory
+	}
+	return 0
 }
 
 // Again changes a task for its next attempt. What is absent stays as it is.
@@ -9096,7 +9129,7 @@ func (x *Ended) GetCancelled() int64 {
 	return 0
 }
 
-// Used has the sums of what finished tasks have used, see Measured. cpu_us and memory include their earlier attempts.
+// Used has the sums of what finished tasks have used, see Measured. CPUs, memory and GPUs include their earlier attempts.
 type Used struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Tasks         int64                  `protobuf:"varint,1,opt,name=tasks,proto3" json:"tasks,omitempty"`
@@ -9107,6 +9140,9 @@ type Used struct {
 	ComputeUs     int64                  `protobuf:"varint,6,opt,name=compute_us,json=computeUs,proto3" json:"compute_us,omitempty"`
 	CpuUs         int64                  `protobuf:"varint,7,opt,name=cpu_us,json=cpuUs,proto3" json:"cpu_us,omitempty"`
 	Memory        int64                  `protobuf:"varint,8,opt,name=memory,proto3" json:"memory,omitempty"` // the highest
+	GpuUs         int64                  `protobuf:"varint,9,opt,name=gpu_us,json=gpuUs,proto3" json:"gpu_us,omitempty"`
+	GpuBusyUs     int64                  `protobuf:"varint,10,opt,name=gpu_busy_us,json=gpuBusyUs,proto3" json:"gpu_busy_us,omitempty"`
+	GpuMemory     int64                  `protobuf:"varint,11,opt,name=gpu_memory,json=gpuMemory,proto3" json:"gpu_memory,omitempty"` // the highest
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9193,6 +9229,27 @@ func (x *Used) GetCpuUs() int64 {
 func (x *Used) GetMemory() int64 {
 	if x != nil {
 		return x.Memory
+	}
+	return 0
+}
+
+func (x *Used) GetGpuUs() int64 {
+	if x != nil {
+		return x.GpuUs
+	}
+	return 0
+}
+
+func (x *Used) GetGpuBusyUs() int64 {
+	if x != nil {
+		return x.GpuBusyUs
+	}
+	return 0
+}
+
+func (x *Used) GetGpuMemory() int64 {
+	if x != nil {
+		return x.GpuMemory
 	}
 	return 0
 }
@@ -12069,6 +12126,7 @@ type Heartbeat struct {
 	DiskTight     bool       `protobuf:"varint,14,opt,name=disk_tight,json=diskTight,proto3" json:"disk_tight,omitempty"`         // finished work has to make room now
 	RoundTripUs   uint32     `protobuf:"varint,15,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"` // how long the last answered heartbeat took; 0 if unknown
 	Taken         *Resources `protobuf:"bytes,16,opt,name=taken,proto3" json:"taken,omitempty"`                                   // the part of a guest node's resources that other people use
+	Cards         []*Card    `protobuf:"bytes,17,rep,name=cards,proto3" json:"cards,omitempty"`                                   // its GPUs; absent unless tasks share one of several, or other people use one
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12215,6 +12273,66 @@ func (x *Heartbeat) GetTaken() *Resources {
 	return nil
 }
 
+func (x *Heartbeat) GetCards() []*Card {
+	if x != nil {
+		return x.Cards
+	}
+	return nil
+}
+
+// Card says who uses one GPU of a node.
+type Card struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Held          []uint32               `protobuf:"varint,1,rep,packed,name=held,proto3" json:"held,omitempty"` // the thousandths that each reservation has of it
+	Taken         bool                   `protobuf:"varint,2,opt,name=taken,proto3" json:"taken,omitempty"`      // other people use it, so it gets no more tasks
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Card) Reset() {
+	*x = Card{}
+	mi := &file_fsm_fsm_proto_msgTypes[132]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Card) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Card) ProtoMessage() {}
+
+func (x *Card) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[132]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Card.ProtoReflect.Descriptor instead.
+func (*Card) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
+}
+
+func (x *Card) GetHeld() []uint32 {
+	if x != nil {
+		return x.Held
+	}
+	return nil
+}
+
+func (x *Card) GetTaken() bool {
+	if x != nil {
+		return x.Taken
+	}
+	return false
+}
+
 // HeldGroup says how many reservations a group of attempts holds on a node, see Resources.concurrency.
 type HeldGroup struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -12227,7 +12345,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12239,7 +12357,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12252,7 +12370,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -12289,7 +12407,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12301,7 +12419,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12314,7 +12432,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -12573,13 +12691,14 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04rate\x18\x03 \x01(\v2\x11.pytasks.fsm.RateB\x04\xc0\x8b$\x02R\x04rate\"?\n" +
 	"\x04Rate\x12\x1a\n" +
 	"\x05tasks\x18\x01 \x01(\rB\x04\xc0\x8b$\x02R\x05tasks\x12\x1b\n" +
-	"\x06per_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x05perMs\"\xaa\x01\n" +
+	"\x06per_ms\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x05perMs\"\xcd\x01\n" +
 	"\tResources\x12!\n" +
 	"\tcpu_milli\x18\x01 \x01(\rB\x04\xc0\x8b$\x02R\bcpuMilli\x12\x1c\n" +
 	"\x06memory\x18\x02 \x01(\x03B\x04\xc0\x8b$\x02R\x06memory\x12\x18\n" +
 	"\x04gpus\x18\x03 \x01(\rB\x04\xc0\x8b$\x02R\x04gpus\x12&\n" +
 	"\vconcurrency\x18\x04 \x01(\rB\x04\xc0\x8b$\x03R\vconcurrency\x12\x1a\n" +
-	"\x05group\x18\x05 \x01(\tB\x04\xc0\x8b$\x03R\x05group\"T\n" +
+	"\x05group\x18\x05 \x01(\tB\x04\xc0\x8b$\x03R\x05group\x12!\n" +
+	"\tgpu_share\x18\x06 \x01(\rB\x04\xc0\x8b$\x05R\bgpuShare\"T\n" +
 	"\x04Blob\x12\x16\n" +
 	"\x06digest\x18\x01 \x01(\fR\x06digest\x12\x12\n" +
 	"\x04size\x18\x02 \x01(\x03R\x04size\x12 \n" +
@@ -12650,7 +12769,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05value\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x04R\x05value\x12-\n" +
 	"\x05files\x18\x02 \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x04R\x05files\x128\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootB\x04\xc0\x8b$\x04R\bnodeBoot\x12\x1a\n" +
-	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\xa0\x03\n" +
+	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\x88\x04\n" +
 	"\bMeasured\x12\x1c\n" +
 	"\x06worker\x18\x01 \x01(\rB\x04\xc0\x8b$\x04R\x06worker\x12!\n" +
 	"\tqueued_us\x18\x02 \x01(\x03B\x04\xc0\x8b$\x04R\bqueuedUs\x12+\n" +
@@ -12666,7 +12785,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06failed\x18\n" +
 	" \x01(\rB\x04\xc0\x8b$\x04R\x06failed\x12\x1e\n" +
 	"\acrowded\x18\v \x01(\bB\x04\xc0\x8b$\x04R\acrowded\x12\x1a\n" +
-	"\x05reads\x18\f \x01(\tB\x04\xc0\x8b$\x05R\x05reads\"\xc3\x02\n" +
+	"\x05reads\x18\f \x01(\tB\x04\xc0\x8b$\x05R\x05reads\x12\x1b\n" +
+	"\x06gpu_us\x18\r \x01(\x03B\x04\xc0\x8b$\x05R\x05gpuUs\x12$\n" +
+	"\vgpu_busy_us\x18\x0e \x01(\x03B\x04\xc0\x8b$\x05R\tgpuBusyUs\x12#\n" +
+	"\n" +
+	"gpu_memory\x18\x0f \x01(\x03B\x04\xc0\x8b$\x05R\tgpuMemory\"\xc3\x02\n" +
 	"\x05Again\x12\x1f\n" +
 	"\bdelay_ms\x18\x01 \x01(\x03B\x04\xc0\x8b$\x03R\adelayMs\x12\x18\n" +
 	"\x04args\x18\x02 \x01(\fB\x04\xc0\x8b$\x03R\x04args\x124\n" +
@@ -13141,7 +13264,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05Ended\x12\x12\n" +
 	"\x04done\x18\x01 \x01(\x03R\x04done\x12\x16\n" +
 	"\x06failed\x18\x02 \x01(\x03R\x06failed\x12\x1c\n" +
-	"\tcancelled\x18\x03 \x01(\x03R\tcancelled\"\xee\x01\n" +
+	"\tcancelled\x18\x03 \x01(\x03R\tcancelled\"\xc4\x02\n" +
 	"\x04Used\x12\x14\n" +
 	"\x05tasks\x18\x01 \x01(\x03R\x05tasks\x12\x1d\n" +
 	"\n" +
@@ -13153,7 +13276,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"compute_us\x18\x06 \x01(\x03R\tcomputeUs\x12\x15\n" +
 	"\x06cpu_us\x18\a \x01(\x03R\x05cpuUs\x12\x16\n" +
-	"\x06memory\x18\b \x01(\x03R\x06memory\"\x8c\x01\n" +
+	"\x06memory\x18\b \x01(\x03R\x06memory\x12\x15\n" +
+	"\x06gpu_us\x18\t \x01(\x03R\x05gpuUs\x12\x1e\n" +
+	"\vgpu_busy_us\x18\n" +
+	" \x01(\x03R\tgpuBusyUs\x12\x1d\n" +
+	"\n" +
+	"gpu_memory\x18\v \x01(\x03R\tgpuMemory\"\x8c\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
@@ -13430,7 +13558,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x10AssignmentNotice\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12'\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\x12\x1b\n" +
-	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xce\x04\n" +
+	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xf7\x04\n" +
 	"\tHeartbeat\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\rR\x04busy\x12\x16\n" +
@@ -13451,8 +13579,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"disk_tight\x18\x0e \x01(\bR\tdiskTight\x12\"\n" +
 	"\rround_trip_us\x18\x0f \x01(\rR\vroundTripUs\x12,\n" +
-	"\x05taken\x18\x10 \x01(\v2\x16.pytasks.fsm.ResourcesR\x05takenB\a\n" +
-	"\x05_load\"y\n" +
+	"\x05taken\x18\x10 \x01(\v2\x16.pytasks.fsm.ResourcesR\x05taken\x12'\n" +
+	"\x05cards\x18\x11 \x03(\v2\x11.pytasks.fsm.CardR\x05cardsB\a\n" +
+	"\x05_load\"0\n" +
+	"\x04Card\x12\x12\n" +
+	"\x04held\x18\x01 \x03(\rR\x04held\x12\x14\n" +
+	"\x05taken\x18\x02 \x01(\bR\x05taken\"y\n" +
 	"\tHeldGroup\x12\x12\n" +
 	"\x04pack\x18\x01 \x01(\tR\x04pack\x124\n" +
 	"\tresources\x18\x02 \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\x12\"\n" +
@@ -13513,7 +13645,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 134)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -13649,9 +13781,10 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*IdempotencyRecord)(nil),         // 131: pytasks.fsm.IdempotencyRecord
 	(*AssignmentNotice)(nil),          // 132: pytasks.fsm.AssignmentNotice
 	(*Heartbeat)(nil),                 // 133: pytasks.fsm.Heartbeat
-	(*HeldGroup)(nil),                 // 134: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 135: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 136: google.protobuf.FieldOptions
+	(*Card)(nil),                      // 134: pytasks.fsm.Card
+	(*HeldGroup)(nil),                 // 135: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 136: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 137: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -13845,17 +13978,18 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	1,   // 188: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
 	94,  // 189: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
 	25,  // 190: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	135, // 191: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	136, // 191: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
 	20,  // 192: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	134, // 193: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	135, // 193: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
 	20,  // 194: pytasks.fsm.Heartbeat.taken:type_name -> pytasks.fsm.Resources
-	20,  // 195: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	136, // 196: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	197, // [197:197] is the sub-list for method output_type
-	197, // [197:197] is the sub-list for method input_type
-	197, // [197:197] is the sub-list for extension type_name
-	196, // [196:197] is the sub-list for extension extendee
-	0,   // [0:196] is the sub-list for field type_name
+	134, // 195: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
+	20,  // 196: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	137, // 197: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	198, // [198:198] is the sub-list for method output_type
+	198, // [198:198] is the sub-list for method input_type
+	198, // [198:198] is the sub-list for extension type_name
+	197, // [197:198] is the sub-list for extension extendee
+	0,   // [0:197] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -13924,7 +14058,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   134,
+			NumMessages:   135,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -27,11 +27,18 @@ func (c *RunCorrection) counts() [4]int64 {
 // BusyUs returns how long an attempt had its worker.
 func (u *Measured) BusyUs() int64 { return u.ImportUs + u.TransferUs + u.ComputeUs }
 
+// SetResources copies what an attempt has used of CPUs, memory and GPUs.
+func (u *Measured) SetResources(used *Used) {
+	used.CpuUs, used.Memory = u.CpuUs, u.Memory
+	used.GpuUs, used.GpuBusyUs, used.GpuMemory = u.GpuUs, u.GpuBusyUs, u.GpuMemory
+}
+
 // SetUsed divides the time of a finished task with a Usage into phases. What its node has not measured is waiting,
 // except for the time in which a large result was copied to other nodes.
 func (t *Task) SetUsed(used *Used) {
 	u := t.Usage
-	used.Tasks, used.CpuUs, used.Memory = 1, u.CpuUs, u.Memory
+	used.Tasks = 1
+	u.SetResources(used)
 	used.EnvironmentUs, used.ImportUs, used.TransferUs, used.ComputeUs = u.EnvironmentUs, u.ImportUs, u.TransferUs, u.ComputeUs
 	if t.ResultBlob != nil || len(t.ResultFiles) > 0 || t.FilesDeleted {
 		used.TransferUs += max(0, (t.FinishedMs-t.AssignedMs)*1000-u.QueuedUs-u.BusyUs())
@@ -51,5 +58,7 @@ func (u *Used) Add(other *Used) {
 	add(&u.TransferUs, other.TransferUs)
 	add(&u.ComputeUs, other.ComputeUs)
 	add(&u.CpuUs, other.CpuUs)
-	u.Memory = max(u.Memory, other.Memory)
+	add(&u.GpuUs, other.GpuUs)
+	add(&u.GpuBusyUs, other.GpuBusyUs)
+	u.Memory, u.GpuMemory = max(u.Memory, other.Memory), max(u.GpuMemory, other.GpuMemory)
 }

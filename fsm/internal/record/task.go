@@ -275,7 +275,7 @@ func (r *Resources) Needs() Amounts {
 	if r == nil {
 		return ready.OneCPU
 	}
-	a := Amounts{CPU: int64(r.CpuMilli), Memory: r.Memory, GPUs: int64(r.Gpus)}
+	a := Amounts{CPU: int64(r.CpuMilli), Memory: r.Memory, GPUs: int64(r.Gpus), GPUShare: int64(r.GpuShare)}
 	if a.CPU == 0 {
 		a.CPU = ready.OneCPU.CPU
 	}

@@ -273,7 +273,8 @@ func (s *Runs) Replace(in subject.Input, old *record.Task) bool {
 
 // Use adds an attempt that has reported its usage to the sums of its owner and its run. t is the record after it.
 func (s *Runs) Use(in subject.Input, t *record.Task, u *record.Measured) {
-	used := record.Used{CpuUs: u.CpuUs, Memory: u.Memory}
+	var used record.Used
+	u.SetResources(&used)
 	if t.Status.Final() {
 		t.SetUsed(&used)
 	}
