@@ -15,6 +15,8 @@ const ChangesType = "application/vnd.pytasks.changes"
 type Folder interface {
 	// Group is the same for the calls that may use the same FolderCopy, one after the other.
 	Group() string
+	// Family is the same for the groups of all starts of a program. A FolderCopy can move from one to the next.
+	Family() string
 	// Wants reports whether NewCopy would be much faster with the FolderCopy of another group.
 	Wants(group string) bool
 	// WorkDir returns the caller's working directory, as an absolute path of the caller's machine.

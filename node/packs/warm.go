@@ -52,3 +52,19 @@ func commonSpec(funcs []taskpacks.Func, mayRun func(*taskpacks.Spec) bool) (best
 	}
 	return best
 }
+
+// Models returns how many workers have loaded a model, by fsm.PackKey. It is nil if none has.
+func (l *Loader) Models() (counts map[string]uint32) {
+	l.mu.RLock()
+	defer l.mu.RUnlock()
+	for key, r := range l.releases {
+		if r.opened == nil || r.opened.Models == nil || r.opened.Models() == 0 {
+			continue
+		}
+		if counts == nil {
+			counts = map[string]uint32{}
+		}
+		counts[key] = uint32(r.opened.Models())
+	}
+	return counts
+}

@@ -43,6 +43,9 @@ type Opened struct {
 	// not keep processes.
 	Workers func() (idle, busy int)
 
+	// Models is python.Pack.Models, and nil for other packs.
+	Models func() int
+
 	// KeepWarm is python.Pack.KeepWarm for an application, and nil for other packs.
 	KeepWarm func(spec *taskpacks.Spec) error
 
@@ -187,7 +190,7 @@ func (r *Runtime) openPython(ctx context.Context, dir string, packages []string,
 		return err
 	}
 	opened.Pack, opened.Packages, opened.Warnings = p.Pack, p.Packages, p.Warnings
-	opened.Close, opened.Workers = p.Close, p.Workers
+	opened.Close, opened.Workers, opened.Models = p.Close, p.Workers, p.Models
 	opened.Environment, opened.Libraries = p.Environment, p.Libraries
 	if p.Environment == nil && parts != nil && opened.Manifest.Script == "" && project.WantsLocal(dir) {
 		opened.Warnings = append(opened.Warnings, python.RequirementsWarning+`environment = "local" has no effect, `+

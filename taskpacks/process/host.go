@@ -81,6 +81,7 @@ type Host struct {
 	log     *slog.Logger
 	null    *os.File // /dev/null
 	loadavg *os.File // read by lastPID
+	proc    string   // where the kernel describes processes
 	folders atomic.Uint64
 
 	cgroups    *cgroup.Parent // limits memory; nil if the node cannot use cgroups
@@ -134,7 +135,7 @@ func open(cfg Config, proc string) (*Host, error) {
 		return nil, fmt.Errorf("process: %w", err)
 	}
 	h := &Host{
-		cfg: cfg, log: cfg.Logger.With("component", "process"), null: null,
+		cfg: cfg, log: cfg.Logger.With("component", "process"), null: null, proc: proc,
 		groups: map[*group]struct{}{}, pools: map[*Pool]struct{}{}, closing: make(chan struct{}),
 		oomScore: ownOOMScore(), starts: newStartGate(max(2, machine.CPUs())),
 		nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(), warmChanged: make(chan struct{}, 1),

@@ -1,6 +1,7 @@
 package process
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -10,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"pytasks/taskpacks"
@@ -30,6 +32,7 @@ const spareAfter = 50 * time.Millisecond
 type Pool struct {
 	host    *Host
 	program Program
+	models  atomic.Int64 // see Models
 
 	mu     sync.Mutex
 	idle   []*worker    // sorted by last use; the last one is used next; guarded by mu
@@ -78,6 +81,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		return nil, stoppedError(ctx, nil)
 	}
 	kind := kindOf(ctx, owner, &req)
+	req.kind = kind
 	if req.Concurrency > 1 && kind.folder != "" {
 		return nil, errSharedFolder
 	}
@@ -101,6 +105,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		p.put(w)
 		switch {
 		case errors.Is(err, taskpacks.ErrOldFile) && !isNew: // no code has run, and the worker is gone
+		case errors.Is(err, errDeclined) && !isNew:
 		case !errors.Is(err, errUnread):
 			return result, err
 		case isNew:
@@ -112,17 +117,18 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 // kind is what a worker was started for. It runs only calls of the same kind.
 type kind struct {
 	resources
+	startKey
 	owner       string // see Pool.CallFor
 	startEnv    string // Request.StartEnv, each followed by a zero byte
 	concurrency int    // 0 if it runs one call at a time
-	folder      string // taskpacks.Folder.Group; "" without one
+	family      string // taskpacks.Folder.Family; "" without one
 	callEnv     string // what all Request.Env of a shared worker have in common
 }
 
 func kindOf(ctx context.Context, owner string, req *Request) kind {
-	k := kind{resources: resourcesOf(ctx), owner: owner}
+	k := kind{resources: resourcesOf(ctx), startKey: startKey{start: req.Start}, owner: owner}
 	if call, _ := taskpacks.CallFrom(ctx); call.Folder != nil {
-		k.folder = call.Folder.Group()
+		k.folder, k.family = call.Folder.Group(), call.Folder.Family()
 	}
 	if len(req.StartEnv) > 0 {
 		k.startEnv = strings.Join(slices.Sorted(slices.Values(req.StartEnv)), "\x00") + "\x00"
@@ -137,7 +143,7 @@ func (k kind) env() []string {
 
 // replaces reports whether k has the same variables as old, but with other values.
 func (k kind) replaces(old kind) bool {
-	return k.startEnv != old.startEnv && k.owner == old.owner && slices.EqualFunc(k.env(), old.env(), func(a, b string) bool {
+	return k.startEnv != old.startEnv && k.owner == old.owner && k.start == old.start && slices.EqualFunc(k.env(), old.env(), func(a, b string) bool {
 		name, _, _ := strings.Cut(a, "=")
 		return strings.HasPrefix(b, name+"=")
 	})
@@ -167,6 +173,7 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 		return w, err
 	}
 	p.host.freeFolder(ctx)
+	p.host.makeRoom(k.memory)
 	return p.newWorker(ctx, log, turn, k)
 }
 
@@ -188,25 +195,15 @@ func (p *Pool) Close() error {
 	return nil
 }
 
-// take returns the idle worker of this kind that was used last, or nil if there is none.
+// take returns the idle worker that suits a call best, or nil if there is none.
 func (p *Pool) take(k kind) (*worker, error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed {
 		return nil, taskpacks.ErrClosed
 	}
-	version := p.host.cfg.Sandbox.Version()
-	for n := len(p.idle) - 1; n >= 0; n-- {
+	for n := p.findIdle(k); n >= 0; n = p.findIdle(k) {
 		w := p.idle[n]
-		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder {
-			w.kind = k
-		}
-		if w.kind != k {
-			if k.replaces(w.kind) {
-				p.removeIdle(n)
-			}
-			continue
-		}
 		p.idle = slices.Delete(p.idle, n, n+1)
 		if w.spare {
 			w.spare = false
@@ -215,19 +212,40 @@ func (p *Pool) take(k kind) (*worker, error) {
 		if p.warm != nil && p.warm.startsLike(k) {
 			p.warm.pause, p.warm.notBefore = 0, time.Time{}
 		}
-		if w.version == version {
+		if w.version == p.host.cfg.Sandbox.Version() {
 			return w, nil
 		}
 		w.retire()
 	}
 	if len(p.idle) >= maxOthers {
-		oldest := 0
-		if p.idle[0] == p.warmWorker() {
-			oldest = 1
+		if n := slices.IndexFunc(p.idle, func(w *worker) bool { return !p.keeps(w) }); n >= 0 {
+			p.removeIdle(n)
 		}
-		p.removeIdle(oldest)
 	}
 	return nil, nil
+}
+
+// findIdle returns the index of the last idle worker of this kind, or else of one that has the model of an earlier
+// start, or -1. Among those of this kind, it prefers one with a model. mu is held.
+func (p *Pool) findIdle(k kind) int {
+	var own, other *worker
+	for n := len(p.idle) - 1; n >= 0; n-- {
+		w := p.idle[n]
+		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder && own == nil {
+			w.kind = k
+		}
+		switch {
+		case w.kind == k && (w.hasModel.Load() || p.models.Load() == 0):
+			return n
+		case w.kind == k:
+			own = cmp.Or(own, w)
+		case k.replaces(w.kind):
+			p.removeIdle(n)
+		case other == nil && w.mayServe(k):
+			other = w
+		}
+	}
+	return slices.Index(p.idle, cmp.Or(own, other))
 }
 
 // removeIdle retires an idle worker. mu is held.
@@ -241,10 +259,7 @@ func (p *Pool) removeIdle(i int) *worker {
 
 // removeIdle retires the idle workers of all pools that match, and returns them.
 func (h *Host) removeIdle(match func(*worker) bool) (ended []*worker) {
-	h.mu.Lock()
-	pools := slices.Collect(maps.Keys(h.pools))
-	h.mu.Unlock()
-	for _, p := range pools {
+	for _, p := range h.allPools() {
 		p.mu.Lock()
 		for i := len(p.idle) - 1; i >= 0; i-- {
 			if match(p.idle[i]) {
@@ -254,6 +269,12 @@ func (h *Host) removeIdle(match func(*worker) bool) (ended []*worker) {
 		p.mu.Unlock()
 	}
 	return ended
+}
+
+func (h *Host) allPools() []*Pool {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Collect(maps.Keys(h.pools))
 }
 
 // put returns a worker to the pool after a call, or retires it if it should not run another one.
@@ -300,7 +321,7 @@ func (p *Pool) Workers() (idle, busy int) {
 	return len(p.idle), busy + len(p.leases)
 }
 
-// expire marks an idle worker as spare, and retires it after Config.Idle, unless it is the warm one.
+// expire marks an idle worker as spare, and retires it after Config.Idle, unless the pool keeps it.
 func (p *Pool) expire(w *worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

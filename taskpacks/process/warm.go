@@ -72,8 +72,13 @@ func (p *Pool) KeepWarm(want *Warm) {
 	p.warm = next
 	p.removeUnwanted()
 	p.mu.Unlock()
+	p.host.checkSoon()
+}
+
+// checkSoon wakes keepWarm.
+func (h *Host) checkSoon() {
 	select {
-	case p.host.warmChanged <- struct{}{}:
+	case h.warmChanged <- struct{}{}:
 	default:
 	}
 }
@@ -84,7 +89,9 @@ func (k kind) startsLike(other kind) bool {
 }
 
 // covers reports whether a worker of a kind counts as the warm one. m may be nil.
-func (m *warmth) covers(k kind) bool { return m != nil && k.owner == "" && m.startsLike(k) }
+func (m *warmth) covers(k kind) bool {
+	return m != nil && k.owner == "" && k.start == "" && m.startsLike(k)
+}
 
 // isUnused reports whether an idle worker has never had a call.
 func (w *worker) isUnused() bool { return w.mux == nil && w.calls == 0 }
@@ -106,9 +113,12 @@ func (p *Pool) isUnwanted(w *worker) bool {
 		return true
 	default:
 		return w.version != p.host.cfg.Sandbox.Version() ||
-			(w.isUnused() || time.Since(w.idleAt) >= p.host.cfg.Idle) && w != p.warmWorker()
+			(w.isUnused() || time.Since(w.idleAt) >= p.host.cfg.Idle) && !p.keeps(w)
 	}
 }
+
+// keeps reports whether an idle worker stays past Config.Idle. mu is held.
+func (p *Pool) keeps(w *worker) bool { return w.hasModel.Load() || w == p.warmWorker() }
 
 // removeUnwanted retires the idle workers that should end. mu is held.
 func (p *Pool) removeUnwanted() {
@@ -140,7 +150,8 @@ func (p *Pool) awaitWarm(ctx context.Context, k kind) bool {
 	return true
 }
 
-// keepWarm looks after the warm workers of all pools until the Host is closed. It sleeps while there are none.
+// keepWarm looks after the warm workers of all pools, and those with a model, until the Host is closed. It sleeps while
+// there are none.
 func (h *Host) keepWarm(proc string) {
 	var tick <-chan time.Time
 	for {
@@ -150,14 +161,11 @@ func (h *Host) keepWarm(proc string) {
 		case <-h.warmChanged:
 		case <-tick:
 		}
-		h.mu.Lock()
-		pools := slices.Collect(maps.Keys(h.pools))
-		h.mu.Unlock()
-		pools = slices.DeleteFunc(pools, func(p *Pool) bool { return !p.wantsWarm() })
+		pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return !p.wantsWarm() && p.Models() == 0 })
 		if tick = nil; len(pools) == 0 {
 			continue
 		}
-		room := h.spareMemory(proc)
+		room := h.trimModels(pools, h.spareMemory(proc))
 		for _, p := range pools {
 			room -= p.checkWarm(room)
 		}

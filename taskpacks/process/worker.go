@@ -12,6 +12,7 @@ import (
 	"slices"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -54,6 +55,10 @@ type worker struct {
 
 	folder *callerFolder // nil unless its calls have one
 
+	pool     *Pool
+	hasModel atomic.Bool
+	offered  []startKey // the latest starts that it has served or declined
+
 	base    string       // contains all of its folders
 	user    sandbox.User // owns them
 	version uint64       // of the sandbox in which it was started
@@ -93,7 +98,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 		program.folder.release()
 		return nil, err
 	}
-	w.kind = k
+	w.kind, w.pool = k, p
 	if k.concurrency > 0 {
 		w.cgroup.AllowThreads(k.concurrency)
 		if err := w.makeFolders(); err != nil {
@@ -190,6 +195,12 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	if err == nil {
 		req.Args, err = w.files.provide(req.Args)
 	}
+	if err == nil && w.kind != req.kind {
+		if err = w.changeStart(ctx, log, req); errors.Is(err, errDeclined) {
+			w.log.finishCall()
+			return nil, err
+		}
+	}
 	if err == nil {
 		req.workDir, err = w.folder.beginCall(ctx, w.pid)
 	}
@@ -205,6 +216,11 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	frame := req.frame(w.dir.path, w.host.shortTmp(w.tmp.path), w.files.paths())
 	began := time.Now()
 	a, err := w.exchange(ctx, frame)
+	if err == nil && a.Declined != "" { // files have changed, so its own start has no use for it either
+		w.reusable = false
+		w.shutDown(nil)
+		return nil, declined(log, a.Declined)
+	}
 	w.meter.addReport(used, a.Usage, time.Since(began))
 	if err != io.EOF {
 		w.measure(used)
@@ -305,6 +321,8 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			err = w.reply(a.Checkpoint.begin(ctx, w.files)())
 		case a.Move:
 			moves = true
+		case a.Model != nil:
+			w.noteModel(*a.Model)
 		case a.Usage != nil:
 			used = a.Usage
 		case a.Spent != "":
@@ -416,6 +434,7 @@ func (w *worker) retire() { close(w.retired) }
 func (w *worker) cleanUp() {
 	defer close(w.cleanedUp)
 	<-w.retired
+	defer w.noteModel(false)
 	w.requests.Close()
 	select {
 	case <-w.done:

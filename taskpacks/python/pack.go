@@ -260,6 +260,9 @@ func (p *Pack) Close() error {
 // Workers returns the number of idle processes and of processes that run a call.
 func (p *Pack) Workers() (idle, busy int) { return p.pool.Workers() }
 
+// Models returns the number of its processes that have loaded a model.
+func (p *Pack) Models() int { return p.pool.Models() }
+
 // KeepWarm keeps a worker ready for calls like those of spec, or none if spec is nil; see process.Pool.KeepWarm. Call it
 // again when the variables of an application may have changed.
 func (p *Pack) KeepWarm(spec *taskpacks.Spec) error {
@@ -404,17 +407,14 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		if err != nil {
 			return nil, err
 		}
-		group := workerGroup(spec, call.Owner, args)
-		if call.ProgramStart != 0 && !spec.RunsCode { // a pool names its workers itself
-			group += " " + strconv.FormatUint(call.ProgramStart, 16)
-		}
+		group, start := workerGroup(spec, &call, args)
 		if spec.Settings {
 			group += settingsGroup(args, call.Concurrency > 1)
 		}
 		result, err := p.pool.CallFor(ctx, group, process.Request{
 			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: cmp.Or(call.Type, spec.Name),
 			Args: args, Env: call.Env, Tags: call.Tagged, Step: call.PassedOn, RunsCode: spec.RunsCode,
-			MaxResult: call.MaxResult, StartEnv: startEnv, Saved: len(call.Saved) > 0,
+			MaxResult: call.MaxResult, StartEnv: startEnv, Saved: len(call.Saved) > 0, Start: start,
 			Concurrency: call.Concurrency, Parent: call.Parent, Traceparent: call.Traceparent,
 		})
 		// An import at the top of a script may fail, and raise a RuntimeError once a call needs it.
@@ -429,12 +429,16 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 	}
 }
 
-// workerGroup returns which calls may share workers with this one. Code that a caller sends can change its worker,
-// so only the same user gets that worker again, and only with the same first argument "workers".
-func workerGroup(spec *taskpacks.Spec, owner string, args json.RawMessage) string {
+// workerGroup returns which calls may share workers with this one, and its process.Request.Start. Code that a caller
+// sends can change its worker, so only the same user gets that worker again. A pool names itself in the first argument
+// "workers", and adds a dash and a number if its workers must keep their numbers.
+func workerGroup(spec *taskpacks.Spec, call *taskpacks.Call, args json.RawMessage) (group, start string) {
 	const maxName = 64 // bytes
 	if !spec.RunsCode {
-		return ""
+		if call.ProgramStart == 0 {
+			return "", ""
+		}
+		return call.Owner, strconv.FormatUint(call.ProgramStart, 16)
 	}
 	var name []byte
 	for key, value := range rawjson.Members(args) {
@@ -443,7 +447,8 @@ func workerGroup(spec *taskpacks.Spec, owner string, args json.RawMessage) strin
 		}
 		break
 	}
-	return owner + " " + string(name)
+	start, number, _ := strings.Cut(string(name), "-")
+	return call.Owner + " pool " + number, start
 }
 
 // settingsGroup returns a text that differs if calls of a script cannot use the same worker: their imports must read

@@ -93,7 +93,9 @@ type reads struct {
 	prior     string
 
 	paths    map[string]reading // since the last record; guarded by the tree's mu
+	ever     map[string]reading // since the worker's start; guarded by the tree's mu
 	hasLinks bool               // one of them was reached through a link; guarded by the tree's mu
+	hadLinks bool               // the same for ever; guarded by the tree's mu
 
 	sums   map[readPath]term // for sumsOf
 	sumsOf *version
@@ -121,6 +123,7 @@ func (t *tree) addRead(name string, how reading) {
 	defer t.mu.Unlock()
 	if t.reads.isWatched {
 		t.reads.paths[name] |= how
+		t.reads.ever[name] |= how
 	}
 }
 
@@ -141,7 +144,7 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 	t.mu.Lock()
 	paths, hasLinks, isKnown := maps.Clone(r.paths), r.hasLinks, r.isWatched && !t.isBlind
 	if isLast {
-		r.paths, r.hasLinks = map[string]reading{}, false
+		r.paths, r.hasLinks, r.hadLinks = map[string]reading{}, false, r.hadLinks || r.hasLinks
 	}
 	t.mu.Unlock()
 	if hasLinks {

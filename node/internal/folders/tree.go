@@ -137,6 +137,11 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	case !t.hasBegun: // the caller's own import has already done what that of the worker has
 		t.open = t.openFiles(pid)
 		err = t.undo(ctx, false)
+	case u.version.head.Session != t.version.head.Session:
+		if len(t.open) > 0 || u.task.Resume != nil && !t.reads.isWatched {
+			return taskpacks.ErrOldFile
+		}
+		err = t.restart(ctx)
 	case t.tasks[call.ID]: // the earlier attempt does not count
 		err = t.undo(ctx, true)
 	}
@@ -152,6 +157,17 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 		return taskpacks.ErrOldFile
 	}
 	return nil
+}
+
+// restart gives the tree to another start of its program, which knows nothing of the worker's earlier calls. The worker
+// may still remember what they have read.
+func (t *tree) restart(ctx context.Context) error {
+	err := t.undo(ctx, true)
+	t.id, t.serial, t.reads.serial, t.reads.prior = rand.Text()[:16], 0, 0, ""
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.reads.paths, t.reads.hasLinks = maps.Clone(t.reads.ever), t.reads.hasLinks || t.reads.hadLinks
+	return err
 }
 
 // Release implements taskpacks.FolderCopy.

@@ -61,17 +61,17 @@ func (u *Use) Close() { u.shelf.release(u.version) }
 func (u *Use) Changes() []taskpacks.File { return u.changes }
 
 // Group implements taskpacks.Folder.
-func (u *Use) Group() string { return u.family() + u.version.head.Session }
+func (u *Use) Group() string { return u.Family() + u.version.head.Session }
 
-// family is the same for all starts of a program.
-func (u *Use) family() string {
+// Family implements taskpacks.Folder.
+func (u *Use) Family() string {
 	return fmt.Sprint(u.shelf.dir, "\x00", u.version.head.Root, "\x00", u.version.head.Proof != "", "\x00")
 }
 
 // Wants implements taskpacks.Folder. The workers of an earlier start would keep their trees for minutes.
 func (u *Use) Wants(group string) bool {
 	s, count := u.shelf.store, 0
-	if group == u.Group() || !strings.HasPrefix(group, u.family()) {
+	if group == u.Group() || !strings.HasPrefix(group, u.Family()) {
 		return false
 	}
 	for _, p := range &u.version.pages {
@@ -110,7 +110,7 @@ func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
 			return nil, notCopied(err)
 		}
 	}
-	t.reads = reads{isWatched: u.task.Resume != nil, paths: map[string]reading{}}
+	t.reads = reads{isWatched: u.task.Resume != nil, paths: map[string]reading{}, ever: map[string]reading{}}
 	if err := t.start(ctx, u.version); err != nil {
 		t.remove()
 		return nil, notCopied(err)
