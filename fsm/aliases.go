@@ -701,6 +701,9 @@ type AssignmentNotice = record.AssignmentNotice
 // Heartbeat is the message that each node sends to the leader every second.
 type Heartbeat = record.Heartbeat
 
+// ModelWorkers says how many processes of a release have loaded a model on a node, idle or not.
+type ModelWorkers = record.ModelWorkers
+
 // Card says who uses one GPU of a node.
 type Card = record.Card
 

@@ -237,7 +237,7 @@ func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 		ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
 		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
 		LendingTypes: lendingTypes, Groups: m.exec.Groups(), TimeLeftMs: m.exec.TimeLeft().Milliseconds(),
-		RoundTripUs: m.roundTripUs.Load(),
+		RoundTripUs: m.roundTripUs.Load(), Models: m.packs.Models(),
 	}
 	if taken := m.exec.Taken(); taken != (fsm.Amounts{}) {
 		h.Taken = &fsm.Resources{CpuMilli: uint32(taken.CPU), Memory: taken.Memory}

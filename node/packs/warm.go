@@ -3,6 +3,7 @@ package packs
 import (
 	"cmp"
 
+	"pytasks/fsm"
 	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/packdir"
@@ -53,18 +54,17 @@ func commonSpec(funcs []taskpacks.Func, mayRun func(*taskpacks.Spec) bool) (best
 	return best
 }
 
-// Models returns how many workers have loaded a model, by fsm.PackKey. It is nil if none has.
-func (l *Loader) Models() (counts map[string]uint32) {
+// Models returns the releases whose workers have loaded a model.
+func (l *Loader) Models() (models []*fsm.ModelWorkers) {
 	l.mu.RLock()
 	defer l.mu.RUnlock()
 	for key, r := range l.releases {
-		if r.opened == nil || r.opened.Models == nil || r.opened.Models() == 0 {
+		if r.opened == nil || r.opened.Models == nil {
 			continue
 		}
-		if counts == nil {
-			counts = map[string]uint32{}
+		if n := r.opened.Models(); n > 0 {
+			models = append(models, &fsm.ModelWorkers{Pack: key, Workers: uint32(n)})
 		}
-		counts[key] = uint32(r.opened.Models())
 	}
-	return counts
+	return models
 }

@@ -12122,11 +12122,12 @@ type Heartbeat struct {
 	TimeLeftMs int64        `protobuf:"varint,12,opt,name=time_left_ms,json=timeLeftMs,proto3" json:"time_left_ms,omitempty"` // until the node's time limit stops its tasks; 0 means no limit
 	// Bytes of its disk that finished work may take, including what it has. 0 if unknown, or if deleting all of that
 	// would not make enough room.
-	DiskBudget    int64      `protobuf:"varint,13,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
-	DiskTight     bool       `protobuf:"varint,14,opt,name=disk_tight,json=diskTight,proto3" json:"disk_tight,omitempty"`         // finished work has to make room now
-	RoundTripUs   uint32     `protobuf:"varint,15,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"` // how long the last answered heartbeat took; 0 if unknown
-	Taken         *Resources `protobuf:"bytes,16,opt,name=taken,proto3" json:"taken,omitempty"`                                   // the part of a guest node's resources that other people use
-	Cards         []*Card    `protobuf:"bytes,17,rep,name=cards,proto3" json:"cards,omitempty"`                                   // its GPUs; absent unless tasks share one of several, or other people use one
+	DiskBudget    int64           `protobuf:"varint,13,opt,name=disk_budget,json=diskBudget,proto3" json:"disk_budget,omitempty"`
+	DiskTight     bool            `protobuf:"varint,14,opt,name=disk_tight,json=diskTight,proto3" json:"disk_tight,omitempty"`         // finished work has to make room now
+	RoundTripUs   uint32          `protobuf:"varint,15,opt,name=round_trip_us,json=roundTripUs,proto3" json:"round_trip_us,omitempty"` // how long the last answered heartbeat took; 0 if unknown
+	Taken         *Resources      `protobuf:"bytes,16,opt,name=taken,proto3" json:"taken,omitempty"`                                   // the part of a guest node's resources that other people use
+	Cards         []*Card         `protobuf:"bytes,17,rep,name=cards,proto3" json:"cards,omitempty"`                                   // its GPUs; absent unless tasks share one of several, or other people use one
+	Models        []*ModelWorkers `protobuf:"bytes,18,rep,name=models,proto3" json:"models,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -12280,6 +12281,66 @@ func (x *Heartbeat) GetCards() []*Card {
 	return nil
 }
 
+func (x *Heartbeat) GetModels() []*ModelWorkers {
+	if x != nil {
+		return x.Models
+	}
+	return nil
+}
+
+// ModelWorkers says how many processes of a release have loaded a model on a node, idle or not.
+type ModelWorkers struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Pack          string                 `protobuf:"bytes,1,opt,name=pack,proto3" json:"pack,omitempty"` // PackKey
+	Workers       uint32                 `protobuf:"varint,2,opt,name=workers,proto3" json:"workers,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ModelWorkers) Reset() {
+	*x = ModelWorkers{}
+	mi := &file_fsm_fsm_proto_msgTypes[132]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ModelWorkers) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ModelWorkers) ProtoMessage() {}
+
+func (x *ModelWorkers) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[132]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ModelWorkers.ProtoReflect.Descriptor instead.
+func (*ModelWorkers) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
+}
+
+func (x *ModelWorkers) GetPack() string {
+	if x != nil {
+		return x.Pack
+	}
+	return ""
+}
+
+func (x *ModelWorkers) GetWorkers() uint32 {
+	if x != nil {
+		return x.Workers
+	}
+	return 0
+}
+
 // Card says who uses one GPU of a node.
 type Card struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -12291,7 +12352,7 @@ type Card struct {
 
 func (x *Card) Reset() {
 	*x = Card{}
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12303,7 +12364,7 @@ func (x *Card) String() string {
 func (*Card) ProtoMessage() {}
 
 func (x *Card) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12316,7 +12377,7 @@ func (x *Card) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Card.ProtoReflect.Descriptor instead.
 func (*Card) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *Card) GetHeld() []uint32 {
@@ -12345,7 +12406,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12357,7 +12418,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12370,7 +12431,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -12407,7 +12468,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12419,7 +12480,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12432,7 +12493,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -13558,7 +13619,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x10AssignmentNotice\x12\x14\n" +
 	"\x05index\x18\x01 \x01(\x04R\x05index\x12'\n" +
 	"\x05tasks\x18\x02 \x03(\v2\x11.pytasks.fsm.TaskR\x05tasks\x12\x1b\n" +
-	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xf7\x04\n" +
+	"\tenv_index\x18\x03 \x01(\x04R\benvIndex\"\xaa\x05\n" +
 	"\tHeartbeat\x122\n" +
 	"\tnode_boot\x18\x01 \x01(\v2\x15.pytasks.fsm.NodeBootR\bnodeBoot\x12\x12\n" +
 	"\x04busy\x18\x02 \x01(\rR\x04busy\x12\x16\n" +
@@ -13580,8 +13641,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"disk_tight\x18\x0e \x01(\bR\tdiskTight\x12\"\n" +
 	"\rround_trip_us\x18\x0f \x01(\rR\vroundTripUs\x12,\n" +
 	"\x05taken\x18\x10 \x01(\v2\x16.pytasks.fsm.ResourcesR\x05taken\x12'\n" +
-	"\x05cards\x18\x11 \x03(\v2\x11.pytasks.fsm.CardR\x05cardsB\a\n" +
-	"\x05_load\"0\n" +
+	"\x05cards\x18\x11 \x03(\v2\x11.pytasks.fsm.CardR\x05cards\x121\n" +
+	"\x06models\x18\x12 \x03(\v2\x19.pytasks.fsm.ModelWorkersR\x06modelsB\a\n" +
+	"\x05_load\"<\n" +
+	"\fModelWorkers\x12\x12\n" +
+	"\x04pack\x18\x01 \x01(\tR\x04pack\x12\x18\n" +
+	"\aworkers\x18\x02 \x01(\rR\aworkers\"0\n" +
 	"\x04Card\x12\x12\n" +
 	"\x04held\x18\x01 \x03(\rR\x04held\x12\x14\n" +
 	"\x05taken\x18\x02 \x01(\bR\x05taken\"y\n" +
@@ -13645,7 +13710,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 135)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 136)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -13781,10 +13846,11 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*IdempotencyRecord)(nil),         // 131: pytasks.fsm.IdempotencyRecord
 	(*AssignmentNotice)(nil),          // 132: pytasks.fsm.AssignmentNotice
 	(*Heartbeat)(nil),                 // 133: pytasks.fsm.Heartbeat
-	(*Card)(nil),                      // 134: pytasks.fsm.Card
-	(*HeldGroup)(nil),                 // 135: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 136: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 137: google.protobuf.FieldOptions
+	(*ModelWorkers)(nil),              // 134: pytasks.fsm.ModelWorkers
+	(*Card)(nil),                      // 135: pytasks.fsm.Card
+	(*HeldGroup)(nil),                 // 136: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 137: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 138: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -13978,18 +14044,19 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	1,   // 188: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
 	94,  // 189: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
 	25,  // 190: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	136, // 191: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	137, // 191: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
 	20,  // 192: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	135, // 193: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	136, // 193: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
 	20,  // 194: pytasks.fsm.Heartbeat.taken:type_name -> pytasks.fsm.Resources
-	134, // 195: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
-	20,  // 196: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	137, // 197: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	198, // [198:198] is the sub-list for method output_type
-	198, // [198:198] is the sub-list for method input_type
-	198, // [198:198] is the sub-list for extension type_name
-	197, // [197:198] is the sub-list for extension extendee
-	0,   // [0:197] is the sub-list for field type_name
+	135, // 195: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
+	134, // 196: pytasks.fsm.Heartbeat.models:type_name -> pytasks.fsm.ModelWorkers
+	20,  // 197: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	138, // 198: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	199, // [199:199] is the sub-list for method output_type
+	199, // [199:199] is the sub-list for method input_type
+	199, // [199:199] is the sub-list for extension type_name
+	198, // [198:199] is the sub-list for extension extendee
+	0,   // [0:198] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -14058,7 +14125,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   135,
+			NumMessages:   136,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -228,7 +228,7 @@ func (g *Guard) heartbeat(ctx context.Context, c call) ([]byte, error) {
 		return nil, err
 	}
 	body, err := (&fsm.Heartbeat{
-		NodeBoot: h.NodeBoot, Busy: h.Busy, Queued: h.Queued, Progress: h.Progress, Load: h.Load,
+		NodeBoot: h.NodeBoot, Busy: h.Busy, Queued: h.Queued, Progress: h.Progress, Load: h.Load, Models: h.Models,
 		Lending: h.Lending, LendingTypes: h.LendingTypes, Groups: h.Groups, TimeLeftMs: h.TimeLeftMs,
 		RoundTripUs: h.RoundTripUs, Taken: h.Taken,
 	}).MarshalVT()

@@ -51,6 +51,9 @@ type Worker struct {
 	yieldsTo *fsm.QueueKey         // the queue for which its groups make room, nil if there is none; see groups.go
 	rivals   []rival               // all queues with waiting tasks; only set if some worker has groups
 
+	models     []*fsm.ModelWorkers // from its last heartbeat
+	idleModels map[string]int      // see Worker.countIdleModels
+
 	hasBacklog  bool  // tasks wait at the node
 	leastUrgent uint8 // the lowest priority of its tasks
 	paceOf      func(taskType string) pace
@@ -70,6 +73,7 @@ type lending struct {
 
 // Report takes over what a heartbeat says about the worker's tasks, and reports whether it may have more room now.
 func (w *Worker) Report(h *fsm.Heartbeat) (more bool) {
+	w.models = h.Models
 	r, held := h.Lending, heldGroups(h)
 	cpu, kept := int64(r.GetCpuMilli()), fsm.Amounts{Memory: r.GetMemory(), GPUs: int64(r.GetGpus())}
 	taken := fsm.Amounts{CPU: int64(h.Taken.GetCpuMilli()), Memory: max(0, h.Taken.GetMemory())}
@@ -250,6 +254,7 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 		}
 		w.Used, w.paceOf, w.farLimit = w.load.Used(), paceOf, farLimit
 		w.countGroups()
+		w.countIdleModels()
 		if hasPriorities {
 			w.findBacklog()
 		}
@@ -329,6 +334,9 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 
 // add counts one more task from a queue.
 func (w *Worker) add(queue fsm.QueueKey, p pace) {
+	if w.idleModels[queue.Pack] > 0 {
+		w.idleModels[queue.Pack]--
+	}
 	if queue.Group.Size > 0 {
 		w.addCall(groupOf(queue), p)
 		return

@@ -150,7 +150,7 @@ func (w *Worker) mustLeaveRoom(key groupKey, other *fsm.QueueKey, p pace) bool {
 
 // scoreFor is score for a task in a queue. A call counts as its part of a process.
 func (w *Worker) scoreFor(queue fsm.QueueKey) float64 {
-	score := w.score(queue.Needs)
+	score := w.score(queue.Needs) - w.modelBonus(queue)
 	if queue.Group.Size == 0 {
 		return score
 	}
