@@ -54,6 +54,7 @@ import (
 	"pytasks/scheduler"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/packdir"
+	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python"
 	"pytasks/taskpacks/sandbox"
 )
@@ -91,6 +92,7 @@ type Node struct {
 	sandbox      *sandbox.Sandbox // nil if it is off
 	runtime      *packdir.Runtime
 	shipments    *python.Shipments
+	caches       *process.Caches
 	packs        *packs.Loader
 	files        *storage.Files
 	tasks        *storage.Queue // queue, with large arguments and results stored as blobs

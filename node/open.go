@@ -119,8 +119,11 @@ func (n *Node) openBlobs() error {
 	n.blobs = storage.NewBlobs(storage.BlobsConfig{
 		Store: store, NodeID: n.dir.ID, Disk: n.disk, State: n.state, Cluster: n.link,
 		IsInvited: n.isInvited(), Fault: n.host.Fault, Logger: n.log,
-		MayHold:    func() bool { return !n.isInvited() && !n.cluster.IsAttached() },
-		DropCaches: func(spare int64) { n.folders.MakeRoom(spare) },
+		MayHold: func() bool { return !n.isInvited() && !n.cluster.IsAttached() },
+		DropCaches: func(spare int64) {
+			n.folders.MakeRoom(spare)
+			n.caches.MakeRoom(spare)
+		},
 		OnToRead: func(d blob.Digest, size int64) { // only the parts of environments
 			n.shipments.Expect(d.String(), size, func() (io.ReadCloser, error) { return store.Open(d) })
 		},
@@ -175,7 +178,7 @@ func (n *Node) openScheduler() error {
 // openPacks opens the loader of installed packs, and the runtime that runs their code.
 func (n *Node) openPacks() (err error) {
 	dirs := map[string]string{}
-	for _, name := range []string{"envs", "wasm", "unpacked"} {
+	for _, name := range []string{"envs", "wasm", "unpacked", "caches"} {
 		dir, err := n.dir.Sub(name)
 		if err != nil {
 			return err
@@ -214,13 +217,19 @@ func (n *Node) openPacks() (err error) {
 	if err := n.shipments.KeepIn(dirs["unpacked"]); err != nil {
 		return err
 	}
+	n.caches, err = n.runtime.KeepCaches(process.CacheConfig{
+		Dir: dirs["caches"], Limit: n.cfg.CacheLimit(), Spare: n.disk.Spare, CheckSpace: n.blobs.CheckSpare,
+	})
+	if err != nil {
+		return err
+	}
 	n.runtime.SetVariables(func(pack string) ([]string, error) { return n.env.ForPack(pack) })
 	n.packs = packs.NewLoader(packs.LoaderConfig{
 		Compiled: n.compiled, State: packState{n.state, n.link}, Blobs: n.blobs, OpenWithParts: n.openPack,
 		OpenPart: func(ctx context.Context, d blob.Digest, size int64) (*os.File, error) {
 			return n.blobs.OpenFrom(ctx, d, size, n.link.spreaders)
 		},
-		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, MayRun: n.mayRun, Logger: n.log,
+		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, MayRun: n.mayRun, User: n.state.User, Logger: n.log,
 		Known: func(taskType string) []string { return n.env.Known(taskType) }, // n.env does not exist yet
 	})
 	return nil
@@ -383,6 +392,7 @@ func (n *Node) openExecutor() error {
 		Funcs: n.packs, Secrets: n.env, Blobs: n.blobs, Files: taskFiles{n.files, n.link},
 		Reporter: n.tasks, FinishAll: n.tasks.FinishAll, Applied: n.state.Applied,
 		Results: &stepResults{n.link, stepReader}, Values: n.values, Folders: n.folderOf, MaxArgs: n.cfg.MaxArgs,
+		Account:    func(user string, epoch uint64) string { return packs.Account(user, n.state.User(user), epoch) },
 		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})

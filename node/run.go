@@ -127,6 +127,7 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 	}
 	start("packs", n.packs.Run)
 	start("shipments", n.shipments.Run)
+	start("caches", n.caches.Run)
 	start("blobs", n.blobs.Run)
 	start("values", n.values.Run)
 	start("folders", n.folders.Run)

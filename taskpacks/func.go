@@ -78,6 +78,7 @@ type Call struct {
 	Env     []string // "KEY=value", environment variables of the call, which are not in os.Environ of Go code
 
 	Owner     string // the user who submitted the task; "" for a caller without an account
+	Account   string // Owner, in a form that no earlier or later user of that name has
 	Tagged    bool   // the arguments may contain tags, and so may the result; see Func.Tags
 	PassedOn  bool   // other tasks may get the result, through a workflow or the cache
 	MaxResult int64  // the largest result, in bytes; 0 outside a node

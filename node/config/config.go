@@ -172,6 +172,9 @@ type Config struct {
 	// EnvironmentQuota limits the different packages in all scripts and packs of a user. Default: 0, which
 	// means twice MaxEnvironment.
 	EnvironmentQuota int64
+	// MaxCache limits the ~/.cache of each user and of each installed pack on this node, in bytes. Default: 0, which
+	// means 50 GiB.
+	MaxCache int64
 	// PackTimeout limits the time to download a pack, build its environment and import it. Default:
 	// 10m.
 	PackTimeout time.Duration
@@ -326,6 +329,9 @@ func (c *Config) EnvironmentLimits() (size, perUser int64) {
 	size = cmp.Or(c.MaxEnvironment, 24<<30)
 	return size, cmp.Or(c.EnvironmentQuota, 2*min(size, 1<<60))
 }
+
+// CacheLimit returns MaxCache, or its default.
+func (c *Config) CacheLimit() int64 { return min(cmp.Or(c.MaxCache, 50<<30), 1<<60) }
 
 // UploadQuota returns the limits for the uploads of each user and of all users, in bytes. The defaults grow
 // with MaxFile, so that a node that allows large files also has room for them.

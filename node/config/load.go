@@ -108,6 +108,7 @@ func Options(c *Config) []Option {
 		{"max-environment", "", "size limit for the Python packages that a program sends; 0 means 24 GiB", &c.MaxEnvironment},
 		{"environment-quota", "", "quota for the Python packages of each user; 0 means twice --max-environment",
 			&c.EnvironmentQuota},
+		{"max-cache", "", "size limit for the ~/.cache of each user and installed pack on this node; 0 means 50 GiB", &c.MaxCache},
 		{"pack-timeout", "", "time limit for downloading, building and importing a pack", &c.PackTimeout},
 		{"cors-origin", "FRONTEND_URL", "origins whose web pages may use the API; * means all", &c.CORSOrigins},
 		{"secret-file", "", "file with the cluster secret; or set PYTASKS_SECRET to the secret itself", &c.SecretFile},

@@ -162,6 +162,9 @@ func (c *Config) checkNumbers() error {
 	if size := min(c.MaxEnvironment, c.EnvironmentQuota); size < 0 {
 		return fmt.Errorf("the limit %d for Python packages is negative; use a size such as 10GiB, or 0 for the default", size)
 	}
+	if c.MaxCache < 0 {
+		return fmt.Errorf("--max-cache %d is negative; use a size such as 20GiB, or 0 for the default", c.MaxCache)
+	}
 	if c.MaxUploadBytes < 0 || c.MaxUserUploadBytes < 0 {
 		return fmt.Errorf("the quota %d for uploads is negative; use a size such as 32GiB, or 0 for the default",
 			min(c.MaxUploadBytes, c.MaxUserUploadBytes))

@@ -200,7 +200,8 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	}
 	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempts()), Node: e.cfg.Node, Env: env, Log: log,
-		Owner: a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
+		Account: e.accountOf(a.task),
+		Owner:   a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
 		PassedOn: a.task.Step != nil || a.task.Cache != nil,
 		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(), ProgramStart: a.task.ProgramStart,
 		Repeatable: a.isRepeatable(), Concurrency: held.group.Size, Reservation: held.number,

@@ -54,7 +54,9 @@ type Config struct {
 	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.
 	Checkpoint func(context.Context, *fsm.Checkpoint) error
 	// Begin confirms that an attempt is about to run, or extends its lease; see fsm.Queue.Begin.
-	Begin   func(context.Context, *fsm.Begin) error
+	Begin func(context.Context, *fsm.Begin) error
+	// Account returns taskpacks.Call.Account for the owner of a task and their epoch. It may be nil.
+	Account func(user string, epoch uint64) string
 	Applied func() uint64 // returns the last log index that this node's state has applied
 	Now     func() int64  // returns the cluster's time, see fsm.State.Now
 	Level   func() uint32 // returns the cluster level; nil means the highest
@@ -367,6 +369,13 @@ func (e *Executor) newToken(a *attempt, code *taskpacks.Func) string {
 	defer e.mu.Unlock()
 	a.token = token
 	return token
+}
+
+func (e *Executor) accountOf(t *fsm.Task) string {
+	if e.cfg.Account == nil {
+		return t.Owner
+	}
+	return e.cfg.Account(t.Owner, t.OwnerEpoch)
 }
 
 // TaskOf returns the running task to which a token belongs. It returns nil if the token is not

@@ -58,7 +58,7 @@ type Blobs interface {
 	Pin(blobs map[[32]byte]int64) (unpin func())
 }
 
-// LoaderConfig configures a Loader. All fields are required, except Known, MayRun and those for parts.
+// LoaderConfig configures a Loader. All fields are required, except Known, MayRun, User and those for parts.
 type LoaderConfig struct {
 	Compiled *taskpacks.Registry // packs that are compiled into this program
 	State    State
@@ -77,6 +77,8 @@ type LoaderConfig struct {
 	Known func(taskType string) []string
 	// MayRun reports whether this node can expect tasks of a type. Without it, no worker is kept warm.
 	MayRun func(*taskpacks.Spec) bool
+	// User returns the record of a user, or nil. Without it, the cluster has no users.
+	User func(name string) *fsm.User
 }
 
 // Loader keeps the installed packs of the cluster ready to run on this node. It is safe for

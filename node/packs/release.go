@@ -91,7 +91,7 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	}
 	start := time.Now()
 	warnings := dotenvWarnings(os.DirFS(dir)) // before the pack's code can write there
-	opened, err := l.open(ctx, r, dir, parts)
+	opened, err := l.open(l.asSender(ctx, r), r, dir, parts)
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))
 	}

@@ -252,7 +252,7 @@ type shell struct {
 }
 
 // OpenShell returns a pack that runs the commands of its callers. A task's type ends in the name of its program.
-// Each command gets the Env and the Read of base.
+// Each command gets the Env, the Read and the Cache of base.
 func OpenShell(m *taskpacks.Manifest, h *process.Host, base process.Program) (taskpacks.Pack, error) {
 	bash, err := findProgram(nil, "bash")
 	if err != nil {
@@ -377,6 +377,7 @@ func (s *shell) program(ctx context.Context, job *Job) (p process.Program, notes
 	}
 	p.Argv = []string{s.bash, "--norc", "-c", "--", script, "bash"}
 	p.Linger, p.Env, p.Read = linger, slices.Clip(s.base.Env), slices.Clip(s.base.Read)
+	p.Cache = s.base.Cache
 	call, _ := taskpacks.CallFrom(ctx)
 	for _, v := range job.Locale {
 		if _, name, _ := strings.Cut(string(v), "="); s.hasLocale(ctx, name) {

@@ -168,14 +168,22 @@ func (r *Runtime) openCommand(ctx context.Context, dir string, parts python.Part
 	if opened.Pack, err = command.Open(dir, opened.Manifest, r.processes); err != nil || !opened.Manifest.Calls {
 		return err
 	}
-	env, err := python.Activate(ctx, r.pythonOptions(dir, opened.Manifest, nil, parts))
-	if env == nil {
+	o := r.pythonOptions(dir, opened.Manifest, nil, parts)
+	env, err := python.Activate(ctx, o)
+	if err != nil {
 		return err
 	}
+	if env == nil {
+		env = &python.Activated{Close: opened.Close}
+	} else { // the scripts of a submitted program get the same
+		env.Program.Env = append(env.Program.Env, "_PYTASKS_ENVIRONMENT="+filepath.Join(dir, taskpacks.EnvironmentFile))
+	}
 	opened.Packages, opened.Warnings, opened.Environment, opened.Close = env.Packages, env.Warnings, env.Info, env.Close
-	list := filepath.Join(dir, taskpacks.EnvironmentFile) // the scripts of a submitted program get the same
-	env.Program.Env, env.Program.Read = append(env.Program.Env, "_PYTASKS_ENVIRONMENT="+list), append(env.Program.Read, dir)
-	if opened.Pack, err = command.OpenShell(opened.Manifest, r.processes, env.Program); err == nil {
+	env.Program.Read = append(env.Program.Read, dir)
+	if err = python.AddCache(ctx, o, &env.Program); err == nil {
+		opened.Pack, err = command.OpenShell(opened.Manifest, r.processes, env.Program)
+	}
+	if err == nil {
 		err = r.processes.Share(dir)
 	}
 	if err != nil {
@@ -326,6 +334,11 @@ func (r *Runtime) KeepShipments(dir string, checkSpace func(size int64) error) (
 	}
 	r.shipments = python.NewShipments(dir, r.processes, checkSpace, r.cfg.Logger)
 	return r.shipments, err
+}
+
+// KeepCaches makes ~/.cache outlast the processes of tasks; see process.Host.KeepCaches.
+func (r *Runtime) KeepCaches(cfg process.CacheConfig) (*process.Caches, error) {
+	return r.processes.KeepCaches(cfg)
 }
 
 // MemoryLimiter returns how the memory of tasks is limited: see process.Host.MemoryLimiter.

@@ -347,7 +347,7 @@ func (f *Folder) GiveTo(p *Program, dir string) error {
 }
 
 // Walk calls visit for everything in the folder, sorted by name, and for folders before their content. It
-// does not follow links. Unlike fs.WalkDir, it accepts names that are not UTF-8.
+// does not follow links. Unlike fs.WalkDir, it accepts names that are not UTF-8. visit may return fs.SkipDir.
 func (f *Folder) Walk(visit func(name string, info fs.FileInfo) error) error {
 	return f.WalkIn(".", visit)
 }
@@ -374,7 +374,7 @@ func (f *Folder) WalkIn(dir string, visit func(string, fs.FileInfo) error) error
 		if err = visit(name, info); err == nil && info.IsDir() {
 			err = f.WalkIn(name, visit)
 		}
-		if err != nil {
+		if err != nil && err != fs.SkipDir {
 			return err
 		}
 	}

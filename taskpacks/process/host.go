@@ -89,6 +89,7 @@ type Host struct {
 	watcher    *memoryWatcher // limits memory where cgroups do not
 	oomScore   int            // of the node
 
+	caches      *Caches // nil without KeepCaches
 	starts      *startGate
 	nice        int // of tasks
 	autogroups  *autogroups

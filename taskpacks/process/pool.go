@@ -81,6 +81,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		return nil, stoppedError(ctx, nil)
 	}
 	kind := kindOf(ctx, owner, &req)
+	kind.account = p.program.Cache.accountOf(ctx, req.RunsCode)
 	req.kind = kind
 	if req.Concurrency > 1 && kind.folder != "" {
 		return nil, errSharedFolder
@@ -119,6 +120,7 @@ type kind struct {
 	resources
 	startKey
 	owner       string // see Pool.CallFor
+	account     string // whose ~/.cache it has; "" unless each user has their own
 	startEnv    string // Request.StartEnv, each followed by a zero byte
 	concurrency int    // 0 if it runs one call at a time
 	family      string // taskpacks.Folder.Family; "" without one

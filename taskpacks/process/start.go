@@ -52,9 +52,12 @@ type Program struct {
 	Threads int
 	// Linger is how long the other processes of its group may still run when it has exited.
 	Linger time.Duration
+	// Cache is its ~/.cache, if the Host keeps caches. nil means that nothing in its HOME outlasts it.
+	Cache *Cache
 
 	resources  resources     // of the call that it runs for
 	folder     *callerFolder // may be nil
+	cache      *cacheHold    // may be nil
 	translates bool          // its arguments come from the caller, and may have paths in that folder
 }
 
@@ -99,6 +102,11 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	}
 	if p.folder != nil {
 		p.folder.allow(&access)
+	}
+	if p.cache != nil {
+		if access.Cache, access.CacheAt, err = p.cache.link(&p, home); err != nil {
+			return nil, fmt.Errorf("prepare ~/.cache: %w", err)
+		}
 	}
 	plan, err := h.cfg.Sandbox.Prepare(access)
 	if err != nil {

@@ -254,6 +254,9 @@ func ownNice() int {
 // cannot set this time.
 func changeTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Ctim.Nano() }
 
+// readTime returns when a file was last read, as far as the system notes that.
+func readTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Atim.Nano() }
+
 // MoveTo gives the file to the node, under a new name in a folder that tasks cannot write to. It fails if
 // a process could still change the content. The file stays open and readable in any case.
 func (f *valueFile) MoveTo(path string) error {

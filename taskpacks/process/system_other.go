@@ -64,3 +64,6 @@ func killLeftovers(string) {}
 // changeTime returns when the content or the attributes of a file last changed, in nanoseconds. Programs
 // cannot set this time.
 func changeTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Ctimespec.Nano() }
+
+// readTime returns when a file was last read, as far as the system notes that.
+func readTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Atimespec.Nano() }

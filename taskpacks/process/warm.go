@@ -85,7 +85,8 @@ func (h *Host) checkSoon() {
 
 // startsLike reports whether workers of both kinds are the same until their first call.
 func (k kind) startsLike(other kind) bool {
-	return k.resources == other.resources && k.startEnv == other.startEnv && k.concurrency == other.concurrency
+	return k.resources == other.resources && k.startEnv == other.startEnv && k.concurrency == other.concurrency &&
+		k.account == other.account
 }
 
 // covers reports whether a worker of a kind counts as the warm one. m may be nil.

@@ -54,6 +54,7 @@ type worker struct {
 	mux      *mux // nil unless it runs many calls at once; then it uses the fields above
 
 	folder *callerFolder // nil unless its calls have one
+	cache  *cacheHold    // nil unless its program has one
 
 	pool     *Pool
 	hasModel atomic.Bool
@@ -89,13 +90,18 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 	program := p.program
 	program.resources = k.resources
 	program.Env = slices.Concat(sharedEnv(k.concurrency), k.env(), program.Env) // the runner's own variables, such as PATH, count more
-	var err error
+	err := p.host.holdCache(ctx, &program, k.account)
+	if err != nil {
+		return nil, err
+	}
 	if program.folder, err = newCallerFolder(ctx); err != nil {
+		program.cache.release()
 		return nil, err
 	}
 	w, err := p.host.startWorker(program, log)
 	if err != nil {
 		program.folder.release()
+		program.cache.release()
 		return nil, err
 	}
 	w.kind, w.pool = k, p
@@ -156,7 +162,8 @@ func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
 	inputs := h.newInputs(base, &program)
 	w := &worker{
 		base: base, user: program.User, version: h.cfg.Sandbox.Version(), forks: h.lastPID(),
-		folder: program.folder, inputs: inputs, retired: make(chan struct{}), cleanedUp: make(chan struct{}),
+		folder: program.folder, cache: program.cache, inputs: inputs,
+		retired: make(chan struct{}), cleanedUp: make(chan struct{}),
 	}
 	var pipes pipeSet
 	// The child* files are the worker's ends of the pipes.
@@ -447,6 +454,7 @@ func (w *worker) cleanUp() {
 	w.stack.close()
 	w.inputs.remove()
 	w.folder.release()
+	w.cache.release()
 	w.host.removeFolder(w.base)
 }
 

@@ -151,6 +151,7 @@ type Pack struct {
 	host   *process.Host
 	base   interpreter
 	env    environment
+	cache  *process.Cache
 	pool   *process.Pool
 }
 
@@ -201,6 +202,10 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 	if err != nil {
 		return nil, err
 	}
+	cache, err := o.openCache(ctx)
+	if err != nil {
+		return nil, err
+	}
 	app, err := newApplication(o, base)
 	if err != nil {
 		return nil, err
@@ -218,6 +223,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 		Pack:     taskpacks.Pack{Name: o.Manifest.Name, Version: o.Manifest.Version},
 		Packages: env.packages, dir: o.Dir, script: o.Manifest.Script, calls: o.Manifest.Calls,
 		flags: flags, app: app, host: o.Host, base: base, env: env, shipment: shipment, Environment: shipment.info(),
+		cache: cache,
 	}
 	specs, err := p.describe(ctx)
 	if err != nil {
@@ -335,7 +341,7 @@ func (p *Pack) program(mode string) process.Program {
 		Name: p.Name,
 		Argv: slices.Concat([]string{python}, options, []string{p.base.Runner, mode, p.dir, p.Name, p.script}),
 		Env:  append(vars, startVars...),
-		Read: append(active.Read, p.dir),
+		Read: append(active.Read, p.dir), Cache: p.cache,
 	}
 }
 

@@ -54,4 +54,8 @@ type Access struct {
 	// Show is a folder in Write that the process should also see at ShowAt, if that is possible: see Plan.Shows.
 	// It must be inside of a folder in Read.
 	Show, ShowAt string
+
+	// Cache is a folder that the process may write to, and that earlier and later processes have, too. Only the node
+	// must be able to reach it. Unless User is 0, the process sees it at CacheAt, an empty folder in one of Admit.
+	Cache, CacheAt string
 }

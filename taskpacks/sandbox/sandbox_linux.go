@@ -28,6 +28,7 @@ type Sandbox struct {
 	exceptions []string // paths of Config.Read and Config.Write that are inside of private folders
 
 	noUserNamespaces atomic.Bool // the kernel has refused one
+	noMappedMounts   atomic.Bool // likewise
 	lastTrial        atomic.Pointer[trial]
 }
 

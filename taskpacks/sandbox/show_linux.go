@@ -39,6 +39,9 @@ type view struct {
 // This is the only init of the project. Every program that can run a node must also be the helper, and that includes
 // tests and the binaries of users, whose main functions are not ours.
 func init() {
+	if len(os.Args) == 1 && os.Args[0] == mapperName {
+		os.Exit(0)
+	}
 	if len(os.Args) < 2 || os.Args[0] != helperName {
 		return
 	}

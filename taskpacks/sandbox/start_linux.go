@@ -21,6 +21,9 @@ type Plan struct {
 	ruleset int     // -1 without Landlock
 	passwd  string  // a temporary file
 	view    *view   // nil unless it gets Access.Show
+
+	cache   *os.File // the mount of Access.Cache; nil unless it needs one
+	cacheAt string
 }
 
 // Prepare returns the sandbox for a new process. The caller must call Close.
@@ -37,6 +40,17 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 			p.Close()
 			return nil, err
 		}
+	}
+	if a.Cache != "" {
+		a.Write = append(a.Write, a.Cache)
+	}
+	if a.Cache != "" && a.User != 0 {
+		var err error
+		if p.cache, err = p.mountCache(a.Cache); err != nil {
+			p.Close()
+			return nil, err
+		}
+		p.cacheAt = a.CacheAt
 	}
 	if a.Show != "" {
 		p.planView(&a)
@@ -143,6 +157,9 @@ func (p *Plan) Close() {
 	if p.ruleset >= 0 {
 		unix.Close(p.ruleset)
 	}
+	if p.cache != nil {
+		p.cache.Close()
+	}
 	if p.passwd != "" {
 		os.Remove(p.passwd) // the process still has it
 	}
@@ -172,6 +189,9 @@ func (p *Plan) enter(attr *syscall.ProcAttr) error {
 		var umask int
 		attr.Sys.Credential, umask = p.credential()
 		if err := p.enterFiles(p.view); err != nil {
+			return err
+		}
+		if err := p.attachCache(); err != nil {
 			return err
 		}
 		unix.Umask(umask)                 // only for this thread

@@ -20,7 +20,7 @@ import (
 
 // notSaved lists parts of a data directory that depend on the machine, and that a node creates
 // again.
-var notSaved = []string{"envs", "lock", "shipped", "unpacked", "wasm", "work"}
+var notSaved = []string{"caches", "envs", "lock", "shipped", "unpacked", "wasm", "work"}
 
 // writeArchive writes the data directories of the nodes, and held, to an archive.
 func writeArchive(t *testing.T, ps harness.Cluster, archive string, held *dataDirs) {
