@@ -45,7 +45,7 @@ def read_specs(pack):
             specs.append(task.spec())
             continue
         try:
-            spec = {"name": name, "params": [param for param, _ in read_params(task, pack.warnings)]}
+            spec = {"name": name, "params": describe_params(pack, task)}
         except (TypeError, ValueError) as err:
             if task.strict:
                 raise PackError("task %s: %s" % (name, err)) from None
@@ -66,6 +66,20 @@ def read_specs(pack):
         specs.append(spec)
     codes = pack.read_codes()
     return [{**spec, "code": codes[spec["name"]]} if spec["name"] in codes else spec for spec in specs]
+
+
+def describe_params(pack, task):
+    """A script has other functions beside its tasks, and nobody installs it. So a type that cannot be read fails only
+    the calls of its own task: see call_task."""
+    try:
+        return [param for param, _ in read_params(task, pack.warnings)]
+    except TypeError as err:
+        if not (pack.script and task.strict):
+            raise
+        task.strict = False
+        params = [param for param, _ in read_params(task)]
+        pack.warnings.append("task %s cannot be called: %s" % (task.name, err))
+        return params
 
 
 def warn_about_types(pack, name, fn):

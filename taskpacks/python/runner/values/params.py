@@ -171,5 +171,8 @@ def items_of(rest):
 def call_task(task, values, has_tags, results):
     """Runs a task with the arguments of a request. has_tags is whether there may be tags in them."""
     if task.converters is None:
-        task.converters = Converters(task)
+        try:
+            task.converters = Converters(task)
+        except TypeError as err:
+            raise ArgumentError("task %s: %s" % (task.name, err)) from None
     return task.converters.call(values, has_tags, results) if task.converters else task.run(values)
