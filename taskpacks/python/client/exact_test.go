@@ -9,7 +9,22 @@ import (
 )
 
 // TestExactLibraries runs the tests of exact values that need numpy, pandas, pydantic and attrs.
-func TestExactLibraries(t *testing.T) {
+func TestExactLibraries(t *testing.T) { runValues(t, libraries.Python(), "libraries_exact.py") }
+
+func TestTables(t *testing.T) { runValues(t, libraries.Python(), "tables_exact.py") }
+
+func TestTensors(t *testing.T) {
+	if testing.Short() { // the harness imports this package
+		t.Skip("runs in make test-all")
+	}
+	python := libraries.Program("pytorch", "python3")
+	runValues(t, python, "tensors_exact.py")
+	runValues(t, python, "tensors_exact.py", "WITHOUT_NUMPY=1")
+}
+
+// runValues runs a file of tests/values, with more environment variables.
+func runValues(t *testing.T, python, file string, env ...string) {
+	t.Helper()
 	dir := t.TempDir()
 	if err := os.CopyFS(dir, embedded); err != nil {
 		t.Fatal(err)
@@ -18,10 +33,11 @@ func TestExactLibraries(t *testing.T) {
 	if testing.Short() {
 		rounds = "60"
 	}
-	cmd := exec.CommandContext(t.Context(), libraries.Python(), "-B", "libraries_exact.py")
+	cmd := exec.CommandContext(t.Context(), python, "-B", file)
 	cmd.Dir = "tests/values"
 	// The last value of a variable counts, so the caller can choose more rounds.
 	cmd.Env = append(append([]string{"EXACT_ROUNDS=" + rounds}, os.Environ()...), "PYTHONPATH="+dir)
+	cmd.Env = append(cmd.Env, env...)
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("%v\n%s", err, out)
 	}

@@ -468,6 +468,7 @@ class Batch:
                 self.printed += [0] * (len(values) - 1 - len(self.printed)) + [observer.size]
         timing.stop_computing()
         seconds = time.monotonic() - began
+        pickling.check_shared_tensors()
         if generators is not None:
             self.notes["streams"] = generators.used(self.worker.pack)
         # The rest of a chunk gets new copies.

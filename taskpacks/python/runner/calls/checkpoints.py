@@ -34,6 +34,7 @@ ADVICE = {  # by the package and the name of a class
     "numpy.Generator": "save its bit_generator.state",
     "numpy.RandomState": "save its get_state()",
     "random.Random": "save its getstate()",
+    "torch.Generator": "save its get_state()",
     "_io._IOBase": "flush it, and save a pytasks.File with its path",
 }
 
@@ -293,6 +294,8 @@ def write_state(state: object, inline: int, folders: str, send_file: Callable[[A
 
 def refuse_other(walk: Any, value: Any) -> None:
     advice = [ADVICE[name] for name in classes.lineage(type(value)) if name in ADVICE]
+    if hasattr(type(value), "load_state_dict"):
+        advice.append("save its state_dict()")
     raise refuse(value, ": " + (advice[0] if advice else "use a dataclass or a dict, or save pickle.dumps() of it"))
 
 

@@ -25,7 +25,7 @@ SAMPLE = 1000  # items
 SEQUENCES = frozenset((list, tuple, collections.deque))
 MAPPINGS = frozenset((dict, collections.OrderedDict, collections.Counter, collections.defaultdict))
 ATOMS = frozenset((*SCALARS, bytes))
-OBJECTS = frozenset(("set", "bytearray", "array", "tuple", "ndarray", "DataFrame", "Series", "ExtensionArray"))
+OBJECTS = frozenset("set bytearray array tuple ndarray DataFrame Series ExtensionArray Tensor".split())
 FIELDS = ("__dataclass_fields__", "__attrs_attrs__", "__fields_set__")  # the last is pydantic's
 ARRAY_PARTS = ("_ndarray", "_data", "_mask", "_left", "_right")  # of the extension arrays of pandas
 NO_FILE = os.stat_result((0,) * 10)  # Kept needs the file only to find a mapping again
@@ -117,6 +117,10 @@ class Snapshot:
             return self.add_frame(value)
         elif library == "pandas" and hasattr(value, "dtype"):
             return self.add_columns(lambda: [value])
+        elif library == "torch" and isinstance(value, sys.modules["torch"].Tensor):
+            return self.add_tensor(value)
+        elif library == "polars":
+            self.add_polars(value)
         elif isinstance(value, tuple):
             return self.add_containers([value], chain.from_iterable)
         elif has_fields(cls):
@@ -161,6 +165,30 @@ class Snapshot:
             if self.mappings[id(mapping)]:
                 self.checks.append(is_unchanged)
         return self.mappings.get(id(mapping), False)
+
+    def add_tensor(self, tensor: Any) -> Iterable[Any]:
+        """PyTorch counts the writes to a tensor, but not those through its data or its numpy()."""
+        from pytasks._values.tensors import bytes_at
+
+        def state() -> Any:
+            storage, grad = tensor.untyped_storage(), tensor.grad if tensor.is_leaf else None
+            sample = tensor.is_cpu and bytes(bytes_at(storage.data_ptr(), storage.nbytes(), storage)[::step])
+            return tensor.is_inference() or tensor._version, tensor.shape, tensor.requires_grad, id(grad), sample
+
+        size = tensor.untyped_storage().nbytes()
+        step = self.step_for(size, size)
+        before = state()
+        self.checks.append(lambda: state() == before)
+        return [tensor.grad] if tensor.is_leaf else ()
+
+    def add_polars(self, value: Any) -> None:
+        def state() -> Any:
+            frame = value.to_frame() if hasattr(value, "to_frame") else value
+            return (frame.height, frame.schema), frame.gather_every(step)
+
+        step = self.step_for(len(value), value.estimated_size())
+        layout, rows = state()
+        self.checks.append(lambda: (now := state())[0] == layout and now[1].equals(rows))
 
     def add_frame(self, frame: Any) -> Iterable[Any]:
         axes, names = frame.axes, names_of(frame)

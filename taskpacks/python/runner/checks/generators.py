@@ -8,6 +8,10 @@ import sys
 import types
 from typing import Any, List
 
+from pytasks._values.tensors import bytes_of
+
+SEEDERS = frozenset(("seed", "manual_seed", "set_seed", "seed_everything"))
+
 
 class Generators:
     """The global generators of random numbers, before the first calls of a worker. If the program has seeded one, every
@@ -17,6 +21,7 @@ class Generators:
         found = {
             "random": getattr(sys.modules.get("random"), "_inst", None),
             "numpy.random": getattr(sys.modules.get("numpy.random.mtrand"), "_rand", None),
+            "torch": getattr(sys.modules.get("torch"), "default_generator", None),
         }
         self.generators = {name: value for name, value in found.items() if value is not None}
         self.before = {name: state_of(value) for name, value in self.generators.items()}
@@ -29,10 +34,11 @@ class Generators:
         for module in [module for module in modules if pack.modules.contains(vars(module).get("__file__"))]:
             for value in list(vars(module).values()):
                 for function in list(vars(value).values()) if isinstance(value, type) else [value]:
-                    if isinstance(function, types.FunctionType) and "seed" in function.__code__.co_names:
+                    if isinstance(function, types.FunctionType) and not SEEDERS.isdisjoint(function.__code__.co_names):
                         return []
         return ["%s %s" % (name, self.before[name]) for name in used]
 
 
-def state_of(generator: object) -> str:
-    return hashlib.sha256(pickle.dumps(generator)).hexdigest()
+def state_of(generator: Any) -> str:
+    is_torch = type(generator).__module__ == "torch._C"
+    return hashlib.sha256(bytes_of(generator.get_state()) if is_torch else pickle.dumps(generator)).hexdigest()

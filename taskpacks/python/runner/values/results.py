@@ -75,6 +75,8 @@ SMALL_ITEM = 1 << 10  # takes no more room than the reference to a file
 FEW_PARTS = 16 << 10  # up to this much JSON, a tag around each tuple of a step's result takes no time
 MANY_PARTS = 4 << 20  # beyond it, only the whole result has an original, because one for each part takes seconds
 
+remedies: Dict[str, str] = {}  # see with_remedy
+
 
 class Results:
     """Writes what one call returns or yields."""
@@ -174,10 +176,8 @@ class Results:
         lost = not_json(value, only_losses=True, is_tree=bool(text))
         if lost and not self.has_warned:
             self.has_warned = True
-            self.messages.append(
-                "the result of %s has %s, which is converted to JSON. To keep it, use @task(exact=True)."
-                % (self.request["task"], lost)
-            )
+            loss = "the result of %s has %s, which is converted to JSON. " % (self.request["task"], lost)
+            self.messages.append(with_remedy(loss, value))
         if is_not_finite(value):
             yield self.text_of(self.original(value, SMALL_ITEM))  # the text has no sign for NaN
         if text and (len(text) <= self.limit or len(text) <= self.limit + 5 * text.count("Infinity")):  # or null
@@ -199,10 +199,13 @@ class Results:
                 tree = self.original(convert(value), SMALL_ITEM)
                 more = ',"lossy":true,"lost":true' if differs else ',"lossy":true'
                 yield self.beside(converted.null_floats(text), "json", tree, files, more)
-        tree = self.original(value, self.inline() // 2)
+        tree = self.original(value, self.inline() // 2, lambda: False)  # any caller must be able to read it
         if tree is None:
             self.text_of(value)  # says what is wrong if the value is not JSON either
             tree = self.original(convert(value), self.inline() // 2)
+            if tree is not None and self.request.get("step"):
+                text = self.text_of(tree)
+                yield self.beside(text, "exact", self.original(value, SMALL_ITEM), self.files)
         yield wrap("converted", self.text_of(tree)) if tree is not None else self.text_of(value)
 
     def step_forms(self, value: Any, text: str, files: ResultFiles) -> Iterator[str]:
@@ -262,12 +265,12 @@ class Results:
         most = self.limit // 16 // len(converted.FLOAT_TAGS["NaN"])
         return len(items) > most and SCALARS.issuperset(map(type, items)) and sum(map(is_not_finite, items)) > most
 
-    def original(self, value: Any, inline: int) -> Any:
+    def original(self, value: Any, inline: int, is_current: Callable[[], bool] | None = None) -> Any:
         """Returns the exact tree of a value, or None if it has none."""
         from pytasks._values import exact
 
         try:
-            return exact.encode(value, "result", inline)
+            return exact.encode(value, "result", inline, is_current=is_current)
         except JSONError:
             return None
 
@@ -291,6 +294,19 @@ class Results:
         if file._path is not None:
             self.returned(file._path)
         return self.files.send(file)
+
+
+def with_remedy(loss: str, value: Any) -> str:
+    """Adds advice to the warning about a result. A caller sees only the first, so later values are not tried."""
+    if loss not in remedies:
+        from pytasks._values import exact
+
+        try:
+            exact.encode(value)
+            remedies[loss] = "To keep it, use @task(exact=True)."
+        except JSONError as err:
+            remedies[loss] = "It has no exact form: %s." % str(err).partition(": ")[2]
+    return loss + remedies[loss]
 
 
 def is_not_finite(value: Any) -> bool:

@@ -7,6 +7,7 @@ from __future__ import annotations
 import binascii
 import json
 import sys
+from itertools import chain
 from typing import Any, Callable, Dict, Optional, Tuple
 
 from pytasks._values import converted
@@ -18,6 +19,8 @@ Kind = Dict[str, Any]
 TEXT: Kind = {"kind": "str"}
 NUMBER: Kind = {"kind": "float"}
 TEXT_OR_NUMBER: Kind = {"kind": "union", "any_of": [TEXT, NUMBER]}
+ROWS: Kind = {"kind": "list", "of": {"kind": "dict"}}
+TENSOR: Kind = {"kind": "union", "any_of": [{"kind": "list"}, NUMBER, {"kind": "bool"}]}
 
 
 def read_scalar(cls: type) -> Optional[Tuple[Kind, Callable[[Any], Any]]]:
@@ -155,6 +158,32 @@ def to_timedelta64(cls: Any, seconds: float) -> Any:
     return cls(round(seconds * 1e6), "us")
 
 
+def to_tensor(cls: Any, values: Any) -> Any:
+    """null becomes NaN, because NaN is null in JSON."""
+    def numbers(value: Any) -> Any:
+        return float("nan") if value is None else list(map(numbers, value)) if type(value) is list else value
+
+    torch = sys.modules["torch"]
+    tensor = torch.tensor(numbers(values), dtype=cls.dtype if type(cls).__name__ == "tensortype" else None)
+    return cls(tensor, tensor.is_floating_point()) if cls is torch.nn.Parameter else tensor
+
+
+def to_dtype(cls: Any, name: str) -> Any:
+    from pytasks._values.exact.tensors import dtype_of
+
+    return dtype_of(name)
+
+
+def to_table(cls: Any, rows: Any) -> Any:
+    """Takes the columns from all rows. By themselves, the libraries look only at the first ones."""
+    columns = {name: [row.get(name) for row in rows] for name in dict.fromkeys(chain.from_iterable(rows))}
+    return cls.from_pydict(columns) if hasattr(cls, "from_pydict") else cls(columns, strict=False)
+
+
+def of_library(name: str, function: str) -> Callable[[Any, Any], Any]:
+    return lambda cls, value: getattr(sys.modules[name], function)(value)
+
+
 def call(cls: Any, value: Any) -> Any:
     return cls(value)
 
@@ -177,4 +206,17 @@ SCALARS: Dict[str, Tuple[Kind, Callable[[Any, Any], Any]]] = {
     "numpy.timedelta64": (NUMBER, to_timedelta64),
     "pandas.Index": ({"kind": "list"}, call),
     "pandas.Timestamp": ({"kind": "datetime"}, call),
+    "polars.DataFrame": (ROWS, to_table),
+    "polars.Series": ({"kind": "list"}, lambda cls, values: cls(values, strict=False)),
+    "pyarrow.Array": ({"kind": "list"}, of_library("pyarrow", "array")),
+    "pyarrow.ChunkedArray": ({"kind": "list"}, lambda cls, values: sys.modules["pyarrow"].chunked_array([values])),
+    "pyarrow.DataType": (TEXT, of_library("pyarrow", "type_for_alias")),
+    "pyarrow.RecordBatch": (ROWS, to_table),
+    "pyarrow.Scalar": ({"kind": "any"}, of_library("pyarrow", "scalar")),
+    "pyarrow.Schema": ({"kind": "dict", "of": TEXT}, of_library("pyarrow", "schema")),
+    "pyarrow.Table": (ROWS, to_table),
+    "torch.Size": ({"kind": "list", "of": {"kind": "int"}}, call),
+    "torch.device": (TEXT, call),
+    "torch.dtype": (TEXT, to_dtype),
+    **{"torch.%sTensor" % name: (TENSOR, to_tensor) for name in ("", "Bool", "Double", "Float", "Half", "Int", "Long")},
 }

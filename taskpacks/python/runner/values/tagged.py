@@ -10,6 +10,7 @@ import collections
 import collections.abc as abc
 import copy
 import inspect
+import sys
 import typing
 from typing import Any, Callable, Dict, List, Optional, Set, Tuple
 
@@ -64,7 +65,7 @@ class TaggedParameter:
             if LOST in kinds:
                 messages.append(
                     "%s comes from JSON, and may differ from what the earlier step has returned: that is too large"
-                    " or has no exact form. Use @task(exact=True) for that step." % self.title
+                    " or has no exact form. With @task(exact=True), that step sends it or says why not." % self.title
                 )
             known = len(messages)
             value = self.decode(tree, messages, shared)
@@ -77,8 +78,8 @@ class TaggedParameter:
                     raise
                 raise ValueError("%s, because %s" % (err, messages[-1])) from None
         if kinds - LOSSLESS:  # a caller would have converted it, so it is from a step of a workflow
-            advice = "Give the parameter a type, or use @task(exact=True)."
-            messages.append("%s is converted to JSON. %s" % (self.title, advice))
+            advice = "" if LOST in kinds else " Give the parameter a type, or use @task(exact=True)."
+            messages.append("%s is converted to JSON.%s" % (self.title, advice))
         return as_json(tree)
 
     def decode(self, tree: Any, messages: List[str], shared: Optional[Dict[int, object]]) -> Any:
@@ -211,6 +212,8 @@ class DeclaredReader(TypeReader):
             return container(origin, args, change, parts)
         if origin is float and self.is_exact:
             origin = (float, int)
+        if type(origin).__name__ == "tensortype":  # programs write FloatTensor for any precision and device
+            origin = sys.modules["torch"].Tensor
         is_record = kind["kind"] == "object"
         return Adopter(
             lambda value: isinstance(value, origin) and not is_wrong_text(value, origin) and has_dtype(value, change),

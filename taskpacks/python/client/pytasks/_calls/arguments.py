@@ -15,7 +15,7 @@ import time
 from typing import Any, Dict, Iterator, Mapping, Tuple
 
 from .._base.json_text import JSONError, loads
-from .._transport.features import refusal
+from .._transport.features import knows_tensors, refusal
 from .._values import converted
 from .._values.annotations import NOT_ARRAYS, Annotation, read_annotation
 from .._values.converted import (
@@ -32,6 +32,10 @@ SHARED_TEXT = 32 << 10  # a longer argument of all calls of a map becomes a file
 STEP_TEXT = 8 << 10  # the same in a workflow, where all of them together may have 16 KiB
 MAX_SHAPES = 64  # of calls, that Parameters.bind remembers
 ENCODE_AGAIN = 1200  # the cluster may delete a file after an hour, so a map sends it again; in seconds
+UNDECLARABLE = re.compile(
+    r"builtins\.(slice|ellipsis|type|method)|(array|types|scipy|numpy\.(ma|polynomial|lib))\..*"
+    r"|numpy\.(matrix|poly1d|bytes_|void|record|(rec\.)?recarray)|pandas\.(?!.*(Frame|Series|Index|Time\w+)$).*"
+)
 
 
 class Shared:
@@ -76,6 +80,11 @@ def has_item(value: Any) -> bool:
     return any(has_item(part) for part in parts if type(part) not in SCALARS)
 
 
+def is_declarable(value: Any) -> bool:
+    """Reports whether a worker takes the class of an exact value as an annotation."""
+    return not UNDECLARABLE.fullmatch("%s.%s" % (type(value).__module__, type(value).__name__))
+
+
 def dump_without_files(tree: Any) -> str:
     return str(encode(tree, "arguments", lambda file: None))
 
@@ -117,6 +126,7 @@ class Parameters:
         self.names = signature.parameters.keys() - {self.keywords}
         self.is_simple = not any(annotation.is_ambiguous for annotation in self.annotations.values())
         self.signature = signature
+        self.explained: set[tuple[str, str]] = set()  # the parameters, each with what it has lost as JSON
         self.bound: dict[tuple[Any, ...], list[str]] = {}  # see bind
 
     @classmethod
@@ -237,7 +247,7 @@ class Writer:
 
         if not any(type(value) is Shared for value in values):
             try:
-                tree = exact.encode(values, "arguments")
+                tree = exact.encode(values, "arguments", is_current=self.is_current)
             except JSONError:  # they have too many files together
                 tree = None
             # The results that replace placeholders have ids of their own.
@@ -256,6 +266,9 @@ class Writer:
 
     def takes_tags(self) -> bool:
         return self.parameters.reads_tags and bool(self.nodes.takes_tags())
+
+    def is_current(self) -> bool:
+        return knows_tensors(self.nodes)
 
     def write(self, name: str, value: Any, index: str = "") -> str:
         self.name = name if name in self.parameters.names else "**"
@@ -295,16 +308,19 @@ class Writer:
             text = self.as_json(value, max_text)
             if self.parameters.reads_tags:
                 lost = not_json(value, only_losses=True, is_tree=not converted.has_tags(text))
-                self.warn(lost, "Give the parameter a type, or use @task(exact=True)")
+                if lost and (self.name, lost) not in self.parameters.explained:
+                    self.warn(lost, self.remedy_for(value))
+                    self.parameters.explained.add((self.name, lost))
             return text
-        if annotation.converts_arrays and hasattr(value, "dtype") and not isinstance(value, (float, str)):
+        is_array = hasattr(value, "dtype") or type(value).__module__.startswith(converted.TABLES)
+        if annotation.converts_arrays and is_array and not isinstance(value, (float, str)):
             return self.as_json(value, max_text)
         if not not_json(value) and not (annotation.is_ambiguous and isinstance(value, (str, list, dict))):
             return self.as_json(value, max_text)
         if self.takes_tags():
             return self.exactly(value, annotation, max_text)
         text = self.as_json(value, max_text)
-        if type(value).__module__.startswith(("numpy", "pandas")):
+        if type(value).__module__.startswith(("numpy", "pandas", "torch", *converted.TABLES)):
             self.warn(not_json(value, only_losses=True), "")
         return text
 
@@ -334,7 +350,7 @@ class Writer:
             if self.joined:
                 tree = self.joined[id(value)]
             else:
-                tree = exact.encode(value, self.where, min(max_text, 1 << 20), self.seen)
+                tree = exact.encode(value, self.where, min(max_text, 1 << 20), self.seen, self.is_current)
         except JSONError as err:
             raise self.renamed(err) from None
         return str(encode(tree, self.where, self.upload))
@@ -365,16 +381,27 @@ class Writer:
             self.warn("NaN or infinity", "It arrives as null. ")
         return null_floats(text)
 
-    def advice_for(self, value: Any) -> str:
-        """Returns the end of the error about a value that JSON lacks."""
+    def why_not_exact(self, value: Any) -> str:
         from .._values import exact
 
         try:
-            exact.encode(value)
-        except JSONError:
+            exact.encode(value, self.where, is_current=self.is_current)
+        except JSONError as err:
+            return str(err).partition(": ")[2]
+        return ""
+
+    def remedy_for(self, value: Any) -> str:
+        """Returns the end of the warning about an argument without a type."""
+        why = self.why_not_exact(value)
+        if why:
+            return "It has no exact form: " + why
+        return ("Give the parameter a type, or use" if is_declarable(value) else "Use") + " @task(exact=True)"
+
+    def advice_for(self, value: Any) -> str:
+        """Returns the end of the error about a value that JSON lacks."""
+        if self.why_not_exact(value) or not self.takes_tags():
             return ""
-        is_possible = self.parameters.reads_tags and self.nodes.takes_tags()
-        return ". With @task(exact=True) or a type for the parameter, it can be sent" if is_possible else ""
+        return ". With @task(exact=True)%s, it can be sent" % (" or a type for the parameter" * is_declarable(value))
 
     def renamed(self, err: JSONError) -> JSONError:
         return JSONError(str(err).replace("the " + self.where, "the " + self.noun, 1))

@@ -38,12 +38,12 @@ from .._program.values import (
     Fingerprint, fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_namespace, is_per_process,
     is_proxy, literal, memory_of, parts_of, reference_to, secret_in, snapshot,
 )
-from .._program.views import address_of, bounds_of, is_array, overlapping
+from .._program.views import address_of, bounds_of, is_array, is_plain_tensor, layout_of, overlapping
 from .._source.sources import UNSET, Scope, in_order, is_own, main_frames
 from .._source.statements import (
     CURRENT, DEFINITIONS, changed_by, configures, may_hold_state, names_in, parse_again, same_scope, tree_hash,
 )
-from .._transport.features import advice_for
+from .._transport.features import advice_for, knows_tensors
 from .._values import exact
 from .._values.plain import encode
 
@@ -84,7 +84,7 @@ class Settings:
             nodes.use_own_workers()
         look = self.look
         if look is None or look.is_outdated():
-            look = Look(self)
+            look = Look(self, nodes)
         look.setters.warn()
         is_recent = nodes is self.nodes and time.monotonic() - self.written_at < UPLOAD_AGAIN
         if look is self.look and (look.is_empty() or is_recent):
@@ -97,12 +97,12 @@ class Settings:
 class Look:
     """The variables of a task at one moment."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, nodes: Any) -> None:
         self.settings, self.origins, self.cells = settings, settings.origins, settings.cells
         self.fn = original(settings.task.fn)
         self.main: Scope = self.fn.__globals__
         self.secrets = set(settings.task.spec().get("secrets", ()))
-        self.packer = Packer(self.main, self.origins.is_sent)
+        self.packer = Packer(self.main, self.origins.is_sent, lambda: knows_tensors(nodes))
         self.reach = Reach(self.origins.is_sent, self.main)
         self.reach.add([settings.task.fn, *hooks.defined_in(self.main, hooks.task_hooks)])
         if self.cells is not None:
@@ -218,6 +218,8 @@ class Look:
             return self.is_changed(variable, by_name=True) or is_in_callers_home(variable, self.origins)
         elif kind is Kind.COMPUTED:
             origin = self.origins.of_variable(variable)
+            if origin.weights and origin.files:  # a model is no data, so only its files can tell the cache of a change
+                self.follow_file(variable)
             if origin.chance and not is_code(value) or self.is_changed(variable):
                 return True
             return self.origins.is_changed_through_other(variable) or origin.files and self.follow_file(variable)
@@ -229,7 +231,7 @@ class Look:
         key, contents, name, value = self.key_of(variable), self.settings.contents, variable.name, variable.value
         if key not in contents:
             try:
-                Packer(self.main, self.origins.is_sent).pack(name, value)
+                Packer(self.main, self.origins.is_sent, self.packer.is_current).pack(name, value)
                 contents[key] = fingerprint(value), True
             except NotData:
                 contents[key] = None if secret_in(name, value) else fingerprint(value), False
@@ -472,9 +474,9 @@ class Packer:
     {"marker": [MODULE, NAME]}                      an object that code recognises with "is"
     {"variable": NAME}                              an environment variable that the task gets as a secret"""
 
-    def __init__(self, main: Scope, is_sent: Callable[[Scope], bool]) -> None:
-        """main is the scope of the script."""
-        self.main, self.is_sent = main, is_sent
+    def __init__(self, main: Scope, is_sent: Callable[[Scope], bool], is_current: Callable[[], bool]) -> None:
+        """main is the scope of the script. is_current is for exact.encode."""
+        self.main, self.is_sent, self.is_current = main, is_sent, is_current
         self.names_code = False  # whether a value names a function or class of the project
         self.markers: Markers = {}
         self.left_out: list[NotData] = []  # attributes of namespaces
@@ -493,7 +495,7 @@ class Packer:
         is_open = depth < MAX_DEPTH and kind in (list, tuple, dict) and len(value) <= MAX_ITEMS
         try:
             if not (is_open and self.has_marker(value)):
-                return {"value": exact.encode(value, name, INLINE)}
+                return {"value": exact.encode(value, name, INLINE, is_current=self.is_current)}
         except JSONError:
             pass
         if reference_to(value) or getattr(value, "__module__", None) == self.main["__name__"] and callable(value):
@@ -562,7 +564,7 @@ def views_in(sent: dict[str, Variable]) -> list[dict[str, Any]]:
         (start, end), ids = bounds_of(group), set(map(id, group))
         start -= start % 16  # keeps the items aligned
         views.append({"size": end - start, "arrays": {
-            key: [address_of(variable.value) - start, list(getattr(variable.value, "strides"))]
+            key: [address_of(variable.value) - start, list(layout_of(variable.value).strides)]
             for key, variable in sorted(sent.items()) if id(variable.value) in ids
         }})
     return sorted(views, key=lambda view: list(view["arrays"]))
@@ -581,7 +583,7 @@ def check_writes(task: str, reach: Reach, origins: Origins, sent: list[Variable]
         for other in reach.variables.values() if memory else ():
             if other is changed or changed not in sent and other not in sent or other.is_guess:
                 continue
-            if is_array(changed.value) and is_array(other.value):
+            if all(is_array(one.value) or is_plain_tensor(one.value) for one in (changed, other)):
                 if changed in sent and other in sent or not overlapping([changed.value, other.value]):
                     continue
             if memory & memory_of(other.value):

@@ -21,8 +21,9 @@ from typing import Any, Container, Iterable, Iterator
 
 from .._base import runtime
 from .._base.notices import tell
+from .._program import weights
 from .._program.classifier import check_files
-from .._program.origins import Origins
+from .._program.origins import Origins, in_modules
 from .._program.reach import Reach, Variable, attributes_of, read_code
 from .._program.values import has_secret_option, parts_of
 from .._source.sources import (
@@ -45,6 +46,7 @@ def check_process(
             check_generator(variable, reach, origins, variable in sent)
             if variable not in sent:
                 check_files(variable)
+                check_weights(variable, origins)
 
 
 def sends_command_line(reach: Reach) -> bool:
@@ -120,6 +122,7 @@ ELSEWHERE = re.compile(
     r"|random|resource|signal|structlog|threading|tqdm|warnings|pandas\.options)\b.*|sys\.(?!set_int_max).*"
     r"|(?i:.*(seed|threads|start_method|logg(er|ing)|log_?level|verbos|warnings).*)\(\)"
     r"|(matplotlib|numpy|pandas|pylab|seaborn|sklearn)\b(?!.*\.(register|addfont)\().*\(\)"
+    r"|torch\.(set_(default_dtype|grad_enabled|float32_matmul_precision)|use_deterministic_algorithms)\(\)"
     r"|.*\.(rcParams|ColorConverter)\b.*"
 )
 
@@ -297,8 +300,10 @@ def package_of(value: Any) -> str:
     return str(getattr(value if is_code else type(value), "__module__", "")).partition(".")[0]
 
 
-SEEDERS = frozenset(("seed", "setstate", "set_state"))
+SEEDERS = frozenset(("seed", "setstate", "set_state", *weights.SEEDERS))
 MAKERS = frozenset(("Random", "RandomState", "default_rng", "PCG64", "PCG64DXSM", "MT19937", "Philox", "SFC64", "seed"))
+MAKERS |= weights.SEEDERS
+INITIALIZER = re.compile(r"__init__|_?(reset|init)_\w+")
 LOST_SEED = "%s draws from %s, but workers do not continue the numbers of your seed: pass a seed to each call"
 
 
@@ -308,6 +313,10 @@ def check_seeds(main: Scope, reach: Reach, origins: Origins) -> None:
         (module_of(fn.__globals__, chain), chain[-1], fn.__name__)
         for fn in reach.functions for chain in read_code(fn.__code__)[0]
     ]
+    # The constructors of a model are among the functions, also if only the import calls them.
+    names = {name for fn in reach.functions for name in read_code(fn.__code__)[2]}
+    has_own = not names.isdisjoint(weights.LOADERS | {"manual_seed"})
+    used = [use for use in used if use[0] != "torch" or not (has_own or INITIALIZER.fullmatch(use[2]))]
     drawn = {module: user for module, _, user in used if module}
     for module in sorted(drawn.keys() - {module for module, name, _ in used if name in SEEDERS}):
         sources = [origins.source(scope) for scope in (main, *own_scopes()) if is_mine(scope)]
@@ -316,10 +325,22 @@ def check_seeds(main: Scope, reach: Reach, origins: Origins) -> None:
 
 
 def check_draw(name: str, module: str) -> None:
-    """Warns about a draw that a worker has seen, as in DataFrame.sample. Only NumPy shows whether it has a seed."""
+    """Warns about a draw that a worker has seen, as in DataFrame.sample. The module random hides whether it has a seed.
+    PyTorch starts with one of 64 bits, and programs choose shorter ones."""
     bits = getattr(generator_of(sys.modules.get(module), "get_state"), "_bit_generator", None)
-    if getattr(bits, "_seed_seq", UNSET) is None and not runtime.current().id:
+    has_seed = module == "torch" and module in sys.modules and sys.modules[module].initial_seed() < 1 << 32
+    if (has_seed or getattr(bits, "_seed_seq", UNSET) is None) and not runtime.current().id:
         tell(LOST_SEED % (name, module))
+
+
+def check_weights(variable: Variable, origins: Origins) -> None:
+    """Warns if a worker's import makes a model with other random weights than the caller's has."""
+    has_model = "torch" in sys.modules and any(weights.is_model_class(type(part)) for part in parts_of(variable.value))
+    if has_model and not variable.is_guess and origins.of_variable(variable).weights:
+        sources = [origins.source(scope) for scope in (variable.scope, *own_scopes()) if is_mine(scope)]
+        if not any(is_seeded("torch", origins, source.scope, source.imported) for source in sources):
+            tell("each worker makes its own %s, with other random weights than yours: call torch.manual_seed at the top"
+                 " level before you make it, or load its weights there" % variable.name)
 
 
 def check_generator(variable: Variable, reach: Reach, origins: Origins, is_sent: bool) -> None:
@@ -328,7 +349,11 @@ def check_generator(variable: Variable, reach: Reach, origins: Origins, is_sent:
         return
     makers = origins.source(variable.scope).makers_of(variable.path[0])
     calls = calls_in(origins, variable.scope, [part_for(variable.path[0], node) for node in makers])
-    if is_sent or any(called(call) in MAKERS and has_fixed_seed(origins, scope, call) for scope, call in calls):
+    if package_of(variable.value) == "torch":  # without a call of seed(), each starts with the same state
+        is_fixed = all(called(call) != "seed" for _, call in calls)
+    else:
+        is_fixed = any(called(call) in MAKERS and has_fixed_seed(origins, scope, call) for scope, call in calls)
+    if is_sent or is_fixed:
         tell("each worker gets its own copy of the random generator in %s, so they draw the same numbers: pass a seed"
              " to each call" % variable.name)
 
@@ -343,14 +368,15 @@ def part_for(name: str, node: ast.stmt) -> ast.AST:
 
 def is_generator(value: object) -> bool:
     kind = type(value)
-    return kind.__name__ in ("Random", "RandomState", "Generator") and "random" in kind.__module__.split(".")
+    is_named = kind.__name__ in ("Random", "RandomState", "Generator")
+    return is_named and ("random" in kind.__module__.split(".") or kind.__module__ == "torch._C")
 
 
 def module_of(scope: Scope, chain: Chain) -> str:
-    """Returns "random" or "numpy.random" if a name means a function of that module's global generator, or else ""."""
-    value = scope.get(chain[0]) if chain else None
-    for step in chain[1:]:
-        value = vars(value).get(step) if type(value) is type(sys) else None
+    """Returns "random", "numpy.random" or "torch" if a name means a function of that global generator, or else ""."""
+    value = in_modules(scope.get(chain[0]), chain[1:]) if chain else None
+    if chain and weights.uses_generator(value, chain[-1]):
+        return "torch"
     is_method = type(value).__name__ in ("method", "builtin_function_or_method")
     owner = getattr(value, "__self__", None) if is_method else None
     if owner is generator_of(sys.modules.get("random"), "getstate"):
@@ -368,7 +394,7 @@ def is_seeded(module: str, origins: Origins, scope: Scope, nodes: list[ast.stmt]
     """Reports whether some statements seed the global generator of a module."""
     return any(
         module_of(home, chain_of(call.func)) == module and has_fixed_seed(origins, home, call)
-        for home, call in calls_in(origins, scope, nodes) if called(call) == "seed"
+        for home, call in calls_in(origins, scope, nodes) if called(call) in ("seed", *weights.SEEDERS)
     )
 
 

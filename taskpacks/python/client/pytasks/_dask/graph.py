@@ -10,6 +10,8 @@ import sys
 from typing import Any, Callable, Counter, Dict, Iterator, List, Mapping, Set
 
 from .._base.notices import tell
+from .._program.views import is_array
+from .._values.tensors import is_tensor
 from .steps import Step
 
 # Dask is imported by name, because its annotations differ from one release to the next.
@@ -172,7 +174,7 @@ class Graph:
         values = [term() if HAS_NODES and isinstance(term, spec.DataNode) else term for term in terms]
         chunk = getattr(task.args[0], "key", None) if HAS_NODES else task[1]
         values += [self.literals.get(self.source(need)) for need in self.dependencies[key] if need != chunk]
-        return any(isinstance(value, sys.modules["numpy"].ndarray) or hasattr(value, "acquire") for value in values)
+        return any(is_array(value) or is_tensor(value) or hasattr(value, "acquire") for value in values)
 
     def link(self, keys: List[Any], max_length: int) -> None:
         needs = {key: {self.source(need) for need in self.dependencies[key]} for key in keys}

@@ -61,8 +61,8 @@ def preview(value: Any, depth: int = 2) -> str:
         if depth and fields:
             inner = join("%s=%s" % (name, preview(getattr(value, name), depth - 1)) for name in fields)
             return "%s(%s)" % (cls.__name__, inner)
-        if hasattr(cls, "shape") and hasattr(cls, "ndim"):
-            if cls.__module__ == "numpy" and not value.shape:
+        if hasattr(cls, "shape") and (hasattr(cls, "ndim") or cls.__module__.startswith(("polars.", "pyarrow."))):
+            if cls.__module__ in ("numpy", "torch") and not value.shape:
                 return shorten(str(value), MAX_TEXT)
             return "<%s %s>" % (cls.__name__, " x ".join(map(str, value.shape)))
         if callable(value):

@@ -75,7 +75,8 @@ class Executor(concurrent.futures.Executor):
         total = None if None in sizes else min(filter(None, sizes), default=None)
         job = self._session.job(fn, results.deliver, chunksize, fresh=chunksize in (None, 1), total=total)
         array = getattr(sys.modules.get("numpy"), "ndarray", None)
-        stable = all(type(iterable) in STABLE or type(iterable) is array for iterable in iterables)
+        tensor = getattr(sys.modules.get("torch"), "Tensor", None)
+        stable = all(type(iterable) in STABLE or type(iterable) in (array, tensor) for iterable in iterables)
         if buffersize is None:
             try:
                 job.add(items, stable)

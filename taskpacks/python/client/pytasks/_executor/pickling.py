@@ -20,13 +20,16 @@ from typing import Any, Callable, Dict, Iterable, List, NamedTuple, Optional, Se
 from .. import stored
 from .._base import runtime
 from .._base.module_names import module_for
+from .._base.notices import tell
 from .._base.signature import sendable_annotations
 from .._base.stdlib import is_library_file
 from .._environment.versions import SEND_YOURS
 from .._program.state import marker
-from .._program.views import address_of, is_array, owner_of
+from .._program.views import address_of, bounds_of, is_array, owner_of, view_of
+from .._values import reductions
 from .._values.buffers import Segments
 from .._values.files import File
+from .._values.tensors import bytes_at, device_for, is_dense
 
 PROTOCOL = 5
 LARGE_BUFFER = 64 << 10  # smaller ones stay in the pickle, in bytes
@@ -122,6 +125,7 @@ class Recorder:
         self.named: List[Any] = []  # functions and classes
         self.files: List[File] = []
         self.ordinary: set[type] = set()  # classes whose instances need no attention
+        self.storages: reductions.Storages = {}
 
     def by_value(self, obj: Any) -> Any:
         """Reduces a function or class that has no name."""
@@ -139,6 +143,8 @@ class Recorder:
             return reduced
         if is_array(obj):
             return reduce_array(obj) if obj.nbytes >= LARGE_BUFFER else NotImplemented
+        if reductions.is_reduced(obj) and (reduced := reductions.reduce(obj, self.storages)) is not NotImplemented:
+            return reduced
         if issubclass(cls, (types.FunctionType, type)):
             if has_name(obj) and obj.__module__ not in without_source:
                 self.named.append(obj)
@@ -159,7 +165,8 @@ class Recorder:
                 " values as arguments, and return the results" % cls.__name__
             )
         elif not callable(obj) and not issubclass(cls, types.ModuleType):
-            self.ordinary.update(() if cls.__name__ in WITH_PATHS and runtime.folders else [cls])
+            is_special = cls.__name__ in WITH_PATHS and runtime.folders or reductions.is_reduced(obj)
+            self.ordinary.update(() if is_special else [cls])
         elif has_name(obj):  # for example, a function with lru_cache
             self.named.append(obj)
         return NotImplemented
@@ -348,6 +355,8 @@ class Unpickler(pickle.Unpickler):
             return functools.partial(find_stored, self.files, self.inputs)
         if stored.is_old_name(module, name):
             return find_stored(self.files, self.inputs, name)
+        if (module, name) == reductions.RESTORE:
+            return functools.partial(restore_storage, self.here == "on the cluster")
         found = import_module(module, self.here)
         try:
             for part in name.split("."):
@@ -573,6 +582,27 @@ def has_buffer(array: Any) -> bool:
     return True
 
 
+def reduce_views(arrays: List[Any]) -> Tuple[Any, Dict[int, Any]]:
+    """Returns the memory of some overlapping arrays and tensors, and by id the reductions that make views of it."""
+    start, end = bounds_of(arrays)
+    start -= start % max(array.element_size() if is_dense(array) else 1 for array in arrays)  # keeps items aligned
+    if any(map(is_array, arrays)):
+        interface = {"version": 3, "data": (start, False), "shape": (end - start,), "typestr": "|u1"}
+        memory = sys.modules["numpy"].asarray(types.SimpleNamespace(__array_interface__=interface, owners=arrays))
+    else:  # a buffer by itself would be written again for each view
+        memory = reductions.Call(memoryview, reductions.buffer_of(bytes_at(start, end - start, arrays)))
+    reduced = {}
+    for array in arrays:
+        offset = address_of(array) - start
+        if is_dense(array):
+            storage = reductions.restored(array, reductions.storage_in(memory, offset))
+            reduced[id(array)] = reductions.tensor_in(array, storage, array.stride())
+        else:
+            place = array.dtype, array.shape, offset, array.strides
+            reduced[id(array)] = view_of, (memory, *place, array.flags.writeable)
+    return memory, reduced
+
+
 # ---- Arrays in shared memory ----
 
 # The workers of a local pool share these with the program. Ours get a copy, so a write must fail.
@@ -621,6 +651,42 @@ def as_result(value: Any) -> Any:
         return None
     owners = {id(owner_of(array())) for array, _ in list(protected.values())}
     return value.copy("K").__reduce_ex__(5) if id(owner_of(value)) in owners else None
+
+
+# A tensor cannot be read-only, and a local pool or a DataLoader moves any tensor to shared memory. So a write is
+# allowed, and noticed afterwards.
+
+LOST_WRITE = (
+    "a call has changed a tensor that is in shared memory in your program. Workers on the cluster have a copy, so the"
+    " change is lost: return the values, and store them in your program"
+)
+ALWAYS_COMPARED = 1 << 20  # a larger storage is compared after the 1st, 2nd, 4th task and so on; in bytes
+
+# On a worker: for each storage from shared memory, a function that returns it or None, its checksum, and its tasks.
+watched: List[Tuple[Callable[[], Any], int, int]] = []
+
+
+def restore_storage(is_worker: bool, storage: Any, device: str) -> Any:
+    """Replaces reductions.RESTORE."""
+    if device == "cpu" and is_worker:
+        watched.append((lambda: storage, checksum_of(storage), 1))
+    return sys.modules["torch"].serialization.default_restore_location(storage, str(device_for(device)))
+
+
+def checksum_of(storage: Any) -> int:
+    return zlib.crc32(bytes_at(storage.data_ptr(), storage.nbytes(), storage))
+
+
+def check_shared_tensors() -> None:
+    """Runs after the calls of a task."""
+    known, watched[:] = watched[:], []
+    for find, checksum, tasks in known:
+        storage = find()
+        if storage is None:
+            continue
+        if (storage.nbytes() <= ALWAYS_COMPARED or not tasks & (tasks - 1)) and checksum_of(storage) != checksum:
+            return tell(LOST_WRITE)
+        watched.append((weakref.ref(storage), checksum, tasks + 1))
 
 
 def explain_read_only(err: BaseException) -> None:

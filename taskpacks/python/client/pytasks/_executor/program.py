@@ -479,13 +479,9 @@ class Connected:
             self.add_views(group)
 
     def add_views(self, arrays: List[Any]) -> None:
-        start, end = views.bounds_of(arrays)
-        interface = {"version": 3, "data": (start, False), "shape": (end - start,), "typestr": "|u1"}
-        memory = sys.modules["numpy"].asarray(types.SimpleNamespace(__array_interface__=interface, owners=arrays))
-        for array in arrays:
-            place = array.dtype, array.shape, views.address_of(array) - start, array.strides
-            self.memory[id(array)] = memory
-            self.reduced[id(array)] = views.view_of, (memory, *place, array.flags.writeable)
+        memory, reduced = pickling.reduce_views(arrays)
+        self.memory.update(dict.fromkeys(reduced, memory))
+        self.reduced.update(reduced)
 
     def digests(self, own: Mapping[Name, bytes]) -> Dict[Name, bytes]:
         """Returns the digests for a worker, which replaces only the variables that have a new one. So those that are

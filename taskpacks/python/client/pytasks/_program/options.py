@@ -5,6 +5,7 @@ names: the worker's import may have set what the program has set back since."""
 
 from __future__ import annotations
 
+import contextlib
 import importlib
 import os
 import sys
@@ -35,6 +36,7 @@ FORMATS = frozenset(("str", "repr", "format", "to_string", "to_html", "to_latex"
 SETTERS = {  # words without which a program has not set the options of a library
     "decimal": ("getcontext", "setcontext"), "numpy": ("set_printoptions", "seterr"), "sklearn": ("set_config",),
     "pandas": ("set_option", ".options."), "csv": ("field_size_limit",), "sys": ("setrecursionlimit",),
+    "torch": ("set_default_dtype", "set_grad_enabled", "set_float32_matmul_precision", "use_deterministic_algorithms"),
 }
 
 
@@ -75,6 +77,31 @@ def read_sklearn(sklearn: Any) -> Iterator[tuple[str, Any, Any]]:
     return ((name, value, SKLEARN[name]) for name, value in sklearn.get_config().items() if name in SKLEARN)
 
 
+def read_torch(torch: Any) -> Iterator[tuple[str, Any, Any]]:
+    """inference_mode arrives as no_grad. It gives the same numbers, and the worker's tensors stay usable after it."""
+    yield "grad_enabled", torch.is_grad_enabled(), True
+    yield "default_dtype", str(torch.get_default_dtype())[len("torch."):], "float32"
+    yield "deterministic_algorithms", torch.get_deterministic_debug_mode(), 0
+    with contextlib.suppress(RuntimeError):  # the program has set it for each backend
+        yield "float32_matmul_precision", torch.get_float32_matmul_precision(), "highest"
+    for device in ("cpu", "cuda") if hasattr(torch, "get_autocast_dtype") else ():
+        is_on = torch.is_autocast_enabled(device)
+        yield "autocast_" + device, str(torch.get_autocast_dtype(device))[len("torch."):] if is_on else None, None
+
+
+def write_torch(torch: Any, name: str, value: Any) -> None:
+    if name.startswith("autocast_"):
+        device = name.partition("_")[2]
+        torch.set_autocast_enabled(device, value is not None)
+        torch.set_autocast_cache_enabled(value is None)  # only the end of a with block would empty it
+        if value is not None:
+            torch.set_autocast_dtype(device, getattr(torch, value))
+    elif name == "deterministic_algorithms":
+        torch.set_deterministic_debug_mode(value)
+    else:
+        getattr(torch, "set_" + name)(getattr(torch, value) if name == "default_dtype" else value)
+
+
 def write_zone(_: Any, name: str, value: Any) -> None:
     """value has the name of a zone, its rule for machines that lack its file, and its offset."""
     for text in value[:2]:
@@ -95,6 +122,7 @@ LIBRARIES: dict[str, tuple[Callable[[Any], Any], Callable[[Any, str, Any], Any]]
     "numpy": (read_numpy, write_numpy),
     "pandas": (read_pandas, lambda pandas, name, value: pandas.set_option(name, value)),
     "sklearn": (read_sklearn, lambda sklearn, name, value: sklearn.set_config(**{name: value})),
+    "torch": (read_torch, write_torch),
     "csv": (lambda csv: [("field_size_limit", csv.field_size_limit(), 131072)],
             lambda csv, _, value: csv.field_size_limit(value)),
     "sys": (lambda _: [("setrecursionlimit", sys.getrecursionlimit(), sys.getrecursionlimit())],  # tools raise it
@@ -108,6 +136,7 @@ STAMPS: dict[str, Callable[[Any], Any]] = {
     "pandas": lambda pandas: pandas._config.config._global_config,
     "sklearn": lambda sklearn: sklearn.get_config(),
     "time": lambda _: time.tzname,
+    "torch": lambda torch: list(read_torch(torch)),
 }
 
 
@@ -125,7 +154,7 @@ class Options:
         self.values: dict[str, Values] = {}  # another object whenever they change
         self.left_out: set[str] = set()  # the options that are no data
         self.stamps: dict[str, Any] = {}
-        self.plots = Plots(source)
+        self.plots, self.is_checked_for_torch = Plots(source), False
 
     def read(self, is_own_thread: bool = True) -> dict[str, Values]:
         """Some libraries have other options in each thread."""
@@ -148,7 +177,14 @@ class Options:
             tell("%s does not get the option %s, which is no data: set it inside the function" % (user, name))
 
     def check_cluster(self, nodes: Any) -> None:
-        """Warns if there are settings of matplotlib, and nodes that would ignore them. It asks a cluster only once."""
+        """Warns if there are settings of a library, and nodes that would ignore them. It asks a cluster only once."""
+        if self.values.get("torch") and not self.is_checked_for_torch:
+            from .._transport.features import knows_tensors
+
+            self.is_checked_for_torch = True
+            if not knows_tensors(nodes):
+                tell("nodes of release 0.4.0 ignore your settings of PyTorch, such as no_grad: make them inside the"
+                     " function, or upgrade all nodes")
         if self.values.get("matplotlib") and not nodes.is_checked_for_plots:
             from .._transport.features import has_nodes_below
 

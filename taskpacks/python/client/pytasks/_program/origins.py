@@ -16,6 +16,7 @@ from .._source.statements import (
     DEFINITIONS, FUNCTIONS, HARMLESS, Chain, bound_by, called, chain_of, chains_in, first_line, key_of, names_in,
     run_now, same_scope,
 )
+from . import weights
 from .reach import Reach, Variable, attributes_of, read_code
 from .values import is_immutable, is_proxy, memory_of
 
@@ -50,6 +51,8 @@ class Origin:
         self.words: set[str] = set()  # the strings and fields from which it may do that
         self.chance = False  # random numbers, the time, the files that exist, or what the program has changed
         self.files = False
+        self.weights = False  # those of a new model of PyTorch; they also count as chance
+        self.layers = self.pretrained = self.loaded = False  # what tells that: see weights.py
         self.machine = False
         self.home = False  # the user's home folder
         self.reads: list[tuple[Scope, Chain]] = []  # the variables of the project that it is made of
@@ -175,6 +178,9 @@ class Origins:
         if not origin.is_input and not origin.chance and origin.reads:
             # As in "from config import N" after "config.N = 5" in a module that the worker does not import.
             origin.chance = any(chain[0] in self.changes().attributes for _, chain in origin.reads)
+        is_unnamed = not origin.files and not origin.pretrained and weights.may_be_untrained(variable.value)
+        if makers and not origin.loaded and (origin.layers or is_unnamed):
+            origin.weights = origin.chance = True
         return origin
 
     def of_parts(self, scope: Scope, parts: list[ast.AST]) -> Origin:
@@ -222,8 +228,10 @@ class Origins:
             origin.arguments |= name in ARGUMENTS and len(sys.argv) > 1
             origin.machine |= name in MACHINE
             origin.home |= name in ("home", "expanduser")
-            origin.chance |= bool(CHANCE.fullmatch(name))
+            origin.chance |= bool(CHANCE.fullmatch(name) or "torch" in sys.modules and weights.DRAWS.fullmatch(name))
+            origin.loaded |= name in weights.LOADERS
             origin.files |= bool(READS_FILE.fullmatch(name))
+        origin.pretrained |= any(map(weights.asks_for_weights, calls))
         for chain in sorted(chains_in(nodes)):
             home, rest = self.resolve(scope, chain)
             value = home.get(rest[0], UNSET)
@@ -232,6 +240,7 @@ class Origins:
                 origin.typed = True
             if value is sys.argv or value is sys and "argv" in rest:
                 origin.arguments |= len(sys.argv) > 1
+            origin.layers |= chain in targets and weights.is_layer(in_modules(value, rest[1:]))
             bases = value.__mro__ if isinstance(value, type) and chain in targets else ()
             if any(base.__name__ == "BaseSettings" for base in bases):  # pydantic reads the environment
                 origin.computes_names = True
@@ -306,6 +315,13 @@ class Origins:
 def is_part(word: str, name: str) -> bool:
     """Reports whether code may make the name of an environment variable from a word, with a prefix or as one."""
     return name == word or name.endswith("_" + word) or word.endswith("_") and name.startswith(word)
+
+
+def in_modules(value: object, steps: Sequence[str]) -> object:
+    """Follows attributes through modules, without running their code. The result is None if they lead elsewhere."""
+    for step in steps:
+        value = vars(value).get(step) if issubclass(type(value), types.ModuleType) else None
+    return value
 
 
 def is_code(value: object) -> bool:

@@ -18,8 +18,10 @@ from typing import Any, Container, Iterable, Iterator, NamedTuple
 
 from .._base.secret_names import looks_secret
 from .._source.sources import UNSET, is_own
+from .._values.reductions import pickler_class
+from .._values.tensors import is_dense
 from .reach import ATOMS, MAX_ITEMS, attributes_of
-from .views import is_array, owner_of
+from .views import address_of, is_array, owner_of
 
 MAX_LITERAL = 10_000  # characters
 
@@ -167,7 +169,7 @@ def fingerprint(value: object) -> Fingerprint | None:
     """Returns something that changes when a value does, or None if it cannot be pickled. The pickle goes nowhere."""
     hasher = Hasher()
     try:
-        pickle.Pickler(hasher, 5).dump(value)
+        pickler_class()(hasher, 5).dump(value)
     except Exception:
         return None
     return Fingerprint(hasher.hash.digest(), hasher.size)
@@ -176,7 +178,7 @@ def fingerprint(value: object) -> Fingerprint | None:
 def snapshot(value: object) -> bytes | None:
     """Is like fingerprint, for small values."""
     try:
-        return pickle.dumps(value, 5)
+        return pickle.dumps(value, 5) if pickler_class() is pickle.Pickler else getattr(fingerprint(value), "digest")
     except Exception:
         return None
 
@@ -235,8 +237,13 @@ def memory_of(value: object) -> set[int]:
     found = set()
     for part in parts_of(value):
         kind = type(part)
-        if is_array(part):
-            found.add(id(owner_of(part)))
+        if is_array(part) or is_dense(part):
+            owner = owner_of(part)
+            found.add(id(owner))
+            if is_dense(owner):  # a tensor does not know the array that it was made from, so addresses must tell
+                found.add(owner.untyped_storage().data_ptr() or id(owner))
+            elif is_array(owner) and owner.size:
+                found.add(address_of(owner))
         elif kind.__module__.partition(".")[0] == "pandas":
             arrays = getattr(attributes_of(part).get("_mgr"), "blocks", ())
             found.update(id(owner_of(block.values)) for block in arrays)

@@ -1,9 +1,12 @@
-"""Finds the arrays of NumPy that share memory, and makes their copies do so again. Workers import this file, too."""
+"""Finds the arrays and tensors that share memory, and makes their copies do so again. Workers import this file, too."""
 
 from __future__ import annotations
 
 import itertools
 import sys
+import types
+
+from .._values.tensors import core_of, is_dense
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -32,14 +35,29 @@ def owner_of(array: Any) -> Any:
         array = below
 
 
+def is_plain_tensor(value: Any) -> bool:
+    """Reports whether a tensor has its items, as they are, in the memory of this process."""
+    return is_dense(value) and value.is_cpu and not value.is_conj() and not value.is_neg()
+
+
+def layout_of(value: Any) -> Any:
+    """Returns an array as it is. For a tensor, it returns the attributes that an array with its memory would have."""
+    if not is_dense(value):
+        return value
+    size, shape = value.element_size(), tuple(value.shape)
+    layout = {"shape": shape, "strides": tuple(step * size for step in value.stride())}
+    interface = {"version": 3, "data": (value.data_ptr(), False), "typestr": "|V%d" % size, **layout}
+    return types.SimpleNamespace(__array_interface__=interface, itemsize=size, nbytes=value.numel() * size, **layout)
+
+
 def address_of(array: Any) -> int:
-    return int(array.__array_interface__["data"][0])
+    return int(layout_of(array).__array_interface__["data"][0])
 
 
 def bounds_of(arrays: Iterable[Any]) -> tuple[int, int]:
     """Returns the first address that some arrays use, and that after the last."""
     starts, ends = [], []
-    for array in arrays:
+    for array in map(layout_of, arrays):
         steps, address = [(count - 1) * step for count, step in zip(array.shape, array.strides)], address_of(array)
         starts.append(address + sum(step for step in steps if step < 0))
         ends.append(address + sum(step for step in steps if step > 0) + array.itemsize)
@@ -47,8 +65,8 @@ def bounds_of(arrays: Iterable[Any]) -> tuple[int, int]:
 
 
 def overlapping(values: Iterable[Any]) -> list[list[Any]]:
-    """Returns the groups of plain arrays that have items in common. Two columns of a table have none."""
-    arrays = [value for value in values if is_plain_array(value) and value.nbytes]
+    """Returns the groups of plain arrays and tensors that have items in common. Two columns of a table have none."""
+    arrays = [value for value in values if (is_plain_array(value) or is_plain_tensor(value)) and all(value.shape)]
     groups: list[list[Any]] = []
     reached = 0
     for (start, end), index in sorted((bounds_of([array]), index) for index, array in enumerate(arrays)):
@@ -60,7 +78,9 @@ def overlapping(values: Iterable[Any]) -> list[list[Any]]:
 
 
 def has_common_item(arrays: list[Any]) -> bool:
-    pairs = itertools.combinations(sorted(arrays, key=lambda array: -int(array.nbytes)), 2)
+    if "numpy" not in sys.modules:
+        return len(arrays) > 1
+    pairs = itertools.combinations(sorted(map(layout_of, arrays), key=lambda array: -int(array.nbytes)), 2)
     try:
         return any(sys.modules["numpy"].shares_memory(*pair, MAX_WORK) for pair in itertools.islice(pairs, MAX_PAIRS))
     except RuntimeError:  # it is too hard to tell
@@ -78,8 +98,16 @@ def view_of(memory: Any, dtype: Any, shape: Sequence[int], offset: int, strides:
 
 def joined(size: int, places: Sequence[tuple[Any, int, Sequence[int]]]) -> list[Any]:
     """Returns copies of arrays in one piece of memory. places has each array with its offset and strides there."""
-    memory, views = sys.modules["numpy"].zeros(size, "u1"), []
+    memory, views = sys.modules["numpy"].zeros(size, "u1") if "numpy" in sys.modules else bytearray(size), []
     for array, offset, strides in places:
+        if is_dense(array):
+            torch, item = sys.modules["torch"], array.element_size()
+            flat = torch.frombuffer(memory, dtype=array.dtype, offset=offset, count=(size - offset) // item)
+            view = flat.as_strided(array.shape, [step // item for step in strides])
+            core_of(view)[0].copy_(core_of(array)[0])
+            array.data = view
+            views.append(array)
+            continue
         views.append(view_of(memory, array.dtype, array.shape, offset, strides, True))
         views[-1][...] = array
         views[-1].flags.writeable = array.flags.writeable

@@ -8,6 +8,7 @@ from __future__ import annotations
 import contextlib
 import functools
 import hashlib
+import math
 import os
 import pathlib
 import pickle
@@ -20,7 +21,9 @@ from .._base.notices import tell
 from .._engine.future import Future
 from .._program.reach import attributes_of, closure_of, read_code, sources_of
 from .._program.values import reference_to
+from .._values import reductions
 from .._values.files import File
+from .._values.tensors import is_dense
 
 LARGE = 2000  # a value with so many items has a digest of its own, which the calls that share it compute once
 MAX_PATH = 4096
@@ -68,6 +71,7 @@ class Reader:
         """shared is None inside of a large value."""
         self.pickler, self.inputs, self.shared, self.summary = pickler, inputs, shared, Summary()
         self.hashed = hashed
+        self.storages: reductions.Storages = {}
         self.texts: dict[Any, Any] = {}
         self.stand_ins: dict[int, tuple[Any, Any]] = {}  # by id; each after its object, so that the id stays taken
 
@@ -103,8 +107,7 @@ class Reader:
 
     def stand_in(self, obj: Any) -> list[Any] | None:
         cls = type(obj)
-        is_table = cls.__name__ in ("ndarray", "DataFrame") and cls.__module__.startswith(("numpy", "pandas"))
-        if self.shared is not None and (len(obj) if cls in SIZED else obj.size if is_table else 0) >= LARGE:
+        if self.shared is not None and (len(obj) if cls in SIZED else items_in(obj)) >= LARGE:
             large = self.shared.get(id(obj)) or Reader(self.pickler, self.inputs, None, self.hashed).read(obj)
             if id(obj) in self.shared:
                 self.shared[id(obj)] = large
@@ -149,7 +152,20 @@ def with_stand_ins(pickler: type) -> Any:
     def persistent_id(self: Any, obj: Any) -> Any:
         return None if type(obj) in NUMBERS else self.reader.replace(obj)
 
-    return type("Pickler", (pickler,), {"persistent_id": persistent_id})
+    def reducer_override(self: Any, obj: Any) -> Any:
+        reduced = reductions.reduce(obj, self.reader.storages)
+        return inherited(self, obj) if reduced is NotImplemented and inherited else reduced
+
+    inherited = getattr(pickler, "reducer_override", None)
+    return type("Pickler", (pickler,), {"persistent_id": persistent_id, "reducer_override": reducer_override})
+
+
+def items_in(obj: Any) -> int:
+    """Returns the size of an array or a table, or 0 for other objects."""
+    name, library = type(obj).__name__, str(type(obj).__module__).partition(".")[0]
+    if name in ("ndarray", "DataFrame", "Table") and library in ("numpy", "pandas", "polars", "pyarrow"):
+        return int(math.prod(obj.shape))
+    return int(obj.numel()) if library == "torch" and is_dense(obj) else 0
 
 
 def rank(item: Any) -> str:

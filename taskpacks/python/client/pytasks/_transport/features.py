@@ -14,6 +14,7 @@ from .connection import is_temporary, not_a_node
 
 STALE = "Pytasks-Stale"  # the header of a node that could not catch up with a leader
 TAGS_LEVEL = 3
+TENSORS_LEVEL = 5
 UPGRADE = "Upgrade all of its nodes"
 PROXY = "Let your proxy pass the header Pytasks-Values in both directions"
 UNKNOWN = PROXY + ", and check that `pytasks cluster status` shows level %d or higher" % TAGS_LEVEL
@@ -73,6 +74,12 @@ def has_nodes_below(nodes: Any, level: int) -> bool:
         return False
     upgrade = cluster.get("upgrade") or {}
     return bool(cluster.get("level", level) < level and (upgrade.get("waiting_for") or upgrade.get("level", 0) < level))
+
+
+def knows_tensors(nodes: Any) -> bool:
+    """Reports whether all workers read the tags of PyTorch, pyarrow and Polars, and take the options of PyTorch."""
+    nodes.knows_tensors = nodes.knows_tensors or not has_nodes_below(nodes, TENSORS_LEVEL)
+    return bool(nodes.knows_tensors)
 
 
 def is_due(upgrade: Any) -> bool:

@@ -174,6 +174,7 @@ class Nodes:
         # The error of a call whose takes_tags got no answer, and its time. Until the program has seen it, the next calls
         # fail with it, as those of a batch do. Otherwise each call of a loop would wait for the cluster again.
         self.unanswered = None
+        self.knows_tensors = False  # see features.knows_tensors
         self.is_checked_for_plots = False  # see Options.check_cluster
         self.remedy = ""  # after takes_tags has said no: a sentence with what to do about it, without a full stop
         self.reset()

@@ -28,6 +28,7 @@ FEW = 100  # parts of a small value
 SMALL_TEXT = 2 << 10  # a shorter text is never worth a file
 SAMPLE = 200  # items from which is_huge estimates
 MAX_LEVEL = 32  # of tuple_levels; its answer must be short, because each part of a result gets a copy
+TABLES = ("polars", "pyarrow")
 SHARED = "a list or dict that occurs twice"
 KEYS = "a dict whose keys are not all strings"
 # The kinds of numpy's scalars that become an equal number, boolean or string.
@@ -192,6 +193,10 @@ def is_huge(value: Any, limit: int, depth: int = 2) -> bool:
         count, items = value.size, value.flat
     elif package == "pandas" and hasattr(value, "iloc") and len(value) > SAMPLE:
         count, items = len(value), value.iloc
+    elif package == "torch" and str(getattr(value, "layout", "")) == "torch.strided" and not value.is_nested:
+        count, items = value.numel(), value.detach().reshape(-1)
+    elif package in TABLES and hasattr(value, "slice") and hasattr(value, "__len__") and len(value) > SAMPLE:
+        count, items = len(value), value
     else:
         if hasattr(type(value), "__dataclass_fields__"):
             value = getattr(value, "__dict__", ())

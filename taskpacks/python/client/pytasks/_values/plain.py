@@ -135,6 +135,7 @@ SIMPLIFIERS = {
     "pandas.NAType": (lambda value: None, None),
     "pandas.NaTType": (lambda value: None, None),
     "pathlib.PurePath": (str, "str"),
+    "pyarrow.Scalar": (lambda value: value.as_py(), None),
     "pydantic.BaseModel": (simplify_pydantic, "dict"),
     "pytasks.File": (simplify_file, None),
     "pytasks.Placeholder": (lambda value: value._reference(), None),  # in a workflow

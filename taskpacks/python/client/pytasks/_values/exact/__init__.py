@@ -5,6 +5,8 @@ modules each know a family of them. A family is imported when its first value co
 
 from __future__ import annotations
 
+from functools import partial
+
 from . import kinds
 from .reader import Reader
 from .tags import INLINE, DecodeError, plain
@@ -18,7 +20,8 @@ __all__ = ["DecodeError", "decode", "encode", "plain"]
 
 
 def encode(
-    value: object, name: str = "result", inline: int | None = INLINE, seen: list[dict[int, object]] | None = None
+    value: object, name: str = "result", inline: int | None = INLINE, seen: list[dict[int, object]] | None = None,
+    is_current: Callable[[], bool] | None = None,
 ) -> Any:
     """Returns a value as a tree of lists, dicts, scalars and Files. If a part would not come back the same, it raises
     a JSONError with the path of that part, which begins with name.
@@ -26,8 +29,10 @@ def encode(
     JSON of more than about inline bytes goes into a File, and so does binary data of a 64th of that. With None, all
     stays in the tree. The tree and its Files use the memory of value, so send them before value changes.
 
-    It adds a dict to seen: the parts whose identity it would keep, by id."""
-    return write(value, name, inline, kinds.writer_for, seen)
+    It adds a dict to seen: the parts whose identity it would keep, by id. is_current reports whether the reader knows
+    the tags of cluster level 5; without it, that is taken for granted."""
+    writer_for: Any = kinds.writer_for if is_current is None else partial(kinds.writer_for_older, is_current)
+    return write(value, name, inline, writer_for, seen)
 
 
 def decode(

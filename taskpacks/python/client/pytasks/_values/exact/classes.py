@@ -75,10 +75,10 @@ ADVICE = {
     "BytesIO": "use its getvalue()",
     "Figure": "save it, and use pytasks.File with its path",
     "Future": "pass its result(). Only a future of pytasks can stand for its result here",
+    "LazyFrame": "use its collect()",
     "SecretBytes": "tasks store their arguments, so use the option secrets",
     "SecretStr": "tasks store their arguments, so use the option secrets",
     "StringIO": "use its getvalue()",
-    "Tensor": "use its numpy()",
     "coroutine": "await it",
     "dict_items": "use list() of it",
     "dict_keys": "use list() of it",
@@ -91,6 +91,8 @@ CONVERSIONS = {
     "numpy.ndarray": "numpy.asarray()",
     "pandas.DataFrame": "pandas.DataFrame()",
     "pandas.Series": "pandas.Series()",
+    "polars.DataFrame": "polars.DataFrame()",
+    "polars.Series": "polars.Series()",
 }
 
 
@@ -406,7 +408,11 @@ def refuse_other(writer: Writer, value: Any) -> Tag:
     for base in lineage(cls)[1:]:
         if base in CONVERSIONS:
             raise refuse(value, ", a subclass of %s: use %s of it" % (base.partition(".")[2], CONVERSIONS[base]))
+    if "torch.Tensor" in lineage(cls):
+        raise refuse(value, ", a subclass of Tensor: use its as_subclass(torch.Tensor)")
     advice = ADVICE.get(cls.__name__)
+    if hasattr(cls, "load_state_dict"):
+        advice = "use its state_dict()"
     if hasattr(cls, "readable") and isinstance(getattr(value, "name", None), str):
         advice = "close it, and use pytasks.File(%r)" % value.name
     elif hasattr(cls, "__next__"):

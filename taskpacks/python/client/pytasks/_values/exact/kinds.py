@@ -5,6 +5,7 @@ from __future__ import annotations
 from types import MethodType
 
 from . import builtin
+from .tags import refuse
 from .writer import Records
 
 TYPE_CHECKING = False
@@ -21,15 +22,21 @@ PACKAGES = {
     **dict.fromkeys("datetime dateutil pytz zoneinfo".split(), "times"),
     "numpy": "arrays",
     "pandas": "frames",
+    "polars": "tables",
+    "pyarrow": "tables",
+    "torch": "tensors",
 }
+NEWER = ("polars", "pyarrow", "torch")  # the packages whose tags releases before cluster level 5 cannot read
 # The kinds in the READERS of each module.
 KINDS = {
-    "stdlib": "array Counter decimal defaultdict deque fraction ip namespace OrderedDict path uuid",
+    "stdlib": "array Counter decimal defaultdict deque fraction ip namespace OrderedDict path state_dict uuid",
     "times": "date datetime time timedelta zone",
     "classes": "attrs dataclass enum namedtuple pydantic records result url",
     "named": "named",
     "arrays": "dtype masked ndarray objects scalar",
     "frames": "column frame index pandas series",
+    "tables": "arrow polars",
+    "tensors": "tensor torch",
 }
 MODULES = {kind: module for module, kinds in KINDS.items() for kind in kinds.split()}
 writers: dict[type, Callable[[Writer, Any], Any]] = dict(builtin.WRITERS)
@@ -53,6 +60,17 @@ def writer_for(cls: type) -> Callable[[Writer, Any], Any]:
     # Other classes are not remembered, because programs create and replace them.
     write: Callable[[Writer, Any], Any] = found or load("classes").writer_for(cls)
     return write
+
+
+def writer_for_older(is_current: Callable[[], bool], cls: type) -> Callable[[Writer, Any], Any]:
+    """Is writer_for if the reader may be of an earlier release. It asks only if that matters."""
+    found = writer_for(cls)
+    is_newer = str(cls.__module__).partition(".")[0] in NEWER and cls in writers
+    return refuse_newer if is_newer and not is_current() else found
+
+
+def refuse_newer(writer: Writer, value: Any) -> Tag:
+    raise refuse(value, ", which nodes of release 0.4.0 cannot read: upgrade all nodes")
 
 
 def reader_for(kind: str) -> Callable[[Reader, Tag], Any]:

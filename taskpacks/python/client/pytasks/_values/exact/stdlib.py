@@ -28,6 +28,9 @@ ADDRESSES = tuple("IPv%d%s" % (version, sort) for version in (4, 6) for sort in 
 
 
 def write_mapping(writer: Writer, value: Any) -> Tag:
+    if type(value) is collections.OrderedDict and list(vars(value)) == ["_metadata"]:  # the versions of torch's layers
+        metadata = writer.child(vars(value)["_metadata"], "._metadata")
+        return tag("state_dict", writer.write_dict(dict(value.items())), metadata=metadata)
     if getattr(value, "__dict__", None):
         raise refuse(value, " with attributes of its own: pass them separately")
     return tag(type(value).__name__, writer.write_dict(dict(value.items())))
@@ -35,6 +38,12 @@ def write_mapping(writer: Writer, value: Any) -> Tag:
 
 def mapping_of(reader: Reader, made: Tag) -> dict[Any, Any]:
     return expect(reader.read(made["value"]), dict)
+
+
+def read_state_dict(reader: Reader, made: Tag) -> Any:
+    value = collections.OrderedDict(mapping_of(reader, made))
+    vars(value)["_metadata"] = reader.read(made["metadata"])
+    return value
 
 
 def write_defaultdict(writer: Writer, value: Any) -> Tag:
@@ -171,5 +180,6 @@ READERS: dict[str, Callable[[Reader, Tag], Any]] = {
     "ip": read_address,
     "namespace": lambda reader, made: types.SimpleNamespace(**mapping_of(reader, made)),
     "path": read_path,
+    "state_dict": read_state_dict,
     "uuid": read_uuid,
 }

@@ -76,6 +76,7 @@ class Writer:
         self.seen: dict[int, object] = {}  # keeps the objects alive, so that their ids stay unique
         self.open: set[int] = set()  # the objects that contain the current one
         self.repeated: dict[int, object] = {}
+        self.tensors: dict[object, object] = {}  # the first one with each piece of memory
         self.shared_tags: dict[int, tuple[Tag, int, int, int]] = {}  # with the size, files and depth of each
 
     def write(self, value: Any) -> Any:
