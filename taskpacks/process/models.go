@@ -79,13 +79,14 @@ func (w *worker) noteModel(has bool) {
 // Models returns the number of workers that have loaded a model, idle or not.
 func (p *Pool) Models() int { return int(p.models.Load()) }
 
-// idleModels returns the idle workers of some pools that have a model, the least recently used first.
-func idleModels(pools []*Pool) []*worker {
+// idleModels returns the idle workers of some pools that have a model, the least recently used first. It leaves out
+// those that were busy within some time.
+func idleModels(pools []*Pool, rested time.Duration) []*worker {
 	since := map[*worker]time.Time{}
 	for _, p := range pools {
 		p.mu.Lock()
 		for _, w := range p.idle {
-			if w.hasModel.Load() {
+			if w.hasModel.Load() && time.Since(w.idleAt) >= rested {
 				since[w] = w.idleAt
 			}
 		}
@@ -95,10 +96,10 @@ func idleModels(pools []*Pool) []*worker {
 	return slices.SortedFunc(maps.Keys(since), func(a, b *worker) int { return since[a].Compare(since[b]) })
 }
 
-// trimModels ends idle workers with a model while room is negative, or while there are too many. It returns the
-// number of bytes that are left then.
-func (h *Host) trimModels(pools []*Pool, room int64) int64 {
-	idle := idleModels(pools)
+// trimModels ends the workers of idleModels while room is negative, or while there are too many. It returns the number
+// of bytes that are left then.
+func (h *Host) trimModels(pools []*Pool, rested time.Duration, room int64) int64 {
+	idle := idleModels(pools, rested)
 	for ; len(idle) > 0 && (room < 0 || len(idle) > max(leastModels, modelsPerCPU*machine.CPUs())); idle = idle[1:] {
 		size := procfs.Resident(idle[0].pid)
 		if len(h.removeIdle(func(w *worker) bool { return w == idle[0] })) > 0 {
@@ -112,6 +113,6 @@ func (h *Host) trimModels(pools []*Pool, room int64) int64 {
 // makeRoom ends idle workers with a model whose memory a new worker may need. asked is its limit in bytes, or 0.
 func (h *Host) makeRoom(asked int64) {
 	if pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return p.Models() == 0 }); len(pools) > 0 {
-		h.trimModels(pools, h.spareMemory(h.proc)-asked)
+		h.trimModels(pools, minIdleToFree, h.spareMemory(h.proc)-asked)
 	}
 }

@@ -166,7 +166,7 @@ func (h *Host) keepWarm(proc string) {
 		if tick = nil; len(pools) == 0 {
 			continue
 		}
-		room := h.trimModels(pools, h.spareMemory(proc))
+		room := h.trimModels(pools, h.cfg.Idle, h.spareMemory(proc))
 		for _, p := range pools {
 			room -= p.checkWarm(room)
 		}

@@ -16,6 +16,7 @@ from pytasks._values.plain import SIMPLIFIERS, to_json
 from .base import logs
 from .base.channel import Channel, start_stack_thread
 from .base.errors import ArgumentError, PackError, describe_error
+from .base.reads import reads
 from .base.timing import timing
 from .calls import protocol
 from .calls.process import ProcessState
@@ -40,12 +41,15 @@ class Worker(runtime.Runtime):
         self.forked = False  # True in a child process that the pack's code forked
 
         self.call = None  # the running call
+        self.request = None  # as the node has sent it
         self.folder = None  # its working directory
         self.results = None  # writes what it returns or yields
         self.own_checkpoints = None  # None until it uses them
         self.running = False  # True while the pack's code runs and stop may interrupt it
         self.writing = False  # True while the main thread writes a frame, which stop must not interrupt
         self.stop_pending = False  # stop was called while writing was True
+        self.keeper = None  # a models.keeper.Keeper, if the script may load a model
+        self.may_keep = bool(pack.script)  # False as soon as it is known that there will be no keeper
 
         self.loop = None  # the event loop for all async functions; None before the first one
         self.asyncio_task = None  # the asyncio task of the running call
@@ -159,6 +163,7 @@ class Worker(runtime.Runtime):
         _signal.signal(_signal.SIGINT, self.stop)
         process = ProcessState(self)
         logs.show_info()
+        reads.paths = {} if self.may_keep else None
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
@@ -189,6 +194,8 @@ class Worker(runtime.Runtime):
             copy = self.pack.folder_copy
             if copy and copy.inward and "runs_code" not in request:
                 request["args"] = copy.inward.of_value(request["args"])
+            if "hand_over" in request and self.answer_hand_over(request):
+                continue
             process.start_call(request, self.pack.workdir)
             answer = contextvars.copy_context().run(self.run_request, request, b'"$pytasks"' in frame)
             if self.forked:  # the task forked, and this is the child, which returned from the task as well
@@ -200,6 +207,8 @@ class Worker(runtime.Runtime):
             with self.lock:
                 if usage:
                     self.channel.write(usage)
+                if reads.is_news:
+                    self.channel.write(reads.report())
                 if why_spent:
                     self.channel.write(to_json({"spent": why_spent}))
                 self.channel.write(answer)
@@ -207,6 +216,32 @@ class Worker(runtime.Runtime):
                 process.restore()  # after sending the result, so that it is not lost if this fails
             except PermissionError:  # only root can undo a lower priority
                 return 0
+
+    def answer_hand_over(self, request):
+        """Takes the request of another start of the program. Returns False if the call is to run now."""
+        keeper, is_question = self.keeper, request["hand_over"] == "ask"
+        if keeper is None:
+            why = "it has not watched its calls; import the model's library at the top of the script"
+        else:
+            why = keeper.ask(request) if is_question else keeper.take()
+        if why and (keeper is None or keeper.why):  # no other start can have it either
+            self.channel.write('{"model":false}')
+        if why or is_question:
+            self.channel.write(to_json({"declined": why} if why else {"ready": True}))
+        elif hasattr(self, "calls"):
+            self.calls.tasks = 0  # for its new pool, it has just started
+        return bool(why) or is_question
+
+    def watch_state(self, setup=None, initializer=""):
+        """Runs before the code of a call, when the caller's variables are in place. The arguments are for a pool."""
+        if self.keeper is not None:
+            self.keeper.begin_call(self.request, setup)
+        elif reads.expects_model(self.pack):
+            from .models.keeper import Keeper
+
+            self.keeper = Keeper(self.pack, self.request, setup, initializer)
+        else:
+            self.may_keep, reads.paths = False, None
 
     def next_request(self):
         """Waits for the next request. While it waits, it runs the event loop, which keeps the
@@ -234,7 +269,7 @@ class Worker(runtime.Runtime):
         except PackError as err:
             return protocol.error_frame(self.pack, err)
         self.stop_pending, self.waits = False, 0
-        self.folder = request["dir"]
+        self.folder, self.request = request["dir"], request
         self.call = protocol.call_of(request)
         call_of_context.set(self.call)
         self.results = Results(request, is_exact(task), self.process.written.returned)
@@ -243,7 +278,10 @@ class Worker(runtime.Runtime):
             try:
                 self.running = True
                 values = request["args"] or {}
-                self.pack.prepare(values.pop("$settings", None), task)
+                self.pack.prepare(values.get("$settings"), task)
+                if self.may_keep and "runs_code" not in request:
+                    self.watch_state()
+                values.pop("$settings", None)
                 around = hooks.around(self.call, protocol.is_adapter(task) or "runs_code" in request)
                 with around:
                     has_hooks = bool(around.running)
@@ -258,7 +296,7 @@ class Worker(runtime.Runtime):
             self.results.arguments = None  # the next call can reuse a mapping only if nothing refers to it
             # If another thread is in Waiting.__exit__, it must read its answer before the next request arrives.
             with self.wait_lock, self.lock:
-                self.call = self.own_checkpoints = None
+                self.call = self.request = self.own_checkpoints = None
 
     def run_task(self, task, values, has_tags):
         try:

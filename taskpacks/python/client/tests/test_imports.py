@@ -14,7 +14,7 @@ LAYERS = {
         "_adapter _executor celery django", "_dask", "testing _runner", "__init__ __main__",
     ],
     "_pytasks_runner": [
-        "__init__", "base", "checks", "values", "adapters", "packs", "calls", "shared", "worker", "debug",
+        "__init__", "base", "checks", "models", "values", "adapters", "packs", "calls", "shared", "worker", "debug",
         "__main__ seeded",
     ],
 }

@@ -299,7 +299,8 @@ class Process:
         self.tasks += 1
         if setup.max_tasks is not None and self.tasks >= setup.max_tasks:
             self.worker.process.retire("it has run max_tasks_per_child tasks")
-        if not self.is_initialized:
+        initializer = None
+        if self.tasks == 1:
             notes["started"] = [str(os.getpid())]
             sys.setrecursionlimit(max(sys.getrecursionlimit(), setup.settings["recursion_limit"]))
         notes["threads"] = self.inherited.apply(setup.settings)
@@ -316,6 +317,8 @@ class Process:
                 timing.imports = imports + time.monotonic() - began  # it is a part of the worker's start
                 self.own = self.assigned()
             self.is_initialized = True
+        if self.worker.may_keep:
+            self.worker.watch_state(setup, name_of(initializer[0]) if initializer else "")
 
     def scopes(self) -> List[Any]:
         """Returns the environment, and the variables of each module of the program."""
@@ -344,6 +347,12 @@ class Process:
             os.environ.pop(name, None)
             os.environ.update({} if value is None else {name: value})
         getattr(runtime.runtime, "pack").variables().apply(state)
+
+
+def name_of(function: Any) -> str:
+    """Returns the name of the definition that calling an object runs."""
+    function = function.func if isinstance(function, functools.partial) else function
+    return getattr(function, "__name__", type(function).__name__)
 
 
 def initialize(function: Any, *args: Any) -> None:

@@ -9,6 +9,7 @@ from posix import access, scandir  # the originals, which nobody watches
 from pytasks._base.errors import SEND_FOLDER
 
 from .lookups import MACHINE, MAX_PATH, PLAIN, REFUSED, RUNNER, UNRELATED, is_in, library_frames, module_of
+from .watcher import opens_to_write
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -182,7 +183,7 @@ def examine(
     if isinstance(path, int) or kwargs.get("dir_fd") is not None or is_other_error or is_for_hint(frame):
         return "", "", {}
     path = os.fsdecode("." if path is None else path)
-    if action == "open" and is_for_writing(args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))):
+    if action == "open" and opens_to_write(args, kwargs):
         action = "write"
     if action == "test" and access(path, os.R_OK):
         return "", "", {}
@@ -194,10 +195,6 @@ def is_for_hint(frame: FrameType) -> bool:
     frames = plain_frames(frame)
     asker = frames[-1].f_back if frames else frame
     return asker is not None and asker.f_globals.get("__name__") == RUNNER + ".base.errors"
-
-
-def is_for_writing(mode: Any) -> bool:
-    return bool(mode & os.O_CREAT if isinstance(mode, int) else set(mode or "") & set("wax"))
 
 
 def plain_frames(frame: Optional[FrameType]) -> List[FrameType]:

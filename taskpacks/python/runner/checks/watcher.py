@@ -12,6 +12,7 @@ import os
 import sys
 
 from ..base.on_import import after_import
+from ..base.reads import reads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -26,6 +27,7 @@ ACTIONS = {
     "stat": "read", "lstat": "read", "access": "test", "listdir": "list", "scandir": "list", "open": "open",
     "mkdir": "write", "unlink": "remove", "remove": "remove", "system": "run",
 }
+READING = ("read", "test", "list", "open")
 # Modules that look up only the environment variables that they are told to. Other libraries probe for their own.
 READERS = frozenset((
     "os", "collections", "_collections_abc", "posixpath", "string", "decouple", "environ", "environs", "envparse",
@@ -44,6 +46,7 @@ class DenialWatcher:
         for module in builtins, io:
             Watched(self, module, "open", "open")
         after_import("pathlib", adapt_pathlib)
+        reads.install()
 
     def note(self, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError] = None) -> None:
         if error is None and action != "test":
@@ -159,6 +162,11 @@ class Watcher(DenialWatcher):
         subprocess.Popen._execute_child = _execute_child
 
 
+def opens_to_write(args: Any, kwargs: Dict[str, Any]) -> bool:
+    mode = args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))
+    return bool(mode & os.O_CREAT if isinstance(mode, int) else isinstance(mode, str) and set(mode) & set("wax"))
+
+
 def adapt_pathlib(pathlib: Any) -> None:
     """Before Python 3.11, pathlib keeps the functions that os had when it was imported."""
     accessor = getattr(pathlib, "_NormalAccessor", None)
@@ -209,6 +217,8 @@ class Watched:
         action, watcher = self.action, self.watcher
         if action == "run":
             watcher.note(action, args, kwargs)
+        elif action in READING and "dir_fd" not in kwargs and not (action == "open" and opens_to_write(args, kwargs)):
+            reads.note(args[0] if args else kwargs.get("path", kwargs.get("file", ".")), action == "list")
         try:
             result = self.__wrapped__(*args, **kwargs)
         except OSError as err:

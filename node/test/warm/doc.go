@@ -1,0 +1,3 @@
+// Package warm tests that workers with a model stay, and that the next start of a program gets the local answers from
+// them.
+package warm

@@ -1,0 +1,232 @@
+"""Starts a program twice. The second start must print what it prints locally, whether or not it gets the old worker."""
+
+import os
+import pathlib
+import subprocess
+import sys
+import tempfile
+import textwrap
+import unittest
+
+HEAD = """
+import functools, os, random, sys
+from concurrent.futures import ProcessPoolExecutor
+import pytasks
+{library}
+
+def read(name="weights.bin"):
+    with open(name) as file:
+        return file.read()
+"""
+POOL = """
+def call(argument):
+    return os.getpid(), work(argument)
+
+if __name__ == "__main__":
+    {main}
+    make = ProcessPoolExecutor if "LOCAL" in os.environ else functools.partial(pytasks.Executor, folder=".")
+    with make(1, {options}) as pool:
+        print(*pool.submit(call, sys.argv[1]).result())
+"""
+TASK = """
+@pytasks.task
+def call(argument: str):
+    return os.getpid(), str(work(argument))
+
+if __name__ == "__main__":
+    {main}
+    print(*(call if "LOCAL" in os.environ else call.options(folder=".").remote)(sys.argv[1]))
+"""
+INITIALIZER = """
+def load(name="weights.bin"):
+    global model
+    model = read(name)
+"""
+CACHED = """
+@functools.lru_cache(maxsize=4)
+def model(name="weights.bin"):
+    return [read(name)]
+"""
+
+
+class Starts(unittest.TestCase):
+    library = "import huggingface_hub"
+    count = 0
+
+    def check(self, *parts, stays, way=POOL, options="", main="pass", change=lambda folder: None):
+        Starts.count += 1
+        source = HEAD.format(library=self.library) + "".join(map(textwrap.dedent, parts))
+        with tempfile.TemporaryDirectory() as scratch:
+            folder = pathlib.Path(scratch)
+            name = "program%d.py" % Starts.count
+            (folder / name).write_text(source + way.format(options=options, main=main))
+            self.fill(folder)
+
+            def start(argument, **variables):
+                done = subprocess.run([sys.executable, "-B", name, argument], cwd=folder, capture_output=True,
+                                      text=True, env={**os.environ, **variables})
+                self.assertEqual(done.returncode, 0, done.stderr)
+                return done.stdout.split(maxsplit=1)
+
+            first, _ = start("a")
+            change(folder)
+            second, got = start("b")
+            change(folder)
+            self.assertEqual(got, start("b", LOCAL="1")[1])
+            self.assertEqual(first == second, stays, "whether the second start has got the first one's worker")
+
+    def fill(self, folder):
+        for name in "weights.bin", "a.bin", "b.bin", "labels.txt", "data.txt":
+            (folder / name).write_text("first " + name)
+
+
+def rewrite(name):
+    return lambda folder: (folder / name).write_text("other " + name)
+
+
+class Stays(Starts):
+    def test_initializer_with_new_data(self):
+        self.check(INITIALIZER, "def work(x): return model, x, read('data' + '.txt')", options="initializer=load",
+                   change=rewrite("data.txt"), stays=True)
+
+    def test_cache_of_a_task(self):
+        self.check(CACHED, """
+            @functools.cache
+            def numbers(): return iter(range(9))
+            def work(x): return model(x + ".bin"), next(numbers())
+        """, way=TASK, stays=True)
+
+    def test_changed_result_is_loaded_again(self):
+        self.check(CACHED, "def work(x): model().append(x); return model()", stays=True)
+
+    def test_global_of_a_function_without_parameters(self):
+        self.check("""
+            model = None
+            def get():
+                global model
+                model = model or read()
+                return model
+            def work(x): return get(), x
+        """, stays=True)
+
+    def test_output_that_was_removed(self):
+        self.check(INITIALIZER, """
+            def work(x):
+                had = os.path.exists("out.txt")
+                open("out.txt", "a").write(x)
+                return had
+        """, options="initializer=load", change=lambda folder: (folder / "out.txt").unlink(), stays=True)
+
+
+class Goes(Starts):
+    def test_no_model(self):
+        self.check(INITIALIZER, "def work(x): return model", options="initializer=load, initargs=['labels.txt']",
+                   stays=False)
+
+    def test_new_weights(self):
+        self.check(CACHED, "def work(x): return model()", change=rewrite("weights.bin"), stays=False)
+
+    def test_other_file_of_the_initializer(self):
+        self.check("""
+            def load():
+                global model
+                model = read("labels" + ".txt"), read()
+            def work(x): return model
+        """, options="initializer=load", change=rewrite("labels.txt"), stays=False)
+
+    def test_other_argument_of_the_initializer(self):
+        self.check(INITIALIZER, "def work(x): return model",
+                   options="initializer=load, initargs=[sys.argv[1] + '.bin']", stays=False)
+
+    def test_other_variable(self):
+        self.check("""
+            NAME = "weights.bin"
+            @functools.cache
+            def model(): return read(NAME)
+            def work(x): return model()
+        """, way=TASK, main="NAME = sys.argv[1] + '.bin'", stays=False)
+
+    def test_model_from_the_argument_of_a_call(self):
+        self.check("""
+            model = None
+            def work(x):
+                global model
+                model = model or read(x + ".bin")
+                return model
+        """, stays=False)
+
+    def test_state_in_an_object(self):
+        self.check(CACHED, """
+            class Stats:
+                seen = []
+            def work(x):
+                Stats.seen.append(x)
+                return model(), Stats.seen
+        """, stays=False)
+
+    def test_seed_of_the_initializer(self):
+        self.check("""
+            def load():
+                random.seed(read())
+            def work(x): return random.random()
+        """, options="initializer=load", stays=False)
+
+
+class ONNX(Starts):
+    library = "import numpy, onnxruntime"
+    program = """
+        @functools.cache
+        def session(name): return onnxruntime.InferenceSession(name + ".onnx")
+        def work(x):
+            first = session("net").get_inputs()[0]
+            return session("net").run(None, {first.name: numpy.ones(first.shape, "float32")})[0].sum()
+    """
+
+    def fill(self, folder, example="sigmoid.onnx"):
+        from onnxruntime.datasets import get_example
+
+        (folder / "net.onnx").write_bytes(pathlib.Path(get_example(example)).read_bytes())
+
+    def test_stays(self):
+        self.check(self.program, stays=True)
+
+    def test_new_weights(self):
+        self.check(self.program, change=lambda folder: self.fill(folder, "mul_1.onnx"), stays=False)
+
+
+class Torch(Starts):
+    library = "import torch"
+    load = """
+        def make():
+            net = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.Dropout(0.0))
+            net.load_state_dict(torch.load("net.pt"))
+            return net
+        def load():
+            global net
+            net = make()
+        cached = functools.cache(make)
+    """
+
+    def fill(self, folder):
+        import torch
+
+        torch.save({"0.weight": torch.eye(2), "0.bias": torch.ones(2)}, folder / "net.pt")
+
+    def test_mode_is_restored(self):
+        self.check(self.load, "def work(x): return net.training, net.eval()(torch.ones(2)).tolist()",
+                   options="initializer=load", stays=True)
+
+    def test_trained(self):
+        self.check(self.load, "def work(x): net[0].weight.data[1, 0] += 1; return net(torch.ones(2)).tolist()",
+                   options="initializer=load", stays=False)
+
+    def test_cached_model_with_a_hook(self):
+        self.check(self.load, """
+            def work(x):
+                cached().register_forward_hook(lambda module, given, result: 2 * result)
+                return cached()(torch.ones(2)).tolist()
+        """, way=TASK, stays=True)
+
+
+if __name__ == "__main__":
+    unittest.main()

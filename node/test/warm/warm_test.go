@@ -1,0 +1,40 @@
+package warm
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"testing"
+
+	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
+)
+
+func TestMain(m *testing.M) { harness.Main(m) }
+
+// runStarts runs some classes of starts.py. Other workers end at once, so only those with a model can stay.
+func runStarts(t *testing.T, python string, classes ...string) {
+	node := harness.StartCluster(t, 1, "--python", python, "--worker-idle", "1ms")[0]
+	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B", "testdata/starts.py"}, classes...)...)
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+node.URL,
+		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("%v\n%s", err, out)
+	}
+}
+
+func TestSecondStart(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	runStarts(t, libraries.Python(), "Stays", "Goes")
+}
+
+func TestSecondStartWithONNX(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	runStarts(t, libraries.Python(), "ONNX")
+}
+
+func TestSecondStartWithTorch(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	runStarts(t, libraries.Program("pytorch", "python3"), "Torch")
+}

@@ -1,0 +1,96 @@
+"""Notices that this process loads a model, and notes what else it reads until then: see models/keeper.py."""
+
+from __future__ import annotations
+
+import os
+import sys
+
+from .on_import import after_import
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from typing import Any, Callable, Dict, Optional
+
+WEIGHTS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt", ".onnx", ".ort", ".gguf", ".keras", ".h5", ".msgpack")
+# Such a file counts as a model only if one of these is imported. Most other libraries for models build on one.
+LIBRARIES = ("torch", "onnxruntime", "huggingface_hub", "safetensors", "keras", "llama_cpp")
+HINTS = (*map(str.encode, LIBRARIES), b"transformers", b"timm", b"whisper", b"pretrained", b"diffusers", b"ultralytics")
+# These open a file in native code, where nobody sees it.
+NATIVE = {"safetensors": "safe_open", "onnxruntime": "InferenceSession"}
+HUBS = ("huggingface_hub.", "torch.hub")  # what they download are weights
+INSTALLED = ("/site-packages/", "/dist-packages/", "/lib/python")
+MAX_PATHS = 10_000
+
+
+class Reads:
+    def __init__(self) -> None:
+        self.paths: Optional[Dict[str, bool]] = None  # whether each was listed; None while nobody asks for them
+        self.host = ""  # one whose address was looked up during that time
+        self.has_model = self.is_news = False  # the node has yet to hear of it
+        self.on_weights: Optional[Callable[[], None]] = None
+
+    def install(self) -> None:
+        after_import("socket", self.watch_network)
+        for name in NATIVE:
+            after_import(name, self.watch_native)
+
+    def note(self, path: Any, is_listing: bool = False) -> None:
+        """Takes a path that the code is about to read, or to ask about."""
+        try:
+            path = os.fsdecode(path)
+            paths = self.paths
+            if paths is not None and len(paths) <= MAX_PATHS and not any(map(path.__contains__, INSTALLED)):
+                full = os.path.abspath(path)
+                paths[full] = is_listing or paths.get(full, False)
+        except (TypeError, OSError):
+            return  # a descriptor, or the working directory is gone
+        if path.endswith(WEIGHTS) and not sys.modules.keys().isdisjoint(LIBRARIES):
+            self.has_model, self.is_news = True, self.is_news or not self.has_model
+            if self.on_weights is not None:
+                self.on_weights()
+
+    def expects_model(self, pack: Any) -> bool:
+        """Reports whether a script has loaded a model, or looks as if a call might."""
+        if not sys.modules.keys().isdisjoint(LIBRARIES):
+            return True
+        for path in pack.modules.imported() - {""}:
+            with open(os.path.join(pack.folder, path), "rb") as file:
+                if any(map(file.read().__contains__, HINTS)):
+                    return True
+        return False
+
+    def report(self) -> str:
+        """Returns the frame for the node."""
+        self.is_news = False
+        return '{"model":true}'
+
+    def watch_network(self, socket: Any) -> None:
+        original = socket.getaddrinfo
+
+        def getaddrinfo(host: Any, *args: Any, **kwargs: Any) -> Any:
+            frame: Any = sys._getframe() if self.paths is not None else None
+            while frame is not None and not str(frame.f_globals.get("__name__")).startswith(HUBS):
+                frame = frame.f_back
+                self.host = str(host) if frame is None else self.host
+            return original(host, *args, **kwargs)
+
+        getaddrinfo.__module__, getaddrinfo.__qualname__ = "socket", "getaddrinfo"  # for pickle
+        socket.getaddrinfo = getaddrinfo
+
+    def watch_native(self, module: Any) -> None:
+        import functools
+
+        name = NATIVE[module.__name__]
+        found = getattr(module, name, None)
+        owner, name, position = (module, name, 0) if name.islower() else (found, "__init__", 1)
+        original = getattr(owner, name, None)
+
+        def watched(*args: Any, **kwargs: Any) -> Any:
+            self.note(args[position] if len(args) > position else kwargs.get("filename", kwargs.get("path_or_bytes")))
+            return original(*args, **kwargs)  # type: ignore[misc]
+
+        if found is not None:
+            setattr(owner, name, functools.wraps(original, updated=())(watched))  # type: ignore[arg-type]
+
+
+reads = Reads()
