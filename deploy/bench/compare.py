@@ -18,11 +18,12 @@ import time
 from pathlib import Path
 from typing import Any, Callable, Iterator
 
+import embedding
 import systems
 from harness import (
     CPUS, Caller, Cluster, Failure, Processes, Table, attempt, family, import_pyplot, log, new_parser, program, rounded,
     save, take_turns, within)
-from rows import COMMITS, DEFAULT_ROWS, GOALS, NAMES, PEERS, ROWS, Row
+from rows import COMMITS, DEFAULT_ROWS, GOALS, LIMITS, NAMES, PEERS, ROWS, Row
 
 MARGIN = 1.25  # a run aims at this multiple of --seconds, so that few runs are too short
 SEARCH_RUNS = 3  # after which the search for the shortest efficient task ends, if it has results on both sides
@@ -114,7 +115,7 @@ def measure_job(caller: Caller, row: Row) -> dict[str, float]:
         return each
 
     for _ in range(2):  # the first run may end before all workers have started
-        run(*row.rehearsal)
+        run(*row.rehearsal) if row.rehearsal else caller.ask("settle")
         wait_until_quiet()
     return watched(row, lambda: 1000 * (shortest_efficient(cost) if row.cores else run(*row.job[1:])))
 
@@ -135,6 +136,7 @@ def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float, t
         for key in keys:
             yield key, measure(run, ROWS[key], seconds, tables[key].medians(name))
         return
+    cluster.env.update(embedding.VARIABLES if row.job[0] == "embed" else {})
     caller = systems.start_python(name, cluster, row)
     lacks = "" if name in PEERS else caller.ask("job", "lacks", row.job[0])
     if lacks == "dask_get":
@@ -160,6 +162,8 @@ def turns(plan: dict[str, list[str]], number: int) -> list[tuple[str, list[str]]
 def judge(key: str, table: Table) -> Iterator[str]:
     """Adds ranges and ratios to the table of a row. Yields the verdict on its goal, and the runs that are doubtful."""
     row, ours = ROWS[key], table.medians("pytasks")
+    if ours and key in LIMITS:
+        yield f"{'Met' if ours[row.unit] <= LIMITS[key] else 'Missed'}: {key}: at most {LIMITS[key]:,} {row.unit}"
     for name in filter(table.medians, table.values):
         values, foreign = table.values[name][row.unit], max(table.values[name][FOREIGN])
         table.add(name, {"lowest": min(values), "highest": max(values)})
@@ -265,6 +269,8 @@ def main() -> int:
         if failures:
             sys.exit(f"To leave {name} out, list the others after --systems.")
 
+    if any(ROWS[key].job[:1] == ("embed",) for key in options.rows):
+        embedding.download()
     tables = {key: Table(ROWS[key].title, names) for key, names in options.rows.items()}
     for number in range(options.rounds):
         for name, keys in turns(options.rows, number):

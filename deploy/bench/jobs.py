@@ -6,6 +6,7 @@ new each time, so that no system has it already.
 
 from __future__ import annotations
 
+import importlib.util
 import itertools
 import os
 import time
@@ -14,6 +15,7 @@ from importlib import import_module
 from typing import Any, Callable
 
 import bench_work
+import embedding
 from rows import CPUS, STENCIL_WIDTH
 
 
@@ -69,6 +71,8 @@ class Jobs:
         """Returns what an earlier client lacks for a job."""
         if job in ("array", "stencil") and not hasattr(import_module("pytasks"), "dask_get"):
             return "dask_get"
+        if job == "embed" and not importlib.util.find_spec("pytasks._folder"):
+            return "folder="
         if job == "chain":
             first = self.client.step.submit(0, 0)
             try:
@@ -135,6 +139,15 @@ class Jobs:
             return self.gather([submit(stored, i, calls) for i in range(calls)])
 
         return timed(work, [bench_work.part(array, i, calls) for i in range(calls)])
+
+    def embed(self, files: int, starts: int = 1) -> float:
+        """Starts a new program. For one start, it returns the time until its end, and otherwise until the first result
+        of the last start."""
+        embedding.write_project(files)
+        for _ in range(starts):
+            first, whole = embedding.run(self.system, self.client.cluster.address if self.system == "ray" else "")
+            embedding.check()
+        return whole if starts == 1 else first
 
     def maps(self, function: str, count: int, calls: int) -> float:
         """Runs one map after the other."""

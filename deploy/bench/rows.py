@@ -41,7 +41,7 @@ class Row(NamedTuple):
     through: str = "pack"  # how the caller uses pytasks: pack, task or executor
     against: tuple[str, ...] = ()  # the systems beside pytasks and its last release, if they are not the usual ones
     job: tuple[Any, ...] = ()  # a method in jobs.py and its arguments; the value is its time
-    rehearsal: tuple[Any, ...] = ()  # smaller arguments, to warm up
+    rehearsal: tuple[Any, ...] = ()  # smaller arguments, to warm up; none if the job is a program that starts anew
     far: str = ""  # "client" or "worker" is ROUND_TRIP away from the rest
     cores: int = 0  # that the job can use; with this, the value is the shortest task that keeps half of them busy
     cold: bool = False  # the time begins before the first server starts
@@ -100,6 +100,10 @@ ROWS = {
     "maps": job(
         "50 maps of 20 calls of 1 ms, three nodes", "executor", ("maps", "brief", 50, 20), ("brief", 10, 20),
         against=("pool", "dask")),
+    "embed": job(
+        "a program embeds 128 files of 32 texts, three nodes", "executor", ("embed", 128), (), against=("pool", "ray")),
+    "again": job(
+        "the first result of that program's second start", "executor", ("embed", 16, 2), (), against=("pool",)),
     "chain": job("shortest efficient task, chain of 1,000", "task", ("chain", 1000), (50, 0.001), cores=1),
     "stencil": job(
         "shortest efficient task, stencil", "executor", ("stencil", 100 * STENCIL_WIDTH), (10 * STENCIL_WIDTH, 0.005),
@@ -126,7 +130,9 @@ GOALS = {
     "naps": {"dask": 0.6},
     "array": {"dask": 1.25},
     "maps": {"pool": 1.3},
+    "embed": {"pool": 1.1, "ray": 1.0},
     "chain": {"dask": 0.5},
     "stencil": {"dask": 0.5},
 }
-DEFAULT_ROWS = [*GOALS, "start"]
+LIMITS = {"again": 1000}  # the median of pytasks is at most this, in the unit of its row
+DEFAULT_ROWS = [*GOALS, *LIMITS, "start"]

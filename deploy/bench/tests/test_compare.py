@@ -37,6 +37,8 @@ class Report(unittest.TestCase):
             ("call", "celery", 0.5, ["Met: call, celery: a ratio of at most 0.6"]),
             ("call", "celery", 0.7, ["Missed: call, celery: a ratio of at most 0.6"]),
             ("call3", "celery", 0.5, []),
+            ("again", "pool", 999, ["Met: again: at most 1,000 ms"]),
+            ("again", "pool", 1001, ["Missed: again: at most 1,000 ms"]),
         ]:
             with self.subTest(key=key, ours=ours):
                 self.assertEqual(judged(key, pytasks=[ours], **{peer: [1]})[1], want)
