@@ -27,6 +27,8 @@
 // its CPUs: the worker sends {"waiting": true} and then {"waiting": false}, and continues when it
 // receives {"resumed": true}. A worker exits when descriptor 3 is closed.
 //
+// A call that leaves a child process ends its worker, unless that is the one of the latest {"helper": PID}.
+//
 // It may also send {"usage": {...}}, with what only it can know about the call: see the type workerUsage.
 //
 // A worker that has loaded a model sends {"model": true} before an answer. It may then get the request of another

@@ -160,6 +160,7 @@ type answer struct {
 
 	Usage *workerUsage `json:"usage"`
 
+	Helper   *int   `json:"helper"`   // the id of a child process that outlasts calls
 	Model    *bool  `json:"model"`    // whether the worker has a model that is worth keeping
 	Declined string `json:"declined"` // why it cannot serve another start
 

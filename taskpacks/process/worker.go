@@ -74,6 +74,7 @@ type worker struct {
 	calls    int
 	leaks    leakCheck
 	meter    meter
+	helper   int         // the id of a child process that may stay, or 0
 	forks    int         // lastPID when the worker was last known to have no child processes
 	forksAt  time.Time   // when that was; zero before its first call has ended
 	idle     *time.Timer // calls Pool.expire; nil until it is idle for the first time
@@ -328,6 +329,8 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			err = w.reply(a.Checkpoint.begin(ctx, w.files)())
 		case a.Move:
 			moves = true
+		case a.Helper != nil:
+			w.helper = *a.Helper
 		case a.Model != nil:
 			w.noteModel(*a.Model)
 		case a.Usage != nil:
@@ -638,11 +641,12 @@ func (w *worker) isAlone() bool {
 	if last != 0 && last == before {
 		return true
 	}
+	isLeft := func(pid int) bool { return pid != w.helper && w.has(pid) }
 	// If lastPID has changed again, a child may have started another one and ended before it was checked.
-	if isRecent && w.cgroup == nil && areStrangers(before, last, w.has) && w.host.lastPID() == last {
+	if isRecent && w.cgroup == nil && areStrangers(before, last, isLeft) && w.host.lastPID() == last {
 		return true
 	}
-	left := w.members()
+	left := slices.DeleteFunc(w.members(), func(pid int) bool { return pid == w.helper && pid != w.pid })
 	if len(left) > 1 {
 		w.host.log.Debug("a call left processes behind: they and their worker are ended", "processes", len(left)-1)
 	}

@@ -48,6 +48,7 @@ class Worker(runtime.Runtime):
         self.running = False  # True while the pack's code runs and stop may interrupt it
         self.writing = False  # True while the main thread writes a frame, which stop must not interrupt
         self.stop_pending = False  # stop was called while writing was True
+        self.helper = 0  # the child process that the node lets stay
         self.keeper = None  # a models.keeper.Keeper, if the script may load a model
         self.may_keep = bool(pack.script)  # False as soon as it is known that there will be no keeper
 
@@ -204,7 +205,11 @@ class Worker(runtime.Runtime):
                 answer = copy.outward.of_value(answer)
             usage = timing.frame()
             why_spent = process.finish_call()
+            helper = self.find_helper() if "multiprocessing.util" in sys.modules else self.helper
             with self.lock:
+                if helper != self.helper:
+                    self.helper = helper
+                    self.channel.write('{"helper":%d}' % helper)
                 if usage:
                     self.channel.write(usage)
                 if reads.is_news:
@@ -216,6 +221,11 @@ class Worker(runtime.Runtime):
                 process.restore()  # after sending the result, so that it is not lost if this fails
             except PermissionError:  # only root can undo a lower priority
                 return 0
+
+    def find_helper(self):
+        from .calls.helpers import settle
+
+        return settle()
 
     def answer_hand_over(self, request):
         """Takes the request of another start of the program. Returns False if the call is to run now."""

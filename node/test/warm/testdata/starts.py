@@ -109,6 +109,14 @@ class Stays(Starts):
             def work(x): return get(), x
         """, stays=True)
 
+    def test_helpers_of_multiprocessing(self):
+        self.check(CACHED, """
+            import multiprocessing
+            def work(x):
+                with multiprocessing.get_context("forkserver").Pool(1) as pool:
+                    return model(), pool.map(abs, [-1])
+        """, stays=True)
+
     def test_output_that_was_removed(self):
         self.check(INITIALIZER, """
             def work(x):
