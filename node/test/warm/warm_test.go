@@ -1,10 +1,14 @@
 package warm
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
+	"syscall"
 	"testing"
+	"time"
 
 	"pytasks/node/test/harness"
 	"pytasks/node/test/libraries"
@@ -37,4 +41,22 @@ func TestSecondStartWithONNX(t *testing.T) {
 func TestSecondStartWithTorch(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	runStarts(t, libraries.Program("pytorch", "python3"), "Torch")
+}
+
+func TestWorkersOfAPackStay(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	nodes := harness.StartCluster(t, 1, "--python", libraries.Python(), "--worker-idle", "1ms")
+	nodes[0].CLI("pack", "install", "testdata/served")
+	worker := func(name string) string { return string(nodes[0].RunTask("served.main."+name, "{}").Result) }
+	alone, shared, plain := worker("alone"), worker("shared"), worker("plain")
+	harness.Eventually(t, time.Minute, "the worker without a model has ended", func() error {
+		if pid, err := strconv.Atoi(plain); err != nil || syscall.Kill(pid, 0) == nil {
+			return fmt.Errorf("got the worker %q", plain)
+		}
+		return nil
+	})
+	if got, want := worker("alone")+" "+worker("shared"), alone+" "+shared; got != want {
+		t.Errorf("got the workers %s, want %s", got, want)
+	}
 }

@@ -24,8 +24,8 @@ def call(argument):
 
 if __name__ == "__main__":
     {main}
-    make = ProcessPoolExecutor if "LOCAL" in os.environ else functools.partial(pytasks.Executor, folder=".")
-    with make(1, {options}) as pool:
+    kind = ProcessPoolExecutor if "LOCAL" in os.environ else functools.partial(pytasks.Executor, folder=".")
+    with kind(1, {options}) as pool:
         print(*pool.submit(call, sys.argv[1]).result())
 """
 TASK = """
@@ -53,7 +53,7 @@ class Starts(unittest.TestCase):
     library = "import huggingface_hub"
     count = 0
 
-    def check(self, *parts, stays, way=POOL, options="", main="pass", change=lambda folder: None):
+    def check(self, *parts, stays, way=POOL, options="", main="pass", change=lambda folder: None, then=None):
         Starts.count += 1
         source = HEAD.format(library=self.library) + "".join(map(textwrap.dedent, parts))
         with tempfile.TemporaryDirectory() as scratch:
@@ -74,6 +74,9 @@ class Starts(unittest.TestCase):
             change(folder)
             self.assertEqual(got, start("b", LOCAL="1")[1])
             self.assertEqual(first == second, stays, "whether the second start has got the first one's worker")
+            if then:
+                then(folder)
+                self.assertEqual(start("b")[1], start("b", LOCAL="1")[1])
 
     def fill(self, folder):
         for name in "weights.bin", "a.bin", "b.bin", "labels.txt", "data.txt":
@@ -86,8 +89,10 @@ def rewrite(name):
 
 class Stays(Starts):
     def test_initializer_with_new_data(self):
-        self.check(INITIALIZER, "def work(x): return model, x, read('data' + '.txt')", options="initializer=load",
-                   change=rewrite("data.txt"), stays=True)
+        self.check(INITIALIZER, """
+            STOP = set("a set has another order in each start".split())
+            def work(x): return model, x in STOP, read("data" + ".txt")
+        """, options="initializer=load", change=rewrite("data.txt"), stays=True)
 
     def test_cache_of_a_task(self):
         self.check(CACHED, """
@@ -108,6 +113,10 @@ class Stays(Starts):
                 return model
             def work(x): return get(), x
         """, stays=True)
+
+    def test_named_run_depends_on_what_an_earlier_start_has_read(self):
+        self.check(CACHED, "def work(x): return model()", then=rewrite("weights.bin"), stays=True,
+                   options="**{} if 'LOCAL' in os.environ else {'run': 'warm-' + sys.argv[1]}")
 
     def test_helpers_of_multiprocessing(self):
         self.check(CACHED, """

@@ -17,10 +17,13 @@ def describe(request: Dict[str, Any], setup: Any = None) -> Start:
         parts = {"the variable " + key.replace(":", "."): value for key, value in settings.pop("values", {}).items()}
         parts["the command line, or a setting of a library"] = settings
         return {**start, **{name: json.dumps(part, default=content_of, sort_keys=True) for name, part in parts.items()}}
-    from pytasks._executor.envelope import blobs_of, unseal
+    from pytasks._executor.envelope import STABLE, blobs_of, unseal
 
     setup = setup or unseal(request["args"]["data"]).setup
-    start.update({"the variable " + ".".join(filter(None, name)): digest for name, digest in setup.digests.items()})
+    for (module, name), digest in setup.digests.items():
+        if not module.startswith(STABLE):
+            digest = setup.digests.get((STABLE + module, name), digest)
+            start["the variable " + (module + "." + name).lstrip(".")] = digest
     start["the initializer, or an argument"] = setup.initializer and list(map(content_of, blobs_of(setup.initializer)))
     start["a setting of the process"] = setup.settings
     start["the count for max_tasks_per_child"] = setup.max_tasks and object()  # it never continues

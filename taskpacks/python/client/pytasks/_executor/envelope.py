@@ -34,6 +34,7 @@ from .._values.files import File
 from .pickling import PROTOCOL, Incompatible, Inputs, Parcel, Unpickler, file_at
 
 MAX_INLINE = 256 << 10  # a larger blob is a file, in bytes
+STABLE = "stable:"  # before a module in Setup.digests: a second digest, with which a worker recognises another start
 
 
 class Setup(NamedTuple):
