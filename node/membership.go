@@ -235,12 +235,14 @@ func (m *membership) heartbeat(ctx context.Context) (index uint64, err error) {
 	h := &fsm.Heartbeat{
 		NodeBoot: m.nodeBoot.Load(), Busy: uint32(busy), Queued: uint32(queued),
 		ClockMs: m.now().UnixMilli(), Progress: m.exec.Progress(),
-		Lending:      &fsm.Resources{CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs)},
+		Lending: &fsm.Resources{
+			CpuMilli: uint32(lending.CPU), Memory: lending.Memory, Gpus: uint32(lending.GPUs), GpuShare: uint32(lending.GPUShare),
+		},
 		LendingTypes: lendingTypes, Groups: m.exec.Groups(), TimeLeftMs: m.exec.TimeLeft().Milliseconds(),
-		RoundTripUs: m.roundTripUs.Load(), Models: m.packs.Models(),
+		RoundTripUs: m.roundTripUs.Load(), Cards: m.exec.Cards(), Models: m.packs.Models(),
 	}
 	if taken := m.exec.Taken(); taken != (fsm.Amounts{}) {
-		h.Taken = &fsm.Resources{CpuMilli: uint32(taken.CPU), Memory: taken.Memory}
+		h.Taken = &fsm.Resources{CpuMilli: uint32(taken.CPU), Memory: taken.Memory, Gpus: uint32(taken.GPUs)}
 	}
 	if !m.link.IsLight() { // only the disks of voters count
 		h.DiskLow = m.disk.Low()

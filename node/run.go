@@ -107,7 +107,20 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 	start("webhooks", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.webhooks.Lead) })
 	start("pools", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.pools.Lead) })
 	start("pool commands", n.pools.Run)
-	start("executor", n.exec.Run)
+	unsampled, sampled := context.WithTimeout(context.Background(), firstSampleWait)
+	if n.cfg.GPUs == 0 {
+		sampled()
+	} else {
+		start("gpus", func(ctx context.Context) error {
+			defer sampled()
+			n.watchGPUs(ctx, sampled)
+			return nil
+		})
+	}
+	start("executor", func(ctx context.Context) error {
+		<-unsampled.Done()
+		return n.exec.Run(ctx)
+	})
 	if n.cfg.Guest {
 		start("guest", func(ctx context.Context) error {
 			n.runtime.Yield(ctx, n.cfg.CPUs, n.exec.SetTaken)

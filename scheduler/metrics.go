@@ -29,6 +29,7 @@ type metrics struct {
 
 	users  map[string]*userMetrics // only Observe uses it
 	cpu    *prometheus.CounterVec  // user
+	gpu    *prometheus.CounterVec  // user
 	phases *prometheus.CounterVec  // user, phase
 	memory *prometheus.HistogramVec
 
@@ -82,6 +83,8 @@ func newMetrics(r prometheus.Registerer) *metrics {
 
 		users: map[string]*userMetrics{},
 		cpu:   counter("pytasks_task_cpu_seconds_total", "CPU time of the last attempts of finished tasks.", "user"),
+		gpu: counter("pytasks_task_gpu_seconds_total",
+			"Time of the last attempts of finished tasks, multiplied by their option gpu.", "user"),
 		phases: counter("pytasks_task_phase_seconds_total",
 			"Time of finished tasks by phase: waiting, environment, importing, transfer or computing.", "user", "phase"),
 		memory: hist("pytasks_task_peak_memory_bytes", "Peak memory of the last attempts of finished tasks.",
@@ -146,6 +149,7 @@ func (m *metrics) forType(taskType string, removable bool) *typeMetrics {
 // otherUsers, which is not a valid name.
 type userMetrics struct {
 	cpu    prometheus.Counter
+	gpu    prometheus.Counter
 	phases [5]prometheus.Counter
 	memory prometheus.Observer
 }
@@ -163,7 +167,9 @@ func (m *metrics) observeUsage(t *fsm.Task) {
 	}
 	of := m.users[user]
 	if of == nil {
-		of = &userMetrics{cpu: m.cpu.WithLabelValues(user), memory: m.memory.WithLabelValues(user)}
+		of = &userMetrics{
+			cpu: m.cpu.WithLabelValues(user), gpu: m.gpu.WithLabelValues(user), memory: m.memory.WithLabelValues(user),
+		}
 		for i, phase := range []string{"waiting", "environment", "importing", "transfer", "computing"} {
 			of.phases[i] = m.phases.WithLabelValues(user, phase)
 		}
@@ -178,6 +184,9 @@ func (m *metrics) observeUsage(t *fsm.Task) {
 	}
 	if u.CpuUs > 0 {
 		of.cpu.Add(float64(u.CpuUs) / 1e6)
+	}
+	if u.GpuUs > 0 {
+		of.gpu.Add(float64(u.GpuUs) / 1e6)
 	}
 	if u.Memory > 0 {
 		of.memory.Observe(float64(u.Memory))
@@ -371,7 +380,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	gauge(pendingDesc, float64(max(0, held)), "limit")
 	for desc, a := range map[*prometheus.Desc]fsm.Amounts{capacityDesc: load.Capacity, usedDesc: load.Used} {
 		gauge(desc, float64(a.CPU)/1000, "cpus")
-		gauge(desc, float64(a.GPUs), "gpus")
+		gauge(desc, float64(a.MilliGPUs())/1000, "gpus")
 		if a.Memory < fsm.UnknownMemory { // otherwise, some node does not know how much it has
 			gauge(desc, float64(a.Memory), "memory_bytes")
 		}

@@ -103,6 +103,8 @@ type Call struct {
 	CPU    float64  // how many CPUs the attempt may use; 0 outside a node
 	Memory int64    // how much memory it asked for, in bytes; 0 means no limit of its own
 	GPUs   []string // names of its GPUs, as CUDA_VISIBLE_DEVICES needs them
+	// GPUShare is its part of its only GPU, below 1. 0 means that its GPUs are its own.
+	GPUShare float64
 
 	Log      io.Writer                           // receives what the func prints; nil discards it
 	Progress func(fraction float64, text string) // receives the func's progress; may be nil

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"math"
 	"regexp"
 	"slices"
 	"strconv"
@@ -18,6 +19,10 @@ type Resources struct {
 	CPU    float64 `json:"cpu,omitempty"`    // number of CPUs, at least 0.001; 0 means the default, 1
 	Memory Size    `json:"memory,omitempty"` // 0 means no limit of its own
 	GPU    int     `json:"gpu,omitempty"`    // number of GPUs
+
+	// GPUShare is a part of one GPU, from 0.001 and below 1. Unless it is 0, it counts instead of GPU. It needs
+	// cluster level 5. A manifest has it as "gpu": 0.25.
+	GPUShare float64 `json:"gpu_share,omitempty"`
 
 	// Where has the labels that the node must have. Keys and values have the form that labels of nodes
 	// have: see fsm.ValidLabel.
@@ -43,6 +48,8 @@ func (r *Resources) Validate() error {
 		return fmt.Errorf("memory %d: use a size such as \"4GB\", or leave it out", r.Memory)
 	case r.GPU < 0 || r.GPU > maxGPU:
 		return fmt.Errorf("gpu %d: use a number of GPUs from 0 to %d", r.GPU, maxGPU)
+	case r.GPUShare != 0 && !(r.GPUShare >= 0.001 && r.GPUShare < 1):
+		return fmt.Errorf("gpu %v: use %s", r.GPUShare, forms.GPUForms)
 	case len(r.Where) > maxWhere:
 		return fmt.Errorf("where has %d labels: use at most %d", len(r.Where), maxWhere)
 	}
@@ -184,6 +191,10 @@ func normalOption(key string, value []byte) []byte {
 	case "cpu":
 		if n, err := forms.CPU(text); err == nil && isText {
 			return strconv.AppendFloat(nil, n, 'f', -1, 64)
+		}
+	case "gpu": // Resources.GPU is an integer
+		if n, err := strconv.ParseFloat(string(value), 64); err == nil && n != math.Trunc(n) {
+			return append([]byte(`1,"gpu_share":`), value...)
 		}
 	case "bool":
 		if on, err := forms.Bool(text); err == nil {

@@ -30,6 +30,18 @@ func TestManifestMemory(t *testing.T) {
 	}
 }
 
+func TestShareInManifest(t *testing.T) {
+	for gpu, want := range map[string]float64{"0.25": 0.25, "1.5": 0, "-0.5": 0} {
+		m := &Manifest{Name: "math"}
+		if err := m.read([]byte(`{"tasks": {"f": {"gpu": ` + gpu + `}}}`)); err != nil {
+			t.Fatal(err)
+		}
+		if specs, err := m.Specs(); (err != nil) != (want == 0) || err == nil && specs[0].GPUShare != want {
+			t.Errorf("gpu %s: got %+v, %v, want the share %v, or an error for 0", gpu, specs, err, want)
+		}
+	}
+}
+
 // TestResources checks that the resources of a manifest are those of the spec, and that a spec
 // survives the way to another node.
 func TestResources(t *testing.T) {

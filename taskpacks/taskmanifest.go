@@ -75,7 +75,7 @@ var optionKinds = map[string]string{
 	"where":        "labels",
 	"cpu":          "cpu",
 	"memory":       "size",
-	"gpu":          "int",
+	"gpu":          "gpu",
 	"lost_after":   "duration",
 	"protected":    "bool",
 	"secrets":      "list",

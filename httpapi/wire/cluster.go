@@ -71,7 +71,7 @@ type NodeStatus struct {
 
 	Resources Resources `json:"resources" doc:"What the node has for tasks."`
 	Used      Resources `json:"used" doc:"What the unfinished tasks of the node need. That includes short tasks that wait at the node, so it can be more CPUs than the node has."`
-	Taken     Resources `json:"taken,omitzero" doc:"The part of its resources that a node with --guest leaves to other people right now."`
+	Taken     Resources `json:"taken,omitzero" doc:"The part of its resources that the node leaves to other people right now: GPUs, and with --guest also CPUs and memory."`
 
 	Packs   []string `json:"packs" doc:"Name and version of each pack."`
 	Address string   `json:"address" doc:"host:port for other nodes."`
@@ -102,7 +102,9 @@ type NodeStatus struct {
 type Resources struct {
 	CPU    float64 `json:"cpu" doc:"Number of CPUs."`
 	Memory int64   `json:"memory" doc:"In bytes; 0 for a node that does not know how much it has."`
-	GPU    int     `json:"gpu" doc:"Number of GPUs."`
+	GPU    int     `json:"gpu" doc:"Number of GPUs, rounded up."`
+
+	GPUExact float64 `json:"gpu_exact,omitempty" doc:"The same without rounding, if that is no whole number."`
 }
 
 // Isolation describes the sandbox of a node.

@@ -1,6 +1,7 @@
 package wire
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -65,6 +66,7 @@ const (
 	KindMoment   OptionKind = "moment" // a duration or a time
 	KindAge      OptionKind = "age"    // a duration or a boolean
 	KindCPU      OptionKind = "cpu"
+	KindGPU      OptionKind = "gpu"
 	KindSize     OptionKind = "size"
 	KindList     OptionKind = "list"
 	KindFailures OptionKind = "failures" // a list in which nothing is not the same as no list
@@ -96,6 +98,7 @@ var kinds = map[OptionKind]struct{ schema, format, textFormat string }{
 		schema: `"anyOf":[{"type":"number","minimum":0.001},{"type":"string"}]`,
 		format: "A number (`2`, `0.5`), or thousandths (`500m`).",
 	},
+	KindGPU: {schema: `"type":"number"`},
 	KindSize: {
 		schema: `"anyOf":[{"type":"integer","minimum":0},{"type":"string"}]`,
 		format: "Bytes, or with a unit (`4GB`, `512MiB`).",
@@ -188,8 +191,8 @@ func (o *Option) QuerySchema() string {
 	switch {
 	case o.Kind == KindCPU:
 		return `{"type":"number","minimum":0.001}`
-	case o.Name == "gpu": // as released: a maximum could make generated clients use another type
-		return `{"type":"integer","minimum":0}`
+	case o.Kind == KindGPU:
+		return `{"type":"number","minimum":0}`
 	case o.Kind != KindInt && o.Kind != KindText:
 		return `{"type":"string"}`
 	}
@@ -414,12 +417,12 @@ var OptionTable = []Option{
 		Label:   "Memory", Hint: "such as 4GB",
 	},
 	OptionGPU: {
-		Name: "gpu", Kind: KindInt, In: anyCall | anyPlan | InRetry | anyType, Example: `1`, Default: `0`,
+		Name: "gpu", Kind: KindGPU, In: anyCall | anyPlan | InRetry | anyType, Example: `1`, Default: `0`,
 		Rules: `"minimum":0,"maximum":1000`, OnlyRuns: true,
-		Doc:     "How many GPUs the task needs.",
+		Doc:     "How many GPUs the task needs: a whole number, or a share of one, such as 0.25.",
 		Without: "0",
-		Usage:   "how many GPUs the task needs",
-		Label:   "GPUs", Hint: "a whole number",
+		Usage:   "how many GPUs the task needs, such as 1, or 0.25 to share one",
+		Label:   "GPUs", Hint: "such as 1 or 0.25",
 	},
 	OptionLimit: {
 		Name: "limit", Kind: KindLimit, In: anyCall | anyPlan | InRetry | InDecorator,
@@ -613,6 +616,7 @@ type Submission struct {
 	CPU      *float64                   `json:"cpu,omitempty"`
 	Memory   string                     `json:"memory,omitempty"` // such as 4GB
 	GPU      *int                       `json:"gpu,omitempty"`
+	GPUShare float64                    `json:"-"` // a part of one GPU; unless it is 0, it is sent instead of GPU
 	Limit    json.RawMessage            `json:"limit,omitempty"`
 	Release  string                     `json:"release,omitempty"` // also ReleaseLatest or ReleaseCurrent
 
@@ -630,6 +634,23 @@ type Submission struct {
 
 	Folder  string `json:"folder,omitempty"`
 	Program bool   `json:"program,omitempty"`
+}
+
+// MarshalJSON writes GPUShare as the option gpu.
+func (s Submission) MarshalJSON() ([]byte, error) {
+	type fields Submission
+	var body any = fields(s)
+	if s.GPUShare != 0 {
+		body = struct {
+			fields
+			GPU float64 `json:"gpu"`
+		}{fields(s), s.GPUShare}
+	}
+	var text bytes.Buffer
+	encoder := json.NewEncoder(&text)
+	encoder.SetEscapeHTML(false) // that is up to the caller's encoder
+	err := encoder.Encode(body)
+	return text.Bytes(), err
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

@@ -33,7 +33,7 @@ type Run struct {
 	Seconds   float64   `json:"seconds" doc:"How long it has been running, or how long it took."`
 	Left      float64   `json:"seconds_left,omitempty" doc:"An estimate. Absent unless it runs, and the total is known."`
 	Pending   string    `json:"pending_reason,omitempty" doc:"Why nothing runs although calls wait. Lists have it only for stopped runs."`
-	Usage     Usage     `json:"usage" doc:"The sums of its finished tasks; peak_memory is the highest."`
+	Usage     Usage     `json:"usage" doc:"The sums of its finished tasks; the peaks are the highest."`
 
 	KeptUntil    time.Time `json:"kept_until,omitzero" doc:"Until when a named run and its results stay, if there is room. Each change of the run moves it. Absent for other runs, and below cluster level 5."`
 	Fetched      bool      `json:"fetched,omitempty" doc:"Its user has all results, so they are not the last to go when room is short."`
@@ -56,6 +56,10 @@ type Usage struct {
 	Phases     Phases  `json:"phases"`
 	CPU        float64 `json:"cpu_seconds,omitempty" doc:"User and system time, with child processes. Absent for Go and WASM tasks."`
 	PeakMemory int64   `json:"peak_memory,omitempty" doc:"The resident memory of the largest process, in bytes. Absent for Go and WASM tasks."`
+
+	GPU       float64 `json:"gpu_seconds,omitempty" doc:"The time on a worker, multiplied by the option gpu."`
+	GPUBusy   float64 `json:"gpu_busy_seconds,omitempty" doc:"The part of gpu_seconds in which the cards computed, for whichever process. Sampled with nvidia-smi."`
+	GPUMemory int64   `json:"peak_gpu_memory,omitempty" doc:"The most memory in use on one of the cards, by all processes, in bytes. Sampled with nvidia-smi."`
 }
 
 // Phases divide the time from a task's submission to its end. All are in seconds.
@@ -170,5 +174,5 @@ type UserUsage struct {
 	Owner string    `json:"owner" optional:"true"`
 	Since time.Time `json:"since"`
 	Tasks int       `json:"tasks"`
-	Usage Usage     `json:"usage" doc:"The sums; peak_memory is the highest."`
+	Usage Usage     `json:"usage" doc:"The sums; the peaks are the highest."`
 }

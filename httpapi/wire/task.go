@@ -63,7 +63,8 @@ type Task struct {
 	Where      map[string]string `json:"where" optional:"true" doc:"Labels that a node must have to run the task."`
 	CPU        json.Number       `json:"cpu" optional:"true" jsonschema:"type=number" doc:"How many CPUs the task needs; absent if it needs one CPU, no GPU, and no certain amount of memory."`
 	Memory     int64             `json:"memory" optional:"true" doc:"How much memory the task needs, in bytes."`
-	GPU        int               `json:"gpu" optional:"true" doc:"How many GPUs the task needs."`
+	GPU        int               `json:"gpu" optional:"true" doc:"How many GPUs the task needs, rounded up."`
+	GPUExact   float64           `json:"gpu_exact,omitempty" doc:"The same without rounding, if it shares a GPU."`
 	Limit      *Limit            `json:"limit" optional:"true"`
 	Timeout    float64           `json:"timeout,omitempty" doc:"Time limit of an attempt in seconds."`
 	Retry      *TaskRetry        `json:"retry,omitempty"`

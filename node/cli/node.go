@@ -337,6 +337,10 @@ func (c *cli) printNodes(view *client.Cluster, nodes []client.Member) error {
 	for _, n := range nodes {
 		status := n.Status + statusSuffix(&n)
 		cpus, memory := fmt.Sprintf("%v of %v", n.Used.CPU, n.Resources.CPU), memoryUse(&n)
+		cards := fmt.Sprintf("%v of %d", cmp.Or(n.Used.GPUExact, float64(n.Used.GPU)), n.Resources.GPU)
+		if n.Taken.GPU > 0 {
+			cards += fmt.Sprintf(" (others use %d)", n.Taken.GPU)
+		}
 		if n.Taken.CPU > 0 {
 			cpus += fmt.Sprintf(" (others use %v)", n.Taken.CPU)
 		}
@@ -345,7 +349,7 @@ func (c *cli) printNodes(view *client.Cluster, nodes []client.Member) error {
 		}
 		table.Row(slices.Concat(
 			[]string{n.Name, roleOf(view, &n) + roleSuffix(&n), status, strconv.Itoa(n.Running), cpus, memory},
-			gpus(fmt.Sprintf("%d of %d", n.Used.GPU, n.Resources.GPU)),
+			gpus(cards),
 			[]string{n.HTTP, n.Version, fsm.FormatWhere(n.Labels)})...)
 		table.Mark(2, statusStyle(status))
 	}
@@ -482,7 +486,7 @@ func describeNodes(nodes []client.Member) string {
 		if counts[n.Status]++; n.Status == "alive" {
 			used.CPU, all.CPU = used.CPU+min(n.Used.CPU, n.Resources.CPU), all.CPU+n.Resources.CPU
 			used.Memory, all.Memory = used.Memory+n.Used.Memory, all.Memory+n.Resources.Memory
-			used.GPU, all.GPU = used.GPU+n.Used.GPU, all.GPU+n.Resources.GPU
+			used.GPUExact, all.GPU = used.GPUExact+cmp.Or(n.Used.GPUExact, float64(n.Used.GPU)), all.GPU+n.Resources.GPU
 		}
 	}
 	list := func(kinds ...string) string {
@@ -502,7 +506,7 @@ func describeNodes(nodes []client.Member) string {
 		text += fmt.Sprintf(", %s of %s of memory", fsm.FormatMemory(used.Memory), fsm.FormatMemory(all.Memory))
 	}
 	if all.GPU > 0 {
-		text += fmt.Sprintf(", %d of %d GPUs", used.GPU, all.GPU)
+		text += fmt.Sprintf(", %.7g of %d GPUs", used.GPUExact, all.GPU)
 	}
 	return text + ".\n"
 }

@@ -294,6 +294,8 @@ func addOptionFlag(flags *pflag.FlagSet, o *wire.Option) any {
 		cpus := flags.Float64(name, number, o.Usage)
 		rewriteFlag(flags.Lookup(name), portableCPU)
 		return cpus
+	case wire.KindGPU:
+		return flags.Float64(name, number, o.Usage)
 	case wire.KindList:
 		return flags.StringArray(name, nil, o.Usage)
 	case wire.KindFailures, wire.KindLabels:
@@ -339,6 +341,13 @@ func (f *optionFlag) set(task *client.Submission) (err error) {
 	switch f.Kind {
 	case wire.KindDuration:
 		value = value.(*time.Duration).String()
+	case wire.KindGPU:
+		if _, share, ok := forms.GPUs(*value.(*float64)); !ok {
+			return usagef("--%s %s: use %s", f.flag.Name, f.flag.Value, forms.GPUForms)
+		} else if share > 0 {
+			task.GPUShare = *value.(*float64)
+			return nil
+		}
 	case wire.KindLimit:
 		value = portableLimit(*value.(*string))
 	case wire.KindLabels:

@@ -155,6 +155,7 @@ func (c *cli) showRunDetails(ctx context.Context, api *client.Client, r *wire.Ru
 		{"phases", used.Phases},
 		{"CPU time", used.CPU},
 		{"peak memory", used.Memory},
+		{"GPU time", used.GPU},
 		{"bottleneck", cmp.Or(timeline.Bottleneck, &wire.Bottleneck{}).Text},
 	})
 	if !r.KeptUntil.IsZero() {

@@ -345,7 +345,7 @@ func needsOf(t *client.Task) string {
 		parts = append(parts, fsm.FormatMemory(t.Memory)+" of memory")
 	}
 	if t.GPU > 0 {
-		parts = append(parts, strconv.Itoa(t.GPU)+" GPU")
+		parts = append(parts, fmt.Sprint(cmp.Or(t.GPUExact, float64(t.GPU)), " GPU"))
 	}
 	if t.Concurrency > 1 {
 		parts = append(parts, "shared by up to "+strconv.Itoa(t.Concurrency)+" calls")

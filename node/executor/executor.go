@@ -145,6 +145,7 @@ func New(cfg Config) *Executor {
 		attempts: map[fsm.Key]*attempt{}, room: newRoom(cfg.Capacity, cfg.GPUs),
 		wake: make(chan struct{}, 1), stopping: make(chan struct{}), idleSince: time.Now(),
 	}
+	e.room.hasLevel = e.hasLevel
 	e.lastVerified = time.Now() // no leader counts a lease from before this boot
 	e.base, e.stop = context.WithCancel(context.Background())
 	return e

@@ -11,6 +11,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/machine"
 )
 
 const (
@@ -30,7 +31,7 @@ const (
 type room struct {
 	free     fsm.Amounts    // CPU is below 0 while a group has taken back CPUs that others still use
 	taken    fsm.Amounts    // the part of free that new attempts leave to other people
-	gpus     []string       // names of the free GPUs
+	cards    []*card        // its GPUs
 	running  int            // attempts that have a reservation, except those that wait for other tasks
 	waits    int            // attempts that wait for other tasks
 	held     int            // reservations
@@ -42,13 +43,17 @@ type room struct {
 	numbers []bool                      // which values of reservation.number are in use, from 1
 	warm    map[warmKey]warmth
 	workers []bool // which values of attempt.worker are in use, from 1
-	changed bool   // the leader does not know the latest Lending, Groups or Taken yet
+	changed bool   // the leader does not know the latest Lending, Groups, Taken or Cards yet
+
+	hasLevel func(uint32) bool // see Executor.hasLevel
 }
 
 // reservation has the resources that one attempt holds on its node, or several attempts of a group.
 type reservation struct {
 	group  groupKey // has the amounts, even if the attempt belongs to no group
 	gpus   []string // names of its GPUs
+	cards  []*card  // the same GPUs
+	use    cardUse  // of each
 	pack   string   // its fsm.PackKey, once room.warm counts it
 	number uint64   // see taskpacks.Call.Reservation
 
@@ -60,8 +65,12 @@ type reservation struct {
 }
 
 func newRoom(capacity fsm.Amounts, gpus []string) room {
+	var cards []*card
+	for _, name := range gpus {
+		cards = append(cards, &card{Card: machine.Card{Name: name}})
+	}
 	return room{
-		free: capacity, gpus: slices.Clone(gpus), groups: map[groupKey][]*reservation{}, warm: map[warmKey]warmth{},
+		free: capacity, cards: cards, groups: map[groupKey][]*reservation{}, warm: map[warmKey]warmth{},
 		maxLent: int(max(minWaits, minWaitsPerCPU*capacity.CPU/1000, min(capacity.Memory, fsm.MaxMemory)/memoryPerWait)),
 	}
 }
@@ -78,10 +87,12 @@ func (r *room) take(a *attempt) bool {
 		if !group.needs.FitsIn(r.free.Minus(r.taken)) {
 			return false
 		}
-		s = &reservation{group: group, gpus: slices.Clone(r.gpus[:group.needs.GPUs])}
+		if s = (&reservation{group: group}); !r.takeCards(s, a.task) {
+			return false
+		}
 		r.held++
 		r.free = r.free.Minus(group.needs)
-		r.gpus = slices.Delete(r.gpus, 0, int(group.needs.GPUs))
+		r.changed = r.changed || s.cards != nil && r.reportsCards()
 		if s.isShared() {
 			r.addToGroup(s)
 		}
@@ -114,9 +125,8 @@ func (r *room) giveBack(a *attempt) {
 		r.stopResuming(s)
 		back.CPU = 0
 	}
+	r.giveBackCards(s)
 	r.free = r.free.Plus(back)
-	r.gpus = append(r.gpus, s.gpus...)
-	slices.Sort(r.gpus) // an idle process can be reused only with the same GPUs
 	if s.isShared() {
 		r.removeFromGroup(s)
 	}
@@ -285,10 +295,16 @@ func (e *Executor) SetTaken(cpus int, memory int64) {
 func (e *Executor) Taken() fsm.Amounts {
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	return e.room.taken
+	taken := e.room.taken
+	for _, c := range e.room.cards {
+		if e.room.skips(c) {
+			taken.GPUs++
+		}
+	}
+	return taken
 }
 
-// LendingChanged returns a channel that receives a value after the result of Lending, Groups or Taken has changed.
+// LendingChanged returns a channel that receives a value after the result of Lending, Groups, Taken or Cards has changed.
 func (e *Executor) LendingChanged() <-chan struct{} { return e.lendingChanged }
 
 // Usage returns how many attempts run, how many wait until there is room for them, and how many have
@@ -402,6 +418,9 @@ func (s *reservation) isShared() bool { return s.group.Size > 0 }
 // comes last.
 func (r *room) joinable(group groupKey) (best *reservation) {
 	for _, s := range r.groups[group] {
+		if slices.ContainsFunc(s.cards, r.skips) {
+			continue
+		}
 		if s.attempts < group.Size && (best == nil || best.lent && !s.lent ||
 			best.lent == s.lent && s.attempts > best.attempts) {
 			best = s
@@ -441,7 +460,7 @@ func (e *Executor) Groups() (groups []*fsm.HeldGroup) {
 			continue
 		}
 		groups = append(groups, &fsm.HeldGroup{Pack: g.Pack, Reservations: uint32(len(held)), Resources: &fsm.Resources{
-			CpuMilli: uint32(g.needs.CPU), Memory: g.needs.Memory, Gpus: uint32(g.needs.GPUs),
+			CpuMilli: uint32(g.needs.CPU), Memory: g.needs.Memory, Gpus: uint32(g.needs.GPUs), GpuShare: uint32(g.needs.GPUShare),
 			Concurrency: uint32(g.Size), Group: g.Key,
 		}})
 	}

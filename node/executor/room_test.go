@@ -69,8 +69,8 @@ func TestRoom(t *testing.T) {
 		}
 		h.unblock()
 		synctest.Wait()
-		if h.room.free != (fsm.Amounts{CPU: 4000, Memory: 1000, GPUs: 2}) || !slices.Equal(h.room.gpus, []string{"0", "1"}) {
-			t.Errorf("in the end %v and the GPUs %q are free, want everything", h.room.free, h.room.gpus)
+		if h.room.free != (fsm.Amounts{CPU: 4000, Memory: 1000, GPUs: 2}) || len(h.room.cards[0].held)+len(h.room.cards[1].held) > 0 {
+			t.Errorf("in the end %v is free, want everything", h.room.free)
 		}
 	})
 }

@@ -37,13 +37,13 @@ func (e *Executor) usageOf(a *attempt) *fsm.Measured {
 	if compute == 0 {
 		compute = busy - a.loading - measured.Import - a.storing
 	}
-	return &fsm.Measured{
+	return e.measureGPUs(a, &fsm.Measured{
 		Worker: uint32(a.worker), QueuedUs: a.taken.Sub(a.accepted).Microseconds(),
 		EnvironmentUs: e.waitedForCode(a).Microseconds(), ImportUs: measured.Import.Microseconds(),
 		TransferUs: max(0, busy-measured.Import-compute).Microseconds(),
 		ComputeUs:  max(0, compute).Microseconds(), CpuUs: measured.CPU.Microseconds(), Memory: measured.Memory,
 		Succeeded: measured.Succeeded, Failed: measured.Failed, Crowded: measured.Crowded, Reads: measured.Reads,
-	}
+	})
 }
 
 // waitedForCode returns for how long the task of an attempt has existed while this node prepared its release.

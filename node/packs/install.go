@@ -172,6 +172,11 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 	if slices.ContainsFunc(info.Specs, (*taskpacks.Spec).NeedsLevel3) && i.cfg.Level() < fsm.Level3 {
 		return httpapi.PackView{}, errCallsNeedUpgrade
 	}
+	sharesGPU := func(s *taskpacks.Spec) bool { return s.GPUShare > 0 }
+	if slices.ContainsFunc(info.Specs, sharesGPU) && !i.awaitLevel(ctx, fsm.Level5) {
+		return httpapi.PackView{}, packError(errors.New("older nodes cannot share a GPU; finish the upgrade of the " +
+			"cluster, or ask for whole GPUs"))
+	}
 	warnings := slices.Concat(u.warnings, i.loader.warningsOf(r))
 	infoJSON, err := encodeInfo(info)
 	if err != nil {

@@ -43,7 +43,7 @@ func commonSpec(funcs []taskpacks.Func, mayRun func(*taskpacks.Spec) bool) (best
 	counts, most := map[worker]int{}, 0
 	for i := range funcs {
 		s := &funcs[i].Spec
-		if s.GPU > 0 || !mayRun(s) {
+		if s.GPU > 0 || s.GPUShare > 0 || !mayRun(s) {
 			continue
 		}
 		w := worker{max(1, int(s.CPU)), cmp.Or(s.Concurrency, 1), s.Memory}

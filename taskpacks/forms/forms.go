@@ -55,6 +55,18 @@ func CPU(text string) (float64, error) {
 	return 0, errors.New("is not a number of CPUs; use 2, 0.5 or 500m")
 }
 
+// GPUForms says which numbers GPUs accepts.
+const GPUForms = "a whole number from 0 to 1000, or a share of one GPU, such as 0.25"
+
+// GPUs splits a number of GPUs into whole ones and thousandths of one. At most one of them is not 0. A share is
+// rounded down, so that six tasks with 1/6 fit on one card.
+func GPUs(n float64) (whole, share int64, ok bool) {
+	if n >= 0.001 && n < 1 {
+		return 0, min(int64(1000*n+1e-6), 999), true
+	}
+	return int64(n), 0, n >= 0 && n <= 1000 && n == float64(int64(n))
+}
+
 // cutSign returns 1 or -1, and the text without its sign and the space around it. If the text is too
 // long, the rest is empty, which no grammar accepts.
 func cutSign(text string) (sign int64, rest string) {

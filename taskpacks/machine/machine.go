@@ -30,6 +30,9 @@ func GPUs() []string { return gpus("/", os.LookupEnv) }
 // gpuDevice matches the device file of one GPU. The others, such as nvidiactl, are for all.
 var gpuDevice = regexp.MustCompile(`^nvidia[0-9]+$`)
 
+// wslSMI is where WSL 2 has nvidia-smi. Services do not have that folder on their PATH.
+const wslSMI = "usr/lib/wsl/lib/nvidia-smi"
+
 func gpus(root string, lookupEnv func(string) (string, bool)) (names []string) {
 	if visible, ok := lookupEnv("CUDA_VISIBLE_DEVICES"); ok {
 		for name := range strings.SplitSeq(visible, ",") {
@@ -48,7 +51,7 @@ func gpus(root string, lookupEnv func(string) (string, bool)) (names []string) {
 	}
 	// WSL 2 has one device for the GPUs of all makers, and Windows adds NVIDIA's tools if it has their
 	// driver. Asking nvidia-smi for the number would slow down every command, which all know this default.
-	if names == nil && exists(root, "dev/dxg") && exists(root, "usr/lib/wsl/lib/nvidia-smi") {
+	if names == nil && exists(root, "dev/dxg") && exists(root, wslSMI) {
 		return []string{"0"}
 	}
 	return names

@@ -19,6 +19,7 @@ import (
 	"pytasks/taskpacks/command"
 	"pytasks/taskpacks/cron"
 	"pytasks/taskpacks/internal/project"
+	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python"
 	"pytasks/taskpacks/sandbox"
@@ -268,9 +269,10 @@ type Config struct {
 	MaxMemory    int64         // how many bytes of memory a task may use; 0 means no limit
 	MaxResult    int64         // maximum size of a result, in bytes
 
-	GPUs   int   // how many GPUs the node gives to tasks
-	Memory int64 // how many bytes it gives to them; 0 means all of the machine
-	Guest  bool  // see process.Config.Guest
+	GPUs           int         // how many GPUs the node gives to tasks
+	ClusterHasGPUs func() bool // see process.Config; may be nil
+	Memory         int64       // how many bytes it gives to them; 0 means all of the machine
+	Guest          bool        // see process.Config.Guest
 
 	Sandbox *sandbox.Sandbox // for all processes; nil for none
 	Require bool             // run no Python and command packs unless Sandbox holds
@@ -298,7 +300,8 @@ func NewWithEnv(cfg Config, env []string) (*Runtime, error) {
 	processes, err := process.New(process.Config{
 		Dir: filepath.Join(cfg.WorkDir, "process"), Start: cfg.StartTimeout, Idle: cfg.WorkerIdle,
 		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: env,
-		GPUs: cfg.GPUs, Memory: cfg.Memory, Guest: cfg.Guest, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
+		ClusterHasGPUs: cfg.ClusterHasGPUs,
+		GPUs:           cfg.GPUs, Memory: cfg.Memory, Guest: cfg.Guest, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
 	})
 	if err != nil {
 		return nil, err
@@ -388,6 +391,11 @@ func PackApplication(w io.Writer, dir string, o ApplicationOptions) (*PackedAppl
 // IsApplication reports whether PackApplication packs a folder even without options. declared means that its
 // pyproject.toml asks for that.
 func IsApplication(dir string) (is, declared bool, err error) { return project.IsApplication(dir) }
+
+// WatchGPUs reports samples of the GPUs until ctx ends: see process.Host.WatchGPUs.
+func (r *Runtime) WatchGPUs(ctx context.Context, names []string, report func([]machine.Card)) {
+	r.processes.WatchGPUs(ctx, names, report)
+}
 
 // Yield leaves the machine to other people until ctx ends; see process.Host.Yield.
 func (r *Runtime) Yield(ctx context.Context, cpus int, report func(cpus int, memory int64)) {

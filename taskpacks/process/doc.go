@@ -86,6 +86,7 @@
 //	files.go, folders.go  the files in arguments and results, and the folders of calls
 //	callerfolder.go       the folder of the caller
 //	resources.go          the threads and GPUs of a worker
+//	cards.go              which GPUs other people use
 //	cpu.go, memory.go     keep tasks from taking what the node needs
 //	usage.go              what a call has used
 package process

@@ -25,6 +25,7 @@ type group struct {
 	cgroup     *cgroup.Group // nil if the node does not use cgroups
 	limit      memoryLimit
 	asked      int64                      // the memory that its calls asked for, in bytes; 0 if they did not say
+	cards      resources                  // says which GPUs it has
 	isIdle     atomic.Bool                // see setIdle
 	overMemory atomic.Pointer[memoryKill] // nil unless it was killed because it used too much memory
 	pipes      []*os.File                 // the node's ends

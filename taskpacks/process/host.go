@@ -40,6 +40,8 @@ type Config struct {
 	// GPUs is how many GPUs the node gives to tasks. If it has some, or the machine has NVIDIA GPUs,
 	// each call sees only its own.
 	GPUs int
+	// ClusterHasGPUs reports whether any node has a GPU. Then workers without one warn if code looks for one. May be nil.
+	ClusterHasGPUs func() bool
 
 	// Guest gives tasks the lowest priority for CPUs, disks and memory. See also Host.Yield.
 	Guest bool
@@ -99,6 +101,7 @@ type Host struct {
 	closing     chan struct{} // closed by Close
 	warmChanged chan struct{} // wakes keepWarm; capacity 1
 
+	gpuStart       sync.Mutex   // held while a process with GPUs starts; see freeGPUs
 	orphanKiller   orphanKiller // starts with the first process
 	warnKillOnExit sync.Once    // logs only once that newKillOnExit fails
 

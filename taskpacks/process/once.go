@@ -72,7 +72,6 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	}
 	began, used := time.Now(), taskpacks.UsageFrom(ctx)
 	p.resources = resourcesOf(ctx)
-	h.freeGPUs(p.resources)
 	if err := h.holdCache(ctx, &p, p.Cache.accountOf(ctx, false)); err != nil {
 		return Output{}, err
 	}

@@ -157,7 +157,6 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 	if err != nil {
 		return nil, err
 	}
-	p.host.freeGPUs(k.resources)
 	if w != nil {
 		return w, nil
 	}

@@ -116,6 +116,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	if p.folder != nil {
 		p.folder.adapt(&p, plan.Shows())
 	}
+	defer h.freeGPUs(p.resources)()
 	h.orphanKiller.start(h)
 	limit := h.memoryLimit(&p)
 	cpus := p.resources.threads
@@ -133,7 +134,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	}
 	g = &group{
 		host: h, user: p.User, cgroup: cg, limit: limit, asked: p.resources.memory, pipes: pipes.ours,
-		exited: make(chan struct{}), done: make(chan struct{}), isTask: p.resources.threads > 0,
+		exited: make(chan struct{}), done: make(chan struct{}), isTask: p.resources.threads > 0, cards: p.resources,
 	}
 	started := make(chan error)
 	var killErr error
@@ -195,7 +196,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 func (h *Host) env(p Program, dir string) []string {
 	path := cmp.Or(os.Getenv("PATH"), defaultPath)
 	all := slices.Concat([]string{"PATH=" + path, "LANG=C.UTF-8", "HOME=" + dir, "TMPDIR=" + h.shortTmp(dir)},
-		threadEnv(cmp.Or(p.resources.threads, p.Threads)), p.resources.gpuEnv(h.hideGPUs), h.cfg.Env, p.Env)
+		threadEnv(cmp.Or(p.resources.threads, p.Threads)), h.gpuEnv(p.resources), h.cfg.Env, p.Env)
 	at := make(map[string]int, len(all))
 	env := all[:0]
 	for _, kv := range all {

@@ -14,7 +14,7 @@ func (level3) Level() uint32 { return 3 }
 
 func TestGraphsNeedLevel4(t *testing.T) {
 	s, _ := shop(func(o *httpapi.Options) { o.State = level3{} })
-	for _, option := range []string{`"inputs":["a"]`, `"readers":1`} {
+	for _, option := range []string{`"inputs":["a"]`, `"readers":1`, `"gpu":0.5`} {
 		w := s.Do("POST", "/task", `{"type":"shop.plain","args":{},`+option+`}`)
 		if apitest.Decode(t, w).Code != "upgrade_needed" {
 			t.Errorf("%s: got %d %s, want upgrade_needed", option, w.Code, w.Body)

@@ -272,10 +272,11 @@ func (p *optionParser) number(option string, value []byte, least, most float64) 
 // task type. It returns nil for a task that needs only one CPU.
 func (p *optionParser) resources(r *Request, defaults *taskpacks.Resources) *fsm.Resources {
 	cpus, size, gpus := r.Options[wire.OptionCPU], r.Options[wire.OptionMemory], r.Options[wire.OptionGPU]
-	if defaults.CPU == 0 && defaults.Memory == 0 && defaults.GPU == 0 && cpus == nil && size == nil && gpus == nil {
+	wantedGPUs := cmp.Or(defaults.GPUShare, float64(defaults.GPU))
+	if defaults.CPU == 0 && defaults.Memory == 0 && wantedGPUs == 0 && cpus == nil && size == nil && gpus == nil {
 		return nil // most tasks
 	}
-	cpu, memory, gpu := int64(math.Round(1000*defaults.CPU)), int64(defaults.Memory), int64(defaults.GPU)
+	cpu, memory := int64(math.Round(1000*defaults.CPU)), int64(defaults.Memory)
 	if jsonbuf.IsSet(cpus) {
 		n, err := forms.CPU(valueText(cpus))
 		cpu = int64(math.Round(1000 * n))
@@ -291,17 +292,21 @@ func (p *optionParser) resources(r *Request, defaults *taskpacks.Resources) *fsm
 	}
 	if jsonbuf.IsSet(gpus) {
 		var err error
-		if gpu, err = strconv.ParseInt(string(gpus), 10, 64); err != nil || gpu < 0 || gpu > fsm.MaxGPUs {
-			p.refuse("gpu", gpus, fmt.Sprintf("a whole number from 0 to %d", fsm.MaxGPUs))
+		if wantedGPUs, err = strconv.ParseFloat(string(gpus), 64); err != nil {
+			wantedGPUs = -1
 		}
 	}
-	if (cpu == 0 || cpu == 1000) && memory == 0 && gpu == 0 {
+	gpu, share, ok := forms.GPUs(wantedGPUs)
+	if !ok {
+		p.refuse("gpu", gpus, forms.GPUForms)
+	}
+	if (cpu == 0 || cpu == 1000) && memory == 0 && wantedGPUs == 0 {
 		return nil
 	}
 	if cpu == 0 {
 		cpu = 1000
 	}
-	return &fsm.Resources{CpuMilli: uint32(cpu), Memory: memory, Gpus: uint32(gpu)}
+	return &fsm.Resources{CpuMilli: uint32(cpu), Memory: memory, Gpus: uint32(gpu), GpuShare: uint32(share)}
 }
 
 // tags reads the list of tags and drops duplicates.

@@ -173,7 +173,7 @@ func shared(r *fsm.Resources, concurrency uint32, group string) *fsm.Resources {
 	}
 	amounts := &fsm.Resources{CpuMilli: 1000}
 	if r != nil {
-		amounts.CpuMilli, amounts.Memory, amounts.Gpus = r.CpuMilli, r.Memory, r.Gpus
+		amounts.CpuMilli, amounts.Memory, amounts.Gpus, amounts.GpuShare = r.CpuMilli, r.Memory, r.Gpus, r.GpuShare
 	}
 	if concurrency > 1 {
 		amounts.Concurrency, amounts.Group = concurrency, group
@@ -181,8 +181,11 @@ func shared(r *fsm.Resources, concurrency uint32, group string) *fsm.Resources {
 	return amounts
 }
 
-// checkLevel refuses a task that nodes below level 3 would run in another way.
+// checkLevel refuses a task that older nodes would run in another way.
 func (r *Rules) checkLevel(request *Request, n *fsm.NewTask) *problem.Problem {
+	if n.Resources.GetGpuShare() > 0 && r.State != nil && r.State.Level() < fsm.Level5 {
+		return needsUpgrade("A share of a GPU needs")
+	}
 	if r.hasLevel3() {
 		return nil
 	}

@@ -62,7 +62,11 @@ func ResourcesOf(a fsm.Amounts) wire.Resources {
 	if a.Memory == fsm.UnknownMemory {
 		a.Memory = 0
 	}
-	return wire.Resources{CPU: float64(a.CPU) / 1000, Memory: a.Memory, GPU: int(a.GPUs)}
+	r := wire.Resources{CPU: float64(a.CPU) / 1000, Memory: a.Memory, GPU: int((a.MilliGPUs() + 999) / 1000)}
+	if a.GPUShare%1000 != 0 {
+		r.GPUExact = float64(a.MilliGPUs()) / 1000
+	}
+	return r
 }
 
 // The names of the checks that checkHealth explains in its own words.

@@ -108,6 +108,7 @@ var typesOf = map[wire.OptionKind]types{
 	wire.KindMoment:   {"string", "Union[Time, datetime.datetime]", "Time"},
 	wire.KindAge:      {"string", "Union[bool, Time]", "Union[bool, Time]"},
 	wire.KindCPU:      {"", "Union[float, str]", "Union[float, str]"},
+	wire.KindGPU:      {"", "float", "float"},
 	wire.KindSize:     {"", "Union[int, str]", "Union[int, str]"},
 	wire.KindList:     {"[]string", "Union[str, Sequence[str]]", "Sequence[str]"},
 	wire.KindFailures: {"[]string", failures, failures},

@@ -404,6 +404,8 @@ func appendResources(b []byte, r *fsm.Resources) []byte {
 	if needs.GPUs > 0 {
 		b = append(b, `,"gpu":`...)
 		b = jsonbuf.Int(b, needs.GPUs)
+	} else if needs.GPUShare > 0 { // released clients read gpu as an integer
+		b = strconv.AppendFloat(append(b, `,"gpu":1,"gpu_exact":`...), float64(needs.GPUShare)/1000, 'f', -1, 64)
 	}
 	if r.Concurrency > 1 {
 		b = jsonbuf.Int(append(b, `,"concurrency":`...), int64(r.Concurrency))
@@ -465,7 +467,7 @@ func ViewUsage(u *fsm.Used) wire.Usage {
 	return wire.Usage{CPU: seconds(u.CpuUs), PeakMemory: u.Memory, Phases: wire.Phases{
 		Waiting: seconds(u.WaitingUs), Environment: seconds(u.EnvironmentUs), Importing: seconds(u.ImportUs),
 		Transfer: seconds(u.TransferUs), Computing: seconds(u.ComputeUs),
-	}}
+	}, GPU: seconds(u.GpuUs), GPUBusy: seconds(u.GpuBusyUs), GPUMemory: u.GpuMemory}
 }
 
 // minSendTime is how long a client may take to read an answer with large args or results, plus a

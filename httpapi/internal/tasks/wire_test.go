@@ -21,6 +21,7 @@ func TestTaskJSONMatchesWire(t *testing.T) {
 	s.Workflows.Workflows = oneStep{}
 	failed, running, pending := fullTask(fsm.Status_FAILURE), fullTask(fsm.Status_STARTED), fullTask(fsm.Status_PENDING)
 	running.Graph = nil // a task with a failed input shows no changes
+	pending.Resources = &fsm.Resources{GpuShare: 250}
 	retry := fullTask(fsm.Status_PENDING)
 	retry.CustomId = fsm.RetryID(failed.ID())
 	s.Tasks.Tasks = map[string]*fsm.Task{"failed": failed, "running": running, "pending": pending, retry.ID(): retry}
@@ -95,7 +96,8 @@ func fullTask(status fsm.Status) *fsm.Task {
 		PastAttempts: []*fsm.PastAttempt{{Attempt: 1, Node: 1, StartMs: 1, EndMs: 2, Reason: "error", Message: "m"}},
 		LostAfterMs:  60_000,
 		Run:          "search", Calls: 3, Log: []byte("printed"),
-		Usage: &fsm.Measured{EnvironmentUs: 1, ImportUs: 1, TransferUs: 1, ComputeUs: 1, CpuUs: 1, Memory: 1, Reads: "{}"},
+		Usage: &fsm.Measured{EnvironmentUs: 1, ImportUs: 1, TransferUs: 1, ComputeUs: 1, CpuUs: 1, Memory: 1, Reads: "{}",
+			GpuUs: 2, GpuBusyUs: 1, GpuMemory: 1},
 		Saved: &fsm.Saved{Number: 1, Attempt: 1, TimeMs: 2, Files: []*fsm.File{{Blob: &fsm.Blob{Size: 1}}}, Release: "1"},
 
 		Folder: make([]byte, 32), Program: true,

@@ -230,7 +230,7 @@ func (g *Guard) heartbeat(ctx context.Context, c call) ([]byte, error) {
 	body, err := (&fsm.Heartbeat{
 		NodeBoot: h.NodeBoot, Busy: h.Busy, Queued: h.Queued, Progress: h.Progress, Load: h.Load, Models: h.Models,
 		Lending: h.Lending, LendingTypes: h.LendingTypes, Groups: h.Groups, TimeLeftMs: h.TimeLeftMs,
-		RoundTripUs: h.RoundTripUs, Taken: h.Taken,
+		RoundTripUs: h.RoundTripUs, Taken: h.Taken, Cards: h.Cards[:min(len(h.Cards), fsm.MaxGPUs)],
 	}).MarshalVT()
 	if err != nil {
 		return nil, err
@@ -292,7 +292,9 @@ func (g *Guard) finish(ctx context.Context, from string, c *fsm.Command) error {
 		for _, us := range []*int64{&u.QueuedUs, &u.EnvironmentUs, &u.ImportUs, &u.TransferUs, &u.ComputeUs, &u.CpuUs} {
 			*us = min(max(*us, 0), longest.Microseconds())
 		}
-		u.Memory = min(max(u.Memory, 0), fsm.MaxMemory)
+		u.GpuUs = min(max(u.GpuUs, 0), longest.Microseconds())
+		u.GpuBusyUs = min(max(u.GpuBusyUs, 0), u.GpuUs)
+		u.Memory, u.GpuMemory = min(max(u.Memory, 0), fsm.MaxMemory), min(max(u.GpuMemory, 0), fsm.MaxMemory)
 		u.Reads = clip(u.Reads, maxReport)
 	}
 	if e := f.Error; e == nil {

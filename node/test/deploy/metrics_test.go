@@ -32,7 +32,8 @@ const scraper = "prometheus"
 // docs/reference/metrics.md, include everything that the dashboard and the alerts use, and work with a
 // real Prometheus. With -update it writes that page; delete the row of a metric that you remove first.
 func TestMetrics(t *testing.T) {
-	ps := harness.StartCluster(t, 3, "--anonymous", "submit", "--cpus", "2", "--backup-every", "1h")
+	t.Setenv("PATH", harness.NewMockGPUs(t).Path())
+	ps := harness.StartCluster(t, 3, "--anonymous", "submit", "--cpus", "2", "--gpus", "1", "--backup-every", "1h")
 	password := strings.TrimSpace(ps[0].CLI("user", "add", scraper, "--scopes", "metrics:read"))
 	useFeatures(t, ps)
 	shown := map[string]*dto.MetricFamily{} // metrics of any node
@@ -181,6 +182,7 @@ var metricGroups = []struct{ title, pattern, note string }{
 	{"Disks and backups", `^pytasks_(state_bytes|raft_(log|snapshot)_bytes|blob|folder|intermediate|backup|disk)`,
 		"The metrics of backups exist only with `--backup-every`."},
 	{"Nodes", `^pytasks_(build|node)_`, "`" + workersMetric + "` exists only if there are Python packs."},
+	{"GPUs", `^pytasks_gpu_`, "These exist only on nodes with GPUs, and need `nvidia-smi`."},
 	{"The cluster", `^pytasks_(cluster|raft|state)_`, "Each node reports what it sees."},
 	{"HTTP and webhooks", `^pytasks_(http|webhook)`, "Each node counts its own requests."},
 	{"Libraries", `^(raft|memberlist)_`, "These come from the libraries for Raft and gossip."},

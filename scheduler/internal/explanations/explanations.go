@@ -305,8 +305,8 @@ func explainBusy(able []placement.Fit, queue fsm.QueueKey) *fsm.Explanation {
 		enough, running = enough+n.Enough, running+n.Running
 	}
 	if i := slices.IndexFunc(able, func(n placement.Fit) bool { return waitsForOthers(n, queue) }); i >= 0 {
-		return &fsm.Explanation{Reason: fmt.Sprintf("needs %s, but other people use the machine of node %s, which leaves %s free",
-			formatNeeds(queue.Needs), able[i].Record.Name, formatLack(queue.Needs, able[i].Free))}
+		return &fsm.Explanation{Reason: fmt.Sprintf("needs %s, but other people use %s of node %s, which leaves %s free",
+			formatNeeds(queue.Needs), usedByOthers(able[i], queue), able[i].Record.Name, formatLack(queue.Needs, able[i].Free))}
 	}
 	if !slices.ContainsFunc(able, func(n placement.Fit) bool { return n.CanFree }) {
 		return &fsm.Explanation{
@@ -341,6 +341,14 @@ func explainBusy(able []placement.Fit, queue fsm.QueueKey) *fsm.Explanation {
 // have none while they stay.
 func waitsForOthers(n placement.Fit, queue fsm.QueueKey) bool {
 	return !queue.Needs.FitsIn(n.Free) && (queue.Needs.FitsIn(n.Free.Plus(n.Taken)) || !queue.Needs.FitsIn(n.Offered()))
+}
+
+// usedByOthers names what a task waits for if waitsForOthers is true.
+func usedByOthers(n placement.Fit, queue fsm.QueueKey) string {
+	if n.Taken.GPUs > 0 && queue.Needs.MilliGPUs() > max(0, n.Free.MilliGPUs()) {
+		return plural(strconv.FormatInt(n.Taken.GPUs, 10), "GPU")
+	}
+	return "the machine"
 }
 
 // obstacle says why a node does not run a task.
@@ -446,8 +454,8 @@ type resourceKind struct {
 
 func resourceKinds() []resourceKind {
 	return []resourceKind{
-		{"GPUs", func(a fsm.Amounts) int64 { return a.GPUs }, func(n int64) string {
-			return plural(strconv.FormatInt(n, 10), "GPU")
+		{"GPUs", fsm.Amounts.MilliGPUs, func(n int64) string {
+			return plural(strconv.FormatFloat(float64(n)/1000, 'f', -1, 64), "GPU")
 		}},
 		{"memory", func(a fsm.Amounts) int64 { return a.Memory }, func(n int64) string {
 			return fsm.FormatMemory(n) + " of memory"

@@ -54,6 +54,9 @@ type Worker struct {
 	models     []*fsm.ModelWorkers // from its last heartbeat
 	idleModels map[string]int      // see Worker.countIdleModels
 
+	cards  []*fsm.Card   // of its last heartbeat; see cards.go
+	shares map[int64]int // how many reservations in Used have a share of a GPU, by its size
+
 	hasBacklog  bool  // tasks wait at the node
 	leastUrgent uint8 // the lowest priority of its tasks
 	paceOf      func(taskType string) pace
@@ -75,10 +78,12 @@ type lending struct {
 func (w *Worker) Report(h *fsm.Heartbeat) (more bool) {
 	w.models = h.Models
 	r, held := h.Lending, heldGroups(h)
-	cpu, kept := int64(r.GetCpuMilli()), fsm.Amounts{Memory: r.GetMemory(), GPUs: int64(r.GetGpus())}
-	taken := fsm.Amounts{CPU: int64(h.Taken.GetCpuMilli()), Memory: max(0, h.Taken.GetMemory())}
-	more = cpu > w.Lending.cpu || !w.Taken.FitsIn(taken) || !maps.Equal(held, w.held)
-	w.Lending, w.held, w.Taken = lending{cpu, kept, h.LendingTypes}, held, taken
+	cpu := int64(r.GetCpuMilli())
+	kept := fsm.Amounts{Memory: r.GetMemory(), GPUs: int64(r.GetGpus()), GPUShare: int64(r.GetGpuShare())}
+	taken := fsm.Amounts{CPU: int64(h.Taken.GetCpuMilli()), Memory: max(0, h.Taken.GetMemory()), GPUs: int64(h.Taken.GetGpus())}
+	more = cpu > w.Lending.cpu || !w.Taken.FitsIn(taken) || !maps.Equal(held, w.held) ||
+		!slices.EqualFunc(h.Cards, w.cards, func(a, b *fsm.Card) bool { return slices.Equal(a.Held, b.Held) })
+	w.Lending, w.held, w.Taken, w.cards = lending{cpu, kept, h.LendingTypes}, held, taken, h.Cards
 	return more
 }
 
@@ -88,7 +93,14 @@ func (w *Worker) Offered() fsm.Amounts { return w.Capacity.Minus(w.Taken) }
 // total returns what a worker offers, and the CPUs that waiting tasks lend.
 func (w *Worker) total() fsm.Amounts { return w.Offered().Plus(fsm.Amounts{CPU: w.Lending.cpu}) }
 
-func (w *Worker) free() fsm.Amounts { return w.total().Minus(w.Used) }
+// free returns what one more task could get.
+func (w *Worker) free() fsm.Amounts {
+	free := w.total().Minus(w.Used)
+	if len(w.shares) > 0 && w.Taken.GPUs == 0 || len(w.cards) > 0 {
+		free.GPUs, free.GPUShare = w.freeCards()
+	}
+	return free
+}
 
 // usedBy returns what some of the worker's tasks need.
 func (w *Worker) usedBy(counts func(fsm.Work, pace) bool) fsm.Amounts {
@@ -165,8 +177,10 @@ func (w *Worker) score(needs fsm.Amounts) float64 {
 	if needs.Memory > 0 {
 		share = max(share, float64(used.Memory)/float64(w.Capacity.Memory))
 	}
-	if needs.GPUs == 0 && w.Capacity.GPUs > 0 {
+	if needs.MilliGPUs() == 0 && w.Capacity.GPUs > 0 {
 		share++
+	} else if w.fillsCard(needs) {
+		share -= 2 // more than load and pressure can add
 	}
 	return share + float64(w.Pressure)/512 + w.fetchCost
 }
@@ -342,6 +356,7 @@ func (w *Worker) add(queue fsm.QueueKey, p pace) {
 		return
 	}
 	w.Used = w.Used.Plus(queue.Needs)
+	w.addShares(queue.Needs, 1)
 	if w.adjust(p, queue.Group).ahead == 0 {
 		w.Slow = w.Slow.Plus(queue.Needs)
 	}
@@ -484,7 +499,7 @@ func (a *assigner) suitable(queue fsm.QueueKey, p pace, want wishes) []*Worker {
 	}
 	restarted := slices.DeleteFunc(slices.Clone(able), func(w *Worker) bool {
 		return w.Record.GetUpMs() <= want.upSinceMs || w.HasTimeLimit || !w.hasRoom(queue, p) ||
-			queue.Needs.GPUs == 0 && w.Capacity.GPUs > 0
+			queue.Needs.MilliGPUs() == 0 && w.Capacity.GPUs > 0
 	})
 	if len(restarted) == 0 {
 		return able

@@ -53,11 +53,14 @@ func heldGroups(h *fsm.Heartbeat) map[groupKey]int {
 	return held
 }
 
-// countGroups sets w.groups, and adds the processes to w.Used that only the node knows about.
+// countGroups sets w.groups, and adds the processes to w.Used that only the node knows about. It also sets
+// w.shares.
 func (w *Worker) countGroups() {
 	for work, n := range w.load {
 		if work.Group.Size > 0 {
 			w.countCalls(groupKey{work.Group, work.Needs}, w.paceOf(work.Type), n)
+		} else {
+			w.addShares(work.Needs, n)
 		}
 	}
 	for key, g := range w.groups {
@@ -65,6 +68,7 @@ func (w *Worker) countGroups() {
 		g.processes = max(needed, min(w.held[key], g.calls))
 		w.groups[key] = g
 		w.Used = w.Used.Plus(key.needs.Times(g.processes - needed))
+		w.addShares(key.needs, g.processes)
 	}
 }
 
@@ -93,6 +97,7 @@ func (w *Worker) addCall(key groupKey, p pace) {
 		return key.needs.Times(key.processesFor(after) - key.processesFor(before))
 	}
 	w.Used = w.Used.Plus(key.needs.Times(after.processes - before.processes))
+	w.addShares(key.needs, after.processes-before.processes)
 	w.Slow = w.Slow.Plus(more(before.slow, after.slow))
 	w.Lasting = w.Lasting.Plus(more(before.lasting, after.lasting))
 }
@@ -130,6 +135,7 @@ func (w *Worker) hasRoomAfter(ended fsm.Work, queue fsm.QueueKey) bool {
 	}
 	after := *w
 	after.Used = after.Used.Minus(ended.Needs)
+	after.addShares(ended.Needs, -1)
 	return after.hasRoom(queue, pace{})
 }
 
@@ -142,7 +148,7 @@ func (w *Worker) mustLeaveRoom(key groupKey, other *fsm.QueueKey, p pace) bool {
 	}
 	g := w.groups[key]
 	used := w.Used.Plus(key.needs.Times(key.processesFor(g.calls+1) - g.processes))
-	if other.Needs.FitsIn(w.total().Minus(used)) {
+	if other.Needs.FitsIn(w.total().Minus(used)) && (key.needs.GPUShare == 0 || !w.sharesAreInTheWay(other.Needs)) {
 		return false
 	}
 	return !p.brief || w.freesSoon(*other) // as in hasRoomBeside

@@ -53,7 +53,7 @@ func (l *locality) add(node uint32, files []*fsm.File) {
 
 // fetchCost returns how much the files that a worker lacks add to its score for a task, from 0 to 1.
 func (l *locality) fetchCost(w *Worker, needs fsm.Amounts, files []*fsm.File) float64 {
-	if needs.GPUs == 0 && w.Capacity.GPUs > 0 {
+	if needs.MilliGPUs() == 0 && w.Capacity.GPUs > 0 {
 		return 1 // its CPUs are for tasks that need the GPUs, whatever files it has
 	}
 	var missing, total float64

@@ -234,7 +234,7 @@ func (p *Placer) Summarize(workers []Worker, now time.Time) Summary {
 		}
 		d.MilliCPUs += float64(n) * float64(queue.Needs.CPU)
 		d.Memory += float64(n) * float64(queue.Needs.Memory)
-		d.GPUs += float64(n) * float64(queue.Needs.GPUs)
+		d.GPUs += float64(n) * float64(queue.Needs.MilliGPUs()) / wholeCard
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -121,7 +121,8 @@ func (a *assigner) hasWaited(p fsm.PendingTask, d time.Duration, clockMs int64) 
 func (a *assigner) isStarved(task fsm.PendingTask) bool {
 	p := a.paceOf(task.Type)
 	for _, w := range a.ableTo(task.Queue) {
-		onlyShortInTheWay := p.ahead > 0 && task.Queue.Needs.FitsIn(w.total().Minus(w.Slow))
+		onlyShortInTheWay := p.ahead > 0 && task.Queue.Needs.FitsIn(w.total().Minus(w.Slow)) &&
+			!w.sharesAreInTheWay(task.Queue.Needs)
 		if !w.isReservedFor(task.Queue) && (w.hasRoom(task.Queue, p) || onlyShortInTheWay) {
 			return false
 		}
@@ -214,6 +215,9 @@ func (p *Placer) withNeighbours(task *fsm.Task) (tasks []*fsm.Task) {
 // tasks.
 func (a *assigner) findDeadlock() (blocked []*Worker, ok bool) {
 	for _, w := range a.workers {
+		if w.Taken.GPUs > 0 {
+			w.cards = nil
+		}
 		w.Taken = fsm.Amounts{} // waiting for other people is no deadlock
 		lends := w.Lending.kept.Plus(fsm.Amounts{CPU: w.Lending.cpu})
 		if w.Used != (fsm.Amounts{}) && (!w.Alive || w.Used != lends) {
@@ -240,7 +244,7 @@ func (p *Placer) newestKeeper(nodes []*Worker) (newest *fsm.Task) {
 				continue
 			}
 			needs := task.Resources.Needs()
-			keepsSome := needs.Memory > 0 || needs.GPUs > 0
+			keepsSome := needs.Memory > 0 || needs.MilliGPUs() > 0
 			if keepsSome && (newest == nil || task.Order > newest.Order) {
 				newest = task
 			}

@@ -22,6 +22,9 @@ type Waiting struct {
 // Take removes as many of the tasks as fit into room, takes their needs from it, and returns their number.
 func (t *Waiting) Take(room *fsm.Amounts) (n int) {
 	for ; t.Count > 0 && t.Queue.Needs.FitsIn(*room); n++ {
+		if t.Queue.Needs.GPUShare > room.GPUShare && room.GPUs > 0 { // the rest of the last card is too small
+			room.GPUs, room.GPUShare = room.GPUs-1, wholeCard
+		}
 		t.Count, *room = t.Count-1, room.Minus(t.Queue.Needs)
 	}
 	return n
@@ -39,7 +42,7 @@ func (p *Placer) Unplaced(workers []Worker, now time.Time) []Waiting {
 	a, waiting := p.newAssigner(workers, now), p.startable()
 	slices.SortFunc(waiting, func(a, b Waiting) int {
 		x, y := a.Queue.Needs, b.Queue.Needs
-		return cmp.Or(cmp.Compare(y.GPUs, x.GPUs), cmp.Compare(y.CPU, x.CPU), cmp.Compare(y.Memory, x.Memory))
+		return cmp.Or(cmp.Compare(y.MilliGPUs(), x.MilliGPUs()), cmp.Compare(y.CPU, x.CPU), cmp.Compare(y.Memory, x.Memory))
 	})
 	for _, w := range a.workers {
 		free, inPool := w.free(), w.Record.Invited.GetPool() != ""

@@ -205,6 +205,9 @@ func (b *Builder) bottleneck() *wire.Bottleneck {
 			"raise max_workers, n_jobs or the limit, or send more calls at once.", c.atOnce, room)
 	case c.queued < notable*c.active:
 		return nil
+	case b.reserved.needs.MilliGPUs() > 0:
+		return say("cpus", "Too few GPUs, or CPUs beside them: calls waited while all workers computed for %s, so add "+
+			"nodes, or let more calls share a card with a lower gpu.", share(c.Computing))
 	case b.reserved.wastesCPU():
 		return say("cpus", "Calls waited for CPUs that were reserved but mostly unused: lower the option cpu.")
 	}
@@ -252,6 +255,8 @@ func (r *reserved) room(nodes []*fsm.Node) (tasks int) {
 		}
 		if r.needs.GPUs > 0 {
 			fit = min(fit, has.GPUs/r.needs.GPUs)
+		} else if r.needs.GPUShare > 0 {
+			fit = min(fit, has.GPUs*(1000/r.needs.GPUShare))
 		}
 		for key, value := range where {
 			if labels[key] != value {
@@ -270,7 +275,7 @@ const farMore = 4
 
 // wastesCPU is false for tasks that reserve little, and for those with a GPU, of which no more would fit anyway.
 func (r *reserved) wastesCPU() bool {
-	return max(r.cpu, r.busy) > 10 && r.cpu > farMore*r.spent && r.cpu > 0.15*r.busy && r.needs.GPUs == 0
+	return max(r.cpu, r.busy) > 10 && r.cpu > farMore*r.spent && r.cpu > 0.15*r.busy && r.needs.MilliGPUs() == 0
 }
 
 func (r *reserved) notes() []string {

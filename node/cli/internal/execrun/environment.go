@@ -22,7 +22,7 @@ func (r *run) openEnvironment(ctx context.Context) (err error) {
 		Source: r.Dir, Asked: r.Environment,
 		Config: userpython.Config{WriteClient: r.WriteClient, Forward: r.API.Forward, Say: r.Say, Bar: r.Bar},
 	})
-	if r.packages != nil && r.packages.NoGPU != "" && r.Task.GPU != nil && *r.Task.GPU > 0 {
+	if r.packages != nil && r.packages.NoGPU != "" && (r.Task.GPUShare > 0 || r.Task.GPU != nil && *r.Task.GPU > 0) {
 		r.warn(r.packages.NoGPU)
 	}
 	return err

@@ -69,7 +69,7 @@ func Counts(c wire.RunCounts) string {
 }
 
 // Used has the texts of a wire.Usage. Those about what was not measured are empty.
-type Used struct{ Phases, CPU, Memory string }
+type Used struct{ Phases, CPU, Memory, GPU string }
 
 // Usage describes what tasks have used. u can be nil.
 func Usage(u *wire.Usage) (used Used) {
@@ -86,6 +86,12 @@ func Usage(u *wire.Usage) (used Used) {
 	used.Phases = strings.Join(phases, ", ")
 	if u.CPU > 0 {
 		used.CPU = Seconds(u.CPU)
+	}
+	if u.GPU > 0 {
+		used.GPU = Seconds(u.GPU)
+	}
+	if u.GPU > 0 && u.GPUMemory > 0 {
+		used.GPU += fmt.Sprintf(", cards %.0f %% busy, with at most %s in use", 100*u.GPUBusy/u.GPU, config.RoundSize(u.GPUMemory))
 	}
 	if u.PeakMemory > 0 {
 		used.Memory = config.RoundSize(u.PeakMemory)

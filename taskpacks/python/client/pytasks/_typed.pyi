@@ -70,7 +70,7 @@ class Remote(Generic[R]):
         where: Mapping[str, str] = ...,
         cpu: Union[float, str] = ...,
         memory: Union[int, str] = ...,
-        gpu: int = ...,
+        gpu: float = ...,
         limit: Mapping[str, Any] = ...,
         release: str = ...,
         on_abort: str = ...,
@@ -129,7 +129,7 @@ def task(
     secrets: Sequence[str] = (),
     cpu: Union[float, str] = ...,
     memory: Union[int, str] = ...,
-    gpu: int = ...,
+    gpu: float = ...,
     where: Mapping[str, str] = ...,
     retry_on: Union[Failure, Sequence[Failure]] = ...,
     expires: Time = ...,
@@ -156,7 +156,8 @@ def task(
         Example: ["API_KEY"].
     cpu: How many CPUs the task needs. Example: 0.5.
     memory: How much memory the task needs. Example: "256MiB".
-    gpu: How many GPUs the task needs. Example: 1.
+    gpu: How many GPUs the task needs: a whole number, or a share of one, such as 0.25. Example:
+        1.
     where: Run the task only on a node with these labels. It waits until there is one. Example:
         {"zone":"eu"}.
     retry_on: Retry only after these failures: exceptions, such as ConnectionError, which

@@ -62,6 +62,6 @@ export function totals(nodes) {
   return h("div", { class: "totals" }, [["CPU", "cpu", whole], ["Memory", "memory", bytes], ["GPU", "gpu", whole]]
     .map(([name, field, format]) => {
       const all = sum((n) => n.resources[field]);
-      return all > 0 && meter(name, sum((n) => Math.min(n.used[field], n.resources[field])), all, format);
+      return all > 0 && meter(name, sum((n) => Math.min(n.used[field + "_exact"] ?? n.used[field], n.resources[field])), all, format);
     }));
 }

@@ -1,7 +1,7 @@
 // Parts that several pages use. Each function returns a description for render, see dom.js.
 
 import { h, render } from "./dom.js";
-import { ago, bytes, date, sentence, short } from "./format.js";
+import { ago, bytes, date, duration, sentence, short } from "./format.js";
 
 const statusWords = {
   SCHEDULED: "Scheduled", PENDING: "Waiting", STARTED: "Running", RETRY: "Retrying", SUCCESS: "Succeeded", FAILURE: "Failed",
@@ -61,12 +61,19 @@ export function field(label, control, hint, problem) {
 // nothing on phones, where the keyboard would cover the page.
 export const focusWithKeyboard = (input) => queueMicrotask(() => matchMedia("(pointer: coarse)").matches || input.focus());
 
+// gpuFacts returns the facts about the GPUs of a task or a run. Without nvidia-smi, only the time is known.
+export const gpuFacts = ({ gpu_seconds: held, gpu_busy_seconds: busy = 0, peak_gpu_memory: memory }) => [
+  ["GPU time", held && [duration(Number(held)), (busy || memory) && `, cards ${Math.round(100 * busy / held)} % busy`]],
+  ["Peak memory of a GPU", memory && bytes(memory)],
+];
+
 // meters show how much of a node its tasks use, and how busy the whole machine is.
 export const meters = (node) => [
   h("p", { class: "meter" }, "Used by tasks"),
   meter("CPU", node.used.cpu, node.resources.cpu, short),
   meter("Memory", node.used.memory, node.resources.memory, bytes),
-  node.resources.gpu > 0 && meter("GPU", node.used.gpu, node.resources.gpu, short),
+  node.resources.gpu > 0 && meter("GPU", node.used.gpu_exact ?? node.used.gpu, node.resources.gpu, short),
+  node.taken?.gpu > 0 && h("p", { class: "meter" }, h("span", {}, "GPUs that others use"), h("span", {}, String(node.taken.gpu))),
   node.status === "alive" && h("p", { class: "meter", title: "With all programs, not only tasks" },
     h("span", {}, "Whole machine"),
     h("span", {}, `${Math.round(100 * node.load)} % busy`, node.free_memory && `, ${bytes(node.free_memory)} of memory free`)),

@@ -10,7 +10,7 @@ import { print } from "../lib/json.js";
 import { mergeAlike } from "../lib/manynodes.js";
 import { phases, phaseTimes, runAddress } from "../lib/runs.js";
 import {
-  actionButton, badge, card, confirm, copyButton, errorNotice, facts, isFinished, notice, say, signInTo, withCode,
+  actionButton, badge, card, confirm, copyButton, errorNotice, facts, gpuFacts, isFinished, notice, say, signInTo, withCode,
 } from "../lib/ui.js";
 import { copyValue, filesOf } from "../lib/value.js";
 import { items, log } from "./task/output.js";
@@ -234,9 +234,10 @@ function usage(used) {
     h("div", { class: "phases" }, phases.map((name) =>
       h("span", { class: "phase-" + name, style: { width: 100 * seconds[name] / all + "%" } }))),
     phaseTimes(seconds),
-    (used.cpu_seconds || used.peak_memory) && facts(
+    (used.cpu_seconds || used.peak_memory || used.gpu_seconds) && facts(
       ["CPU time", used.cpu_seconds && duration(Number(used.cpu_seconds))],
-      ["Peak memory", used.peak_memory && bytes(used.peak_memory)]));
+      ["Peak memory", used.peak_memory && bytes(used.peak_memory)],
+      ...gpuFacts(used)));
 }
 
 function callArguments({ args, defaults }) {
@@ -274,7 +275,7 @@ function details({ page, task, pack: release }) {
   const { retry } = task;
   const pack = task.type.split(".")[0];
   const isScript = task.release?.startsWith("script+");
-  const needs = [plural(Number(task.cpu ?? 1), "CPU"), task.memory && bytes(task.memory), task.gpu && plural(task.gpu, "GPU")];
+  const needs = [plural(Number(task.cpu ?? 1), "CPU"), task.memory && bytes(task.memory), task.gpu && plural(Number(task.gpu_exact ?? task.gpu), "GPU")];
   const filter = (name, value) => h("a", { key: value, href: "#tasks" + queryText({ [name]: value }) }, value);
   return card("Details", { actions: deleteButton(page, task) }, facts(
     ["Id", [h("code", {}, task.id), " ", copyButton(task.id, "Copy id")]],

@@ -47,7 +47,8 @@ def task(
         Example: ["API_KEY"].
     cpu: How many CPUs the task needs. Example: 0.5.
     memory: How much memory the task needs. Example: "256MiB".
-    gpu: How many GPUs the task needs. Example: 1.
+    gpu: How many GPUs the task needs: a whole number, or a share of one, such as 0.25. Example:
+        1.
     where: Run the task only on a node with these labels. It waits until there is one. Example:
         {"zone":"eu"}.
     retry_on: Retry only after these failures: exceptions, such as ConnectionError, which
@@ -97,7 +98,7 @@ def task(
         "secrets": ("list", secrets),
         "cpu": ("cpu", cpu),
         "memory": ("size", memory),
-        "gpu": ("int", gpu, 0, 1000),
+        "gpu": ("gpu", gpu),
         "where": ("labels", where),
         "retry_on": ("failures", retry_on),
         "expires": ("moment", expires),

@@ -87,6 +87,8 @@ class Task:
     def spec(self):
         """Returns the options that the node needs to know, as JSON values."""
         spec = dict(self._spec)
+        if spec.get("gpu", 0) % 1:
+            spec.update(gpu=1, gpu_share=spec["gpu"])
         if isinstance(spec.get("on_abort"), Task):  # only the node's runner knows its type
             spec["on_abort"] = spec["on_abort"].type or spec["on_abort"].fn.__name__
         return spec
@@ -200,6 +202,12 @@ def cpus(cpu):
     return value
 
 
+def gpus(gpu):
+    from .._base.forms import parse_gpu
+
+    return parse_gpu(gpu)
+
+
 def is_true(value):
     """Converts the option protected. A text that is no boolean protects the task, which is the safe side."""
     if not value or not isinstance(value, str):
@@ -274,6 +282,7 @@ READERS = {  # by the name of an option, or else by its kind
     "cpu": cpus,
     "duration": nanoseconds,
     "failures": failures,
+    "gpu": gpus,
     "int": checked(lambda n: type(n) is int, "a whole number"),
     "labels": checked(is_labels, 'a dict of at most 8 labels, such as {"zone": "eu"}'),
     "limit": checked(is_limit, 'a dict such as {"key": "mail", "running": 3, "rate": "10/m"}', dict),

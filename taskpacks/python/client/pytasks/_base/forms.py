@@ -131,6 +131,14 @@ def parse_cpu(value: object) -> float:
     return cpus
 
 
+def parse_gpu(value: object) -> float:
+    """Returns a whole number of GPUs as an int, and a share of one as a float."""
+    gpus = as_number(value)
+    if gpus is None or not (0.001 <= gpus < 1 or 0 <= gpus <= 1000 and gpus % 1 == 0):
+        raise ValueError("use a whole number from 0 to 1000, or a share of one GPU, such as 0.25")
+    return gpus if gpus % 1 else int(gpus)
+
+
 def parse_time(value: object) -> float:
     """Returns the seconds since 1970 of a number, a datetime, a date, or a text such as "2030-01-02 15:04:05+01:00".
     Without an offset, it is the local time of this machine."""

@@ -12,8 +12,8 @@ import unicodedata
 from typing import Any, Callable, Container, Mapping, Sequence
 
 from .._base.errors import REASONS, failure_names
-from .._base.forms import as_number, parse_bool, parse_cpu, parse_duration, parse_moment, parse_size
-from .._base.option_table import KINDS, PATHS
+from .._base.forms import as_number, parse_bool, parse_cpu, parse_duration, parse_gpu, parse_moment, parse_size
+from .._base.option_table import KINDS, PATHS, RANGES
 from .._folder import option as folder_option
 from .._values.failures import InvalidCall
 from .future import TaskFuture
@@ -80,6 +80,18 @@ def read(given: Mapping[str, Any], unusable: Container[str] = (), others: Sequen
     if start is not None:
         is_time, seconds = start
         options["eta" if is_time else "delay"] = seconds
+    return options
+
+
+def check_ranges(options: dict[str, Any]) -> dict[str, Any]:
+    """Refuses numbers in a result of read that the cluster would refuse. A pool uses them before it sends a call."""
+    for name, (_, least, most) in {**RANGES, "cpu": ("", 0.001, 1_000_000), "memory": ("", 0, 1 << 50)}.items():
+        option, _, field = name.partition(".")
+        number = as_number(options.get(option, {}).get(field) if field else options.get(option))
+        if number is not None and not least <= number <= most:
+            raise InvalidOption("the option %s: use %s to %s, not %g" % (name, least, most, number), "invalid_task")
+    if not isinstance(options.get("where", {}), Mapping):
+        raise InvalidOption('the option where: use a dict of labels, such as {"zone": "eu"}', "invalid_task")
     return options
 
 
@@ -217,6 +229,7 @@ KIND_CONVERTERS: dict[str, Callable[[Any], Any]] = {
     "cpu": parse_cpu,
     "duration": parse_duration,
     "failures": read_retry_on,
+    "gpu": parse_gpu,
     "list": lambda items: [items] if isinstance(items, str) else items,
     "moment": read_moment,
     "size": parse_size,

@@ -50,8 +50,8 @@ def room(node: Dict[str, Any], options: Mapping[str, Any]) -> int:
     if any(labels.get(key) != value for key, value in (options.get("where") or {}).items()):
         return 0
     fits = [node["slots"] / (options.get("cpu") or 1)]
-    if options.get("gpu"):
-        fits.append(has.get("gpu", 0) / int(options["gpu"]))
+    if gpu := options.get("gpu"):  # a share lies on one card, and the node rounds it down to thousandths
+        fits.append(has.get("gpu", 0) * (1 / gpu if gpu >= 1 else 1000 // int(1000 * gpu + 1e-6)))
     if options.get("memory") and has.get("memory"):
         fits.append(has["memory"] / options["memory"])
     return int(min(fits) + 1e-9)

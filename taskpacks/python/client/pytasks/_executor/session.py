@@ -14,7 +14,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, List, Mapping, Named
 from .._api.cluster import cluster
 from .._base import runtime
 from .._calls import cancel
-from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, read
+from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, check_ranges, read
 from .._calls.submitter import is_too_large
 from .._engine import events
 from .._engine.calls import MAX_FILES, Call, Cost
@@ -112,7 +112,7 @@ class Session:
         for name, value in options.items():
             if name in REFUSED and value is not None:
                 raise TypeError("the option %s cannot be used here: %s" % (name, REFUSED[name]))
-        given = read(options, unusable=REFUSED, others=["environment"])
+        given = check_ranges(read(options, unusable=REFUSED, others=["environment"]))
         self.runs, self.owns_run = runs or RunChoice(given.get("run")), runs is None
         given.pop("run", None)
         folder = given.pop("folder", None)

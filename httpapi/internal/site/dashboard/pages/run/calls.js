@@ -101,5 +101,5 @@ function pythonValue(value, files = []) {
 
 function pythonOption({ key, kind }, chosen) {
   if (kind === "age" && ["true", "false"].includes(chosen)) return `${key}=${pythonValue(chosen === "true")}`;
-  return `${key}=${pythonValue(["int", "cpu", "labels", "limit"].includes(kind) ? valueOf(kind, chosen) : chosen)}`;
+  return `${key}=${pythonValue(["int", "cpu", "gpu", "labels", "limit"].includes(kind) ? valueOf(kind, chosen) : chosen)}`;
 }

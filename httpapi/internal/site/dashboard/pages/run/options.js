@@ -12,7 +12,7 @@ const moment = (length, time) => seconds(length) || (new Date(time) > Date.now()
 
 // textOf writes the value of an option in a task as the user would.
 function textOf({ name, key, path, kind, usual }, task, type) {
-  const value = path.split(".").reduce((object, part) => object?.[part], task);
+  const value = kind === "gpu" ? task.gpu_exact ?? task.gpu : path.split(".").reduce((object, part) => object?.[part], task);
   if (kind === "moment") return moment(value, task[name + "_at"]);
   const isUsual = usual !== undefined && value === (type[key] ?? usual);
   if (value === undefined || isUsual || name === "id") return ""; // the earlier task keeps its id

@@ -57,8 +57,8 @@ export const options = [
     label: "Memory", hint: "such as 4GB",
   },
   {
-    name: "gpu", key: "gpu", path: "gpu", kind: "int", usual: 0,
-    label: "GPUs", hint: "a whole number",
+    name: "gpu", key: "gpu", path: "gpu", kind: "gpu", usual: 0,
+    label: "GPUs", hint: "such as 1 or 0.25",
   },
   {
     name: "eta", key: "eta", path: "eta", kind: "time",

@@ -6,7 +6,7 @@ import { h } from "../../lib/dom.js";
 import { bytes, count, duration, plural, sentence, short } from "../../lib/format.js";
 import { doneInWords, progressBar, runAddress, runBadge } from "../../lib/runs.js";
 import { argsInWords } from "../../lib/tasklist.js";
-import { actionButton, card, confirm, facts, notice, say, signInTo, time, withCode } from "../../lib/ui.js";
+import { actionButton, card, confirm, facts, gpuFacts, notice, say, signInTo, time, withCode } from "../../lib/ui.js";
 import { loadFiles, program } from "./program.js";
 import "./timeline.js";
 
@@ -129,6 +129,7 @@ function progress(run) {
       ["Deleted early", run.deleted_early && `${count(run.deleted_early)} of its tasks, to make room`],
       ["CPU time", usage.cpu_seconds && duration(usage.cpu_seconds)],
       ["Peak memory of a task", usage.peak_memory && bytes(usage.peak_memory)],
+      ...gpuFacts(usage),
       ["Subtasks", countsOf(subtasks).map((name) => `${count(subtasks[name])} ${name}`).join(", ")],
       ["Task types", run.types.join(", ")]));
 }

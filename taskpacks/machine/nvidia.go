@@ -1,0 +1,90 @@
+package machine
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Card is a sample of one GPU. What nvidia-smi does not know is zero.
+type Card struct {
+	Name        string  // as in CUDA_VISIBLE_DEVICES
+	Busy        float64 // the share of the time in which it has computed, from 0 to 1
+	Memory      int64   // bytes in use
+	TotalMemory int64
+	PIDs        []int // of the processes that compute on it; in a container, they may be those of the host
+
+	// ReadCards leaves these to its caller.
+	Taken bool  // other people use it
+	Own   int64 // the thousandths of it that the node's processes have, idle or not
+}
+
+var noGPU = regexp.MustCompile(`(?i)no CUDA GPUs|no CUDA-capable device|no NVIDIA driver|cudaErrorNoDevice|` +
+	`CUDA_ERROR_NO_DEVICE|cuda\.is_available\(\) is False|/dev/nvidia|cudaGetDeviceCount|` +
+	`CUDA driver initialization failed|cudaErrorInsufficientDriver|initialize backend 'cuda'`)
+
+// LacksGPU reports whether a text has what CUDA and the libraries that use it say if they find no GPU.
+func LacksGPU(text string) bool { return noGPU.MatchString(text) }
+
+// gpuServices are programs that stay on a card without working there. nvidia-smi leaves out those that only draw, but
+// desktops also use CUDA to encode video.
+var gpuServices = []string{
+	"nvidia-cuda-mps-server", "nvidia-persistenced", "Xorg", "Xwayland", "gnome-shell", "gnome-remote-desktop-daemon",
+}
+
+// ReadCards asks nvidia-smi about the GPUs with these names: its own numbers, or the beginnings of UUIDs. It knows
+// nothing about instances of MIG. If the driver hangs, ReadCards may not even return when ctx ends.
+func ReadCards(ctx context.Context, names []string) ([]Card, error) {
+	gpus, err := querySMI(ctx, "gpu", "index", "uuid", "utilization.gpu", "memory.used", "memory.total")
+	if err != nil {
+		return nil, err
+	}
+	apps, err := querySMI(ctx, "compute-apps", "gpu_uuid", "pid", "process_name")
+	if err != nil {
+		return nil, err
+	}
+	number := func(text string) int64 { // 0 for "[N/A]", "[Not Supported]" and the like
+		n, _ := strconv.ParseInt(text, 10, 64)
+		return n
+	}
+	cards := make([]Card, len(names))
+	for i, name := range names {
+		cards[i].Name = name
+		at := slices.IndexFunc(gpus, func(gpu []string) bool { return gpu[0] == name || strings.HasPrefix(gpu[1], name) })
+		if at < 0 {
+			continue
+		}
+		gpu, c := gpus[at], &cards[i]
+		c.Busy, c.Memory, c.TotalMemory = float64(number(gpu[2]))/100, number(gpu[3])<<20, number(gpu[4])<<20
+		for _, app := range apps {
+			if pid := number(app[1]); app[0] == gpu[1] && pid > 0 && !slices.Contains(gpuServices, filepath.Base(app[2])) {
+				c.PIDs = append(c.PIDs, int(pid))
+			}
+		}
+	}
+	return cards, nil
+}
+
+// querySMI returns the rows that have all fields. nvidia-smi quotes nothing, so only the last field may contain commas.
+func querySMI(ctx context.Context, subject string, fields ...string) (rows [][]string, err error) {
+	program := "nvidia-smi"
+	if _, err := exec.LookPath(program); err != nil && exists("/", wslSMI) {
+		program = "/" + wslSMI
+	}
+	query := "--query-" + subject + "=" + strings.Join(fields, ",")
+	out, err := exec.CommandContext(ctx, program, query, "--format=csv,noheader,nounits").Output()
+	if err != nil {
+		return nil, fmt.Errorf("run nvidia-smi: %w %.200q", err, out) // it prints its errors to standard output
+	}
+	for line := range strings.Lines(string(out)) {
+		if row := strings.SplitN(strings.TrimSpace(line), ", ", len(fields)); len(row) == len(fields) {
+			rows = append(rows, row)
+		}
+	}
+	return rows, nil
+}

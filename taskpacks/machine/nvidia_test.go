@@ -1,0 +1,44 @@
+package machine
+
+import (
+	"os"
+	"path/filepath"
+	"reflect"
+	"strings"
+	"testing"
+)
+
+func mockSMI(t *testing.T, script string) {
+	dir := t.TempDir()
+	if err := os.WriteFile(filepath.Join(dir, "nvidia-smi"), []byte("#!/bin/sh\n"+script), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", dir)
+}
+
+func TestReadCards(t *testing.T) {
+	mockSMI(t, `case $1 in
+--query-gpu=index,uuid,utilization.gpu,memory.used,memory.total) echo '0, GPU-11aa, 35, 2048, 8192
+1, GPU-22bb, [N/A], [Insufficient Permissions], [Not Supported]
+2, GPU-33cc, 0, 1, 8192
+WARNING: infoROM is corrupted at gpu 0000:3B:00.0';;
+--query-compute-apps=gpu_uuid,pid,process_name) echo 'GPU-11aa, 70, /home/a, b/python
+GPU-11aa, 71, nvidia-cuda-mps-server
+GPU-22bb, 72, [Not Found]
+GPU-33cc, [N/A], [N/A]
+GPU-33cc, 73, /usr/lib/xorg/Xorg';;
+esac`)
+	got, err := ReadCards(t.Context(), []string{"2", "GPU-11", "1", "MIG-44dd", "7"})
+	want := []Card{
+		{Name: "2", Memory: 1 << 20, TotalMemory: 8 << 30},
+		{Name: "GPU-11", Busy: 0.35, Memory: 2 << 30, TotalMemory: 8 << 30, PIDs: []int{70}},
+		{Name: "1", PIDs: []int{72}}, {Name: "MIG-44dd"}, {Name: "7"},
+	}
+	if err != nil || !reflect.DeepEqual(got, want) {
+		t.Errorf("got %+v, %v, want %+v", got, err, want)
+	}
+	mockSMI(t, "echo 'Failed to initialize NVML: Driver/library version mismatch'; exit 18")
+	if _, err := ReadCards(t.Context(), []string{"0"}); err == nil || !strings.Contains(err.Error(), "version mismatch") {
+		t.Errorf("got %v, want what nvidia-smi has said", err)
+	}
+}

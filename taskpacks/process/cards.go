@@ -1,0 +1,174 @@
+package process
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"maps"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+
+	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/machine"
+)
+
+const (
+	// cardsEvery is the pause between two samples of the GPUs.
+	cardsEvery = 2 * time.Second
+	// cardsTimeout is how long nvidia-smi may take for one. Without the persistence daemon, it needs seconds.
+	cardsTimeout = 20 * time.Second
+	// unlisted stands for processes that nvidia-smi does not list, as in some containers.
+	unlisted = -1
+)
+
+// WatchGPUs reports samples of the GPUs with these names until ctx ends, and ends the idle workers on those that other
+// people use. While nvidia-smi fails or hangs, the samples have only the names, so that tasks do not wait forever.
+func (h *Host) WatchGPUs(ctx context.Context, names []string, report func([]machine.Card)) {
+	users := cardUsers{dir: h.cfg.Dir}
+	send := func(cards []machine.Card) {
+		for _, g := range h.gpuGroups() {
+			for i := range cards {
+				cards[i].Own += int64(g.cards.sizeOn(cards[i].Name))
+			}
+		}
+		report(cards)
+	}
+	for failures := 0; ctx.Err() == nil; {
+		fail := func(err error) {
+			if failures++; failures == 1 {
+				h.log.Warn("cannot tell whether other people use the GPUs", "err", err)
+			}
+			if failures == 1 && users.known != nil && !errors.Is(err, context.DeadlineExceeded) {
+				return // one failure does not hand out their cards
+			}
+			cards := make([]machine.Card, len(names))
+			for i, name := range names {
+				cards[i].Name = name
+			}
+			send(cards)
+		}
+		before := h.gpuGroups()
+		if cards, err := readCards(ctx, names, cardsTimeout, fail); err == nil {
+			failures = 0
+			users.judge(cards, append(before, h.gpuGroups()...))
+			send(cards)
+			h.removeIdle(func(w *worker) bool {
+				return slices.ContainsFunc(cards, func(c machine.Card) bool { return c.Taken && w.group.cards.sizeOn(c.Name) > 0 })
+			})
+		}
+		select {
+		case <-time.After(cardsEvery):
+		case <-ctx.Done():
+		}
+	}
+}
+
+// readCards calls fail when there is no sample in time. A process that hangs in the driver cannot be killed, so it
+// then still waits for that one, unless ctx ends.
+func readCards(ctx context.Context, names []string, timeout time.Duration, fail func(error)) ([]machine.Card, error) {
+	limited, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	var cards []machine.Card
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		cards, err = machine.ReadCards(limited, names)
+		done <- err
+	}()
+	var err error
+	select {
+	case err = <-done:
+		if err == nil {
+			return cards, nil
+		}
+		done <- err
+	case <-limited.Done():
+		err = limited.Err()
+	}
+	if ctx.Err() == nil {
+		fail(err)
+	}
+	select {
+	case <-done:
+	case <-ctx.Done():
+	}
+	return nil, err
+}
+
+// gpuGroups returns the groups that have GPUs.
+func (h *Host) gpuGroups() []*group {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.DeleteFunc(slices.Collect(maps.Keys(h.groups)), func(g *group) bool { return g.cards.gpus == "" })
+}
+
+// cardUsers remembers whose the processes in the last sample were.
+type cardUsers struct {
+	dir   string // Config.Dir
+	known map[cardUser]verdict
+	// ownPIDs means that nvidia-smi has listed one of our processes, so it uses the same ids as we do.
+	ownPIDs bool
+}
+
+type cardUser struct {
+	card string
+	pid  int
+}
+
+type verdict int
+
+const (
+	unclear verdict = iota
+	ours
+	suspect // it may be one of ours that has just ended
+	theirs
+)
+
+// judge sets Taken. groups are those that existed before or after the sample.
+//
+// A process that we cannot see has ended, is hidden by hidepid, or has an id of our container's host. In the last case it
+// may be ours. So it counts only if we have nothing on its card, or if the ids are known to be the same.
+func (u *cardUsers) judge(cards []machine.Card, groups []*group) {
+	known := map[cardUser]verdict{}
+	for i, c := range cards {
+		isVacant := !slices.ContainsFunc(groups, func(g *group) bool { return g.cards.sizeOn(c.Name) > 0 })
+		pids := c.PIDs
+		if len(pids) == 0 && isVacant && c.Memory > c.TotalMemory/2 { // more than a desktop takes
+			pids = []int{unlisted}
+		}
+		for _, pid := range pids {
+			v := u.known[cardUser{c.Name, pid}]
+			switch {
+			case v == ours || v == theirs:
+			case u.isOurs(pid, groups):
+				v, u.ownPIDs = ours, true
+			case procfs.Parent("/proc", pid) > 0 && !procfs.IsZombie(pid):
+				v = theirs
+			case !isVacant && !u.ownPIDs:
+				v = unclear
+			case v == suspect || u.known == nil && isVacant:
+				v = theirs
+			default:
+				v = suspect
+			}
+			known[cardUser{c.Name, pid}], cards[i].Taken = v, cards[i].Taken || v == theirs
+		}
+	}
+	u.known = known
+}
+
+// isOurs reports whether a process is the node, or descends from it or from one of the groups.
+func (u *cardUsers) isOurs(pid int, groups []*group) bool {
+	if bytes.Contains(procfs.Read(pid, "environ"), []byte("="+u.dir+"/")) { // a daemon still has the HOME of its task
+		return true
+	}
+	for ; pid > 0; pid = procfs.Parent("/proc", pid) {
+		leader, _ := syscall.Getpgid(pid) // it stays when the parent ends
+		if pid == os.Getpid() || slices.ContainsFunc(groups, func(g *group) bool { return g.pid == pid || g.pid == leader }) {
+			return true
+		}
+	}
+	return false
+}

@@ -1,0 +1,117 @@
+package process
+
+import (
+	"context"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"runtime"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/machine"
+)
+
+// TestSharesKeepWorkers checks that idle workers end only as far as a new one needs their card.
+func TestSharesKeepWorkers(t *testing.T) {
+	h := newHost(t, Config{})
+	pools := map[string]*Pool{}
+	run := func(name string, share float64) int {
+		t.Helper()
+		if pools[name] == nil {
+			pools[name] = h.NewPool(testProgram(t, "worker"))
+		}
+		ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1, GPUs: []string{"0"}, GPUShare: share})
+		result, err := pools[name].Call(ctx, Request{Task: "pid"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		pid, _ := strconv.Atoi(string(result))
+		return pid
+	}
+	a, b, c := run("a", 0.25), run("b", 0.25), run("c", 0.5)
+	if run("a", 0.25) != a {
+		t.Error("a worker has ended although all fit")
+	}
+	busy, _ := pools["c"].take(kindOf(taskpacks.WithCall(t.Context(),
+		taskpacks.Call{CPU: 1, GPUs: []string{"0"}, GPUShare: 0.5}), "", &Request{}))
+	run("d", 0.25)
+	pools["c"].put(busy)
+	for pid, want := range map[int]error{a: nil, b: syscall.ESRCH, c: nil} {
+		if err := syscall.Kill(pid, 0); err != want {
+			t.Errorf("process %d of %d, %d and %d: got %v, want %v", pid, a, b, c, err, want)
+		}
+	}
+}
+
+func TestWhoUsesACard(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("needs Linux")
+	}
+	// A daemon of a task has left its group, and its parent has ended.
+	dir := t.TempDir()
+	daemonize := exec.Command("setsid", "sh", "-c", "sleep 60 >/dev/null 2>&1 & echo $!")
+	daemonize.Env = append(os.Environ(), "HOME="+dir+"/1")
+	out, err := daemonize.Output()
+	if err != nil {
+		t.Fatal(err)
+	}
+	daemon, _ := strconv.Atoi(strings.TrimSpace(string(out)))
+	defer syscall.Kill(daemon, syscall.SIGKILL)
+	const hidden = 1 << 23 // above all ids of Linux
+	worker := []*group{{pid: hidden + 1, cards: resources{gpus: "0"}}}
+	type sample struct {
+		pids   []int
+		memory int64
+		groups []*group
+		taken  bool
+	}
+	for name, samples := range map[string][]sample{
+		"a colleague":               {{}, {pids: []int{os.Getppid()}, groups: worker, taken: true}, {}},
+		"our worker and a daemon":   {{pids: []int{worker[0].pid, daemon, os.Getpid()}, groups: worker}},
+		"our worker, while it ends": {{pids: []int{worker[0].pid}, groups: worker}, {pids: []int{worker[0].pid}}, {pids: []int{worker[0].pid}}},
+		"a command that has ended":  {{}, {pids: []int{hidden}}, {}},
+		"hidden from the start":     {{pids: []int{hidden}, taken: true}, {pids: []int{hidden}, groups: worker, taken: true}},
+		"hidden beside our worker":  {{pids: []int{worker[0].pid, hidden}, groups: worker}, {pids: []int{hidden}, groups: worker, taken: true}},
+		"ids of the host":           {{pids: []int{hidden}, groups: worker}, {pids: []int{hidden}, groups: worker}, {pids: []int{hidden}}, {pids: []int{hidden}, taken: true}},
+		"no list, only memory":      {{memory: 30}, {memory: 90, groups: worker}, {memory: 90}, {memory: 90, taken: true}, {memory: 30}},
+	} {
+		users := cardUsers{dir: dir}
+		for i, s := range samples {
+			cards := []machine.Card{{Name: "0", PIDs: s.pids, Memory: s.memory, TotalMemory: 100}}
+			if users.judge(cards, s.groups); cards[0].Taken != s.taken {
+				t.Errorf("%s, sample %d: taken is %v, want %v", name, i, cards[0].Taken, s.taken)
+			}
+		}
+	}
+}
+
+// TestBrokenSMI checks that the cards are given out while nvidia-smi is missing, fails or hangs.
+func TestBrokenSMI(t *testing.T) {
+	dir := t.TempDir()
+	sleep, _ := exec.LookPath("sleep")
+	t.Setenv("PATH", dir)
+	for _, script := range []string{"", "exit 9", "exec " + sleep + " 600"} {
+		if script != "" {
+			if err := os.WriteFile(filepath.Join(dir, "nvidia-smi"), []byte("#!/bin/sh\n"+script), 0o755); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var reported error
+		_, err := readCards(t.Context(), []string{"0"}, 100*time.Millisecond, func(err error) { reported = err })
+		if err == nil || reported != err {
+			t.Errorf("%q: got %v, and %v was reported; want the same error", script, err, reported)
+		}
+	}
+	t.Setenv("PATH", "")
+	ctx, cancel := context.WithCancel(t.Context())
+	newHost(t, Config{}).WatchGPUs(ctx, []string{"3"}, func(cards []machine.Card) {
+		if cancel(); len(cards) != 1 || cards[0].Name != "3" || cards[0].Taken {
+			t.Errorf("got %+v, want a free card", cards)
+		}
+	})
+}
