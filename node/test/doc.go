@@ -26,6 +26,7 @@
 //	up         pytasks up and down, with OpenSSH; needs root
 //	laptop     remembered clusters, logins of colleagues, and clients that have only SSH
 //	ondemand   pools of machines
+//	gpus       shares of GPUs, cards that other people use, and libraries that look for CUDA
 //	checkpoints  tasks that continue after kills, drains and restarts
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery
 //	security   users, tokens, secrets, certificates, attacks from outside

@@ -7,6 +7,8 @@ import (
 	"os"
 	"regexp"
 	"strings"
+
+	"pytasks/taskpacks/machine"
 )
 
 // This file explains why an installer or an import has failed.
@@ -88,13 +90,9 @@ func libraryHint(message string) string {
 	return ""
 }
 
-// noGPU matches what CUDA and the libraries that use it say if they find no GPU.
-var noGPU = regexp.MustCompile(`(?i)no CUDA GPUs|no CUDA-capable device|no NVIDIA driver|cudaErrorNoDevice|` +
-	`CUDA_ERROR_NO_DEVICE|cuda\.is_available\(\) is False|/dev/nvidia`)
-
 // gpuHint is like libraryHint for an import that needs a GPU.
 func gpuHint(message string) string {
-	if !noGPU.MatchString(message) {
+	if !machine.LacksGPU(message) {
 		return ""
 	}
 	return "nodes import a pack without GPUs to find its tasks: use the GPU only inside a task with gpu=1, for " +

@@ -73,6 +73,10 @@ def main(pack, worker):
     keep_truncate_working()
     worker.install()
     mode = sys.argv[1]
+    if mode == "serve" and os.environ.pop("_PYTASKS_GPUS_ELSEWHERE", ""):
+        from _pytasks_runner.checks import cuda
+
+        cuda.install(pack)
     if mode == "describe" or mode == "serve" and not pack.script:  # the worker of a script has a Watcher
         DenialWatcher(pack)
     if mode in ("serve", "debug"):

@@ -21,6 +21,7 @@ import (
 	"pytasks/node/client"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/command"
+	"pytasks/taskpacks/machine"
 )
 
 // Exit statuses.
@@ -153,6 +154,9 @@ func (r *run) hint(ctx context.Context, j *job, errorOutput string) {
 				r.warn(fmt.Sprintf("command %d did not find %s: %s", j.number, cmdline.Quote(name), why))
 			}
 		}
+	}
+	if j.task.GPU == 0 && machine.LacksGPU(errorOutput) {
+		r.warn("the command found no GPU; ask for one with --gpu 1, or for a share of one with --gpu 0.25")
 	}
 	if j.task.Error == nil {
 		return

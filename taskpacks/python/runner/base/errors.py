@@ -13,6 +13,7 @@ from . import modules
 FOLDER = os.path.dirname(os.path.dirname(os.path.dirname(__file__))) + os.sep  # has this package and pytasks
 MAX_TEXT = 8 << 10  # for messages and tracebacks, in characters: every node stores them with the task
 observers: list = []  # functions that get each exception and its description, while its frames still exist
+gpu_warnings: list = []  # for the callers of this worker; see checks/cuda.py
 
 
 class PackError(Exception):
@@ -62,6 +63,8 @@ def describe_error(pack, err, whose):
         elif isinstance(err, OSError) and pack.script:
             watcher = getattr(getattr(runtime.runtime, "process", None), "watcher", None)
             message += watcher.lookups.hint_for(message) if watcher and watcher.lookups else ""
+        if pack.is_loaded and lacks_gpu(message):
+            message += ". The task has no GPU: " + ASK_FOR_GPU
         variable = missing_variable(err)
         if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
             is_application = hasattr(pack, "options")  # its tasks get all of its variables
@@ -80,6 +83,9 @@ def describe_error(pack, err, whose):
         text += missing_file_note(err, pack.modules.roots, "" if has_folder else pack.script)
     if pack.is_loaded:  # the code has swallowed these errors, so they may or may not be the cause
         text += "".join(sentence + ".\n" for sentence in denied)
+        is_pool = getattr(getattr(runtime.runtime, "process", None), "keeps_changes", False)
+        if not is_pool and ASK_FOR_GPU not in message:  # an error of a @task has no warnings
+            text += "".join("pytasks: %s.\n" % warning for warning in gpu_warnings)
     elif denied:
         message = ". ".join([message.rstrip("."), *denied])
     described = {
@@ -99,6 +105,11 @@ def describe_error(pack, err, whose):
     for observe in observers:
         observe(err, described)
     return described
+
+
+def lacks_gpu(message):
+    """Reports whether an error says that CUDA has found no GPU, and the task has none. See also machine.LacksGPU."""
+    return not os.environ.get("CUDA_VISIBLE_DEVICES") and any(words in message.lower() for words in NO_GPU)
 
 
 def is_around(pack, path):
@@ -121,6 +132,12 @@ def classes_of(err):
     return names[:20]
 
 
+NO_GPU = (
+    "no cuda gpus", "no cuda-capable device", "no nvidia driver", "cudaerrornodevice", "cuda_error_no_device",
+    "cuda.is_available() is false", "/dev/nvidia", "cudagetdevicecount", "cuda driver initialization failed",
+    "cudaerrorinsufficientdriver", "initialize backend 'cuda'",
+)
+ASK_FOR_GPU = "ask for one with the option gpu=1, or for a share of one with gpu=0.25"
 SANDBOX_HINT = (
     ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile"
     " inside the task. For a path on the nodes, run `pytasks up --shared PATH`, or start them with --task-read or"

@@ -14,6 +14,8 @@ import time
 from pytasks._base.frames import ThreadFrames
 from pytasks._checks.written_files import WrittenFiles
 
+from ..base.errors import gpu_warnings
+
 # If the pack imports resource, it is in sys.modules again. Only then must limits be restored.
 del sys.modules["resource"]
 
@@ -163,6 +165,8 @@ class ProcessState:
         if not self.watcher or self.watcher.request is None:
             return {}
         notes = self.watcher.take(continues)
+        if gpu_warnings and self.keeps_changes:  # for a @task, see messages
+            notes["gpu"] = gpu_warnings
         if not continues:
             self.lost_files = self.written.names()
         return dict(notes, written=self.lost_files) if self.lost_files else notes
@@ -170,7 +174,7 @@ class ProcessState:
     def messages(self, task, continues):
         """Returns the file_notes of a @task, as messages for its result or its next item."""
         notes = self.file_notes(continues)
-        return [dict(notes, task=task)] if notes else []
+        return ([dict(notes, task=task)] if notes else []) + ([] if self.keeps_changes else gpu_warnings)
 
     def chosen_folder(self):
         """Returns the working directory, if the code has changed it to one that outlasts the call."""

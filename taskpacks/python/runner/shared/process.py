@@ -10,6 +10,7 @@ import os
 import sys
 import threading
 
+from ..base.errors import gpu_warnings
 from ..checks.watcher import Watcher
 from .call import SharedCall, running
 
@@ -119,7 +120,7 @@ class SharedProcess:
     def messages(self, task: str, continues: bool) -> list[dict[str, Any]]:
         """Returns what the caller needs to find out whether a local call would have seen other files."""
         notes = self.watcher.take(continues) if self.watcher is not None and self.watcher.request is not None else None
-        return [dict(notes, task=task)] if notes else []
+        return ([dict(notes, task=task)] if notes else []) + gpu_warnings
 
 
 class Output(io.FileIO):

@@ -10,7 +10,8 @@ With "even_empty", an empty folder at a missing path would have made a differenc
 call from an absolute path, and "advice" says what to do. The value is "sandbox", "owner" if the task's user lacks the
 rights, or "unknown" if the sandbox also hides whether the path exists.
 
-The note "changed" is from runner/checks/changed_arguments.py, and "packages" from runner/base/left_out.py."""
+The note "changed" is from runner/checks/changed_arguments.py, "gpu" from runner/checks/cuda.py, and "packages" from
+runner/base/left_out.py."""
 
 from __future__ import annotations
 
@@ -53,7 +54,7 @@ class Differences:
         for kind, path, remedy in self.findings(notes, name):
             if remedy:
                 found.setdefault((kind, remedy), {})[path] = None
-        messages = []
+        messages = [text for text in notes.get("gpu", ()) if self.is_new("gpu")]
         for text in notes.get("packages", ()):
             tell(text)
         if notes.get("written") and self.is_new(name, "written"):

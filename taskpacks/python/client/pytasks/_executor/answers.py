@@ -174,7 +174,8 @@ def exception_of(failure: Failure, id: str, url: str) -> BaseException:
             continue
         if isinstance(error, BaseException):
             text = failure.described["traceback"] or "%s: %s\n" % (type(error).__name__, failure.described["message"])
-            advice = failure.described["message"].partition("%s. " % error)[2] if isinstance(error, OSError) else ""
+            has_advice = isinstance(error, OSError) or "The task has no GPU" in failure.described["message"]
+            advice = failure.described["message"].partition("%s. " % error)[2] if has_advice else ""
             if advice:
                 vars(error).setdefault("__notes__", []).append(advice)  # Python prints them since 3.11
                 text += advice + "\n"
