@@ -129,6 +129,21 @@ func TestAnonymousRun(t *testing.T) {
 	u.sees("1 of 1 call done")
 }
 
+// TestRunWithGPU: the pages of a run and of its task say what it has used of a card.
+func TestRunWithGPU(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	t.Setenv("PATH", harness.NewMockGPUs(t).Path())
+	u := newUser(t)
+	ps := harness.StartCluster(t, 1, "--gpus", "1")
+	id := ps[0].Submit(harness.SleepTask(200*time.Millisecond, `"run":"cards","gpu":0.25`))
+	ps[0].WaitSucceeded(id, time.Minute)
+	u.Goto(ps[0].URL + "/#runs/cards")
+	u.sees("GPU time", "cards 60 % busy", "Peak memory of a GPU")
+	u.Goto(ps[0].URL + "/#task/" + id)
+	u.sees("0.25 GPUs", "cards 60 % busy")
+	u.CheckConsoleAndRequests()
+}
+
 // TestRunWithLostNodes opens the page of a run before the run exists. The counts and the timeline follow
 // it after the leader is killed, and after the node that serves the page is.
 func TestRunWithLostNodes(t *testing.T) {
