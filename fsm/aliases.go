@@ -7,6 +7,7 @@ import (
 	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/subject/invitations"
+	"pytasks/fsm/internal/subject/ledgers"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
 	"pytasks/fsm/internal/subject/webhooks"
@@ -276,6 +277,10 @@ type Command_RunReport = record.Command_RunReport
 
 type Command_RunCancel = record.Command_RunCancel
 
+type Command_LedgerAppend = record.Command_LedgerAppend
+
+type Command_LedgerRemove = record.Command_LedgerRemove
+
 // Actor is the caller of the API request that led to a command.
 type Actor = record.Actor
 
@@ -292,6 +297,15 @@ type NewTask = record.NewTask
 
 // Resume lets a program that starts again find the results of its calls. Apply does not read it.
 type Resume = record.Resume
+
+// LedgerAppend adds an entry to a ledger of the actor, unless it has an equal one after a position.
+type LedgerAppend = record.LedgerAppend
+
+// LedgerRemove deletes a ledger.
+type LedgerRemove = record.LedgerRemove
+
+// Ledger is a list of lines that only grows, and stays until a user deletes it.
+type Ledger = record.Ledger
 
 // RunReport stores what only the program of the actor's run knows. It creates the run if necessary.
 type RunReport = record.RunReport
@@ -909,6 +923,25 @@ func (s *State) Authority() *Authority {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	return s.visible().keys.Authority()
+}
+
+// Limits that Apply checks must be the same on all nodes: otherwise their states differ.
+const (
+	// MaxLedgers limits the ledgers of a user.
+	MaxLedgers = ledgers.MaxLedgers
+	// MaxLedgerBytes limits the sum of their sizes.
+	MaxLedgerBytes = ledgers.MaxLedgerBytes
+	// MaxLedgerEntry limits an entry, in bytes.
+	MaxLedgerEntry = ledgers.MaxLedgerEntry
+	// LedgerWindow is how many bytes a read returns, and how many the sender of an entry may have left unread.
+	LedgerWindow = ledgers.LedgerWindow
+)
+
+// AllLedgers returns the ledgers of all users, sorted by owner and name.
+func (s *State) AllLedgers() []*Ledger {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.visible().ledgers.AllLedgers()
 }
 
 // Packs returns the records of the installed packs, sorted by name.

@@ -356,6 +356,10 @@ func (a *applier) dispatch(c *Command) (*Outcome, error) {
 		return outcome(a.runs.Report(a.input(), a.taskOwner(), k.RunReport))
 	case *Command_RunCancel: // makes a run revoke its new tasks
 		return outcome(a.runs.Cancel(a.input(), k.RunCancel))
+	case *Command_LedgerAppend: // adds an entry to a ledger
+		return a.ledgerAppend(k.LedgerAppend)
+	case *Command_LedgerRemove: // deletes a ledger
+		return outcome(a.ledgers.Remove(k.LedgerRemove))
 	}
 	return nil, fmt.Errorf("this build does not know the command %T", c.Kind)
 }

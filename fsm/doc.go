@@ -13,8 +13,8 @@
 //
 //	fsm                 a task's life: queue, attempts, nodes, limits, workflows, schedules, files, events, purges
 //	internal/runs       the counts of runs, and what tasks have used; it reads tasks, but never changes one
-//	internal/subject/*  one subject each: users, keys, audit, variables, webhooks, packs, invitations;
-//	                    none imports another
+//	internal/subject/*  one subject each: users, keys, audit, variables, webhooks, packs, invitations,
+//	                    ledgers; none imports another
 //	internal/runs       the counts and sums of runs, which follow the changes of tasks
 //	internal/subject    what a subject knows about the current command
 //	internal/tables     the buckets, their encodings, and the changes that are not written yet

@@ -41,7 +41,7 @@ func drawCommand(rt *rapid.T, m *model) *Command {
 // drawKind draws a command that is usually valid in the model's state.
 func drawKind(rt *rapid.T, m *model) *Command {
 	reason := rapid.SampledFrom([]string{ReasonWorkerLost, ReasonWorkerLost, ReasonWorkerLost, ReasonDrain, ReasonNotStarted})
-	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 44, 44, 44, 44, 44, 35, 35, 35, 47, 47, 47, 47, 47, 51, 51, 52, 52}
+	kinds := []int{1, 3, 2, 1, 3, 2, 1, 3, 2, 1, 3, 2, 2, 4, 4, 5, 6, 6, 7, 8, 8, 9, 10, 11, 11, 12, 13, 13, 14, 15, 15, 16, 17, 18, 18, 19, 20, 21, 22, 22, 22, 23, 24, 24, 30, 30, 31, 32, 32, 32, 33, 33, 33, 34, 25, 25, 26, 26, 26, 26, 26, 27, 28, 29, 29, 39, 36, 36, 37, 38, 38, 44, 44, 44, 44, 44, 35, 35, 35, 47, 47, 47, 47, 47, 51, 51, 52, 52, 53, 53, 53}
 	switch kind := rapid.SampledFrom(kinds).Draw(rt, "command"); kind {
 	case 1:
 		return drawSubmit(rt, m)
@@ -210,6 +210,11 @@ func drawKind(rt *rapid.T, m *model) *Command {
 			return drawKind(rt, m)
 		}
 		return drawInvitation(rt, m)
+	case 53:
+		if m.level < Level5 {
+			return drawKind(rt, m)
+		}
+		return drawLedgerCommand(rt, m)
 	case 51, 52:
 		if m.level < Level4 {
 			return drawKind(rt, m)

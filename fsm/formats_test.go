@@ -95,14 +95,14 @@ func TestRestoreFormats(t *testing.T) {
 // TestFormatOfLevel checks that the previous release can read snapshots until the level allows runs, and that a
 // snapshot without runs replaces those of a state.
 func TestFormatOfLevel(t *testing.T) {
-	if got := NewestSnapshotFormat(); got != "5" {
-		t.Errorf("the newest format is %q, want 5", got)
+	if got := NewestSnapshotFormat(); got != "6" {
+		t.Errorf("the newest format is %q, want 6", got)
 	}
 	from := finishedTasks(t, 1)
 	for _, tt := range []struct {
 		level uint32
 		head  string
-	}{{Level2, snapshotFormat4}, {Level3, snapshotFormat4}, {Level4, snapshotFormat5}} {
+	}{{Level2, snapshotFormat4}, {Level3, snapshotFormat4}, {Level4, snapshotFormat5}, {Level5, snapshotFormat6}} {
 		from.ok(levelRaise(tt.level))
 		snap := snapshotBytes(t, from.State)
 		if !bytes.HasPrefix(snap, []byte(tt.head)) {
@@ -152,6 +152,7 @@ func TestOpenBefore(t *testing.T) {
 		{"before users", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV2):]) }, true},
 		{"before workflows", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV3):]) }, true},
 		{"before runs", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV4):]) }, true},
+		{"before ledgers", func(tx *bolt.Tx) error { return removeBuckets(tx, tables.Buckets[len(tables.BucketsV5):]) }, true},
 		{"no bucket of the audit log", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketAudit) }, false},
 		{"no bucket of blobs", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketBlobs) }, false},
 		{"no bucket", func(tx *bolt.Tx) error { return tx.DeleteBucket(tables.BucketPacks) }, false},

@@ -199,6 +199,8 @@ func goldenCommands() []*Command {
 			},
 		}}},
 		{Actor: root, Kind: &Command_RunCancel{RunCancel: &RunCancel{Owner: "ann", Name: "search", Undo: true}}},
+		{Actor: root, Kind: &Command_LedgerAppend{LedgerAppend: &LedgerAppend{Name: "study", Id: 7, After: 12, Entry: "trial"}}},
+		{Actor: root, Kind: &Command_LedgerRemove{LedgerRemove: &LedgerRemove{Owner: "ann", Name: "study", Id: 7}}},
 	}
 }
 

@@ -39,6 +39,7 @@ func (c *comparison) check(s *State, want *model) {
 	c.invitations(s, want)
 	c.portions(s, want)
 	c.runs(s, want)
+	c.ledgers(s, want)
 }
 
 // steps checks the changes of records without the model: a finished task never changes, and

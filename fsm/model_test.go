@@ -47,6 +47,8 @@ type model struct {
 
 	runs map[[2]string]*Run // by owner and name
 
+	ledgers map[[2]string]modelLedger // the same
+
 	authority   *Authority
 	invitations map[string]*Invitation
 	credentials map[string]*NodeCredential // by the id of the node
@@ -69,7 +71,8 @@ func newModel() *model {
 		schedules: map[string]*Schedule{}, webhooks: map[string]*Webhook{}, limits: map[string]*TypeLimit{}, next: map[string]int64{},
 		workflows: map[Key]*Workflow{}, wasDeleted: map[Key]bool{}, filed: map[Key]finishedAt{}, outcomes: map[string]Key{},
 		invitations: map[string]*Invitation{}, credentials: map[string]*NodeCredential{}, runs: map[[2]string]*Run{},
-		packs: map[string]*Pack{}, users: map[string]*User{}, removed: map[string]bool{}, env: map[[2]string]*EnvVariable{}, uploads: map[[2]string][3]int64{}, level: 1,
+		ledgers: map[[2]string]modelLedger{},
+		packs:   map[string]*Pack{}, users: map[string]*User{}, removed: map[string]bool{}, env: map[[2]string]*EnvVariable{}, uploads: map[[2]string][3]int64{}, level: 1,
 	}
 }
 
@@ -201,6 +204,10 @@ func (m *model) obey(c *Command) *Outcome {
 		return &Outcome{Code: m.runReport(k.RunReport)}
 	case *Command_RunCancel:
 		return &Outcome{Code: m.runCancel(k.RunCancel)}
+	case *Command_LedgerAppend:
+		return &Outcome{Code: m.ledgerAppend(k.LedgerAppend)}
+	case *Command_LedgerRemove:
+		return &Outcome{Code: m.ledgerRemove(k.LedgerRemove)}
 	case *Command_LevelRaise:
 		m.level = max(m.level, k.LevelRaise.Level)
 		return &Outcome{}

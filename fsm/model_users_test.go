@@ -352,6 +352,10 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 		a.Target, a.Detail = k.CredentialRemove.NodeId, m.what
 	case *Command_RunReport:
 		a.Target = k.RunReport.Name
+	case *Command_LedgerAppend:
+		a.Target = k.LedgerAppend.Name
+	case *Command_LedgerRemove:
+		a.Target, a.Detail = k.LedgerRemove.Name, k.LedgerRemove.Owner
 	case *Command_RunCancel:
 		a.Target, a.Detail = k.RunCancel.Name, map[bool]string{true: "undo"}[k.RunCancel.Undo]
 	}
@@ -360,7 +364,7 @@ func (m *model) audit(number int, c *Command, out *Outcome) {
 			*text = (*text)[:255] + "..."
 		}
 	}
-	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35, 39, 45, 51, 52}, a.Action), m.clock(), a}
+	n := noted{m.index, slices.Contains([]uint32{1, 5, 24, 25, 28, 29, 32, 35, 39, 45, 51, 52, 53}, a.Action), m.clock(), a}
 	for _, o := range m.audits { // all records of an entry and class share the time of the first one
 		if o.index == n.index && o.tasks == n.tasks {
 			n.ms = o.ms

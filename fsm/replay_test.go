@@ -142,6 +142,7 @@ func (c *coverage) check(t *testing.T) {
 		"WebhookAck OK", "WebhookAck INVALID", "WebhookAck NOT_FOUND", "WebhookAck STALE",
 		"AuthorityPut OK", "InvitationPut OK", "InvitationPut CONFLICT", "InvitationRedeem OK", "InvitationRedeem NOT_FOUND",
 		"RunReport OK", "RunReport INVALID", "RunCancel OK", "RunCancel NOT_FOUND", "Submit REVOKED",
+		"LedgerAppend OK", "LedgerAppend NOT_FOUND", "LedgerAppend INVALID",
 		"WorkflowStart STARTED", "WorkflowStart INVALID", "WorkflowStart NO_PACK",
 		"StepRun PENDING", "StepRun STARTED", "StepRun SUCCESS", "StepRun STALE", "StepRun INVALID",
 		"StepEnd FAILURE", "StepEnd REVOKED", "StepEnd STALE",

@@ -29,7 +29,9 @@ import (
 // written as their length and their bytes. The SHA-256 of all this is at the end. The same state
 // always gives the same bytes.
 const (
-	// snapshotFormat5 is for states from Level4 on.
+	// snapshotFormat6 is for states from Level5 on.
+	snapshotFormat6 = "pytasks snapshot 6\n"
+	// snapshotFormat5 is for states at Level4, which have no ledgers.
 	snapshotFormat5 = "pytasks snapshot 5\n"
 	// snapshotFormat4 is for states at Level2 and Level3, which have no runs.
 	snapshotFormat4 = "pytasks snapshot 4\n"
@@ -65,7 +67,8 @@ var formats = []format{
 	{snapshotFormat2, tables.BucketsV2, Level1},
 	{snapshotFormat3, tables.BucketsV3, Level1},
 	{snapshotFormat4, tables.BucketsV4, Level2},
-	{snapshotFormat5, tables.Buckets, Level4},
+	{snapshotFormat5, tables.BucketsV5, Level4},
+	{snapshotFormat6, tables.Buckets, Level5},
 }
 
 // NewestSnapshotFormat returns the number of the newest format that this build can write. It writes that format once

@@ -9,6 +9,7 @@ import (
 	"pytasks/fsm/internal/subject/audit"
 	"pytasks/fsm/internal/subject/invitations"
 	"pytasks/fsm/internal/subject/keys"
+	"pytasks/fsm/internal/subject/ledgers"
 	"pytasks/fsm/internal/subject/packs"
 	"pytasks/fsm/internal/subject/users"
 	"pytasks/fsm/internal/subject/variables"
@@ -29,6 +30,7 @@ type subjects struct {
 	audit       *audit.Subject
 	packs       *packs.Subject
 	invitations *invitations.Subject
+	ledgers     *ledgers.Subject
 }
 
 // newSubjects gives each subject its tables. tasks is nil for an excerpt, which gets no commands.
@@ -40,6 +42,7 @@ func newSubjects(m *tables.Memtable, tasks packs.Tasks) (s subjects) {
 	s.packs = packs.New(m.Packs, tasks)
 	s.variables = variables.New(m.Variables, s.packs.Pack)
 	s.invitations = invitations.New(m.Invitations, m.Credentials)
+	s.ledgers = ledgers.New(m.Ledgers, m.LedgerPages, &m.Bytes)
 	return s
 }
 
@@ -123,6 +126,30 @@ func (a *applier) apiKeyRevoke(c *ApiKeyRevoke) (*Outcome, error) {
 		a.endInvitations(c.User)
 	}
 	return outcome(code)
+}
+
+// ledgerAppend adds an entry to a ledger.
+func (a *applier) ledgerAppend(c *LedgerAppend) (out *Outcome, err error) {
+	err = a.view(func(tx store.Tx) (err error) {
+		out, err = a.ledgers.Append(tx, a.input(), c)
+		return err
+	})
+	return out, err
+}
+
+// ReadLedger returns a ledger, or nil, and up to LedgerWindow bytes of its whole entries after a position. The error is
+// ErrBadCursor if no entry ends there.
+func (s *State) ReadLedger(owner, name string, after uint64) (l *Ledger, entries []string, err error) {
+	if s.IsExcerpt() {
+		return nil, nil, ErrNoLog
+	}
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	err = s.view(func(tx store.Tx) (err error) {
+		l, entries, err = s.ledgers.Read(tx, owner, name, after)
+		return err
+	})
+	return l, entries, err
 }
 
 // nodeByID returns the record of a node, even if it is gone; nil if the node has never registered.

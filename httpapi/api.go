@@ -15,6 +15,7 @@ import (
 	"pytasks/httpapi/internal/admit"
 	"pytasks/httpapi/internal/feed"
 	"pytasks/httpapi/internal/flows"
+	"pytasks/httpapi/internal/ledgers"
 	"pytasks/httpapi/internal/nodes"
 	"pytasks/httpapi/internal/packs"
 	"pytasks/httpapi/internal/rest"
@@ -58,6 +59,9 @@ type Options struct {
 	Runs Runs
 	// KeepRuns is how long the leader keeps a named run after its last change. With 0, runs do not say it.
 	KeepRuns time.Duration
+
+	// Ledgers reads ledgers. nil means that there are no routes for them; otherwise Do is required.
+	Ledgers Ledgers
 
 	// Environments stores the Python packages of callers. nil means that the node refuses them.
 	Environments Environments
@@ -199,6 +203,9 @@ func New(o Options) http.Handler {
 	if o.Runs != nil {
 		s.Add(&runs.API{API: t, Runs: o.Runs, Libraries: o.Libraries, Keep: o.KeepRuns})
 	}
+	if o.Ledgers != nil {
+		s.Add(&ledgers.API{Ledgers: o.Ledgers})
+	}
 	s.Add(
 		w, t,
 		&schedules.API{API: w, Schedules: o.Schedules, Planner: o.Planner},
@@ -220,6 +227,9 @@ func New(o Options) http.Handler {
 
 // Upstream leads from a light node to the nodes that hold the log.
 type Upstream = rest.Upstream
+
+// Ledgers reads ledgers.
+type Ledgers = ledgers.Ledgers
 
 // Runs reads runs and their tasks.
 type Runs = runs.Runs

@@ -205,6 +205,7 @@ func (n *Node) openAPI() error {
 	n.onClose(n.installer.Close)
 	options := httpapi.Options{
 		Tasks: n.taskAPI, Workflows: n.taskAPI, Runs: n.taskAPI, Cluster: n.nodeAPI, State: n.state, Do: n.queue.Do,
+		Ledgers:    n.state,
 		KeepRuns:   max(n.cfg.KeepRuns, n.cfg.KeepFinished),
 		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered,
 		Files: apiFiles{taskFiles{n.files, n.link}}, Events: n.events, Webhooks: n.webhooks,

@@ -89,6 +89,8 @@ var Kinds = [...]Kind{
 	50: {Level: Level4, Sender: ByUser, Visible: true, Removes: true, Action: "credential.remove"},
 	51: {Level: Level4, Sender: ByUser, Action: "run.report", ForTasks: true},
 	52: {Level: Level4, Sender: ByUser, Action: "run.cancel", ForTasks: true},
+	53: {Level: Level5, Sender: ByUser, Action: "ledger.append", ForTasks: true},
+	54: {Level: Level5, Sender: ByUser, Removes: true, Action: "ledger.remove"},
 }
 
 // CommandNumbers maps the Go type of Command.Kind to the command's number.

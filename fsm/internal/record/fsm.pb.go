@@ -307,6 +307,8 @@ type Command struct {
 	//	*Command_CredentialRemove
 	//	*Command_RunReport
 	//	*Command_RunCancel
+	//	*Command_LedgerAppend
+	//	*Command_LedgerRemove
 	Kind          isCommand_Kind `protobuf_oneof:"kind"`
 	Actor         *Actor         `protobuf:"bytes,100,opt,name=actor,proto3" json:"actor,omitempty"` // the caller; absent if the cluster itself sent the command
 	unknownFields protoimpl.UnknownFields
@@ -818,6 +820,24 @@ func (x *Command) GetRunCancel() *RunCancel {
 	return nil
 }
 
+func (x *Command) GetLedgerAppend() *LedgerAppend {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_LedgerAppend); ok {
+			return x.LedgerAppend
+		}
+	}
+	return nil
+}
+
+func (x *Command) GetLedgerRemove() *LedgerRemove {
+	if x != nil {
+		if x, ok := x.Kind.(*Command_LedgerRemove); ok {
+			return x.LedgerRemove
+		}
+	}
+	return nil
+}
+
 func (x *Command) GetActor() *Actor {
 	if x != nil {
 		return x.Actor
@@ -1037,6 +1057,14 @@ type Command_RunCancel struct {
 	RunCancel *RunCancel `protobuf:"bytes,52,opt,name=run_cancel,json=runCancel,proto3,oneof"`
 }
 
+type Command_LedgerAppend struct {
+	LedgerAppend *LedgerAppend `protobuf:"bytes,53,opt,name=ledger_append,json=ledgerAppend,proto3,oneof"`
+}
+
+type Command_LedgerRemove struct {
+	LedgerRemove *LedgerRemove `protobuf:"bytes,54,opt,name=ledger_remove,json=ledgerRemove,proto3,oneof"`
+}
+
 func (*Command_Submit) isCommand_Kind() {}
 
 func (*Command_Assign) isCommand_Kind() {}
@@ -1140,6 +1168,10 @@ func (*Command_CredentialRemove) isCommand_Kind() {}
 func (*Command_RunReport) isCommand_Kind() {}
 
 func (*Command_RunCancel) isCommand_Kind() {}
+
+func (*Command_LedgerAppend) isCommand_Kind() {}
+
+func (*Command_LedgerRemove) isCommand_Kind() {}
 
 // Actor is the caller of the API request that led to a command.
 type Actor struct {
@@ -1788,6 +1820,205 @@ func (x *Resume) GetSecrets() []string {
 	return nil
 }
 
+// LedgerAppend adds an entry to a ledger of the actor, unless it has an equal one after a position.
+type LedgerAppend struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	Id            uint64                 `protobuf:"varint,2,opt,name=id,proto3" json:"id,omitempty"`       // Ledger.id; with 0, any ledger will do, or a new one
+	After         uint64                 `protobuf:"varint,3,opt,name=after,proto3" json:"after,omitempty"` // how many of its bytes the sender has read
+	Entry         string                 `protobuf:"bytes,4,opt,name=entry,proto3" json:"entry,omitempty"`  // one line
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LedgerAppend) Reset() {
+	*x = LedgerAppend{}
+	mi := &file_fsm_fsm_proto_msgTypes[7]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LedgerAppend) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LedgerAppend) ProtoMessage() {}
+
+func (x *LedgerAppend) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[7]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LedgerAppend.ProtoReflect.Descriptor instead.
+func (*LedgerAppend) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+}
+
+func (x *LedgerAppend) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *LedgerAppend) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *LedgerAppend) GetAfter() uint64 {
+	if x != nil {
+		return x.After
+	}
+	return 0
+}
+
+func (x *LedgerAppend) GetEntry() string {
+	if x != nil {
+		return x.Entry
+	}
+	return ""
+}
+
+// LedgerRemove deletes a ledger.
+type LedgerRemove struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Id            uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"` // Ledger.id
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *LedgerRemove) Reset() {
+	*x = LedgerRemove{}
+	mi := &file_fsm_fsm_proto_msgTypes[8]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *LedgerRemove) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*LedgerRemove) ProtoMessage() {}
+
+func (x *LedgerRemove) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[8]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use LedgerRemove.ProtoReflect.Descriptor instead.
+func (*LedgerRemove) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+}
+
+func (x *LedgerRemove) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *LedgerRemove) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *LedgerRemove) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+// Ledger is a list of lines that only grows, and stays until a user deletes it.
+type Ledger struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`
+	Id            uint64                 `protobuf:"varint,3,opt,name=id,proto3" json:"id,omitempty"`     // index of the log entry that has created it
+	Size          uint64                 `protobuf:"varint,4,opt,name=size,proto3" json:"size,omitempty"` // in bytes, with a line break after each entry
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Ledger) Reset() {
+	*x = Ledger{}
+	mi := &file_fsm_fsm_proto_msgTypes[9]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Ledger) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Ledger) ProtoMessage() {}
+
+func (x *Ledger) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[9]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Ledger.ProtoReflect.Descriptor instead.
+func (*Ledger) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+}
+
+func (x *Ledger) GetOwner() string {
+	if x != nil {
+		return x.Owner
+	}
+	return ""
+}
+
+func (x *Ledger) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Ledger) GetId() uint64 {
+	if x != nil {
+		return x.Id
+	}
+	return 0
+}
+
+func (x *Ledger) GetSize() uint64 {
+	if x != nil {
+		return x.Size
+	}
+	return 0
+}
+
 // RunReport stores what only the program of the actor's run knows. It creates the run if necessary.
 type RunReport struct {
 	state   protoimpl.MessageState `protogen:"open.v1"`
@@ -1803,7 +2034,7 @@ type RunReport struct {
 
 func (x *RunReport) Reset() {
 	*x = RunReport{}
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1815,7 +2046,7 @@ func (x *RunReport) String() string {
 func (*RunReport) ProtoMessage() {}
 
 func (x *RunReport) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1828,7 +2059,7 @@ func (x *RunReport) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunReport.ProtoReflect.Descriptor instead.
 func (*RunReport) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *RunReport) GetName() string {
@@ -1882,7 +2113,7 @@ type RunProgram struct {
 
 func (x *RunProgram) Reset() {
 	*x = RunProgram{}
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1894,7 +2125,7 @@ func (x *RunProgram) String() string {
 func (*RunProgram) ProtoMessage() {}
 
 func (x *RunProgram) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1907,7 +2138,7 @@ func (x *RunProgram) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunProgram.ProtoReflect.Descriptor instead.
 func (*RunProgram) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *RunProgram) GetTotal() int64 {
@@ -1973,7 +2204,7 @@ type RunCorrection struct {
 
 func (x *RunCorrection) Reset() {
 	*x = RunCorrection{}
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1985,7 +2216,7 @@ func (x *RunCorrection) String() string {
 func (*RunCorrection) ProtoMessage() {}
 
 func (x *RunCorrection) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1998,7 +2229,7 @@ func (x *RunCorrection) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCorrection.ProtoReflect.Descriptor instead.
 func (*RunCorrection) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *RunCorrection) GetDone() int64 {
@@ -2041,7 +2272,7 @@ type RunCancel struct {
 
 func (x *RunCancel) Reset() {
 	*x = RunCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2053,7 +2284,7 @@ func (x *RunCancel) String() string {
 func (*RunCancel) ProtoMessage() {}
 
 func (x *RunCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2066,7 +2297,7 @@ func (x *RunCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RunCancel.ProtoReflect.Descriptor instead.
 func (*RunCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *RunCancel) GetOwner() string {
@@ -2102,7 +2333,7 @@ type Trace struct {
 
 func (x *Trace) Reset() {
 	*x = Trace{}
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2114,7 +2345,7 @@ func (x *Trace) String() string {
 func (*Trace) ProtoMessage() {}
 
 func (x *Trace) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2127,7 +2358,7 @@ func (x *Trace) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Trace.ProtoReflect.Descriptor instead.
 func (*Trace) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Trace) GetTraceparent() string {
@@ -2169,7 +2400,7 @@ type OnAbort struct {
 
 func (x *OnAbort) Reset() {
 	*x = OnAbort{}
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2181,7 +2412,7 @@ func (x *OnAbort) String() string {
 func (*OnAbort) ProtoMessage() {}
 
 func (x *OnAbort) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2194,7 +2425,7 @@ func (x *OnAbort) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use OnAbort.ProtoReflect.Descriptor instead.
 func (*OnAbort) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *OnAbort) GetType() string {
@@ -2267,7 +2498,7 @@ type Cache struct {
 
 func (x *Cache) Reset() {
 	*x = Cache{}
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2279,7 +2510,7 @@ func (x *Cache) String() string {
 func (*Cache) ProtoMessage() {}
 
 func (x *Cache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2292,7 +2523,7 @@ func (x *Cache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cache.ProtoReflect.Descriptor instead.
 func (*Cache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Cache) GetKey() []byte {
@@ -2336,7 +2567,7 @@ type StepCache struct {
 
 func (x *StepCache) Reset() {
 	*x = StepCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2348,7 +2579,7 @@ func (x *StepCache) String() string {
 func (*StepCache) ProtoMessage() {}
 
 func (x *StepCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2361,7 +2592,7 @@ func (x *StepCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepCache.ProtoReflect.Descriptor instead.
 func (*StepCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *StepCache) GetOptions() *Cache {
@@ -2399,7 +2630,7 @@ type Moment struct {
 
 func (x *Moment) Reset() {
 	*x = Moment{}
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2411,7 +2642,7 @@ func (x *Moment) String() string {
 func (*Moment) ProtoMessage() {}
 
 func (x *Moment) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2424,7 +2655,7 @@ func (x *Moment) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Moment.ProtoReflect.Descriptor instead.
 func (*Moment) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Moment) GetAfterMs() int64 {
@@ -2461,7 +2692,7 @@ type Limit struct {
 
 func (x *Limit) Reset() {
 	*x = Limit{}
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2473,7 +2704,7 @@ func (x *Limit) String() string {
 func (*Limit) ProtoMessage() {}
 
 func (x *Limit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2486,7 +2717,7 @@ func (x *Limit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Limit.ProtoReflect.Descriptor instead.
 func (*Limit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *Limit) GetKey() string {
@@ -2521,7 +2752,7 @@ type Rate struct {
 
 func (x *Rate) Reset() {
 	*x = Rate{}
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2533,7 +2764,7 @@ func (x *Rate) String() string {
 func (*Rate) ProtoMessage() {}
 
 func (x *Rate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2546,7 +2777,7 @@ func (x *Rate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Rate.ProtoReflect.Descriptor instead.
 func (*Rate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *Rate) GetTasks() uint32 {
@@ -2582,7 +2813,7 @@ type Resources struct {
 
 func (x *Resources) Reset() {
 	*x = Resources{}
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2594,7 +2825,7 @@ func (x *Resources) String() string {
 func (*Resources) ProtoMessage() {}
 
 func (x *Resources) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2607,7 +2838,7 @@ func (x *Resources) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resources.ProtoReflect.Descriptor instead.
 func (*Resources) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Resources) GetCpuMilli() uint32 {
@@ -2666,7 +2897,7 @@ type Blob struct {
 
 func (x *Blob) Reset() {
 	*x = Blob{}
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2678,7 +2909,7 @@ func (x *Blob) String() string {
 func (*Blob) ProtoMessage() {}
 
 func (x *Blob) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2691,7 +2922,7 @@ func (x *Blob) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Blob.ProtoReflect.Descriptor instead.
 func (*Blob) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Blob) GetDigest() []byte {
@@ -2727,7 +2958,7 @@ type File struct {
 
 func (x *File) Reset() {
 	*x = File{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2739,7 +2970,7 @@ func (x *File) String() string {
 func (*File) ProtoMessage() {}
 
 func (x *File) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2752,7 +2983,7 @@ func (x *File) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use File.ProtoReflect.Descriptor instead.
 func (*File) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *File) GetBlob() *Blob {
@@ -2792,7 +3023,7 @@ type Retry struct {
 
 func (x *Retry) Reset() {
 	*x = Retry{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2804,7 +3035,7 @@ func (x *Retry) String() string {
 func (*Retry) ProtoMessage() {}
 
 func (x *Retry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2817,7 +3048,7 @@ func (x *Retry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Retry.ProtoReflect.Descriptor instead.
 func (*Retry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Retry) GetMaxAttempts() uint32 {
@@ -2873,7 +3104,7 @@ type RetryOn struct {
 
 func (x *RetryOn) Reset() {
 	*x = RetryOn{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2885,7 +3116,7 @@ func (x *RetryOn) String() string {
 func (*RetryOn) ProtoMessage() {}
 
 func (x *RetryOn) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2898,7 +3129,7 @@ func (x *RetryOn) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RetryOn.ProtoReflect.Descriptor instead.
 func (*RetryOn) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *RetryOn) GetFailures() []string {
@@ -2919,7 +3150,7 @@ type NodeBoot struct {
 
 func (x *NodeBoot) Reset() {
 	*x = NodeBoot{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2931,7 +3162,7 @@ func (x *NodeBoot) String() string {
 func (*NodeBoot) ProtoMessage() {}
 
 func (x *NodeBoot) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[26]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2944,7 +3175,7 @@ func (x *NodeBoot) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeBoot.ProtoReflect.Descriptor instead.
 func (*NodeBoot) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
 }
 
 func (x *NodeBoot) GetNode() uint32 {
@@ -2978,7 +3209,7 @@ type Assign struct {
 
 func (x *Assign) Reset() {
 	*x = Assign{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2990,7 +3221,7 @@ func (x *Assign) String() string {
 func (*Assign) ProtoMessage() {}
 
 func (x *Assign) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[27]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3003,7 +3234,7 @@ func (x *Assign) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Assign.ProtoReflect.Descriptor instead.
 func (*Assign) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
 }
 
 func (x *Assign) GetKey() []byte {
@@ -3053,7 +3284,7 @@ type Begin struct {
 
 func (x *Begin) Reset() {
 	*x = Begin{}
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3065,7 +3296,7 @@ func (x *Begin) String() string {
 func (*Begin) ProtoMessage() {}
 
 func (x *Begin) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[25]
+	mi := &file_fsm_fsm_proto_msgTypes[28]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3078,7 +3309,7 @@ func (x *Begin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Begin.ProtoReflect.Descriptor instead.
 func (*Begin) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
 }
 
 func (x *Begin) GetKey() []byte {
@@ -3114,7 +3345,7 @@ type Checkpoint struct {
 
 func (x *Checkpoint) Reset() {
 	*x = Checkpoint{}
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3126,7 +3357,7 @@ func (x *Checkpoint) String() string {
 func (*Checkpoint) ProtoMessage() {}
 
 func (x *Checkpoint) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[26]
+	mi := &file_fsm_fsm_proto_msgTypes[29]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3139,7 +3370,7 @@ func (x *Checkpoint) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Checkpoint.ProtoReflect.Descriptor instead.
 func (*Checkpoint) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{26}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
 }
 
 func (x *Checkpoint) GetKey() []byte {
@@ -3179,7 +3410,7 @@ type Saved struct {
 
 func (x *Saved) Reset() {
 	*x = Saved{}
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3191,7 +3422,7 @@ func (x *Saved) String() string {
 func (*Saved) ProtoMessage() {}
 
 func (x *Saved) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[27]
+	mi := &file_fsm_fsm_proto_msgTypes[30]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3204,7 +3435,7 @@ func (x *Saved) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Saved.ProtoReflect.Descriptor instead.
 func (*Saved) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{27}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
 }
 
 func (x *Saved) GetNumber() uint64 {
@@ -3282,7 +3513,7 @@ type Finish struct {
 
 func (x *Finish) Reset() {
 	*x = Finish{}
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3294,7 +3525,7 @@ func (x *Finish) String() string {
 func (*Finish) ProtoMessage() {}
 
 func (x *Finish) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[28]
+	mi := &file_fsm_fsm_proto_msgTypes[31]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3307,7 +3538,7 @@ func (x *Finish) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Finish.ProtoReflect.Descriptor instead.
 func (*Finish) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{28}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
 }
 
 func (x *Finish) GetKey() []byte {
@@ -3442,7 +3673,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3454,7 +3685,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[29]
+	mi := &file_fsm_fsm_proto_msgTypes[32]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3467,7 +3698,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{29}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
 }
 
 func (x *Held) GetValue() *Blob {
@@ -3523,7 +3754,7 @@ type Measured struct {
 
 func (x *Measured) Reset() {
 	*x = Measured{}
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3535,7 +3766,7 @@ func (x *Measured) String() string {
 func (*Measured) ProtoMessage() {}
 
 func (x *Measured) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[30]
+	mi := &file_fsm_fsm_proto_msgTypes[33]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3548,7 +3779,7 @@ func (x *Measured) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Measured.ProtoReflect.Descriptor instead.
 func (*Measured) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{30}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
 }
 
 func (x *Measured) GetWorker() uint32 {
@@ -3674,7 +3905,7 @@ type Again struct {
 
 func (x *Again) Reset() {
 	*x = Again{}
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3686,7 +3917,7 @@ func (x *Again) String() string {
 func (*Again) ProtoMessage() {}
 
 func (x *Again) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[31]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3699,7 +3930,7 @@ func (x *Again) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Again.ProtoReflect.Descriptor instead.
 func (*Again) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{31}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Again) GetDelayMs() int64 {
@@ -3778,7 +4009,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3790,7 +4021,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3803,7 +4034,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Failure) GetType() string {
@@ -3847,7 +4078,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3859,7 +4090,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3872,7 +4103,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -3914,7 +4145,7 @@ type LostInput struct {
 
 func (x *LostInput) Reset() {
 	*x = LostInput{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3926,7 +4157,7 @@ func (x *LostInput) String() string {
 func (*LostInput) ProtoMessage() {}
 
 func (x *LostInput) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3939,7 +4170,7 @@ func (x *LostInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostInput.ProtoReflect.Descriptor instead.
 func (*LostInput) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *LostInput) GetKey() []byte {
@@ -3968,7 +4199,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3980,7 +4211,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3993,7 +4224,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Cancel) GetId() string {
@@ -4021,7 +4252,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4033,7 +4264,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4046,7 +4277,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -4066,7 +4297,7 @@ type FilesDelete struct {
 
 func (x *FilesDelete) Reset() {
 	*x = FilesDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4078,7 +4309,7 @@ func (x *FilesDelete) String() string {
 func (*FilesDelete) ProtoMessage() {}
 
 func (x *FilesDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4091,7 +4322,7 @@ func (x *FilesDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesDelete.ProtoReflect.Descriptor instead.
 func (*FilesDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *FilesDelete) GetTasks() []*TaskRest {
@@ -4113,7 +4344,7 @@ type TaskRest struct {
 
 func (x *TaskRest) Reset() {
 	*x = TaskRest{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4125,7 +4356,7 @@ func (x *TaskRest) String() string {
 func (*TaskRest) ProtoMessage() {}
 
 func (x *TaskRest) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4138,7 +4369,7 @@ func (x *TaskRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRest.ProtoReflect.Descriptor instead.
 func (*TaskRest) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *TaskRest) GetId() string {
@@ -4172,7 +4403,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4184,7 +4415,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4197,7 +4428,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -4237,7 +4468,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4249,7 +4480,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4262,7 +4493,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -4377,7 +4608,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4389,7 +4620,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4402,7 +4633,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *NodeUp) GetId() string {
@@ -4500,7 +4731,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4512,7 +4743,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4525,7 +4756,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -4554,7 +4785,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4566,7 +4797,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4579,7 +4810,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Label) GetKey() string {
@@ -4615,7 +4846,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4627,7 +4858,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4640,7 +4871,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -4679,7 +4910,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4691,7 +4922,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4704,7 +4935,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -4755,7 +4986,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4767,7 +4998,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4780,7 +5011,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -4824,7 +5055,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4836,7 +5067,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4849,7 +5080,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *PackPut) GetName() string {
@@ -4935,7 +5166,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4947,7 +5178,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4960,7 +5191,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PackUse) GetName() string {
@@ -4993,7 +5224,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5005,7 +5236,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5018,7 +5249,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PackRemove) GetName() string {
@@ -5067,7 +5298,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5079,7 +5310,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5092,7 +5323,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -5126,7 +5357,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5138,7 +5369,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5151,7 +5382,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *UserPut) GetName() string {
@@ -5213,7 +5444,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5225,7 +5456,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5238,7 +5469,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UserRemove) GetName() string {
@@ -5259,7 +5490,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5271,7 +5502,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5284,7 +5515,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -5313,7 +5544,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5325,7 +5556,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5338,7 +5569,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -5374,7 +5605,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5386,7 +5617,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5399,7 +5630,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -5443,7 +5674,7 @@ type ApiKey struct {
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5455,7 +5686,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5468,7 +5699,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ApiKey) GetName() string {
@@ -5552,7 +5783,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5564,7 +5795,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5577,7 +5808,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -5605,7 +5836,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5617,7 +5848,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5630,7 +5861,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -5660,7 +5891,7 @@ type AuthorityPut struct {
 
 func (x *AuthorityPut) Reset() {
 	*x = AuthorityPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5672,7 +5903,7 @@ func (x *AuthorityPut) String() string {
 func (*AuthorityPut) ProtoMessage() {}
 
 func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5685,7 +5916,7 @@ func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityPut.ProtoReflect.Descriptor instead.
 func (*AuthorityPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *AuthorityPut) GetCertificate() []byte {
@@ -5727,7 +5958,7 @@ type InvitationPut struct {
 
 func (x *InvitationPut) Reset() {
 	*x = InvitationPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5739,7 +5970,7 @@ func (x *InvitationPut) String() string {
 func (*InvitationPut) ProtoMessage() {}
 
 func (x *InvitationPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5752,7 +5983,7 @@ func (x *InvitationPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationPut.ProtoReflect.Descriptor instead.
 func (*InvitationPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *InvitationPut) GetInvitation() *Invitation {
@@ -5772,7 +6003,7 @@ type InvitationRemove struct {
 
 func (x *InvitationRemove) Reset() {
 	*x = InvitationRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5784,7 +6015,7 @@ func (x *InvitationRemove) String() string {
 func (*InvitationRemove) ProtoMessage() {}
 
 func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5797,7 +6028,7 @@ func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRemove.ProtoReflect.Descriptor instead.
 func (*InvitationRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *InvitationRemove) GetId() string {
@@ -5822,7 +6053,7 @@ type InvitationRedeem struct {
 
 func (x *InvitationRedeem) Reset() {
 	*x = InvitationRedeem{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5834,7 +6065,7 @@ func (x *InvitationRedeem) String() string {
 func (*InvitationRedeem) ProtoMessage() {}
 
 func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5847,7 +6078,7 @@ func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRedeem.ProtoReflect.Descriptor instead.
 func (*InvitationRedeem) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *InvitationRedeem) GetId() string {
@@ -5896,7 +6127,7 @@ type CredentialRemove struct {
 
 func (x *CredentialRemove) Reset() {
 	*x = CredentialRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5908,7 +6139,7 @@ func (x *CredentialRemove) String() string {
 func (*CredentialRemove) ProtoMessage() {}
 
 func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5921,7 +6152,7 @@ func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialRemove.ProtoReflect.Descriptor instead.
 func (*CredentialRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *CredentialRemove) GetNodeId() string {
@@ -5949,7 +6180,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5961,7 +6192,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5974,7 +6205,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -6001,7 +6232,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6013,7 +6244,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6026,7 +6257,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *EnvPut) GetName() string {
@@ -6075,7 +6306,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6087,7 +6318,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6100,7 +6331,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -6134,7 +6365,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6146,7 +6377,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6159,7 +6390,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -6221,7 +6452,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6233,7 +6464,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6246,7 +6477,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -6268,7 +6499,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6280,7 +6511,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6293,7 +6524,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -6338,7 +6569,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6350,7 +6581,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6363,7 +6594,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -6455,7 +6686,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6467,7 +6698,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6480,7 +6711,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -6553,7 +6784,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6565,7 +6796,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6578,7 +6809,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -6627,7 +6858,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6639,7 +6870,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6652,7 +6883,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -6734,7 +6965,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6746,7 +6977,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6759,7 +6990,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -6815,7 +7046,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6827,7 +7058,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6840,7 +7071,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -6876,7 +7107,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6888,7 +7119,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6901,7 +7132,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -6984,7 +7215,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6996,7 +7227,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7009,7 +7240,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *LimitPut) GetType() string {
@@ -7071,7 +7302,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7083,7 +7314,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7096,7 +7327,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -7117,7 +7348,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7129,7 +7360,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7142,7 +7373,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -7168,7 +7399,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7180,7 +7411,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7193,7 +7424,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -7249,7 +7480,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7261,7 +7492,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7274,7 +7505,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -7313,7 +7544,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7325,7 +7556,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7338,7 +7569,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -7420,7 +7651,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7432,7 +7663,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7445,7 +7676,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -7509,7 +7740,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7521,7 +7752,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7534,7 +7765,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -7568,7 +7799,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7580,7 +7811,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7593,7 +7824,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -7615,7 +7846,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7627,7 +7858,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7640,7 +7871,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -7679,7 +7910,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7691,7 +7922,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7704,7 +7935,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -7762,7 +7993,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7774,7 +8005,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7787,7 +8018,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -7832,7 +8063,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7844,7 +8075,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7857,7 +8088,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -7926,7 +8157,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7938,7 +8169,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7951,7 +8182,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -7971,7 +8202,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7983,7 +8214,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7996,7 +8227,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -8084,7 +8315,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8096,7 +8327,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8109,7 +8340,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Task) GetKey() []byte {
@@ -8608,7 +8839,7 @@ type Graph struct {
 
 func (x *Graph) Reset() {
 	*x = Graph{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8620,7 +8851,7 @@ func (x *Graph) String() string {
 func (*Graph) ProtoMessage() {}
 
 func (x *Graph) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8633,7 +8864,7 @@ func (x *Graph) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Graph.ProtoReflect.Descriptor instead.
 func (*Graph) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Graph) GetInputs() uint32 {
@@ -8730,7 +8961,7 @@ type Input struct {
 
 func (x *Input) Reset() {
 	*x = Input{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8742,7 +8973,7 @@ func (x *Input) String() string {
 func (*Input) ProtoMessage() {}
 
 func (x *Input) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8755,7 +8986,7 @@ func (x *Input) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Input.ProtoReflect.Descriptor instead.
 func (*Input) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Input) GetKey() []byte {
@@ -8817,7 +9048,7 @@ type Inputs struct {
 
 func (x *Inputs) Reset() {
 	*x = Inputs{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8829,7 +9060,7 @@ func (x *Inputs) String() string {
 func (*Inputs) ProtoMessage() {}
 
 func (x *Inputs) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8842,7 +9073,7 @@ func (x *Inputs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inputs.ProtoReflect.Descriptor instead.
 func (*Inputs) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Inputs) GetInputs() []*Input {
@@ -8886,7 +9117,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8898,7 +9129,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8911,7 +9142,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Run) GetOwner() string {
@@ -9080,7 +9311,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9092,7 +9323,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9105,7 +9336,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Ended) GetDone() int64 {
@@ -9149,7 +9380,7 @@ type Used struct {
 
 func (x *Used) Reset() {
 	*x = Used{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9161,7 +9392,7 @@ func (x *Used) String() string {
 func (*Used) ProtoMessage() {}
 
 func (x *Used) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9174,7 +9405,7 @@ func (x *Used) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Used.ProtoReflect.Descriptor instead.
 func (*Used) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Used) GetTasks() int64 {
@@ -9267,7 +9498,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9279,7 +9510,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9292,7 +9523,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -9334,7 +9565,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9346,7 +9577,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9359,7 +9590,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -9395,7 +9626,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9407,7 +9638,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9420,7 +9651,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -9512,7 +9743,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9524,7 +9755,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9537,7 +9768,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Step) GetName() string {
@@ -9609,7 +9840,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9621,7 +9852,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9634,7 +9865,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -9679,7 +9910,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9691,7 +9922,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9704,7 +9935,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -9754,7 +9985,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9766,7 +9997,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9779,7 +10010,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -9815,7 +10046,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9827,7 +10058,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9840,7 +10071,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Explanation) GetReason() string {
@@ -9875,7 +10106,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9887,7 +10118,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9900,7 +10131,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -9934,7 +10165,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9946,7 +10177,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9959,7 +10190,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -10047,7 +10278,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10059,7 +10290,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10072,7 +10303,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -10220,7 +10451,7 @@ type Invited struct {
 
 func (x *Invited) Reset() {
 	*x = Invited{}
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10232,7 +10463,7 @@ func (x *Invited) String() string {
 func (*Invited) ProtoMessage() {}
 
 func (x *Invited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10245,7 +10476,7 @@ func (x *Invited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invited.ProtoReflect.Descriptor instead.
 func (*Invited) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Invited) GetUsers() []string {
@@ -10280,7 +10511,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10292,7 +10523,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10305,7 +10536,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -10338,7 +10569,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10350,7 +10581,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10363,7 +10594,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Pack) GetName() string {
@@ -10419,7 +10650,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10431,7 +10662,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10444,7 +10675,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -10486,7 +10717,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10498,7 +10729,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10511,7 +10742,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -10632,7 +10863,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10644,7 +10875,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10657,7 +10888,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *Schedule) GetName() string {
@@ -10752,7 +10983,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10764,7 +10995,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10777,7 +11008,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -10844,7 +11075,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10856,7 +11087,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10869,7 +11100,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *User) GetName() string {
@@ -10960,7 +11191,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10972,7 +11203,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10985,7 +11216,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -11018,7 +11249,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11030,7 +11261,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11043,7 +11274,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SigningKey) GetId() string {
@@ -11110,7 +11341,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11122,7 +11353,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11135,7 +11366,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -11193,7 +11424,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11205,7 +11436,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11218,7 +11449,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *Authority) GetCertificate() []byte {
@@ -11274,7 +11505,7 @@ type Invitation struct {
 
 func (x *Invitation) Reset() {
 	*x = Invitation{}
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11286,7 +11517,7 @@ func (x *Invitation) String() string {
 func (*Invitation) ProtoMessage() {}
 
 func (x *Invitation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11299,7 +11530,7 @@ func (x *Invitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invitation.ProtoReflect.Descriptor instead.
 func (*Invitation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Invitation) GetId() string {
@@ -11433,7 +11664,7 @@ type NodeCredential struct {
 
 func (x *NodeCredential) Reset() {
 	*x = NodeCredential{}
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11445,7 +11676,7 @@ func (x *NodeCredential) String() string {
 func (*NodeCredential) ProtoMessage() {}
 
 func (x *NodeCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11458,7 +11689,7 @@ func (x *NodeCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeCredential.ProtoReflect.Descriptor instead.
 func (*NodeCredential) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *NodeCredential) GetNodeId() string {
@@ -11547,7 +11778,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11559,7 +11790,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11572,7 +11803,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -11643,7 +11874,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11655,7 +11886,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11668,7 +11899,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *Webhook) GetName() string {
@@ -11756,7 +11987,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11768,7 +11999,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11781,7 +12012,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -11837,7 +12068,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11849,7 +12080,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11862,7 +12093,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -11896,7 +12127,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[128]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11908,7 +12139,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[128]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11921,7 +12152,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{128}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *Audit) GetUser() string {
@@ -11992,7 +12223,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[129]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12004,7 +12235,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[129]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12017,7 +12248,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{129}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -12054,7 +12285,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[130]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12066,7 +12297,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[130]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12079,7 +12310,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{130}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -12134,7 +12365,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[131]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12146,7 +12377,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[131]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12159,7 +12390,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{131}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -12299,7 +12530,7 @@ type ModelWorkers struct {
 
 func (x *ModelWorkers) Reset() {
 	*x = ModelWorkers{}
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12311,7 +12542,7 @@ func (x *ModelWorkers) String() string {
 func (*ModelWorkers) ProtoMessage() {}
 
 func (x *ModelWorkers) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12324,7 +12555,7 @@ func (x *ModelWorkers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ModelWorkers.ProtoReflect.Descriptor instead.
 func (*ModelWorkers) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *ModelWorkers) GetPack() string {
@@ -12352,7 +12583,7 @@ type Card struct {
 
 func (x *Card) Reset() {
 	*x = Card{}
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12364,7 +12595,7 @@ func (x *Card) String() string {
 func (*Card) ProtoMessage() {}
 
 func (x *Card) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12377,7 +12608,7 @@ func (x *Card) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Card.ProtoReflect.Descriptor instead.
 func (*Card) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *Card) GetHeld() []uint32 {
@@ -12406,7 +12637,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12418,7 +12649,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12431,7 +12662,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -12468,7 +12699,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[135]
+	mi := &file_fsm_fsm_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12480,7 +12711,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[135]
+	mi := &file_fsm_fsm_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12493,7 +12724,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{135}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -12551,7 +12782,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\vpytasks.fsm\x1a google/protobuf/descriptor.proto\"P\n" +
 	"\x05Entry\x12\x15\n" +
 	"\x06now_ms\x18\x01 \x01(\x03R\x05nowMs\x120\n" +
-	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xb3\x18\n" +
+	"\bcommands\x18\x02 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"\xb7\x19\n" +
 	"\aCommand\x12-\n" +
 	"\x06submit\x18\x01 \x01(\v2\x13.pytasks.fsm.SubmitH\x00R\x06submit\x12-\n" +
 	"\x06assign\x18\x02 \x01(\v2\x13.pytasks.fsm.AssignH\x00R\x06assign\x12-\n" +
@@ -12620,7 +12851,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"run_report\x183 \x01(\v2\x16.pytasks.fsm.RunReportH\x00R\trunReport\x127\n" +
 	"\n" +
-	"run_cancel\x184 \x01(\v2\x16.pytasks.fsm.RunCancelH\x00R\trunCancel\x12(\n" +
+	"run_cancel\x184 \x01(\v2\x16.pytasks.fsm.RunCancelH\x00R\trunCancel\x12@\n" +
+	"\rledger_append\x185 \x01(\v2\x19.pytasks.fsm.LedgerAppendH\x00R\fledgerAppend\x12@\n" +
+	"\rledger_remove\x186 \x01(\v2\x19.pytasks.fsm.LedgerRemoveH\x00R\fledgerRemove\x12(\n" +
 	"\x05actor\x18d \x01(\v2\x12.pytasks.fsm.ActorR\x05actorB\x06\n" +
 	"\x04kind\"\xfb\x01\n" +
 	"\x05Actor\x12\x12\n" +
@@ -12689,7 +12922,21 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\x12%\n" +
 	"\vany_release\x18\x03 \x01(\bB\x04\xc0\x8b$\x05R\n" +
 	"anyRelease\x12\x1e\n" +
-	"\asecrets\x18\x04 \x03(\tB\x04\xc0\x8b$\x05R\asecrets\"\xa4\x01\n" +
+	"\asecrets\x18\x04 \x03(\tB\x04\xc0\x8b$\x05R\asecrets\"^\n" +
+	"\fLedgerAppend\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\x04R\x02id\x12\x14\n" +
+	"\x05after\x18\x03 \x01(\x04R\x05after\x12\x14\n" +
+	"\x05entry\x18\x04 \x01(\tR\x05entry\"H\n" +
+	"\fLedgerRemove\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\x04R\x02id\"V\n" +
+	"\x06Ledger\x12\x14\n" +
+	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
+	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
+	"\x02id\x18\x03 \x01(\x04R\x02id\x12\x12\n" +
+	"\x04size\x18\x04 \x01(\x04R\x04size\"\xa4\x01\n" +
 	"\tRunReport\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bstart_id\x18\x02 \x01(\x06R\astartId\x12\x15\n" +
@@ -13710,7 +13957,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 136)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 139)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -13721,342 +13968,347 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Submit)(nil),                    // 6: pytasks.fsm.Submit
 	(*NewTask)(nil),                   // 7: pytasks.fsm.NewTask
 	(*Resume)(nil),                    // 8: pytasks.fsm.Resume
-	(*RunReport)(nil),                 // 9: pytasks.fsm.RunReport
-	(*RunProgram)(nil),                // 10: pytasks.fsm.RunProgram
-	(*RunCorrection)(nil),             // 11: pytasks.fsm.RunCorrection
-	(*RunCancel)(nil),                 // 12: pytasks.fsm.RunCancel
-	(*Trace)(nil),                     // 13: pytasks.fsm.Trace
-	(*OnAbort)(nil),                   // 14: pytasks.fsm.OnAbort
-	(*Cache)(nil),                     // 15: pytasks.fsm.Cache
-	(*StepCache)(nil),                 // 16: pytasks.fsm.StepCache
-	(*Moment)(nil),                    // 17: pytasks.fsm.Moment
-	(*Limit)(nil),                     // 18: pytasks.fsm.Limit
-	(*Rate)(nil),                      // 19: pytasks.fsm.Rate
-	(*Resources)(nil),                 // 20: pytasks.fsm.Resources
-	(*Blob)(nil),                      // 21: pytasks.fsm.Blob
-	(*File)(nil),                      // 22: pytasks.fsm.File
-	(*Retry)(nil),                     // 23: pytasks.fsm.Retry
-	(*RetryOn)(nil),                   // 24: pytasks.fsm.RetryOn
-	(*NodeBoot)(nil),                  // 25: pytasks.fsm.NodeBoot
-	(*Assign)(nil),                    // 26: pytasks.fsm.Assign
-	(*Begin)(nil),                     // 27: pytasks.fsm.Begin
-	(*Checkpoint)(nil),                // 28: pytasks.fsm.Checkpoint
-	(*Saved)(nil),                     // 29: pytasks.fsm.Saved
-	(*Finish)(nil),                    // 30: pytasks.fsm.Finish
-	(*Held)(nil),                      // 31: pytasks.fsm.Held
-	(*Measured)(nil),                  // 32: pytasks.fsm.Measured
-	(*Again)(nil),                     // 33: pytasks.fsm.Again
-	(*Failure)(nil),                   // 34: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 35: pytasks.fsm.Requeue
-	(*LostInput)(nil),                 // 36: pytasks.fsm.LostInput
-	(*Cancel)(nil),                    // 37: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 38: pytasks.fsm.TaskDelete
-	(*FilesDelete)(nil),               // 39: pytasks.fsm.FilesDelete
-	(*TaskRest)(nil),                  // 40: pytasks.fsm.TaskRest
-	(*Tick)(nil),                      // 41: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 42: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 43: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 44: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 45: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 46: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 47: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 48: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 49: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 50: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 51: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 52: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 53: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 54: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 55: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 56: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 57: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 58: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 59: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 60: pytasks.fsm.SecretRotate
-	(*AuthorityPut)(nil),              // 61: pytasks.fsm.AuthorityPut
-	(*InvitationPut)(nil),             // 62: pytasks.fsm.InvitationPut
-	(*InvitationRemove)(nil),          // 63: pytasks.fsm.InvitationRemove
-	(*InvitationRedeem)(nil),          // 64: pytasks.fsm.InvitationRedeem
-	(*CredentialRemove)(nil),          // 65: pytasks.fsm.CredentialRemove
-	(*ClockStep)(nil),                 // 66: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 67: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 68: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 69: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 70: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 71: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 72: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 73: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 74: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 75: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 76: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 77: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 78: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 79: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 80: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 81: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 82: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 83: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 84: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 85: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 86: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 87: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 88: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 89: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 90: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 91: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 92: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 93: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 94: pytasks.fsm.Task
-	(*Graph)(nil),                     // 95: pytasks.fsm.Graph
-	(*Input)(nil),                     // 96: pytasks.fsm.Input
-	(*Inputs)(nil),                    // 97: pytasks.fsm.Inputs
-	(*Run)(nil),                       // 98: pytasks.fsm.Run
-	(*Ended)(nil),                     // 99: pytasks.fsm.Ended
-	(*Used)(nil),                      // 100: pytasks.fsm.Used
-	(*TaskCache)(nil),                 // 101: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 102: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 103: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 104: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 105: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 106: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 107: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 108: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 109: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 110: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 111: pytasks.fsm.Node
-	(*Invited)(nil),                   // 112: pytasks.fsm.Invited
-	(*Drain)(nil),                     // 113: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 114: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 115: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 116: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 117: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 118: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 119: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 120: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 121: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 122: pytasks.fsm.SecretRotation
-	(*Authority)(nil),                 // 123: pytasks.fsm.Authority
-	(*Invitation)(nil),                // 124: pytasks.fsm.Invitation
-	(*NodeCredential)(nil),            // 125: pytasks.fsm.NodeCredential
-	(*EnvVariable)(nil),               // 126: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 127: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 128: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 129: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 130: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 131: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 132: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 133: pytasks.fsm.Heartbeat
-	(*ModelWorkers)(nil),              // 134: pytasks.fsm.ModelWorkers
-	(*Card)(nil),                      // 135: pytasks.fsm.Card
-	(*HeldGroup)(nil),                 // 136: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 137: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 138: google.protobuf.FieldOptions
+	(*LedgerAppend)(nil),              // 9: pytasks.fsm.LedgerAppend
+	(*LedgerRemove)(nil),              // 10: pytasks.fsm.LedgerRemove
+	(*Ledger)(nil),                    // 11: pytasks.fsm.Ledger
+	(*RunReport)(nil),                 // 12: pytasks.fsm.RunReport
+	(*RunProgram)(nil),                // 13: pytasks.fsm.RunProgram
+	(*RunCorrection)(nil),             // 14: pytasks.fsm.RunCorrection
+	(*RunCancel)(nil),                 // 15: pytasks.fsm.RunCancel
+	(*Trace)(nil),                     // 16: pytasks.fsm.Trace
+	(*OnAbort)(nil),                   // 17: pytasks.fsm.OnAbort
+	(*Cache)(nil),                     // 18: pytasks.fsm.Cache
+	(*StepCache)(nil),                 // 19: pytasks.fsm.StepCache
+	(*Moment)(nil),                    // 20: pytasks.fsm.Moment
+	(*Limit)(nil),                     // 21: pytasks.fsm.Limit
+	(*Rate)(nil),                      // 22: pytasks.fsm.Rate
+	(*Resources)(nil),                 // 23: pytasks.fsm.Resources
+	(*Blob)(nil),                      // 24: pytasks.fsm.Blob
+	(*File)(nil),                      // 25: pytasks.fsm.File
+	(*Retry)(nil),                     // 26: pytasks.fsm.Retry
+	(*RetryOn)(nil),                   // 27: pytasks.fsm.RetryOn
+	(*NodeBoot)(nil),                  // 28: pytasks.fsm.NodeBoot
+	(*Assign)(nil),                    // 29: pytasks.fsm.Assign
+	(*Begin)(nil),                     // 30: pytasks.fsm.Begin
+	(*Checkpoint)(nil),                // 31: pytasks.fsm.Checkpoint
+	(*Saved)(nil),                     // 32: pytasks.fsm.Saved
+	(*Finish)(nil),                    // 33: pytasks.fsm.Finish
+	(*Held)(nil),                      // 34: pytasks.fsm.Held
+	(*Measured)(nil),                  // 35: pytasks.fsm.Measured
+	(*Again)(nil),                     // 36: pytasks.fsm.Again
+	(*Failure)(nil),                   // 37: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 38: pytasks.fsm.Requeue
+	(*LostInput)(nil),                 // 39: pytasks.fsm.LostInput
+	(*Cancel)(nil),                    // 40: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 41: pytasks.fsm.TaskDelete
+	(*FilesDelete)(nil),               // 42: pytasks.fsm.FilesDelete
+	(*TaskRest)(nil),                  // 43: pytasks.fsm.TaskRest
+	(*Tick)(nil),                      // 44: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 45: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 46: pytasks.fsm.NodeUp
+	(*Isolation)(nil),                 // 47: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 48: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 49: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 50: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 51: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 52: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 53: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 54: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 55: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 56: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 57: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 58: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 59: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 60: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 61: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 62: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 63: pytasks.fsm.SecretRotate
+	(*AuthorityPut)(nil),              // 64: pytasks.fsm.AuthorityPut
+	(*InvitationPut)(nil),             // 65: pytasks.fsm.InvitationPut
+	(*InvitationRemove)(nil),          // 66: pytasks.fsm.InvitationRemove
+	(*InvitationRedeem)(nil),          // 67: pytasks.fsm.InvitationRedeem
+	(*CredentialRemove)(nil),          // 68: pytasks.fsm.CredentialRemove
+	(*ClockStep)(nil),                 // 69: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 70: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 71: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 72: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 73: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 74: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 75: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 76: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 77: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 78: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 79: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 80: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 81: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 82: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 83: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 84: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 85: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 86: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 87: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 88: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 89: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 90: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 91: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 92: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 93: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 94: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 95: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 96: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 97: pytasks.fsm.Task
+	(*Graph)(nil),                     // 98: pytasks.fsm.Graph
+	(*Input)(nil),                     // 99: pytasks.fsm.Input
+	(*Inputs)(nil),                    // 100: pytasks.fsm.Inputs
+	(*Run)(nil),                       // 101: pytasks.fsm.Run
+	(*Ended)(nil),                     // 102: pytasks.fsm.Ended
+	(*Used)(nil),                      // 103: pytasks.fsm.Used
+	(*TaskCache)(nil),                 // 104: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 105: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 106: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 107: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 108: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 109: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 110: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 111: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 112: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 113: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 114: pytasks.fsm.Node
+	(*Invited)(nil),                   // 115: pytasks.fsm.Invited
+	(*Drain)(nil),                     // 116: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 117: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 118: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 119: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 120: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 121: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 122: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 123: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 124: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 125: pytasks.fsm.SecretRotation
+	(*Authority)(nil),                 // 126: pytasks.fsm.Authority
+	(*Invitation)(nil),                // 127: pytasks.fsm.Invitation
+	(*NodeCredential)(nil),            // 128: pytasks.fsm.NodeCredential
+	(*EnvVariable)(nil),               // 129: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 130: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 131: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 132: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 133: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 134: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 135: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 136: pytasks.fsm.Heartbeat
+	(*ModelWorkers)(nil),              // 137: pytasks.fsm.ModelWorkers
+	(*Card)(nil),                      // 138: pytasks.fsm.Card
+	(*HeldGroup)(nil),                 // 139: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 140: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 141: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	6,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
-	26,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
-	30,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	35,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	37,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	41,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	42,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	43,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	46,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	47,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	49,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	50,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	51,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	52,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	53,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	54,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	59,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	60,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	48,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	81,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	66,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	67,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	68,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	74,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	82,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	84,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	86,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	87,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	88,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	76,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	77,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	78,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	79,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	80,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	38,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	69,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	70,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	71,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	90,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	55,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	56,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	57,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
-	27,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
-	28,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
-	39,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
-	61,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
-	62,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
-	63,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
-	64,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
-	65,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
-	9,   // 51: pytasks.fsm.Command.run_report:type_name -> pytasks.fsm.RunReport
-	12,  // 52: pytasks.fsm.Command.run_cancel:type_name -> pytasks.fsm.RunCancel
-	4,   // 53: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
-	7,   // 54: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
-	23,  // 55: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
-	25,  // 56: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
-	21,  // 57: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
-	20,  // 58: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
-	22,  // 59: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
-	18,  // 60: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
-	17,  // 61: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
-	17,  // 62: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
-	15,  // 63: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
-	13,  // 64: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
-	14,  // 65: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
-	8,   // 66: pytasks.fsm.NewTask.resume:type_name -> pytasks.fsm.Resume
-	10,  // 67: pytasks.fsm.RunReport.program:type_name -> pytasks.fsm.RunProgram
-	11,  // 68: pytasks.fsm.RunProgram.correction:type_name -> pytasks.fsm.RunCorrection
-	23,  // 69: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
-	20,  // 70: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
-	15,  // 71: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
-	19,  // 72: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
-	21,  // 73: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
-	24,  // 74: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
-	25,  // 75: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
-	29,  // 76: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
-	21,  // 77: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
-	22,  // 78: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
-	34,  // 79: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
-	21,  // 80: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
-	22,  // 81: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	33,  // 82: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	32,  // 83: pytasks.fsm.Finish.usage:type_name -> pytasks.fsm.Measured
-	31,  // 84: pytasks.fsm.Finish.held:type_name -> pytasks.fsm.Held
-	21,  // 85: pytasks.fsm.Held.value:type_name -> pytasks.fsm.Blob
-	22,  // 86: pytasks.fsm.Held.files:type_name -> pytasks.fsm.File
-	25,  // 87: pytasks.fsm.Held.node_boot:type_name -> pytasks.fsm.NodeBoot
-	21,  // 88: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	36,  // 89: pytasks.fsm.Requeue.lost:type_name -> pytasks.fsm.LostInput
-	40,  // 90: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
-	45,  // 91: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	44,  // 92: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
-	20,  // 93: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	25,  // 94: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	25,  // 95: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	25,  // 96: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	45,  // 97: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	21,  // 98: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
-	25,  // 99: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	58,  // 100: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	121, // 101: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	122, // 102: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	124, // 103: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
-	72,  // 104: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	73,  // 105: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	21,  // 106: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	75,  // 107: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	7,   // 108: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	82,  // 109: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	19,  // 110: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	83,  // 111: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	104, // 112: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	7,   // 113: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	85,  // 114: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	25,  // 115: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	15,  // 116: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	25,  // 117: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	21,  // 118: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	22,  // 119: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	15,  // 120: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	34,  // 121: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	89,  // 122: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	16,  // 123: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 124: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 125: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 126: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	91,  // 127: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 128: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	23,  // 129: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	25,  // 130: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	34,  // 131: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	110, // 132: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	107, // 133: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	21,  // 134: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	21,  // 135: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	20,  // 136: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	22,  // 137: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	22,  // 138: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	18,  // 139: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	17,  // 140: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	17,  // 141: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	101, // 142: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	108, // 143: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	102, // 144: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	105, // 145: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	106, // 146: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	13,  // 147: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	14,  // 148: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	29,  // 149: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	32,  // 150: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
-	8,   // 151: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
-	95,  // 152: pytasks.fsm.Task.graph:type_name -> pytasks.fsm.Graph
-	31,  // 153: pytasks.fsm.Graph.held:type_name -> pytasks.fsm.Held
-	34,  // 154: pytasks.fsm.Graph.lost:type_name -> pytasks.fsm.Failure
-	96,  // 155: pytasks.fsm.Graph.values:type_name -> pytasks.fsm.Input
-	21,  // 156: pytasks.fsm.Input.result_blob:type_name -> pytasks.fsm.Blob
-	22,  // 157: pytasks.fsm.Input.files:type_name -> pytasks.fsm.File
-	96,  // 158: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
-	0,   // 159: pytasks.fsm.Run.program_status:type_name -> pytasks.fsm.Status
-	99,  // 160: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
-	99,  // 161: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
-	100, // 162: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
-	10,  // 163: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
-	15,  // 164: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	104, // 165: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 166: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	16,  // 167: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	109, // 168: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	113, // 169: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	45,  // 170: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	45,  // 171: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	44,  // 172: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	20,  // 173: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	112, // 174: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
-	116, // 175: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	115, // 176: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	21,  // 177: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
-	75,  // 178: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	118, // 179: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	5,   // 180: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	58,  // 181: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	121, // 182: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	5,   // 183: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
-	72,  // 184: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 185: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	19,  // 186: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	130, // 187: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 188: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	94,  // 189: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	25,  // 190: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	137, // 191: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	20,  // 192: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	136, // 193: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	20,  // 194: pytasks.fsm.Heartbeat.taken:type_name -> pytasks.fsm.Resources
-	135, // 195: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
-	134, // 196: pytasks.fsm.Heartbeat.models:type_name -> pytasks.fsm.ModelWorkers
-	20,  // 197: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	138, // 198: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	199, // [199:199] is the sub-list for method output_type
-	199, // [199:199] is the sub-list for method input_type
-	199, // [199:199] is the sub-list for extension type_name
-	198, // [198:199] is the sub-list for extension extendee
-	0,   // [0:198] is the sub-list for field type_name
+	29,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
+	33,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
+	38,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	40,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	44,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	45,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	46,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	49,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	50,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	52,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	53,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	54,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	55,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	56,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	57,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	62,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	63,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	51,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	84,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	69,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	70,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	71,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	77,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	85,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	87,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	89,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	90,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	91,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	79,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	80,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	81,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	82,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	83,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	41,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	72,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	73,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	74,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	93,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	58,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	59,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	60,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	30,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
+	31,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
+	42,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
+	64,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
+	65,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
+	66,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
+	67,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
+	68,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
+	12,  // 51: pytasks.fsm.Command.run_report:type_name -> pytasks.fsm.RunReport
+	15,  // 52: pytasks.fsm.Command.run_cancel:type_name -> pytasks.fsm.RunCancel
+	9,   // 53: pytasks.fsm.Command.ledger_append:type_name -> pytasks.fsm.LedgerAppend
+	10,  // 54: pytasks.fsm.Command.ledger_remove:type_name -> pytasks.fsm.LedgerRemove
+	4,   // 55: pytasks.fsm.Command.actor:type_name -> pytasks.fsm.Actor
+	7,   // 56: pytasks.fsm.Submit.tasks:type_name -> pytasks.fsm.NewTask
+	26,  // 57: pytasks.fsm.NewTask.retry:type_name -> pytasks.fsm.Retry
+	28,  // 58: pytasks.fsm.NewTask.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 59: pytasks.fsm.NewTask.args_blob:type_name -> pytasks.fsm.Blob
+	23,  // 60: pytasks.fsm.NewTask.resources:type_name -> pytasks.fsm.Resources
+	25,  // 61: pytasks.fsm.NewTask.files:type_name -> pytasks.fsm.File
+	21,  // 62: pytasks.fsm.NewTask.limit:type_name -> pytasks.fsm.Limit
+	20,  // 63: pytasks.fsm.NewTask.expires:type_name -> pytasks.fsm.Moment
+	20,  // 64: pytasks.fsm.NewTask.deadline:type_name -> pytasks.fsm.Moment
+	18,  // 65: pytasks.fsm.NewTask.cache:type_name -> pytasks.fsm.Cache
+	16,  // 66: pytasks.fsm.NewTask.trace:type_name -> pytasks.fsm.Trace
+	17,  // 67: pytasks.fsm.NewTask.on_abort:type_name -> pytasks.fsm.OnAbort
+	8,   // 68: pytasks.fsm.NewTask.resume:type_name -> pytasks.fsm.Resume
+	13,  // 69: pytasks.fsm.RunReport.program:type_name -> pytasks.fsm.RunProgram
+	14,  // 70: pytasks.fsm.RunProgram.correction:type_name -> pytasks.fsm.RunCorrection
+	26,  // 71: pytasks.fsm.OnAbort.retry:type_name -> pytasks.fsm.Retry
+	23,  // 72: pytasks.fsm.OnAbort.resources:type_name -> pytasks.fsm.Resources
+	18,  // 73: pytasks.fsm.StepCache.options:type_name -> pytasks.fsm.Cache
+	22,  // 74: pytasks.fsm.Limit.rate:type_name -> pytasks.fsm.Rate
+	24,  // 75: pytasks.fsm.File.blob:type_name -> pytasks.fsm.Blob
+	27,  // 76: pytasks.fsm.Retry.on:type_name -> pytasks.fsm.RetryOn
+	28,  // 77: pytasks.fsm.Assign.node_boot:type_name -> pytasks.fsm.NodeBoot
+	32,  // 78: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
+	24,  // 79: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
+	25,  // 80: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
+	37,  // 81: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	24,  // 82: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
+	25,  // 83: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
+	36,  // 84: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	35,  // 85: pytasks.fsm.Finish.usage:type_name -> pytasks.fsm.Measured
+	34,  // 86: pytasks.fsm.Finish.held:type_name -> pytasks.fsm.Held
+	24,  // 87: pytasks.fsm.Held.value:type_name -> pytasks.fsm.Blob
+	25,  // 88: pytasks.fsm.Held.files:type_name -> pytasks.fsm.File
+	28,  // 89: pytasks.fsm.Held.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 90: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
+	39,  // 91: pytasks.fsm.Requeue.lost:type_name -> pytasks.fsm.LostInput
+	43,  // 92: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
+	48,  // 93: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	47,  // 94: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	23,  // 95: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
+	28,  // 96: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	28,  // 97: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	28,  // 98: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	48,  // 99: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	24,  // 100: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
+	28,  // 101: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	61,  // 102: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	124, // 103: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	125, // 104: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	127, // 105: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
+	75,  // 106: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	76,  // 107: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	24,  // 108: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	78,  // 109: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	7,   // 110: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	85,  // 111: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	22,  // 112: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	86,  // 113: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	107, // 114: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	7,   // 115: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	88,  // 116: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	28,  // 117: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	18,  // 118: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	28,  // 119: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 120: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	25,  // 121: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	18,  // 122: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	37,  // 123: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	92,  // 124: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	19,  // 125: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 126: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 127: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 128: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	94,  // 129: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 130: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	26,  // 131: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	28,  // 132: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	37,  // 133: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	113, // 134: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	110, // 135: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	24,  // 136: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	24,  // 137: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	23,  // 138: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	25,  // 139: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	25,  // 140: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	21,  // 141: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	20,  // 142: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	20,  // 143: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	104, // 144: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	111, // 145: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	105, // 146: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	108, // 147: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	109, // 148: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	16,  // 149: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	17,  // 150: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	32,  // 151: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	35,  // 152: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
+	8,   // 153: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
+	98,  // 154: pytasks.fsm.Task.graph:type_name -> pytasks.fsm.Graph
+	34,  // 155: pytasks.fsm.Graph.held:type_name -> pytasks.fsm.Held
+	37,  // 156: pytasks.fsm.Graph.lost:type_name -> pytasks.fsm.Failure
+	99,  // 157: pytasks.fsm.Graph.values:type_name -> pytasks.fsm.Input
+	24,  // 158: pytasks.fsm.Input.result_blob:type_name -> pytasks.fsm.Blob
+	25,  // 159: pytasks.fsm.Input.files:type_name -> pytasks.fsm.File
+	99,  // 160: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
+	0,   // 161: pytasks.fsm.Run.program_status:type_name -> pytasks.fsm.Status
+	102, // 162: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
+	102, // 163: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
+	103, // 164: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
+	13,  // 165: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
+	18,  // 166: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	107, // 167: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 168: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	19,  // 169: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	112, // 170: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	116, // 171: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	48,  // 172: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	48,  // 173: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	47,  // 174: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	23,  // 175: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	115, // 176: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
+	119, // 177: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	118, // 178: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	24,  // 179: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
+	78,  // 180: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	121, // 181: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 182: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	61,  // 183: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	124, // 184: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	5,   // 185: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
+	75,  // 186: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 187: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	22,  // 188: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	133, // 189: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 190: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	97,  // 191: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	28,  // 192: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	140, // 193: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	23,  // 194: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	139, // 195: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	23,  // 196: pytasks.fsm.Heartbeat.taken:type_name -> pytasks.fsm.Resources
+	138, // 197: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
+	137, // 198: pytasks.fsm.Heartbeat.models:type_name -> pytasks.fsm.ModelWorkers
+	23,  // 199: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	141, // 200: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	201, // [201:201] is the sub-list for method output_type
+	201, // [201:201] is the sub-list for method input_type
+	201, // [201:201] is the sub-list for extension type_name
+	200, // [200:201] is the sub-list for extension extendee
+	0,   // [0:200] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -14117,15 +14369,17 @@ func file_fsm_fsm_proto_init() {
 		(*Command_CredentialRemove)(nil),
 		(*Command_RunReport)(nil),
 		(*Command_RunCancel)(nil),
+		(*Command_LedgerAppend)(nil),
+		(*Command_LedgerRemove)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[131].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[134].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   136,
+			NumMessages:   139,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -39,15 +39,19 @@ var (
 	BucketDeleted   = []byte("deleted")   // task key -> entries of BucketFinished to ignore, see taskDelete
 	BucketEvents    = []byte("events")    // log index -> time_ms and the events of the entry, see addEvent
 	bucketRuns      = []byte("runs")      // owner, a zero byte, name -> Run
+	bucketLedgers   = []byte("ledgers")   // owner, a zero byte, name -> Ledger
+	bucketPages     = []byte("pages")     // key of a ledger, a zero byte, number -> a part of its text
 
 	// buckets has all buckets, in the order in which they are in snapshots: see NewMemtable.
 	Buckets = NewMemtable().buckets
 	// BucketsV1 has the buckets of the first release, BucketsV2 those of the first release with
-	// packs, BucketsV3 those of all states at Level1, and BucketsV4 those of all states below Level4.
+	// packs, BucketsV3 those of all states at Level1, BucketsV4 those of all states below Level4, and
+	// BucketsV5 those at Level4.
 	BucketsV1    = Buckets[:9:9]
 	BucketsV2    = Buckets[:11:11]
 	BucketsV3    = Buckets[:14:14]
 	BucketsV4    = Buckets[:21:21]
+	BucketsV5    = Buckets[:22:22]
 	StoreBuckets = store.Buckets{Names: Buckets, Required: len(BucketsV1)}
 
 	MetaApplied     = []byte("applied") // index of the last log entry that the store includes
@@ -86,6 +90,8 @@ type Memtable struct {
 	Cache       *Table[string, *record.Key]
 	Deleted     *Table[record.Key, []byte]
 	Runs        *Table[string, *record.Run]
+	Ledgers     *Resident[*record.Ledger]
+	LedgerPages *Table[string, []byte]
 
 	overlays []overlay // all of the above
 	buckets  [][]byte  // that they write to
@@ -125,6 +131,8 @@ func NewMemtable() *Memtable {
 	m.Cache = addTable(m, BucketCache, nameKey, taskKeyCodec)
 	m.Deleted = addTable(m, BucketDeleted, record.Key.Bytes, bytesCodec)
 	m.Runs = addTable(m, bucketRuns, nameKey, messageCodec[record.Run]())
+	m.Ledgers = addResident[record.Ledger](m, bucketLedgers, "")
+	m.LedgerPages = addTable(m, bucketPages, nameKey, bytesCodec)
 	return m
 }
 

@@ -99,7 +99,7 @@ func (m *Memtable) LoadResidents(tx store.Tx) error {
 	return errors.Join(
 		tx.Bucket(BucketPacks).Each(m.Packs.load), tx.Bucket(BucketUsers).Each(m.Users.load),
 		tx.Bucket(BucketSchedules).Each(m.Schedules.load), tx.Bucket(bucketLimits).Each(m.Limits.load),
-		tx.Bucket(BucketAuth).Each(m.loadAuth),
+		tx.Bucket(BucketAuth).Each(m.loadAuth), tx.Bucket(bucketLedgers).Each(m.Ledgers.load),
 	)
 }
 

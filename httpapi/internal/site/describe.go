@@ -313,7 +313,7 @@ func jsonContent(schema any) []openapi.Content {
 // tags are the groups of operations on the documentation page.
 var tags = []openapi.Tag{
 	{Name: "Tasks"}, {Name: "Runs"}, {Name: "Workflows"}, {Name: "Schedules"}, {Name: "Events"}, {Name: "Packs"},
-	{Name: "Users and tokens"},
+	{Name: "Ledgers"}, {Name: "Users and tokens"},
 	{Name: "Cluster"}, {Name: "Health"}, {Name: "Python client"}, {Name: "Documentation"},
 }
 
@@ -324,6 +324,8 @@ func tagOf(pattern string) string {
 		return "Tasks"
 	case "runs", "usage":
 		return "Runs"
+	case "ledgers":
+		return "Ledgers"
 	case "workflows":
 		return "Workflows"
 	case "schedules":

@@ -53,7 +53,7 @@ var commands = map[protoreflect.Name]commandCheck{
 	"webhook_put": nil, "webhook_remove": nil, "user_put": nil, "user_remove": nil,
 	"api_key_add": nil, "api_key_revoke": nil, "api_key_use": nil, "signing_keys_put": nil, "secret_rotate": nil,
 	"invitation_put": nil, "invitation_remove": nil, "invitation_redeem": nil, "credential_remove": nil,
-	"run_report": nil, "run_cancel": nil,
+	"run_report": nil, "run_cancel": nil, "ledger_append": nil, "ledger_remove": nil,
 }
 
 // refusals are the codes with which a check can refuse a command.

@@ -45,6 +45,8 @@ var requests = []struct {
 	{4, "POST", "/apikeys", `{"name":"reader","read_only":true}`},
 	{4, "POST", "/task", harness.SleepTask(0, `"readers":1`)},
 	{4, "POST", "/task", harness.SleepTask(0, `"inputs":["a"]`)},
+	{5, "POST", "/ledgers/study", `{"entry":"trial"}`},
+	{5, "POST", "/ledgers/study/read", `{}`},
 }
 
 // TestMixedReleases: while a release and this program run together, an upgraded node accepts what

@@ -330,6 +330,10 @@ func describe(c *record.Command, out *record.Outcome, changed string, nodeName f
 		return summary{target: k.RunReport.Name}
 	case *record.Command_RunCancel:
 		return summary{target: k.RunCancel.Name, detail: map[bool]string{true: "undo"}[k.RunCancel.Undo]}
+	case *record.Command_LedgerAppend:
+		return summary{target: k.LedgerAppend.Name}
+	case *record.Command_LedgerRemove:
+		return summary{target: k.LedgerRemove.Name, detail: k.LedgerRemove.Owner}
 	case *record.Command_FilesDelete:
 		return summary{target: cmp.Or(k.FilesDelete.Tasks...).GetId(), count: int(out.Count)}
 	case *record.Command_InvitationPut:

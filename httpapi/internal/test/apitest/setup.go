@@ -58,7 +58,7 @@ func New(change ...func(*httpapi.Options)) *Setup {
 		},
 	}
 	o.Schedules, o.Webhooks, o.Authority = NewFakeSchedules(), &FakeWebhooks{}, fakeAuthority{}
-	o.Runs = noRuns{}
+	o.Runs, o.Ledgers = noRuns{}, noLedgers{}
 	for _, f := range change {
 		f(&o)
 	}
@@ -364,3 +364,9 @@ func (s *Setup) Workflow(t *testing.T, path string) (a workflowAnswer) {
 	}
 	return a
 }
+
+// noLedgers is a cluster from before ledgers. node/test/sweeps tests their routes on real nodes.
+type noLedgers struct{ httpapi.Ledgers }
+
+func (noLedgers) Level() uint32             { return fsm.Level4 }
+func (noLedgers) AllLedgers() []*fsm.Ledger { return nil }
