@@ -75,6 +75,7 @@ def metadata() -> bytes:
 def client_files() -> dict[str, bytes]:
     """Returns the files that client.go puts into the binary."""
     paths = [path for pattern in ("**/*.py", "*.pyi", "py.typed") for path in (CLIENT / "pytasks").glob(pattern)]
+    paths += CLIENT.glob("hydra_plugins/*.py")
     source = CLIENT.parent / "runner"  # for pytasks.testing
     modules = sorted([*source.glob("[a-z]*.py"), *source.glob("*/*.py")])
     runner = {"pytasks/_runner/" + path.relative_to(source).as_posix(): path.read_bytes() for path in modules}
@@ -84,6 +85,8 @@ def client_files() -> dict[str, bytes]:
 def zip_of(files: dict[str, bytes], compression: int) -> bytes:
     out = io.BytesIO()
     with zipfile.ZipFile(out, "w") as archive:
+        if any(path.startswith("hydra_plugins/") for path in files):  # Python needs it for a namespace package
+            archive.writestr(zipfile.ZipInfo("hydra_plugins/"), b"")
         for path, content in files.items():
             entry = zipfile.ZipInfo(path)
             entry.create_system = 3  # Unix, so that installers read the mode

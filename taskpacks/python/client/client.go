@@ -15,11 +15,11 @@ import (
 
 const folder = "pytasks"
 
-//go:embed pytasks/*.py pytasks/*/*.py pytasks/*/*/*.py pytasks/*.pyi pytasks/py.typed
+//go:embed pytasks/*.py pytasks/*/*.py pytasks/*/*/*.py pytasks/*.pyi pytasks/py.typed hydra_plugins/*.py
 var embedded embed.FS
 
-// Files returns the files of the package by their paths, such as "pytasks/__init__.py". The caller may
-// change the map.
+// Files returns the files of the package by their paths, such as "pytasks/__init__.py", and the plugin
+// for Hydra. The caller may change the map.
 func Files() map[string][]byte {
 	files := embedfs.Read(embedded)
 	// pytasks.testing uses the modules of the worker, but does not start one.

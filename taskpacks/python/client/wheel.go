@@ -115,6 +115,10 @@ func archive(files map[string][]byte, record string) ([]byte, error) {
 		}
 		return err
 	}
+	// Python finds a package without an __init__.py in a zip file only if its folder has an entry.
+	if err := add("hydra_plugins/", nil); err != nil {
+		return nil, err
+	}
 	for _, path := range slices.Sorted(maps.Keys(files)) {
 		sum := sha256.Sum256(files[path])
 		fmt.Fprintf(&list, "%s,sha256=%s,%d\n", path, base64.RawURLEncoding.EncodeToString(sum[:]), len(files[path]))

@@ -40,6 +40,9 @@ func TestWheel(t *testing.T) {
 	}
 	record, texts := "", map[string]string{}
 	for _, f := range r.File {
+		if f.FileInfo().IsDir() { // RECORD lists only files
+			continue
+		}
 		file, err := f.Open()
 		if err != nil {
 			t.Fatal(err)
@@ -100,7 +103,7 @@ func TestWheelOnPath(t *testing.T) {
 	if err := os.WriteFile(file, newWheel(t, "devel", nil, 0).Content, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	cmd := exec.Command(python, "-c", "import pytasks\n@pytasks.task\ndef f(x): return 2 * x\nprint(f(3), pytasks.__file__)")
+	cmd := exec.Command(python, "-c", "import pytasks, hydra_plugins\n@pytasks.task\ndef f(x): return 2 * x\nprint(f(3), pytasks.__file__)")
 	cmd.Dir = t.TempDir()
 	cmd.Env = append(os.Environ(), "PYTHONPATH="+file)
 	if out, err := cmd.CombinedOutput(); err != nil || !strings.HasPrefix(string(out), "6 "+file) {

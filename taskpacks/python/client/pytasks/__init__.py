@@ -24,6 +24,7 @@ TaskTimeout = TaskCancelled = TaskStopped
 
 TYPE_CHECKING = False  # type checkers replace it with True
 if TYPE_CHECKING:
+    from . import optuna as optuna
     from ._api.cluster import Cluster as Cluster, cluster as cluster, connect as connect
     from ._api.local import LocalCluster as LocalCluster, local as local
     from ._api.map import TaskMap as TaskMap
@@ -80,10 +81,12 @@ _LATER = {  # what __getattr__ loads, and from which module
 
 
 def __getattr__(name):
-    if name not in _LATER:
+    if name not in _LATER and name != "optuna":
         raise AttributeError("module 'pytasks' has no attribute %r" % name)
     from importlib import import_module
 
+    if name == "optuna":  # not in _LATER, so that tools that read all of dir(pytasks) do not need Optuna
+        return import_module(".optuna", __name__)
     value = globals()[name] = getattr(import_module("." + _LATER[name], __name__), name)
     return value
 

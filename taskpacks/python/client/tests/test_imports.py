@@ -11,7 +11,7 @@ LAYERS = {
     "pytasks": [
         "_version stored", "_binary", "_base", "_display", "_source", "_values _failures", "_transport", "_environment",
         "_folder", "_program", "_checks", "_engine", "_calls", "_runs", "_api _typed _tasks",
-        "_adapter _executor celery django", "_dask", "testing _runner", "__init__ __main__",
+        "_adapter _executor celery django", "_dask hydra optuna", "testing _runner", "__init__ __main__",
     ],
     "_pytasks_runner": [
         "__init__", "base", "checks", "models", "values", "adapters", "packs", "calls", "shared", "worker", "debug",
