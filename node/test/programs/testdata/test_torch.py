@@ -62,7 +62,7 @@ if __name__ == "__main__":
     print(typed.remote(data, [torch.tensor(1), data]), typed.remote([[1, None]]))
     with pytasks.workflow("tensors") as flow:
         keeps.submit(plain.submit())
-    flow.wait()
+    assert flow.wait() == "SUCCESS"
     assert plain.remote() == plain().tolist() and same(reads, data) and same(reads, torch.tensor(2.5))
     scale.remote(data)
     assert stamp.remote(data[1:]) == stamp.remote(data[1:].clone()) != stamp.remote(data[:-1])

@@ -178,8 +178,11 @@ class Origins:
         if not origin.is_input and not origin.chance and origin.reads:
             # As in "from config import N" after "config.N = 5" in a module that the worker does not import.
             origin.chance = any(chain[0] in self.changes().attributes for _, chain in origin.reads)
-        is_unnamed = not origin.files and not origin.pretrained and weights.may_be_untrained(variable.value)
-        if makers and not origin.loaded and (origin.layers or is_unnamed):
+        if "torch" not in sys.modules:
+            return origin
+        is_named = origin.files or origin.pretrained or any(word.endswith(weights.FILES) for word in origin.words)
+        is_random = origin.layers or not is_named and weights.may_be_untrained(variable.value)
+        if makers and is_random and not origin.loaded:
             origin.weights = origin.chance = True
         return origin
 

@@ -78,7 +78,7 @@ def overlapping(values: Iterable[Any]) -> list[list[Any]]:
 
 
 def has_common_item(arrays: list[Any]) -> bool:
-    if "numpy" not in sys.modules:
+    if not sys.modules.get("numpy"):
         return len(arrays) > 1
     pairs = itertools.combinations(sorted(map(layout_of, arrays), key=lambda array: -int(array.nbytes)), 2)
     try:
@@ -98,7 +98,7 @@ def view_of(memory: Any, dtype: Any, shape: Sequence[int], offset: int, strides:
 
 def joined(size: int, places: Sequence[tuple[Any, int, Sequence[int]]]) -> list[Any]:
     """Returns copies of arrays in one piece of memory. places has each array with its offset and strides there."""
-    memory, views = sys.modules["numpy"].zeros(size, "u1") if "numpy" in sys.modules else bytearray(size), []
+    memory, views = sys.modules["numpy"].zeros(size, "u1") if sys.modules.get("numpy") else bytearray(size), []
     for array, offset, strides in places:
         if is_dense(array):
             torch, item = sys.modules["torch"], array.element_size()

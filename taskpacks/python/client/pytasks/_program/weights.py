@@ -12,6 +12,7 @@ from .._source.statements import called
 DRAWS = re.compile(r"rand(n|int|perm)?(_like)?|random_|normal|bernoulli_?|multinomial|poisson|\w*(normal|uniform)_")
 SEEDERS = frozenset(("manual_seed", "set_rng_state", "set_seed", "seed_everything"))
 SEEDING_LIBRARIES = ("torch", "transformers", "accelerate", "lightning", "lightning_fabric", "pytorch_lightning")
+FILES = (".pt", ".pth", ".ckpt", ".safetensors", ".bin")  # as in YOLO("yolo.pt")
 LOADERS = frozenset(("load_state_dict", "load_checkpoint", "load_from_checkpoint", "load_model"))
 
 
