@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/httpapi/wire"
 	"pytasks/node/test/harness"
 	"pytasks/node/test/libraries"
 	"pytasks/node/test/manual"
@@ -49,9 +50,17 @@ func TestModelsPage(t *testing.T) {
 		cmd.Dir, cmd.Env, cmd.Stderr = dir, env, &stderr
 		out, err := cmd.Output()
 		isShown := block.Output == "" || manual.Shows(block.Output, string(out))
-		if err != nil || !isShown || strings.Contains(stderr.String(), "Warning: pytasks") {
+		if err != nil || !isShown || strings.Contains(stderr.String(), "Warning: ") {
 			t.Errorf("%sprinted %s%s%v\nwant %s", block.Text, out, &stderr, err, block.Output)
 		}
-		t.Logf("%s%s", block.Text, &stderr)
+	}
+	var list wire.TaskList
+	if err := node.GetJSON("/task", &list); err != nil || len(list.Items) == 0 {
+		t.Fatalf("got the tasks %v, %v", list, err)
+	}
+	for _, task := range list.Items {
+		if log := node.CLI("task", "logs", task.ID); strings.Contains(log, "cannot take this call") {
+			t.Errorf("a worker with the model has declined a call:\n%s", log)
+		}
 	}
 }
