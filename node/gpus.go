@@ -16,11 +16,20 @@ import (
 // firstSampleWait is how long a node that has just started lets its tasks wait for nvidia-smi.
 const firstSampleWait = 5 * time.Second
 
-// clusterHasGPUs reports whether a task that asks for a GPU would get one, as far as this node knows.
-func (n *Node) clusterHasGPUs() bool {
-	pools, _ := n.cfg.Pools.Parse() // the configuration is valid
-	return n.cfg.GPUs > 0 || slices.ContainsFunc(pools, func(p config.Pool) bool { return p.GPUs > 0 }) ||
-		slices.ContainsFunc(n.state.Nodes(), func(other *fsm.Node) bool { return other.Resources.GetGpus() > 0 })
+// clusterGPUs knows whether a task that asks for a GPU would get one.
+type clusterGPUs struct {
+	configured bool // this node or one of its pools has some
+	state      *fsm.State
+}
+
+func newClusterGPUs(cfg *config.Config, state *fsm.State) clusterGPUs {
+	pools, _ := cfg.Pools.Parse() // the configuration is valid
+	return clusterGPUs{cfg.GPUs > 0 || slices.ContainsFunc(pools, func(p config.Pool) bool { return p.GPUs > 0 }), state}
+}
+
+// HasGPUs reports whether there is a node or a pool with a GPU.
+func (c clusterGPUs) HasGPUs() bool {
+	return c.configured || slices.ContainsFunc(c.state.Nodes(), func(n *fsm.Node) bool { return n.Resources.GetGpus() > 0 })
 }
 
 // watchGPUs passes samples of the GPUs to the executor and the metrics until ctx ends. It calls sampled after each.

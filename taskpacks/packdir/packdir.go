@@ -269,10 +269,10 @@ type Config struct {
 	MaxMemory    int64         // how many bytes of memory a task may use; 0 means no limit
 	MaxResult    int64         // maximum size of a result, in bytes
 
-	GPUs           int         // how many GPUs the node gives to tasks
-	ClusterHasGPUs func() bool // see process.Config; may be nil
-	Memory         int64       // how many bytes it gives to them; 0 means all of the machine
-	Guest          bool        // see process.Config.Guest
+	GPUs    int                         // how many GPUs the node gives to tasks
+	Cluster interface{ HasGPUs() bool } // see process.Config; may be nil
+	Memory  int64                       // how many bytes it gives to them; 0 means all of the machine
+	Guest   bool                        // see process.Config.Guest
 
 	Sandbox *sandbox.Sandbox // for all processes; nil for none
 	Require bool             // run no Python and command packs unless Sandbox holds
@@ -300,8 +300,8 @@ func NewWithEnv(cfg Config, env []string) (*Runtime, error) {
 	processes, err := process.New(process.Config{
 		Dir: filepath.Join(cfg.WorkDir, "process"), Start: cfg.StartTimeout, Idle: cfg.WorkerIdle,
 		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: env,
-		ClusterHasGPUs: cfg.ClusterHasGPUs,
-		GPUs:           cfg.GPUs, Memory: cfg.Memory, Guest: cfg.Guest, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
+		GPUs: cfg.GPUs, Cluster: cfg.Cluster,
+		Memory: cfg.Memory, Guest: cfg.Guest, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
 	})
 	if err != nil {
 		return nil, err

@@ -40,8 +40,8 @@ type Config struct {
 	// GPUs is how many GPUs the node gives to tasks. If it has some, or the machine has NVIDIA GPUs,
 	// each call sees only its own.
 	GPUs int
-	// ClusterHasGPUs reports whether any node has a GPU. Then workers without one warn if code looks for one. May be nil.
-	ClusterHasGPUs func() bool
+	// Cluster tells whether any node has a GPU. Then workers without one warn if code looks for one. May be nil.
+	Cluster interface{ HasGPUs() bool }
 
 	// Guest gives tasks the lowest priority for CPUs, disks and memory. See also Host.Yield.
 	Guest bool

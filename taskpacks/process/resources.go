@@ -74,7 +74,7 @@ func (h *Host) gpuEnv(r resources) (env []string) {
 	if r.gpus != "" || h.hideGPUs { // with this order, the GPUs have the same numbers as in nvidia-smi
 		env = []string{"CUDA_DEVICE_ORDER=PCI_BUS_ID", "CUDA_VISIBLE_DEVICES=" + r.gpus}
 	}
-	if r.gpus == "" && h.cfg.ClusterHasGPUs != nil && h.cfg.ClusterHasGPUs() {
+	if r.gpus == "" && h.cfg.Cluster != nil && h.cfg.Cluster.HasGPUs() {
 		env = append(env, "_PYTASKS_GPUS_ELSEWHERE=1")
 	}
 	if r.share > 0 { // JAX and TensorFlow would take most of the card's memory at their start

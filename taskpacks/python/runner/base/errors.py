@@ -64,7 +64,7 @@ def describe_error(pack, err, whose):
             watcher = getattr(getattr(runtime.runtime, "process", None), "watcher", None)
             message += watcher.lookups.hint_for(message) if watcher and watcher.lookups else ""
         if pack.is_loaded and lacks_gpu(message):
-            message += ". The task has no GPU: " + ASK_FOR_GPU
+            message += ". The task has no GPU: " + gpu_advice(pack)
         variable = missing_variable(err)
         if variable and not variable.startswith("PYTASKS_"):  # the node sets these itself
             is_application = hasattr(pack, "options")  # its tasks get all of its variables
@@ -110,6 +110,11 @@ def describe_error(pack, err, whose):
 def lacks_gpu(message):
     """Reports whether an error says that CUDA has found no GPU, and the task has none. See also machine.LacksGPU."""
     return not os.environ.get("CUDA_VISIBLE_DEVICES") and any(words in message.lower() for words in NO_GPU)
+
+
+def gpu_advice(pack):
+    is_application = hasattr(pack, "options")  # the tasks of Celery and Django have no option gpu
+    return ASK_FOR_GPU + (", in a function with pytasks' @task" if is_application else "")
 
 
 def is_around(pack, path):

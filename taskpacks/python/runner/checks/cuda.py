@@ -14,33 +14,36 @@ TYPE_CHECKING = False
 if TYPE_CHECKING:
     from typing import Any, Callable
 
-WARNING = "code on the cluster looked for CUDA with %s, but its task has no GPU: " + errors.ASK_FOR_GPU
+WARNING = "code on the cluster looked for CUDA with %s, but its task has no GPU: %s"
 
 
 def install(pack: Any) -> None:
+    advice = errors.gpu_advice(pack)
+
     def adapt_torch(cuda: Any) -> None:
         for name in "is_available", "device_count":
-            watch(cuda, name, "torch.cuda.%s()" % name, lambda args, kwargs: is_choice(pack, sys._getframe(2)))
+            warning = WARNING % ("torch.cuda.%s()" % name, advice)
+            watch(cuda, name, warning, lambda args, kwargs: is_choice(pack, sys._getframe(2)))
 
     def adapt_onnx(module: Any) -> None:
         def names_cuda(args: Any, kwargs: Any) -> bool:
             providers = kwargs.get("providers", args[3:4])
             return any(name + "ExecutionProvider" in repr(providers) for name in ("CUDA", "Tensorrt"))
 
-        watch(module.InferenceSession, "__init__", "a provider of onnxruntime", names_cuda)
+        watch(module.InferenceSession, "__init__", WARNING % ("a provider of onnxruntime", advice), names_cuda)
 
     after_import("torch.cuda", adapt_torch)
     after_import("onnxruntime.capi.onnxruntime_inference_collection", adapt_onnx)
 
 
-def watch(owner: Any, name: str, what: str, counts: Callable[[Any, Any], bool]) -> None:
+def watch(owner: Any, name: str, warning: str, counts: Callable[[Any, Any], bool]) -> None:
     function = getattr(owner, name)
 
     @functools.wraps(function)
     def watched(*args: Any, **kwargs: Any) -> Any:
         # The warning stays for all later calls, because they use the device or the model that this one has chosen.
         if not errors.gpu_warnings and counts(args, kwargs):
-            errors.gpu_warnings.append(WARNING % what)
+            errors.gpu_warnings.append(warning)
         return function(*args, **kwargs)
 
     setattr(owner, name, watched)
