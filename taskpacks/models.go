@@ -43,6 +43,13 @@ type ModelFile struct {
 	Link   string `json:"link"`   // its target
 }
 
+// PrivateParts says that the last parts of a release are files of Models. Hubs publish the digests of models that few
+// may download, so only the same account may list these in another release without uploading them.
+type PrivateParts struct {
+	Account string `json:"account"`
+	Count   int    `json:"count"`
+}
+
 const hubCache, torchCache = "huggingface/hub", "torch"
 
 var modelPath = regexp.MustCompile(`^(` + hubCache + `/models--[\w.-]{1,240}|` + torchCache + `/hub/checkpoints/\w[\w.+-]{0,240})$`)
@@ -88,8 +95,8 @@ func (m *Models) validate() error {
 	return nil
 }
 
-// ModelVariables returns the environment variables with which libraries find some models in a cache, wherever the
-// node or the program has told them to look. runner/base/hub.py reads _PYTASKS_MODELS.
+// ModelVariables returns the environment variables with which libraries find some models in a cache, even if the
+// node or the program has set HF_HOME. runner/base/hub.py reads _PYTASKS_MODELS.
 func ModelVariables(models []Model, cache string) (env []string) {
 	var names []string
 	for _, m := range models {

@@ -37,6 +37,8 @@ type PackInfo struct {
 	Packages []string `json:"packages,omitempty"`
 	// Environment is set if Packages are those of the machine that has sent the pack.
 	Environment *EnvironmentInfo `json:"environment,omitempty"`
+	// Private is set if the release has Models.
+	Private *PrivateParts `json:"private_parts,omitempty"`
 }
 
 // NewRegistry returns a registry of these packs. It returns an error if two packs or two funcs have

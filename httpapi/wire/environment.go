@@ -27,4 +27,5 @@ type EnvironmentPart struct {
 type MissingParts struct {
 	Missing []string `json:"missing" doc:"The SHA-256 of each part to upload."`
 	Level   uint32   `json:"level,omitempty" doc:"The cluster level. From 5 on, large files may be parts of their own."`
+	Owners  []string `json:"owners,omitempty" doc:"What a list of models must name as its owners, for this caller."`
 }

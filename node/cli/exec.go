@@ -365,10 +365,16 @@ func (o *execOptions) sources(cmd *cobra.Command, args []string) (words []string
 
 var variableName = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 
-// execEnv returns the variables of --env, and those that decide how programs sort and format text and times.
+// execEnv returns the variables of --env, those for offline mode, and those that decide how programs sort and format
+// text and times.
 func (c *cli) execEnv(flags []string) (env, locale []string, err error) {
 	if zone := c.getenv("TZ"); zone != "" {
 		env = append(env, "TZ="+zone)
+	}
+	for _, name := range []string{"HF_HUB_OFFLINE", "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE"} {
+		if slices.Contains([]string{"1", "ON", "YES", "TRUE"}, strings.ToUpper(c.getenv(name))) {
+			env = append(env, name+"=1")
+		}
 	}
 	locale = []string{"LANG=" + cmp.Or(c.getenv("LANG"), "C")}
 	for _, name := range []string{"LC_ALL", "LC_COLLATE", "LC_CTYPE", "LC_MESSAGES", "LC_NUMERIC", "LC_TIME"} {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"math"
+	"slices"
 	"strconv"
 
 	"pytasks/fsm"
@@ -25,6 +26,15 @@ func (l *Loader) accountAt(name string, index uint64) string {
 		return Account(name, nil, 0) // as in the tasks of such a caller
 	}
 	return Account(name, l.cfg.User(name), index)
+}
+
+// Owners returns taskpacks.Models.Owners for a user: their account, and if it differs, the one that invited nodes see.
+func (i *Installer) Owners(user string) []string {
+	owners := []string{i.loader.accountAt(user, math.MaxUint64)}
+	if i.loader.cfg.User != nil {
+		owners = append(owners, Account(user, nil, i.loader.cfg.User(user).GetEpoch()))
+	}
+	return slices.Compact(owners)
 }
 
 // asSender returns the context for opening a release. Its import gets the ~/.cache of the user who has sent it.

@@ -1,6 +1,7 @@
 package packs
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/hex"
@@ -8,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -26,6 +28,7 @@ import (
 
 // This file stores the parts of a taskpacks.Environment. A client uploads them like files. Once a release lists a part,
 // the release keeps it, and every user who has the same content may list it too. The API shows no digests of parts.
+// The files of taskpacks.Models are parts, too, but see taskpacks.PrivateParts.
 
 // EnvironmentConfig configures how an Installer stores environments. Sizes are in bytes.
 type EnvironmentConfig struct {
@@ -115,7 +118,7 @@ func (i *Installer) findParts(
 	if err := i.cfg.CatchUp(ctx); err != nil {
 		return nil, nil, err
 	}
-	listed, wanted := partsOf(i.releases()), map[blob.Digest]int64{}
+	listed, wanted := i.partsOpenTo(user), map[blob.Digest]int64{}
 	largest, sizes := "", map[string]int64{} // by package
 	for _, p := range e.Parts {
 		d, err := blob.ParseDigest(p.SHA256)
@@ -170,6 +173,23 @@ func partsOf(releases []packRelease) map[blob.Digest]int64 {
 	parts := map[blob.Digest]int64{}
 	for _, r := range releases {
 		for _, b := range r.Parts {
+			parts[blob.Digest(b.Digest)] = b.Size
+		}
+	}
+	return parts
+}
+
+// partsOpenTo returns the parts that a user may list without uploading them.
+func (i *Installer) partsOpenTo(user string) map[blob.Digest]int64 {
+	parts, account := map[blob.Digest]int64{}, i.Owners(user)[0]
+	for _, r := range i.releases() {
+		open := r.Parts
+		if bytes.Contains(r.Info, []byte(`"private_parts"`)) { // parsing all would take too long
+			if private := infoOf(r.PackRelease, r.pack, i.loader.log).Private; private != nil && private.Account != account {
+				open = open[:max(0, len(open)-private.Count)]
+			}
+		}
+		for _, b := range open {
 			parts[blob.Digest(b.Digest)] = b.Size
 		}
 	}
@@ -234,29 +254,58 @@ func (i *Installer) trim(ctx context.Context, user string, limit int64, keep str
 	return removed
 }
 
-// partsFor returns the parts for the new release in a folder, nil if it has no environment.
-func (i *Installer) partsFor(ctx context.Context, dir string) ([]*fsm.Blob, error) {
+// partsFor returns the parts for the new release in a folder, nil if it has neither an environment nor models.
+func (i *Installer) partsFor(ctx context.Context, dir string) ([]*fsm.Blob, *taskpacks.PrivateParts, error) {
 	e, err := taskpacks.ReadEnvironment(dir)
-	if e == nil {
-		if err != nil {
-			err = packError(err)
-		}
-		return nil, err
+	models, wrong := taskpacks.ReadModels(dir)
+	if err = cmp.Or(err, wrong); err != nil {
+		return nil, nil, packError(err)
+	} else if e == nil && models == nil {
+		return nil, nil, nil
 	}
-	if !i.awaitLevel(ctx, e.Level) {
-		return nil, errEnvironmentsNeedUpgrade
+	e = cmp.Or(e, &taskpacks.Environment{})
+	if !i.awaitLevel(ctx, e.Level) || models != nil && !i.awaitLevel(ctx, fsm.Level5) {
+		return nil, nil, errEnvironmentsNeedUpgrade
 	}
-	asked := &wire.EnvironmentParts{Platform: e.Python.Platform}
+	user, asked := fsm.ActorFrom(ctx).GetUser(), &wire.EnvironmentParts{Platform: e.Python.Platform}
 	for _, p := range e.Parts {
 		for _, f := range storedFiles(&p) {
 			asked.Parts = append(asked.Parts,
 				wire.EnvironmentPart{Name: p.Name, SHA256: f.SHA256, Size: f.Size, Native: p.Fits != taskpacks.FitsAll})
 		}
 	}
-	stored, missing, err := i.findParts(ctx, fsm.ActorFrom(ctx).GetUser(), asked)
+	stored, err := i.storedParts(ctx, user, asked, "package", taskpacks.EnvironmentFile)
+	if err != nil || models == nil {
+		return stored, nil, err
+	}
+	owners := i.Owners(user)
+	if !slices.Equal(models.Owners, owners) {
+		return nil, nil, &httpapi.PackError{Message: taskpacks.ModelsFile + " is that of another user, or from before a " +
+			"change of your password; start the program again"}
+	}
+	for _, m := range models.Models {
+		for _, f := range m.Files {
+			if f.Size > 0 {
+				asked.Parts = append(asked.Parts, wire.EnvironmentPart{Name: m.Name, SHA256: f.SHA256, Size: f.Size})
+			}
+		}
+	}
+	all, err := i.storedParts(ctx, user, asked, "model", taskpacks.ModelsFile)
+	isPublic := func(b *fsm.Blob) bool {
+		return slices.ContainsFunc(stored, func(other *fsm.Blob) bool { return bytes.Equal(b.Digest, other.Digest) })
+	}
+	private := slices.DeleteFunc(all, isPublic)
+	return append(stored, private...), &taskpacks.PrivateParts{Account: owners[0], Count: len(private)}, err
+}
+
+// storedParts is findParts for a file of a new release, which must not list a missing part.
+func (i *Installer) storedParts(
+	ctx context.Context, user string, asked *wire.EnvironmentParts, kind, file string,
+) ([]*fsm.Blob, error) {
+	stored, missing, err := i.findParts(ctx, user, asked)
 	if err == nil && len(missing) > 0 {
-		err = &httpapi.PackError{Message: fmt.Sprintf("the cluster lacks the package %s in %s; send the pack again from the "+
-			"machine that has it", missing[0].Name, taskpacks.EnvironmentFile)}
+		err = &httpapi.PackError{Message: fmt.Sprintf("the cluster lacks the %s %s in %s; send the pack again from the "+
+			"machine that has it", kind, missing[0].Name, file)}
 	}
 	return stored, err
 }
@@ -294,6 +343,7 @@ func (i *Installer) keepParts(ctx context.Context, parts []*fsm.Blob) error {
 type releaseParts struct {
 	stored []*fsm.Blob
 	open   func(d blob.Digest, size int64) (io.ReadCloser, error)
+	fetch  func(ctx context.Context, d blob.Digest, size int64) (*os.File, error)
 }
 
 func (r releaseParts) Has(p *taskpacks.Part) bool {
@@ -312,11 +362,29 @@ func storedFiles(p *taskpacks.Part) []taskpacks.PartFile {
 }
 
 func (r releaseParts) Open(p *taskpacks.Part) (io.ReadCloser, error) {
-	d, err := blob.ParseDigest(p.SHA256)
+	d, err := r.digestOf(p)
 	if err != nil {
 		return nil, err
 	}
 	return r.open(d, p.Size)
+}
+
+// OpenModel is Open for the file of a model, at any later time.
+func (r releaseParts) OpenModel(ctx context.Context, f *taskpacks.ModelFile) (io.ReadCloser, error) {
+	d, err := r.digestOf(&taskpacks.Part{SHA256: f.SHA256, Size: f.Size})
+	if err != nil {
+		return nil, err
+	}
+	return r.fetch(ctx, d, f.Size)
+}
+
+// digestOf refuses a file that the release lacks. A node of an earlier version may have installed it without a look
+// at its list of models.
+func (r releaseParts) digestOf(p *taskpacks.Part) (blob.Digest, error) {
+	if !r.Has(p) {
+		return blob.Digest{}, errors.New("the cluster does not have its files")
+	}
+	return blob.ParseDigest(p.SHA256)
 }
 
 // environmentView returns nil if a release has no environment.

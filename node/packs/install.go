@@ -158,7 +158,7 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 	if isPackedApplication(u.dir) {
 		i.awaitLevel(ctx, fsm.Level3)
 	}
-	parts, err := i.partsFor(ctx, u.dir)
+	parts, private, err := i.partsFor(ctx, u.dir)
 	if err != nil {
 		return httpapi.PackView{}, err
 	}
@@ -178,6 +178,7 @@ func (i *Installer) install(ctx context.Context, job *installation) (httpapi.Pac
 			"cluster, or ask for whole GPUs"))
 	}
 	warnings := slices.Concat(u.warnings, i.loader.warningsOf(r))
+	info.Private = private
 	infoJSON, err := encodeInfo(info)
 	if err != nil {
 		return httpapi.PackView{}, packError(err)

@@ -66,7 +66,7 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 	whole := ctx
 	parts := releaseParts{r.parts, func(d blob.Digest, size int64) (io.ReadCloser, error) {
 		return l.cfg.OpenPart(whole, d, size)
-	}}
+	}, l.cfg.OpenPart}
 	ctx, cancel := context.WithTimeoutCause(ctx, l.cfg.Timeout, lateError{l.cfg.Timeout})
 	defer cancel()
 	defer func() {

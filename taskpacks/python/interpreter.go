@@ -317,7 +317,8 @@ type callerFlags struct {
 	HashAlgorithm string  `json:"hash_algorithm"` // sys.hash_info.algorithm; "" if its seed is random
 	Optimize      uint8   `json:"optimize"`       // 1 for -O, 2 for -OO
 
-	Variables []string `json:"variables"` // KEY=value, from `pytasks submit --env`
+	Variables []string `json:"variables"` // KEY=value, from `pytasks submit --env`, and those for offline mode
+	Secrets   []string `json:"secrets"`   // that option of a pool
 }
 
 // variables returns those that the workers get. f may be nil.

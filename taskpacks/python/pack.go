@@ -225,7 +225,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 		flags: flags, app: app, host: o.Host, base: base, env: env, shipment: shipment, Environment: shipment.info(),
 		cache: cache,
 	}
-	specs, err := p.describe(ctx)
+	specs, err := p.describe(asOwner(ctx, cache))
 	if err != nil {
 		env.release()
 		return nil, err
@@ -241,6 +241,9 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 	p.pool = o.Host.NewPool(p.program("serve"))
 	for _, spec := range specs {
 		spec.Settings, spec.AllSecrets = p.script != "", app != nil
+		if spec.RunsCode && flags != nil {
+			spec.Secrets = flags.Secrets
+		}
 		p.Funcs = append(p.Funcs, p.newFunc(spec))
 	}
 	p.Fallback = new(p.newFunc(*taskpacks.CallSpec(p.Name)))
@@ -412,6 +415,9 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		startEnv, err := p.app.startEnv()
 		if err != nil {
 			return nil, err
+		}
+		if spec.RunsCode && len(spec.Secrets) > 0 { // its workers serve only this pool, so their import may have them
+			startEnv = slices.DeleteFunc(slices.Clone(call.Env), func(v string) bool { return strings.HasPrefix(v, "PYTASKS_") })
 		}
 		group, start := workerGroup(spec, &call, args)
 		if spec.Settings {

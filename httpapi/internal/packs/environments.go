@@ -53,6 +53,9 @@ func (a *API) checkEnvironment(c *rest.Call) (any, error) {
 	if known, ok := a.Environments.(interface{ Level() uint32 }); ok {
 		answer.Level = known.Level()
 	}
+	if known, ok := a.Environments.(interface{ Owners(user string) []string }); ok {
+		answer.Owners = known.Owners(c.Caller.Sub)
+	}
 	return answer, nil
 }
 

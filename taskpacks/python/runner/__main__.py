@@ -25,6 +25,7 @@ gc.disable()  # these imports leave little garbage, and looking for it would slo
 sys.path.insert(0, os.path.dirname(os.path.abspath(__file__)))
 from _pytasks_runner.base import logs
 from _pytasks_runner.base.errors import ArgumentError, PackError, ResultError  # pickle looks for them here
+from _pytasks_runner.base.hub import Hub
 from _pytasks_runner.calls.process import exit_process, keep_truncate_working
 from _pytasks_runner.checks.watcher import DenialWatcher
 from _pytasks_runner.packs.pack import Pack, Script
@@ -106,6 +107,7 @@ def new_worker(pack):
 
 pack = open_pack()
 worker = new_worker(pack)
+Hub(pack.name, is_installed=not pack.release.startswith("script+")).install()
 if __name__ == "__main__":
     try:
         status = main(pack, worker)

@@ -18,8 +18,13 @@ import (
 
 func (r *run) openEnvironment(ctx context.Context) (err error) {
 	archive, _ := r.pack()
+	const maxRows = 1000 // whose arguments may name models
+	words := append([]string{r.Command}, r.Env...)
+	for row := range min(r.Rows.Len(), maxRows) {
+		words = append(words, r.Rows.At(row)...)
+	}
 	r.packages, err = localenv.Add(ctx, archive, localenv.Options{
-		Source: r.Dir, Asked: r.Environment,
+		Source: r.Dir, Asked: r.Environment, Words: words,
 		Config: userpython.Config{WriteClient: r.WriteClient, Forward: r.API.Forward, Say: r.Say, Bar: r.Bar},
 	})
 	if r.packages != nil && r.packages.NoGPU != "" && (r.Task.GPUShare > 0 || r.Task.GPU != nil && *r.Task.GPU > 0) {
@@ -49,9 +54,9 @@ func (r *run) adviseEnvironment(stderr string) string {
 	name, prefix := m[1]+m[2], filepath.Dir(filepath.Dir(r.python))
 	site := "lib/*/site-packages/" + name
 	switch isInstalled := isEnvironment(prefix) && has(prefix, "bin/"+name, site, site+"[.\\-]*"); {
-	case isInstalled && r.packages == nil:
+	case isInstalled && !r.packages.HasPackages():
 		return name + " is in your environment; to send that, add --environment local"
-	case r.packages == nil:
+	case !r.packages.HasPackages():
 	case name == "uv" || name == "poetry" || name == "conda":
 		return "commands already run in your environment; leave out `" + name + " run`"
 	case isInstalled:
@@ -64,7 +69,7 @@ func (r *run) adviseEnvironment(stderr string) string {
 
 // isInEnvironment reports whether a program with a name goes along with the environment.
 func (f *finder) isInEnvironment(name string) bool {
-	if f.packages == nil {
+	if !f.packages.HasPackages() {
 		return false
 	}
 	_, err := exec.LookPath(filepath.Join(f.packages.Prefix, "bin", name))

@@ -347,7 +347,7 @@ func (f *finder) checkProgram(name string, scripts []*script) {
 	isShared := slices.ContainsFunc(f.Shared, isIn) && (f.root == "" || !isIn(f.root))
 	switch {
 	case f.OnlyInputs || isShared || !f.staysHere("PATH") || f.isInEnvironment(name):
-	case f.packages == nil && f.Environment == "" && isEnvironment(filepath.Dir(filepath.Dir(local))):
+	case !f.packages.HasPackages() && f.Environment == "" && isEnvironment(filepath.Dir(filepath.Dir(local))):
 		f.warn(fmt.Sprintf("%s is %s here, but nodes use their own PATH; to send it, add --environment local", name, local))
 	case !slices.ContainsFunc(nodeFolders, isIn) && !strings.Contains(local, "/shims/"): // pyenv and others manage the system's versions
 		f.warn(fmt.Sprintf("%s is %s here, but nodes use their own PATH; write a relative path to send it, or add "+

@@ -1,4 +1,4 @@
-// Package localenv sends the Python packages of this machine along with a script, a pack or shell commands.
+// Package localenv sends the Python packages and the models of this machine along with a script, a pack or shell commands.
 // The Python client chooses and reads them, as it does for a program: see its _environment/command.py.
 package localenv
 
@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"slices"
+	"strings"
 
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/cli/internal/userpython"
@@ -52,6 +53,8 @@ type Options struct {
 	Asked             string // the value of --environment, or ""
 	IsDefault         bool   // whether to send the packages if nothing else decides
 	NeedsPython       bool   // send the interpreter if the packages stay, because a node has none that fits
+
+	Words []string // of shell commands and their arguments, which may name models
 }
 
 // Environment is the packages for one archive.
@@ -69,12 +72,14 @@ type Environment struct {
 func Add(ctx context.Context, archive []byte, o Options) (_ *Environment, err error) {
 	source, err := filepath.Abs(o.Source)
 	isAsked := o.Asked == Local || fileMentionsOption(source) || o.Asked == "" && mentionsOption(source)
-	if err != nil || !isAsked && (!o.IsDefault || o.Asked == Nodes) && !o.NeedsPython && !mentions(source, "requires-python") {
+	onlyModels := !isAsked && (!o.IsDefault || o.Asked == Nodes) && !o.NeedsPython && !mentions(source, "requires-python")
+	isPython := slices.ContainsFunc(append(slices.Clip(o.Words), filepath.Ext(source)), runsPython.MatchString)
+	if err != nil || onlyModels && (!isPython || !hasModels()) {
 		return nil, err
 	}
 	e := &Environment{bar: o.Bar}
 	o.Python, o.Args = userpython.Find(source, os.Getenv), []string{"-B", "-c", program, source, fmt.Sprint(o.Bar != nil)}
-	if e.python, err = userpython.Start(o.Config); errors.Is(err, exec.ErrNotFound) && !isAsked {
+	if e.python, err = userpython.Start(o.Config); errors.Is(err, exec.ErrNotFound) && !isAsked || err != nil && onlyModels {
 		return nil, nil
 	} else if err != nil {
 		return nil, fmt.Errorf("to send the packages of this machine, it needs Python 3.8 or later: %w", err)
@@ -82,7 +87,7 @@ func Add(ctx context.Context, archive []byte, o Options) (_ *Environment, err er
 	file := filepath.Join(e.python.Dir, "archive")
 	err = cmp.Or(os.WriteFile(file, archive, 0o600), e.python.Ask(ctx, map[string]any{
 		"operation": "add", "file": file, "asked": o.Asked, "is_default": o.IsDefault, "needs_python": o.NeedsPython,
-		"python": o.Python.String(),
+		"python": o.Python.String(), "words": o.Words,
 	}, e))
 	if err == nil {
 		e.Archive, err = os.ReadFile(file)
@@ -93,6 +98,25 @@ func Add(ctx context.Context, archive []byte, o Options) (_ *Environment, err er
 	}
 	return e, nil
 }
+
+var runsPython = regexp.MustCompile(`python|\.(py|sh)\b`)
+
+// hasModels reports whether this machine has models in a cache: see folders in the client's _environment/model_names.py.
+func hasModels() bool {
+	base := cmp.Or(os.Getenv("XDG_CACHE_HOME"), "~/.cache")
+	hub := cmp.Or(os.Getenv("HF_HUB_CACHE"), os.Getenv("HUGGINGFACE_HUB_CACHE"),
+		cmp.Or(os.Getenv("HF_HOME"), base+"/huggingface")+"/hub")
+	return slices.ContainsFunc([]string{hub, cmp.Or(os.Getenv("TORCH_HOME"), base+"/torch") + "/hub/checkpoints"}, func(dir string) bool {
+		if rest, ok := strings.CutPrefix(dir, "~/"); ok {
+			dir = filepath.Join(os.Getenv("HOME"), rest)
+		}
+		entries, _ := os.ReadDir(os.ExpandEnv(dir))
+		return len(entries) > 0
+	})
+}
+
+// HasPackages reports whether packages go along, and not only models. e may be nil.
+func (e *Environment) HasPackages() bool { return e != nil && e.Prefix != "" }
 
 // mentionsOption reports whether the pyproject.toml nearest to a file or folder may set the option. Asking Python takes
 // half a second.

@@ -275,7 +275,8 @@ class ExecutorTest(unittest.TestCase):
         self.assertEqual([(task["cpu"], task["priority"]) for task in self.tasks()], [(0.5, 7)])
         self.assertRaisesRegex(TypeError, "only the program that made the call", pytasks.Executor, cache=True)
         self.assertRaisesRegex(TypeError, "only for the calls of a @task", pytasks.Executor, after=["a"])
-        self.assertRaisesRegex(TypeError, "no option secrets: use (?!.*cache)", pytasks.Executor, secrets=["A"])
+        self.assertRaisesRegex(TypeError, "no option protected: use (?!.*cache)", pytasks.Executor, protected=True)
+        self.assertRaisesRegex(ValueError, "secrets: use a list", pytasks.Executor, secrets="A")
         self.assertRaisesRegex(TypeError, "use memory", pytasks.Executor, memroy=1)
         self.assertRaises(ValueError, pytasks.Executor, memory="much")
         futures = [pool.submit(abs, 1) for pool in [self.pool(priority=77)] for _ in range(5)]

@@ -17,6 +17,7 @@ from ._base.stdlib import protect_package
 
 protect_package()  # before anything imports a module that a file of the program may hide
 
+from ._base import opened_models as _opened_models  # noqa: F401
 from ._base.errors import Permanent, Retry, TaskStopped
 from ._base.runtime import Call, current, progress
 

@@ -220,7 +220,7 @@ def is_outside(path):
         return False  # for example, the path is a descriptor or bytes, or this system has no /proc
 
 
-SECRETS_HINT = '. To get this environment variable, add secrets=["%s"] to @task, and read it in the function'
+SECRETS_HINT = '. To get this environment variable, add secrets=["%s"] to @task or to the pool, and read it in the function'
 VARIABLE_HINT = ". To set this environment variable, run: pytasks env set %s --pack %s"
 
 

@@ -14,6 +14,7 @@ from .._calls.future import TaskFuture
 from .._calls.locate import locate, settings_for
 from .._calls.options import MAP_OPTIONS, STEP_OPTIONS, ids_of, merge, takes, tasks_in
 from .._calls.submission import SETTINGS, Submission
+from .._environment.model_names import cached as cached_models
 from .._folder import option as folder_option
 from .._program.script import _scripts as scripts
 from .._runs import calls as in_run, names
@@ -33,6 +34,7 @@ class RemoteTask:
 
     task = None  # the pytasks._api.task.Task, if its code is on this machine
     release = None  # where of_task has found that code
+    noted = 0  # how many names of models add_models has known
     settings = None  # the JSON of settings_for, if all calls get the same
     run = None  # the Run of the map that has this copy
     is_fixed = False  # no code of the program runs between the items of that map
@@ -89,6 +91,8 @@ class RemoteTask:
         does not, or no node answers, the future gets the error, as for any call that the cluster refuses."""
         queue = self.cluster._queue
         nodes = queue.nodes
+        if cached_models.watches_calls and self.release in scripts:
+            self.add_models(args, kwargs)
         try:
             request = self.with_context(self.describe(args, kwargs), nodes)
         except ClusterError as err:
@@ -100,6 +104,15 @@ class RemoteTask:
                 raise
             return self.not_submitted(err.with_traceback(None))
         return self.send(request, self.look_again, queue, args, kwargs)
+
+    def add_models(self, args, kwargs):
+        """Moves on to a release with the models that the arguments or the variables of a call name."""
+        fn = runtime.original(self.task.fn)
+        cached_models.note([*args, *kwargs.values(), *map(fn.__globals__.get, fn.__code__.co_names)])
+        if self.noted != len(cached_models.noted) and self._options.get("release") == self.release:
+            self.noted, self.release = len(cached_models.noted), locate(self.task, self.cluster)[1]
+            self._options = {**self._options, "release": self.release}
+            self._written = {**self._written, "release": encode(self.release, "release")}
 
     def send(self, request, look_again, queue, args, kwargs):
         """Is Cluster._submit for a call that may belong to a run, or take futures."""

@@ -110,6 +110,8 @@ def send_script(script, nodes):
         from .._environment import sending
 
         installs = sending.send(script.environment, nodes) or installs and not script.environment.has_packages
+    if script.models:
+        script.models.send(nodes)
     # If the request is cut off, the installation continues, and the next attempt waits for it.
     headers = {"Content-Type": "application/zip", "Accept": LINES}
     with Progress("a node installs the packages", is_long=True) if installs else contextlib.nullcontext():

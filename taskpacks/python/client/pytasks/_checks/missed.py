@@ -246,7 +246,7 @@ def variables_message(variables: Sequence[str], function: str) -> str:
     return (
         "%s looked for the environment variable%s %s, which only this program has, so the result may differ from a"
         " local one: read %s at the top level of the file, pass the value as an argument, or use"
-        ' @task(secrets=["%s"])' % (
+        ' secrets=["%s"] in @task or the pool' % (
             function, "s" * (len(variables) > 1), written_files.listing(variables),
             "them" if len(variables) > 1 else "it", variables[0],
         )

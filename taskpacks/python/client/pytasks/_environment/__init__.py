@@ -15,6 +15,8 @@ their SHA-256. The list is a file in the archive of a script or pack, so another
     metadata.py     what a node and selection.py must know about a distribution
     selection.py    chooses among the packages of a Python that does not go whole
     contents.py     gives each file to a part, and writes the list
+    model_names.py  finds the cached models that a program names; they go along whatever the option says
+    models.py       reads their files, and writes their list
     sending.py      uploads what the cluster lacks
     progress.py     shows how far all that is
     command.py      does the same for the command line

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import gzip
 import io
 import json
@@ -15,14 +16,18 @@ from typing import Any, Callable
 
 from .._source import application
 from .._transport.command_line import Proxy, answer, serve
-from . import sending, setting
+from .._source.imports import Files
+from . import models, sending, setting
 from .contents import FILE, LEVEL, Environment, Program, is_below_level
 from .installed import read_text
+from .model_names import MAX_TEXT, WORD, Code, cached
 from .prefixes import OWN, SITE
 from .progress import Progress
 from .versions import NO_GPU
 
 REQUIREMENTS = ("requirements.txt", application.FOLDER + "/requirements.txt")
+TEXTS = (".py", ".sh", ".yaml", ".yml", ".toml", ".json")  # files that may name a model
+MAX_IMPORTED = 60 << 20  # of the files of one script, in bytes
 
 
 def main(zip_of: Callable[[dict[str, bytes]], bytes], source: str, has_bar: str) -> None:
@@ -35,9 +40,28 @@ def main(zip_of: Callable[[dict[str, bytes]], bytes], source: str, has_bar: str)
 class Command:
     def __init__(self, zip_of: Callable[[dict[str, bytes]], bytes], source: str) -> None:
         self.zip_of, self.source = zip_of, source
+        self.environment: Environment | None = None
+        self.models: models.Models | None = None
 
-    def add(self, nodes: Proxy, file: str, asked: str, is_default: bool, needs_python: bool, python: str) -> Any:
-        """Adds the list to the archive in a file, if that gets an environment. python says which one this is."""
+    def add(self, nodes: Proxy, file: str, words: list[str] | None = None, **options: Any) -> Any:
+        """Adds the lists of packages and models to the archive in a file. words are those of shell commands."""
+        added, archive = self.add_packages(nodes, file, **options), Path(file).read_bytes()
+        files = read_zip(archive) if archive.startswith(b"PK") and cached.look() else {}
+        if files and "version" not in json.loads(files["package.json"]):  # an installed script serves all users
+            own = {path: content for path, content in files.items() if path != FILE}
+            code = Code({**own, **files_named(words or [], self.source)}, is_whole=False)
+            code.may_load = code.may_load or bool(words)
+            folder = self.source if os.path.isdir(self.source) else os.path.dirname(self.source)
+            self.models = models.Models(cached.named_by(code), code, setting.excluded(folder), self.environment)
+            self.models.prepare(nodes)
+            if self.models.manifest:
+                Path(file).write_bytes(self.zip_of({**files, models.FILE: self.models.manifest}))
+        return added
+
+    def add_packages(
+        self, nodes: Proxy, file: str, asked: str, is_default: bool, needs_python: bool, python: str
+    ) -> Any:
+        """python says which environment this is."""
         archive, source = Path(file).read_bytes(), self.source
         is_zip = archive.startswith(b"PK")
         files = read_zip(archive) if is_zip else read_tar(archive)
@@ -68,8 +92,30 @@ class Command:
         return {"prefix": OWN, "variables": variables, "noGPU": NO_GPU if lacks_gpu else ""}
 
     def send(self, nodes: Proxy) -> Any:
-        sending.send(self.environment, nodes)
+        if self.environment:
+            sending.send(self.environment, nodes)
+        if self.models and self.models.manifest:
+            self.models.send(nodes)
         return {}
+
+
+def files_named(words: list[str], folder: str) -> dict[str, bytes]:
+    """Returns a command line, and the scripts and settings that it names, with the modules of the project that they
+    import."""
+    found = {"": " ".join(words).encode(errors="replace")}
+    names = WORD.findall(" ".join(words))
+    for name in names:
+        name = name if name.endswith(TEXTS) else name.replace(".", "/") + ".py"  # as after python -m
+        full = next(filter(os.path.isfile, [os.path.join(folder, name), os.sep + name]), "")
+        if full and full not in found and os.path.getsize(full) <= MAX_TEXT and os.access(full, os.R_OK):
+            found[full] = Path(full).read_bytes()
+            names += WORD.findall(found[full].decode(errors="replace")) if name.endswith(".sh") else []
+            with contextlib.suppress(OSError, SyntaxError, ValueError):  # the command reports those
+                if name.endswith(".py"):
+                    script = Files(os.path.dirname(full), MAX_IMPORTED)
+                    script.add_script(os.path.basename(full))
+                    found.update(script.contents)
+    return found
 
 
 def read_zip(archive: bytes) -> dict[str, bytes]:

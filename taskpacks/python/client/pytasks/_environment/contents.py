@@ -18,7 +18,7 @@ from .._values.failures import ClusterError
 from . import activation, interpreter, metadata, prefixes
 from .conda import Conda
 from .installed import Distribution, Installed, normalize, state_of_path
-from .parts import Part, read_all
+from .parts import Part, Upload, read_all
 from .prefixes import BASE, OWN, PREFIX, SITE, is_inside, name_in
 from .progress import Progress
 from .selection import Selection, words_in
@@ -80,6 +80,10 @@ class Environment:
             return True
         self.checked_at = time.monotonic()
         return False
+
+    def uploads(self) -> list[tuple[Upload, bool]]:
+        """Returns all that the cluster may store, and whether it has compiled code."""
+        return [(one, bool(fields.get("fits"))) for part, fields in self.parts for one in (part, *part.large)]
 
     def add(self, part: Part, **fields: Any) -> None:
         self.parts.append((part, fields))

@@ -214,8 +214,11 @@ def read_all(parts: Sequence[Part], progress: Progress, only_tar: bool) -> None:
     parts = [part for part in parts if not part.sha256]
     for part in parts:
         part.split(0 if only_tar else MAX_LARGE)
-    small: list[Upload] = [part for part in parts if not part.read(None)]
-    large = [one for part in parts for one in part.large if not one.read(None)]
+    read_uploads(parts, [one for part in parts for one in part.large], progress)
+
+
+def read_uploads(parts: Sequence[Upload], files: Sequence[Upload], progress: Progress) -> None:
+    small, large = ([one for one in uploads if not one.read(None)] for uploads in (parts, files))
     large.sort(key=lambda one: -one.states[0][1])
     progress.total += sum(state[1] for one in small + large for state in one.states)
     progress.is_long, workers = progress.total > LONG, Workers()

@@ -17,7 +17,10 @@ SYSTEM = ("", "/", "/usr", "/usr/local")  # a node has these, too
 USUAL = ("bin", "etc", "include", "lib", "libexec", "share")
 # Nodes write these themselves, or they may have passwords: the files at the top, such as pip.conf, the addresses of
 # conda's packages, and the scripts of activation. src has the repositories of editable packages.
-STAYS = re.compile(r"[^/]*$|(conda-meta|etc/conda|src|Scripts)/|bin/((pre|post)?(de)?(?i:activate)|python[\d.t]*$)")
+STAYS = re.compile(
+    r"[^/]*$|(conda-meta|etc/conda|src|Scripts)/|bin/((pre|post)?(de)?(?i:activate)|python[\d.t]*$)"
+    r"|.*/(token|stored_tokens)$"  # HF_HOME may be in an environment
+)
 
 
 def has(prefix: str, *names: str) -> bool:

@@ -9,7 +9,7 @@ import sys
 import threading
 import time
 import zlib
-from typing import Any, Iterator, Sequence
+from typing import Any, Iterable, Iterator, Protocol, Sequence
 from urllib.parse import quote
 
 from .._base.notices import tell
@@ -31,22 +31,33 @@ MAX_STORED = 0xFFFF  # bytes in a block of RFC 1951 that is not compressed
 THREAD_TIME = getattr(time, "thread_time", time.process_time)  # macOS has it since Python 3.10
 
 
-def missing_from(nodes: Any, environment: Environment) -> list[Upload]:
+class Shipment(Protocol):
+    """An Environment, or the Models of a program."""
+
+    is_old: bool
+    state: list[Any]  # of its files; once that is empty, the next call looks at them again
+
+    def uploads(self) -> list[tuple[Upload, bool]]: ...
+
+
+def missing_from(nodes: Any, environment: Shipment) -> list[Upload]:
     """Returns what the cluster lacks and can use."""
-    uploads = [(one, fields) for part, fields in environment.parts for one in (part, *part.large)]
+    by_digest = {one.sha256: one for one, _ in environment.uploads()}
+    return [by_digest[digest] for digest in check(nodes, environment)["missing"]]
+
+
+def check(nodes: Any, environment: Shipment) -> Any:
     body = json.dumps({"platform": interpreter.describe()["platform"], "parts": [
-        {"name": one.name, "sha256": one.sha256, "size": one.size, "native": bool(fields.get("fits")),
-         **({} if isinstance(one, Part) else {"file": True})} for one, fields in uploads
+        {"name": one.name, "sha256": one.sha256, "size": one.size, "native": is_native,
+         **({} if isinstance(one, Part) else {"file": True})} for one, is_native in environment.uploads()
     ]})
     try:
-        missing = nodes.request("POST", "/environments/check", body.encode(), wait=WAIT)["missing"]
+        return nodes.request("POST", "/environments/check", body.encode(), wait=WAIT)
     except ClusterError as err:
         if err.status != 404:
             raise
         raise ClusterError('The cluster is too old for environment="local". Upgrade all of its nodes, or use'
                            ' environment="nodes".', "upgrade_needed", 409) from None
-    by_digest = {one.sha256: one for one, _ in uploads}
-    return [by_digest[digest] for digest in missing]
 
 
 def send(environment: Environment, nodes: Any) -> bool:
@@ -61,22 +72,25 @@ def send(environment: Environment, nodes: Any) -> bool:
         tell("not sending %s%s, because they look secret; if tasks need one, rename it or pass it as an argument" % (
             ", ".join(paths[:NAMED]), " and %d more files" % (len(paths) - NAMED) if len(paths) > NAMED else "",
         ))
-    if not uploads:
-        return False
-    for line in announcement(environment, uploads):
+    if uploads:
+        transfer(nodes, environment, uploads, "sending your packages", announcement(environment, uploads))
+    return bool(uploads)
+
+
+def transfer(nodes: Any, environment: Shipment, uploads: Sequence[Upload], what: str, lines: Iterable[str]) -> None:
+    for line in lines:
         print("pytasks: " + line, file=sys.stderr)
-    progress = Progress("sending your packages", sum(one.size for one in uploads), is_long=True)
-    transfer = Transfer(nodes, environment, progress)
+    progress = Progress(what, sum(one.size for one in uploads), is_long=True)
+    running = Transfer(nodes, environment, progress)
     try:
         with progress:
-            transfer.run(UPLOADS, uploads, transfer.upload)
+            running.run(UPLOADS, uploads, running.upload)
     except BaseException:
         print("pytasks: stopped after %s" % megabytes(progress.done), file=sys.stderr)
         environment.state = []  # the next call looks at the files again
         raise
     took = time.monotonic() - progress.began
     print("pytasks: sent %s in %.1f s" % (megabytes(progress.total), took), file=sys.stderr)
-    return True
 
 
 def announcement(environment: Environment, uploads: Sequence[Upload]) -> Iterator[str]:
@@ -114,7 +128,7 @@ class Route(CallNodes):
 class Transfer(Workers):
     """The uploads of an environment."""
 
-    def __init__(self, nodes: Any, environment: Environment, progress: Progress) -> None:
+    def __init__(self, nodes: Any, environment: Shipment, progress: Progress) -> None:
         super().__init__()
         self.nodes, self.environment, self.progress = nodes, environment, progress
         self.routes: list[Any] = [Route(nodes, number) for number in range(UPLOADS)]

@@ -77,7 +77,7 @@ def excluded(folder: str, source: bytes = b"", path: str = "") -> list[str]:
     if names is None:
         document, path = project_with(EXCLUDE, folder)
         names = table(document, "tool", "pytasks").get(EXCLUDE, [])
-    if not isinstance(names, list) or not all(isinstance(n, str) and re.fullmatch(r"[\w.*?+-]+", n) for n in names):
+    if not isinstance(names, list) or not all(isinstance(n, str) and re.fullmatch(r"[\w.*?+/-]+", n) for n in names):
         raise ValueError('%s: %s: use a list of names, such as ["ruff", "jupyter*"]' % (path, EXCLUDE))
     return names
 

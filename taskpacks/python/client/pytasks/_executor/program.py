@@ -26,6 +26,7 @@ from .._base.notices import tell
 from .._base.secret_names import looks_secret
 from .._checks.hashes import check_calls
 from .._checks.process_state import Setters, check_process, sends_command_line
+from .._environment.model_names import cached as cached_models
 from .._folder import option as folder_option
 from .._program import script, state, views
 from .._program.classifier import LARGE, Kind, classify, is_in_callers_home, is_stale
@@ -47,27 +48,28 @@ from .store import Store, size_of
 MAX_PROGRAMS = 64  # how many are kept for the next call
 
 
-def program_of(objects: Iterable[object]) -> Program:
-    """Returns the Program for the functions and classes that a pickle names."""
+def program_of(objects: Iterable[object], secrets: tuple[str, ...] = ()) -> Program:
+    """Returns the Program for the functions and classes that a pickle names. secrets is that option."""
     objects = tuple(objects)
-    key = tuple(map(id, objects))  # the Program keeps the objects, so that their ids stay taken
+    key = *map(id, objects), *secrets  # the Program keeps the objects, so that their ids stay taken
     with _lock:
         program = _programs.get(key)
         if program is None or program.is_outdated():
-            program = _programs[key] = Program(objects)
+            program = _programs[key] = Program(objects, secrets)
             if len(_programs) > MAX_PROGRAMS:
                 del _programs[next(iter(_programs))]
         return program
 
 
-_programs: dict[tuple[int, ...], Program] = {}
+_programs: dict[tuple[object, ...], Program] = {}
 _lock = threading.RLock()
 
 
 class Program:
     """What a worker needs to run some functions."""
 
-    def __init__(self, objects: tuple[object, ...]) -> None:
+    def __init__(self, objects: tuple[object, ...], secrets: tuple[str, ...] = ()) -> None:
+        self.secrets = set(secrets)
         self.objects, self.main = objects, vars(sys.modules["__main__"])
         self.in_task = hasattr(runtime.runtime, "pack")
         self.reach = Reach(is_own)
@@ -201,14 +203,17 @@ class Program:
         if kind in (Kind.IMPORTED, Kind.LOCAL) or kind in (Kind.CONSTANT, Kind.COMPUTED) and is_code(value):
             return self.origins.is_changed(variable, by_name=True) or is_in_callers_home(variable, self.origins)
         origin = self.origins.of_variable(variable)
+        if origin.variables & self.secrets and origin.variables <= self.secrets:  # the worker's import reads them
+            return False
         secret = secret_in(variable.name, value)
         if variable.is_guess and (secret or kind is Kind.NEW and not callable(value) and fingerprint(value) is None):
             return False
         if secret and kind is Kind.CONSTANT:
             return self.origins.is_changed(variable)
-        if secret and (origin.variables or is_from_environment(value)):
+        is_token = type(value) is str and value.startswith("hf_")  # huggingface_hub reads it from a file
+        if secret and (origin.variables or is_from_environment(value) or is_token):
             tell("%s is not sent, because it looks like a secret, and others can read the arguments of tasks: pass it"
-                 " as an argument if that is fine, or use @task(secrets=[...])" % secret)
+                 " as an argument if that is fine, or give the pool secrets=[...]" % secret)
             return False
         if kind is Kind.NEW:
             return True
@@ -229,12 +234,12 @@ class Program:
     def read_environment(self) -> list[str]:
         """Returns the environment variables that the functions read by name, and that may travel."""
         names = self.origins.environment_of(self.reach.functions)
-        names = {name for name in names if not MACHINE_VARIABLE.fullmatch(name)}
+        names = {name for name in names - self.secrets if not MACHINE_VARIABLE.fullmatch(name)}
         for name in sorted(names):
             if name in os.environ and looks_secret(name, os.environ[name]):
                 names.remove(name)
                 tell("the environment variable %s is not sent, because it looks like a secret: pass its value as an"
-                     ' argument, or use @task(secrets=["%s"])' % (name, name))
+                     ' argument, or give the pool secrets=["%s"]' % (name, name))
         return sorted(names)
 
 
@@ -320,9 +325,10 @@ class CodeTracker:
 
     def __init__(
         self, store: Store, initializer: Optional[Sequence[Any]], max_tasks: Optional[int], environment: str = "",
-        folder: Optional[str] = None,
+        folder: Optional[str] = None, secrets: Any = None,
     ) -> None:
-        """initializer is the function, followed by its arguments. environment and folder are options of the pool."""
+        """initializer is the function, followed by its arguments. The last three are options of the pool."""
+        self.secrets = read_secrets(secrets)
         self.store, self.max_tasks, self.environment, self.folder = store, max_tasks, environment, folder
         self.root = ""  # the folder that goes along with self.code
         self.script: Any = None  # the one that self.code names
@@ -369,26 +375,26 @@ class CodeTracker:
     def add(self, named: Iterable[Any]) -> None:
         self.objects.update({key_of(obj): obj for obj in named if not self.has(obj)})
 
-    def current(self, named: Iterable[Any], is_busy: bool) -> Code:
+    def current(self, named: Iterable[Any], is_busy: bool, values: Iterable[Any] = ()) -> Code:
         """Returns the Code for a call whose pickle names these objects. It is the same object as last time if nothing
-        has changed. is_busy says whether earlier calls are under way."""
+        has changed. is_busy says whether earlier calls are under way. values are its arguments."""
         with self.lock:
             if self.unsent is not None:
                 self.add(self.store.dump(self.unsent).named)
             before = dict(self.objects)
             try:
                 self.add(named)
-                self.code = self.read(is_busy)
+                self.code = self.read(is_busy, values)
             except BaseException:
                 self.objects = before  # one function that cannot be sent must not fail the calls of others
                 raise
             return self.code
 
-    def read(self, is_busy: bool) -> Code:
+    def read(self, is_busy: bool, arguments: Iterable[Any]) -> Code:
         count, variables = -1, {}  # type: (int, Dict[Name, Reading])
         while count != len(self.objects):  # a variable may name more code, which may use more variables
             count = len(self.objects)
-            program = program_of(list(self.objects.values()))
+            program = program_of(list(self.objects.values()), self.secrets)
             for module, values in program.state.items():
                 for name, value in values.items():
                     if (module, name) not in variables:
@@ -399,10 +405,14 @@ class CodeTracker:
         self.variables = variables
         digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
         pack, release = self.place_of(program)
+        if cached_models.watches_calls:  # place_of has set that
+            changed = [one.value for one in variables.values()] if digests != self.digests else []
+            if cached_models.note([*arguments, *(self.unsent or ()), *changed]):
+                pack, release = self.place_of(program)
         if self.unsent is not None:
-            arguments = self.connect({("", "an argument of the initializer"): self.unsent}, program).dump(self.unsent)
-            self.initializer = self.store.parcel(arguments, shared=True)
-            self.initializer_summary, self.unsent = self.has_keys and resume.summary_of(self.unsent, arguments), None
+            dumped = self.connect({("", "an argument of the initializer"): self.unsent}, program).dump(self.unsent)
+            self.initializer = self.store.parcel(dumped, shared=True)
+            self.initializer_summary, self.unsent = self.has_keys and resume.summary_of(self.unsent, dumped), None
         last = self.code if not self.has_keys or self.code and self.code.summaries else None
         is_new = last is None or last.release != release or self.read_objects != count
         reads_number = last is not None and last.reads_number or is_new and self.reads_number(program)
@@ -428,7 +438,8 @@ class CodeTracker:
 
     def place_of(self, program: Any) -> Tuple[str, str]:
         """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""
-        self.script = program.script and program.script.for_cluster(self.store.nodes, self.environment, program.objects)
+        self.script = program.script and program.script.for_cluster(
+            self.store.nodes, self.environment, program.objects, self.secrets)
         self.root = folder_option.chosen(self.folder, self.store.nodes, self.script)
         if self.root:
             self.script = self.script and self.script.for_folder(self.root)
@@ -458,6 +469,16 @@ class CodeTracker:
     def variable(self, name: Name, value: Any, is_busy: bool) -> Reading:
         known = self.variables.get(name)
         return known if known is not None and known.is_current(value, is_busy) else Reading(name, value)
+
+
+def read_secrets(names: Any) -> Tuple[str, ...]:
+    """Checks the option secrets."""
+    names = () if names is None else names
+    if not isinstance(names, (list, tuple, set)) or not all(type(one) is str and one.isidentifier() for one in names):
+        raise ValueError('secrets: use a list with the names of environment variables, such as ["HF_TOKEN"]')
+    if names and not getattr(getattr(runtime.runtime, "pack", None), "has_calls", True):  # a pool passes its own on
+        raise TypeError("a pool inside a @task cannot get secrets: give them to the task, and pass their values")
+    return tuple(sorted(set(names)))
 
 
 def key_of(obj: Any) -> Any:

@@ -20,6 +20,7 @@ from .._engine import events
 from .._engine.calls import MAX_FILES, Call, Cost
 from .._engine.future import Future, HasFuture
 from .._environment import setting
+from .._environment.model_names import MAX_CALLS, cached as cached_models
 from .._folder import option as folder_option
 from .._runs import names
 from .._runs.run import Run, new_name
@@ -108,11 +109,11 @@ class Session:
         if max_tasks_per_child is not None and max_tasks_per_child <= 0:
             raise ValueError("max_tasks_per_child must be >= 1")
         options = dict(options or {})
-        environment = setting.check(options.pop("environment", None))
+        environment, secrets = setting.check(options.pop("environment", None)), options.pop("secrets", None)
         for name, value in options.items():
             if name in REFUSED and value is not None:
                 raise TypeError("the option %s cannot be used here: %s" % (name, REFUSED[name]))
-        given = check_ranges(read(options, unusable=REFUSED, others=["environment"]))
+        given = check_ranges(read(options, unusable=REFUSED, others=["environment", "secrets"]))
         self.runs, self.owns_run = runs or RunChoice(given.get("run")), runs is None
         given.pop("run", None)
         folder = given.pop("folder", None)
@@ -127,7 +128,7 @@ class Session:
         self.store = Store(inspect, like_joblib)
         self.tracker = CodeTracker(
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment,
-            folder,
+            folder, secrets,
         )
         is_single = max_workers == 1 and max_tasks_per_child is None
         tracker = self.tracker  # the reader must not keep this session alive
@@ -196,7 +197,7 @@ class Session:
         try:
             values = [*args, *kwargs.values()]
             pickled, inputs = self.dump_call([fn, *values], unchanged)
-            code = self.with_folder(self.code_for(pickled.named), run)
+            code = self.with_folder(self.code_for(pickled.named, [fn, *values]), run)
             if code.folder is not None:  # a worker cannot bring back the files of a call before its task ends
                 job.chunksize = 1
             preview = preview or display.preview_arguments(values, job.keywords)
@@ -250,8 +251,8 @@ class Session:
             pass
         return collect(self, values, inputs)  # without unchanged: each call has its own positions for inputs
 
-    def code_for(self, named: Iterable[Any]) -> Code:
-        return self.tracker.current(named, is_busy=not self.engine.is_idle)
+    def code_for(self, named: Iterable[Any], values: Iterable[Any] = ()) -> Code:
+        return self.tracker.current(named, not self.engine.is_idle, values)
 
     def with_folder(self, code: Code, run: Run, durable: bool = False) -> Code:
         """Adds the folder as it is now, if one goes along."""
@@ -317,7 +318,7 @@ class Job(Mapped):
         session.tracker.has_keys |= self.run.earlier is not None
         try:
             pickled, self.common = session.dump_call([fn])
-            self.code = session.with_folder(session.tracker.current(pickled.named, is_busy=False), self.run)
+            self.code = session.with_folder(session.tracker.current(pickled.named, False, [fn]), self.run)
             self.function = session.store.parcel(pickled, shared=True, ephemeral=self.is_ephemeral)
             self.summary = self.run.earlier and resume.summary_of([fn], pickled)
             self.fresh = fresh and not any(fn is obj for obj in pickled.named if "<" not in obj.__qualname__)
@@ -331,6 +332,8 @@ class Job(Mapped):
         unchanged = Unchanged() if stable else None
         began, is_joined = time.monotonic(), (self.chunksize or 1) > 1 or bool(self.shared)
         try:
+            if cached_models.watches_calls and self.error is None:
+                items = self.with_models(iter(items), stable)
             if unchanged is not None:
                 items = self.look_ahead(iter(items), unchanged)
             for group in groups(items, self.chunksize or 1) if is_joined else zip(items):
@@ -371,8 +374,15 @@ class Job(Mapped):
             return
         self.code = self.code if now == self.code else now
 
-    def use_code_for(self, named: Iterable[Any]) -> None:
-        if not self.session.tracker.knows(named):
+    def with_models(self, items: Iterator[Tuple[Any, ...]], stable: bool) -> Iterator[Tuple[Any, ...]]:
+        """Returns the items. The code gets the models that the first ones name; if possible, all at once."""
+        for group in groups(itertools.islice(items, MAX_CALLS), MAX_CALLS if stable else 1):
+            self.use_code_for((), is_outdated=cached_models.note(group))
+            yield from group
+        yield from items
+
+    def use_code_for(self, named: Iterable[Any], is_outdated: bool = False) -> None:
+        if is_outdated or not self.session.tracker.knows(named):
             code, last = self.session.code_for(named), self.code
             if last.folder:
                 code = code._replace(folder=last.folder, folder_key=last.folder_key, moment=last.moment)

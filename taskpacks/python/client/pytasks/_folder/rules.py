@@ -26,14 +26,14 @@ DEFAULTS = {
         .git-credentials .htpasswd .s3cfg .cdsapirc .ssh/ .aws/ .azure/ .gnupg/ .kube/ .docker/ .secrets
         id_rsa* id_dsa* id_ecdsa* id_ed25519* *.pem *.key *.p12 *.pfx *.jks *.keytab *.kdbx *.ppk *.secret *.tfstate
         credentials credentials.json secrets.json secrets.toml secrets.yaml secrets.yml token.json kaggle.json
-        client_secret*.json service[-_]account*.json
+        client_secret*.json service[-_]account*.json stored_tokens
     """,
 }
 # A folder that has all names of one of these stays, whatever its own name is. The last one is the data of a node.
 MARKERS = {
     ("pyvenv.cfg",): ENVIRONMENT, ("conda-meta",): ENVIRONMENT, ("CACHEDIR.TAG",): CACHE, ("node.json", "envs"): SECRET,
 }
-PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY")
+PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY|hf_[\w.-]{20,}\s*\Z")  # also the token file of Hugging Face
 
 CLASSES = {
     "alnum": "a-zA-Z0-9", "alpha": "a-zA-Z", "blank": r" \t", "cntrl": r"\x00-\x1f\x7f", "digit": "0-9", "graph": "!-~",

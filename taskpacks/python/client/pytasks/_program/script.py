@@ -13,10 +13,13 @@ import re
 import sys
 
 from .._base import interpreter_flags, runtime, submitted
+from .._base.notices import tell
 from .._base.runtime import original, sources, started
-from .._environment import setting
+from .._environment import model_names, setting
 from .._folder import option as folder_option
 from .._source import exact_default
+from .._transport.features import UPGRADE
+from .._values.failures import ClusterError
 
 MAX_SIZE = 60 << 20  # of all files of a script, in bytes; nodes accept archives up to 64 MiB
 CELLS = "notebook"  # the name of scripts from notebooks
@@ -47,6 +50,8 @@ class Script:
         self.places = {}  # where its files are on this machine, by path
         self.own_folder = None  # the result of default_folder
         self.environment = None  # the pytasks._environment.contents.Environment in its archive
+        self.models = None  # likewise, the pytasks._environment.models.Models
+        self.code = model_names.Code(files, is_whole=name != CELLS)
         self.set_files({**files, "package.json": json.dumps(manifest, sort_keys=True).encode()})
 
     def set_files(self, files):
@@ -55,13 +60,17 @@ class Script:
         self.settings = {}  # the pytasks._calls.settings.Settings of each task
         self.variants = {}  # the results of for_cluster; None for this script itself
         self.with_folders = {}  # the results of for_folder
+        self.surrounded = {}  # those of with_surroundings, and what they were made of
         self.files, self.archive = files, zip_of(files)
         self.release = "script+" + hashlib.sha256(self.archive).hexdigest()[:32]
         _scripts[self.release] = self
 
-    def for_cluster(self, nodes, asked="", used=()):
-        """Returns the script to send to a pytasks._transport.nodes.Nodes: this one, or a copy with the packages of this
-        machine. asked is the option environment of a pool. used are functions and classes that its calls need."""
+    def for_cluster(self, nodes, asked="", used=(), secrets=()):
+        """Returns the script to send to a pytasks._transport.nodes.Nodes: this one, or a copy with the packages and models
+        of this machine. asked and secrets are options of a pool. used are functions and classes that its calls need."""
+        return self.for_environment(nodes, asked, used).with_surroundings(nodes, secrets)
+
+    def for_environment(self, nodes, asked, used):
         key = asked or nodes.environment, nodes.dialer is not None, nodes.has_this_python
         variant = self.variants.get(key)
         if key not in self.variants or variant and variant.environment and variant.environment.is_outdated():
@@ -73,6 +82,57 @@ class Script:
             is_sent = is_local or not nodes.has_this_python and setting.needs_python(self.source, self.path)
             variant = self.variants[key] = self.with_environment(nodes, used, is_local) if is_sent else None
         return variant or self
+
+    def with_surroundings(self, nodes, secrets):
+        """Returns the script with the models that it names, the offline mode of this program, and secrets for its
+        calls."""
+        version, variables = model_names.cached.look(), model_names.offline_variables()
+        if not version and not variables and not secrets:
+            return self
+        key = nodes, secrets, *variables
+        known_version, models, script = self.surrounded.get(key, (-1, None, None))
+        if version != known_version:
+            now = None if nodes.has_this_python else self.find_models()
+            if script is None or (now and now.state) != (models and models.state):
+                script, models = self.surround(nodes, now, variables, secrets), now
+            self.surrounded[key] = model_names.cached.version, models, script
+        return script
+
+    def find_models(self):
+        names = model_names.cached.named_by(self.code) if model_names.cached.places else ()
+        if not names:
+            return None
+        from .._environment.models import Models
+
+        return Models(names, self.code, setting.excluded(self.folder, self.source, self.path), self.environment)
+
+    def surround(self, nodes, models, variables, secrets):
+        import copy
+
+        files = {}
+        if variables or secrets:
+            from .._environment.contents import LEVEL, is_below_level
+
+            if is_below_level(nodes):
+                if secrets:
+                    raise ClusterError("A pool gets secrets only on cluster level %d. %s." % (LEVEL, UPGRADE),
+                                       "upgrade_needed", 409)
+                tell("tasks on older nodes are not in offline mode. %s" % UPGRADE)
+        if nodes.has_this_python and model_names.cached.places:  # its tasks can read this machine's caches
+            variables = [*variables, *map("=".join, zip(("HF_HUB_CACHE", "TORCH_HOME"), model_names.folders()))]
+        if variables or secrets:
+            files["package.json"] = with_flags(self.files["package.json"], variables, secrets)
+        if models:
+            from .._environment.models import FILE
+
+            models.prepare(nodes)
+            files.update({FILE: models.manifest} if models.manifest else {})
+        if not files:
+            return self
+        script = copy.copy(self)
+        script.models = models if models and models.manifest else None
+        script.set_files({**self.files, **files})
+        return script
 
     def default_folder(self):
         """Returns the folder that goes along if the program does not choose one, or ""."""
@@ -132,6 +192,15 @@ class Script:
 
 
 _scripts = {}  # by release
+
+
+def with_flags(manifest, variables, secrets=()):
+    """Returns a manifest whose workers have more environment variables: see callerFlags in interpreter.go."""
+    manifest = json.loads(manifest)
+    flags = manifest.setdefault("python_flags", {})
+    flags.update({"variables": sorted({*flags.get("variables", ()), *variables})} if variables else {})
+    flags.update({"secrets": secrets} if secrets else {})
+    return json.dumps(manifest, sort_keys=True).encode()
 
 
 def analyse(files, notebook=None):
@@ -357,5 +426,8 @@ def main(file, version=None):
         script = make_script(read_files(file, roots=likely_roots(os.path.abspath(file))), version)
     except (OSError, ValueError, SyntaxError) as err:
         sys.exit(str(err))
+    if not version and model_names.offline_variables():
+        manifest = with_flags(script.files["package.json"], model_names.offline_variables())
+        script.set_files({**script.files, "package.json": manifest})
     header = json.dumps({"name": script.name, "release": script.release})
     sys.stdout.buffer.write(header.encode() + b"\n" + script.archive)
