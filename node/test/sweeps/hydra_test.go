@@ -22,7 +22,8 @@ func TestHydra(t *testing.T) {
 func TestHydraPrograms(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	t.Parallel()
-	nodes := harness.StartCluster(t, 1, "--slots", "2", "--python", libraries.Python())
+	nodes := harness.StartCluster(t, 1, "--slots", "2", "--gpus", "1", "--python", libraries.Python())
+	// The jobs of Hydra's tests have absolute paths in their code, so the node needs root or user namespaces.
 	t.Run("theirs", func(t *testing.T) { pytest(t, nodes, "hydra_suites.py::TestIntegration") })
 	t.Run("ours", func(t *testing.T) { pytest(t, nodes, "hydra_sweeps.py", "-k", "not test_outputs") })
 	t.Run("wheel on the path", func(t *testing.T) {

@@ -3,8 +3,10 @@
 import json
 import os
 import shutil
+import signal
 import subprocess
 import sys
+import time
 from pathlib import Path
 
 import pytest
@@ -50,6 +52,7 @@ def test_outputs():
     assert (found["steps"], found["color"], found["data"], found["is_in_output"]) == (4, "red", "samples", False)
     task = pytasks.cluster.task(found["task"]).info()
     assert task["type"].endswith(".call.train") and task["tags"] == ["night"] and "rate=2" in task["args"]["call"]
+    assert pytasks.cluster._queue.nodes.request("GET", "/runs/" + task["run"])["status"] == "SUCCESS"
 
 
 @pytest.mark.parametrize("chdir", [False, True])
@@ -103,9 +106,30 @@ def test_bad_option(option, message):
     assert message in sweep(option, status=1).stderr.strip().splitlines()[-1]
 
 
-def test_secret_stays():
-    done = sweep("color=${oc.env:API_TOKEN,none}", "hydra.sweep.dir=runs", API_TOKEN="hf_" + "a1B2" * 9)
-    assert best("runs/0")["color"] == "none" and "API_TOKEN is not sent" in done.stderr
+def test_gpu():
+    sweep("hydra.launcher.gpu=1", "hydra.sweep.dir=runs")
+    assert best("runs/0")["gpus"] == "0"
+
+
+def test_ctrl_c():
+    overrides = "hydra/launcher=pytasks", "fault=hang", "hydra.sweep.dir=../elsewhere", "+hydra.launcher.tags=[hangs]"
+    signal.signal(signal.SIGINT, signal.default_int_handler)  # a child would inherit that it is ignored
+    with subprocess.Popen([sys.executable, "train.py", "-m", *overrides]) as program:
+        while program.poll() is None and not list(pytasks.cluster.tasks(tag="hangs", status="STARTED")):
+            time.sleep(0.1)
+        program.send_signal(signal.SIGINT)
+    assert [task.info()["status"] for task in pytasks.cluster.tasks(tag="hangs")] == ["REVOKED"]
+    assert set(os.listdir()) == {"train.py", "data.txt"}
+
+
+def test_secret():
+    """It stays here, and the advice works."""
+    overrides, token = ["color=${oc.env:API_TOKEN,none}", "hydra.sweep.dir=runs"], "hf_" + "a1B2" * 9
+    done = sweep(*overrides, API_TOKEN=token)
+    assert best("runs/0")["color"] == "none" and "hydra.launcher.secrets=[API_TOKEN]" in done.stderr
+    subprocess.run([os.environ["PROGRAM"], "env", "set", "API_TOKEN", "--pack", "train"], input=b"stored", check=True)
+    done = sweep(*overrides, "hydra.launcher.secrets=[API_TOKEN]", API_TOKEN=token)
+    assert best("runs/0")["color"] == "stored" and done.stderr == ""
 
 
 def test_without_cloudpickle():

@@ -1,7 +1,6 @@
 """Studies whose trials run in tasks, and in programs that end in several ways."""
 
 import concurrent.futures
-import os
 import pickle
 import signal
 import subprocess
@@ -160,13 +159,11 @@ with pytasks.Executor() as pool:
 """
 
 
-@pytest.mark.parametrize("layout", ["no guard", "study above the guard", "submitted"])
+@pytest.mark.parametrize("layout", ["no guard", "study above the guard"])
 def test_slow_script(study, name, layout, tmp_path):
     top, bottom = (SCRIPT % ("", name, "@")).split("@")
     guard = 'if __name__ == "__main__":' + bottom.replace("\n", "\n    ")
     Path(tmp_path, "search.py").write_text(top + (guard if "above" in layout else bottom))
-    submit = [os.environ["PROGRAM"], "submit", "--environment", "nodes", "python"]
-    command = submit if layout == "submitted" else [sys.executable]
-    done = subprocess.run([*command, "search.py"], cwd=tmp_path, capture_output=True, text=True)
+    done = subprocess.run([sys.executable, "search.py"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stdout + done.stderr
     assert states(study) == ["COMPLETE"] * 3

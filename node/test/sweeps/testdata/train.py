@@ -4,6 +4,7 @@ import json
 import logging
 import os
 import sys
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
@@ -41,6 +42,8 @@ def train(cfg):
         (output.parent / "summary.txt").write_text(str(cfg.rate))
     if cfg.fault == "raise":
         raise ArithmeticError("the loss is not a number")
+    if cfg.fault == "hang":
+        time.sleep(60)
     if cfg.fault == "crash":
         os._exit(3)
 

@@ -3,7 +3,6 @@ each job, a worker runs it, and the option folder brings back what it writes."""
 
 from __future__ import annotations
 
-import contextlib
 import copy
 import functools
 import logging
@@ -13,7 +12,7 @@ import shutil
 import sys
 from concurrent.futures import as_completed
 from pathlib import Path
-from typing import Any, Dict, List, Sequence
+from typing import Any, Callable, Dict, List, Sequence
 
 from hydra.core import utils  # type: ignore[import]
 from hydra.core.hydra_config import HydraConfig  # type: ignore[import]
@@ -21,6 +20,7 @@ from hydra.core.singleton import Singleton  # type: ignore[import]
 from omegaconf import OmegaConf, open_dict, read_write  # type: ignore[import]
 from omegaconf.basecontainer import BaseContainer  # type: ignore[import]
 
+from ._base import runtime
 from ._base.notices import tell
 from ._base.secret_names import looks_secret
 from ._executor.pickling import find_cloudpickle
@@ -47,18 +47,23 @@ def launch(
     state = Singleton.get_state()["instances"], {key: resolvers[key] for key in resolvers if not BUILT_IN.match(key)}
     log.info("Launching %d jobs on the cluster", len(jobs))
     started: Dict[Any, Job] = {}
-    with contextlib.ExitStack() as cleanup:
-        cleanup.callback(session.abort)  # after Ctrl-C, or if a job cannot be composed
+    try:
         for number, overrides in enumerate(jobs, first):
             shown = utils.filter_overrides(overrides)
             log.info("\t#%d : %s", number, " ".join(shown))
             job = Job(context.config_loader.load_sweep_config(config, list(overrides)), number, str(root))
-            cleanup.callback(shutil.rmtree, job.stage, ignore_errors=True)
-            run = functools.partial(run_job, context, by_name(function), job.config, state, variables_of(job.config))
+            variables = variables_of(job.config, options["secrets"] or ())
+            run = functools.partial(run_job, context, by_name(function), job.config, state, variables)
             started[session.submit(run, shown, {}, name=config.hydra.job.name)] = job
         session.close()
         returns = {future: started[future].finish(future) for future in as_completed(started)}
-        session.join()
+    except BaseException:
+        unfinished = [job for future, job in started.items() if not future.done()]  # the others' files are results
+        session.abort()
+        for job in unfinished:
+            shutil.rmtree(job.stage, ignore_errors=True)
+        raise
+    session.join()
     return [returns[future] for future in started]
 
 
@@ -72,14 +77,15 @@ def by_name(function: Any) -> Sequence[Any]:
     return (named, depth) if inner is function else (function, 0)
 
 
-def variables_of(config: Any) -> Dict[str, str]:
-    """Returns the environment variables that a configuration names, by the rule for those that a function names."""
+def variables_of(config: Any, given: Sequence[str]) -> Dict[str, str]:
+    """Returns the environment variables that a configuration names, by the rule for those that a function names.
+    The cluster has the values of the given ones."""
     found = set(re.findall(r"\$\{\s*oc\.env\s*:[\s'\"\\]*(\w+)", str(config))) & os.environ.keys()
-    names = {name for name in found - set(config.hydra.job.env_set) if not MACHINE_VARIABLE.fullmatch(name)}
+    names = {name for name in found - {*given, *config.hydra.job.env_set} if not MACHINE_VARIABLE.fullmatch(name)}
     secrets = {name for name in names if looks_secret(name, os.environ[name])}
     for name in sorted(secrets):
-        tell("the environment variable %s is not sent, because it looks like a secret: add"
-             " +hydra.launcher.secrets=[%s], and set it with `pytasks env set`" % (name, name))
+        tell("the environment variable %s is not sent, because it looks like a secret: set it with"
+             " `pytasks env set`, and add 'hydra.launcher.secrets=[%s]'" % (name, name))
     return {name: os.environ[name] for name in names - secrets}
 
 
@@ -96,9 +102,18 @@ def run_job(context: Any, function: Any, config: Any, state: Any, variables: Dic
             done = utils.run_job(function, config, "hydra.sweep.dir", "hydra.sweep.subdir", hydra_context=context)
     finally:
         utils.configure_log(config.hydra.hydra_logging, config.hydra.verbose)  # closes the job's log
+    outward = getattr(runtime.runtime, "pack").folder_copy.outward  # if this node has the folder in another place
+    if outward is not None and config.hydra.output_subdir is not None:
+        for name in "config.yaml", "hydra.yaml":
+            rewrite(Path(config.hydra.runtime.output_dir, config.hydra.output_subdir, name), outward.of_bytes)
     if done.status is utils.JobStatus.FAILED:
         raise done._return_value  # the task fails, too, and has the traceback
     return done.return_value, done.cfg, done.working_dir
+
+
+def rewrite(path: Path, change: Callable[[bytes], bytes]) -> None:
+    if path.is_file():
+        path.write_bytes(change(path.read_bytes()))
 
 
 class Job:
@@ -132,7 +147,7 @@ class Job:
         try:
             value, done.cfg, directory = future.result()
             done.working_dir, done.status = self.unstaged(directory), utils.JobStatus.COMPLETED
-            done.return_value = self.unstaged(value) if isinstance(value, (str, Path)) else value
+            done.return_value = self.unstaged(value)
         except KeyboardInterrupt:
             raise
         except BaseException as err:  # also that of sys.exit, or of a task that somebody has cancelled
@@ -141,10 +156,9 @@ class Job:
         self.move_files()
         return done
 
-    def unstaged(self, text: Any) -> Any:
-        """Replaces the path of the stage, which may have another beginning on a node."""
-        stage = r"(/[^\n:]*)?" + re.escape(self.stage.name)
-        return type(text)(re.sub(stage, lambda _: str(self.sweep), str(text))) if self.stage.name in str(text) else text
+    def unstaged(self, path: Any) -> Any:
+        old, new = str(self.stage), str(self.sweep)
+        return type(path)(str(path).replace(old, new)) if isinstance(path, (str, Path)) and old in str(path) else path
 
     def move_files(self) -> None:
         for path in sorted(self.stage.rglob("*")):
@@ -157,5 +171,6 @@ class Job:
                     self.number, target, self.number))
                 target = Path("%s.conflict-%d" % (target, self.number))
             if path.name == "hydra.yaml":
-                path.write_text(self.unstaged(path.read_text("utf-8")), "utf-8")
+                rewrite(path, lambda text: text.replace(bytes(self.stage), bytes(self.sweep)))
             shutil.move(str(path), str(target))
+        shutil.rmtree(self.stage, ignore_errors=True)
