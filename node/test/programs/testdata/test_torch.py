@@ -77,9 +77,22 @@ if __name__ == "__main__":
         self.assertEqual(output.split("\n"), [
             "['torch.bfloat16', 'torch.int64', 'torch.bfloat16'] ['torch.float32']", "2 0 True",
         ])
-        expected = ["a call has changed a tensor that is in shared memory", "scale", "plain has a Tensor"]
+        expected = ["a call has changed a tensor that a local pool would share", "scale", "plain has a Tensor"]
         self.assertEqual([[word for word in expected if word in text] for text in told(warnings)],
                          [[word] for word in expected], warnings)
+
+    def test_a_changed_argument(self):
+        self.write({"job.py": HEAD + """
+def fill(x): x += 1
+def scale(x): return {"scaled": x.mul_(2)[:1]}
+if __name__ == "__main__":
+    with pytasks.Executor(1) as pool:
+        pool.submit(scale, torch.zeros(4)).result()
+        print("pytasks: before fill", file=__import__("sys").stderr)
+        list(pool.map(fill, torch.zeros(4).split(2)))
+"""})
+        before, after = self.python("job.py")[1].split("before fill")
+        self.assertEqual([text.count("a local pool would share") for text in (before, after)], [0, 1])
 
     def test_a_named_run_resumes(self):
         self.write({"job.py": HEAD + """

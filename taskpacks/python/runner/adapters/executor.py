@@ -349,6 +349,14 @@ class Process:
         getattr(runtime.runtime, "pack").variables().apply(state)
 
 
+def tensors_among(function: Any, arguments: Any) -> Optional[Callable[[Any], None]]:
+    """Returns what checks them after the call. joblib and Dask share no tensors, even locally."""
+    from ..checks.tensor_arguments import check, versions_in
+
+    versions = None if getattr(function, "__module__", "") in BATCHES[1:] else versions_in(arguments)
+    return functools.partial(check, versions) if versions else None
+
+
 def name_of(function: Any) -> str:
     """Returns the name of the definition that calling an object runs."""
     function = function.func if isinstance(function, functools.partial) else function
@@ -554,11 +562,14 @@ class Batch:
         except BaseException as err:
             return self.failure(err, is_fatal=not isinstance(err, Incompatible))
         try:
+            tensors = tensors_among(self.function, arguments) if "torch" in sys.modules else None
             if request.keywords:
                 count = len(arguments) - len(request.keywords)
                 result = self.function(*arguments[:count], **dict(zip(request.keywords, arguments[count:])))
             else:
                 result = self.function(*arguments)
+            if tensors:
+                tensors(result)
         except BaseException as err:
             return self.failure(err, arguments=arguments)
         try:

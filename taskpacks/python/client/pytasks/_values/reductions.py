@@ -10,7 +10,6 @@ from functools import partial
 from operator import methodcaller
 from typing import Any, Dict
 
-from . import tables
 from .tensors import bytes_of, core_of, identity_of, is_dense, is_tensor
 
 SMALL = 64 << 10  # a smaller tensor gets memory from PyTorch, so that it can be resized; in bytes
@@ -43,6 +42,8 @@ def reduce(value: Any, storages: Storages) -> Any:
         return NotImplemented
     if is_dense(value):
         return reduce_tensor(value, storages)
+    from . import tables
+
     if isinstance(value, getattr(sys.modules.get("pyarrow"), "Array", ())):  # tables are pickled as their arrays
         return tables.compact(value).__reduce__()
     if polars is not None and cls in (polars.DataFrame, polars.Series) and hasattr(polars, "CompatLevel"):
