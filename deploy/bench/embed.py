@@ -29,8 +29,9 @@ def embed(path: Path) -> Any:
 def with_pool(system: str, workers: int, paths: list[Path]) -> Iterator[Any]:
     if system == "pool":
         from concurrent.futures import ProcessPoolExecutor
+        from multiprocessing import get_context
 
-        pool: Any = ProcessPoolExecutor(workers, initializer=load)
+        pool: Any = ProcessPoolExecutor(workers, get_context("spawn"), load)
     else:
         import pytasks
 

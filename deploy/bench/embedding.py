@@ -17,7 +17,6 @@ from rows import CPUS
 
 HF_HOME = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache") / "pytasks-test" / "compare-models"
 VARIABLES = {"HF_HOME": str(HF_HOME), "HF_HUB_OFFLINE": "1"}
-LINES = 32  # in each file
 WORDS = (HERE.parents[1] / "LICENSE").read_text().split()
 
 
@@ -29,14 +28,14 @@ def download() -> None:
         (HF_HOME / "complete").touch()
 
 
-def write_project(files: int) -> None:
+def write_project(files: int, texts: int) -> None:
     """Its script differs from all earlier ones, so no worker has its model yet."""
     shutil.rmtree("project", ignore_errors=True)
     os.makedirs("project/texts")
     Path("project/embed.py").write_text(f"{(HERE / 'embed.py').read_text()}\n# {os.urandom(8).hex()}\n")
     for number in range(files):
         words = random.Random(number)
-        lines = (" ".join(words.choices(WORDS, k=words.randint(10, 60))) for _ in range(LINES))
+        lines = (" ".join(words.choices(WORDS, k=words.randint(10, 60))) for _ in range(texts))
         Path(f"project/texts/{number:05}.txt").write_text("\n".join(lines))
 
 
@@ -51,7 +50,7 @@ def run(system: str, address: str = "") -> tuple[float, float]:
     return times[0], time.perf_counter() - begin
 
 
-def check() -> None:
+def check(texts: int) -> None:
     """Compares the vectors of the first and the last file with those that this process computes."""
     numpy, embed, files = import_module("numpy"), import_module("embed"), sorted(Path("project/texts").iterdir())
     if embed.model is None:
@@ -59,5 +58,5 @@ def check() -> None:
     got = numpy.load("vectors.npy")
     os.remove("vectors.npy")
     want = numpy.concatenate([embed.embed(files[0]), embed.embed(files[-1])])
-    if len(got) != LINES * len(files) or not numpy.allclose(numpy.r_[got[:LINES], got[-LINES:]], want, atol=1e-5):
+    if len(got) != texts * len(files) or not numpy.allclose(numpy.r_[got[:texts], got[-texts:]], want, atol=1e-5):
         raise ValueError("the vectors are wrong")

@@ -140,13 +140,13 @@ class Jobs:
 
         return timed(work, [bench_work.part(array, i, calls) for i in range(calls)])
 
-    def embed(self, files: int, starts: int = 1) -> float:
+    def embed(self, files: int, texts: int, starts: int = 1) -> float:
         """Starts a new program. For one start, it returns the time until its end, and otherwise until the first result
         of the last start."""
-        embedding.write_project(files)
+        embedding.write_project(files, texts)
         for _ in range(starts):
             first, whole = embedding.run(self.system, self.client.cluster.address if self.system == "ray" else "")
-            embedding.check()
+            embedding.check(texts)
         return whole if starts == 1 else first
 
     def maps(self, function: str, count: int, calls: int) -> float:

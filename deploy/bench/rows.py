@@ -101,9 +101,11 @@ ROWS = {
         "50 maps of 20 calls of 1 ms, three nodes", "executor", ("maps", "brief", 50, 20), ("brief", 10, 20),
         against=("pool", "dask")),
     "embed": job(
-        "a program embeds 128 files of 32 texts, three nodes", "executor", ("embed", 128), (), against=("pool", "ray")),
+        "a program embeds 128 files of 32 texts, three nodes", "executor", ("embed", 128, 32), (),
+        against=("pool", "ray")),
     "again": job(
-        "the first result of that program's second start", "executor", ("embed", 16, 2), (), against=("pool",)),
+        "the first result of its second start, for files of 4 texts", "executor", ("embed", 16, 4, 2), (),
+        against=("pool",)),
     "chain": job("shortest efficient task, chain of 1,000", "task", ("chain", 1000), (50, 0.001), cores=1),
     "stencil": job(
         "shortest efficient task, stencil", "executor", ("stencil", 100 * STENCIL_WIDTH), (10 * STENCIL_WIDTH, 0.005),

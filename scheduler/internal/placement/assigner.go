@@ -52,7 +52,7 @@ type Worker struct {
 	rivals   []rival               // all queues with waiting tasks; only set if some worker has groups
 
 	models     []*fsm.ModelWorkers // from its last heartbeat
-	idleModels map[string]int      // see Worker.countIdleModels
+	idleModels map[string]int      // see models.go
 
 	cards  []*fsm.Card   // of its last heartbeat; see cards.go
 	shares map[int64]int // how many reservations in Used have a share of a GPU, by its size
@@ -268,7 +268,6 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 		}
 		w.Used, w.paceOf, w.farLimit = w.load.Used(), paceOf, farLimit
 		w.countGroups()
-		w.countIdleModels()
 		if hasPriorities {
 			w.findBacklog()
 		}

@@ -2,13 +2,12 @@ package placement
 
 import (
 	"slices"
-	"strings"
 
 	"pytasks/fsm"
 )
 
-// This file makes tasks prefer nodes that have their files or their model. It only chooses among nodes that have
-// room, so no task waits for a node, and no node stays idle.
+// This file makes tasks prefer nodes that have their files. It only chooses among nodes that have room,
+// so no task waits for a node, and no node stays idle.
 
 const (
 	// minLocalFile is the size below which it does not matter where a file is, in bytes.
@@ -95,8 +94,9 @@ func (l *locality) pickNear(workers []*Worker, queue fsm.QueueKey, p pace, want 
 	return best
 }
 
-// NoteResult records where the files of a result are.
+// NoteResult records where the files of a result are, and a worker that may have a model.
 func (r *Round) NoteResult(f *fsm.Finish) {
+	r.noteSlowStart(f)
 	if !slices.ContainsFunc(f.Files, isLarge) {
 		return
 	}
@@ -149,31 +149,6 @@ func (r *Round) filesOf(task *fsm.Task) []*fsm.File {
 		files = append(files, results[before]...)
 	}
 	return files
-}
-
-// countIdleModels finds out how many of a worker's processes with a model have no task, for each release.
-func (w *Worker) countIdleModels() {
-	if w.idleModels = nil; len(w.models) == 0 {
-		return
-	}
-	w.idleModels = make(map[string]int, len(w.models))
-	busy := map[string]int{} // by pack, because the load does not name releases
-	for work, n := range w.load {
-		busy[fsm.PackOf(work.Type)] += n
-	}
-	for _, m := range w.models {
-		pack, _, _ := strings.Cut(m.Pack, "@")
-		w.idleModels[m.Pack] = int(m.Workers) - busy[pack]
-	}
-}
-
-// modelBonus returns how much lower a worker's score is because a process there has the model for the tasks of a
-// queue. Loading one takes longer than most calls, so it counts as much as a fully loaded node.
-func (w *Worker) modelBonus(queue fsm.QueueKey) float64 {
-	if w.idleModels[queue.Pack] > 0 {
-		return 1
-	}
-	return 0
 }
 
 // recent is a map that forgets keys after maxRemembered to twice as many others were put. The zero value

@@ -55,6 +55,8 @@ type Placer struct {
 	tooLong   map[*fsm.Line]passedOver // see passOver
 	assigned  int                      // number of pending tasks that got a node, for oldestEvery
 
+	slowStarts []slowStart // the recent ones
+
 	picks      uint64            // number of all tasks that got a node
 	lastPicked map[uint32]uint64 // value of picks when a node last got one
 

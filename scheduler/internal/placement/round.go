@@ -42,6 +42,7 @@ func (p *Placer) Begin(workers []Worker, e Entry, requested iter.Seq[*fsm.Comman
 	ended, succeeding := p.readFinishes(requested, e.Now)
 	a := p.newAssigner(workers, e.Now)
 	a.replace(ended)
+	a.countIdleModels()
 	for _, w := range a.workers {
 		w.lastPicked = p.lastPicked[w.Number]
 	}
