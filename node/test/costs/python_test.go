@@ -18,8 +18,8 @@ import (
 //	modules    of the runner and the client, which a new worker imports for its first call
 func TestCostInRunner(t *testing.T) {
 	checkCounts(t, "testdata/runner", map[string]map[string]int{
-		"@task":    {"functions": 53, "os": 12, "frames": 2, "modules": 49},
-		"Executor": {"functions": 125, "os": 8, "frames": 2, "modules": 67},
+		"@task":    {"functions": 53, "os": 12, "frames": 2, "modules": 51},
+		"Executor": {"functions": 125, "os": 8, "frames": 2, "modules": 74},
 	})
 }
 
@@ -30,8 +30,8 @@ func TestCostInRunner(t *testing.T) {
 //	bytes   of memory that a waiting call takes
 func TestCostInClient(t *testing.T) {
 	checkCounts(t, "testdata/client", map[string]map[string]int{
-		"@task":    {"submit": 68, "call": 220, "bytes": 1300},
-		"Executor": {"submit": 108, "call": 410, "bytes": 1500},
+		"@task":    {"submit": 73, "call": 220, "bytes": 1300},
+		"Executor": {"submit": 113, "call": 410, "bytes": 1500},
 	})
 }
 

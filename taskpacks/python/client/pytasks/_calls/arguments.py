@@ -126,7 +126,7 @@ class Parameters:
         self.names = signature.parameters.keys() - {self.keywords}
         self.is_simple = not any(annotation.is_ambiguous for annotation in self.annotations.values())
         self.signature = signature
-        self.explained: set[tuple[str, str]] = set()  # the parameters, each with what it has lost as JSON
+        self.remedies: dict[tuple[str, str], str] = {}  # by a parameter, and what it has lost as JSON
         self.bound: dict[tuple[Any, ...], list[str]] = {}  # see bind
 
     @classmethod
@@ -308,9 +308,9 @@ class Writer:
             text = self.as_json(value, max_text)
             if self.parameters.reads_tags:
                 lost = not_json(value, only_losses=True, is_tree=not converted.has_tags(text))
-                if lost and (self.name, lost) not in self.parameters.explained:
-                    self.warn(lost, self.remedy_for(value))
-                    self.parameters.explained.add((self.name, lost))
+                remedies, key = self.parameters.remedies, (self.name, lost)
+                if lost:
+                    self.warn(lost, remedies.get(key) or remedies.setdefault(key, self.remedy_for(value)))
             return text
         is_array = hasattr(value, "dtype") or type(value).__module__.startswith(converted.TABLES)
         if annotation.converts_arrays and is_array and not isinstance(value, (float, str)):
