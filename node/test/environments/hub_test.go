@@ -61,6 +61,9 @@ func (h *hub) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	dir, commit := h.models[m[2]], strings.Repeat("a", 40)
+	if filepath.Base(filepath.Dir(dir)) == "snapshots" { // with another commit, it would be a newer model than the laptop's
+		commit = filepath.Base(dir)
+	}
 	w.Header().Set("X-Repo-Commit", commit)
 	info, err := os.Stat(filepath.Join(dir, m[4]))
 	switch {
