@@ -15,7 +15,7 @@ func TestHydra(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	nodes := harness.StartCluster(t, 1, "--slots", "2", "--python", libraries.Python())
-	pytest(t, nodes, "hydra_suites.py::TestLauncher", "hydra_suites.py::TestBatches", "hydra_sweeps.py::test_outputs")
+	pytest(t, nodes, "hydra_suites.py::TestLauncher", "hydra_sweeps.py::test_outputs")
 }
 
 // TestHydraPrograms runs Hydra's integration tests, and the rest of ours. Each starts a program.
@@ -24,7 +24,7 @@ func TestHydraPrograms(t *testing.T) {
 	t.Parallel()
 	nodes := harness.StartCluster(t, 1, "--slots", "2", "--gpus", "1", "--python", libraries.Python())
 	// The jobs of Hydra's tests have absolute paths in their code, so the node needs root or user namespaces.
-	t.Run("theirs", func(t *testing.T) { pytest(t, nodes, "hydra_suites.py::TestIntegration") })
+	t.Run("theirs", func(t *testing.T) { pytest(t, nodes, "hydra_suites.py", "-k", "not TestLauncher") })
 	t.Run("ours", func(t *testing.T) { pytest(t, nodes, "hydra_sweeps.py", "-k", "not test_outputs") })
 	t.Run("wheel on the path", func(t *testing.T) {
 		wheel := filepath.Join(t.TempDir(), "pytasks.whl")
