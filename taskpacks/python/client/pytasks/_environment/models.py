@@ -44,7 +44,7 @@ class Model:
         for commit in [one for one in commits if one in words or one in refs.values()] or commits:
             for path, full in self.files_in("snapshots/" + commit):
                 self.add_from_snapshot(path, full)
-            for path, full in *self.files_in(".no_exist/" + commit), ("trees/%s.json" % commit, ""):
+            for path, full in [*self.files_in(".no_exist/" + commit), ("trees/%s.json" % commit, "")]:
                 self.add(path, full)
         for path in refs if self.uploads else ():
             self.add(path)
