@@ -93,4 +93,9 @@ class Reads:
             setattr(owner, name, functools.wraps(original, updated=())(watched))  # type: ignore[arg-type]
 
 
+def opens_to_write(args: Any, kwargs: Dict[str, Any]) -> bool:
+    mode = args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))
+    return bool(mode & os.O_CREAT if isinstance(mode, int) else isinstance(mode, str) and set(mode) & set("wax"))
+
+
 reads = Reads()

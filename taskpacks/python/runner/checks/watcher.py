@@ -12,7 +12,7 @@ import os
 import sys
 
 from ..base.on_import import after_import
-from ..base.reads import reads
+from ..base.reads import opens_to_write, reads
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -160,11 +160,6 @@ class Watcher(DenialWatcher):
             return original(popen, *args, **kwargs)
 
         subprocess.Popen._execute_child = _execute_child
-
-
-def opens_to_write(args: Any, kwargs: Dict[str, Any]) -> bool:
-    mode = args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))
-    return bool(mode & os.O_CREAT if isinstance(mode, int) else isinstance(mode, str) and set(mode) & set("wax"))
 
 
 def adapt_pathlib(pathlib: Any) -> None:

@@ -68,7 +68,7 @@ class TablesTest(unittest.TestCase):
             for sent in frame, frame[3:9], frame.clear(), pl.concat([frame[:2], frame[5:7]]), pl.DataFrame():
                 got = way(sent)
                 self.assertTrue(got.equals(sent) and got.schema == sent.schema, got)
-            for sent in *frame[3:9], pl.Series([1.5, float("nan")]):
+            for sent in (*frame[3:9], pl.Series([1.5, float("nan")])):
                 self.assertTrue(way(sent).equals(sent, check_dtypes=True, check_names=True), sent)
 
     def test_arrow(self):
