@@ -15,7 +15,6 @@ from importlib import import_module
 from typing import Any, Callable
 
 import bench_work
-import embedding
 from rows import CPUS, STENCIL_WIDTH
 
 
@@ -143,11 +142,12 @@ class Jobs:
     def embed(self, files: int, texts: int, starts: int = 1) -> float:
         """Starts a new program. For one start, it returns the time until its end, and otherwise until the first result
         of the last start."""
+        embedding = import_module("embedding")  # with an import statement, the model would go along with all jobs
         embedding.write_project(files, texts)
         for _ in range(starts):
             first, whole = embedding.run(self.system, self.client.cluster.address if self.system == "ray" else "")
             embedding.check(texts)
-        return whole if starts == 1 else first
+        return float(whole if starts == 1 else first)
 
     def maps(self, function: str, count: int, calls: int) -> float:
         """Runs one map after the other."""

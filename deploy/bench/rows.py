@@ -101,7 +101,7 @@ ROWS = {
         "50 maps of 20 calls of 1 ms, three nodes", "executor", ("maps", "brief", 50, 20), ("brief", 10, 20),
         against=("pool", "dask")),
     "embed": job(
-        "a program embeds 128 files of 32 texts, three nodes", "executor", ("embed", 128, 32), (),
+        "a program embeds 64 files of 32 texts, three nodes", "executor", ("embed", 64, 32), (),
         against=("pool", "ray")),
     "again": job(
         "the first result of its second start, for files of 4 texts", "executor", ("embed", 16, 4, 2), (),

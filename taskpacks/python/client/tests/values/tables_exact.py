@@ -79,7 +79,7 @@ class TablesTest(unittest.TestCase):
         for way in WAYS:
             for sent in table, table[3:9], table[:0], chunked, table.to_batches()[0][3:9], table.schema:
                 self.assertTrue(way(sent).equals(sent, check_metadata=True), sent)
-            for sent in *arrays, *chunked.columns, table[0][1], table[1][0], pa.float16(), pa.table({}):
+            for sent in (*arrays, *chunked.columns, table[0][1], table[1][0], pa.float16(), pa.table({})):
                 got = way(sent)
                 self.assertTrue(type(got) is type(sent) and got.equals(sent), sent)
         self.assertEqual(trip(table.select([])).num_rows, 400)

@@ -61,7 +61,7 @@ def told():
 class TensorsTest(unittest.TestCase):
     def test_same_type_and_value(self):
         for way in (*WAYS, lambda sent: pickle.loads(pickle_in_band(sent))):
-            for sent in *samples(4), *samples(12_000):
+            for sent in (*samples(4), *samples(12_000)):
                 got = way(sent)
                 self.assertTrue(picture(got) == picture(sent), (way, sent))
                 self.assertIsNone(got._base)
