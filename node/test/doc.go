@@ -27,6 +27,8 @@
 //	laptop     remembered clusters, logins of colleagues, and clients that have only SSH
 //	ondemand   pools of machines
 //	gpus       shares of GPUs, cards that other people use, and libraries that look for CUDA
+//	warm       workers that keep a model for the next start, and the guide to models
+//	sweeps     Optuna and Hydra, also with their own tests
 //	checkpoints  tasks that continue after kills, drains and restarts
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery
 //	security   users, tokens, secrets, certificates, attacks from outside
