@@ -657,8 +657,8 @@ def as_result(value: Any) -> Any:
 # allowed, and noticed afterwards.
 
 LOST_WRITE = (
-    "a call has changed a tensor that a local pool would share with your program. Workers on the cluster have a copy, so"
-    " the change is lost: return the values, and store them in your program"
+    "a call has changed a tensor that a local pool would share with your program. Workers on the cluster have a copy,"
+    " so the change is lost: return the values, and store them in your program"
 )
 ALWAYS_COMPARED = 1 << 20  # a larger storage is compared after the 1st, 2nd, 4th task and so on; in bytes
 
