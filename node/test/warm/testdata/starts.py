@@ -118,6 +118,22 @@ class Stays(Starts):
         self.check(CACHED, "def work(x): return model()", then=rewrite("weights.bin"), stays=True,
                    options="**{} if 'LOCAL' in os.environ else {'run': 'warm-' + sys.argv[1]}")
 
+    def test_seed_of_a_call_does_not_last(self):
+        self.check(CACHED, """
+            def work(x):
+                if x == "a":
+                    random.seed(1)
+                return model(), x == "b" and random.random() == random.Random(1).random()
+        """, stays=True)
+
+    def test_new_file_beside_a_library_that_lists_packages(self):
+        self.check("""
+            import importlib.metadata
+            def load():
+                return list(importlib.metadata.distributions(name="absent", path=[os.getcwd()])), read()
+            def work(x): return x
+        """, options="initializer=load", change=rewrite("result.txt"), stays=True)
+
     def test_helpers_of_multiprocessing(self):
         self.check(CACHED, """
             import multiprocessing
@@ -181,6 +197,15 @@ class Goes(Starts):
                 return model(), Stats.seen
         """, stays=False)
 
+    def test_setting_of_a_library(self):
+        self.check(CACHED, """
+            import decimal
+            def work(x):
+                third = decimal.Decimal(1) / 3
+                decimal.setcontext(decimal.Context(prec=3))
+                return model(), third
+        """, stays=False)
+
     def test_seed_of_the_initializer(self):
         self.check("""
             def load():
@@ -236,6 +261,15 @@ class Torch(Starts):
     def test_trained(self):
         self.check(self.load, "def work(x): net[0].weight.data[1, 0] += 1; return net(torch.ones(2)).tolist()",
                    options="initializer=load", stays=False)
+
+    def test_tokenizer(self):
+        self.check(self.load, """
+            from tokenizers import Tokenizer, models
+            def begin():
+                global tokenizer
+                tokenizer = load() or Tokenizer(models.BPE())
+            def work(x): return tokenizer.add_tokens([x]), tokenizer.get_vocab_size()
+        """, options="initializer=begin", stays=False)
 
     def test_cached_model_with_a_hook(self):
         self.check(self.load, """

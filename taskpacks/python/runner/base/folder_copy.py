@@ -8,7 +8,7 @@ import os
 import re
 import sys
 from importlib.machinery import FileFinder, ModuleSpec, SourceFileLoader
-from posix import access  # the original, which nobody watches
+from posix import access, listdir  # the originals, which nobody watches
 from typing import Any, Dict, List, Sequence
 
 from pytasks._base import runtime
@@ -67,7 +67,7 @@ class FolderCopy:
             def children(path: Any) -> Any:
                 with contextlib.suppress(OSError):
                     if self.contains(str(path.root)):
-                        return os.listdir("%s/./././" % path.root)
+                        return listdir("%s/./././" % path.root)
                 return original(path)
 
             with contextlib.suppress(AttributeError):  # then calls depend on more than they need to

@@ -9,6 +9,7 @@ lru_cache, or one without parameters that sets a global variable. Any other mode
 
 from __future__ import annotations
 
+import ast
 import dis
 import gc
 import os
@@ -16,8 +17,11 @@ import stat
 import sys
 import threading
 from posix import listdir, stat as stat_of  # the originals, which nobody watches
-from types import CodeType, FrameType
+from types import CodeType, FrameType, FunctionType, ModuleType
 from typing import Any, Callable, Dict, List, Optional, Set
+
+from pytasks._program.state import seed_again
+from pytasks._source.statements import configures
 
 from ..base.reads import MAX_PATHS, WEIGHTS, reads
 from ..checks.generators import Generators
@@ -29,6 +33,7 @@ from .source import Source, names_in, texts_in
 MAX_WATCHED = 16 << 20  # bytes of variables in a worker that has no model yet, and may never get one
 MAX_LOADS = 16  # by the calls of a worker; the results of later ones are not kept for the next start
 OUTSIDE = {"connect", "create_engine", "subprocess", "system", "popen"}  # these read what no file shows
+USE_CACHE = ": if that is the model, return it from a function with functools.cache instead"
 RESUMES = 0x20 | 0x80 | 0x200  # the flags of generators and coroutines
 
 
@@ -65,7 +70,7 @@ class Keeper:
         self.note_inputs()
 
     def scopes(self) -> Dict[str, Dict[str, Any]]:
-        scopes = [vars(module) for module in list(sys.modules.values()) if isinstance(module, type(sys))]
+        scopes = [vars(module) for module in list(sys.modules.values()) if isinstance(module, ModuleType)]
         return {
             scope["__file__"]: scope for scope in scopes
             if self.pack.modules.contains(scope.get("__file__")) and scope["__file__"].endswith(".py")
@@ -73,7 +78,7 @@ class Keeper:
 
     def new_picture(self) -> Picture:
         limit = float("inf") if reads.has_model else MAX_WATCHED
-        return Picture(self.pack.modules.contains, self.source.assigned, limit)
+        return Picture(self.pack.modules.contains, self.source, limit)
 
     def look(self) -> Picture:
         picture = self.new_picture()
@@ -154,7 +159,8 @@ class Keeper:
     def compare(self) -> Picture:
         now = self.look()
         if place := self.picture.difference(now):
-            raise Unknown("earlier calls have changed %s" % place)
+            was_unset = self.picture.places.get(place) in (None, (type(None), None))
+            raise Unknown("earlier calls have changed %s%s" % (place, USE_CACHE if was_unset else ""))
         return now
 
     # ---- The next start ----
@@ -171,7 +177,23 @@ class Keeper:
         for name in self.generators:
             if now.get(name) != self.generators[name]:
                 raise Unknown("loading sets a seed, and earlier calls have drawn from %s" % name)
+        code = self.source.of_calls(self.functions)
+        for node in code:
+            chain = configures(node) if isinstance(node, ast.stmt) else ()
+            if chain and not chain[-1].endswith("seed") and self.is_library(chain[0]):
+                raise Unknown("calls change a setting with %s: do that while loading" % ".".join(chain))
+        for picture in self.picture, *self.results.values():
+            for name in names_in(code) & picture.setters.keys():
+                raise Unknown("calls may change %s with %s: do that while loading" % (picture.setters[name], name))
         self.caches = self.compare().caches
+
+    def is_library(self, name: str) -> bool:
+        """Reports whether a name is that of a module or a function from elsewhere. A function may import it."""
+        files = [getattr(sys.modules.get(name), "__file__", None)]
+        for value in (scope[name] for scope in self.scopes().values() if name in scope):
+            module = sys.modules.get(value.__module__) if isinstance(value, FunctionType) else value
+            files += [getattr(module, "__file__", None)] if isinstance(module, ModuleType) else []
+        return any(file and not self.pack.modules.contains(file) for file in files)
 
     def take(self) -> str:
         """Is ask for the moment when the files of the new start are there. It also prepares the worker."""
@@ -181,7 +203,8 @@ class Keeper:
     def start_again(self) -> None:
         for path, stamp in self.stamps.items():
             if stamp_of(path) != stamp:
-                raise Unknown("%s has changed" % os.path.basename(path.rstrip("/")))
+                what = "the list of files in %s" if path.endswith("/") else "%s"
+                raise Unknown(what % os.path.basename(path.rstrip("/")) + " has changed, and loading has read it")
         pictures = [self.picture]
         for _, cache in self.caches:
             if self.is_empty[id(cache)]:
@@ -194,6 +217,10 @@ class Keeper:
                     cache.cache_clear()
         for picture in pictures:
             picture.restore_modes()
+        if not self.generators:  # an earlier call may have set a seed
+            seed_again()
+            if "torch" in sys.modules:
+                sys.modules["torch"].seed()
 
 
 def contents_of(cache: Any) -> List[Any]:

@@ -1,10 +1,11 @@
 """Describes the variables of a program, so that a later description shows whether calls have changed one.
 
 Running a model changes a lot inside of it, such as caches and counters. So of the objects of libraries for models,
-only the weights count, and the attributes that the program itself sets somewhere."""
+only the weights count, and what the program itself sets somewhere, by an attribute or a method such as add_tokens."""
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import gc
 import os
@@ -13,7 +14,9 @@ import sys
 import types
 import weakref
 import zlib
-from typing import Any, Callable, Dict, List, Set, Tuple
+from typing import Any, Callable, Dict, List, Tuple
+
+from .source import Source
 
 ATOMS = (type(None), bool, int, str, bytes, range)
 CODE = (types.ModuleType, types.BuiltinFunctionType, type, types.FunctionType)
@@ -30,9 +33,10 @@ class Unknown(Exception):
 
 
 class Picture:
-    def __init__(self, is_own: Callable[[object], bool], assigned: Set[str], limit: float) -> None:
-        """is_own tells the files of the program. assigned are the attributes that it sets. limit is in bytes."""
-        self.is_own, self.assigned, self.room = is_own, assigned, limit
+    def __init__(self, is_own: Callable[[object], bool], source: Source, limit: float) -> None:
+        """is_own tells the files of the program. limit is in bytes."""
+        self.is_own, self.source, self.room = is_own, source, limit
+        self.setters: Dict[str, str] = {}  # those of source that may change what is not compared, each with a place
         self.places: Dict[str, object] = {}  # by an expression such as stats['calls']
         self.caches: List[Tuple[str, Any]] = []  # the functions with lru_cache, whose contents are left out
         self.modes: List[Tuple[Any, bool]] = []  # each module of torch, and whether it is in training mode
@@ -96,11 +100,19 @@ class Picture:
         is_own = self.is_own_class(type(value))
         self.add_all(place + ".%s", {
             name: part for name, part in variables_of(value).items()
-            if name in self.assigned or is_model(part) or is_own and name[:1] != "_" and name != "training"
+            if name in self.source.assigned or is_model(part) or is_own and name[:1] != "_" and name != "training"
         })
-        for name in self.assigned:
-            if getattr(getattr(type(value), name, None), "fset", None) is not None:
-                self.places["%s.%s" % (place, name)] = repr(getattr(value, name, None))
+        for name in self.source.assigned - variables_of(value).keys():  # a library may keep it elsewhere
+            with contextlib.suppress(Exception):
+                if type(found := getattr(value, name)) in (*ATOMS, float):
+                    self.places["%s.%s" % (place, name)] = repr(found)
+        self.note_setters(place, value)
+
+    def note_setters(self, place: str, value: Any) -> None:
+        """What the methods of PyTorch's own modules change is compared."""
+        for kind in type(value).__mro__:
+            if package_of(kind) != "torch" and not self.is_own_class(kind):
+                self.setters.update(dict.fromkeys(self.source.setters & vars(kind).keys(), place))
 
     def add_items(self, place: str, items: Any) -> None:
         self.places[place] = len(items)
@@ -121,6 +133,7 @@ class Picture:
                 raise Unknown("%s is a %s, whose state is not known" % (place, type(value).__name__)) from None
             else:  # such as the native code that runs a model
                 self.add_all(place + ".%s", variables_of(value))
+                self.note_setters(place, value)
 
     def write(self, data: Any) -> None:
         self.spend(self.place, len(data))

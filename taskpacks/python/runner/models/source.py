@@ -3,9 +3,12 @@
 from __future__ import annotations
 
 import ast
+import re
 from typing import Dict, Iterable, List, Set
 
-from pytasks._source.statements import DEFINITIONS, run_now, statements
+from pytasks._source.statements import DEFINITIONS, FUNCTIONS, run_now, statements
+
+SETTER = re.compile(r"(add|set|update|remove|delete|reset|resize|enable|disable|no|load|unload|merge)_\w+")
 
 
 class Source:
@@ -14,12 +17,14 @@ class Source:
         self.definitions: Dict[str, List[ast.AST]] = {}  # the functions and classes of all files, by their bare names
         self.assigned: Set[str] = set()  # the attributes that any code sets
         self.texts: Set[str] = set()
+        self.setters: Set[str] = set()  # the methods in any code whose names say that they change their object
         for path in files:
             with open(path, "rb") as file:
                 body = list(statements(ast.parse(file.read()).body))
             self.top += [node for statement in body for node in run_now(statement)]
             nodes = [node for statement in body for node in ast.walk(statement)]
             self.texts |= texts_in(nodes)
+            self.setters.update(filter(SETTER.fullmatch, names_in(nodes)))
             for node in nodes:
                 if isinstance(node, DEFINITIONS):
                     self.definitions.setdefault(node.name, []).append(node)
@@ -36,6 +41,15 @@ class Source:
             nodes += more
             todo |= names_in(more) - done
         return nodes
+
+    def of_calls(self, loading: Iterable[str]) -> List[ast.AST]:
+        """Returns the code of all functions but those that reach has for some, and a plain main."""
+        known = set(self.reach(loading))
+        return [
+            node for found in self.definitions.values() for function in found
+            if isinstance(function, FUNCTIONS) and function.body[0] not in known
+            and (function.name != "main" or function.decorator_list) for node in ast.walk(function)
+        ]
 
 
 def names_in(nodes: Iterable[ast.AST]) -> Set[str]:
