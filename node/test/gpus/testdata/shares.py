@@ -36,7 +36,7 @@ def check() -> None:
     with pytasks.Pool(gpu=1 / 3, where=FIRST) as pool:
         assert pool.apply(card, [0]) in ("0", "1")
     for make in pytasks.Executor, pytasks.Pool, quarter.options:
-        for options in [{"gpu": value} for value in (1.5, -1, 0.0001, "a", True)] + [{"cpu": 0}, {"priority": 10}]:
+        for options in [{"gpu": value} for value in (1.5, -1, 0.0001, "a", True)] + [{"cpu": 0}, {"where": "eu"}]:
             if make == quarter.options and "gpu" not in options:
                 continue
             try:

@@ -84,10 +84,9 @@ def read(given: Mapping[str, Any], unusable: Container[str] = (), others: Sequen
 
 
 def check_ranges(options: dict[str, Any]) -> dict[str, Any]:
-    """Refuses numbers in a result of read that the cluster would refuse. A pool uses them before it sends a call."""
-    for name, (_, least, most) in {**RANGES, "cpu": ("", 0.001, 1_000_000), "memory": ("", 0, 1 << 50)}.items():
-        option, _, field = name.partition(".")
-        number = as_number(options.get(option, {}).get(field) if field else options.get(option))
+    """Checks the options in a result of read from which a pool computes its size. The cluster checks the others."""
+    for name, least, most in ("cpu", 0.001, 1_000_000), ("memory", 0, 1 << 50), ("gpu", *RANGES["gpu"][1:]):
+        number = as_number(options.get(name))
         if number is not None and not least <= number <= most:
             raise InvalidOption("the option %s: use %s to %s, not %g" % (name, least, most, number), "invalid_task")
     if not isinstance(options.get("where", {}), Mapping):
