@@ -93,7 +93,7 @@ func TestCacheEviction(t *testing.T) {
 		t.Errorf("the node has followed a link: %v", err)
 	}
 
-	running = c.hold(cache, "ann")
+	c.hold(cache, "ann")
 	c.write(cache, "d", "e", "f", "g") // over twice the limit
 	c.sweep(0)
 	c.want(cache, list, "./d ./e ./f ./g ./huggingface/hub/a/blobs/1")
