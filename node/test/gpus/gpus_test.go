@@ -22,9 +22,6 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 // start starts nodes with these flags, each with mock GPUs of its own.
 func start(t *testing.T, python string, flags ...[]string) (ps harness.Cluster, cards []*harness.MockGPUs) {
-	if _, err := os.Stat(python); err != nil {
-		t.Skip("no Python with the libraries: run make test-deps")
-	}
 	for i, own := range flags {
 		p := harness.NewProcess(t, fmt.Sprint("n", i+1), append(own, "--python", python)...)
 		ps, cards = append(ps, p), append(cards, harness.NewMockGPUs(t))
