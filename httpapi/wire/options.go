@@ -1,7 +1,6 @@
 package wire
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/json"
 	"fmt"
@@ -616,7 +615,7 @@ type Submission struct {
 	CPU      *float64                   `json:"cpu,omitempty"`
 	Memory   string                     `json:"memory,omitempty"` // such as 4GB
 	GPU      *int                       `json:"gpu,omitempty"`
-	GPUShare float64                    `json:"-"` // a part of one GPU; unless it is 0, it is sent instead of GPU
+	GPUShare float64                    `json:"-"` // a part of one GPU; unless it is 0, the Go client sends it instead of GPU
 	Limit    json.RawMessage            `json:"limit,omitempty"`
 	Release  string                     `json:"release,omitempty"` // also ReleaseLatest or ReleaseCurrent
 
@@ -634,23 +633,6 @@ type Submission struct {
 
 	Folder  string `json:"folder,omitempty"`
 	Program bool   `json:"program,omitempty"`
-}
-
-// MarshalJSON writes GPUShare as the option gpu.
-func (s Submission) MarshalJSON() ([]byte, error) {
-	type fields Submission
-	var body any = fields(s)
-	if s.GPUShare != 0 {
-		body = struct {
-			fields
-			GPU float64 `json:"gpu"`
-		}{fields(s), s.GPUShare}
-	}
-	var text bytes.Buffer
-	encoder := json.NewEncoder(&text)
-	encoder.SetEscapeHTML(false) // that is up to the caller's encoder
-	err := encoder.Encode(body)
-	return text.Bytes(), err
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

@@ -35,7 +35,14 @@ func (c *Client) Schedule(ctx context.Context, name string) (*wire.Schedule, jso
 
 // SetSchedule creates a schedule, or replaces the one with the same name.
 func (c *Client) SetSchedule(ctx context.Context, s *Schedule) (*wire.Schedule, json.RawMessage, error) {
-	return call[wire.Schedule](ctx, c, request{method: http.MethodPost, path: "/schedules", json: s, idempotent: true})
+	var body any = s
+	if s != nil && s.Task != nil {
+		body = struct {
+			*Schedule
+			Task any `json:"task"`
+		}{s, bodyOf(s.Task)}
+	}
+	return call[wire.Schedule](ctx, c, request{method: http.MethodPost, path: "/schedules", json: body, idempotent: true})
 }
 
 // RemoveSchedule removes a schedule. Its tasks continue.

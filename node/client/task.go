@@ -39,7 +39,19 @@ func (c *Client) Types(ctx context.Context) (map[string]json.RawMessage, error) 
 
 // Submit queues a task. The idempotency key can be empty.
 func (c *Client) Submit(ctx context.Context, s *Submission, key string) (*Task, error) {
-	return c.taskCall(ctx, request{method: http.MethodPost, path: "/task", json: s, key: key})
+	return c.taskCall(ctx, request{method: http.MethodPost, path: "/task", json: bodyOf(s), key: key})
+}
+
+// bodyOf returns a submission with its GPUShare as the option gpu. A method MarshalJSON would do that, too, but a struct
+// that embeds Submission would then lose its own fields.
+func bodyOf(s *Submission) any {
+	if s == nil || s.GPUShare == 0 {
+		return s
+	}
+	return struct {
+		*Submission
+		GPU float64 `json:"gpu"`
+	}{s, s.GPUShare}
 }
 
 // Task returns a task. If the task is not finished, the node waits up to wait before it responds.
@@ -279,8 +291,12 @@ func (c *Client) RemoveLimit(ctx context.Context, taskType string) error {
 
 // SubmitBatch queues all tasks or none. The idempotency key can be empty.
 func (c *Client) SubmitBatch(ctx context.Context, tasks []Submission, key string) (*wire.BatchQueued, error) {
+	bodies := make([]any, len(tasks))
+	for i := range tasks {
+		bodies[i] = bodyOf(&tasks[i])
+	}
 	return withoutRaw(call[wire.BatchQueued](ctx, c, request{
-		method: http.MethodPost, path: "/tasks/batch", json: wire.Batch{Tasks: tasks}, key: key, work: RequestWait,
+		method: http.MethodPost, path: "/tasks/batch", json: map[string]any{"tasks": bodies}, key: key, work: RequestWait,
 	}))
 }
 

@@ -38,6 +38,9 @@ func resumeKey(task client.Submission) (string, error) {
 	task.Timeout, task.Expires, task.Deadline, task.LostAfter, task.Memory = "", "", "", "", ""
 	task.OnAbort, task.Traceparent = "", ""
 	text, err := json.Marshal(task)
+	if task.GPUShare != 0 { // it is not in the JSON
+		text = fmt.Append(text, task.GPUShare)
+	}
 	sum := sha256.Sum256(text)
 	return base64.RawURLEncoding.EncodeToString(sum[:16]), err
 }
