@@ -182,7 +182,7 @@ class Keeper:
             chain = configures(node) if isinstance(node, ast.stmt) else ()
             if chain and not chain[-1].endswith("seed") and self.is_library(chain[0]):
                 raise Unknown("calls change a setting with %s: do that while loading" % ".".join(chain))
-        for picture in self.picture, *self.results.values():
+        for picture in [self.picture, *self.results.values()]:
             for name in names_in(code) & picture.setters.keys():
                 raise Unknown("calls may change %s with %s: do that while loading" % (picture.setters[name], name))
         self.caches = self.compare().caches
