@@ -94,6 +94,25 @@ if __name__ == "__main__":
         before, after = self.python("job.py")[1].split("before fill")
         self.assertEqual([text.count("a local pool would share") for text in (before, after)], [0, 1])
 
+    def test_a_trained_model(self):
+        self.write({"job.py": HEAD + """
+def predict(model): return model(torch.ones(1)).item()
+def train(model):
+    model(torch.ones(1)).backward()
+    torch.optim.SGD(model.parameters(), 0.1).step()
+def weights(model): return train(model) or model.state_dict()
+def trained(model): return train(model) or model
+if __name__ == "__main__":
+    with pytasks.Executor(1) as pool:
+        model = nn.Sequential(*[nn.Linear(1, 1) for _ in range(60)])
+        for harmless in predict, weights, trained:
+            pool.submit(harmless, model).result()
+        print("pytasks: before train", file=__import__("sys").stderr)
+        pool.submit(train, model).result()
+"""})
+        before, after = self.python("job.py")[1].split("before train")
+        self.assertEqual([text.count("a local pool would share") for text in (before, after)], [0, 1])
+
     def test_a_named_run_resumes(self):
         self.write({"job.py": HEAD + """
 def stamp(x, model): return __import__("os").urandom(4).hex()

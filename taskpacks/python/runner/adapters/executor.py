@@ -353,7 +353,8 @@ def tensors_among(function: Any, arguments: Any) -> Optional[Callable[[Any], Non
     """Returns what checks them after the call. joblib and Dask share no tensors, even locally."""
     from ..checks.tensor_arguments import check, versions_in
 
-    versions = None if getattr(function, "__module__", "") in BATCHES[1:] else versions_in(arguments)
+    given = [getattr(function, "__self__", function), *arguments]
+    versions = None if getattr(function, "__module__", "") in BATCHES[1:] else versions_in(given)
     return functools.partial(check, versions) if versions else None
 
 

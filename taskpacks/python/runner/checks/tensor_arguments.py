@@ -1,24 +1,27 @@
-"""Notices when a call of a pool changes a tensor among its arguments. A local pool moves those to shared memory, so its
-program sees the change."""
+"""Notices when a call of a pool changes a tensor or a model among its arguments. A local pool moves those to shared
+memory, so its program sees the change."""
 
 from __future__ import annotations
 
-from itertools import islice
-from typing import Any, Iterator, List, Tuple
+from itertools import chain, islice
+from typing import Any, Iterator, List, Optional, Tuple
 
 from pytasks._base.notices import tell
 from pytasks._executor.pickling import LOST_WRITE
+from pytasks._program.weights import is_model_class
 from pytasks._values.tensors import is_dense
 
 MAX_ITEMS, MAX_DEPTH = 100, 3  # of the containers that are searched
 
 
-def tensors_in(value: Any, depth: int = MAX_DEPTH) -> Iterator[Any]:
+def tensors_in(value: Any, most: Optional[int] = MAX_ITEMS, depth: int = MAX_DEPTH) -> Iterator[Any]:
     if is_dense(value):
         yield value
+    elif is_model_class(type(value)):
+        yield from filter(is_dense, chain(value.parameters(), value.buffers()))
     elif depth and isinstance(value, (list, tuple, dict)):
-        for item in islice(value.values() if isinstance(value, dict) else value, MAX_ITEMS):
-            yield from tensors_in(item, depth - 1)
+        for item in islice(value.values() if isinstance(value, dict) else value, most):
+            yield from tensors_in(item, most, depth - 1)
 
 
 def versions_in(arguments: Any) -> List[Tuple[Any, int]]:
@@ -28,5 +31,5 @@ def versions_in(arguments: Any) -> List[Tuple[Any, int]]:
 def check(versions: List[Tuple[Any, int]], result: Any) -> None:
     """A call that returns the changed tensor gets no warning."""
     changed = {tensor.untyped_storage().data_ptr() for tensor, version in versions if tensor._version != version}
-    if changed and changed - {tensor.untyped_storage().data_ptr() for tensor in tensors_in(result)}:
+    if changed and changed - {tensor.untyped_storage().data_ptr() for tensor in tensors_in(result, None)}:
         tell(LOST_WRITE)
