@@ -1,10 +1,12 @@
 package environments
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -21,10 +23,11 @@ const hubToken = "hf_aTokenOfTheTestsThatNoHubKnows"
 // hub answers like that of Hugging Face, and counts downloads. The models of the organization closed need hubToken.
 type hub struct {
 	*httptest.Server
-	models map[string]string // their folders, by name
 
 	mu        sync.Mutex
-	downloads map[string]int // by model and file
+	models    map[string]string // their folders, by name
+	commits   map[string]string // of those from publish
+	downloads map[string]int    // by model and file
 	requests  int
 	tokens    int // requests that had one
 }
@@ -38,7 +41,7 @@ func startHub(t *testing.T, models map[string]string) *hub {
 func startHubAt(t *testing.T, addr string, models map[string]string) *hub {
 	listener, err := net.Listen("tcp", addr)
 	must(t, err)
-	h := &hub{models: models, downloads: map[string]int{}}
+	h := &hub{models: maps.Clone(models), commits: map[string]string{}, downloads: map[string]int{}}
 	h.Server = &httptest.Server{Listener: listener, Config: &http.Server{Handler: h}}
 	h.Start()
 	t.Cleanup(h.Close)
@@ -49,18 +52,19 @@ func (h *hub) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	h.mu.Lock()
 	h.requests++
 	h.tokens += len(r.Header["Authorization"])
+	models, commits := maps.Clone(h.models), maps.Clone(h.commits)
 	h.mu.Unlock()
 	refuse := func(status int, code string) {
 		w.Header().Set("X-Error-Code", code)
 		w.WriteHeader(status)
 	}
 	m := hubPath.FindStringSubmatch(r.URL.Path)
-	if m == nil || h.models[m[2]] == "" ||
+	if m == nil || models[m[2]] == "" ||
 		strings.HasPrefix(m[2], "closed/") && r.Header.Get("Authorization") != "Bearer "+hubToken {
 		refuse(http.StatusUnauthorized, "RepoNotFound")
 		return
 	}
-	dir, commit := h.models[m[2]], strings.Repeat("a", 40)
+	dir, commit := models[m[2]], cmp.Or(commits[m[2]], strings.Repeat("a", 40))
 	if filepath.Base(filepath.Dir(dir)) == "snapshots" { // with another commit, it would be a newer model than the laptop's
 		commit = filepath.Base(dir)
 	}
@@ -70,7 +74,7 @@ func (h *hub) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	case err != nil:
 		refuse(http.StatusNotFound, "EntryNotFound")
 	case m[3] == "resolve" && !info.IsDir():
-		w.Header().Set("ETag", fmt.Sprintf(`"%x"`, sha256.Sum256([]byte(m[2]+m[4]))))
+		w.Header().Set("ETag", fmt.Sprintf(`"%x"`, sha256.Sum256([]byte(m[2]+m[4]+commits[m[2]]))))
 		if r.Method == http.MethodGet {
 			h.mu.Lock()
 			h.downloads[m[2]+"/"+m[4]]++
@@ -89,6 +93,13 @@ func (h *hub) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	default:
 		_ = json.NewEncoder(w).Encode(map[string]any{"id": m[2], "sha": commit})
 	}
+}
+
+// publish replaces a model with the files in a folder.
+func (h *hub) publish(name, commit, dir string) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.models[name], h.commits[name] = dir, commit
 }
 
 // counts returns the downloads of a file, and the numbers of all requests and of those with a token.

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -76,6 +77,34 @@ func TestModels(t *testing.T) {
 		t.Errorf("%d requests of the node had a token", tokens)
 	}
 	checkNotStored(t, l.node, hubToken)
+}
+
+func TestWorkerGivesWayToNewerModel(t *testing.T) {
+	t.Parallel()
+	harness.SkipIfShort(t)
+	l := newLab(t, "")
+	l.write(l.home, files{"job.py": `import functools, os, sys, huggingface_hub as hub, pytasks
+@functools.cache
+def model(way):
+    revision = hub.resolve_revision("open/d") if way == "resolved" else None
+    return open(hub.hf_hub_download("open/d", "model.bin", revision=revision)).read(), os.urandom(8).hex()
+if __name__ == "__main__":
+    print(*pytasks.Executor(1).submit(model, os.environ.pop("W" + "AY")).result())
+`})
+	for i, way := range []string{"plain", "resolved"} {
+		var loads []string
+		for j, version := range []string{"old", "old", "new", "new"} {
+			l.hub.publish("open/d", fmt.Sprintf("%040d", 2*i+j/2), harness.WriteFolder(t, "model", "model.bin", version))
+			stdout, _ := l.sh(true, "WAY="+way+" python3 job.py")
+			got, load, _ := strings.Cut(stdout, " ")
+			if loads = append(loads, load); got != version {
+				t.Fatalf("%s, start %d: got the model %q, want %q", way, j, got, version)
+			}
+		}
+		if got := len(slices.Compact(loads)); got != 2 {
+			t.Errorf("%s: got %d loads, want one for each version", way, got)
+		}
+	}
 }
 
 // TestModelsInEveryWay has a node without a hub. Before each call, its cache is emptied.

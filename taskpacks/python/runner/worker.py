@@ -164,7 +164,7 @@ class Worker(runtime.Runtime):
         _signal.signal(_signal.SIGINT, self.stop)
         process = ProcessState(self)
         logs.show_info()
-        reads.paths = {} if self.may_keep else None
+        reads.begin(self.may_keep)
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
@@ -238,9 +238,11 @@ class Worker(runtime.Runtime):
             self.channel.write('{"model":false}')
         if why or is_question:
             self.channel.write(to_json({"declined": why} if why else {"ready": True}))
-        elif hasattr(self, "calls"):
+            return True
+        os.write(2, b"pytasks: this worker has its model from an earlier start, so the loading does not run again\n")
+        if hasattr(self, "calls"):
             self.calls.tasks = 0  # for its new pool, it has just started
-        return bool(why) or is_question
+        return False
 
     def watch_state(self, setup=None, initializer=""):
         """Runs before the code of a call, when the caller's variables are in place. The arguments are for a pool."""
@@ -251,7 +253,8 @@ class Worker(runtime.Runtime):
 
             self.keeper = Keeper(self.pack, self.request, setup, initializer)
         else:
-            self.may_keep, reads.paths = False, None
+            self.may_keep = False
+            reads.begin(False)
 
     def next_request(self):
         """Waits for the next request. While it waits, it runs the event loop, which keeps the

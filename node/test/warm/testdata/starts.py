@@ -7,6 +7,7 @@ import sys
 import tempfile
 import textwrap
 import unittest
+import urllib.request
 
 HEAD = """
 import functools, os, random, sys
@@ -20,7 +21,7 @@ def read(name="weights.bin"):
 """
 POOL = """
 def call(argument):
-    return os.getpid(), work(argument)
+    return "%d,%s" % (os.getpid(), os.getenv("PYTASKS_TASK_ID")), work(argument)
 
 if __name__ == "__main__":
     {main}
@@ -31,7 +32,7 @@ if __name__ == "__main__":
 TASK = """
 @pytasks.task
 def call(argument: str):
-    return os.getpid(), str(work(argument))
+    return "%d,%s" % (os.getpid(), os.getenv("PYTASKS_TASK_ID")), str(work(argument))
 
 if __name__ == "__main__":
     {main}
@@ -53,7 +54,8 @@ class Starts(unittest.TestCase):
     library = "import huggingface_hub"
     count = 0
 
-    def check(self, *parts, stays, way=POOL, options="", main="pass", change=lambda folder: None, then=None):
+    def check(self, *parts, stays, way=POOL, options="", main="pass", change=lambda folder: None, then=None,
+              says=""):
         Starts.count += 1
         source = HEAD.format(library=self.library) + "".join(map(textwrap.dedent, parts))
         with tempfile.TemporaryDirectory() as scratch:
@@ -66,14 +68,19 @@ class Starts(unittest.TestCase):
                 done = subprocess.run([sys.executable, "-B", name, argument], cwd=folder, capture_output=True,
                                       text=True, env={**os.environ, **variables})
                 self.assertEqual(done.returncode, 0, done.stderr)
-                return done.stdout.split(maxsplit=1)
+                place, result = done.stdout.split(maxsplit=1)
+                return place.split(","), result
 
-            first, _ = start("a")
+            (first, _), _ = start("a")
             change(folder)
-            second, got = start("b")
+            (second, task), got = start("b")
             change(folder)
             self.assertEqual(got, start("b", LOCAL="1")[1])
-            self.assertEqual(first == second, stays, "whether the second start has got the first one's worker")
+            with urllib.request.urlopen("%s/task/%s/logs" % (os.environ["PYTASKS_ADDR"], task)) as response:
+                log = response.read().decode()
+            self.assertEqual(first == second, stays, "whether the second start has got the first one's worker: " + log)
+            self.assertEqual("the loading does not run again" in log, stays, log)
+            self.assertIn(says, log)
             if then:
                 then(folder)
                 self.assertEqual(start("b")[1], start("b", LOCAL="1")[1])
@@ -150,6 +157,28 @@ class Stays(Starts):
                 return had
         """, options="initializer=load", change=lambda folder: (folder / "out.txt").unlink(), stays=True)
 
+    def test_writes_that_nobody_misses(self):
+        self.check(CACHED, """
+            import pathlib, tempfile
+            with tempfile.NamedTemporaryFile():
+                pathlib.Path("~/.cache/compiled").expanduser().write_text("code")
+            def work(x):
+                pathlib.Path("progress.txt").write_text(x)
+                return model()
+        """, stays=True)
+
+    def test_advice_for_large_variables(self):
+        large = "TABLE = bytearray(17 << 20)\ndef work(x): return model(), len(TABLE)"
+        self.check(CACHED, large, stays=False, says="load the model in an initializer")
+        self.check(CACHED, large, options="initializer=model", stays=True)
+
+    def test_advice_for_a_late_import(self):
+        late = "def work(x): return __import__('hugging' + 'face_hub') and model()"
+        self.library = ""
+        self.check(CACHED, late, stays=False, says="import the model's library at the top")
+        del self.library
+        self.check(CACHED, late, stays=True)
+
 
 class Goes(Starts):
     def test_no_model(self):
@@ -166,6 +195,19 @@ class Goes(Starts):
                 model = read("labels" + ".txt"), read()
             def work(x): return model
         """, options="initializer=load", change=rewrite("labels.txt"), stays=False)
+
+    def test_file_that_loading_writes(self):
+        load = """
+            @functools.cache
+            def load():
+                with open("out" + ".txt", "w") as file:
+                    file.write("loaded")
+                return read()
+            def work(x): return load(), os.path.exists("out" + ".txt")
+        """
+        for options in "initializer=load", "":
+            self.check(load, options=options, change=lambda folder: (folder / "out.txt").unlink(), stays=False,
+                       says="loading writes out.txt")
 
     def test_other_argument_of_the_initializer(self):
         self.check(INITIALIZER, "def work(x): return model",
@@ -269,7 +311,17 @@ class Torch(Starts):
                 global tokenizer
                 tokenizer = load() or Tokenizer(models.BPE())
             def work(x): return tokenizer.add_tokens([x]), tokenizer.get_vocab_size()
-        """, options="initializer=begin", stays=False)
+        """, options="initializer=begin", stays=False, says="do that while loading")
+
+    def test_tokens_that_loading_adds(self):
+        self.check(self.load, """
+            from tokenizers import Tokenizer, models
+            def begin():
+                global tokenizer
+                tokenizer = load() or Tokenizer(models.BPE())
+                tokenizer.add_tokens(["a", "b"])
+            def work(x): return tokenizer.token_to_id(x), tokenizer.get_vocab_size()
+        """, options="initializer=begin", stays=True)
 
     def test_cached_model_with_a_hook(self):
         self.check(self.load, """

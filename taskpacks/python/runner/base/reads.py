@@ -1,4 +1,4 @@
-"""Notices that this process loads a model, and notes what else it reads until then: see models/keeper.py."""
+"""Notices that this process loads a model, and notes what else it reads and writes: see models/keeper.py."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from .on_import import after_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Dict, Optional
+    from typing import Any, Callable, Dict, Optional, Set
 
 WEIGHTS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt", ".onnx", ".ort", ".gguf", ".keras", ".h5", ".msgpack")
 # Such a file counts as a model only if one of these is imported. Most other libraries for models build on one.
@@ -26,6 +26,7 @@ class Reads:
     def __init__(self) -> None:
         self.paths: Optional[Dict[str, bool]] = None  # whether each was listed; None while nobody asks for them
         self.host = ""  # one whose address was looked up during that time
+        self.writers: Dict[str, Set[object]] = {}  # by each file that was changed then: the code that was running
         self.has_model = self.is_news = False  # the node has yet to hear of it
         self.on_weights: Optional[Callable[[], None]] = None
 
@@ -33,6 +34,21 @@ class Reads:
         after_import("socket", self.watch_network)
         for name in NATIVE:
             after_import(name, self.watch_native)
+
+    def begin(self, is_asked: bool) -> None:
+        self.paths, self.host, self.writers = {} if is_asked else None, "", {}
+
+    def note_write(self, path: Any) -> None:
+        """Takes a file that the code is about to write or remove."""
+        if self.paths is not None and len(self.writers) <= MAX_PATHS and isinstance(path, (str, bytes, os.PathLike)):
+            try:
+                running = self.writers.setdefault(os.path.abspath(os.fsdecode(path)), set())
+            except OSError:
+                return  # the working directory is gone
+            frame: Any = sys._getframe()
+            while frame is not None:
+                running.add(frame.f_code)
+                frame = frame.f_back
 
     def note(self, path: Any, is_listing: bool = False) -> None:
         """Takes a path that the code is about to read, or to ask about."""

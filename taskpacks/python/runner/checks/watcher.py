@@ -27,7 +27,6 @@ ACTIONS = {
     "stat": "read", "lstat": "read", "access": "test", "listdir": "list", "scandir": "list", "open": "open",
     "mkdir": "write", "unlink": "remove", "remove": "remove", "system": "run",
 }
-READING = ("read", "test", "list", "open")
 # Modules that look up only the environment variables that they are told to. Other libraries probe for their own.
 READERS = frozenset((
     "os", "collections", "_collections_abc", "posixpath", "string", "decouple", "environ", "environs", "envparse",
@@ -212,8 +211,12 @@ class Watched:
         action, watcher = self.action, self.watcher
         if action == "run":
             watcher.note(action, args, kwargs)
-        elif action in READING and "dir_fd" not in kwargs and not (action == "open" and opens_to_write(args, kwargs)):
-            reads.note(args[0] if args else kwargs.get("path", kwargs.get("file", ".")), action == "list")
+        elif "dir_fd" not in kwargs:
+            path = args[0] if args else kwargs.get("path", kwargs.get("file", "."))
+            if action == "remove" or action == "open" and opens_to_write(args, kwargs):
+                reads.note_write(path)
+            else:  # after mkdir, it only matters that the folder is there
+                reads.note(path, action == "list")
         try:
             result = self.__wrapped__(*args, **kwargs)
         except OSError as err:

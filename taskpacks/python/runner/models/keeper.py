@@ -1,8 +1,8 @@
 """Decides whether a worker that has loaded a model may serve the next start of its program.
 
 A local process starts fresh. So the worker agrees only if a new one would get to where it is now: the new start sends
-the same variables, the calls so far have changed none, and what the loading has read is unchanged. If in doubt, it
-declines, and the node starts another worker.
+the same variables, the calls so far have changed none, what the loading has read is unchanged, and it has written
+nothing that the program could miss. If in doubt, it declines, and the node starts another worker.
 
 The import and a pool's initializer may load the model. So may a call, but only in a *loader*: a function with
 lru_cache, or one without parameters that sets a global variable. Any other model may depend on an earlier call."""
@@ -23,6 +23,7 @@ from typing import Any, Callable, Dict, List, Optional, Set
 from pytasks._program.state import seed_again
 from pytasks._source.statements import configures
 
+from ..base.hub import versions
 from ..base.reads import MAX_PATHS, WEIGHTS, reads
 from ..checks.generators import Generators
 from ..checks.lookups import MACHINE, is_in
@@ -93,14 +94,18 @@ class Keeper:
         picture.seen.clear()
         return picture
 
-    def note_inputs(self) -> None:
-        """Takes what has been read since the call began, and what the source names: native code may have read that."""
+    def note_inputs(self, loader: Optional[CodeType] = None) -> None:
+        """Takes what has been read since the call began, and what the source names: native code may have read that.
+        Without a loader, this is for the import and the initializer."""
         code = self.source.reach(self.functions)
         names = names_in(code)
         if outside := reads.host or min(names & OUTSIDE, default=""):
             raise Unknown("loading has used %s, which may answer differently now" % outside)
-        if len(self.paths) > MAX_PATHS:
-            raise Unknown("loading has read more than %d files" % MAX_PATHS)
+        if max(len(self.paths), len(reads.writers)) > MAX_PATHS:
+            raise Unknown("loading has used more than %d files" % MAX_PATHS)
+        for path, running in list(reads.writers.items()):
+            if (loader is None or loader in running) and is_output(path):
+                raise Unknown("loading writes %s, so each start must do that" % os.path.basename(path))
         values = [value for scope in self.scopes().values() for name, value in scope.items() if name in names]
         named = texts_in(code) | {str(value) for value in values if isinstance(value, (str, os.PathLike))}
         paths = {os.path.abspath(text): False for text in named if text and "\0" not in text}
@@ -114,7 +119,7 @@ class Keeper:
     def begin_call(self, request: Dict[str, Any], setup: Any) -> None:
         if not self.why and (part := start.difference(self.start, start.describe(request, setup))):
             self.why = "%s has changed between earlier calls" % part
-        reads.paths, reads.host = None if self.why else {}, ""
+        reads.begin(not self.why)
 
     def note_weights(self) -> None:
         """Finds the loader among the callers, and waits until it returns."""
@@ -148,7 +153,7 @@ class Keeper:
             self.results[id(result)] = self.picture_of(result)
         if sets_global(code):
             self.picture = self.look()
-        self.note_inputs()
+        self.note_inputs(code)
 
     def picture_of(self, result: object) -> Picture:
         picture = self.new_picture()
@@ -205,6 +210,8 @@ class Keeper:
             if stamp_of(path) != stamp:
                 what = "the list of files in %s" if path.endswith("/") else "%s"
                 raise Unknown(what % os.path.basename(path.rstrip("/")) + " has changed, and loading has read it")
+        if why := versions.outdated():
+            raise Unknown(why)
         pictures = [self.picture]
         for _, cache in self.caches:
             if self.is_empty[id(cache)]:
@@ -251,6 +258,13 @@ def is_input(path: str) -> bool:
     if is_in(path, os.path.dirname(os.environ.get("HOME", "/"))):
         return path.endswith(WEIGHTS) or "/refs/" in path
     return not path.startswith(MACHINE)
+
+
+def is_output(path: str) -> bool:
+    """Reports whether the caller could get a file. Those in the worker's own folders and its cache stay anyway."""
+    home, real = os.environ.get("HOME", "/"), os.path.realpath(path)
+    own = os.path.dirname(home), home + "/.cache", os.environ.get("TMPDIR", home)
+    return not path.startswith(MACHINE) and not any(is_in(real, os.path.realpath(folder)) for folder in own)
 
 
 def stamp_of(path: str) -> object:
