@@ -16,7 +16,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
-	"pytasks/taskpacks/python/runner"
+	"pytasks/taskpacks/python/client"
 )
 
 // modelFiles are Parts that also have the files of taskpacks.Models.
@@ -73,7 +73,8 @@ func asOwner(ctx context.Context, cache *process.Cache) context.Context {
 const siteCustomize = `import os, sys
 if sys.version_info >= (3, 8):
     from _pytasks_hub.hub import Hub
-    Hub("", False).install()
+    from _pytasks_hub.on_import import after_import
+    Hub("", False).install(after_import)
 sys.path.remove(os.path.dirname(__file__))
 own = sys.modules.pop(__name__)
 try:
@@ -90,9 +91,9 @@ func AddCache(ctx context.Context, o Options, p *process.Program) (err error) {
 	site := filepath.Join(o.Dir, ".pytasks-site")
 	err = cmp.Or(os.RemoveAll(site), os.MkdirAll(filepath.Join(site, "_pytasks_hub"), 0o755),
 		os.WriteFile(filepath.Join(site, "sitecustomize.py"), []byte(siteCustomize), 0o444))
-	for _, name := range []string{"hub.py", "on_import.py"} {
-		source, missing := runner.Source.ReadFile("base/" + name)
-		err = errors.Join(err, missing, os.WriteFile(filepath.Join(site, "_pytasks_hub", name), source, 0o444))
+	files := client.Files()
+	for _, name := range []string{"pytasks/_runner/base/hub.py", "pytasks/_base/on_import.py"} {
+		err = errors.Join(err, os.WriteFile(filepath.Join(site, "_pytasks_hub", filepath.Base(name)), files[name], 0o444))
 	}
 	p.Env = append(slices.Clip(p.Env), strings.TrimSuffix("PYTHONPATH="+site+":"+lookup(p.Env, "PYTHONPATH"), ":"))
 	return err

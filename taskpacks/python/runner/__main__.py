@@ -30,6 +30,7 @@ from _pytasks_runner.calls.process import exit_process, keep_truncate_working
 from _pytasks_runner.checks.watcher import DenialWatcher
 from _pytasks_runner.packs.pack import Pack, Script
 from _pytasks_runner.worker import Worker
+from pytasks._base.on_import import after_import
 
 del sys.path[0]
 gc.freeze()
@@ -107,7 +108,7 @@ def new_worker(pack):
 
 pack = open_pack()
 worker = new_worker(pack)
-Hub(pack.name, is_installed=not pack.release.startswith("script+")).install()
+Hub(pack.name, is_installed=not pack.release.startswith("script+")).install(after_import)
 if __name__ == "__main__":
     try:
         status = main(pack, worker)

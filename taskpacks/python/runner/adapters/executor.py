@@ -17,6 +17,7 @@ from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 from pytasks import Permanent, TaskStopped, stored
 from pytasks._base import runtime
 from pytasks._base.module_names import module_for
+from pytasks._base.on_import import after_import
 from pytasks._executor import display, pickling
 from pytasks._executor.envelope import (
     MAX_INLINE, RECORD, REPORT, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
@@ -26,7 +27,6 @@ from pytasks._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 from pytasks._values.plain import encode
 
 from ..base.errors import describe_error
-from ..base.on_import import after_import
 from ..base.timing import timing
 from ..checks.generators import Generators
 from ..checks.sockets import Sockets

@@ -12,9 +12,9 @@ from posix import access, listdir  # the originals, which nobody watches
 from typing import Any, Dict, List, Sequence
 
 from pytasks._base import runtime
+from pytasks._base.on_import import after_import
 
 from . import moved_paths
-from .on_import import after_import
 
 
 class FolderCopy:

@@ -1,16 +1,14 @@
 """Lets a process use the models that have come with its program, whatever the hub says to a node without a token.
 
 A request about such a model goes to the hub first, as on the caller's machine. If the hub refuses it or does not
-answer, the library hears that it is offline, and uses its cache. Commands get this file and on_import.py without the
-rest of the runner: see cache.go."""
+answer, the library hears that it is offline, and uses its cache. Commands get this file without the rest of the
+runner, so it imports none of ours: see cache.go."""
 
 from __future__ import annotations
 
 import os
 import sys
 import time
-
-from .on_import import after_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -70,7 +68,7 @@ class Hub:
         self.pack, self.is_installed = pack, is_installed
         self.failures, self.has_answered, self.absent_until = 0, False, 0.0
 
-    def install(self) -> None:
+    def install(self, after_import: Callable[[str, Callable[[Any], None]], None]) -> None:
         after_import("huggingface_hub.utils._http", self.adapt_sessions)
         after_import("huggingface_hub.file_download", lambda module: self.explain(module, "hf_hub_download"))
         after_import("huggingface_hub._snapshot_download", lambda module: self.explain(module, "snapshot_download"))

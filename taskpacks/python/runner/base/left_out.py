@@ -43,7 +43,7 @@ def install() -> None:
 
     setattr(ExtensionFileLoader, "create_module", create_module)
     if os.environ.get("CUDA_VISIBLE_DEVICES"):
-        from .on_import import after_import
+        from pytasks._base.on_import import after_import
 
         after_import("torch", check_cuda)
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import sys
 
-from .on_import import after_import
+from pytasks._base.on_import import after_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

@@ -7,8 +7,9 @@ from __future__ import annotations
 import functools
 import sys
 
+from pytasks._base.on_import import after_import
+
 from ..base import errors
-from ..base.on_import import after_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

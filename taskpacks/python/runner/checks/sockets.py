@@ -6,7 +6,7 @@ from __future__ import annotations
 import functools
 from typing import Any, Callable, List
 
-from ..base.on_import import after_import
+from pytasks._base.on_import import after_import
 
 MAX_MISSED = 20  # for one task
 LOOPBACK = ("localhost", "127.0.0.1", "0.0.0.0", "", "::1", "::")

@@ -11,7 +11,8 @@ import io
 import os
 import sys
 
-from ..base.on_import import after_import
+from pytasks._base.on_import import after_import
+
 from ..base.reads import opens_to_write, reads
 
 TYPE_CHECKING = False
@@ -51,6 +52,8 @@ class DenialWatcher:
         if error is None and action != "test":
             return
         try:
+            if args and isinstance(args[0], str) and os.path.normpath(args[0]).startswith(self.pack.folder + os.sep):
+                return  # each start misses some files there, and none is denied
             from .missed_files import examine
 
             examine(self.pack, action, args, kwargs, error, sys._getframe(2))

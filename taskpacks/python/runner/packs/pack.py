@@ -6,11 +6,11 @@ import sys
 
 from pytasks import Permanent
 from pytasks._base import runtime
+from pytasks._base.on_import import after_import
 from pytasks._values.plain import message_of
 
 from ..base import logs, modules
 from ..base.errors import ArgumentError, PackError, ResultError
-from ..base.on_import import after_import
 
 
 class Task:

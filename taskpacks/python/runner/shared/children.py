@@ -8,7 +8,8 @@ import os
 import signal
 import threading
 
-from ..base.on_import import after_import
+from pytasks._base.on_import import after_import
+
 from .call import SharedCall, running
 
 TYPE_CHECKING = False

@@ -9,7 +9,6 @@ from pytasks._base import runtime
 from pytasks._base.json_text import JSONError
 from pytasks._values import converted
 from pytasks._values.converted import SCALARS, TAG, convert, is_huge, not_json, wrap
-from pytasks._values.failures import ClusterError
 from pytasks._values.plain import SIMPLIFIERS, encode, to_json, writing
 
 from ..base.errors import ResultError
@@ -60,6 +59,8 @@ def check_space(folder: str, size: int) -> None:
     disk = os.statvfs(folder)
     free = disk.f_bavail * disk.f_frsize
     if disk.f_blocks and size + RESERVE > free:
+        from pytasks._values.failures import ClusterError
+
         text = "the node is short of disk space: the result needs %d MiB and a reserve of %d MiB, but %d MiB are free"
         raise ClusterError(text % (size >> 20, RESERVE >> 20, free >> 20), "disk_full", 507)
 

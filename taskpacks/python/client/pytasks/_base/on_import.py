@@ -1,4 +1,4 @@
-"""Adapts a module of the standard library when the code imports it. Importing it here would slow down every start."""
+"""Adapts a module of a library when the code imports it. Importing it here would slow down every start."""
 
 from __future__ import annotations
 
