@@ -16,19 +16,21 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/caches"
 )
 
 // cacheTest has a Host whose caches may have a megabyte.
 type cacheTest struct {
 	*testing.T
 	*Caches
+	host  *Host
 	spare atomic.Int64
 }
 
 func newCacheTest(t *testing.T) *cacheTest {
-	c := &cacheTest{T: t}
+	c := &cacheTest{T: t, host: newHost(t, Config{})}
 	var err error
-	c.Caches, err = newHost(t, Config{}).KeepCaches(CacheConfig{
+	c.Caches, err = c.host.KeepCaches(CacheConfig{
 		Dir: t.TempDir(), Limit: 1 << 20, Spare: c.spare.Load, CheckSpace: func(int64) error { return nil },
 	})
 	if err != nil {
@@ -49,12 +51,12 @@ func (c *cacheTest) sh(cache *Cache, account, script string) string {
 }
 
 // hold acts as a running process.
-func (c *cacheTest) hold(cache *Cache, account string) *cacheHold {
-	p := Program{Cache: cache}
-	if err := c.host.holdCache(c.Context(), &p, account); err != nil {
+func (c *cacheTest) hold(cache *Cache, account string) *caches.Hold {
+	hold, err := c.Hold(c.Context(), cache, account)
+	if err != nil {
 		c.Fatal(err)
 	}
-	return p.cache
+	return hold
 }
 
 func (c *cacheTest) want(cache *Cache, script, want string) {
@@ -81,13 +83,13 @@ func TestCacheEviction(t *testing.T) {
 	const list = "find . -type f -size +1 | sort"
 
 	running := c.hold(cache, "ann")
-	c.sweep(0)
-	if left, _ := filepath.Glob(running.dir + "/*/hub/[a-c]"); len(left) != 3 {
+	c.MakeRoom(0)
+	if left, _ := filepath.Glob(running.Dir() + "/*/hub/[a-c]"); len(left) != 3 {
 		t.Errorf("a running process has lost some of its models: %q are left", left)
 	}
-	running.release()
+	running.Release()
 	c.write(cache, "huggingface/hub/c/blobs/1", "huggingface/hub/a/blobs/1")
-	c.sweep(0)
+	c.MakeRoom(0)
 	c.want(cache, list, "./huggingface/hub/a/blobs/1 ./huggingface/hub/c/blobs/1")
 	if _, err := os.Stat(outside + "/hub/kept"); err != nil {
 		t.Errorf("the node has followed a link: %v", err)
@@ -95,12 +97,12 @@ func TestCacheEviction(t *testing.T) {
 
 	c.hold(cache, "ann")
 	c.write(cache, "d", "e", "f", "g") // over twice the limit
-	c.sweep(0)
+	c.MakeRoom(0)
 	c.want(cache, list, "./d ./e ./f ./g ./huggingface/hub/a/blobs/1")
 	c.MakeRoom(1)
 	c.want(cache, "ls g", "g")
 	c.spare.Store(-1)
-	c.sweep(0)
+	c.MakeRoom(0)
 	c.want(cache, list, "")
 }
 
@@ -136,16 +138,16 @@ func TestCacheModels(t *testing.T) {
 
 	running := c.hold(cache, "ann")
 	c.spare.Store(-1)
-	c.sweep(0)
-	wantFile(t, running.dir+"/huggingface/hub/models--lab--m/blobs/1", "one")
-	running.release()
-	c.sweep(0)
+	c.MakeRoom(0)
+	wantFile(t, running.Dir()+"/huggingface/hub/models--lab--m/blobs/1", "one")
+	running.Release()
+	c.MakeRoom(0)
 	c.want(&Cache{PerAccount: true}, "ls huggingface/hub", "")
 	c.want(cache, read, "one")
 
 	outside := t.TempDir()
 	c.sh(cache, "ann", "rm -r huggingface; ln -s "+outside+" huggingface")
-	err := c.host.holdCache(t.Context(), &Program{Cache: cache}, "ann")
+	_, err := c.Hold(t.Context(), cache, "ann")
 	if left, _ := os.ReadDir(outside); err != nil || len(left) > 0 {
 		t.Errorf("with a link that leaves the cache: got %v, and %v outside", err, left)
 	}

@@ -85,6 +85,7 @@
 //	                      and package cgroup
 //	files.go, folders.go  the files in arguments and results, and the folders of calls
 //	callerfolder.go       the folder of the caller
+//	cache.go              ~/.cache; see package caches
 //	resources.go          the threads and GPUs of a worker
 //	cards.go              which GPUs other people use
 //	cpu.go, memory.go     keep tasks from taking what the node needs

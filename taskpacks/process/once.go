@@ -72,10 +72,11 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	}
 	began, used := time.Now(), taskpacks.UsageFrom(ctx)
 	p.resources = resourcesOf(ctx)
-	if err := h.holdCache(ctx, &p, p.Cache.accountOf(ctx, false)); err != nil {
+	var err error
+	if p.cache, err = h.caches.Hold(ctx, p.Cache, p.Cache.AccountOf(ctx, false)); err != nil {
 		return Output{}, err
 	}
-	defer p.cache.release()
+	defer p.cache.Release()
 	var owner string
 	if len(p.Argv) > 0 {
 		owner = p.Argv[0]

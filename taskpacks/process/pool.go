@@ -81,7 +81,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		return nil, stoppedError(ctx, nil)
 	}
 	kind := kindOf(ctx, owner, &req)
-	kind.account = p.program.Cache.accountOf(ctx, req.RunsCode)
+	kind.account = p.program.Cache.AccountOf(ctx, req.RunsCode)
 	req.kind = kind
 	if req.Concurrency > 1 && kind.folder != "" {
 		return nil, errSharedFolder

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/taskpacks/internal/caches"
 	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/program"
 	"pytasks/taskpacks/sandbox"
@@ -57,7 +58,7 @@ type Program struct {
 
 	resources  resources     // of the call that it runs for
 	folder     *callerFolder // may be nil
-	cache      *cacheHold    // may be nil
+	cache      *caches.Hold  // may be nil
 	translates bool          // its arguments come from the caller, and may have paths in that folder
 }
 
@@ -104,8 +105,8 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 		p.folder.allow(&access)
 	}
 	if p.cache != nil {
-		if access.Cache, access.CacheAt, err = p.cache.link(&p, home); err != nil {
-			return nil, fmt.Errorf("prepare ~/.cache: %w", err)
+		if err := p.linkCache(&access); err != nil {
+			return nil, err
 		}
 	}
 	plan, err := h.cfg.Sandbox.Prepare(access)

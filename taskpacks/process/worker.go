@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/caches"
 	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/sandbox"
 )
@@ -54,7 +55,7 @@ type worker struct {
 	mux      *mux // nil unless it runs many calls at once; then it uses the fields above
 
 	folder *callerFolder // nil unless its calls have one
-	cache  *cacheHold    // nil unless its program has one
+	cache  *caches.Hold  // nil unless its program has one
 
 	pool     *Pool
 	hasModel atomic.Bool
@@ -91,18 +92,18 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 	program := p.program
 	program.resources = k.resources
 	program.Env = slices.Concat(sharedEnv(k.concurrency), k.env(), program.Env) // the runner's own variables, such as PATH, count more
-	err := p.host.holdCache(ctx, &program, k.account)
-	if err != nil {
+	var err error
+	if program.cache, err = p.host.caches.Hold(ctx, program.Cache, k.account); err != nil {
 		return nil, err
 	}
 	if program.folder, err = newCallerFolder(ctx); err != nil {
-		program.cache.release()
+		program.cache.Release()
 		return nil, err
 	}
 	w, err := p.host.startWorker(program, log)
 	if err != nil {
 		program.folder.release()
-		program.cache.release()
+		program.cache.Release()
 		return nil, err
 	}
 	w.kind, w.pool = k, p
@@ -457,7 +458,7 @@ func (w *worker) cleanUp() {
 	w.stack.close()
 	w.inputs.remove()
 	w.folder.release()
-	w.cache.release()
+	w.cache.Release()
 	w.host.removeFolder(w.base)
 }
 

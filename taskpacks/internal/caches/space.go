@@ -1,4 +1,4 @@
-package process
+package caches
 
 import (
 	"cmp"
@@ -20,19 +20,19 @@ import (
 )
 
 const (
-	// sweepCachesEvery is the shortest time between two looks at the caches. It grows if they have many files.
-	sweepCachesEvery = 5 * time.Second
-	// keepUnusedCache is how long an entry stays without use. The caches of removed users and packs end that way.
-	keepUnusedCache = 90 * 24 * time.Hour
+	// sweepEvery is the shortest time between two looks at the caches. It grows if they have many files.
+	sweepEvery = 5 * time.Second
+	// keepUnused is how long an entry stays without use. The caches of removed users and packs end that way.
+	keepUnused = 90 * 24 * time.Hour
 	// readSlack is how much later than its access time a file may have been read, with the usual mount option relatime.
 	readSlack = 24 * time.Hour
 )
 
-// cacheShelves are the folders of a cache whose entries are removed one by one. All others go as a whole.
-var cacheShelves = []string{".", "huggingface", "huggingface/hub", "torch", "torch/hub", "torch/hub/checkpoints", "whisper"}
+// shelves are the folders of a cache whose entries are removed one by one. All others go as a whole.
+var shelves = []string{".", "huggingface", "huggingface/hub", "torch", "torch/hub", "torch/hub/checkpoints", "whisper"}
 
-// cacheEntry is a model, or the folder of some program.
-type cacheEntry struct {
+// entry is a model, or the folder of some program.
+type entry struct {
 	cache *cache
 	path  string
 	size  int64 // on the disk, in bytes
@@ -45,7 +45,7 @@ func (c *Caches) Run(ctx context.Context) error {
 		began := time.Now()
 		wake, tick := c.wake, (<-chan time.Time)(nil) // without any cache, the node sleeps
 		if c.sweep(0) {
-			wake, tick = nil, time.After(max(sweepCachesEvery, 50*time.Since(began)))
+			wake, tick = nil, time.After(max(sweepEvery, 50*time.Since(began)))
 		}
 		select {
 		case <-wake:
@@ -72,7 +72,7 @@ func (c *Caches) sweep(spare int64) bool {
 	c.mu.Lock()
 	caches := slices.Collect(maps.Values(c.all))
 	c.mu.Unlock()
-	var all []cacheEntry
+	var all []entry
 	for _, one := range caches {
 		c.measure(one)
 		var size int64
@@ -80,7 +80,7 @@ func (c *Caches) sweep(spare int64) bool {
 			size += e.size
 		}
 		for _, e := range one.entries {
-			isDue := size > c.cfg.Limit || time.Since(e.used) > keepUnusedCache
+			isDue := size > c.cfg.Limit || time.Since(e.used) > keepUnused
 			if isDue && c.remove(e, size-c.cfg.Limit > c.cfg.Limit) {
 				size -= e.size
 			} else {
@@ -98,7 +98,7 @@ func (c *Caches) sweep(spare int64) bool {
 	return len(caches) > 0
 }
 
-func byUse(a, b cacheEntry) int { return a.used.Compare(b.used) }
+func byUse(a, b entry) int { return a.used.Compare(b.used) }
 
 // measure sets the entries of a cache, if they may have changed.
 func (c *Caches) measure(one *cache) {
@@ -111,30 +111,25 @@ func (c *Caches) measure(one *cache) {
 	}
 	root, err := one.open()
 	if err != nil {
-		c.host.log.Warn("could not measure a cache", "err", err)
+		c.log.Warn("could not measure a cache", "err", err)
 		return
 	}
 	defer root.Close()
-	var entries []cacheEntry
-	folder := &Folder{Root: root, host: c.host}
-	_ = folder.Walk(func(name string, info fs.FileInfo) error { // what it cannot list, it cannot remove either
-		if info.IsDir() && slices.Contains(cacheShelves, name) {
+	var entries []entry
+	_ = c.host.Walk(root, ".", func(name string, info fs.FileInfo) error { // what it cannot list, it cannot remove either
+		if info.IsDir() && slices.Contains(shelves, name) {
 			return nil
 		}
-		e := cacheEntry{cache: one, path: name, used: named[name]}
+		e := entry{cache: one, path: name, used: named[name]}
 		add := func(_ string, info fs.FileInfo) error {
-			used := changeTime(info)
-			if info.Mode().IsRegular() { // this walk itself reads folders
-				used = max(used, readTime(info))
-			}
-			if at := time.Unix(0, min(used, time.Now().UnixNano())); at.After(e.used) {
+			if at := c.host.LastUse(info); at.After(e.used) {
 				e.used = at
 			}
 			e.size += info.Sys().(*syscall.Stat_t).Blocks * 512
 			return nil
 		}
 		if _ = add(name, info); info.IsDir() {
-			if err := folder.WalkIn(name, add); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			if err := c.host.Walk(root, name, add); err != nil && !errors.Is(err, fs.ErrNotExist) {
 				e.size, e.used = c.cfg.Limit+1, time.Time{} // it may hide any size
 			}
 		}
@@ -147,16 +142,13 @@ func (c *Caches) measure(one *cache) {
 
 // remove reports whether it has removed an entry. Unless that is urgent, it leaves what a process may be using. It
 // always leaves the models that came with a running process.
-func (c *Caches) remove(e cacheEntry, isUrgent bool) bool {
+func (c *Caches) remove(e entry, isUrgent bool) bool {
 	mayBeUsed := func() bool { return !isUrgent && time.Since(e.used) < readSlack }
-	isInTheWay := func(h *cacheHold) bool {
+	isInTheWay := func(h *Hold) bool {
 		return h != nil && h.cache == e.cache &&
 			(mayBeUsed() || slices.ContainsFunc(h.models, func(m taskpacks.Model) bool { return m.Path == e.path }))
 	}
-	isIdle := func(w *worker) bool { return isInTheWay(w.cache) && time.Since(w.idleAt) > time.Second }
-	for _, w := range c.host.removeIdle(isIdle) {
-		<-w.cleanedUp
-	}
+	c.host.EndIdle(isInTheWay)
 	defer c.emptyTrash()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -179,12 +171,14 @@ func (c *Caches) remove(e cacheEntry, isUrgent bool) bool {
 	defer parent.Close()
 	delete(e.cache.named, e.path)
 	e.cache.isKnown = false
-	trash := filepath.Join(c.cfg.Dir, cacheTrash, rand.Text())
+	trash := filepath.Join(c.cfg.Dir, trashDir, rand.Text())
 	return unix.Renameat(int(parent.Fd()), path.Base(e.path), unix.AT_FDCWD, trash) == nil
 }
 
 func (c *Caches) emptyTrash() {
-	for _, dir := range entriesOf(filepath.Join(c.cfg.Dir, cacheTrash), "") {
-		c.host.removeFolder(dir)
+	trash := filepath.Join(c.cfg.Dir, trashDir)
+	entries, _ := os.ReadDir(trash) // the next sweep tries again
+	for _, e := range entries {
+		c.host.Remove(filepath.Join(trash, e.Name()))
 	}
 }
