@@ -139,6 +139,8 @@ func TestModelsInEveryWay(t *testing.T) {
 		{name: "top level", shell: "python3 -c 'import top; print(top.f.remote())'", want: "closed/b"},
 		{name: "run", shell: "echo >>top.py; pytasks run top.py --wait", want: `"closed/b"`},
 		{name: "exec", shell: "pytasks exec --folder . 'python3 plain.py {}' ::: closed/a", want: "closed/a"},
+		{name: "exec, settings", want: "closed/b",
+			shell: "cp settings.yaml B.YAML; pytasks exec --folder . 'python3 plain.py $(cut -c8- {})' ::: B.YAML"},
 		{name: "submit", work: `return read("closed/a")`, main: "print(work(), end=''); " + inPool, want: "closed/aclosed/a",
 			shell: "cp -r $PYTHONPATH/pytasks .; pytasks submit --environment nodes python3 job.py"},
 	} {

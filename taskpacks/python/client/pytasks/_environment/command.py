@@ -105,7 +105,7 @@ def files_named(words: list[str], folder: str) -> dict[str, bytes]:
     found = {"": " ".join(words).encode(errors="replace")}
     names = WORD.findall(" ".join(words))
     for name in names:
-        name = name if name.endswith(TEXTS) else name.replace(".", "/") + ".py"  # as after python -m
+        name = name if name.lower().endswith(TEXTS) else name.replace(".", "/") + ".py"  # as after python -m
         full = next(filter(os.path.isfile, [os.path.join(folder, name), os.sep + name]), "")
         if full and full not in found and os.path.getsize(full) <= MAX_TEXT and os.access(full, os.R_OK):
             found[full] = Path(full).read_bytes()
