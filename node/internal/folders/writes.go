@@ -59,7 +59,10 @@ func (t *tree) blind() bool {
 // nameOf returns the name in the tree of a path of the worker, or "". The folder may be mounted at the caller's path,
 // or that may be another folder of the node: then nothing in the tree changes, and the mark does no harm.
 func (t *tree) nameOf(path string) string {
-	name, _ := strings.CutPrefix(strings.TrimPrefix(path, t.top), t.path+"/")
+	if strings.HasPrefix(path, t.top+"/") { // the notes, and other trees, have names that begin like top
+		path = path[len(t.top):]
+	}
+	name, _ := strings.CutPrefix(path, t.path+"/")
 	if strings.HasPrefix(name, "/") {
 		return ""
 	}
