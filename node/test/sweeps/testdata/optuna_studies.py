@@ -55,6 +55,19 @@ def test_pool(study):
     assert states(study) == ["COMPLETE"] * 10 + ["FAIL"]
 
 
+def test_lost_seed_is_told(study, name, monkeypatch):
+    told = []
+    monkeypatch.setattr(pytasks.optuna, "tell", told.append)
+    unseeded = optuna.create_study(study_name="other", storage=pytasks.optuna.Storage(name))
+    trials.square(unseeded.ask())
+    pickle.dumps(unseeded)
+    assert not told
+    pickle.dumps(study)
+    assert "load the study in the task" in told[0]
+    with pytasks.Executor(1) as pool:
+        assert pool.submit(trials.with_seed, name, 7).result() == trials.with_seed(name, 7)
+
+
 def test_seed_of_other_studies_stays():
     study = optuna.create_study(sampler=optuna.samplers.RandomSampler(seed=1))
     assert trials.square(pickle.loads(pickle.dumps(study)).ask()) == trials.square(study.ask())

@@ -12,6 +12,11 @@ def square(trial):
     return trial.suggest_float("x", -10, 10) ** 2
 
 
+def with_seed(name, seed):
+    sampler = optuna.samplers.RandomSampler(seed)
+    return square(optuna.load_study(study_name="study", storage=pytasks.optuna.Storage(name), sampler=sampler).ask())
+
+
 def crash(trial):
     trial.suggest_float("x", -10, 10)
     os._exit(3)

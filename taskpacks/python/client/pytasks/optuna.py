@@ -26,6 +26,7 @@ from optuna.trial import TrialState  # type: ignore[import]
 
 from ._api.cluster import cluster
 from ._base import runtime
+from ._base.notices import tell
 from ._transport.nodes import PLAIN
 from ._values.failures import ClusterError
 
@@ -244,6 +245,11 @@ class _Reseed:
 def _reduce_study(study: Any) -> Any:
     reduced = study.__reduce_ex__(2)
     if isinstance(study._storage, Storage):
+        # NumPy keeps a SeedSequence only if nobody has given the generator a seed.
+        generator = getattr(getattr(study.sampler, "_rng", None), "_rng", None)
+        if getattr(getattr(generator, "_bit_generator", None), "_seed_seq", 0) is None and not runtime.current().id:
+            tell("each task gets a new seed for the sampler, or all would suggest the same parameters. To repeat a"
+                 " search, load the study in the task, with a sampler that has a seed of its own")
         reduced[2]["_reseed"] = _Reseed(study.sampler)  # the state is a copy
     return reduced
 
