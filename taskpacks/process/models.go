@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/machine"
 )
@@ -63,6 +64,14 @@ func (w *worker) changeStart(ctx context.Context, log io.Writer, req *Request) e
 func declined(log io.Writer, why string) error {
 	fmt.Fprintf(log, "pytasks: a worker that has loaded a model cannot take this call: %s\n", head(why))
 	return errDeclined
+}
+
+// explainOldFile declines a call for which the worker's folder has returned taskpacks.ErrOldFile.
+func (w *worker) explainOldFile(log io.Writer, err error) error {
+	if errors.Is(err, taskpacks.ErrOldFile) && w.hasModel.Load() {
+		return declined(log, "it has a file of your folder open, or it was started without a named run")
+	}
+	return err
 }
 
 // noteModel takes what a worker says about its model.

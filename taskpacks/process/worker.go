@@ -212,6 +212,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	}
 	if err == nil {
 		req.workDir, err = w.folder.beginCall(ctx, w.pid)
+		err = w.explainOldFile(log, err)
 	}
 	if err != nil {
 		w.reusable = false

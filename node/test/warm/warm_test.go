@@ -17,8 +17,8 @@ import (
 func TestMain(m *testing.M) { harness.Main(m) }
 
 // runStarts runs some classes of starts.py. Other workers end at once, so only those with a model can stay.
-func runStarts(t *testing.T, python string, classes ...string) {
-	node := harness.StartCluster(t, 1, "--python", python, "--worker-idle", "1ms")[0]
+func runStarts(t *testing.T, python string, flags []string, classes ...string) {
+	node := harness.StartCluster(t, 1, append(flags, "--python", python, "--worker-idle", "1ms")...)[0]
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B", "testdata/starts.py"}, classes...)...)
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+node.URL,
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
@@ -30,17 +30,25 @@ func runStarts(t *testing.T, python string, classes ...string) {
 func TestSecondStart(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	runStarts(t, libraries.Python(), "Stays", "Goes")
+	runStarts(t, libraries.Python(), nil, "Stays", "Goes", "NativeReads")
+}
+
+// Without a sandbox, the folder is at another path, and the worker tells the node what it writes.
+func TestSecondStartWithoutSandbox(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	runStarts(t, libraries.Python(), []string{"--isolation", "off"},
+		"Stays.test_initializer_with_new_data", "NativeReads.test_computed_path")
 }
 
 func TestSecondStartWithONNX(t *testing.T) {
 	harness.LeaveToTestAll(t)
-	runStarts(t, libraries.Python(), "ONNX")
+	runStarts(t, libraries.Python(), nil, "ONNX")
 }
 
 func TestSecondStartWithTorch(t *testing.T) {
 	harness.LeaveToTestAll(t)
-	runStarts(t, libraries.Program("pytorch", "python3"), "Torch")
+	runStarts(t, libraries.Program("pytorch", "python3"), nil, "Torch")
 }
 
 func TestWorkersOfAPackStay(t *testing.T) {

@@ -16,7 +16,7 @@ from pytasks._values.plain import SIMPLIFIERS, to_json
 from .base import logs
 from .base.channel import Channel, start_stack_thread
 from .base.errors import ArgumentError, PackError, describe_error
-from .base.reads import reads
+from .base.reads import mentions_model, reads
 from .base.timing import timing
 from .calls import protocol
 from .calls.process import ProcessState
@@ -164,6 +164,11 @@ class Worker(runtime.Runtime):
         _signal.signal(_signal.SIGINT, self.stop)
         process = ProcessState(self)
         logs.show_info()
+        copy = self.pack.folder_copy
+        if copy and mentions_model(path for path in copy.places if path.endswith(".py") and os.path.isfile(path)):
+            from .models.opened import Opened
+
+            reads.opened = Opened(copy.root)
         reads.begin(self.may_keep)
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
@@ -176,6 +181,8 @@ class Worker(runtime.Runtime):
         _signal.signal(_signal.SIGINT, self.stop)  # again, because the pack may have changed it
         process.save()
         timing.watch_imports()
+        if reads.opened:
+            reads.opened.read()
         self.channel.write('{"ready":true}')
         while True:
             frame = self.next_request()
@@ -192,7 +199,8 @@ class Worker(runtime.Runtime):
                 continue
             if "resumed" in request:
                 continue  # the last task was stopped in Waiting.__exit__, before it could read this
-            copy = self.pack.folder_copy
+            if reads.opened:
+                reads.opened.read(keeps=False)
             if copy and copy.inward and "runs_code" not in request:
                 request["args"] = copy.inward.of_value(request["args"])
             if "hand_over" in request and self.answer_hand_over(request):
@@ -217,6 +225,8 @@ class Worker(runtime.Runtime):
                 if why_spent:
                     self.channel.write(to_json({"spent": why_spent}))
                 self.channel.write(answer)
+            if reads.opened:  # a user can have only 128 of these
+                reads.opened = reads.opened.close()
             try:
                 process.restore()  # after sending the result, so that it is not lost if this fails
             except PermissionError:  # only root can undo a lower priority

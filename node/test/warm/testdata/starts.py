@@ -167,6 +167,23 @@ class Stays(Starts):
                 return model()
         """, stays=True)
 
+    def test_duration_that_is_printed(self):
+        self.check(INITIALIZER, """
+            import time
+            def timed():
+                began = time.time()
+                load()
+                took = time.time() - began
+                print(took, file=sys.stderr)
+            def work(x): return model, time.time() > 0
+        """, options="initializer=timed", stays=True)
+
+    def test_address_that_only_a_call_looks_up(self):
+        self.check(CACHED, """
+            import socket
+            def work(x): return bool(socket.getaddrinfo("127.0.0.1", 0)), model()
+        """, stays=True)
+
     def test_advice_for_large_variables(self):
         large = "TABLE = bytearray(17 << 20)\ndef work(x): return model(), len(TABLE)"
         self.check(CACHED, large, stays=False, says="load the model in an initializer")
@@ -195,6 +212,28 @@ class Goes(Starts):
                 model = read("labels" + ".txt"), read()
             def work(x): return model
         """, options="initializer=load", change=rewrite("labels.txt"), stays=False)
+
+    def test_file_that_stays_open(self):
+        self.check(CACHED, """
+            def work(x): return model(), os.open("log.txt", os.O_WRONLY | os.O_CREAT) > 0
+        """, stays=False, says="a file of your folder open")
+
+    def test_clock_and_chance(self):
+        for value in "time.time() + 5", "uuid.uuid4().hex", "random.sample(range(9), 9)":
+            self.check("""
+                import time, uuid
+                def load():
+                    global model, mark
+                    made = %s
+                    model, mark = read(), [made]
+                def work(x): return model, len(mark)
+            """ % value, options="initializer=load", stays=False, says="another one in each start")
+
+    def test_setting_that_no_name_shows(self):
+        self.check(CACHED, """
+            import csv
+            def work(x): return model(), csv.field_size_limit(100)
+        """, stays=False, says="field_size_limit of csv")
 
     def test_file_that_loading_writes(self):
         load = """
@@ -256,6 +295,39 @@ class Goes(Starts):
         """, options="initializer=load", stays=False)
 
 
+class NativeReads(Starts):
+    library = "import huggingface_hub, polars"
+    load = """
+        @functools.cache
+        def load(): return read(), polars.read_csv(%s).rows()
+        def work(x): return load(), read("calls/" + "data.csv")
+    """
+    computed = load % "os.path.join('lab' + 'els', chr(97) + '.csv')"
+
+    def fill(self, folder):
+        super().fill(folder)
+        for name in "labels/a.csv", "calls/data.csv":
+            (folder / name).parent.mkdir()
+            (folder / name).write_text("name\ncat\n")
+
+    def write(self, name):
+        return lambda folder: (folder / name).write_text("name\nother\n")
+
+    def test_computed_path(self):
+        for options in "initializer=load", "":
+            self.check(self.computed, options=options, change=self.write("labels/a.csv"), stays=False, says="a.csv")
+
+    def test_file_of_calls(self):
+        self.check(self.computed, options="initializer=load", change=self.write("calls/data.csv"), stays=True)
+
+    def test_new_file_for_a_pattern(self):
+        self.check(self.load % "'labels/' + chr(42)", change=self.write("labels/b.csv"), stays=False)
+
+    def test_loader_of_a_later_call(self):
+        later = "pool.submit(abs, 1).result()\n        print("
+        self.check(self.computed, way=POOL.replace("print(", later), change=self.write("labels/a.csv"), stays=False)
+
+
 class ONNX(Starts):
     library = "import numpy, onnxruntime"
     program = """
@@ -303,6 +375,33 @@ class Torch(Starts):
     def test_trained(self):
         self.check(self.load, "def work(x): net[0].weight.data[1, 0] += 1; return net(torch.ones(2)).tolist()",
                    options="initializer=load", stays=False)
+
+    def test_random_head(self):
+        program = """
+            def begin():
+                global net
+                %s
+                net = torch.nn.Sequential(torch.nn.Linear(2, 2), torch.nn.Linear(2, 3))
+                net.load_state_dict(torch.load("net.pt"), strict=False)
+            def work(x): return net(torch.ones(2)).shape
+        """
+        self.check(program % "pass", options="initializer=begin", stays=False, says="call torch.manual_seed")
+        self.check(program % "torch.manual_seed(1)", options="initializer=begin", stays=True)
+
+    def test_switch_before_the_loader(self):
+        self.check(self.load, """
+            def work(x):
+                if x == "a":
+                    torch.use_deterministic_algorithms(True)
+                return cached() and torch.are_deterministic_algorithms_enabled()
+        """, stays=False)
+
+    def test_loader_inside_of_no_grad(self):
+        self.check(self.load, """
+            def work(x):
+                with torch.no_grad():
+                    return cached()(torch.ones(2)).tolist()
+        """, stays=True)
 
     def test_tokenizer(self):
         self.check(self.load, """

@@ -9,7 +9,7 @@ from pytasks._base.on_import import after_import
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from typing import Any, Callable, Dict, Optional, Set
+    from typing import Any, Callable, Dict, Iterable, Optional, Set
 
 WEIGHTS = (".safetensors", ".pt", ".pth", ".bin", ".ckpt", ".onnx", ".ort", ".gguf", ".keras", ".h5", ".msgpack")
 # Such a file counts as a model only if one of these is imported. Most other libraries for models build on one.
@@ -25,8 +25,11 @@ MAX_PATHS = 10_000
 class Reads:
     def __init__(self) -> None:
         self.paths: Optional[Dict[str, bool]] = None  # whether each was listed; None while nobody asks for them
-        self.host = ""  # one whose address was looked up during that time
-        self.writers: Dict[str, Set[object]] = {}  # by each file that was changed then: the code that was running
+        # The hosts that were looked up during that time, and the files that were changed; see running for the values.
+        self.hosts: Dict[str, Set[object]] = {}
+        self.writers: Dict[str, Set[object]] = {}
+        self.opened: Any = None  # a models.opened.Opened, until the end of the first call
+        self.filled: Any = {}  # the modules of torch that have got all their own weights from a state_dict, by id
         self.has_model = self.is_news = False  # the node has yet to hear of it
         self.on_weights: Optional[Callable[[], None]] = None
 
@@ -34,21 +37,18 @@ class Reads:
         after_import("socket", self.watch_network)
         for name in NATIVE:
             after_import(name, self.watch_native)
+        after_import("torch.nn.modules.module", self.watch_filling)
 
     def begin(self, is_asked: bool) -> None:
-        self.paths, self.host, self.writers = {} if is_asked else None, "", {}
+        self.paths, self.hosts, self.writers = {} if is_asked else None, {}, {}
 
     def note_write(self, path: Any) -> None:
         """Takes a file that the code is about to write or remove."""
         if self.paths is not None and len(self.writers) <= MAX_PATHS and isinstance(path, (str, bytes, os.PathLike)):
             try:
-                running = self.writers.setdefault(os.path.abspath(os.fsdecode(path)), set())
+                self.writers.setdefault(os.path.abspath(os.fsdecode(path)), set()).update(running())
             except OSError:
-                return  # the working directory is gone
-            frame: Any = sys._getframe()
-            while frame is not None:
-                running.add(frame.f_code)
-                frame = frame.f_back
+                pass  # the working directory is gone
 
     def note(self, path: Any, is_listing: bool = False) -> None:
         """Takes a path that the code is about to read, or to ask about."""
@@ -67,13 +67,8 @@ class Reads:
 
     def expects_model(self, pack: Any) -> bool:
         """Reports whether a script has loaded a model, or looks as if a call might."""
-        if not sys.modules.keys().isdisjoint(LIBRARIES):
-            return True
-        for path in pack.modules.imported() - {""}:
-            with open(os.path.join(pack.folder, path), "rb") as file:
-                if any(map(file.read().__contains__, HINTS)):
-                    return True
-        return False
+        files = (os.path.join(pack.folder, path) for path in pack.modules.imported() - {""})
+        return not sys.modules.keys().isdisjoint(LIBRARIES) or mentions_model(files)
 
     def report(self) -> str:
         """Returns the frame for the node."""
@@ -87,7 +82,8 @@ class Reads:
             frame: Any = sys._getframe() if self.paths is not None else None
             while frame is not None and not str(frame.f_globals.get("__name__")).startswith(HUBS):
                 frame = frame.f_back
-                self.host = str(host) if frame is None else self.host
+                if frame is None and len(self.hosts) <= MAX_PATHS:
+                    self.hosts.setdefault(str(host), set()).update(running())
             return original(host, *args, **kwargs)
 
         getaddrinfo.__module__, getaddrinfo.__qualname__ = "socket", "getaddrinfo"  # for pickle
@@ -107,6 +103,40 @@ class Reads:
 
         if found is not None:
             setattr(owner, name, functools.wraps(original, updated=())(watched))  # type: ignore[arg-type]
+
+    def watch_filling(self, module: Any) -> None:
+        import functools
+        import weakref
+
+        original, self.filled = module.Module.load_state_dict, weakref.WeakValueDictionary()
+
+        @functools.wraps(original)
+        def load_state_dict(model: Any, *args: Any, **kwargs: Any) -> Any:
+            result = original(model, *args, **kwargs)
+            if self.paths is not None:
+                missing = {key.rpartition(".")[0] for key in result.missing_keys}
+                self.filled.update({id(part): part for name, part in model.named_modules() if name not in missing})
+            return result
+
+        module.Module.load_state_dict = load_state_dict
+
+
+def running() -> Set[object]:
+    """Returns the code of the callers. Another thread may work for any code, so there the result also has None."""
+    frame: Any = sys._getframe()
+    found: Set[object] = set()
+    while frame is not None:
+        found.add(frame.f_code)
+        name, frame = frame.f_globals.get("__name__"), frame.f_back
+    return found if name == "__main__" else {None, *found}
+
+
+def mentions_model(files: Iterable[str]) -> bool:
+    for path in files:
+        with open(path, "rb") as file:
+            if any(map(file.read().__contains__, HINTS)):
+                return True
+    return False
 
 
 def opens_to_write(args: Any, kwargs: Dict[str, Any]) -> bool:

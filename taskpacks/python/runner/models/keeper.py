@@ -13,27 +13,27 @@ import ast
 import dis
 import gc
 import os
-import stat
 import sys
 import threading
-from posix import listdir, stat as stat_of  # the originals, which nobody watches
 from types import CodeType, FrameType, FunctionType, ModuleType
-from typing import Any, Callable, Dict, List, Optional, Set
+from typing import Any, Callable, Dict, Iterator, List, Optional, Set, Tuple
 
+from pytasks._program.options import LIBRARIES, SETTERS
 from pytasks._program.state import seed_again
-from pytasks._source.statements import configures
+from pytasks._source.statements import called, chain_of, configures
 
 from ..base.hub import versions
-from ..base.reads import MAX_PATHS, WEIGHTS, reads
+from ..base.reads import reads
 from ..checks.generators import Generators
-from ..checks.lookups import MACHINE, is_in
-from . import start
+from . import chance, start
+from .inputs import Inputs, is_output
 from .picture import Picture, Unknown
 from .source import Source, names_in, texts_in
 
 MAX_WATCHED = 16 << 20  # bytes of variables in a worker that has no model yet, and may never get one
 MAX_LOADS = 16  # by the calls of a worker; the results of later ones are not kept for the next start
 OUTSIDE = {"connect", "create_engine", "subprocess", "system", "popen"}  # these read what no file shows
+SETTING = {name for names in SETTERS.values() for name in names}
 USE_CACHE = ": if that is the model, return it from a function with functools.cache instead"
 RESUMES = 0x20 | 0x80 | 0x200  # the flags of generators and coroutines
 
@@ -44,11 +44,13 @@ class Keeper:
         self.pack, self.start = pack, start.describe(request, setup)
         self.why = ""  # no other start can have this worker
         self.functions = {initializer}  # the names of those that have loaded something
-        self.stamps: Dict[str, object] = {}  # of the paths that they have read
+        self.inputs = Inputs()  # the paths that they have read
         self.results: Dict[int, Picture] = {}  # of the loaders with a cache, by id
         self.is_empty: Dict[int, bool] = {}  # by the id of a cache: whether it was when it was first seen
         self.loads, self.lock = 0, threading.Lock()  # the lock is held while a loader runs
         self.cached: Set[CodeType] = set()
+        self.options: List[Dict[str, Any]] = []  # of libraries, at the first call and after each loader
+        self.drawn: object = None  # a chance.torch_state, from when the latest loader read its first weights
         self.guard(self.begin)
 
     def guard(self, step: Callable[..., object], *args: object) -> None:
@@ -69,6 +71,7 @@ class Keeper:
         self.source = Source(self.pack.modules.packed(scope["__file__"]) for scope in self.scopes().values())
         self.picture = self.look()
         self.note_inputs()
+        self.check_chance(self.picture)
 
     def scopes(self) -> Dict[str, Dict[str, Any]]:
         scopes = [vars(module) for module in list(sys.modules.values()) if isinstance(module, ModuleType)]
@@ -99,20 +102,27 @@ class Keeper:
         Without a loader, this is for the import and the initializer."""
         code = self.source.reach(self.functions)
         names = names_in(code)
-        if outside := reads.host or min(names & OUTSIDE, default=""):
+
+        def of_loading(effects: Dict[str, Set[object]]) -> List[str]:
+            return [key for key, running in list(effects.items()) if loader is None or running & {loader, None}]
+
+        for outside in [*of_loading(reads.hosts), *sorted(names & OUTSIDE)]:
             raise Unknown("loading has used %s, which may answer differently now" % outside)
-        if max(len(self.paths), len(reads.writers)) > MAX_PATHS:
-            raise Unknown("loading has used more than %d files" % MAX_PATHS)
-        for path, running in list(reads.writers.items()):
-            if (loader is None or loader in running) and is_output(path):
-                raise Unknown("loading writes %s, so each start must do that" % os.path.basename(path))
+        for path in filter(is_output, of_loading(reads.writers)):
+            raise Unknown("loading writes %s, so each start must do that" % os.path.basename(path))
         values = [value for scope in self.scopes().values() for name, value in scope.items() if name in names]
         named = texts_in(code) | {str(value) for value in values if isinstance(value, (str, os.PathLike))}
-        paths = {os.path.abspath(text): False for text in named if text and "\0" not in text}
-        for path, is_listed in {**paths, **self.paths}.items():
-            if is_input(path):
-                self.stamps.setdefault(path + "/" * is_listed, stamp_of(path + "/" * is_listed))
+        self.inputs.add(self.paths, named, self.pack.folder_copy)
         self.generators = generator_states() if any("seed" in name for name in names) else {}
+        self.options.append({name: value for name, value, _ in library_options()})
+
+    def check_chance(self, picture: Picture) -> None:
+        of_calls = names_in(self.source.of_calls(self.functions))
+        if name := chance.kept_call(self.source.runs(self.functions), of_calls, bool(self.generators)):
+            raise Unknown("loading keeps a result of %s(), which is another one in each start" % name)
+        modules = [module for module in (reference() for reference, _ in picture.modes) if module is not None]
+        if not self.generators and (name := chance.random_layer(modules, self.drawn)):
+            raise Unknown("a layer %s may have random weights: call torch.manual_seed while loading" % name)
 
     # ---- Calls ----
 
@@ -143,6 +153,7 @@ class Keeper:
                 self.lock.release()
 
         self.loads += 1
+        self.guard(lambda: setattr(self, "drawn", chance.torch_state()))
         if sets_global(loader.f_code):
             self.guard(self.compare)
         sys.setprofile(watch)
@@ -154,6 +165,7 @@ class Keeper:
         if sets_global(code):
             self.picture = self.look()
         self.note_inputs(code)
+        self.check_chance(self.results[id(result)] if code in self.cached else self.picture)
 
     def picture_of(self, result: object) -> Picture:
         picture = self.new_picture()
@@ -164,7 +176,8 @@ class Keeper:
     def compare(self) -> Picture:
         now = self.look()
         if place := self.picture.difference(now):
-            was_unset = self.picture.places.get(place) in (None, (type(None), None))
+            is_variable = place.partition(".")[2].isidentifier()
+            was_unset = is_variable and self.picture.places.get(place) in (None, (type(None), None))
             raise Unknown("earlier calls have changed %s%s" % (place, USE_CACHE if was_unset else ""))
         return now
 
@@ -185,8 +198,13 @@ class Keeper:
         code = self.source.of_calls(self.functions)
         for node in code:
             chain = configures(node) if isinstance(node, ast.stmt) else ()
+            if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call) and called(node.value) in SETTING:
+                chain = chain_of(node.value.func)
             if chain and not chain[-1].endswith("seed") and self.is_library(chain[0]):
                 raise Unknown("calls change a setting with %s: do that while loading" % ".".join(chain))
+        for name, value, default in library_options():
+            if all(value != earlier.get(name, default) for earlier in self.options):
+                raise Unknown("earlier calls have changed the setting " + name)
         for picture in [self.picture, *self.results.values()]:
             for name in names_in(code) & picture.setters.keys():
                 raise Unknown("calls may change %s with %s: do that while loading" % (picture.setters[name], name))
@@ -206,11 +224,7 @@ class Keeper:
         return self.why
 
     def start_again(self) -> None:
-        for path, stamp in self.stamps.items():
-            if stamp_of(path) != stamp:
-                what = "the list of files in %s" if path.endswith("/") else "%s"
-                raise Unknown(what % os.path.basename(path.rstrip("/")) + " has changed, and loading has read it")
-        if why := versions.outdated():
+        if why := self.inputs.changed() or versions.outdated():
             raise Unknown(why)
         pictures = [self.picture]
         for _, cache in self.caches:
@@ -249,33 +263,15 @@ def sets_global(code: CodeType) -> bool:
     return not has_parameters and any(step.opname == "STORE_GLOBAL" for step in dis.get_instructions(code))
 
 
+def library_options() -> Iterator[Tuple[str, Any, Any]]:
+    """Yields the name, the value and the default of each."""
+    for library in SETTERS.keys() & sys.modules.keys():
+        for name, value, default in LIBRARIES[library][0](sys.modules[library]):
+            yield "%s of %s" % (name, library), value, default
+
+
 def is_lasting(variable: str) -> bool:
     return not variable.startswith("PYTASKS_") and variable != "TMPDIR"
-
-
-def is_input(path: str) -> bool:
-    """Reports whether a path may be one of the program. In the worker's own folders, only models count."""
-    if is_in(path, os.path.dirname(os.environ.get("HOME", "/"))):
-        return path.endswith(WEIGHTS) or "/refs/" in path
-    return not path.startswith(MACHINE)
-
-
-def is_output(path: str) -> bool:
-    """Reports whether the caller could get a file. Those in the worker's own folders and its cache stay anyway."""
-    home, real = os.environ.get("HOME", "/"), os.path.realpath(path)
-    own = os.path.dirname(home), home + "/.cache", os.environ.get("TMPDIR", home)
-    return not path.startswith(MACHINE) and not any(is_in(real, os.path.realpath(folder)) for folder in own)
-
-
-def stamp_of(path: str) -> object:
-    """Returns what changes with a file. For a path that ends with a slash, those are the names in that folder."""
-    try:
-        info = stat_of(path)
-        if stat.S_ISDIR(info.st_mode):
-            return sorted(listdir(path)) if path.endswith("/") else True
-        return info.st_ino, info.st_size, info.st_mtime_ns
-    except (OSError, ValueError):
-        return None
 
 
 def generator_states() -> Dict[str, object]:

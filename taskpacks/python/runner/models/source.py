@@ -42,6 +42,12 @@ class Source:
             todo |= names_in(more) - done
         return nodes
 
+    def runs(self, functions: Set[str]) -> List[ast.AST]:
+        """Returns the definitions of the functions in reach, without the methods that nothing there names."""
+        nodes = self.reach(functions)[len(self.top):]
+        names = {"__init__", *functions, *names_in(self.top), *names_in(nodes)}
+        return [node for node in nodes if isinstance(node, FUNCTIONS) and node.name in names]
+
     def of_calls(self, loading: Iterable[str]) -> List[ast.AST]:
         """Returns the code of all functions but those that reach has for some, and a plain main."""
         known = set(self.reach(loading))
