@@ -87,9 +87,11 @@ func TestWorkerGivesWayToNewerModel(t *testing.T) {
 @functools.cache
 def model(way):
     revision = hub.resolve_revision("open/d") if way == "resolved" else None
-    return open(hub.hf_hub_download("open/d", "model.bin", revision=revision)).read(), os.urandom(8).hex()
+    return open(hub.hf_hub_download("open/d", "model.bin", revision=revision)).read()
+def work(way):
+    return model(way), os.getpid()
 if __name__ == "__main__":
-    print(*pytasks.Executor(1).submit(model, os.environ.pop("W" + "AY")).result())
+    print(*pytasks.Executor(1).submit(work, os.environ.pop("W" + "AY")).result())
 `})
 	for i, way := range []string{"plain", "resolved"} {
 		var loads []string
