@@ -63,6 +63,7 @@ def describe_error(pack, err, whose):
         elif isinstance(err, OSError) and pack.script:
             watcher = getattr(getattr(runtime.runtime, "process", None), "watcher", None)
             message += watcher.lookups.hint_for(message) if watcher and watcher.lookups else ""
+        message += "".join(" " + note for note in notes_of_causes(err) if note not in message)
         if pack.is_loaded and lacks_gpu(message):
             message += ". The task has no GPU: " + gpu_advice(pack)
         variable = missing_variable(err)
@@ -105,6 +106,17 @@ def describe_error(pack, err, whose):
     for observe in observers:
         observe(err, described)
     return described
+
+
+def notes_of_causes(err):
+    """Yields the advice of hub.py, also if a library has raised its own exception instead."""
+    for _ in range(10):  # causes can form a cycle
+        notes = vars(err).get("__notes__")
+        if isinstance(notes, list):
+            yield from (note for note in notes if isinstance(note, str) and note.startswith("pytasks: this node"))
+        err = err.__cause__ or err.__context__
+        if err is None:
+            return
 
 
 def lacks_gpu(message):

@@ -35,9 +35,16 @@ def drop_repeated_cause(err: BaseException) -> None:
     """Removes the cause of an error that this package has raised, if it would add no lines of the program."""
     cause = err.__cause__
     if cause is not None and frames_of(err)[1] and len(frames_of(cause)[0]) <= 1:
-        text, is_remote = str(cause), type(cause).__name__.endswith("RemoteTraceback")
-        if len(text.strip().splitlines()) <= 4 if is_remote else text and text in str(err):  # quotes, message, address
+        text = str(cause)
+        if is_remote(cause) and len(text.strip().splitlines()) <= 4:  # quotes, message, address
             err.__cause__ = None
+        elif not is_remote(cause) and text and text in str(err):
+            err.__cause__ = cause.__cause__ if is_remote(cause.__cause__) else None  # such as that of an initializer
+            drop_repeated_cause(err)
+
+
+def is_remote(err: BaseException | None) -> bool:
+    return type(err).__name__.endswith("RemoteTraceback")
 
 
 def frames_of(err: BaseException) -> tuple[list[TracebackType], bool]:
