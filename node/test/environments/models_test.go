@@ -119,7 +119,7 @@ func TestModelsInEveryWay(t *testing.T) {
 		"top.py":   "import pytasks, weights\nW = weights.read('closed/b')\n@pytasks.task\ndef f(): return W\n",
 		"plain.py": "import sys, weights\nprint(weights.read(sys.argv[1]))\n",
 	})
-	const unnamed, setting = `return read(x)`, `open("settings.yaml").read().split()[1]`
+	const unnamed, setting = `return read(x)`, `open("settings" + ".yaml").read().split()[1]`
 	for _, c := range []struct{ name, work, main, shell, want string }{
 		{name: "Pool, argument", work: unnamed, main: "print(pytasks.Pool().map(work, [" + setting + "])[0])", want: "closed/b"},
 		{name: "submit, argument", work: unnamed, main: "print(pytasks.Executor().submit(work, " + setting + ").result())", want: "closed/b"},
@@ -131,6 +131,8 @@ func TestModelsInEveryWay(t *testing.T) {
 		{name: "Dask", work: `return read("closed/a")`, want: "closed/a",
 			main: "import dask; print(dask.delayed(work)().compute(scheduler=pytasks.dask_get))"},
 		{name: "command line", work: "return read(sys.argv[1][8:])", main: inPool, shell: "python3 job.py --model=closed/a", want: "closed/a"},
+		{name: "file of settings", work: `return read(open("settings.yaml").read().split()[1])`, want: "closed/b",
+			main: "print(pytasks.Executor(folder='.').submit(work).result())"},
 		{name: "opened here", work: "return read('b/desolc'[::-1])", main: "work(); " + inPool, want: "closed/b"},
 		{name: "formatted", work: "x = 'a'; return read(f'closed/{x}')", main: inPool, want: "closed/a"},
 		{name: "short", work: "return read('sentence' + '-transformers' + chr(47) + 'e')", main: inPool, want: "sentence-transformers/e"},
@@ -191,6 +193,9 @@ func TestModelAdvice(t *testing.T) {
 	l := newLab(t, "closed/a")
 	const hidden = "return read('a/desolc'[::-1])"
 	l.fails(l.program(hidden, inPool), `write "closed/a" in the code`)
+	const replaced = "try: " + hidden + "\n    except Exception as err: raise OSError('no connection') from err"
+	l.fails(l.program(replaced, "pytasks.Executor(initializer=work).submit(abs, 1).result()"), "in the code", ", in work")
+	l.prints(l.program(replaced+"\n@pytasks.task\ndef f(): work()", "print('in the code' in str(f.submit().exception()))"), "True")
 	l.prints(l.program(`"closed/a"; `+hidden, inPool), "closed/a")
 
 	const other = `return read("closed/a", "config.json")`

@@ -20,13 +20,13 @@ from .._source.imports import Files
 from . import models, sending, setting
 from .contents import FILE, LEVEL, Environment, Program, is_below_level
 from .installed import read_text
-from .model_names import MAX_TEXT, WORD, Code, cached
+from .model_names import MAX_TEXT, SETTINGS, WORD, Code, cached
 from .prefixes import OWN, SITE
 from .progress import Progress
 from .versions import NO_GPU
 
 REQUIREMENTS = ("requirements.txt", application.FOLDER + "/requirements.txt")
-TEXTS = (".py", ".sh", ".yaml", ".yml", ".toml", ".json")  # files that may name a model
+TEXTS = (".py", ".sh", *SETTINGS)  # files that may name a model
 MAX_IMPORTED = 60 << 20  # of the files of one script, in bytes
 
 

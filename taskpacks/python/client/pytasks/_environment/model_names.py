@@ -18,6 +18,8 @@ OFFLINE = ("HF_HUB_OFFLINE", "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE")  # a
 IMPLIED = {"sentence-transformers/": "", "cross-encoder/": "", "timm/": "", "Systran/faster-whisper-": "faster_whisper"}
 LIBRARIES = re.compile(rb"transformers|diffusers|hugging|timm|torch|whisper|from_pretrained")
 WORD = re.compile(r"[\w.+-]+(?:/[\w.+-]*)*")
+SETTINGS = (".yaml", ".yml", ".toml", ".json")
+MAX_FILES = 20  # with settings, that a program names
 LOOK_EVERY = 1.0  # at the caches, in seconds
 MAX_TEXT = 1 << 20  # larger files of a program are data; in bytes
 MAX_NAME = 250  # characters
@@ -106,6 +108,7 @@ class Cached:
         words, identifiers = code.words()
         given = [*sys.argv[1:], *(value for name, value in os.environ.items() if name in words)]
         words = words.union(self.noted, WORD.findall(" ".join(given)))
+        words.update(*map(words_in_file, sorted(word for word in words if word.lower().endswith(SETTINGS))[:MAX_FILES]))
         starts = [start for start, library in IMPLIED.items() if code.mentions([library])]
         starts += [word for word in words if "/" in word]  # as in f"openai/whisper-{size}"
         files = {word.rpartition("/")[2] for word in words}  # of URLs
@@ -120,6 +123,19 @@ class Cached:
             return is_of_timm or name in words or any(name[len(at):] in words for at in starts if name.startswith(at))
 
         return sorted(filter(is_named, self.places))
+
+
+def words_in_file(path: str) -> list[str]:
+    """Returns the words in a file of settings. WORD has dropped the slash before an absolute path."""
+    for full in path, os.path.join("".join(sys.path[:1]), path), os.sep + path:
+        if os.path.isfile(full) and os.path.getsize(full) <= MAX_TEXT and os.access(full, os.R_OK):
+            with open(full, "rb") as file:
+                return WORD.findall(without_comments(file.read()))
+    return []
+
+
+def without_comments(content: bytes) -> str:
+    return re.sub(r"(?m)(^|\s)#.*", "", content.decode(errors="replace"))
 
 
 def inside(value: Any) -> Iterable[Any]:
@@ -167,7 +183,7 @@ class Code:
                 except (SyntaxError, ValueError, RecursionError):
                     nodes = None
                 if nodes is None:
-                    texts.append(re.sub(r"(?m)(^|\s)#.*", "", content.decode(errors="replace")))
+                    texts.append(without_comments(content))
                     continue
                 docs = {node.value for node in nodes if isinstance(node, ast.Expr)}
                 texts += [node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)
