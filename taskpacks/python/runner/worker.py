@@ -249,7 +249,7 @@ class Worker(runtime.Runtime):
         if why or is_question:
             self.channel.write(to_json({"declined": why} if why else {"ready": True}))
             return True
-        os.write(2, b"pytasks: this worker has its model from an earlier start, so the loading does not run again\n")
+        os.write(2, b"pytasks: this worker is from an earlier start: its import and initializer do not run again\n")
         if hasattr(self, "calls"):
             self.calls.tasks = 0  # for its new pool, it has just started
         return False

@@ -79,7 +79,7 @@ class Starts(unittest.TestCase):
             with urllib.request.urlopen("%s/task/%s/logs" % (os.environ["PYTASKS_ADDR"], task)) as response:
                 log = response.read().decode()
             self.assertEqual(first == second, stays, "whether the second start has got the first one's worker: " + log)
-            self.assertEqual("the loading does not run again" in log, stays, log)
+            self.assertEqual("do not run again" in log, stays, log)
             self.assertIn(says, log)
             if then:
                 then(folder)
@@ -166,6 +166,18 @@ class Stays(Starts):
                 pathlib.Path("progress.txt").write_text(x)
                 return model()
         """, stays=True)
+
+    def test_class_with_a_cached_property(self):
+        self.check("""
+            class Index:
+                @functools.cached_property
+                def model(self): return read()
+            def load():
+                global index
+                index = Index()
+                index.model
+            def work(x): return index.model
+        """, options="initializer=load", stays=True)
 
     def test_duration_that_is_printed(self):
         self.check(INITIALIZER, """
@@ -387,6 +399,12 @@ class Torch(Starts):
         """
         self.check(program % "pass", options="initializer=begin", stays=False, says="call torch.manual_seed")
         self.check(program % "torch.manual_seed(1)", options="initializer=begin", stays=True)
+
+    def test_model_that_the_caller_sends(self):
+        self.check(self.load, """
+            net = make()
+            def work(x): return net(torch.ones(2)).shape
+        """, main="net[0].bias.data += 1", stays=True)
 
     def test_switch_before_the_loader(self):
         self.check(self.load, """

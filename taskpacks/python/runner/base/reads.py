@@ -29,7 +29,7 @@ class Reads:
         self.hosts: Dict[str, Set[object]] = {}
         self.writers: Dict[str, Set[object]] = {}
         self.opened: Any = None  # a models.opened.Opened, until the end of the first call
-        self.filled: Any = {}  # the modules of torch that have got all their own weights from a state_dict, by id
+        self.filled: Any = {}  # the modules of torch whose own weights are all from a state_dict or a pickle, by id
         self.has_model = self.is_news = False  # the node has yet to hear of it
         self.on_weights: Optional[Callable[[], None]] = None
 
@@ -105,10 +105,18 @@ class Reads:
             setattr(owner, name, functools.wraps(original, updated=())(watched))  # type: ignore[arg-type]
 
     def watch_filling(self, module: Any) -> None:
+        import copy
         import functools
         import weakref
 
-        original, self.filled = module.Module.load_state_dict, weakref.WeakValueDictionary()
+        original, set_state = module.Module.load_state_dict, module.Module.__setstate__
+        self.filled = weakref.WeakValueDictionary()
+
+        @functools.wraps(set_state)
+        def __setstate__(model: Any, state: Any) -> None:
+            set_state(model, state)
+            if self.paths is not None and copy.deepcopy.__code__ not in running():
+                self.filled[id(model)] = model
 
         @functools.wraps(original)
         def load_state_dict(model: Any, *args: Any, **kwargs: Any) -> Any:
@@ -118,7 +126,7 @@ class Reads:
                 self.filled.update({id(part): part for name, part in model.named_modules() if name not in missing})
             return result
 
-        module.Module.load_state_dict = load_state_dict
+        module.Module.load_state_dict, module.Module.__setstate__ = load_state_dict, __setstate__
 
 
 def running() -> Set[object]:

@@ -24,6 +24,7 @@ MODELS = ("transformers", "tokenizers", "sentence_transformers", "diffusers")  #
 OURS = ("pytasks", __name__.partition(".")[0])
 STATELESS = ("lock", "RLock", "_Environ", "member_descriptor", "getset_descriptor", "_abc_data", "_tuplegetter")
 CACHE = type(functools.lru_cache(print))
+LAZY = functools.cached_property
 MAX_ITEMS = 256  # a container with more has one checksum
 PLACE_COST = 200  # in bytes, for the limit
 
@@ -55,7 +56,7 @@ class Picture:
             self.add(place + ".__wrapped__", value.__wrapped__)
         elif issubclass(kind, CODE):
             self.add_code(place, value)
-        elif kind in (types.MethodType, staticmethod, classmethod, property, functools.partial):
+        elif kind in (types.MethodType, staticmethod, classmethod, property, functools.partial, LAZY):
             parts = "__self__", "__func__", "fget", "func", "args", "keywords"
             self.add_items(place, [getattr(value, name, None) for name in parts])
         elif issubclass(kind, getattr(torch, "Tensor", ())):
