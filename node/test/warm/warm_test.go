@@ -38,7 +38,7 @@ func TestSecondStartWithoutSandbox(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	runStarts(t, libraries.Python(), []string{"--isolation", "off"},
-		"Stays.test_initializer_with_new_data", "NativeReads.test_computed_path")
+		"Stays.test_initializer_with_new_data", "NativeReads.test_computed_path", "Unsandboxed")
 }
 
 func TestSecondStartWithONNX(t *testing.T) {

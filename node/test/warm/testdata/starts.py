@@ -340,6 +340,20 @@ class NativeReads(Starts):
         self.check(self.computed, way=POOL.replace("print(", later), change=self.write("labels/a.csv"), stays=False)
 
 
+class Unsandboxed(Starts):
+    library = NativeReads.library
+
+    def test_native_read_outside_of_the_folder(self):
+        with tempfile.TemporaryDirectory() as shared:
+            labels = pathlib.Path(shared, "labels.csv")
+            labels.write_text("name\ncat\n")
+            self.check("""
+                @functools.cache
+                def load(): return read(), polars.read_csv(os.path.join(%r, "labels.csv")).rows()
+                def work(x): return load()
+            """ % shared, change=lambda folder: labels.write_text("name\nother\n"), stays=False, says="labels.csv")
+
+
 class ONNX(Starts):
     library = "import numpy, onnxruntime"
     program = """
