@@ -1,10 +1,7 @@
 package fsm
 
 import (
-	"strconv"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"pytasks/fsm/internal/ready"
 	"pytasks/fsm/internal/tables"
@@ -19,7 +16,7 @@ const (
 	// MaxLimitKey limits the length of a limit key, in bytes.
 	MaxLimitKey = 512
 	// MaxRatePeriod is the longest period of a rate, in ms: a year.
-	MaxRatePeriod = 366 * 24 * 3600 * 1000
+	MaxRatePeriod = forms.MaxRatePeriod
 
 	maxLimitedType = 255 // bytes
 )
@@ -29,7 +26,7 @@ func validLimit(l *Limit) bool {
 }
 
 func validRate(r *Rate) bool {
-	return r == nil || r.Tasks > 0 && r.PerMs > 0 && r.PerMs <= MaxRatePeriod
+	return r == nil || forms.ValidRate(r.Tasks, r.PerMs)
 }
 
 // cloneLimit is record.Detach with two allocations less, because every task of a user may have a limit.
@@ -175,18 +172,6 @@ func (s *State) KeyLimit(key string) *Limit {
 
 // ParseRate parses a rate: a number of tasks and a period, such as 10/m or 5/30s.
 func ParseRate(text string) (*Rate, bool) {
-	number, period, _ := strings.Cut(text, "/")
-	tasks, err := strconv.ParseUint(strings.TrimSpace(number), 10, 32)
-	if err != nil {
-		return nil, false
-	}
-	r := &Rate{Tasks: uint32(tasks)}
-	period = strings.TrimSpace(period)
-	if first, _ := utf8.DecodeRuneInString(period); unicode.IsLetter(first) && unicode.ToUpper(first) != 'P' {
-		period = "1" + period // a unit alone, unlike PT1M
-	}
-	if d, err := forms.Duration(period); err == nil {
-		r.PerMs = d.Milliseconds()
-	}
-	return r, validRate(r)
+	tasks, perMs, ok := forms.Rate(text)
+	return &Rate{Tasks: tasks, PerMs: perMs}, ok
 }

@@ -5,10 +5,10 @@ import (
 	"cmp"
 	"maps"
 	"slices"
-	"strconv"
 	"strings"
 
 	"pytasks/fsm/internal/record"
+	"pytasks/taskpacks/forms"
 )
 
 // forgotten returns the record of a temporary node that is gone. Old tasks need its name. If the node was only
@@ -268,38 +268,16 @@ func (x *nodeIndex) set(old, n *Node) {
 
 // Limits of labels.
 const (
-	MaxLabels   = 32 // that a node can have from its start; as many more can be set at runtime
-	MaxWhere    = 8  // that a task can require
-	maxLabelLen = 63 // of a key or a value, in bytes
+	MaxLabels = 32 // that a node can have from its start; as many more can be set at runtime
+	MaxWhere  = 8  // that a task can require
 )
 
 // ValidLabel reports whether text is valid as a label's key or value: 1 to 63 characters of A-Z a-z
 // 0-9 . _ / -
-func ValidLabel(text string) bool {
-	if len(text) < 1 || len(text) > maxLabelLen {
-		return false
-	}
-	for i := range len(text) {
-		switch c := text[i]; {
-		case '0' <= c && c <= '9', 'a' <= c|0x20 && c|0x20 <= 'z', c == '.', c == '_', c == '/', c == '-':
-		default:
-			return false
-		}
-	}
-	return true
-}
+func ValidLabel(text string) bool { return forms.ValidLabel(text) }
 
 // FormatWhere returns labels as text: "key=value,key=value", sorted by key.
-func FormatWhere(labels map[string]string) string {
-	var b strings.Builder
-	for i, key := range slices.Sorted(maps.Keys(labels)) {
-		if i > 0 {
-			b.WriteByte(',')
-		}
-		b.WriteString(key + "=" + labels[key])
-	}
-	return b.String()
-}
+func FormatWhere(labels map[string]string) string { return forms.FormatWhere(labels) }
 
 // ParseWhere parses the labels that a task requires. ok is false if the text is not exactly what
 // FormatWhere returns for at most MaxWhere valid labels.
@@ -406,22 +384,4 @@ func (l Load) Used() (used Amounts) {
 
 // FormatMemory formats a number of bytes as people write it: "8 GiB" for 8589934592, and "8 GB" for
 // 8000000000.
-func FormatMemory(n int64) string {
-	for _, u := range []struct {
-		name        string
-		size, exact int64
-	}{{"TiB", 1 << 40, 1 << 39}, {"GiB", 1 << 30, 1 << 28}, {"MiB", 1 << 20, 1 << 20}} {
-		if n >= u.size && n%u.exact == 0 {
-			return strconv.FormatFloat(float64(n)/float64(u.size), 'f', -1, 64) + " " + u.name
-		}
-	}
-	switch {
-	case n >= 1e12:
-		return strconv.FormatFloat(float64(n/1e10)/100, 'f', -1, 64) + " TB"
-	case n >= 1e9:
-		return strconv.FormatFloat(float64(n/1e7)/100, 'f', -1, 64) + " GB"
-	case n >= 1e6:
-		return strconv.FormatInt(n/1e6, 10) + " MB"
-	}
-	return strconv.FormatInt(n, 10) + " bytes"
-}
+func FormatMemory(n int64) string { return forms.FormatMemory(n) }

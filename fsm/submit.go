@@ -16,6 +16,7 @@ import (
 	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/tables"
 	"pytasks/fsm/store"
+	"pytasks/taskpacks/ids"
 )
 
 func (a *applier) submit(c *Submit) (*Outcome, error) {
@@ -260,13 +261,9 @@ func ParseKey(s string) (Key, bool) {
 	return Key(u), err == nil
 }
 
-// retryNamespace is the UUID namespace for the ids of retries. It must never change: otherwise a
-// task that was retried before an upgrade could be retried again.
-var retryNamespace = uuid.MustParse("c5a9a3f1-2f0b-4d55-9d1e-3f6f0f5c2a77")
-
 // RetryID returns the id for the retry of the task with this id. It is always the same, so two
 // requests to retry a task queue it only once.
-func RetryID(id string) string { return uuid.NewSHA1(retryNamespace, []byte(id)).String() }
+func RetryID(id string) string { return ids.RetryID(id) }
 
 // FindRetry returns the retry of a task and its id. If there is none yet, it returns nil and the id to give it. task
 // and user return nil for a record that does not exist.

@@ -15,6 +15,7 @@ import (
 	"pytasks/httpapi/internal/rest"
 	"pytasks/httpapi/internal/schedules"
 	"pytasks/httpapi/internal/tasks"
+	"pytasks/taskpacks/forms"
 
 	"pytasks/httpapi/wire"
 )
@@ -94,10 +95,10 @@ const (
 	AnonymousSubmit = access.AnonymousSubmit
 	AnonymousRead   = access.AnonymousRead
 
-	PackReady      = packs.PackReady
-	PackPreparing  = packs.PackPreparing
-	PackFailed     = packs.PackFailed
-	PackIneligible = packs.PackIneligible
+	PackReady      = wire.PackReady
+	PackPreparing  = wire.PackPreparing
+	PackFailed     = wire.PackFailed
+	PackIneligible = wire.PackIneligible
 
 	CheckNode       = nodes.CheckNode
 	CheckLeader     = nodes.CheckLeader
@@ -127,10 +128,10 @@ func ResourcesOf(a fsm.Amounts) Resources { return nodes.ResourcesOf(a) }
 
 // LimitObject converts a limit that is written as text, such as customer-42=3,10/m, to JSON. It
 // does not check the values.
-func LimitObject(text string) json.RawMessage { return admit.LimitObject(text) }
+func LimitObject(text string) json.RawMessage { return wire.LimitObject(text) }
 
 // PortableWorkflow rewrites the options of a workflow's steps in the spellings that every release reads.
-func PortableWorkflow(definition []byte) []byte { return admit.PortableWorkflow(definition) }
+func PortableWorkflow(definition []byte) []byte { return wire.PortableWorkflow(definition) }
 
 // PortableRate rewrites a rate in the spelling that every release reads. It does not change an invalid one.
-func PortableRate(text string) string { return admit.PortableRate(text) }
+func PortableRate(text string) string { return forms.PortableRate(text) }

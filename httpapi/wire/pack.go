@@ -107,3 +107,11 @@ type EnvChange struct {
 	Pack  string `json:"pack" required:"true" doc:"The pack whose tasks may have it, or * for all packs."`
 	Value string `json:"value" required:"true" doc:"Up to 32 KiB. No request returns it."`
 }
+
+// The states of a release on a node.
+const (
+	PackReady      = "ready"
+	PackPreparing  = "preparing"
+	PackFailed     = "failed"
+	PackIneligible = "ineligible" // the node can never run it
+)

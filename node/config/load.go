@@ -478,11 +478,4 @@ func formatSize(n int64) string {
 func ShortDuration(d time.Duration) string { return forms.FormatDuration(d) }
 
 // RoundSize formats a number of bytes with at least two digits: 12 MiB, 9216 KiB.
-func RoundSize(n int64) string {
-	for _, u := range taskpacks.SizeUnits() {
-		if n >= 10*u.Bytes && u.Bytes&(u.Bytes-1) == 0 {
-			return fmt.Sprintf("%d %s", n/u.Bytes, u.Name)
-		}
-	}
-	return fmt.Sprintf("%d B", n)
-}
+func RoundSize(n int64) string { return forms.RoundSize(n) }

@@ -456,3 +456,35 @@ func ParseMoment(text string, zone *time.Location) (m Moment, err error) {
 	}
 	return m, err
 }
+
+// FormatMemory formats a number of bytes as people write it: "8 GiB" for 8589934592, and "8 GB" for
+// 8000000000.
+func FormatMemory(n int64) string {
+	for _, u := range []struct {
+		name        string
+		size, exact int64
+	}{{"TiB", 1 << 40, 1 << 39}, {"GiB", 1 << 30, 1 << 28}, {"MiB", 1 << 20, 1 << 20}} {
+		if n >= u.size && n%u.exact == 0 {
+			return strconv.FormatFloat(float64(n)/float64(u.size), 'f', -1, 64) + " " + u.name
+		}
+	}
+	switch {
+	case n >= 1e12:
+		return strconv.FormatFloat(float64(n/1e10)/100, 'f', -1, 64) + " TB"
+	case n >= 1e9:
+		return strconv.FormatFloat(float64(n/1e7)/100, 'f', -1, 64) + " GB"
+	case n >= 1e6:
+		return strconv.FormatInt(n/1e6, 10) + " MB"
+	}
+	return strconv.FormatInt(n, 10) + " bytes"
+}
+
+// RoundSize formats a number of bytes with at least two digits: 12 MiB, 9216 KiB.
+func RoundSize(n int64) string {
+	for i, unit := range []string{"TiB", "GiB", "MiB", "KiB"} {
+		if size := int64(1) << (40 - 10*i); n >= 10*size {
+			return fmt.Sprintf("%d %s", n/size, unit)
+		}
+	}
+	return fmt.Sprintf("%d B", n)
+}

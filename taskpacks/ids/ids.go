@@ -1,5 +1,5 @@
-// Package ids has the ids of tasks and events. The state machine makes them, and the types of the
-// API refer to them, so this package imports neither.
+// Package ids has the ids of tasks, events and packs, and the cluster levels. The state machine makes them, and the
+// API and its clients refer to them, so this package imports neither.
 package ids
 
 import (

@@ -3,7 +3,8 @@ package ready
 import (
 	"cmp"
 	"slices"
-	"strings"
+
+	"pytasks/taskpacks/forms"
 )
 
 // typeLimit is the limit of a task type, with the numbers of tasks to which it applies.
@@ -17,10 +18,7 @@ type typeLimit struct {
 // type, "pack.*" or "*".
 //
 //fsm:export
-func CoversType(limited, taskType string) bool {
-	prefix, isPattern := strings.CutSuffix(limited, "*")
-	return limited == taskType || isPattern && strings.HasPrefix(taskType, prefix)
-}
+func CoversType(limited, taskType string) bool { return forms.CoversType(limited, taskType) }
 
 // limitsOf returns the limits that apply to a task type, sorted by their type.
 func (x *Queue) limitsOf(taskType string) (limits []*typeLimit) {

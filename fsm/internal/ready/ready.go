@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"pytasks/taskpacks/ids"
+
 	"github.com/google/btree"
 )
 
@@ -217,17 +219,9 @@ func (x *Queue) ForgetRelease(pack, release string) {
 // nodes, or "pack@release" for an installed one.
 //
 //fsm:export
-func PackKey(taskType, release string) string {
-	if release == "" {
-		return PackOf(taskType)
-	}
-	return PackOf(taskType) + "@" + release
-}
+func PackKey(taskType, release string) string { return ids.PackKey(taskType, release) }
 
 // PackOf returns the pack of a task type: the text before the first dot.
 //
 //fsm:export
-func PackOf(taskType string) string {
-	pack, _, _ := strings.Cut(taskType, ".")
-	return pack
-}
+func PackOf(taskType string) string { return ids.PackOf(taskType) }

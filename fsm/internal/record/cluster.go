@@ -4,10 +4,9 @@ import (
 	"bytes"
 	"encoding/binary"
 	"slices"
-	"strconv"
 	"strings"
-	"time"
 
+	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/rawjson"
 )
 
@@ -122,22 +121,8 @@ func (p *Pack) LatestRuns(user string) (releases []string) {
 	return releases
 }
 
-// rateUnits has the periods that Text writes as a letter.
-var rateUnits = []struct {
-	ms   int64
-	name string
-}{{1000, "s"}, {60_000, "m"}, {3_600_000, "h"}, {86_400_000, "d"}}
-
 // Text returns the rate as people write it: 10/m.
-func (r *Rate) Text() string {
-	tasks := strconv.FormatUint(uint64(r.Tasks), 10)
-	for _, u := range rateUnits {
-		if r.PerMs == u.ms {
-			return tasks + "/" + u.name
-		}
-	}
-	return tasks + "/" + (time.Duration(r.PerMs) * time.Millisecond).String()
-}
+func (r *Rate) Text() string { return forms.FormatRate(r.Tasks, r.PerMs) }
 
 // MaxScheduleTask limits the request for the task of a schedule, in bytes. All nodes keep it in memory.
 //

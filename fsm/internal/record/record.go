@@ -5,7 +5,11 @@
 // exported methods of these types are public API. A helper that only the packages of fsm need is a function.
 package record
 
-import "strings"
+import (
+	"strings"
+
+	"pytasks/taskpacks/ids"
+)
 
 // The cluster level decides which commands and fields the log may contain: those that every member
 // can apply. It is part of the state. LevelRaise raises it, and nothing lowers it. See "Adding a
@@ -18,11 +22,11 @@ const (
 	// Level2 is the level of release 2257499.
 	Level2 uint32 = 2
 	// Level3 is the level of release 0.3.0.
-	Level3 uint32 = 3
+	Level3 uint32 = ids.Level3
 	// Level4 is the level of release 0.4.0.
-	Level4 uint32 = 4
+	Level4 uint32 = ids.Level4
 	// Level5 adds everything that is new since then.
-	Level5 uint32 = 5
+	Level5 uint32 = ids.Level5
 
 	// MaxLevel is the highest level that this build can apply. Start the next level right after a
 	// release, not before: a release must not claim a level whose commands it does not know.

@@ -109,13 +109,13 @@ func (t *Task) AttemptsDuring(assignment uint32) uint32 {
 //
 //fsm:export
 const (
-	ReasonError       = "error"       // the function returned an error
-	ReasonPanic       = "panic"       // the function panicked
-	ReasonTimeout     = "timeout"     // the attempt took too long
-	ReasonWorkerLost  = "worker_lost" // the node died, or did not answer until its lease ended
-	ReasonCutOff      = "cut_off"     // the node lost contact with the leader and stopped the attempt
-	ReasonDrain       = "drain"       // the node is shutting down
-	ReasonNotStarted  = "not_started" // the node had no free slot after all
+	ReasonError       = "error"              // the function returned an error
+	ReasonPanic       = "panic"              // the function panicked
+	ReasonTimeout     = "timeout"            // the attempt took too long
+	ReasonWorkerLost  = ids.ReasonWorkerLost // the node died, or did not answer until its lease ended
+	ReasonCutOff      = "cut_off"            // the node lost contact with the leader and stopped the attempt
+	ReasonDrain       = "drain"              // the node is shutting down
+	ReasonNotStarted  = "not_started"        // the node had no free slot after all
 	ReasonCancelled   = "cancelled"
 	ReasonExpired     = "expired"      // its first attempt did not start in time
 	ReasonDeadline    = "deadline"     // it did not finish before its deadline
@@ -129,8 +129,8 @@ const (
 	ReasonParts       = "parts"        // some parts of a step failed
 	ReasonAgain       = "again"        // the code asked to run again; only in a PastAttempt
 
-	ReasonRunCancelled = "run_cancelled" // it was cancelled with its run
-	ReasonInputFailed  = "input_failed"  // a task whose result it takes has failed, or was revoked
+	ReasonRunCancelled = ids.ReasonRunCancelled // it was cancelled with its run
+	ReasonInputFailed  = "input_failed"         // a task whose result it takes has failed, or was revoked
 )
 
 // Reasons why a tick of a schedule queued no task, apart from ReasonError.

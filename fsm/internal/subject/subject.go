@@ -2,14 +2,17 @@
 // part of a task's life. "Subjects" in fsm/doc.go describes their shape.
 package subject
 
-import "pytasks/fsm/internal/record"
+import (
+	"pytasks/fsm/internal/record"
+	"pytasks/taskpacks/forms"
+)
 
 // Limits that Apply checks must be the same on all nodes: otherwise their states differ.
 const (
 	// MaxKeyText limits the id of a key or a secret, and the name of an algorithm, in bytes.
 	MaxKeyText = 64
 	// MaxValue limits what a variable or a webhook keeps secret, in bytes.
-	MaxValue = 32 << 10
+	MaxValue = forms.MaxEnvValue
 	// MaxSealed is MaxValue after encryption, which adds a few bytes.
 	MaxSealed = MaxValue + 64
 )

@@ -75,25 +75,6 @@ func validLimitKey(key string) bool {
 	return key != "" && utf8.RuneCountInString(key) <= wire.MaxLimitKey && !strings.ContainsFunc(key, unicode.IsControl)
 }
 
-// LimitObject converts a limit that is written as text, such as customer-42=3,10/m, to JSON. It
-// does not check the values.
-func LimitObject(text string) json.RawMessage {
-	b := []byte(`{"key":`)
-	i := strings.LastIndexByte(text, '=')
-	if i < 0 {
-		return append(jsonbuf.String(b, text), '}')
-	}
-	b = jsonbuf.String(b, text[:i])
-	for part := range strings.SplitSeq(text[i+1:], ",") {
-		if strings.Contains(part, "/") {
-			b = append(append(b, `,"rate":`...), jsonbuf.Quoted(part)...)
-		} else {
-			b = append(append(b, `,"running":`...), numberOrString(part)...)
-		}
-	}
-	return append(b, '}')
-}
-
 // LimitChange has a name of its own, because errors about the body mention it.
 type LimitChange wire.LimitChange
 

@@ -210,7 +210,7 @@ func (s *ScheduleChange) normalize() {
 			s.At = jsonbuf.Quoted(at)
 		}
 	}
-	s.Task, s.Workflow = rawjson.Replace(s.Task, portableOption), PortableWorkflow(s.Workflow)
+	s.Task, s.Workflow = rawjson.Replace(s.Task, wire.PortableOption), wire.PortableWorkflow(s.Workflow)
 }
 
 // maxPast is how old the time of a schedule with "at" may be, because clocks differ.

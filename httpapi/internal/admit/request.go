@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"net/url"
 	"regexp"
 	"slices"
@@ -141,9 +140,9 @@ func queryValue(kind wire.OptionKind, texts []string) []byte {
 	case wire.KindLabels:
 		return labelObject(texts)
 	case wire.KindLimit:
-		return LimitObject(texts[0])
+		return wire.LimitObject(texts[0])
 	}
-	return numberOrString(RestorePlus(texts[0])) // some may also be strings, such as 10s
+	return wire.NumberOrString(RestorePlus(texts[0])) // some may also be strings, such as 10s
 }
 
 // withMember adds a member to a JSON object, which may be nil.
@@ -411,15 +410,6 @@ func (r *Request) intendedField(f unknownField) string {
 		return field
 	}
 	return ""
-}
-
-// numberOrString converts the text of a query parameter to JSON: to a number if it is one,
-// otherwise to a string.
-func numberOrString(text string) []byte {
-	if json.Valid([]byte(text)) && (text[0] == '-' || isDigit(text[0])) {
-		return []byte(text)
-	}
-	return jsonbuf.Quoted(text)
 }
 
 // lostPlus matches a time whose offset has a space instead of its plus sign.

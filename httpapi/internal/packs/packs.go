@@ -78,14 +78,6 @@ func (e *PackError) Error() string { return e.Message }
 // Code returns the code for programs.
 func (e *PackError) Code() string { return wire.CodeBadPack }
 
-// The states of a release on a node.
-const (
-	PackReady      = "ready"
-	PackPreparing  = "preparing"
-	PackFailed     = "failed"
-	PackIneligible = "ineligible" // the node can never run it
-)
-
 // packWithoutNulls returns the pack with empty lists instead of nil, because JSON would show nil as
 // null.
 func packWithoutNulls(p wire.Pack) wire.Pack {

@@ -27,7 +27,7 @@ func packSetup(f *apitest.FakePacks) *apitest.Setup {
 func TestPackForSubmitters(t *testing.T) {
 	list := []wire.Pack{{
 		Name: "hello", Tasks: []wire.PackTask{{Type: "hello.main.greet", Schema: json.RawMessage(`{"title":"args"}`)}},
-		Nodes: []wire.PackNode{{Name: "ada", Status: packs.PackFailed, Error: "no Python"}}, Releases: []wire.PackRelease{{Release: "1.0+abc"}},
+		Nodes: []wire.PackNode{{Name: "ada", Status: wire.PackFailed, Error: "no Python"}}, Releases: []wire.PackRelease{{Release: "1.0+abc"}},
 		Packages: []string{"numpy==2.1.0"},
 	}}
 	for mode, want := range map[access.Anonymous][4]bool{access.AnonymousSubmit: {true}, access.AnonymousRead: {true, true, true, true}, access.AnonymousNone: {}} {

@@ -11,6 +11,7 @@ import (
 	"pytasks/fsm/internal/record"
 	"pytasks/fsm/internal/subject"
 	"pytasks/fsm/internal/tables"
+	"pytasks/taskpacks/forms"
 )
 
 // Subject has the variables.
@@ -27,7 +28,7 @@ func New(table *tables.Resident[*record.EnvVariable], pack func(name string) *re
 // AllPacks is the EnvPut.Pack of a variable for the tasks of all packs.
 //
 //fsm:export
-const AllPacks = "*"
+const AllPacks = forms.AllPacks
 
 // Limits that Apply checks must be the same on all nodes: otherwise their states differ.
 //
@@ -35,7 +36,7 @@ const AllPacks = "*"
 const (
 	// MaxEnvVariables limits the number of environment variables for tasks. A name that several packs
 	// have counts once for each pack.
-	MaxEnvVariables = 1000
+	MaxEnvVariables = forms.MaxEnvVariables
 	// MaxEnvValue limits the value of a variable, in bytes.
 	MaxEnvValue = subject.MaxValue
 )

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"pytasks/httpapi/wire"
-	"pytasks/node/config"
+	"pytasks/taskpacks/forms"
 )
 
 // Seconds returns a time for people: 0.25 s, 4.1 s, 26 s, 3:20, 2:05:00.
@@ -91,10 +91,10 @@ func Usage(u *wire.Usage) (used Used) {
 		used.GPU = Seconds(u.GPU)
 	}
 	if u.GPU > 0 && u.GPUMemory > 0 {
-		used.GPU += fmt.Sprintf(", cards %.0f %% busy, with at most %s in use", 100*u.GPUBusy/u.GPU, config.RoundSize(u.GPUMemory))
+		used.GPU += fmt.Sprintf(", cards %.0f %% busy, with at most %s in use", 100*u.GPUBusy/u.GPU, forms.RoundSize(u.GPUMemory))
 	}
 	if u.PeakMemory > 0 {
-		used.Memory = config.RoundSize(u.PeakMemory)
+		used.Memory = forms.RoundSize(u.PeakMemory)
 	}
 	return used
 }
