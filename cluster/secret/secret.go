@@ -18,7 +18,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"syscall"
 	"unique"
 )
 
@@ -295,8 +294,7 @@ func IsPrivate(info fs.FileInfo) bool { return private(info, os.Geteuid()) }
 
 func private(info fs.FileInfo, uid int) bool {
 	others := info.Mode().Perm() & 0o077
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	if ok && stat.Uid == 0 && uid != 0 && info.Mode().IsRegular() {
+	if belongsToRoot(info) && uid != 0 && info.Mode().IsRegular() {
 		others &^= 0o040
 	}
 	return others == 0

@@ -90,13 +90,17 @@ func (c *Client) unreachable(err error) error {
 			advice = "another cluster has this address, or the authority was replaced; " + howToLogIn
 		} else if ssh, ok := errors.AsType[*tunnel.Error](err); ok {
 			// A direct connection is refused by a machine without a node, but also by some firewalls.
-			if advice = ssh.Remedy; errors.Is(err, syscall.ECONNREFUSED) && !strings.Contains(advice, "pytasks up") {
+			if advice = ssh.Remedy; isConnectionRefused(err) && !strings.Contains(advice, "pytasks up") {
 				advice = "if the node does not run, `pytasks up` starts it; otherwise " + advice
 			}
 		}
 		unreachable.Err = &clusterError{unreachable.Err, c.cluster.Name, advice}
 	}
 	return unreachable
+}
+
+func isConnectionRefused(err error) bool {
+	return errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, syscall.Errno(10061)) // WSAECONNREFUSED on Windows
 }
 
 // clusterError is the error of a connection to a remembered cluster.

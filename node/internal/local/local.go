@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"syscall"
+	"path/filepath"
 )
 
 // FirstUser is the name of the user that a new cluster creates.
@@ -25,7 +25,10 @@ func IsLoopback(host string) bool {
 
 // MakeOwnDir creates a folder that only this user can access. If it exists, it must pass CheckOwnDir.
 func MakeOwnDir(dir string) error {
-	if err := os.MkdirAll(dir, 0o700); err != nil {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o700); err != nil {
+		return err
+	}
+	if err := makePrivateDir(dir); err != nil && !os.IsExist(err) {
 		return err
 	}
 	return CheckOwnDir(dir)
@@ -37,8 +40,7 @@ func CheckOwnDir(dir string) error {
 	if err != nil {
 		return err
 	}
-	stat, ok := info.Sys().(*syscall.Stat_t)
-	if !info.IsDir() || info.Mode().Perm()&0o077 != 0 || ok && int(stat.Uid) != os.Geteuid() {
+	if !info.IsDir() || !isPrivate(dir, info) {
 		return fmt.Errorf("%s must be a folder that only this user can access", dir)
 	}
 	return nil

@@ -2,6 +2,7 @@ package remembered
 
 import (
 	"cmp"
+	"crypto/rand"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -12,7 +13,6 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 
 	"pytasks/node/internal/local"
 )
@@ -103,8 +103,8 @@ func StoreOf(getenv func(string) string) Store {
 	if dir := getenv("XDG_CONFIG_HOME"); filepath.IsAbs(dir) {
 		return Store(filepath.Join(dir, "pytasks"))
 	}
-	if home := getenv("HOME"); home != "" {
-		return Store(filepath.Join(home, ".config", "pytasks"))
+	if dir := settingsDir(getenv); dir != "" {
+		return Store(filepath.Join(dir, "pytasks"))
 	}
 	return ""
 }
@@ -192,14 +192,15 @@ func (s Store) Forget(name string) error {
 			return err
 		}
 	}
-	return os.Remove(s.Path(name))
+	return whenFree(func() error { return os.Remove(s.Path(name)) })
 }
 
 func (s Store) read(path string) ([]byte, error) {
 	if s == "" {
 		return nil, fs.ErrNotExist
 	}
-	file, err := os.Open(path)
+	var file *os.File
+	err := whenFree(func() (err error) { file, err = os.Open(path); return err })
 	if err != nil {
 		return nil, err
 	}
@@ -210,12 +211,12 @@ func (s Store) read(path string) ([]byte, error) {
 // write replaces a file in one step, with a file that only its owner can read.
 func (s Store) write(path string, text []byte) error {
 	if s == "" {
-		return errors.New("there is no place to remember a cluster; set HOME or XDG_CONFIG_HOME")
+		return errors.New("there is no place to remember a cluster; set " + settingsVariable + " or XDG_CONFIG_HOME")
 	}
 	if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
 		return err
 	}
-	file, err := os.CreateTemp(filepath.Dir(path), ".new-")
+	file, err := local.CreatePrivate(filepath.Join(filepath.Dir(path), ".new-"+rand.Text()))
 	if err != nil {
 		return err
 	}
@@ -224,7 +225,7 @@ func (s Store) write(path string, text []byte) error {
 	if err := errors.Join(err, file.Sync(), file.Close()); err != nil {
 		return err
 	}
-	return os.Rename(file.Name(), path)
+	return whenFree(func() error { return os.Rename(file.Name(), path) })
 }
 
 // Choose returns the cluster for a client without an address, or nil. Variable replaces the current
@@ -241,42 +242,4 @@ func Choose(getenv func(string) string, tokenDir string) (c *Cluster, devURL str
 	}
 	c, err = s.Load(name)
 	return c, "", err
-}
-
-// AnnounceDev makes the clients of this user prefer a node to their current cluster, until stop is called. The file is
-// locked, so that it also stops counting if this process is killed.
-func AnnounceDev(tokenDir, url string) (stop func(), err error) {
-	if err := local.MakeOwnDir(tokenDir); err != nil {
-		return nil, err
-	}
-	file, err := os.CreateTemp(tokenDir, "dev-")
-	if err != nil {
-		return nil, err
-	}
-	stop = func() { _, _ = os.Remove(file.Name()), file.Close() }
-	if _, err = file.WriteString(url); err == nil {
-		err = syscall.Flock(int(file.Fd()), syscall.LOCK_EX)
-	}
-	if err != nil {
-		stop()
-	}
-	return stop, err
-}
-
-// runningDev returns a URL that was passed to AnnounceDev, or "".
-func runningDev(tokenDir string) (url string) {
-	if local.CheckOwnDir(tokenDir) != nil {
-		return ""
-	}
-	names, _ := fs.Glob(os.DirFS(tokenDir), "dev-*") // fails only for a bad pattern
-	for _, name := range names {
-		if file, err := os.Open(filepath.Join(tokenDir, name)); err == nil {
-			if syscall.Flock(int(file.Fd()), syscall.LOCK_SH|syscall.LOCK_NB) == syscall.EWOULDBLOCK {
-				text, _ := io.ReadAll(io.LimitReader(file, maxFile))
-				url = cmp.Or(url, string(text))
-			}
-			file.Close()
-		}
-	}
-	return url
 }

@@ -4,9 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -18,20 +16,13 @@ const (
 	maxHops       = 8
 )
 
-// askpassGuard ends an ssh that gets no answer to a question. It would go on with an empty password.
-const askpassGuard = `#!/bin/sh
-[ "$WRAPPED_ASKPASS" ] && "$WRAPPED_ASKPASS" "$@" && exit
-case $SSH_ASKPASS_PROMPT$1 in none*|confirm*|"Enter passphrase"*) exit 1; esac
-echo "Permission denied without an answer to:" $1 >&2; kill -9 $PPID
-`
-
 var (
 	// unattended are the options of each ssh in a tunnel.
 	unattended = []string{"-oBatchMode=yes", "-oControlMaster=no", "-oControlPersist=no", "-oPermitLocalCommand=no",
 		"-oRemoteCommand=none", "-oTunnel=no", "-oLogLevel=INFO"}
 
 	lastJump   = regexp.MustCompile(`^(?:(.*),)?(?:(.*)@)?\[?(.+?)]?(?::(\d+))?$`)
-	plainProxy = regexp.MustCompile(`^ssh ([\w @.:/=,+-]*)-W ['"[]*%h]?:%p['"]?([\w @.:/=,+-]*)$`)
+	plainProxy = regexp.MustCompile(`^ssh(?:\.exe)? ([\w @.:/=,+-]*)-W ['"[]*%h]?:%p['"]?([\w @.:/=,+-]*)$`)
 )
 
 // route is the way to a host at this moment.
@@ -51,7 +42,9 @@ func findRoute(ctx context.Context, forced, args []string, hops int) (route, err
 	if i := slices.Index(args, "-J"); i >= 0 && i+1 < len(args) { // ssh refuses -J beside a ProxyCommand
 		args[i], args[i+1] = "-o", "ProxyJump="+args[i+1]
 	}
-	out, err := exec.CommandContext(ctx, "ssh", append([]string{"-GT"}, args...)...).Output()
+	show := exec.CommandContext(ctx, "ssh", append([]string{"-GT"}, args...)...)
+	show.Stdin = strings.NewReader("") // with NUL instead of a pipe, the older ssh of Windows hangs
+	out, err := show.Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() != 255 { // a wrapper that lacks -G
 		return route{args: slices.Concat(forced, args), logins: args[len(args)-1:], needsGuard: true}, nil
 	} else if ok {
@@ -67,7 +60,9 @@ func findRoute(ctx context.Context, forced, args []string, hops int) (route, err
 		config[key] = value
 	}
 	own, isMasterDead := slices.Clone(forced), false
-	if config["controlpath"] != "" {
+	if !hasMasters {
+		own = append(own, "-oControlPath=none") // a configuration that was copied from Linux would end ssh
+	} else if config["controlpath"] != "" {
 		shared := append([]string{"-oControlMaster=no", "-oProxyCommand=false"}, args...) // cannot log in
 		probe := route{args: slices.Concat(unattended, shared, []string{"exit"})}.start("-Tax", "-oClearAllForwardings=yes")
 		err := probe.wait(ctx, masterTimeout)
@@ -94,7 +89,7 @@ func findRoute(ctx context.Context, forced, args []string, hops int) (route, err
 		if r, err = findRoute(ctx, forced, jump, hops+1); err != nil {
 			return r, err
 		}
-		proxy := "-oProxyCommand=ssh -oClearAllForwardings=yes -W " + quote("[%h]:%p")
+		proxy := "-oProxyCommand=" + proxyProgram(show.Path) + " -oClearAllForwardings=yes -W " + quote("[%h]:%p")
 		for _, arg := range r.args {
 			proxy += " " + quote(strings.ReplaceAll(arg, "%", "%%"))
 		}
@@ -113,30 +108,17 @@ func findRoute(ctx context.Context, forced, args []string, hops int) (route, err
 // command returns an ssh without a terminal. askpass is a program that may answer its questions, or "".
 func (r route) command(ctx context.Context, askpass string, options ...string) *exec.Cmd {
 	cmd := exec.CommandContext(ctx, "ssh", slices.Concat(options, r.args)...)
-	if detach(cmd); !r.needsGuard && askpass == "" {
-		return cmd
+	if detach(cmd); r.needsGuard || askpass != "" {
+		guard(cmd, askpass)
 	}
-	cache, err := os.UserCacheDir()
-	guard := filepath.Join(cache, "pytasks", "askpass")
-	if old, _ := os.ReadFile(guard); err == nil && string(old) != askpassGuard {
-		err = cmp.Or(os.MkdirAll(filepath.Dir(guard), 0o700), os.WriteFile(guard, []byte(askpassGuard), 0o700))
-	}
-	if _, denied := exec.LookPath(guard); cmp.Or(err, denied) != nil {
-		cmd.Err = &Error{cmp.Or(err, denied).Error(), "set XDG_CACHE_HOME to a folder that can hold programs"}
-	}
-	cmd.Env = append(os.Environ(), "SSH_ASKPASS="+guard, "WRAPPED_ASKPASS="+askpass, "SSH_ASKPASS_REQUIRE=",
-		"DISPLAY="+cmp.Or(os.Getenv("DISPLAY"), "none")) // without a display, ssh ignores SSH_ASKPASS
 	return cmd
 }
 
 // Command returns an ssh that runs a command on a host. ctx bounds only this call, which takes three seconds for each
 // dead ControlMaster. With hasTerminal, ssh asks its questions there. Otherwise it gets no Ctrl-C, and only the user's
-// own SSH_ASKPASS can answer.
+// own SSH_ASKPASS can answer. Run it with [Start].
 func Command(ctx context.Context, options []string, destination, command string, hasTerminal bool) (*exec.Cmd, error) {
-	askpass, require := os.Getenv("SSH_ASKPASS"), os.Getenv("SSH_ASKPASS_REQUIRE")
-	if require == "never" || require != "force" && os.Getenv("DISPLAY")+os.Getenv("WAYLAND_DISPLAY") == "" {
-		askpass = ""
-	}
+	askpass := usersAskpass()
 	forced := []string{"-x", "-oClearAllForwardings=yes", "-oRemoteCommand=none"}
 	if !hasTerminal && askpass == "" {
 		forced = append(forced, "-oBatchMode=yes")

@@ -16,10 +16,8 @@ import (
 const (
 	loginTimeout = 20 * time.Second // includes jump hosts
 
-	checkConfig = "correct your SSH options or ~/.ssh/config"
-	checkHost   = "check your network, and that the machine runs"
-	needsLogin  = "to log in without a question, use a key (`ssh-copy-id`, `ssh-add`), or put `ControlMaster auto`, " +
-		"`ControlPath ~/.ssh/master-%C` and `ControlPersist 8h` into ~/.ssh/config and log in once"
+	checkConfig  = "correct your SSH options or ~/.ssh/config"
+	checkHost    = "check your network, and that the machine runs"
 	needsForward = "ask the administrator to set `AllowTcpForwarding yes` in sshd_config, or to open the node's port"
 )
 
@@ -78,7 +76,7 @@ func (r route) start(options ...string) *stream {
 	go func() {
 		defer far.Close()
 		defer close(s.ended)
-		if s.err = cmp.Or(err1, err2, err3, cmd.Start()); s.err != nil {
+		if s.err = cmp.Or(err1, err2, err3, Start(cmd)); s.err != nil {
 			return
 		}
 		defer context.AfterFunc(ctx, func() { output.Close(); log.Close() })() // a ControlMaster may keep them open

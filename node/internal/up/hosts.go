@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"pytasks/node/config"
+	"pytasks/node/internal/local"
 	"pytasks/node/internal/remembered"
 	"pytasks/node/internal/up/plan"
 	"pytasks/node/internal/up/protocol"
@@ -59,7 +59,7 @@ func newRun(cfg Config, byName bool) (r *run, err error) {
 	r.places = places{Dirs: map[string]string{}, Names: map[string]string{}, LeftOut: map[string]string{}}
 	switch r.known, err = r.Store.Load(r.Name); {
 	case errors.Is(err, remembered.ErrUnknown):
-		r.known, r.places.Base = &remembered.Cluster{Name: r.Name, User: config.FirstUser}, r.Dir
+		r.known, r.places.Base = &remembered.Cluster{Name: r.Name, User: local.FirstUser}, r.Dir
 	case err != nil:
 		return nil, err
 	case json.Unmarshal(r.known.Up, &r.places) != nil:

@@ -13,7 +13,6 @@ import (
 	"strings"
 	"time"
 
-	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/node/client"
 	"pytasks/node/config"
@@ -27,6 +26,8 @@ const (
 	proofTask = "test.main.add"
 	// proofTime is how long the task may wait for a free CPU.
 	proofTime = 4 * time.Second
+	// guestLevel is the first cluster level at which a node leaves other people what they use.
+	guestLevel = 5
 )
 
 // report uses the cluster as the user's programs will, and describes it.
@@ -114,7 +115,7 @@ func (r *run) describeShares(view *client.Cluster) (lines []string) {
 			if m.Resources.Memory > 0 {
 				text += " and " + config.RoundSize(m.Resources.Memory) + " of memory"
 			}
-			if text = strings.Replace(text, " 1 CPUs", " 1 CPU", 1); h.Guest && view.Level >= fsm.Level5 {
+			if text = strings.Replace(text, " 1 CPUs", " 1 CPU", 1); h.Guest && view.Level >= guestLevel {
 				text += ", less what other people need"
 			}
 			if set := slices.Sorted(maps.Keys(r.state.Settings.OptionsOf(h.NodeName))); len(set) > 0 {

@@ -95,7 +95,7 @@ func login(ctx context.Context, options []string, destination string, prompts io
 	output, toOutput := io.Pipe()
 	s.cmd.Stdout, s.cmd.Stderr, s.cmd.WaitDelay = toOutput, &s.stderr, time.Second // a ControlMaster keeps them open
 	if s.input, err = s.cmd.StdinPipe(); err == nil {
-		err = s.cmd.Start()
+		err = tunnel.Start(s.cmd)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%w; install the OpenSSH client", err)

@@ -1,0 +1,5 @@
+package secret
+
+import "io/fs"
+
+func belongsToRoot(fs.FileInfo) bool { return false }
