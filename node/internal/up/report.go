@@ -15,10 +15,10 @@ import (
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/client"
-	"pytasks/node/config"
 	"pytasks/node/internal/remembered"
 	"pytasks/node/internal/up/plan"
 	"pytasks/node/internal/up/protocol"
+	"pytasks/taskpacks/forms"
 )
 
 const (
@@ -113,7 +113,7 @@ func (r *run) describeShares(view *client.Cluster) (lines []string) {
 		if m := h.MemberIn(view); m.Status == "alive" {
 			text := fmt.Sprintf("up to %d CPUs", m.Slots)
 			if m.Resources.Memory > 0 {
-				text += " and " + config.RoundSize(m.Resources.Memory) + " of memory"
+				text += " and " + forms.RoundSize(m.Resources.Memory) + " of memory"
 			}
 			if text = strings.Replace(text, " 1 CPUs", " 1 CPU", 1); h.Guest && view.Level >= guestLevel {
 				text += ", less what other people need"
