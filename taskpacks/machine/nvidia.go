@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,13 +22,6 @@ type Card struct {
 	Taken bool  // other people use it
 	Own   int64 // the thousandths of it that the node's processes have, idle or not
 }
-
-var noGPU = regexp.MustCompile(`(?i)no CUDA GPUs|no CUDA-capable device|no NVIDIA driver|cudaErrorNoDevice|` +
-	`CUDA_ERROR_NO_DEVICE|cuda\.is_available\(\) is False|/dev/nvidia|cudaGetDeviceCount|` +
-	`CUDA driver initialization failed|cudaErrorInsufficientDriver|initialize backend 'cuda'`)
-
-// LacksGPU reports whether a text has what CUDA and the libraries that use it say if they find no GPU.
-func LacksGPU(text string) bool { return noGPU.MatchString(text) }
 
 // gpuServices are programs that stay on a card without working there. nvidia-smi leaves out those that only draw, but
 // desktops also use CUDA to encode video.

@@ -8,7 +8,7 @@ import (
 	"regexp"
 	"strings"
 
-	"pytasks/taskpacks/machine"
+	"pytasks/taskpacks/transcript"
 )
 
 // This file explains why an installer or an import has failed.
@@ -92,7 +92,7 @@ func libraryHint(message string) string {
 
 // gpuHint is like libraryHint for an import that needs a GPU.
 func gpuHint(message string) string {
-	if !machine.LacksGPU(message) {
+	if !transcript.LacksGPU(message) {
 		return ""
 	}
 	return "nodes import a pack without GPUs to find its tasks: use the GPU only inside a task with gpu=1, for " +

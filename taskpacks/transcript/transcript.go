@@ -10,6 +10,7 @@ import (
 	"encoding/binary"
 	"io"
 	"iter"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -184,3 +185,10 @@ func ReadSegment(start int64, file io.ReadCloser) (Segment, error) {
 	data, err := io.ReadAll(io.LimitReader(file, 4*segmentSize))
 	return Segment{start, data}, err
 }
+
+var noGPU = regexp.MustCompile(`(?i)no CUDA GPUs|no CUDA-capable device|no NVIDIA driver|cudaErrorNoDevice|` +
+	`CUDA_ERROR_NO_DEVICE|cuda\.is_available\(\) is False|/dev/nvidia|cudaGetDeviceCount|` +
+	`CUDA driver initialization failed|cudaErrorInsufficientDriver|initialize backend 'cuda'`)
+
+// LacksGPU reports whether a program's output has what CUDA and the libraries that use it say if they find no GPU.
+func LacksGPU(text string) bool { return noGPU.MatchString(text) }

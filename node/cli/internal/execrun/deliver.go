@@ -20,8 +20,8 @@ import (
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/command"
-	"pytasks/taskpacks/machine"
+	"pytasks/taskpacks/shelljob"
+	"pytasks/taskpacks/transcript"
 )
 
 // Exit statuses.
@@ -155,7 +155,7 @@ func (r *run) hint(ctx context.Context, j *job, errorOutput string) {
 			}
 		}
 	}
-	if j.task.GPU == 0 && machine.LacksGPU(errorOutput) {
+	if j.task.GPU == 0 && transcript.LacksGPU(errorOutput) {
 		r.warn("the command found no GPU; ask for one with --gpu 1, or for a share of one with --gpu 0.25")
 	}
 	if j.task.Error == nil {
@@ -183,8 +183,8 @@ func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string,
 		r.target.onCreate = func(name, digest string) { r.noteCreated(j, name, digest) }
 	}
 	open := func(f taskpacks.File) (io.ReadCloser, error) { return r.open(ctx, j, f), nil }
-	return digests, j.outcome.Files.Each(open, func(e command.Entry, content io.Reader) error {
-		if e.Kind == command.KindDeleted {
+	return digests, j.outcome.Files.Each(open, func(e shelljob.Entry, content io.Reader) error {
+		if e.Kind == shelljob.KindDeleted {
 			r.report.deleted.add("%s", e.Path)
 			return nil
 		}
@@ -205,7 +205,7 @@ func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string,
 }
 
 // print writes standard output or error of a job to w, and without tags to plain.
-func (r *run) print(ctx context.Context, j *job, s command.Stream, w, plain io.Writer) error {
+func (r *run) print(ctx context.Context, j *job, s shelljob.Stream, w, plain io.Writer) error {
 	content := io.NopCloser(strings.NewReader(string(s.Text)))
 	if s.File != nil {
 		content = r.open(ctx, j, *s.File)
@@ -319,7 +319,7 @@ func (r *run) fetch(ctx context.Context, j *job) {
 	default:
 		return
 	}
-	j.outcome, j.contents = &command.Outcome{}, map[string][]byte{}
+	j.outcome, j.contents = &shelljob.Outcome{}, map[string][]byte{}
 	if err := json.Unmarshal(text, j.outcome); err != nil {
 		j.outcome, j.err = nil, fmt.Errorf("read the result: %w", err)
 		return
@@ -404,7 +404,7 @@ func (j *job) sent() sent {
 	s := sent{}
 	for _, in := range j.inputs {
 		e := in.entries[0]
-		s[string(e.Path)] = s[string(e.Path)] || in.isTree || e.Kind == command.KindLink
+		s[string(e.Path)] = s[string(e.Path)] || in.isTree || e.Kind == shelljob.KindLink
 	}
 	return s
 }

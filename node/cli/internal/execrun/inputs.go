@@ -16,14 +16,12 @@ import (
 	"strings"
 	"sync"
 
-	"golang.org/x/sys/unix"
-
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/command"
+	"pytasks/taskpacks/shelljob"
 )
 
 // Limits of a folder that goes along only because a word names it. The word may mean something else.
@@ -34,7 +32,7 @@ const (
 
 // input is a local file or folder that goes along with commands.
 type input struct {
-	entries []command.Entry // for a folder with its content, all of that
+	entries []shelljob.Entry // for a folder with its content, all of that
 	isTree  bool
 }
 
@@ -218,10 +216,11 @@ func (f *finder) clean(text string) string {
 func isAncestor(name string) bool { return name == "." || path.Base(name) == ".." }
 
 func (f *finder) checkReadable(name string) error {
-	if err := unix.Access(f.Dir+"/"+name, unix.R_OK); err != nil {
-		return fmt.Errorf("cannot read %s: %w", name, err)
+	file, err := os.Open(f.Dir + "/" + name)
+	if err != nil {
+		return fmt.Errorf("cannot read %s: %s", name, cause(err))
 	}
-	return nil
+	return file.Close()
 }
 
 // checkAbsolute refuses a path that means something on this machine, because on a node it is another file.
@@ -265,7 +264,7 @@ func (f *finder) relative(absolute string) string {
 func (f *finder) single(name string, info fs.FileInfo) *input {
 	key := inputKey{path: name}
 	if f.inputs[key] == nil {
-		f.inputs[key] = &input{entries: []command.Entry{command.NewEntry(name, info)}}
+		f.inputs[key] = &input{entries: []shelljob.Entry{shelljob.NewEntry(name, info)}}
 	}
 	return f.inputs[key]
 }
@@ -276,7 +275,7 @@ func (f *finder) tree(name string, info fs.FileInfo, c certainty) (*input, error
 	if f.inputs[key] != nil {
 		return f.inputs[key], nil
 	}
-	in, size := &input{isTree: true, entries: []command.Entry{command.NewEntry(name, info)}}, int64(0)
+	in, size := &input{isTree: true, entries: []shelljob.Entry{shelljob.NewEntry(name, info)}}, int64(0)
 	top := f.Dir + "/" + name + "/" // with the slash, WalkDir enters a link to a folder
 	err := filepath.WalkDir(top, func(local string, d fs.DirEntry, err error) error {
 		if err != nil || local == top {
@@ -291,8 +290,8 @@ func (f *finder) tree(name string, info fs.FileInfo, c certainty) (*input, error
 		case c != requested && (len(in.entries) > maxFoundEntries || size > maxFoundSize):
 			return fmt.Errorf("the command names the folder %s, which has more than %d files or %d GiB; add --input %[1]s "+
 				"to send it anyway, or --only-inputs to name all inputs yourself", name, maxFoundEntries, maxFoundSize>>30)
-		case len(in.entries) > command.MaxEntries:
-			return fmt.Errorf("the folder %s has more than %d files; put them into an archive", name, command.MaxEntries)
+		case len(in.entries) > shelljob.MaxEntries:
+			return fmt.Errorf("the folder %s has more than %d files; put them into an archive", name, shelljob.MaxEntries)
 		}
 		return err
 	})
@@ -301,7 +300,7 @@ func (f *finder) tree(name string, info fs.FileInfo, c certainty) (*input, error
 }
 
 // entry describes something inside a folder. ok is false if it cannot go along.
-func (f *finder) entry(folder, inside string, d fs.DirEntry) (e command.Entry, ok bool, err error) {
+func (f *finder) entry(folder, inside string, d fs.DirEntry) (e shelljob.Entry, ok bool, err error) {
 	name := path.Join(folder, inside)
 	info, err := d.Info()
 	switch {
@@ -312,12 +311,12 @@ func (f *finder) entry(folder, inside string, d fs.DirEntry) (e command.Entry, o
 		if path.IsAbs(target) || !filepath.IsLocal(path.Join(path.Dir(inside), target)) {
 			f.warn("the folder " + folder + " has links that lead out of it; their targets do not go along")
 		}
-		return command.Entry{Path: command.Text(name), Kind: command.KindLink, Target: command.Text(target)}, true, err
+		return shelljob.Entry{Path: shelljob.Text(name), Kind: shelljob.KindLink, Target: shelljob.Text(target)}, true, err
 	case !info.IsDir() && !info.Mode().IsRegular():
 		f.warn("the folder " + folder + " has pipes, sockets or devices, which do not go along")
 		return e, false, nil
 	}
-	return command.NewEntry(name, info), true, f.checkReadable(name)
+	return shelljob.NewEntry(name, info), true, f.checkReadable(name)
 }
 
 // maxLinks is how many symbolic links Linux follows in one path.
@@ -361,8 +360,8 @@ func (f *finder) addLink(j *job, text, target string) {
 	f.addFolders(j, text)
 	key := inputKey{path: f.clean(text), isLink: true}
 	if f.inputs[key] == nil {
-		link := command.Entry{Path: command.Text(key.path), Kind: command.KindLink, Target: command.Text(target)}
-		f.inputs[key] = &input{entries: []command.Entry{link}}
+		link := shelljob.Entry{Path: shelljob.Text(key.path), Kind: shelljob.KindLink, Target: shelljob.Text(target)}
+		f.inputs[key] = &input{entries: []shelljob.Entry{link}}
 	}
 	if !slices.Contains(j.inputs, f.inputs[key]) {
 		j.add(f.inputs[key])
@@ -412,14 +411,14 @@ type uploader struct {
 	dir   string // the working directory
 	again bool   // send files even if the cluster seems to have them
 
-	trees    memo[*input, command.Tree]
-	groups   memo[string, command.Tree]   // by their paths
+	trees    memo[*input, shelljob.Tree]
+	groups   memo[string, shelljob.Tree]  // by their paths
 	contents memo[string, taskpacks.File] // by SHA-256
 }
 
 // tree uploads inputs, and returns how a task refers to them.
-func (u *uploader) tree(ctx context.Context, inputs []*input) (all command.Tree, err error) {
-	var loose []command.Entry
+func (u *uploader) tree(ctx context.Context, inputs []*input) (all shelljob.Tree, err error) {
+	var loose []shelljob.Entry
 	var key strings.Builder
 	for _, in := range inputs {
 		if len(inputs) > maxLoose && !in.isTree {
@@ -427,18 +426,18 @@ func (u *uploader) tree(ctx context.Context, inputs []*input) (all command.Tree,
 			key.WriteString(string(in.entries[0].Path) + "\x00")
 			continue
 		}
-		t, err := u.trees.get(in, func() (command.Tree, error) { return u.send(ctx, in.entries) })
+		t, err := u.trees.get(in, func() (shelljob.Tree, error) { return u.send(ctx, in.entries) })
 		if err != nil {
 			return all, err
 		}
 		all.Entries, all.Archives = append(all.Entries, t.Entries...), append(all.Archives, t.Archives...)
 	}
-	t, err := u.groups.get(key.String(), func() (command.Tree, error) { return u.send(ctx, loose) })
-	return command.Tree{Entries: append(all.Entries, t.Entries...), Archives: append(all.Archives, t.Archives...)}, err
+	t, err := u.groups.get(key.String(), func() (shelljob.Tree, error) { return u.send(ctx, loose) })
+	return shelljob.Tree{Entries: append(all.Entries, t.Entries...), Archives: append(all.Archives, t.Archives...)}, err
 }
 
-func (u *uploader) send(ctx context.Context, entries []command.Entry) (t command.Tree, err error) {
-	listed, archives := command.Split(entries)
+func (u *uploader) send(ctx context.Context, entries []shelljob.Entry) (t shelljob.Tree, err error) {
+	listed, archives := shelljob.Split(entries)
 	t.Entries = slices.Clone(listed)
 	for i, e := range listed {
 		if e.Size == 0 {
@@ -450,11 +449,11 @@ func (u *uploader) send(ctx context.Context, entries []command.Entry) (t command
 		}
 		t.Entries[i].Content = &file
 	}
-	open := func(e command.Entry) (io.ReadCloser, error) { return os.Open(u.dir + "/" + string(e.Path)) }
+	open := func(e shelljob.Entry) (io.ReadCloser, error) { return os.Open(u.dir + "/" + string(e.Path)) }
 	for len(archives) > 0 {
 		group := archives[0]
 		archives = archives[1:]
-		file, err := u.generated(ctx, "files.tar", func(w io.Writer) error { return command.WriteArchive(w, group, open) })
+		file, err := u.generated(ctx, "files.tar", func(w io.Writer) error { return shelljob.WriteArchive(w, group, open) })
 		switch {
 		case isTooLarge(err) && len(group) > 1: // for a proxy, or for --max-file
 			archives = slices.Insert(archives, 0, group[:len(group)/2], group[len(group)/2:])

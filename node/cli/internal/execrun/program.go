@@ -15,7 +15,7 @@ import (
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/client"
-	"pytasks/taskpacks/command"
+	"pytasks/taskpacks/shelljob"
 )
 
 // Submit queues the single command of cfg as the program of a run. Unless detach is set, it then does what Attach does.
@@ -121,7 +121,7 @@ func (r *run) takeOver(ctx context.Context, earlier *client.Task) error {
 	files, _, err := r.API.Files(ctx, earlier.ID)
 	for _, f := range files {
 		if f.In == "result" && strings.HasPrefix(f.Name, "journal-") {
-			r.journals = append(r.journals, command.Entry{Path: command.Text(f.Name), Mode: 0o600, Content: &f.File})
+			r.journals = append(r.journals, shelljob.Entry{Path: shelljob.Text(f.Name), Mode: 0o600, Content: &f.File})
 		}
 	}
 	return err

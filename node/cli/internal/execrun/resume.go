@@ -15,7 +15,7 @@ import (
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
-	"pytasks/taskpacks/command"
+	"pytasks/taskpacks/shelljob"
 )
 
 // This file resumes a run that the user has named. The cluster has the tasks of its earlier starts, each with a key.
@@ -168,7 +168,7 @@ func (r *run) leaveOutCreated() {
 
 // without removes entries from a list in which each folder comes before its content. It keeps a folder that has
 // something left in it.
-func without(entries []command.Entry, remove func(name string) bool) (kept []command.Entry) {
+func without(entries []shelljob.Entry, remove func(name string) bool) (kept []shelljob.Entry) {
 	next := ""
 	for _, e := range slices.Backward(entries) {
 		if name := string(e.Path); !remove(name) || strings.HasPrefix(next, name+"/") {

@@ -17,7 +17,6 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/localenv"
@@ -25,8 +24,10 @@ import (
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
+	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/command"
+	"pytasks/taskpacks/ids"
+	"pytasks/taskpacks/shelljob"
 )
 
 // Config describes a run.
@@ -96,7 +97,7 @@ type job struct {
 	err        error // why there is no task or no outcome
 
 	fetched  chan struct{}     // closed when outcome and contents are set
-	outcome  *command.Outcome  // nil if the command did not run to an end
+	outcome  *shelljob.Outcome // nil if the command did not run to an end
 	contents map[string][]byte // of small files, by SHA-256
 }
 
@@ -104,7 +105,7 @@ func (j *job) add(in *input) { j.inputs = append(j.inputs, in) }
 
 // isCancelledWithRun reports whether a finished job has ended because somebody has cancelled the whole run.
 func (j *job) isCancelledWithRun() bool {
-	return j.err == nil && j.task.Reason == fsm.ReasonRunCancelled
+	return j.err == nil && j.task.Reason == ids.ReasonRunCancelled
 }
 
 var errCancelled = errors.New("was cancelled")
@@ -133,8 +134,8 @@ type run struct {
 	delivered chan struct{}       // gets a value after each job if the next one must see its files; otherwise nil
 
 	// Only for a submitted program:
-	wasFetched bool            // some machine has got its files
-	journals   []command.Entry // see takeOver
+	wasFetched bool             // some machine has got its files
+	journals   []shelljob.Entry // see takeOver
 
 	// Only for a named run:
 	earlier     map[string]wire.ResumableTask // by their keys
@@ -261,18 +262,18 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 
 // fill sets the command of a job that starts at a row, and returns its arguments and how many rows it has taken.
 func (r *run) fill(j *job, first int) (args []string, rows int, err error) {
-	rows = max(1, min(r.MaxArgs, r.Rows.Len()-first, command.MaxCommand))
-	for ; ; rows = max(1, rows*command.MaxCommand/len(j.command)) {
+	rows = max(1, min(r.MaxArgs, r.Rows.Len()-first, shelljob.MaxCommand))
+	for ; ; rows = max(1, rows*shelljob.MaxCommand/len(j.command)) {
 		args = nil
 		for i := range rows {
 			args = append(args, r.Rows.At(first+i)...)
 		}
-		if j.command, err = r.Template.Command(j.number, args); err != nil || len(j.command) <= command.MaxCommand {
+		if j.command, err = r.Template.Command(j.number, args); err != nil || len(j.command) <= shelljob.MaxCommand {
 			return args, rows, err
 		}
 		if rows == 1 {
 			return nil, 0, fmt.Errorf("command %d has %d bytes, but the limit is %d; put the text into a file",
-				j.number, len(j.command), command.MaxCommand)
+				j.number, len(j.command), shelljob.MaxCommand)
 		}
 	}
 }
@@ -330,7 +331,7 @@ func (r *run) prepare(ctx context.Context) error {
 	}
 	r.target = &target{
 		root: root, overwrite: r.Overwrite, keptDir: "pytasks-kept-" + strings.ToLower(rand.Text()[:10]),
-		written: map[fileID]int{}, created: map[string]string{},
+		written: map[localfile.ID]int{}, created: map[string]string{},
 	}
 	if r.Resume {
 		r.target.leftovers = r.log.readLeftovers()

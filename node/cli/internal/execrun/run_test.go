@@ -14,7 +14,7 @@ import (
 
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
-	"pytasks/taskpacks/command"
+	"pytasks/taskpacks/shelljob"
 )
 
 // config returns a run of one command in dir. What it says goes to said.
@@ -120,9 +120,9 @@ func TestRunsNeedLevel4(t *testing.T) {
 }
 
 func TestWithout(t *testing.T) {
-	var entries []command.Entry
+	var entries []shelljob.Entry
 	for name := range strings.FieldsSeq("new new/empty new/empty/new new/kept new/kept/mine new/kept/new new/new") {
-		entries = append(entries, command.Entry{Path: command.Text(name)})
+		entries = append(entries, shelljob.Entry{Path: shelljob.Text(name)})
 	}
 	var got []string
 	for _, e := range without(entries, func(name string) bool { return filepath.Base(name) != "mine" }) {

@@ -22,11 +22,11 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/node/client"
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/command"
+	"pytasks/taskpacks/ids"
+	"pytasks/taskpacks/shelljob"
 )
 
 const (
@@ -100,14 +100,14 @@ func (r *run) pack() (archive []byte, release string) {
 // connect makes sure that the cluster can run commands, and reports whether it has runs.
 func (r *run) connect(ctx context.Context) (hasRuns bool, err error) {
 	view, err := r.API.Cluster(ctx)
-	if err == nil && view.Level > 0 && view.Level < fsm.Level3 {
+	if err == nil && view.Level > 0 && view.Level < ids.Level3 {
 		return false, fmt.Errorf("pytasks exec needs cluster level %d, and this cluster has level %d; "+
-			"upgrade all its nodes, and check `pytasks cluster status`", fsm.Level3, view.Level)
+			"upgrade all its nodes, and check `pytasks cluster status`", ids.Level3, view.Level)
 	}
 	if err != nil && !hasCode(err, wire.CodeForbidden) { // then the next request finds out
 		return false, err
 	}
-	hasRuns = view.Level >= fsm.Level4
+	hasRuns = view.Level >= ids.Level4
 	if err != nil {
 		_, _, err = r.API.Runs(ctx, url.Values{"limit": {"1"}})
 		hasRuns = err == nil
@@ -307,12 +307,12 @@ func typeName(program string) string {
 
 // submission uploads the inputs of a job, and returns its task.
 func (r *run) submission(ctx context.Context, j *job) (task client.Submission, err error) {
-	args := command.Job{
-		Command: command.Text(j.command), Dir: command.Text(r.Dir[1:]), Stdin: r.stdin, Umask: fmt.Sprintf("%03o", r.Umask),
+	args := shelljob.Job{
+		Command: shelljob.Text(j.command), Dir: shelljob.Text(r.Dir[1:]), Stdin: r.stdin, Umask: fmt.Sprintf("%03o", r.Umask),
 		Env: texts(slices.Concat(r.Env, j.functions)), Locale: texts(r.Locale),
 	}
 	if !r.Single {
-		args.Env = append(args.Env, command.Text("PARALLEL_SEQ="+strconv.Itoa(j.number)))
+		args.Env = append(args.Env, shelljob.Text("PARALLEL_SEQ="+strconv.Itoa(j.number)))
 	}
 	if args.Files, err = r.uploader.tree(ctx, j.inputs); err != nil {
 		return task, err
@@ -338,9 +338,9 @@ func (r *run) submission(ctx context.Context, j *job) (task client.Submission, e
 	return task, err
 }
 
-func texts(all []string) (out []command.Text) {
+func texts(all []string) (out []shelljob.Text) {
 	for _, text := range all {
-		out = append(out, command.Text(text))
+		out = append(out, shelljob.Text(text))
 	}
 	return out
 }

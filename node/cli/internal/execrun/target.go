@@ -13,10 +13,10 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 
-	"pytasks/taskpacks/command"
+	"pytasks/node/internal/localfile"
+	"pytasks/taskpacks/shelljob"
 )
 
 // target is the folder that files come back to. Nodes choose the paths, so all access goes through root. A file
@@ -32,17 +32,11 @@ type target struct {
 	onCreate func(name, digest string)
 	created  map[string]string // like leftovers: files from earlier starts of a named run, whose paths count as free
 
-	written map[fileID]int // the number of the command that has written each file
-	same    int            // how many files existed already with the same content
+	written map[localfile.ID]int // the number of the command that has written each file
+	same    int                  // how many files existed already with the same content
 }
 
-// fileID identifies a file, which may have several paths: through links, or in upper and lower case.
-type fileID struct{ device, inode uint64 }
-
-func idOf(info fs.FileInfo) fileID {
-	stat := info.Sys().(*syscall.Stat_t)
-	return fileID{uint64(stat.Dev), stat.Ino} // the type of Dev depends on the system
-}
+func (t *target) idOf(name string) localfile.ID { return localfile.IDAt(t.root.Name() + "/" + name) }
 
 // saved says what has become of an entry.
 type saved struct {
@@ -54,10 +48,10 @@ type saved struct {
 const outside = "is outside the target folder"
 
 // save stores an entry of the command with this number. An error means that the content is not on this machine.
-func (t *target) save(number int, e command.Entry, content io.Reader) (s saved, err error) {
+func (t *target) save(number int, e shelljob.Entry, content io.Reader) (s saved, err error) {
 	name, why := string(e.Path), ""
 	dir := path.Dir(name)
-	if e.Kind == command.KindFolder {
+	if e.Kind == shelljob.KindFolder {
 		dir = name
 	}
 	_, missing := t.root.Lstat(dir)
@@ -66,7 +60,7 @@ func (t *target) save(number int, e command.Entry, content io.Reader) (s saved, 
 	} else if err := t.makeFolder(dir); err != nil {
 		why = "cannot be created: " + cause(err)
 	}
-	if e.Kind == command.KindFolder {
+	if e.Kind == shelljob.KindFolder {
 		if why != "" {
 			return saved{problem: fmt.Sprintf("the folder %s %s", name, why)}, nil
 		}
@@ -82,10 +76,10 @@ func (t *target) save(number int, e command.Entry, content io.Reader) (s saved, 
 		}
 	}
 	if why != "" {
-		if e.Kind == command.KindLink { // a link in the kept folder could lead anywhere
+		if e.Kind == shelljob.KindLink { // a link in the kept folder could lead anywhere
 			e.Mode, content = 0o644, strings.NewReader(string(e.Target)+"\n")
 		}
-		e.Kind = command.KindFile
+		e.Kind = shelljob.KindFile
 		var again string
 		if _, again, err = t.create(temp, e, content); again != "" {
 			err = fmt.Errorf("%s %s", name, again)
@@ -126,8 +120,8 @@ func (t *target) announce(name, digest string) bool {
 }
 
 // create writes a file or a link under a new name. If why is not empty, it has read nothing and left nothing.
-func (t *target) create(name string, e command.Entry, content io.Reader) (digest, why string, err error) {
-	if e.Kind == command.KindLink {
+func (t *target) create(name string, e shelljob.Entry, content io.Reader) (digest, why string, err error) {
+	if e.Kind == shelljob.KindLink {
 		if err := t.root.Symlink(string(e.Target), name); err != nil {
 			return "", "cannot be created: " + cause(err), nil
 		}
@@ -161,7 +155,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 		if old, err = t.root.Lstat(name); err != nil {
 			return "cannot be read: " + cause(err), ""
 		}
-		oldDigest, other := t.digestOf(name, old), t.written[idOf(old)]
+		oldDigest, other := t.digestOf(name, old), t.written[t.idOf(name)]
 		isSame := oldDigest == digest && old.Mode() == mine.Mode()
 		isLeftover := oldDigest != "" && (oldDigest == t.leftovers[name] || oldDigest == t.created[name])
 		switch {
@@ -178,7 +172,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 			err = t.root.Rename(temp, name)
 		case isSame:
 			t.same++
-			mine, err = old, t.root.Remove(temp)
+			err = t.root.Remove(temp)
 		default:
 			return "exists (--overwrite replaces it)", ""
 		}
@@ -186,7 +180,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 	if err != nil {
 		return "cannot be created: " + cause(err), ""
 	}
-	t.written[idOf(mine)] = number
+	t.written[t.idOf(name)] = number
 	return "", ""
 }
 

@@ -7,7 +7,8 @@ import (
 	"strings"
 	"testing"
 
-	"pytasks/taskpacks/command"
+	"pytasks/node/internal/localfile"
+	"pytasks/taskpacks/shelljob"
 )
 
 func check(t *testing.T, err error) {
@@ -31,12 +32,12 @@ func newTarget(t *testing.T, overwrite bool) (_ *target, around string) {
 	root, err := os.OpenRoot(dir)
 	check(t, err)
 	t.Cleanup(func() { root.Close() })
-	return &target{root: root, overwrite: overwrite, keptDir: "kept", written: map[fileID]int{}}, around
+	return &target{root: root, overwrite: overwrite, keptDir: "kept", written: map[localfile.ID]int{}}, around
 }
 
 func (t *target) saveText(test *testing.T, number int, name, text string) saved {
 	test.Helper()
-	s, err := t.save(number, command.Entry{Path: command.Text(name), Mode: 0o644}, strings.NewReader(text))
+	s, err := t.save(number, shelljob.Entry{Path: shelljob.Text(name), Mode: 0o644}, strings.NewReader(text))
 	check(test, err)
 	return s
 }
@@ -57,11 +58,11 @@ func TestNothingLeavesTheTarget(t *testing.T) {
 		"", ".", "..", "a\x00b", "file/new", "folder", strings.Repeat("x", 300),
 	} {
 		wantKept(t, target, target.saveText(t, 1, name, "new "+name), "new "+name)
-		_, err := target.save(1, command.Entry{Path: command.Text(name + "/sub"), Kind: command.KindFolder}, nil)
+		_, err := target.save(1, shelljob.Entry{Path: shelljob.Text(name + "/sub"), Kind: shelljob.KindFolder}, nil)
 		check(t, err)
 	}
 	for _, to := range []string{"/etc", "../secret", "up/secret", "here/..", "missing/../../x"} {
-		s, err := target.save(2, command.Entry{Path: "link", Kind: command.KindLink, Target: command.Text(to)}, nil)
+		s, err := target.save(2, shelljob.Entry{Path: "link", Kind: shelljob.KindLink, Target: shelljob.Text(to)}, nil)
 		check(t, err)
 		wantKept(t, target, s, to+"\n")
 	}

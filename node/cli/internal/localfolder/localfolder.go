@@ -11,12 +11,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"syscall"
+	"slices"
 
 	"github.com/BurntSushi/toml"
 
 	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
+	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -108,18 +109,12 @@ type Run struct {
 // Snapshot sends the folder as it is now, and returns the value for the task option folder. For a run with a name, key
 // stands for the folder without the files that its commands have written.
 func (f *Folder) Snapshot(ctx context.Context, r Run) (version, key string, err error) {
-	var outputs [][2]uint64
-	add := func(info os.FileInfo, err error) {
-		if err == nil {
-			stat := info.Sys().(*syscall.Stat_t)
-			outputs = append(outputs, [2]uint64{uint64(stat.Dev), stat.Ino})
-		}
-	}
-	add(os.Stdout.Stat())
-	add(os.Stderr.Stat())
+	outputs := []localfile.ID{localfile.IDOf(os.Stdout), localfile.IDOf(os.Stderr)}
 	for _, path := range r.Outputs {
-		add(os.Stat(path))
+		path, _ = filepath.EvalSymlinks(path) // "" if there is no such file
+		outputs = append(outputs, localfile.IDAt(path))
 	}
+	outputs = slices.DeleteFunc(outputs, func(id localfile.ID) bool { return id == localfile.ID{} })
 	a, err := f.ask(ctx, map[string]any{
 		"operation": "snapshot", "outputs": outputs, "run": r.Name, "command": r.Command,
 		"start": map[bool]int{false: 1, true: 2}[r.IsResumed], "has_environment": r.HasEnvironment,

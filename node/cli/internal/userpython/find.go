@@ -8,8 +8,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"golang.org/x/sys/unix"
 )
 
 // Python is an interpreter of the user.
@@ -87,12 +85,6 @@ func ofProject(source string, getenv func(string) string) string {
 		}
 	}
 	return ""
-}
-
-// isTrusted reports whether a folder belongs to this user or to root. Anybody can create /tmp/.venv.
-func isTrusted(dir string) bool {
-	var info unix.Stat_t
-	return unix.Lstat(dir, &info) == nil && (info.Uid == 0 || int(info.Uid) == os.Getuid())
 }
 
 func exists(dir, name string) bool {

@@ -17,7 +17,6 @@ import (
 	"os/exec"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"pytasks/node/cli/internal/term"
@@ -78,7 +77,7 @@ func (p *Process) start() (err error) {
 		return err
 	}
 	cmd := exec.Command(p.cfg.Path, append(slices.Clip(p.cfg.Args), p.Dir)...)
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true} // Ask decides what a signal from the terminal does
+	cmd.SysProcAttr = ownGroup() // Ask decides what a signal from the terminal does
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	if err := cmp.Or(inErr, outErr, p.cfg.WriteClient(p.Dir)); err != nil {
@@ -105,7 +104,7 @@ func (p *Process) Ask(ctx context.Context, request map[string]any, answer any) e
 	}
 	defer context.AfterFunc(ctx, func() {
 		p.proxy.Close()
-		_ = p.python.Process.Signal(os.Interrupt) // it may have ended
+		_ = interrupt(p.python.Process) // it may have ended
 	})()
 	for p.send(request); p.err == nil; {
 		var said struct {
