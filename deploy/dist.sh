@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
-# Builds a release into build/dist: wheels and archives for Linux and macOS, .deb and .rpm packages, a
-# wheel of the client alone, an sdist, and their checksums. The same commit gives the same bytes on
-# every machine with the same versions of Go and zlib.
+# Builds a release into build/dist: wheels and archives for Linux, macOS and Windows, .deb and .rpm
+# packages, a wheel of the client alone, an sdist, and their checksums. The same commit gives the
+# same bytes on every machine with the same versions of Go and zlib.
 #
 #   deploy/dist.sh                          everything
 #   PLATFORMS=linux/arm64 deploy/dist.sh    only some platforms
@@ -9,9 +9,9 @@
 set -euo pipefail
 cd "$(dirname "$0")/.."
 
-platforms=${PLATFORMS:-linux/amd64 linux/arm64 darwin/amd64 darwin/arm64}
+all='linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64'
 if [ "${1:-}" = compile ]; then
-	for platform in $platforms; do
+	for platform in ${PLATFORMS:-$all}; do # windows/arm64 has the same source files as windows/amd64
 		# The tests have compiled this machine's packages. For the others, optimizing would take a quarter of the time.
 		flags=(-gcflags 'all=-N -l -dwarf=false')
 		[ "$platform" != "$(go env GOHOSTOS)/$(go env GOHOSTARCH)" ] || flags=()
@@ -22,6 +22,7 @@ if [ "${1:-}" = compile ]; then
 	exit
 fi
 
+read -ra platforms <<<"${PLATFORMS:-$all windows/arm64}"
 nfpm=github.com/goreleaser/nfpm/v2/cmd/nfpm@v2.48.0 # makes the .deb and .rpm packages
 backend() { python3 -B deploy/python/pytasks_build.py "$@"; }
 version=$(backend version)
@@ -36,32 +37,26 @@ if [ -e .git ]; then
 		exit 1
 	fi
 fi
-export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$changed} # time stamps in the archives and packages
+export SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$changed} # time stamps in the packages
 
-out=build/dist
-rm -rf "$out"
+out=build/dist programs=build/programs
+rm -rf "$out" "$programs"
 mkdir -p "$out" build/bin
 GOBIN=$PWD/build/bin go install "$nfpm"
 
-for platform in $platforms; do
+backend programs "$programs" "${platforms[@]}"
+for platform in "${platforms[@]}"; do
 	os=${platform%/*} arch=${platform#*/}
-	name=pytasks_${version}_${os}_$arch
-	mkdir "$out/$name"
-	CGO_ENABLED=0 GOOS=$os GOARCH=$arch go build -trimpath -buildvcs=false \
-		-ldflags "-s -w -buildid=" -o "$out/$name/pytasks" .
+	backend archive "$out" "$platform" "$programs"
 	case $platform in
-	linux/amd64 | linux/arm64 | darwin/*) backend wheel "$out" "$platform" "$out/$name/pytasks" ;;
+	*/amd64 | */arm64) backend wheel "$out" "$platform" "$programs" ;;
 	esac
-	if [ "$os" = linux ]; then
+	if [ "$os" = linux ]; then # the packages are for one machine's service, so they have only its program
 		for format in deb rpm; do
-			BINARY=$out/$name/pytasks ARCH=$arch VERSION=$package_version \
-				build/bin/nfpm package --config deploy/package/nfpm.yaml --packager "$format" --target "$out/$name.$format"
+			BINARY=$programs/pytasks-linux-$arch ARCH=$arch VERSION=$package_version build/bin/nfpm package \
+				--config deploy/package/nfpm.yaml --packager "$format" --target "$out/pytasks_${version}_linux_$arch.$format"
 		done
 	fi
-	cp LICENSE README.md "$out/$name/"
-	tar --sort=name --owner=0 --group=0 --numeric-owner --mode=u=rwX,go=rX --mtime="@$SOURCE_DATE_EPOCH" \
-		-C "$out" -c "$name" | gzip -n -9 >"$out/$name.tar.gz"
-	rm -r "${out:?}/$name"
 done
 backend wheel "$out"
 backend sdist "$out"

@@ -1,7 +1,8 @@
-"""Builds the binary for a wheel, and knows on which machines it runs."""
+"""Builds the programs for wheels and archives, and knows on which machines they run."""
 
 from __future__ import annotations
 
+import hashlib
 import os
 import platform
 import re
@@ -9,10 +10,13 @@ import shutil
 import struct
 import subprocess
 import sys
+import sysconfig
 from pathlib import Path
 
 # Go's names of the processors, by Python's.
 ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "arm64": "arm64"}
+WINDOWS = {"win-amd64": "windows/amd64", "win-arm64": "windows/arm64"}  # Go's names of the platforms, by Python's
+NODES = ("linux/amd64", "linux/arm64")  # `pytasks up` can start nodes on these from every platform
 LC_BUILD_VERSION = 0x32  # the load command of a Mach-O file that names the oldest macOS
 WITHOUT_NODE = "To install the client alone, set PYTASKS_CLIENT_ONLY=1."
 
@@ -21,19 +25,32 @@ class ClientOnly(Exception):
     """This machine cannot build the binary. The message completes a sentence that ends with "because"."""
 
 
-class Binary:
-    """The program pytasks for a platform such as linux/amd64, with the platform tags of its wheel."""
+class Programs:
+    """The programs that a platform such as linux/amd64 gets, from a folder that has each under its name_of."""
 
-    def __init__(self, target: str, content: bytes) -> None:
-        self.content = content
-        if target in ("linux/amd64", "linux/arm64"):
+    def __init__(self, target: str, folder: Path) -> None:
+        self.target = target
+        own = (folder / name_of(target)).read_bytes()
+        self.files = {"pytasks.exe" if target in WINDOWS.values() else "pytasks": own}
+        # node/internal/up looks for these beside the program. pipx and uv link or copy only what is in that folder.
+        self.files.update({name_of(node): (folder / name_of(node)).read_bytes() for node in NODES if node != target})
+
+    def tags(self) -> list[str]:
+        """Returns the platform tags of the wheel."""
+        if self.target in NODES:
             # A static binary needs no C library. pip before 20.3 knows only the name manylinux2014.
-            machine = "x86_64" if target == "linux/amd64" else "aarch64"
-            self.tags = [name + "_" + machine for name in ("manylinux2014", "manylinux_2_17", "musllinux_1_1")]
-        elif target in ("darwin/amd64", "darwin/arm64"):
-            self.tags = ["macosx_%d_0_%s" % (oldest_macos(content), "x86_64" if target == "darwin/amd64" else "arm64")]
-        else:
-            raise ValueError("there are no wheels for %s: use linux or darwin, with amd64 or arm64" % target)
+            machine = "x86_64" if self.target == "linux/amd64" else "aarch64"
+            return [name + "_" + machine for name in ("manylinux2014", "manylinux_2_17", "musllinux_1_1")]
+        if self.target in ("darwin/amd64", "darwin/arm64"):
+            machine = "x86_64" if self.target == "darwin/amd64" else "arm64"
+            return ["macosx_%d_0_%s" % (oldest_macos(self.files["pytasks"]), machine)]
+        if self.target in WINDOWS.values():
+            return [self.target.replace("windows/", "win_")]
+        raise ValueError("there are no wheels for %s: use linux, darwin or windows, with amd64 or arm64" % self.target)
+
+
+def name_of(target: str) -> str:
+    return "pytasks-" + target.replace("/", "-")
 
 
 def oldest_macos(content: bytes) -> int:
@@ -47,19 +64,29 @@ def oldest_macos(content: bytes) -> int:
     raise ValueError("the binary does not say which version of macOS it needs")
 
 
-def build(root: Path, output: Path) -> Binary:
-    """Builds the binary for this machine. If there is a Go that should be able to, any failure is an error."""
+def this_platform() -> str:
+    """Returns the platform for which this machine can build a wheel with programs."""
     if os.environ.get("PYTASKS_CLIENT_ONLY", "").lower() not in ("", "0", "false", "no", "off"):
         raise ClientOnly("PYTASKS_CLIENT_ONLY was set")
+    if sysconfig.get_platform() in WINDOWS:  # on ARM, platform.machine() would not show an emulated Python
+        return WINDOWS[sysconfig.get_platform()]
     architecture = ARCHITECTURES.get(platform.machine())
     if sys.platform not in ("linux", "darwin") or architecture is None or sys.maxsize < 1 << 32:
-        raise ClientOnly("wheels have the node only for Linux and macOS, with a 64-bit Python on x86 or ARM")
-    check_go(root)
-    env = dict(os.environ, CGO_ENABLED="0", GOOS=sys.platform, GOARCH=architecture, GOWORK="off")
-    command = ["go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w -buildid=", "-o", str(output), "."]
-    if subprocess.run(command, cwd=root, env=env).returncode:
-        sys.exit("Go could not build the node: see its messages above. " + WITHOUT_NODE)
-    return Binary(sys.platform + "/" + architecture, output.read_bytes())
+        raise ClientOnly("wheels have the program only for Linux, macOS and Windows, with a 64-bit Python on x86 or ARM")
+    return sys.platform + "/" + architecture
+
+
+def build(root: Path, version: str, folder: Path, *targets: str) -> None:
+    """Builds the programs that these platforms get. Their tag tells `pytasks up` that they have the same packs."""
+    mains = "".join(path.read_text(encoding="utf-8") for path in sorted(root.glob("*.go")))
+    tag = "build_" + hashlib.sha256((version + mains).encode()).hexdigest()[:16]
+    for target in dict.fromkeys([*targets, *NODES]):
+        system, _, architecture = target.partition("/")
+        env = dict(os.environ, CGO_ENABLED="0", GOOS=system, GOARCH=architecture, GOWORK="off")
+        flags = ["-trimpath", "-buildvcs=false", "-ldflags=-s -w -buildid=", "-tags=" + tag]
+        output = os.path.abspath(folder / name_of(target))
+        if subprocess.run(["go", "build", *flags, "-o", output, "."], cwd=root, env=env).returncode:
+            sys.exit("Go could not build the program for %s: see its messages above. %s" % (target, WITHOUT_NODE))
 
 
 def check_go(root: Path) -> None:

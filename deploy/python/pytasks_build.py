@@ -4,8 +4,13 @@ It uses only the standard library, so pip needs no index to build it. deploy/dis
 
     pytasks_build.py version
     pytasks_build.py sdist FOLDER
-    pytasks_build.py wheel FOLDER                    the client alone
-    pytasks_build.py wheel FOLDER PLATFORM BINARY    with the binary for a platform such as linux/amd64
+    pytasks_build.py programs PROGRAMS PLATFORM...      builds the folder PROGRAMS for platforms such as linux/amd64
+    pytasks_build.py wheel FOLDER                       the client alone
+    pytasks_build.py wheel FOLDER PLATFORM PROGRAMS     with the programs
+    pytasks_build.py archive FOLDER PLATFORM PROGRAMS   the programs alone
+
+PROGRAMS has files such as pytasks-windows-amd64: one for the platform, and always pytasks-linux-amd64 and
+pytasks-linux-arm64, which `pytasks up` copies to machines.
 """
 
 from __future__ import annotations
@@ -26,6 +31,7 @@ from pathlib import Path
 from typing import Iterator
 
 import pytasks_binary
+from pytasks_binary import Programs
 
 ROOT = Path(__file__).resolve().parents[2]
 CLIENT = ROOT / "taskpacks" / "python" / "client"
@@ -95,8 +101,8 @@ def zip_of(files: dict[str, bytes], compression: int) -> bytes:
     return out.getvalue()
 
 
-def write_wheel(folder: str, binary: pytasks_binary.Binary | None, why_not: str = "", editable: bool = False) -> str:
-    """Writes a wheel and returns its name. Without a binary, the command pytasks is a script that shows why_not."""
+def write_wheel(folder: str, programs: Programs | None, why_not: str = "", editable: bool = False) -> str:
+    """Writes a wheel and returns its name. Without programs, the command pytasks is a script that shows why_not."""
     if editable:
         files = {"_pytasks_cluster_editable.pth": os.fsencode(CLIENT) + b"\n"}
     else:
@@ -105,13 +111,13 @@ def write_wheel(folder: str, binary: pytasks_binary.Binary | None, why_not: str 
         files[SPARE + ".pth"] = SPARE.encode() + b".zip\n"
     info = stem() + ".dist-info/"
     files[info + "entry_points.txt"] = b"[pytest11]\npytasks.testing.plugin = pytasks.testing.plugin\n"
-    if binary:
-        files[stem() + ".data/scripts/pytasks"] = binary.content
+    if programs:
+        files.update({stem() + ".data/scripts/" + name: content for name, content in programs.files.items()})
     else:
         files[info + "entry_points.txt"] += b"[console_scripts]\npytasks = pytasks._binary:main\n"
         files[info + "no_node.txt"] = why_not.encode()
-    tags = binary.tags if binary else ["any"]
-    head = "Wheel-Version: 1.0\nGenerator: pytasks_build\nRoot-Is-Purelib: %s\n" % ("false" if binary else "true")
+    tags = programs.tags() if programs else ["any"]
+    head = "Wheel-Version: 1.0\nGenerator: pytasks_build\nRoot-Is-Purelib: %s\n" % ("false" if programs else "true")
     files[info + "WHEEL"] = (head + "".join("Tag: py3-none-%s\n" % tag for tag in tags)).encode()
     files[info + "METADATA"] = metadata()
     files[info + "LICENSE"] = (ROOT / "LICENSE").read_bytes()
@@ -127,12 +133,38 @@ def write_wheel(folder: str, binary: pytasks_binary.Binary | None, why_not: str 
 
 def write_wheel_for_this_machine(folder: str, editable: bool) -> str:
     try:
-        with tempfile.TemporaryDirectory() as temp:
-            binary = pytasks_binary.build(ROOT, Path(temp, "pytasks"))
+        target = pytasks_binary.this_platform()
+        pytasks_binary.check_go(ROOT)
     except pytasks_binary.ClientOnly as why:
         print("warning: this wheel has the client alone, because %s" % why, file=sys.stderr)
         return write_wheel(folder, None, str(why), editable)
-    return write_wheel(folder, binary, editable=editable)
+    with tempfile.TemporaryDirectory() as temp:
+        pytasks_binary.build(ROOT, version(), Path(temp), target)
+        return write_wheel(folder, Programs(target, Path(temp)), editable=editable)
+
+
+def write_archive(folder: str, programs: Programs) -> None:
+    name = "pytasks_%s_%s" % (version(), programs.target.replace("/", "_"))
+    files = [(path, (ROOT / path).read_bytes(), 0) for path in ("LICENSE", "README.md")]
+    files += [(path, content, stat.S_IXUSR) for path, content in programs.files.items()]
+    if programs.target.startswith("windows/"):
+        zipped = zip_of({name + "/" + path: content for path, content, _ in files}, zipfile.ZIP_DEFLATED)
+        Path(folder, name + ".zip").write_bytes(zipped)
+    else:
+        write_tar(folder, name, files)
+
+
+def write_tar(folder: str, name: str, files: list[tuple[str, bytes, int]]) -> str:
+    """Writes files, as paths, contents and modes, into an archive with one folder. Returns the name of the archive."""
+    tar = io.BytesIO()
+    with tarfile.open(fileobj=tar, mode="w", format=tarfile.PAX_FORMAT) as archive:
+        for path, content, mode in files:
+            entry = tarfile.TarInfo(name + "/" + path)
+            entry.size, entry.mtime, entry.mode = len(content), TIME, 0o755 if mode & stat.S_IXUSR else 0o644
+            archive.addfile(entry, io.BytesIO(content))
+    with gzip.GzipFile(Path(folder, name + ".tar.gz"), "wb", mtime=0) as zipped:
+        zipped.write(tar.getvalue())
+    return name + ".tar.gz"
 
 
 def source_files() -> list[str]:
@@ -175,16 +207,7 @@ prepare_metadata_for_build_editable = prepare_metadata_for_build_wheel
 
 def build_sdist(sdist_directory: str, config_settings: object = None) -> str:
     files = [(path, (ROOT / path).read_bytes(), (ROOT / path).stat().st_mode) for path in source_files()]
-    tar = io.BytesIO()
-    with tarfile.open(fileobj=tar, mode="w", format=tarfile.PAX_FORMAT) as archive:
-        for path, content, mode in [("PKG-INFO", metadata(), 0), *files]:
-            entry = tarfile.TarInfo(stem() + "/" + path)
-            entry.size, entry.mtime, entry.mode = len(content), TIME, 0o755 if mode & stat.S_IXUSR else 0o644
-            archive.addfile(entry, io.BytesIO(content))
-    name = stem() + ".tar.gz"
-    with gzip.GzipFile(Path(sdist_directory, name), "wb", mtime=0) as zipped:
-        zipped.write(tar.getvalue())
-    return name
+    return write_tar(sdist_directory, stem(), [("PKG-INFO", metadata(), 0), *files])
 
 
 def main(command: str = "", *args: str) -> None:
@@ -194,8 +217,12 @@ def main(command: str = "", *args: str) -> None:
         build_sdist(args[0])
     elif command == "wheel" and len(args) == 1:
         write_wheel(args[0], None)
+    elif command == "programs" and len(args) > 1:
+        pytasks_binary.build(ROOT, version(), Path(args[0]), *args[1:])
     elif command == "wheel" and len(args) == 3:
-        write_wheel(args[0], pytasks_binary.Binary(args[1], Path(args[2]).read_bytes()))
+        write_wheel(args[0], Programs(args[1], Path(args[2])))
+    elif command == "archive" and len(args) == 3:
+        write_archive(args[0], Programs(args[1], Path(args[2])))
     else:
         sys.exit(__doc__)
 

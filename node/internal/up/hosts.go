@@ -41,7 +41,7 @@ type run struct {
 	state    plan.State
 	known    *remembered.Cluster // without a key if this machine does not know the cluster
 	places   places
-	binaries map[string]*binary
+	binaries *binaries
 	sessions sync.Map      // *session by *host
 	logins   chan struct{} // has an element for each login in progress
 }
@@ -92,7 +92,7 @@ func newRun(cfg Config, byName bool) (r *run, err error) {
 		return nil, fmt.Errorf("the machines of cluster %q are not known here; name them, such as ann@a ann@b ann@c%s",
 			r.Name, typo.Hint(r.Name, r.Store.Names()))
 	}
-	r.binaries, err = readBinaries(r.Binaries)
+	r.binaries, err = newBinaries(r.Binaries, r.Version)
 	return r, err
 }
 
@@ -200,13 +200,11 @@ func (r *run) connect(ctx context.Context, h *host, useInstalled bool) error {
 	var system, machine string
 	var isInstalled bool
 	_, _ = fmt.Sscan(line, &system, &machine, &isInstalled, &h.InDir)
-	platform := platformOf(system, machine)
-	program := r.binaries[platform]
-	if isInstalled && useInstalled {
-		program = nil
-	} else if program == nil {
-		return fmt.Errorf("it needs the program for %s; unpack pytasks_%s_%[1]s.tar.gz of the release, and pass the "+
-			"program with --binary, once for each platform", platform, r.Version)
+	var program *binary
+	if !isInstalled || !useInstalled {
+		if program, err = r.binaries.get(platformOf(system, machine)); err != nil {
+			return err
+		}
 	}
 	if err := s.startAgent(ctx, program, &h.Facts); err != nil {
 		return err

@@ -188,6 +188,10 @@ func (s *session) startAgent(ctx context.Context, program *binary, hello *protoc
 	if program != nil && hello.Digest != program.digest {
 		return fmt.Errorf("%s/%s has the wrong checksum; delete it, and try again", hello.Dir, file)
 	}
+	if program != nil && program.version != "" && hello.Version != program.version {
+		return fmt.Errorf("%s has the version %s, but this program has %s; install pytasks again, or choose a program "+
+			"with --binary", program.file, hello.Version, program.version)
+	}
 	return nil
 }
 

@@ -34,7 +34,7 @@ type Config struct {
 	Name       string   // of the cluster; default: the current one if Up has made it, or else "default"
 	Hosts      []string // SSH destinations
 	SSHOptions []string // arguments of ssh; nil keeps the remembered ones
-	Binaries   []string // a program for each platform; default: this program
+	Binaries   []string // a program for each platform; default: this one, and those beside it
 	DeleteData bool     // for Down
 
 	Version  string // of this program
