@@ -72,6 +72,7 @@ test-variants: test-deps ## repeat some tests on light nodes, and on the oldest 
 test-deps: ## install what make test needs; without root, list the Debian packages among that
 	@.ci/install
 	@python3 -B .ci/tools.py install
+	@python3 -B .ci/laptops.py install
 
 # To select: make test-pythons PYTHONS="3.8 3.14". SELECTION=quick runs only a few tests.
 SELECTION ?= all

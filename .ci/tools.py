@@ -36,10 +36,13 @@ def run(*command: Union[str, Path]) -> None:
     subprocess.run(command, check=True, stdout=sys.stderr)
 
 
+def uv_pin() -> str:
+    return str(re.findall(r"(?m)^uv==.*(?:\n +--hash.*)+", LOCK.read_text(encoding="utf-8"))[0])
+
+
 def uv() -> Path:
     """Returns the locked release of uv. It is alone in its folder, so that tests can put it on the PATH."""
-    pin = re.findall(r"(?m)^uv==.*(?:\n +--hash.*)+", LOCK.read_text(encoding="utf-8"))[0]
-    folder = CACHE / "uv"
+    pin, folder = uv_pin(), CACHE / "uv"
     if not is_current(folder, pin):
         with tempfile.TemporaryDirectory() as scratch:
             Path(scratch, "uv.txt").write_text(pin, encoding="utf-8")
@@ -112,10 +115,10 @@ def environment(name: str, pins: Path) -> Path:
     return program
 
 
-def lock_newest(pins: Path, wanted: Path = WANTED) -> None:
+def lock_newest(pins: Path, wanted: Path = WANTED, minor: int = LIBRARY_PYTHON) -> None:
     """Writes versions and hashes for all platforms. Unlike uv.lock, this format names no index."""
     run(uv(), "pip", "compile", "-q", "--upgrade", "--universal", "--generate-hashes", "--no-header", "--no-annotate",
-        "--python", python(LIBRARY_PYTHON).path, "--output-file", pins, wanted)
+        "--python", python(minor).path, "--output-file", pins, wanted)
 
 
 def main(arguments: List[str]) -> None:

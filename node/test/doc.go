@@ -25,6 +25,7 @@
 //	invitations  joining with an invitation, and the end of that access
 //	up         pytasks up and down, with OpenSSH; needs root
 //	laptop     remembered clusters, logins of colleagues, and clients that have only SSH
+//	laptops    callers on Windows and on a Mac, with package rig, and nodes on ARM64
 //	ondemand   pools of machines
 //	gpus       shares of GPUs, cards that other people use, and libraries that look for CUDA
 //	warm       workers that keep a model for the next start, and the guide to models
