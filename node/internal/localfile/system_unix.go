@@ -4,6 +4,7 @@ package localfile
 
 import (
 	"os"
+	"path/filepath"
 	"syscall"
 )
 
@@ -19,4 +20,16 @@ func idFrom(info os.FileInfo, err error) ID {
 	}
 	stat := info.Sys().(*syscall.Stat_t)
 	return ID{uint64(stat.Dev), stat.Ino} // the type of Dev depends on the system
+}
+
+// RealPath returns the absolute path of an existing file or folder, without links.
+func RealPath(path string) (string, error) {
+	if !filepath.IsAbs(path) {
+		dir, err := os.Getwd() // it may be named by a link, so filepath.Abs would be wrong about ".."
+		if err != nil {
+			return "", err
+		}
+		path = dir + "/" + path
+	}
+	return filepath.EvalSymlinks(path)
 }
