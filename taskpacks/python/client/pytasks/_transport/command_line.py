@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import base64
 import json
+import signal
 import sys
 from typing import Any, Callable, Dict
 
@@ -37,6 +38,10 @@ class Proxy(Nodes):
 
 def serve(operations: Dict[str, Any], make_subject: Callable[[], object]) -> None:
     """Calls operations with the subject, the Proxy and the fields of a request. The first line describes the proxy."""
+    if sys.platform == "win32":  # the command line reads UTF-8, and can send only Ctrl-Break
+        for stream in sys.stdout, sys.stderr:
+            getattr(stream, "reconfigure")(encoding="utf-8", errors="backslashreplace")
+        signal.signal(signal.SIGBREAK, lambda *_: signal.raise_signal(signal.SIGINT))
     settings = json.loads(sys.stdin.buffer.readline())
     nodes = Proxy([settings["address"]], OUTAGE)
     nodes.token = settings["token"]
