@@ -1,3 +1,5 @@
+//go:build !windows
+
 // Command pytasks runs typed functions on a cluster of identical nodes. To build a node
 // with packs of your own, write this file with them in the list.
 package main

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"os/exec"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -88,6 +89,37 @@ func TestClientHasNoServer(t *testing.T) {
 		for _, linked := range strings.Fields(string(out)) {
 			if linked != path && !slices.Contains(allowed, linked) {
 				t.Errorf("%s links %s, want only the standard library and %v", path, linked, allowed)
+			}
+		}
+	}
+}
+
+// TestCommandsHaveNoNode checks everything that the client's commands link, and the program for Windows, which has
+// only those. A package may join this list if a laptop needs it, and if it runs no part of a node.
+func TestCommandsHaveNoNode(t *testing.T) {
+	allowed := strings.Fields(`
+		cluster/secret httpapi/wire node/backup/format node/client node/cli/bench node/cli/clientonly
+		node/cli/internal/cmdline node/cli/internal/commands node/cli/internal/execrun node/cli/internal/localenv
+		node/cli/internal/localfolder node/cli/internal/runview node/cli/internal/term node/cli/internal/userpython
+		node/internal/interrupt node/internal/invitetext node/internal/local node/internal/localfile
+		node/internal/options node/internal/remembered node/internal/tunnel node/internal/up node/internal/up/plan
+		node/internal/up/protocol node/internal/yamlfile
+		taskpacks taskpacks/application taskpacks/archive taskpacks/cron taskpacks/fetch taskpacks/forms taskpacks/ids
+		taskpacks/internal/ignore taskpacks/internal/pep440 taskpacks/internal/pep508 taskpacks/internal/project
+		taskpacks/internal/tomlfile taskpacks/python/client taskpacks/python/internal/embedfs taskpacks/python/runner
+		taskpacks/rawjson taskpacks/scaffold taskpacks/shelljob taskpacks/textfile taskpacks/transcript taskpacks/typo`)
+	ofNode := regexp.MustCompile(`hashicorp|bbolt|wazero|prometheus|protobuf`)
+	for system, path := range map[string]string{"linux": "pytasks/node/cli/clientonly", "windows": "pytasks"} {
+		cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", path)
+		cmd.Env = append(cmd.Environ(), "GOOS="+system)
+		out, err := cmd.Output()
+		if err != nil || !strings.Contains(string(out), "node/cli/internal/commands") {
+			t.Fatalf("go list %s for %s: %v\n%s", path, system, err, out)
+		}
+		for _, linked := range strings.Fields(string(out)) {
+			own, isOwn := strings.CutPrefix(linked, "pytasks/")
+			if isOwn && !slices.Contains(allowed, own) || ofNode.MatchString(linked) {
+				t.Errorf("on %s, %s links %s, want nothing of the node", system, path, linked)
 			}
 		}
 	}

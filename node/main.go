@@ -7,17 +7,16 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
-	"os/signal"
 	"runtime"
 	"runtime/debug"
 	"slices"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"time"
 
 	"pytasks/node/cli"
 	"pytasks/node/config"
+	"pytasks/node/internal/interrupt"
 	"pytasks/node/internal/loops"
 	"pytasks/node/internal/memlimit"
 	"pytasks/taskpacks"
@@ -51,14 +50,7 @@ func MainOn(host Host, packs ...taskpacks.Pack) { runMain(func() Host { return h
 
 // runMain calls host only when it opens a node, because a command may change the environment first.
 func runMain(host func() Host, packs []taskpacks.Pack) {
-	ctx, stop := context.WithCancelCause(context.Background())
-	signals := make(chan os.Signal, 2)
-	signal.Notify(signals, syscall.SIGINT, syscall.SIGTERM)
-	go func() {
-		stop(fmt.Errorf("stopped by a signal: %s", <-signals))
-		fmt.Fprintf(os.Stderr, "pytasks: %s again: stopping at once\n", <-signals)
-		os.Exit(cli.ExitFailed)
-	}()
+	ctx := interrupt.Context(cli.ExitFailed)
 	if os.Getenv("GOGC") == "" {
 		debug.SetGCPercent(gcPercent)
 	}

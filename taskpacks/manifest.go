@@ -466,3 +466,24 @@ func (m *Manifest) withoutNPM(text []byte) []byte {
 		return []byte("null" + strings.Repeat("\n", strings.Count(string(value), "\n"))) // errors name lines
 	})
 }
+
+// NameOf returns a valid pack name for the top folder of an archive. It removes the branch that
+// code hosts append: "physicsjs-master" becomes "physicsjs". "01-load" becomes "_01_load".
+func NameOf(folder string) string {
+	for _, suffix := range []string{"-master", "-main"} {
+		folder = strings.TrimSuffix(folder, suffix)
+	}
+	if folder != "" && folder[0] >= '0' && folder[0] <= '9' {
+		folder = "_" + folder
+	}
+	return strings.Map(func(r rune) rune {
+		if r == '_' || unicode.IsLetter(r) && r < unicode.MaxASCII || unicode.IsDigit(r) && r < unicode.MaxASCII {
+			return r
+		}
+		return '_'
+	}, folder)
+}
+
+// RequirementsWarning begins the warnings about requirements that a node does not follow. Clients
+// also show these for scripts.
+const RequirementsWarning = "requirements: "

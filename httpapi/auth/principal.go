@@ -16,18 +16,20 @@ import (
 	"slices"
 	"strings"
 	"unicode"
+
+	"pytasks/httpapi/wire"
 )
 
 // The scopes that users can have. Admin includes all others.
 const (
-	TasksRead   = "tasks:read" // includes MetricsRead
-	TasksWrite  = "tasks:write"
-	PacksWrite  = "packs:write"
-	NodesWrite  = "nodes:write"
-	UsersWrite  = "users:write"
-	AuditRead   = "audit:read"
-	MetricsRead = "metrics:read"
-	Admin       = "admin"
+	TasksRead   = wire.ScopeTasksRead // includes MetricsRead
+	TasksWrite  = wire.ScopeTasksWrite
+	PacksWrite  = wire.ScopePacksWrite
+	NodesWrite  = wire.ScopeNodesWrite
+	UsersWrite  = wire.ScopeUsersWrite
+	AuditRead   = wire.ScopeAuditRead
+	MetricsRead = wire.ScopeMetricsRead
+	Admin       = wire.ScopeAdmin
 )
 
 const (
@@ -39,9 +41,7 @@ const (
 )
 
 // Scopes returns all scopes.
-func Scopes() []string {
-	return []string{TasksRead, TasksWrite, PacksWrite, NodesWrite, UsersWrite, AuditRead, MetricsRead, Admin}
-}
+func Scopes() []string { return wire.Scopes() }
 
 // CheckScopes returns an error if a scope does not exist.
 func CheckScopes(scopes []string) error {

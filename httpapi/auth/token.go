@@ -17,6 +17,8 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"pytasks/httpapi/wire"
+
 	"github.com/golang-jwt/jwt/v5"
 )
 
@@ -276,7 +278,7 @@ const textRevoked = "This token is no longer valid: its user was removed or has 
 
 // The reasons why a token is refused.
 var (
-	ErrMissing     = &Error{code: "token_missing", message: textMissing}
+	ErrMissing     = &Error{code: wire.CodeTokenMissing, message: textMissing}
 	ErrMalformed   = &Error{code: "token_malformed", message: textInvalid}
 	ErrAlgorithm   = &Error{code: "token_algorithm", message: textInvalid}
 	ErrKey         = &Error{code: "token_key", message: textInvalid}

@@ -164,3 +164,26 @@ type RevokedAPIKey struct {
 type APIKeyList struct {
 	Keys []APIKey `json:"keys"`
 }
+
+// The scopes that users can have. ScopeAdmin includes all others.
+const (
+	ScopeTasksRead   = "tasks:read" // includes ScopeMetricsRead
+	ScopeTasksWrite  = "tasks:write"
+	ScopePacksWrite  = "packs:write"
+	ScopeNodesWrite  = "nodes:write"
+	ScopeUsersWrite  = "users:write"
+	ScopeAuditRead   = "audit:read"
+	ScopeMetricsRead = "metrics:read"
+	ScopeAdmin       = "admin"
+)
+
+// Scopes returns all scopes.
+func Scopes() []string {
+	return []string{
+		ScopeTasksRead, ScopeTasksWrite, ScopePacksWrite,
+		ScopeNodesWrite, ScopeUsersWrite, ScopeAuditRead, ScopeMetricsRead, ScopeAdmin,
+	}
+}
+
+// CodeTokenMissing is the code of the error for a request that needs a token, and has none.
+const CodeTokenMissing = "token_missing"

@@ -22,12 +22,12 @@ import (
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"pytasks/node/cli/internal/commands"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/node/internal/remembered"
-	pythonclient "pytasks/taskpacks/python/client"
 )
 
 // A private node belongs to one program, its owner: `pytasks dev FILE` or pytasks.local(). The owner
@@ -66,7 +66,7 @@ func (c *cli) makePrivate(cfg *config.Config, flags *pflag.FlagSet) {
 	if !flags.Changed("anonymous") {
 		cfg.Anonymous = "none"
 	}
-	isSet := func(flag, variable string) bool { return flags.Changed(flag) || c.getenv(variable) != "" }
+	isSet := func(flag, variable string) bool { return flags.Changed(flag) || c.Getenv(variable) != "" }
 	// The owner has imported the same code without a sandbox, and expects tasks to see its files.
 	// Only the sandbox can run tasks as another user.
 	if !isSet("isolation", "PYTASKS_ISOLATION") && cfg.TaskUser == "" {
@@ -87,7 +87,7 @@ func (c *cli) runPrivate(ctx context.Context, cfg config.Config) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	go func() { // runs until the process exits
-		_, _ = io.Copy(io.Discard, c.in)
+		_, _ = io.Copy(io.Discard, c.In)
 		cancel()
 	}()
 	go func(parent int) {
@@ -124,7 +124,7 @@ func (c *cli) runPrivate(ctx context.Context, cfg config.Config) error {
 	go func() { stopped <- n.Run(running) }()
 	if err = client.AwaitReady(ctx, n.URL(), stopped); err == nil {
 		ready.URL, ready.Token = n.URL(), client.ReadLocalToken(client.LocalTokenDir(os.Getenv), n.URL())
-		err = json.NewEncoder(c.out).Encode(ready)
+		err = json.NewEncoder(c.Out).Encode(ready)
 	}
 	if err == nil {
 		select {
@@ -148,8 +148,8 @@ func (c *cli) reportUnfinished(ctx context.Context, node privateNode) {
 	}
 	counts, err := api.Count(ctx, url.Values{"status": {"SCHEDULED", "PENDING", "STARTED", "RETRY"}})
 	if err == nil && counts.Total > 0 {
-		c.warn(fmt.Sprintf("the temporary node stops with %s unfinished; to let tasks finish, wait for their results",
-			plural(counts.Total, "task")))
+		c.Warn(fmt.Sprintf("the temporary node stops with %s unfinished; to let tasks finish, wait for their results",
+			commands.Plural(counts.Total, "task")))
 	}
 }
 
@@ -189,8 +189,7 @@ func (c *cli) devCommand() *cobra.Command {
 	cfg.Name, cfg.LogLevel = "dev", "warn"
 	cfg.Anonymous = "read" // so that the first steps work without a login
 	cmd := &cobra.Command{
-		Use:   "dev [FILE [ARG...]]",
-		Short: "Start a temporary node, or run a Python program on one",
+		Use: "dev [FILE [ARG...]]",
 		Long: `Start a node to try things out. Its data is deleted when you stop it with Ctrl-C.
 
 All programs on this machine can submit tasks and read everything without a token. To change
@@ -212,13 +211,13 @@ needs a token, and has no sandbox unless you pass --isolation default.`,
 	cmd.Flags().Lookup(privateFlag).Hidden = true
 	cmd.Flags().SetInterspersed(false)
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := config.Load(cmd.Flags(), c.getenv, ""); err != nil {
+		if err := config.Load(cmd.Flags(), c.Getenv, ""); err != nil {
 			return err
 		}
 		if len(args) > 0 {
 			return c.devProgram(cmd.Context(), args)
 		}
-		cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
+		cfg.Packs = commands.ReferencePacks(cfg.Packs, c.Getenv(commands.ReferencePacksEnv))
 		cfg.Gossip, cfg.Cluster = "127.0.0.1:0", "127.0.0.1:0" // random ports, so that no other node joins by accident
 		if *private {
 			c.makePrivate(&cfg, cmd.Flags())
@@ -256,17 +255,17 @@ func (c *cli) dev(ctx context.Context, cfg config.Config, wantHTTP string) error
 		stop(err)
 		return errors.Join(err, <-stopped)
 	}
-	withdraw, err := remembered.AnnounceDev(client.LocalTokenDir(c.getenv), n.URL())
+	withdraw, err := remembered.AnnounceDev(client.LocalTokenDir(c.Getenv), n.URL())
 	if err == nil {
 		defer withdraw()
 	}
-	if name := c.store().CurrentName(); name != remembered.None && err == nil {
-		fmt.Fprintf(c.err, "While this node runs, new commands and programs use it instead of the cluster %s.\n", name)
+	if name := c.Store().CurrentName(); name != remembered.None && err == nil {
+		fmt.Fprintf(c.Err, "While this node runs, new commands and programs use it instead of the cluster %s.\n", name)
 	} else if name != remembered.None {
-		c.warn(fmt.Sprintf("programs keep using the cluster %s unless you set PYTASKS_ADDR=%s: %v", name, n.URL(), err))
+		c.Warn(fmt.Sprintf("programs keep using the cluster %s unless you set PYTASKS_ADDR=%s: %v", name, n.URL(), err))
 	}
 	// The link comes first and alone, so that people see it and can click on it.
-	fmt.Fprintf(c.out, `%s
+	fmt.Fprintf(c.Out, `%s
 
 Open this link in a browser to run tasks and watch them. It signs you in once, within
 an hour. For a new link, run: pytasks dashboard
@@ -286,7 +285,7 @@ Then call it in another terminal:
 Press Ctrl-C to stop the node and delete its data.
 `, c.devLink(ctx, n.URL()), exportAddr(n.URL()))
 	if cfg.HTTP != wantHTTP {
-		fmt.Fprintf(c.out, "\nThe usual address %s is in use by another program.\n", wantHTTP)
+		fmt.Fprintf(c.Out, "\nThe usual address %s is in use by another program.\n", wantHTTP)
 	}
 	defer stop(nil)
 	return <-stopped
@@ -295,7 +294,7 @@ Press Ctrl-C to stop the node and delete its data.
 // devLink returns a link that signs a browser in at the node in this process. If that is
 // impossible, it returns the address alone: the page also works without a login.
 func (c *cli) devLink(ctx context.Context, url string) string {
-	api, err := client.New(client.Options{Addrs: []string{url}, TokenDir: client.LocalTokenDir(c.getenv)})
+	api, err := client.New(client.Options{Addrs: []string{url}, TokenDir: client.LocalTokenDir(c.Getenv)})
 	if err != nil {
 		return url
 	}
@@ -332,10 +331,10 @@ func freeAddr(addr string) string {
 // ended. It returns only if the program could not be started. args are the file and its arguments.
 func (c *cli) devProgram(ctx context.Context, args []string) error {
 	if _, err := os.Stat(args[0]); err != nil {
-		return usagef("pytasks dev takes a Python file to run: %w", err)
+		return commands.Usagef("pytasks dev takes a Python file to run: %w", err)
 	}
 	if filepath.Ext(args[0]) == ".ipynb" {
-		return usagef("%s is a notebook: open it, and call pytasks.local() in its first cell", args[0])
+		return commands.Usagef("%s is a notebook: open it, and call pytasks.local() in its first cell", args[0])
 	}
 	// The node gets the same options as this process. They come before the file.
 	options := slices.DeleteFunc(slices.Clone(os.Args[:len(os.Args)-len(args)]), func(s string) bool { return s == "--" })
@@ -495,9 +494,9 @@ func exitAs(status syscall.WaitStatus) {
 
 // userPython returns the user's interpreter for a file or folder. It names one that `python3` would not start.
 func (c *cli) userPython(source string) string {
-	python := userpython.Find(source, c.getenv)
+	python := userpython.Find(source, c.Getenv)
 	if first, _ := exec.LookPath("python3"); python.Why != "" && python.Path != first {
-		fmt.Fprintln(c.err, "pytasks: using "+term.Printable(python.String()))
+		fmt.Fprintln(c.Err, "pytasks: using "+term.Printable(python.String()))
 	}
 	return python.Path
 }
@@ -569,7 +568,7 @@ func preparePython(ctx context.Context, cfg *config.Config, dir string) (python,
 	passOn("_PYTASKS_PYTHONUSERBASE", setup.UserBase)
 	if !setup.HasClient {
 		client = filepath.Join(dir, "client")
-		err = writeClient(client)
+		err = commands.WriteClient(client)
 	}
 	return setup.Executable, client, err
 }
@@ -583,15 +582,4 @@ func absolutePaths(list string) string {
 		}
 	}
 	return strings.Join(paths, string(filepath.ListSeparator))
-}
-
-// writeClient writes the package pytasks into a folder.
-func writeClient(dir string) error {
-	for path, text := range pythonclient.Files() {
-		path = filepath.Join(dir, path)
-		if err := errors.Join(os.MkdirAll(filepath.Dir(path), 0o700), os.WriteFile(path, text, 0o600)); err != nil {
-			return fmt.Errorf("write the Python client: %w", err)
-		}
-	}
-	return nil
 }

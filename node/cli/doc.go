@@ -1,6 +1,6 @@
 // Package cli is the command line of pytasks.
 //
-// cli.go has the command tree, the code that commands share, and the exit codes. run.go is a
-// typical command: it calls a running cluster through package client. start.go starts a node.
+// internal/commands has the command tree and the client's commands. This package adds those that need the code of a
+// node: program.go lists them, and start.go starts a node. Package clientonly is the command line without them.
 // Package bench does the measuring for `pytasks bench`, and internal/term draws on the terminal.
 package cli

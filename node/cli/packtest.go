@@ -1,6 +1,8 @@
 package cli
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,8 +15,10 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/commands"
 	"pytasks/node/config"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/packdir"
 	"pytasks/taskpacks/sandbox"
 	"pytasks/taskpacks/typo"
@@ -23,8 +27,7 @@ import (
 func (c *cli) packTestCommand() *cobra.Command {
 	cfg := config.Default()
 	cmd := &cobra.Command{
-		Use:   "test DIR [TYPE [NAME=VALUE...]]",
-		Short: "Test a pack without a cluster",
+		Use: "test DIR [TYPE [NAME=VALUE...]]",
 		Long: `Load the pack in a folder as a node would, and run its tests. With a task type, run
 that task instead. The secrets of the tasks come from your environment variables.
 
@@ -36,24 +39,24 @@ The Python environments of packs with requirements are kept in pytasks/envs in y
   pytasks pack test ./hello hello.main.greet name=World`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
-				return usagef("%s needs the folder of a pack", cmd.CommandPath())
+				return commands.Usagef("%s needs the folder of a pack", cmd.CommandPath())
 			}
 			return nil
 		},
 	}
 	config.Bind(cmd.Flags(), &cfg, "python", "task-timeout", "task-max-memory", "isolation", "task-read", "task-write",
 		"task-env")
-	app := applicationFlags(cmd)
+	app := commands.ApplicationFlags(cmd)
 	envFile := cmd.Flags().String("env-file", "", "a .env file with variables for an application")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
-		if err := config.Load(cmd.Flags(), c.getenv, ""); err != nil {
+		if err := config.Load(cmd.Flags(), c.Getenv, ""); err != nil {
 			return err
 		}
 		dir, err := packFolder(args[0])
 		if err != nil {
 			return err
 		}
-		if !cmd.Flags().Changed("python") && c.getenv("PYTASKS_PYTHON") == "" {
+		if !cmd.Flags().Changed("python") && c.Getenv("PYTASKS_PYTHON") == "" {
 			cfg.Python = c.userPython(dir)
 		}
 		scratch, err := os.MkdirTemp("", "pytasks-pack-")
@@ -88,7 +91,7 @@ func packFolder(path string) (string, error) {
 	info, err := os.Stat(dir)
 	switch {
 	case err != nil:
-		return "", usagef("there is no folder %s", path)
+		return "", commands.Usagef("there is no folder %s", path)
 	case info.IsDir():
 		return dir, nil
 	}
@@ -98,7 +101,7 @@ func packFolder(path string) (string, error) {
 			return dir, nil
 		}
 	}
-	return "", usagef("%s is not in a pack: pass a folder that has a main.py", path)
+	return "", commands.Usagef("%s is not in a pack: pass a folder that has a main.py", path)
 }
 
 // packSource is a pack to test.
@@ -131,7 +134,7 @@ func (c *cli) withPack(
 	runtime, err := packdir.NewWithEnv(packdir.Config{
 		WorkDir: scratch, EnvDir: filepath.Join(cacheDir(scratch), "pytasks", "envs"), Python: cfg.Python,
 		StartTimeout: cfg.PackTimeout, MaxMemory: cfg.TaskMaxMemory, MaxResult: cfg.MaxResult,
-		Sandbox: box, Logger: c.warnings(),
+		Sandbox: box, Logger: c.Warnings(),
 	}, env)
 	if err != nil {
 		return err
@@ -142,7 +145,7 @@ func (c *cli) withPack(
 	if err != nil {
 		return withTraceback(err)
 	}
-	c.printWarnings(p.Warnings)
+	c.PrintWarnings(p.Warnings)
 	return errors.Join(do(p), p.Close())
 }
 
@@ -172,7 +175,7 @@ func withTraceback(err error) error {
 func (c *cli) runPackTests(ctx context.Context, p *packdir.Opened, dir string) error {
 	funcs := p.Pack.Funcs
 	m := p.Manifest
-	text := fmt.Sprintf("%s %s (%s) has %s:\n", m.Name, m.Version, m.Kind, plural(len(funcs), "task"))
+	text := fmt.Sprintf("%s %s (%s) has %s:\n", m.Name, m.Version, m.Kind, commands.Plural(len(funcs), "task"))
 	for i := range funcs {
 		text += "  " + funcs[i].Name + signature(&funcs[i].Spec) + "\n"
 	}
@@ -185,7 +188,7 @@ func (c *cli) runPackTests(ctx context.Context, p *packdir.Opened, dir string) e
 		text += "The pack has no tests, but can be installed. "
 		text += fmt.Sprintf("To run a task: pytasks pack test %s %s NAME=VALUE\n", dir, funcs[0].Name)
 	}
-	if _, err := fmt.Fprint(c.out, text); err != nil || p.Test == nil {
+	if _, err := fmt.Fprint(c.Out, text); err != nil || p.Test == nil {
 		return err
 	}
 	call := taskpacks.Call{}
@@ -193,14 +196,14 @@ func (c *cli) runPackTests(ctx context.Context, p *packdir.Opened, dir string) e
 		env, _ := c.secretsOf(&funcs[i].Spec)
 		call.Env = append(call.Env, env...)
 	}
-	return p.Test(taskpacks.WithCall(ctx, call), c.out)
+	return p.Test(taskpacks.WithCall(ctx, call), c.Out)
 }
 
 // secretsOf returns the secrets of a task as "KEY=value", from the environment variables of this
 // process, and the names of those that are not set there.
 func (c *cli) secretsOf(s *taskpacks.Spec) (env, missing []string) {
 	for _, name := range s.Secrets {
-		if value := c.getenv(name); value != "" {
+		if value := c.Getenv(name); value != "" {
 			env = append(env, name+"="+value)
 		} else {
 			missing = append(missing, name)
@@ -242,11 +245,11 @@ func (c *cli) runPackTask(ctx context.Context, p *packdir.Opened, taskType strin
 		if names = append(names, f.Name); f.Name != taskType {
 			continue
 		}
-		schema, err := decodeSchema(f.Schema())
+		schema, err := commands.DecodeSchema(f.Schema())
 		if err != nil {
 			return err
 		}
-		values, err := parseArgs(taskType, schema, texts, c.in, c.warn)
+		values, err := commands.ParseArgs(taskType, schema, texts, c.In, c.Warn)
 		if err != nil {
 			return err
 		}
@@ -255,20 +258,43 @@ func (c *cli) runPackTask(ctx context.Context, p *packdir.Opened, taskType strin
 			return err
 		}
 		if err := f.Check(args); err != nil {
-			return &usageError{err}
+			return &commands.UsageError{Err: err}
 		}
 		env, missing := c.secretsOf(&f.Spec)
 		if missing != nil && p.Manifest.Application == nil { // an application may have it from --env-file
 			return fmt.Errorf("%s needs the environment variable %s: set it in your shell", taskType, missing[0])
 		}
-		call := taskpacks.Call{ID: "test", Attempt: 1, Node: "here", Log: c.err, Env: env}
+		call := taskpacks.Call{ID: "test", Attempt: 1, Node: "here", Log: c.Err, Env: env}
 		start := time.Now()
 		result, err := f.Call(taskpacks.WithCall(ctx, call), args)
 		if err != nil {
 			return withTraceback(fmt.Errorf("%s failed after %v: %w", taskType, time.Since(start).Round(time.Millisecond), err))
 		}
-		return c.printJSON(result)
+		return c.PrintJSON(result)
 	}
 	slices.Sort(names)
-	return usagef("the pack has no task %q%s", taskType, typo.Hint(taskType, names))
+	return commands.Usagef("the pack has no task %q%s", taskType, typo.Hint(taskType, names))
+}
+
+// stageApplication changes the source of an application to a copy in scratch with the files that nodes would get.
+func (c *cli) stageApplication(source *packSource, scratch string, o *packdir.ApplicationOptions, envFile string) error {
+	var body bytes.Buffer
+	packed, err := packdir.PackApplication(&body, source.dir, *o)
+	if packed == nil && err == nil && envFile != "" {
+		return commands.Usagef("--env-file is for applications; other packs take their secrets from your environment")
+	}
+	if packed == nil {
+		return err
+	}
+	c.PrintWarnings(packed.Warnings)
+	source.name = cmp.Or(packed.Name, packdir.NameOf(filepath.Base(source.dir)))
+	if source.variables, err = c.TestVariables(envFile); err != nil {
+		return err
+	}
+	if source.dir, err = os.MkdirTemp(scratch, "application-"); err != nil {
+		return fmt.Errorf("create a temporary folder: %w", err)
+	}
+	limits := archive.Limits{Files: archive.MaxApplicationFiles}
+	_, err = archive.Unpack(bytes.NewReader(body.Bytes()), int64(body.Len()), source.dir, limits)
+	return err
 }

@@ -6,29 +6,28 @@ import (
 	"os"
 	"os/signal"
 	"reflect"
-	"slices"
-	"strings"
 	"syscall"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
 
+	"pytasks/node/cli/internal/commands"
 	"pytasks/node/config"
 	"pytasks/node/internal/invite"
 )
 
 // loadNodeConfig completes and validates cfg, whose fields are bound to flags. file can be empty.
 func (c *cli) loadNodeConfig(flags *pflag.FlagSet, cfg *config.Config, file string) error {
-	if err := config.Load(flags, c.getenv, file); err != nil {
+	if err := config.Load(flags, c.Getenv, file); err != nil {
 		return err
 	}
-	if err := cfg.LoadCredentials(c.getenv); err != nil {
+	if err := cfg.LoadCredentials(c.Getenv); err != nil {
 		return err
 	}
 	if err := invite.Configure(cfg, flags); err != nil {
 		return err
 	}
-	cfg.Packs = referencePacks(cfg.Packs, c.getenv(referencePacksEnv))
+	cfg.Packs = commands.ReferencePacks(cfg.Packs, c.Getenv(commands.ReferencePacksEnv))
 	return cfg.Validate()
 }
 
@@ -38,7 +37,6 @@ func (c *cli) startCommand() *cobra.Command {
 	var show bool
 	cmd := &cobra.Command{
 		Use: "start", SuggestFor: []string{"join"},
-		Short: "Start a node",
 		Long: `Start a node. Without --join, a new node starts its own cluster, which other nodes
 can join. The easiest way to join is the command that "pytasks invite" prints.
 
@@ -55,22 +53,22 @@ file take effect after a restart.`,
       --gossip 127.0.0.1:7956 --cluster 127.0.0.1:7957 \
       --data-dir /var/lib/pytasks-b
   pytasks start --temporary --join 127.0.0.1:7946 --idle-exit 5m`,
-		Args: exactly(),
+		Args: commands.Exactly(),
 	}
 	config.Bind(cmd.Flags(), &cfg)
 	cmd.Flags().StringVar(&file, "config", "", "YAML file with any of these options [$PYTASKS_CONFIG]")
 	cmd.Flags().BoolVar(&show, "print-config", false, "print the configuration as YAML without secrets, and exit")
 	cmd.Flags().SortFlags = false
 	cmd.RunE = func(cmd *cobra.Command, _ []string) error {
-		file = cmp.Or(file, c.getenv("PYTASKS_CONFIG"))
+		file = cmp.Or(file, c.Getenv("PYTASKS_CONFIG"))
 		if err := c.loadNodeConfig(cmd.Flags(), &cfg, file); err != nil {
 			return err
 		}
 		if show {
 			if cfg.Invitation != nil {
-				fmt.Fprintf(c.out, "# invitation %s: ***\n", cfg.Invitation.ID)
+				fmt.Fprintf(c.Out, "# invitation %s: ***\n", cfg.Invitation.ID)
 			}
-			return config.Write(c.out, &cfg)
+			return config.Write(c.Out, &cfg)
 		}
 		n, err := c.Open(cmd.Context(), cfg)
 		if err != nil {
@@ -84,24 +82,6 @@ file take effect after a restart.`,
 	return cmd
 }
 
-// referencePacksEnv is an environment variable of the Python implementation. It lists the packs
-// to install in a container image.
-const referencePacksEnv = "pytasks_taskpacks_manager_INSTALL_PACKAGES"
-
-// referencePacks adds the comma-separated names in env, the value of referencePacksEnv, to packs.
-// As in the Python implementation, a * in env means that its names replace packs.
-func referencePacks(packs []string, env string) []string {
-	if strings.Contains(env, "*") {
-		packs = nil
-	}
-	for name := range strings.SplitSeq(strings.ReplaceAll(env, "*", ""), ",") {
-		if name = strings.TrimSpace(name); name != "" && !slices.Contains(packs, name) {
-			packs = append(packs, name)
-		}
-	}
-	return packs
-}
-
 // reload handles SIGHUP: it makes the node reload its certificates, and applies the log level from
 // the configuration file. running is the configuration that the node was started with. file can be
 // empty.
@@ -111,7 +91,7 @@ func (c *cli) reload(signals <-chan os.Signal, n Node, flags *pflag.FlagSet, run
 		if file == "" {
 			continue
 		}
-		next, err := rereadConfig(flags, c.getenv, running, file)
+		next, err := rereadConfig(flags, c.Getenv, running, file)
 		if err != nil {
 			n.Log().Error("could not reload the configuration; keeping the old one", "err", err)
 			continue
@@ -156,7 +136,7 @@ func rereadConfig(
 	if err := invite.Configure(&next, nextFlags); err != nil {
 		return nil, err
 	}
-	next.Packs = referencePacks(next.Packs, getenv(referencePacksEnv))
+	next.Packs = commands.ReferencePacks(next.Packs, getenv(commands.ReferencePacksEnv))
 	if err := next.Validate(); err != nil {
 		return nil, err
 	}
@@ -185,7 +165,7 @@ func (c *cli) logLevelOverride(flags *pflag.FlagSet, file, level string) string 
 	switch {
 	case flags.Changed("log-level"):
 		return "--log-level"
-	case c.getenv("PYTASKS_LOG_LEVEL") != "":
+	case c.Getenv("PYTASKS_LOG_LEVEL") != "":
 		return "PYTASKS_LOG_LEVEL"
 	}
 	return ""

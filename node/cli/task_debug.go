@@ -1,7 +1,6 @@
 package cli
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"pytasks/node/cli/internal/commands"
 	"pytasks/node/cli/internal/reproduce"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
@@ -23,9 +23,8 @@ import (
 )
 
 func (c *cli) taskDebugCommand() *cobra.Command {
-	cmd := c.clientFlags(&cobra.Command{
-		Use:   "debug ID",
-		Short: "Run a Python task on this machine, and stop in pdb at its exception",
+	cmd := c.ClientFlags(&cobra.Command{
+		Use: "debug ID",
 		Long: `Download the code, the arguments and the files of a Python task, and run it on this
 machine. pdb opens at its exception, at a breakpoint(), or when you press Ctrl-C. The record of the task does not change.
 
@@ -33,13 +32,13 @@ The task gets the packages of your Python, and your environment variables, which
 with your rights and without a sandbox, so the command asks first if the code or the arguments come from another user.`,
 		Example: `  pytasks task debug 01a282cb
   pytasks task debug 01a282cb --python .venv/bin/python`,
-		Args: exactly("ID"),
+		Args: commands.Exactly("ID"),
 	})
 	_ = cmd.Flags().MarkHidden("json") // the output is that of pdb
 	interpreter := cmd.Flags().String("python", "",
 		"the interpreter (default: that of the active environment or the project, or python3)")
 	yes := cmd.Flags().BoolP("yes", "y", false, "run the code of other users without asking")
-	cmd.RunE = c.withID(findTask, func(ctx context.Context, api *client.Client, id string) error {
+	cmd.RunE = c.WithID(commands.FindTask, func(ctx context.Context, api *client.Client, id string) error {
 		t, err := reproduce.Find(ctx, api, id)
 		if err != nil {
 			return err
@@ -56,22 +55,22 @@ with your rights and without a sandbox, so the command asks first if the code or
 		}
 		return c.debugTask(ctx, api, t, *interpreter)
 	})
-	return c.completeFirst(cmd, completeIDs)
+	return c.CompleteFirst(cmd, commands.CompleteIDs)
 }
 
 // confirmCode asks before a task runs whose code or arguments somebody else may have chosen.
 func (c *cli) confirmCode(ctx context.Context, t *reproduce.Task, yes bool) error {
 	for _, text := range t.Others {
-		fmt.Fprintln(c.err, term.Printable(text))
+		fmt.Fprintln(c.Err, term.Printable(text))
 	}
 	if len(t.Others) == 0 || yes {
 		return nil
 	}
-	fmt.Fprintln(c.err, "Its code and its pickles would run with your rights, outside of any sandbox: "+
+	fmt.Fprintln(c.Err, "Its code and its pickles would run with your rights, outside of any sandbox: "+
 		"they can use your files and your tokens.")
 	answer := make(chan error, 1)
 	go func() { // reading cannot be interrupted, but the process ends after Ctrl-C
-		_, err := c.ask("Run it on this machine?")
+		_, err := c.Ask("Run it on this machine?")
 		answer <- err
 	}()
 	select {
@@ -99,7 +98,7 @@ func (c *cli) debugTask(ctx context.Context, api *client.Client, t *reproduce.Ta
 	}
 	cmd, version, err := t.Command(ctx, dir, python.DebugOptions{
 		Python: interpreter, Cache: filepath.Join(cacheDir(dir), "pytasks", "envs"),
-		Env: slices.Concat(os.Environ(), cfg.TaskEnv, c.clusterEnv(ctx, api)),
+		Env: slices.Concat(os.Environ(), cfg.TaskEnv, c.ClusterEnv(ctx, api)),
 	})
 	if err != nil {
 		return err
@@ -115,32 +114,15 @@ func (c *cli) debugTask(ctx context.Context, api *client.Client, t *reproduce.Ta
 		text += "\nThe application gets your environment variables, not those on the cluster."
 	}
 	if t.Error != nil {
-		text += "\nOn the cluster: " + truncate(term.Printable(t.Error.String()))
+		text += "\nOn the cluster: " + commands.Truncate(term.Printable(t.Error.String()))
 	}
-	fmt.Fprintln(c.err, term.PrintableLines(text))
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.in, term.Unfiltered(c.out), term.Unfiltered(c.err) // the runner has a filter
+	fmt.Fprintln(c.Err, term.PrintableLines(text))
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.In, term.Unfiltered(c.Out), term.Unfiltered(c.Err) // the runner has a filter
 	err = runWithSignals(ctx, cmd)
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() == ExitFailed {
-		return &exitError{code: ExitFailed} // Python has said why
+		return &commands.ExitError{Code: ExitFailed} // Python has said why
 	} else if ok {
 		return fmt.Errorf("the process of the task has ended: %w", err)
 	}
 	return err
-}
-
-// clusterEnv returns the variables with which a program reaches the same cluster as this command, so that the tasks
-// which it submits go there. Programs find a remembered cluster by themselves.
-func (c *cli) clusterEnv(ctx context.Context, api *client.Client) []string {
-	if api.Remembered() != nil {
-		return nil
-	}
-	addrs := c.addrs() // unlike api.Addrs, they include the logins for proxies
-	if len(addrs) == 0 {
-		addrs = api.Addrs
-	}
-	env := []string{"PYTASKS_ADDR=" + strings.Join(addrs, ","), "PYTASKS_TOKEN=" + api.TokenFor(ctx, api.Addrs[0])}
-	if ca := cmp.Or(c.ca, c.getenv("PYTASKS_CA")); ca != "" {
-		env = append(env, "PYTASKS_CA="+absolutePaths(ca))
-	}
-	return env
 }

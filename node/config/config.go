@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/spf13/pflag"
 
 	"pytasks/node/internal/local"
+	"pytasks/node/internal/options"
 	"pytasks/taskpacks/machine"
 )
 
@@ -312,16 +312,7 @@ func memoryForTasks(total int64) int64 {
 // ~/.local/share/pytasks for other users. Without a home directory it returns "", and Validate asks
 // for --data-dir.
 func DefaultDataDir(uid int, getenv func(string) string) string {
-	if uid == 0 {
-		return "/var/lib/pytasks"
-	}
-	if dir := getenv("XDG_DATA_HOME"); filepath.IsAbs(dir) {
-		return filepath.Join(dir, "pytasks")
-	}
-	if home := getenv("HOME"); home != "" {
-		return filepath.Join(home, ".local", "share", "pytasks")
-	}
-	return ""
+	return options.DefaultDataDir(uid, getenv)
 }
 
 // EnvironmentLimits returns MaxEnvironment and EnvironmentQuota, or their defaults.

@@ -8,6 +8,7 @@ import (
 
 	"pytasks/cluster/secret"
 	"pytasks/node/internal/local"
+	"pytasks/node/internal/options"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -22,7 +23,7 @@ type Credentials struct {
 }
 
 // SecretFiles returns the reader for secrets and certificates, which takes them as any editor saves them.
-func SecretFiles() secret.Files { return secret.Files{Decode: textfile.DecodeASCII} }
+func SecretFiles() secret.Files { return options.SecretFiles() }
 
 // LoadCredentials reads the secrets and keys from the files in the options, or else from the
 // environment.

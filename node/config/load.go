@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/pflag"
 	"go.yaml.in/yaml/v3"
 
+	"pytasks/node/internal/options"
 	"pytasks/node/internal/yamlfile"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
@@ -141,11 +142,8 @@ func Options(c *Config) []Option {
 }
 
 // CurrentName returns the name of an option that may have had another name in an earlier release.
-func CurrentName(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-	if name == "slots" {
-		name = "cpus"
-	}
-	return pflag.NormalizedName(name)
+func CurrentName(flags *pflag.FlagSet, name string) pflag.NormalizedName {
+	return options.CurrentName(flags, name)
 }
 
 // Bind adds flags that set the fields of cfg: one for every option, or only for names.
@@ -166,7 +164,7 @@ func Bind(flags *pflag.FlagSet, cfg *Config, names ...string) {
 
 // DurationVar adds a flag for a duration, such as 90s or a number of seconds.
 func DurationVar(flags *pflag.FlagSet, d *time.Duration, name, usage string) {
-	hideZero(flags.VarPF(&setting{ptr: d}, name, "", usage))
+	options.DurationVar(flags, d, name, usage)
 }
 
 // hideZero omits a default of 0s from the help text. For other types, pflag does so itself.
@@ -383,7 +381,6 @@ type setting struct {
 }
 
 func (v *setting) Set(text string) error {
-	var err error
 	switch p := v.ptr.(type) {
 	case *string:
 		*p = text
@@ -393,22 +390,6 @@ func (v *setting) Set(text string) error {
 			return fmt.Errorf("is not a list of pools: %w", err)
 		} else if pools == nil {
 			*p = ""
-		}
-	case *bool:
-		if *p, err = forms.Bool(text); err != nil {
-			return err
-		}
-	case *int:
-		if *p, err = strconv.Atoi(strings.ReplaceAll(strings.TrimSpace(text), "_", "")); err != nil {
-			return errors.New("is not a whole number")
-		}
-	case *int64:
-		if *p, err = forms.Size(text); err != nil {
-			return err
-		}
-	case *time.Duration:
-		if *p, err = forms.Duration(text); err != nil {
-			return err
 		}
 	case *[]string:
 		if !v.changed {
@@ -421,6 +402,10 @@ func (v *setting) Set(text string) error {
 		}
 	case *Variables: // Validate checks them, because the caller would add the value to an error from here
 		p.add(text)
+	default:
+		if err := options.Parse(p, text); err != nil {
+			return err
+		}
 	}
 	v.changed = true
 	return nil

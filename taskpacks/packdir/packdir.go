@@ -13,9 +13,9 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/application"
 	"pytasks/taskpacks/command"
 	"pytasks/taskpacks/cron"
 	"pytasks/taskpacks/internal/project"
@@ -233,20 +233,7 @@ func Traceback(err error) string {
 
 // NameOf returns a valid pack name for the top folder of an archive. It removes the branch that
 // code hosts append: "physicsjs-master" becomes "physicsjs". "01-load" becomes "_01_load".
-func NameOf(folder string) string {
-	for _, suffix := range []string{"-master", "-main"} {
-		folder = strings.TrimSuffix(folder, suffix)
-	}
-	if folder != "" && folder[0] >= '0' && folder[0] <= '9' {
-		folder = "_" + folder
-	}
-	return strings.Map(func(r rune) rune {
-		if r == '_' || unicode.IsLetter(r) && r < unicode.MaxASCII || unicode.IsDigit(r) && r < unicode.MaxASCII {
-			return r
-		}
-		return '_'
-	}, folder)
-}
+func NameOf(folder string) string { return taskpacks.NameOf(folder) }
 
 const (
 	// sweepEvery is how often Run looks for unused Python environments.
@@ -380,17 +367,12 @@ type (
 // archive, and not the project's own folder. If dir is no application, and no option makes it one, PackApplication
 // writes nothing and returns nil.
 func PackApplication(w io.Writer, dir string, o ApplicationOptions) (*PackedApplication, error) {
-	if !o.IsSet() {
-		if is, _, err := project.IsApplication(dir); !is {
-			return nil, err
-		}
-	}
-	return project.Pack(w, dir, o)
+	return application.Pack(w, dir, o)
 }
 
 // IsApplication reports whether PackApplication packs a folder even without options. declared means that its
 // pyproject.toml asks for that.
-func IsApplication(dir string) (is, declared bool, err error) { return project.IsApplication(dir) }
+func IsApplication(dir string) (is, declared bool, err error) { return application.Is(dir) }
 
 // WatchGPUs reports samples of the GPUs until ctx ends: see process.Host.WatchGPUs.
 func (r *Runtime) WatchGPUs(ctx context.Context, names []string, report func([]machine.Card)) {

@@ -130,7 +130,7 @@ func dependsOnMachine(class string) bool {
 
 // RequirementsWarning begins the warnings about requirements that a node does not follow. Clients
 // also show these for scripts.
-const RequirementsWarning = "requirements: "
+const RequirementsWarning = taskpacks.RequirementsWarning
 
 // Pack is a pack in Python.
 type Pack struct {

@@ -13,11 +13,12 @@ import (
 	"pytasks/cluster/secret"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
+	"pytasks/node/internal/invitetext"
 )
 
 func example(temporary bool, addrs ...string) *config.Invitation {
 	return &config.Invitation{
-		ID: "000b2c3d4e", Secret: hash([]byte("secret"))[:secretBytes], Temporary: temporary,
+		ID: "000b2c3d4e", Secret: hash([]byte("secret"))[:invitetext.SecretBytes], Temporary: temporary,
 		Expires: time.Unix(1_800_000_000, 0), Addrs: addrs, Authority: [32]byte(hash([]byte("authority"))),
 	}
 }
@@ -27,11 +28,11 @@ func TestText(t *testing.T) {
 		example(true, "192.0.2.1:7947", "192.0.2.2:7947", "192.0.2.3:7947"),
 		example(false, "[2001:db8::1]:1", "a.example:7947", "[fe80::1%eth0]:7947"),
 	} {
-		text := format(want)
+		text := invitetext.Format(want)
 		wrapped := " " + text[:40] + "\r\n  " + text[40:] + "\n"
 		for _, given := range []string{text, wrapped} {
-			if got, err := Parse(given); err != nil || !reflect.DeepEqual(got, want) || !IsInvitation(given) {
-				t.Errorf("Parse(%q) = %+v, %v; want %+v", given, got, err, want)
+			if got, err := invitetext.Parse(given); err != nil || !reflect.DeepEqual(got, want) || !invitetext.IsInvitation(given) {
+				t.Errorf("invitetext.Parse(%q) = %+v, %v; want %+v", given, got, err, want)
 			}
 		}
 		if !regexp.MustCompile(`^\w+$`).MatchString(text) || want.Temporary && len(text) > 150 {
@@ -43,29 +44,29 @@ func TestText(t *testing.T) {
 // TestReleasedText checks that an invitation can still be read after an upgrade.
 func TestReleasedText(t *testing.T) {
 	const text = "pti1_317Rczcw49wA6zy40dw8uBllBi7vIEQ0BlA5pZvW1a1U3mC9fzNypBZfi5jt5C7SFqsHgaoB9P9zDUdzAenos6jPNMdG8vJxDjF63t6J4X4AimDmP0IAiRhkkUN"
-	if got := format(example(true, "192.0.2.1:7947", "a.example:7947")); got != text {
+	if got := invitetext.Format(example(true, "192.0.2.1:7947", "a.example:7947")); got != text {
 		t.Errorf("got %s, want %s", got, text)
 	}
 }
 
 func TestDamagedText(t *testing.T) {
-	text := format(example(true, "192.0.2.1:7947"))
-	damaged := []string{text + "0", text + ".", "'" + text, text[2:], text[20:], prefix + strings.Repeat("z", 1<<20)}
-	for i := len(prefix); i < len(text); i++ {
+	text := invitetext.Format(example(true, "192.0.2.1:7947"))
+	damaged := []string{text + "0", text + ".", "'" + text, text[2:], text[20:], invitetext.Prefix + strings.Repeat("z", 1<<20)}
+	for i := len(invitetext.Prefix); i < len(text); i++ {
 		damaged = append(damaged, text[:i], text[:i]+"-"+text[i+1:])
 		if text[i] != 'x' {
 			damaged = append(damaged, text[:i]+"x"+text[i+1:])
 		}
 	}
 	for _, given := range damaged {
-		if err := Take(&config.Config{Join: []string{given}}); !errors.Is(err, errDamaged) {
-			t.Errorf("%.200s: got %v, want %v", given, err, errDamaged)
+		if err := Take(&config.Config{Join: []string{given}}); !errors.Is(err, invitetext.ErrDamaged) {
+			t.Errorf("%.200s: got %v, want %v", given, err, invitetext.ErrDamaged)
 		}
 	}
 }
 
 func TestTake(t *testing.T) {
-	permanent, temporary := format(example(false, "192.0.2.1:7947")), format(example(true, "192.0.2.1:7947"))
+	permanent, temporary := invitetext.Format(example(false, "192.0.2.1:7947")), invitetext.Format(example(true, "192.0.2.1:7947"))
 	withSecret := config.Credentials{Secrets: []secret.Secret{secret.New()}}
 	for want, cfg := range map[string]config.Config{
 		"takes one invitation":    {Join: []string{temporary, permanent}},
@@ -74,7 +75,7 @@ func TestTake(t *testing.T) {
 		"omit --bootstrap-expect": {Join: []string{permanent}, BootstrapExpect: 3},
 		"for a permanent node":    {Join: []string{permanent}, Temporary: true},
 	} {
-		if err := Take(&cfg); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), prefix) {
+		if err := Take(&cfg); err == nil || !strings.Contains(err.Error(), want) || strings.Contains(err.Error(), invitetext.Prefix) {
 			t.Errorf("got %v, want %q without the invitation", err, want)
 		}
 	}
@@ -83,7 +84,7 @@ func TestTake(t *testing.T) {
 		t.Errorf("got %v, %+v; want an invited node", err, cfg)
 	}
 	for _, host := range []string{"a", "optiplex_1:7946", "opti7_b", "[::1]:7946", strings.Repeat("a.", 60) + "example"} {
-		if IsInvitation(host) {
+		if invitetext.IsInvitation(host) {
 			t.Errorf("%s counts as an invitation", host)
 		}
 	}

@@ -21,6 +21,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/config"
 	"pytasks/node/internal/authority"
+	"pytasks/node/internal/invitetext"
 )
 
 // maxAddrs limits the addresses in an invitation.
@@ -72,7 +73,7 @@ func (s *Issuer) Issue(ctx context.Context, o Options) (text string, record *fsm
 			"create one with `pytasks secret new FILE`, and restart the nodes with --secret-file FILE")
 	}
 	i := &config.Invitation{
-		ID: hex.EncodeToString(random(idBytes)), Secret: random(secretBytes), Temporary: o.Temporary,
+		ID: hex.EncodeToString(random(invitetext.IDBytes)), Secret: random(invitetext.SecretBytes), Temporary: o.Temporary,
 		Expires: s.cfg.Now().Add(o.TTL), Addrs: s.cfg.Cluster.Gateways(),
 	}
 	if i.Authority, err = s.cfg.Authority.Fingerprint(); err != nil {
@@ -96,7 +97,7 @@ func (s *Issuer) Issue(ctx context.Context, o Options) (text string, record *fsm
 	if err != nil {
 		return "", nil, err
 	}
-	return format(i), cmp.Or(s.cfg.State.Invitation(i.ID), put.Invitation), nil
+	return invitetext.Format(i), cmp.Or(s.cfg.State.Invitation(i.ID), put.Invitation), nil
 }
 
 func random(size int) []byte {
@@ -158,7 +159,7 @@ func (s *Issuer) Certificate() (*tls.Certificate, error) { return s.cfg.Authorit
 // Redeem lets a machine join with an invitation. Anybody may call it, so it proposes only a command that can succeed.
 func (s *Issuer) Redeem(ctx context.Context, body []byte) ([]byte, error) {
 	var r request
-	if json.Unmarshal(body, &r) != nil || len(r.Credential) < secretBytes || config.CheckName(r.Name) != nil {
+	if json.Unmarshal(body, &r) != nil || len(r.Credential) < invitetext.SecretBytes || config.CheckName(r.Name) != nil {
 		return nil, errInvalid
 	}
 	if err := s.catchUp(ctx); err != nil { // the invitation may be new, or just revoked

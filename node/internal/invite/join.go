@@ -21,6 +21,7 @@ import (
 	"pytasks/cluster/secret"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
+	"pytasks/node/internal/invitetext"
 	"pytasks/node/internal/loops"
 )
 
@@ -34,10 +35,10 @@ const (
 // Take moves an invitation from cfg.Join to cfg.Invitation, if there is one. A temporary one also sets
 // cfg.Temporary and cfg.Invited.
 func Take(cfg *config.Config) error {
-	if !slices.ContainsFunc(cfg.Join, IsInvitation) {
+	if !slices.ContainsFunc(cfg.Join, invitetext.IsInvitation) {
 		return nil
 	}
-	i, err := Parse(cfg.Join[0])
+	i, err := invitetext.Parse(cfg.Join[0])
 	switch {
 	case len(cfg.Join) > 1:
 		return errors.New("--join takes one invitation, and nothing beside it")

@@ -25,6 +25,7 @@ import (
 	"pytasks/node/config"
 	"pytasks/node/datadir"
 	"pytasks/node/internal/invite"
+	"pytasks/node/internal/invitetext"
 	"pytasks/node/test/harness"
 	"pytasks/node/test/lan"
 )
@@ -39,7 +40,7 @@ func cli(p *harness.Process, args ...string) string {
 
 func parse(t *testing.T, text string) *config.Invitation {
 	t.Helper()
-	i, err := invite.Parse(text)
+	i, err := invitetext.Parse(text)
 	if err != nil {
 		t.Fatal(err)
 	}

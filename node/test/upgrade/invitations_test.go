@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"pytasks/node/internal/invite"
+	"pytasks/node/internal/invitetext"
 	"pytasks/node/test/harness"
 )
 
@@ -51,7 +51,7 @@ func (v *invitations) finish(s session) {
 	if got := string(s.do(http.MethodGet, "/authority", "")); got != v.Authority {
 		t.Errorf("got the authority %s, want %s", got, v.Authority)
 	}
-	revoked, err := invite.Parse(v.Revoked)
+	revoked, err := invitetext.Parse(v.Revoked)
 	must(t, err)
 	if time.Until(revoked.Expires) < time.Hour {
 		t.Log("the saved invitations have expired; TestUpgrade makes new ones")
@@ -82,7 +82,7 @@ func checkGuestWorks(s session) {
 // saved data has other ports.
 func readdress(s session, invitation string) string {
 	s.T.Helper()
-	parsed, err := invite.Parse(invitation)
+	parsed, err := invitetext.Parse(invitation)
 	must(s.T, err)
 	prefix, digits, _ := strings.Cut(invitation, "_")
 	number, _ := new(big.Int).SetString(digits, 62) // Parse has checked it

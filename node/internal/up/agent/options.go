@@ -18,56 +18,10 @@ import (
 	"pytasks/cluster/secret"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
+	nodeoptions "pytasks/node/internal/options"
 	"pytasks/node/internal/up/protocol"
 	"pytasks/node/storage"
-	"pytasks/taskpacks/typo"
 )
-
-// reserved are the options that `up` sets itself, or that contradict those.
-var reserved = []string{
-	"name", "data-dir", "data-pool", "secret-file", "require-tls", "http", "gossip", "cluster", "join", "bootstrap-expect",
-}
-
-const (
-	maxOptions = 256 << 10 // bytes in one command
-	minMemory  = 64 << 20  // bytes; a smaller number lacks its unit
-)
-
-// ParseOptions reads the values of --set. A list has the values of all pairs with its name.
-func ParseOptions(pairs []string) (protocol.Options, error) {
-	if len(strings.Join(pairs, "")) > maxOptions {
-		return nil, fmt.Errorf("the options may have at most %s", config.RoundSize(maxOptions))
-	}
-	options, cfg, flags := protocol.Options{}, config.Default(), pflag.NewFlagSet("", pflag.ContinueOnError)
-	config.Bind(flags, &cfg)
-	for _, pair := range pairs {
-		name, value, ok := strings.Cut(pair, "=")
-		f := flags.Lookup(strings.ReplaceAll(strings.TrimLeft(name, "-"), "_", "-"))
-		switch {
-		case f == nil:
-			var names []string
-			flags.VisitAll(func(f *pflag.Flag) { names = append(names, f.Name) })
-			return nil, fmt.Errorf("--set: a node has no option %q%s", name, typo.Hint(name, names))
-		case slices.Contains(reserved, f.Name) || f.Name == "temporary":
-			return nil, fmt.Errorf("--set: `pytasks up` chooses %q itself; see --ports and --dir", f.Name)
-		case !ok:
-			return nil, fmt.Errorf("--set %s needs a value: write %[1]s=VALUE, or %[1]s= to remove it", f.Name)
-		case value == "":
-			options[f.Name] = nil
-			continue
-		case options[f.Name] != nil && f.Value.Type() != "strings":
-			return nil, fmt.Errorf("%s is set twice; keep one of the two", f.Name)
-		}
-		if err := f.Value.Set(value); err != nil {
-			return nil, fmt.Errorf("%s: %q %w", f.Name, value, err)
-		}
-		if f.Name == "memory" && cfg.Memory < minMemory {
-			return nil, fmt.Errorf("memory: %q is less than %s; add a unit, as in 16GiB", value, config.RoundSize(minMemory))
-		}
-		options[f.Name] = append(options[f.Name], value)
-	}
-	return options, nil
-}
 
 // flags returns the options that the user cannot change. Without a host in its addresses, the node finds its own.
 func (a *agent) flags(s protocol.Spec) []string {
@@ -100,7 +54,7 @@ func (a *agent) ownOptions() (protocol.Options, error) {
 	}
 	options, err := config.ReadConfigFile(file)
 	for name := range options {
-		if slices.Contains(reserved, name) {
+		if nodeoptions.IsReserved(name) {
 			return nil, fmt.Errorf("%s: remove %q, which `pytasks up` sets itself", file, name)
 		}
 	}

@@ -11,18 +11,22 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/node/config"
+	nodeoptions "pytasks/node/internal/options"
 	"pytasks/node/internal/up/protocol"
 )
 
 func TestRefusedOptions(t *testing.T) {
 	for pairs, want := range map[string]string{
 		"cpu=3": "cpus", "cpus": "needs a value", "cpus=many": "not a whole number", "cpus=1 slots=2": "set twice",
-		"memory=16": "add a unit", "http=:1": "--ports", "pools=x": "list of pools",
-		"label=" + strings.Repeat("x", maxOptions): "at most 256 KiB",
+		"memory=16": "add a unit", "http=:1": "--ports",
+		"label=" + strings.Repeat("x", 256<<10): "at most 256 KiB",
 	} {
-		_, err := ParseOptions(strings.Fields(pairs))
+		_, err := nodeoptions.ParseSet(strings.Fields(pairs))
 		wantError(t, err, want)
 	}
+	a := &agent{folder: folder(t.TempDir())}
+	_, _, err := a.load(protocol.Spec{Name: "a", Settings: &protocol.Settings{Options: protocol.Options{"pools": {"x"}}}})
+	wantError(t, err, "list of pools")
 }
 
 // The node reads from its file what the user has written, whatever that means in YAML.
@@ -30,7 +34,7 @@ func TestOptionsReachTheNode(t *testing.T) {
 	a := &agent{folder: folder(t.TempDir())}
 	write(t, a.path(optionsFile), "cpus: 1\nguest:\nlabel: [old=1]\nindex: []\n"+
 		"pools:\n- name: p\n  max: 1\n  cpus: 1\n  command: |\n    echo 'a: b' # c\n")
-	set, err := ParseOptions([]string{"label=a=no", "--label=b=1", "task_env=A=x, y: [#\n", "python=null", "keep-finished=90"})
+	set, err := nodeoptions.ParseSet([]string{"label=a=no", "--label=b=1", "task_env=A=x, y: [#\n", "python=null", "keep-finished=90"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -20,7 +20,7 @@ import (
 	"pytasks/node/client"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
-	"pytasks/node/internal/invite"
+	"pytasks/node/internal/invitetext"
 	"pytasks/node/internal/tunnel"
 	"pytasks/node/internal/up/protocol"
 )
@@ -157,14 +157,14 @@ func (f folder) prepareUplink(ctx context.Context, s protocol.Spec) error {
 // openUplink returns the invitation that leads the node to its gateway, until stop is called.
 func (f folder) openUplink(s service, log io.Writer) (invitation string, stop func(), err error) {
 	if s.Uplink.SSHPort == 0 {
-		invitation, err = invite.Via(s.Invitation, net.JoinHostPort(s.Uplink.Address, strconv.Itoa(s.Uplink.Port)))
+		invitation, err = invitetext.Via(s.Invitation, net.JoinHostPort(s.Uplink.Address, strconv.Itoa(s.Uplink.Port)))
 		return invitation, func() {}, err
 	}
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		return "", nil, err
 	}
-	if invitation, err = invite.Via(s.Invitation, l.Addr().String()); err != nil {
+	if invitation, err = invitetext.Via(s.Invitation, l.Addr().String()); err != nil {
 		return "", nil, errors.Join(err, l.Close())
 	}
 	ctx, cancel := context.WithCancel(context.Background()) // a node that stops still needs the way

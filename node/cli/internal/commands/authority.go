@@ -1,0 +1,21 @@
+package commands
+
+import (
+	"context"
+
+	"github.com/spf13/cobra"
+
+	"pytasks/node/client"
+)
+
+func (c *CLI) authorityCommand() *cobra.Command {
+	show := c.ClientFlags(&cobra.Command{Use: "show", Short: "Print its certificate as PEM", Args: Exactly()})
+	show.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		text, err := api.AuthorityPEM(ctx)
+		if err == nil {
+			_, err = c.Out.Write(text)
+		}
+		return err
+	})
+	return Group("authority", "Show the cluster's own authority for TLS", show)
+}

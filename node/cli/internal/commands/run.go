@@ -1,0 +1,552 @@
+package commands
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/localfolder"
+	"pytasks/node/cli/internal/runview"
+	"pytasks/node/cli/internal/term"
+	"pytasks/node/cli/internal/userpython"
+	"pytasks/node/client"
+	"pytasks/node/internal/options"
+	"pytasks/taskpacks"
+	"pytasks/taskpacks/forms"
+	"pytasks/taskpacks/rawjson"
+	"pytasks/taskpacks/textfile"
+	"pytasks/taskpacks/typo"
+)
+
+// runOptions are the flags of `run`.
+type runOptions struct {
+	taskOptions
+	wait, logs bool
+}
+
+func (c *CLI) runCommand() *cobra.Command {
+	var o runOptions
+	cmd := c.ClientFlags(&cobra.Command{
+		Use:   "run TYPE|SCRIPT.py[::TASK] [NAME=VALUE... | @FILE | -]",
+		Short: "Run a task",
+		Long: `Queue a task and print its id. With --wait, wait until it is finished and print its
+result as JSON. If the task fails, the error goes to stderr and the exit code is 1.
+
+The task can be a function with @task in a Python file on this machine. The file is sent to
+the cluster with the modules beside it that it imports. If it has several tasks, and you name
+none, they are listed.
+
+Arguments are converted to the types that the task declares: x=1 is a number for an int and a string
+for a str. Write lists, dicts and dataclasses as JSON. Python's True, False and None mean true, false
+and null. You can also write:
+
+  NAME=@FILE    read the value from a file
+  NAME=-        read the value from standard input
+  NAME=@@TEXT   a string that starts with @
+  @FILE or -    read all arguments from a JSON object`,
+		Example: `  pytasks run test.main.add x=1 y=2 --wait
+  pytasks run test.main.echo value='{"a": [1, 2]}' --delay 10s --tag night
+  pytasks run test.main.add @args.json
+  pytasks run sim.py::simulate seed=3 --wait`,
+		Args: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 0 {
+				return Usagef("%s needs a task type, such as test.main.add", cmd.CommandPath())
+			}
+			return nil
+		},
+	})
+	flags := cmd.Flags()
+	flags.BoolVar(&o.wait, "wait", false, "wait for the result and print it")
+	flags.BoolVar(&o.logs, "logs", false, "with --wait, show what the task prints, on stderr")
+	o.flags(cmd, wire.InBody)
+	c.environmentFlag(cmd)
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if o.logs && !o.wait {
+			return Usagef("--logs needs --wait; to see the log of a task later, run `pytasks task logs -f ID`")
+		}
+		task, err := o.submission(args[0])
+		if err != nil {
+			return err
+		}
+		api, err := c.client()
+		if err != nil {
+			return err
+		}
+		for i, text := range task.After {
+			if task.After[i], err = FindTask(cmd.Context(), api, text); err != nil {
+				return err
+			}
+		}
+		var schema json.RawMessage
+		if file, function, ok := scriptFile(args[0]); ok {
+			if task.Release != "" {
+				return Usagef("--release needs a task type of an installed pack, and %s is a file", file)
+			}
+			schema, err = c.runScript(cmd.Context(), api, task, file, function)
+			if schema == nil {
+				return err
+			}
+		} else if c.environment != "" {
+			return Usagef("--environment is for scripts; an installed pack has the packages that it was installed with")
+		} else {
+			schema, err = c.schemaOf(cmd.Context(), api, task.Type, task.Release)
+		}
+		if err != nil {
+			return err
+		}
+		if err := c.readArgs(cmd.Context(), api, task, schema, args[1:]); err != nil {
+			return err
+		}
+		return c.run(cmd.Context(), api, task, &o)
+	}
+	return c.CompleteFirst(cmd, completeTypes)
+}
+
+// readArgs sets the args of a task from NAME=VALUE texts and the parameters of its type.
+func (c *CLI) readArgs(
+	ctx context.Context, api *client.Client, task *client.Submission, schemaText json.RawMessage, texts []string,
+) error {
+	schema, err := DecodeSchema(schemaText)
+	if err != nil {
+		return err
+	}
+	sending, bar := c.uploadBar(ctx)
+	texts, err = uploadFiles(sending, api, schema, texts)
+	bar.Close()
+	if err != nil {
+		return err
+	}
+	task.Args, err = ParseArgs(task.Type, schema, texts, c.In, c.Warn)
+	return err
+}
+
+// uploadBar returns a context whose requests show in a bar how much they have sent. The caller must close the bar.
+func (c *CLI) uploadBar(ctx context.Context) (context.Context, *term.Bar) {
+	bar := c.progressBar("sending the task")
+	if bar == nil {
+		return ctx, nil
+	}
+	return client.WithUploadProgress(ctx, func(sent, size int64) {
+		if size >= runview.MinUpload {
+			bar.Update(float64(sent)/float64(size), runview.Uploading(sent, size))
+		}
+	}), bar
+}
+
+// schemaOf returns the JSON Schema of the args of a task type. An empty release means the current
+// one.
+func (c *CLI) schemaOf(ctx context.Context, api *client.Client, taskType, release string) (json.RawMessage, error) {
+	if release == wire.ReleaseLatest || release == wire.ReleaseCurrent {
+		release = ""
+	}
+	p, err := api.Release(ctx, taskpacks.PackOf(taskType), release)
+	if err != nil && (!isNotFound(err) || release != "") {
+		return nil, err
+	}
+	if err == nil {
+		for _, t := range p.Tasks {
+			if t.Type == taskType {
+				return t.Schema, nil
+			}
+		}
+	}
+	types, err := api.Types(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if view, err := api.Cluster(ctx); err == nil && view.WhyNoLeader() != nil { // the node may not know all packs yet
+		return nil, errors.New(view.WhyNoLeader().String())
+	}
+	if _, exists := types[taskType]; exists {
+		return nil, fmt.Errorf("no node is ready to run %s yet; try again in a moment", taskType)
+	}
+	names := slices.Sorted(maps.Keys(types))
+	if plain, found := taskpacks.CutCelery(taskType); found {
+		if _, exists := types[plain]; !exists {
+			plain = cmp.Or(typo.Closest(plain, names), plain)
+		}
+		return nil, Usagef("%s is how Celery calls a task; write `pytasks run %s`, and --delay to start it later",
+			taskType, plain)
+	}
+	hint := typo.Hint(taskType, names)
+	return nil, Usagef("there is no task type %q%s", taskType,
+		cmp.Or(hint, "; run `pytasks pack ls` and `pytasks pack show NAME` to find task types"))
+}
+
+// run queues a task and prints its id, or its result.
+func (c *CLI) run(ctx context.Context, api *client.Client, task *client.Submission, o *runOptions) error {
+	sending, bar := c.uploadBar(ctx)
+	t, err := api.Submit(sending, task, rand.Text())
+	bar.Close()
+	if err != nil {
+		return err
+	}
+	return c.finishRun(ctx, api, t, o.wait, o.logs)
+}
+
+// finishRun prints the id of a new task. With wait, it waits for the task and prints its result instead.
+func (c *CLI) finishRun(ctx context.Context, api *client.Client, t *client.Task, wait, logs bool) error {
+	c.PrintWarnings(t.Warnings)
+	if !wait {
+		if c.JSON {
+			return c.PrintJSON(t.Raw)
+		}
+		return c.printLink(t.ID, api.TaskPage(t.ID))
+	}
+	// Submitting and waiting are two requests: if waiting fails, we still know the id.
+	id := t.ID
+	c.readExact(api)
+	t, err := c.await(ctx, api, id, logs)
+	if err != nil {
+		return &errorWithPage{fmt.Errorf("stopped waiting for task %s, which continues: %w", id, err), api.TaskPage(id)}
+	}
+	if err := c.printResult(t); err != nil {
+		return err
+	}
+	return failureOf(api, t)
+}
+
+// failureOf returns why a finished task has no result, or nil if it succeeded.
+func failureOf(api *client.Client, t *client.Task) error {
+	if err := t.Failure(); err != nil {
+		return &errorWithPage{err, api.TaskPage(t.ID)}
+	}
+	return nil
+}
+
+// PrintWarnings prints the warnings in an answer.
+func (c *CLI) PrintWarnings(warnings []string) {
+	for _, text := range warnings {
+		c.Warn(text)
+	}
+}
+
+// Warn prints a warning on standard error.
+func (c *CLI) Warn(text string) { fmt.Fprintln(c.Err, "warning: "+term.Printable(text)) }
+
+// printResult prints the result of a finished task, if it has one. With --json, it prints the whole
+// task. The client must have read it after readExact.
+func (c *CLI) printResult(t *client.Task) error {
+	switch {
+	case c.JSON:
+		return c.PrintJSON(t.Raw)
+	case t.Status == "SUCCESS":
+		return c.printPlain(t)
+	}
+	return nil
+}
+
+// taskOptions are the flags of commands that submit a task. They come from wire.OptionTable.
+type taskOptions struct {
+	options []optionFlag
+	noCache bool
+}
+
+// optionFlag is the flag of one option.
+type optionFlag struct {
+	*wire.Option
+	flag  *pflag.Flag
+	value any // points to the variable of the flag
+}
+
+// flags adds a flag for each option that exists in a place.
+func (o *taskOptions) flags(cmd *cobra.Command, place wire.Place) {
+	for _, option := range wire.OptionsIn(wire.InFlag) {
+		if option.In&place != 0 {
+			value := addOptionFlag(cmd.Flags(), option)
+			o.options = append(o.options, optionFlag{option, cmd.Flags().Lookup(option.Flag()), value})
+		}
+	}
+	cmd.Flags().BoolVar(&o.noCache, "no-cache", false, "run the task even if there is a result of an equal call")
+}
+
+// addOptionFlag adds the flag of an option, and returns a pointer to its variable.
+func addOptionFlag(flags *pflag.FlagSet, o *wire.Option) any {
+	name, text := o.Flag(), new(string)
+	number, _ := strconv.ParseFloat(o.Default, 64) // only for the help text
+	switch o.Kind {
+	case wire.KindInt:
+		return flags.Int(name, int(number), o.Usage)
+	case wire.KindBool:
+		return flags.Bool(name, false, o.Usage)
+	case wire.KindCPU:
+		cpus := flags.Float64(name, number, o.Usage)
+		rewriteFlag(flags.Lookup(name), portableCPU)
+		return cpus
+	case wire.KindGPU:
+		return flags.Float64(name, number, o.Usage)
+	case wire.KindList:
+		return flags.StringArray(name, nil, o.Usage)
+	case wire.KindFailures, wire.KindLabels:
+		return flags.StringSlice(name, nil, o.Usage)
+	case wire.KindDuration:
+		d := new(time.Duration)
+		options.DurationVar(flags, d, name, o.Usage)
+		return d
+	case wire.KindTime:
+		formVar(flags, text, name, o.Usage, func(text string) (string, error) { return forms.PortableTime(text, time.Local) })
+	case wire.KindMoment:
+		momentVar(flags, text, name, o.Usage)
+	case wire.KindAge:
+		formVar(flags, text, name, o.Usage, forms.PortableAge)
+	case wire.KindSize:
+		formVar(flags, text, name, o.Usage, forms.PortableSize)
+	default:
+		flags.StringVar(text, name, "", o.Usage)
+	}
+	return text
+}
+
+// submission returns a task with the options that the user has set. It has no args yet.
+func (o *taskOptions) submission(taskType string) (*client.Submission, error) {
+	task := &client.Submission{Type: taskType}
+	for _, f := range o.options {
+		if !f.flag.Changed || f.flag.Value.String() == "" {
+			continue
+		}
+		if err := f.set(task); err != nil {
+			return nil, err
+		}
+	}
+	if o.noCache {
+		task.Cache = "false"
+	}
+	return task, nil
+}
+
+// set sets the field of a task that has the JSON name of the option.
+func (f *optionFlag) set(task *client.Submission) (err error) {
+	value := f.value
+	switch f.Kind {
+	case wire.KindDuration:
+		value = value.(*time.Duration).String()
+	case wire.KindGPU:
+		if _, share, ok := forms.GPUs(*value.(*float64)); !ok {
+			return Usagef("--%s %s: use %s", f.flag.Name, f.flag.Value, forms.GPUForms)
+		} else if share > 0 {
+			task.GPUShare = *value.(*float64)
+			return nil
+		}
+	case wire.KindLimit:
+		value = portableLimit(*value.(*string))
+	case wire.KindLabels:
+		if value, err = readLabels(f.flag.Name, *value.(*[]string)); err != nil {
+			return err
+		}
+	}
+	body := map[string]any{f.Name: value}
+	if parent, part, isPart := strings.Cut(f.Path, "."); isPart {
+		body = map[string]any{parent: map[string]any{part: value}}
+	}
+	text, err := json.Marshal(body)
+	if err == nil {
+		err = json.Unmarshal(text, task)
+	}
+	if err != nil {
+		return fmt.Errorf("--%s: %w", f.flag.Name, err)
+	}
+	return nil
+}
+
+// portableLimit converts KEY=3,10/m to JSON that nodes of every release read.
+func portableLimit(text string) json.RawMessage {
+	return rawjson.Replace(wire.LimitObject(text), func(key string, value []byte) []byte {
+		if rate, _ := rawjson.Text(value); key == "rate" {
+			return rawjson.Quote(forms.PortableRate(string(rate)))
+		}
+		return value
+	})
+}
+
+// readLabels parses the labels of a flag such as --where.
+func readLabels(flag string, texts []string) (map[string]string, error) {
+	labels := map[string]string{}
+	for _, text := range texts {
+		key, value, ok := strings.Cut(text, "=")
+		if !ok || !forms.ValidLabel(key) || !forms.ValidLabel(value) {
+			return nil, Usagef("--%s %s is not a label; write KEY=VALUE, such as zone=eu", flag, text)
+		}
+		labels[key] = value
+	}
+	return labels, nil
+}
+
+// localScript is a Python file to run on the cluster, with the modules that it imports from its folder.
+type localScript struct {
+	Name    string // of its pack on the cluster
+	Release string
+	file    string // as the user has written it
+	archive []byte
+
+	warnings string // what the Python client has printed about it
+}
+
+// scriptFile splits an argument such as sim.py::simulate. ok is false if it is a task type.
+func scriptFile(arg string) (file, function string, ok bool) {
+	file, function, _ = strings.Cut(arg, "::")
+	if strings.HasSuffix(file, ".py") {
+		return file, function, true
+	}
+	// These may also be the end of a task type, so they count only if there is such a file.
+	info, err := os.Stat(file)
+	ending := strings.ToLower(filepath.Ext(file))
+	return file, function, (ending == ".py" || ending == ".pyw") && err == nil && !info.IsDir()
+}
+
+// readScript packs a script and the modules that it needs. It uses the Python client for this, so that
+// `pytasks run sim.py` and `python3 sim.py` create the same release. If version is not empty, the cluster
+// installs the archive like any other pack.
+func readScript(ctx context.Context, file, version string) (*localScript, error) {
+	if _, err := os.Stat(file); err != nil {
+		return nil, err
+	}
+	python, err := exec.LookPath(userpython.Find(file, os.Getenv).Path)
+	if err != nil {
+		return nil, fmt.Errorf("to find out what %s imports, this machine needs Python 3.8 or later: %w", file, err)
+	}
+	dir, err := os.MkdirTemp("", "pytasks-script-")
+	if err != nil {
+		return nil, fmt.Errorf("read the script: %w", err)
+	}
+	defer os.RemoveAll(dir)
+	if err := WriteClient(dir); err != nil {
+		return nil, err
+	}
+	const program = "import sys; sys.path.insert(0, sys.argv[1]); " +
+		"from pytasks._program.script import main; main(*sys.argv[2:])"
+	cmd := exec.CommandContext(ctx, python, "-I", "-B", "-c", program, dir, file, version)
+	var stdout, stderr bytes.Buffer
+	cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	if err := cmd.Run(); err != nil {
+		return nil, errors.New(cmp.Or(strings.TrimSpace(stderr.String()), err.Error()))
+	}
+	s := &localScript{file: file, warnings: strings.TrimSpace(stderr.String())}
+	header, archive, _ := bytes.Cut(stdout.Bytes(), []byte("\n"))
+	if err := json.Unmarshal(header, s); err != nil {
+		return nil, fmt.Errorf("read the script: %w", err)
+	}
+	s.archive = archive
+	return s, nil
+}
+
+// send sends a script to the cluster, unless the cluster has it already, and returns its pack.
+func (c *CLI) send(ctx context.Context, api *client.Client, s *localScript) (*wire.Pack, error) {
+	b := c.progressBar("sending " + s.Name)
+	defer b.Close()
+	packages, err := c.addPackages(ctx, api, s.file, s.archive, false, b)
+	if err != nil {
+		return nil, err
+	}
+	defer packages.Close()
+	if packages != nil {
+		sum := sha256.Sum256(packages.Archive)
+		s.archive, s.Release = packages.Archive, fmt.Sprintf("script+%x", sum[:16])
+	}
+	p, err := api.Release(ctx, s.Name, s.Release)
+	if !isNotFound(err) {
+		return p, err
+	}
+	if err := packages.Send(ctx); err != nil {
+		return nil, err
+	}
+	p, err = api.InstallArchive(ctx, s.archive, archiveType(s.archive), url.Values{}, b.Upload(s.Name, len(s.archive)))
+	if err != nil {
+		return nil, err
+	}
+	var warnings []string
+	for _, text := range p.Warnings {
+		if strings.HasPrefix(text, taskpacks.RequirementsWarning) { // the others are advice for installed packs
+			warnings = append(warnings, text)
+		}
+	}
+	for _, t := range p.Tasks {
+		if t.Schedule != nil {
+			warnings = append(warnings, fmt.Sprintf(
+				"%s has a schedule, which works only if you install the script: pytasks pack install %s", t.Type, s.file))
+		}
+	}
+	b.Close()
+	c.PrintWarnings(warnings)
+	return p, nil
+}
+
+var folderInHeader = regexp.MustCompile(`(?m)^# \[tool\.pytasks\]\s*\n(?:#(?: [^[].*)?\r?\n)*?# folder *= *(["']|false)`)
+
+// hasFolderOption reports whether the header of a script or its project asks for a folder.
+func hasFolderOption(file string) bool {
+	text, _ := textfile.ReadASCII(file)
+	if m := folderInHeader.FindSubmatch(text); m != nil {
+		return string(m[1]) != "false"
+	}
+	file, _ = filepath.Abs(file)
+	option, _ := localfolder.OfProject(filepath.Dir(file))
+	return option.Path != ""
+}
+
+// runScript sends a script, sets the type and release of the task, and returns the JSON Schema of its
+// arguments. If function is empty, it uses the script's only task, or lists the tasks and returns nil if
+// there are several.
+func (c *CLI) runScript(
+	ctx context.Context, api *client.Client, task *client.Submission, file, function string,
+) (json.RawMessage, error) {
+	s, err := readScript(ctx, file, "")
+	if err != nil {
+		return nil, err
+	}
+	if s.warnings != "" {
+		c.PrintWarnings(strings.Split(strings.ReplaceAll(s.warnings, "pytasks: ", ""), "\n"))
+	}
+	if hasFolderOption(file) {
+		c.Warn("pytasks run ignores folder under [tool.pytasks]; to send the folder, call the task from Python")
+	}
+	p, err := c.send(ctx, api, s)
+	if err != nil {
+		return nil, err
+	}
+	task.Release = s.Release
+	// Leave out the tasks of imported modules. Users run those from their own files: dice.py::roll.
+	prefix := s.Name + ".main."
+	own := slices.DeleteFunc(p.Tasks, func(t wire.PackTask) bool { return !strings.HasPrefix(t.Type, prefix) })
+	if len(own) == 0 {
+		return nil, Usagef("%s only imports tasks: name the file that defines them", file)
+	}
+	var names []string
+	for _, t := range own {
+		name := strings.TrimPrefix(t.Type, prefix)
+		if name == function || function == "" && len(own) == 1 {
+			task.Type = t.Type
+			return t.Schema, nil
+		}
+		names = append(names, name)
+	}
+	if function != "" {
+		return nil, Usagef("%s has no task %s; its tasks are %s", file, function, strings.Join(names, ", "))
+	}
+	if c.JSON {
+		return nil, c.PrintJSON(own)
+	}
+	table := c.table("TASK", "DESCRIPTION")
+	for i, t := range own {
+		table.Row(file+"::"+names[i], t.Doc)
+	}
+	return nil, table.Flush()
+}

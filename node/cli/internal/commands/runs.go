@@ -1,0 +1,251 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/runview"
+	"pytasks/node/cli/internal/term"
+	"pytasks/node/client"
+)
+
+// maxCauses is how many groups of failures `runs show` prints.
+const maxCauses = 5
+
+func (c *CLI) runsCommand() *cobra.Command {
+	cmd := c.runsListCommand("runs", "List, show, attach to, cancel and retry runs")
+	cmd.Long = `A run is the tasks that one program sends, such as a map in Python or "pytasks exec". Without a
+command, this lists the runs.`
+	cmd.Args = func(cmd *cobra.Command, args []string) error {
+		if len(args) == 0 {
+			return nil
+		}
+		return Usagef("unknown command `%s %s`%s", cmd.CommandPath(), args[0],
+			cmp.Or(suggestCommand(cmd, args[0]), "; to see a run, use `pytasks runs show NAME`"))
+	}
+	cmd.AddCommand(c.runsListCommand("ls", "List runs, newest first"), c.runsShowCommand(), c.runsCancelCommand(),
+		c.runsRetryCommand(), c.runsAttachCommand())
+	return cmd
+}
+
+func (c *CLI) runsListCommand(use, short string) *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{
+		Use: use, Short: short, Args: Exactly(), Example: `  pytasks runs ls --status RUNNING --watch`,
+	})
+	owner := cmd.Flags().String("owner", "", "only runs of this user")
+	status := cmd.Flags().String("status", "", "only runs with this status, such as RUNNING")
+	completeFlag(cmd, "status", wire.RunRunning, wire.RunSuccess, wire.RunFailure, wire.RunCancelled, wire.RunStopped)
+	limit := cmd.Flags().Int("limit", 50, "how many runs to show")
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		filter := map[string]string{"owner": *owner, "status": strings.ToUpper(*status), "limit": strconv.Itoa(*limit)}
+		list, raw, err := api.Runs(ctx, queryOf(filter))
+		if err != nil {
+			return err
+		}
+		if c.JSON {
+			return c.PrintJSON(raw)
+		}
+		table := c.table("NAME", "OWNER", "STATUS", "CALLS", "FAILED", "STARTED", "TIME")
+		for _, r := range list.Items {
+			table.Row(r.Name, r.Owner, r.Status, runview.Finished(r.Calls), countOrEmpty(r.Calls.Failed),
+				r.StartedAt.Local().Format(time.DateTime), timeOf(&r))
+			table.Mark(0, term.LinkTo(api.RunPage(r.Owner, r.Name)))
+			table.Mark(2, statusStyle(r.Status))
+		}
+		if list.More {
+			table.Row("There are more; raise --limit to see them.")
+		}
+		return table.Flush()
+	})
+	return c.watchable(cmd)
+}
+
+func timeOf(r *wire.Run) string {
+	if r.Left > 0 {
+		return runview.Seconds(r.Seconds) + ", " + runview.Seconds(r.Left) + " left"
+	}
+	return runview.Seconds(r.Seconds)
+}
+
+// withRun completes a command whose argument is the name of a run. It reads the run, and passes it to do. owner is
+// the value of --owner, if the command has that flag.
+func (c *CLI) withRun(
+	cmd *cobra.Command, owner *string, do func(context.Context, *client.Client, *wire.Run) error,
+) *cobra.Command {
+	cmd.Args = Exactly("NAME")
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		if !isRunName(args[0]) {
+			return Usagef("%q is not the name of a run", args[0])
+		}
+		r, err := api.Run(ctx, *owner, args[0])
+		if err != nil {
+			return err
+		}
+		return do(ctx, api, r)
+	})
+	return c.CompleteFirst(cmd, func(ctx context.Context, api *client.Client) (words []string, err error) {
+		list, _, err := api.Runs(ctx, queryOf(map[string]string{"owner": *owner}))
+		for _, r := range list.Items {
+			words = append(words, term.Printable(r.Name)+"\t"+r.Status)
+		}
+		return words, err
+	})
+}
+
+// isRunName reports whether a text can be a part of a path in the API. The cluster checks the other rules.
+func isRunName(text string) bool {
+	return text != "" && text != "." && text != ".." && !strings.Contains(text, "/")
+}
+
+func runOwnerFlag(cmd *cobra.Command) *string {
+	return cmd.Flags().String("owner", "", "the user whose run it is (default: you)")
+}
+
+func (c *CLI) runsShowCommand() *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{
+		Use: "show NAME", Short: "Show how far a run is, where its time went, and its failures",
+		Example: `  pytasks runs show search-3fa2c1d0 --watch`, SuggestFor: []string{"get"},
+	})
+	return c.watchable(c.withRun(cmd, runOwnerFlag(cmd), c.showRunDetails))
+}
+
+func (c *CLI) showRunDetails(ctx context.Context, api *client.Client, r *wire.Run) error {
+	timeline, err := api.Timeline(ctx, r.Name, queryOf(map[string]string{"owner": r.Owner, "width": "0"}))
+	if err != nil {
+		return err
+	}
+	found, err := api.Failures(ctx, queryOf(map[string]string{
+		"run": r.Name, "owner": r.Owner, "retried": "false", "since": r.StartedAt.Format(time.RFC3339Nano),
+	}))
+	if err != nil {
+		return err
+	}
+	if c.JSON {
+		all := struct {
+			*wire.Run
+			Bottleneck *wire.Bottleneck `json:"bottleneck,omitempty"`
+			Notes      []string         `json:"notes"`
+			Failures   json.RawMessage  `json:"failures"`
+		}{Run: r, Bottleneck: timeline.Bottleneck, Notes: timeline.Notes}
+		_ = json.Unmarshal(found.Raw, &all) // sets Failures; the client has decoded it before
+		return c.PrintJSON(all)
+	}
+	used := runview.Usage(&r.Usage)
+	table := c.details(r.Status, [][2]string{
+		{"name", r.Name},
+		{"owner", r.Owner},
+		{"status", r.Status},
+		{"waiting", r.Pending},
+		{"program's task", r.Program},
+		{"types", strings.Join(r.Types, ", ")},
+		{"calls", runview.Counts(r.Calls)},
+		{"subtasks", runview.Counts(r.Subtasks)},
+		{"started", r.StartedAt.Local().Format(time.DateTime)},
+		{"time", timeOf(r)},
+		{"phases", used.Phases},
+		{"CPU time", used.CPU},
+		{"peak memory", used.Memory},
+		{"GPU time", used.GPU},
+		{"bottleneck", cmp.Or(timeline.Bottleneck, &wire.Bottleneck{}).Text},
+	})
+	if !r.KeptUntil.IsZero() {
+		table.Row("kept until", r.KeptUntil.Local().Format(time.DateTime)+map[bool]string{false: ", not fetched yet"}[r.Fetched])
+	}
+	if r.DeletedEarly > 0 {
+		table.Row("deleted early", Plural(r.DeletedEarly, "task")+", to make room")
+	}
+	for _, note := range timeline.Notes {
+		table.Row("note", note)
+	}
+	for _, g := range found.Failures[:min(len(found.Failures), maxCauses)] {
+		table.Row("failure", fmt.Sprintf("%s of %s: %s", Plural(g.Count, "task"), g.Type, g.Error.String()))
+		example := "task " + g.Task
+		if t, err := api.Task(ctx, g.Task, 0); err == nil { // it may have been deleted since
+			example = failedCall(t) + ", " + example
+		}
+		table.Row("such as", example)
+	}
+	if len(found.Failures) > maxCauses || found.More {
+		table.Row("more failures",
+			"pytasks task failures --run "+cmdline.Quote(r.Name)+" --owner "+cmdline.Quote(r.Owner))
+	}
+	table.Row("page", c.pageHint(api.RunPage(r.Owner, r.Name)))
+	return table.Flush()
+}
+
+// failedCall returns the call or the shell command that has made a task fail.
+func failedCall(t *client.Task) string {
+	if p, ok := runview.PreviewOf(t); ok {
+		return cmp.Or(p.Failed, p.Args)
+	}
+	var job struct{ Command string }
+	if strings.HasPrefix(t.Type, "exec.call.") && json.Unmarshal(t.Args, &job) == nil {
+		return Truncate(job.Command)
+	}
+	return Truncate(string(withoutMessage(t.Args)))
+}
+
+// confirmRun asks whether to change a run, unless yes is set.
+func (c *CLI) confirmRun(r *wire.Run, question string, yes bool) error {
+	if yes {
+		return nil
+	}
+	_, err := c.Ask(term.Printable(fmt.Sprintf("%s is %s: %s. %s", r.Name, r.Status,
+		cmp.Or(runview.Counts(r.Calls), "no calls"), question)))
+	return err
+}
+
+func (c *CLI) runsCancelCommand() *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{
+		Use: "cancel NAME", Short: "Cancel a run, and stop its program",
+		Long: `Cancel the unfinished tasks of a run, after asking for confirmation. Tasks that its program sends later
+are cancelled, too, and the program stops with an error.`,
+		Example: `  pytasks runs cancel search-3fa2c1d0 --yes`,
+	})
+	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	return c.withRun(cmd, runOwnerFlag(cmd), func(ctx context.Context, api *client.Client, r *wire.Run) error {
+		if err := c.confirmRun(r, "Cancel?", *yes); err != nil {
+			return err
+		}
+		answer, err := api.CancelRun(ctx, r.Owner, r.Name)
+		if err != nil {
+			return err
+		}
+		return c.PrintEither(answer, "cancelled %s, with %s\n", term.Printable(r.Name), Plural(answer.Cancelled, "task"))
+	})
+}
+
+func (c *CLI) runsRetryCommand() *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{
+		Use: "retry NAME", Short: "Run the failed and cancelled tasks of a run again",
+		Long: `Queue the failed and cancelled tasks of one of your runs again, after asking for confirmation. To run
+the calls that its program has never sent, start the program again.`,
+		Example: `  pytasks runs retry search-3fa2c1d0 --yes`,
+	})
+	yes := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	return c.withRun(cmd, new(string), func(ctx context.Context, api *client.Client, r *wire.Run) error {
+		if err := c.confirmRun(r, "Retry?", *yes); err != nil {
+			return err
+		}
+		answer, err := api.RetryRun(ctx, r.Name)
+		if err != nil {
+			return err
+		}
+		c.PrintWarnings(answer.Warnings)
+		failures := []error{c.PrintEither(answer, "queued %s again\n", Plural(answer.Retried, "task"))}
+		for _, t := range answer.Skipped {
+			failures = append(failures, fmt.Errorf("task %s: %s", t.ID, t.Message))
+		}
+		return errors.Join(failures...)
+	})
+}

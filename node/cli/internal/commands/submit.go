@@ -1,0 +1,128 @@
+package commands
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/cli/internal/execrun"
+	"pytasks/node/cli/internal/localenv"
+	"pytasks/node/client"
+)
+
+// notForSubmit are more task options that make no sense for a program. It never runs again after its own failure.
+var notForSubmit = []int{wire.OptionCache, wire.OptionMaxAttempts, wire.OptionRetryOn, wire.OptionOnAbort}
+
+func (c *CLI) submitCommand() *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{
+		Use:   "submit [flags] PROGRAM [ARGUMENT]...",
+		Short: "Run a whole program on the cluster, also while you are away",
+		Long: `Run a program on the cluster, with your Python environment and your working directory. Flags come before
+the program. A single argument is a line for bash.
+
+It shows the output, brings back the files, and exits with the program's status, or with 255 if pytasks
+fails. After Ctrl-C, the program goes on, and "pytasks runs attach" does the same from any machine.
+
+Pools and tasks in the program use the same cluster. If its node dies, the program restarts on another,
+and gets the results of its finished calls. So it does if you submit it again with the same --run.`,
+		Example: `  pytasks submit --run study python study.py
+  pytasks submit --detach --gpu 1 --memory 16GB python train.py --epochs 50
+  pytasks submit 'make data && python fit.py > fit.txt'`,
+	})
+	o := execOptions{once: true, retries: 1, run: execrun.Config{MaxArgs: 1, Environment: localenv.Local}}
+	flags := cmd.Flags()
+	flags.SetInterspersed(false)
+	_ = flags.MarkHidden("json") // it exists
+	flags.StringVar(&o.name, "run", "", "name the run; if you submit to it again, it keeps the results of equal calls")
+	detach := flags.BoolP("detach", "d", false, "print the name of the run and return, as soon as the cluster has everything")
+	noRestart := flags.Bool("no-restart", false, "let the program fail if its node is lost or shut down")
+	flags.StringVar(&o.run.Folder.Path, "folder", "",
+		"send this folder (default: folder under [tool.pytasks] in pyproject.toml, or the working directory)")
+	flags.Var(localenv.Flag{To: &o.run.Environment}, "environment", "with nodes, your Python environment stays here")
+	o.addCommonFlags(flags, slices.Concat(notForExec, notForSubmit))
+	cmd.SetFlagErrorFunc(func(_ *cobra.Command, err error) error { return &ExitError{execrun.StatusError, &UsageError{err}} })
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		if err := c.configureSubmit(cmd, &o, args); err != nil {
+			return &ExitError{execrun.StatusError, err}
+		}
+		if *noRestart {
+			o.run.Task.Retry = &wire.Retry{MaxAttempts: 1, On: []string{}}
+		}
+		return c.runExec(cmd.Context(), o.run, func(ctx context.Context, cfg execrun.Config) (int, error) {
+			return execrun.Submit(ctx, cfg, *detach)
+		})
+	}
+	return cmd
+}
+
+// configureSubmit completes o.run, as for `exec --once`.
+func (c *CLI) configureSubmit(cmd *cobra.Command, o *execOptions, args []string) error {
+	first, _, isAssignment := strings.Cut(cmp.Or(args...), "=")
+	switch o.quote, o.isProgram = len(args) > 1, true; {
+	case c.JSON:
+		return Usagef("submit prints the output of the program; for JSON, use `pytasks runs show NAME --json`")
+	case strings.TrimSpace(first) == "":
+		return Usagef("submit needs a program, as in `pytasks submit python study.py`")
+	case o.quote && isAssignment && variableName.MatchString(first):
+		return Usagef("to set a variable, write --env before %s", args[0])
+	case cmd.Flags().Changed("folder") && o.run.Folder.Path == "":
+		return Usagef("--folder needs a path; to send only the files that a command names, use `pytasks exec`")
+	}
+	if c.Getenv(execrun.ReuseVariable) != "" {
+		o.env = slices.Insert(o.env, 0, execrun.ReuseVariable)
+	}
+	err := c.configureExec(cmd, o, args)
+	forCalls := "_PYTASKS_VARIABLES="
+	for _, text := range o.run.Env {
+		if name, _, _ := strings.Cut(text, "="); !strings.HasPrefix(name, "PYTASKS_") {
+			forCalls += name + " "
+		}
+	}
+	o.run.Env = slices.Insert(o.run.Env, 0, forCalls, "PYTHONUNBUFFERED=1") // lines appear when they are printed
+	if o.run.Folder.Path == "" {
+		o.run.Folder.Path, o.run.Folder.File = ".", ""
+	}
+	return err
+}
+
+func (c *CLI) runsAttachCommand() *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{
+		Use: "attach NAME", Short: "Get the output and the files of a submitted program",
+		Long: `Print what the program of "pytasks submit" has printed so far, and follow it. When it has ended, bring back
+the files that it has written, and exit with its status, or with 255 if pytasks fails. Ctrl-C leaves the
+program running. You can attach from any machine, and as often as you like, but only to your own runs.`,
+		Example: `  pytasks runs attach study`,
+	})
+	cfg := execrun.Config{WriteClient: WriteClient, Getenv: c.Getenv}
+	cmd.Flags().StringVar(&cfg.Folder.Path, "folder", "",
+		"put the files into this folder (default: the one that was submitted if you are in it, or the working directory)")
+	attach := c.withRun(cmd, new(string), func(ctx context.Context, api *client.Client, r *wire.Run) (err error) {
+		if r.Program == "" {
+			return fmt.Errorf("the run %s was not made by `pytasks submit`; to get its results, start its program again", r.Name)
+		}
+		if cfg.Dir, err = workingDir(); err != nil {
+			return fmt.Errorf("find the working directory: %w", err)
+		}
+		cfg.API = api
+		return c.runExec(ctx, cfg, func(ctx context.Context, cfg execrun.Config) (int, error) {
+			return execrun.Attach(ctx, cfg, r)
+		})
+	}).RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		err := attach(cmd, args)
+		if refused, ok := errors.AsType[*client.APIError](err); ok && refused.Code == wire.CodeNotFound {
+			refused.Message += " Only its owner can attach to a run."
+		}
+		if _, hasStatus := errors.AsType[*ExitError](err); err != nil && !hasStatus {
+			return &ExitError{execrun.StatusError, err}
+		}
+		return err
+	}
+	return cmd
+}

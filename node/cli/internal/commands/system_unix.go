@@ -1,0 +1,46 @@
+//go:build unix
+
+package commands
+
+import (
+	"cmp"
+	"errors"
+	"io/fs"
+	"os"
+	"os/exec"
+	"os/signal"
+	"runtime"
+	"syscall"
+)
+
+// terminalDevice can be opened only if the process has a terminal.
+const terminalDevice = "/dev/tty"
+
+func umask() fs.FileMode {
+	mask := syscall.Umask(0o022) // the only way to read it
+	syscall.Umask(mask)
+	return fs.FileMode(mask)
+}
+
+func notifyResize(resized chan<- os.Signal) { signal.Notify(resized, syscall.SIGWINCH) }
+
+// syncDir makes a new name in a folder survive a crash.
+func syncDir(path string) error {
+	dir, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// openInBrowser opens a file or a URL with a program. An empty one means the system's default.
+func openInBrowser(program, target string) error {
+	if program == "" && runtime.GOOS == "darwin" {
+		program = "open"
+	}
+	cmd := exec.Command(cmp.Or(program, "xdg-open"), target)
+	if err := cmd.Start(); err != nil {
+		return err
+	}
+	return cmd.Process.Release()
+}

@@ -1,0 +1,173 @@
+package commands
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"pytasks/httpapi/wire"
+	"pytasks/node/client"
+)
+
+func (c *CLI) userCommand() *cobra.Command {
+	return Group("user", "Manage users and their permissions",
+		c.userInviteCommand(), c.userAddCommand(), c.userListCommand(), c.userPasswdCommand(),
+		c.userAllowCommand(), c.userRemoveCommand())
+}
+
+func (c *CLI) userAddCommand() *cobra.Command {
+	var scopes, allowed []string
+	var file string
+	var restore bool
+	cmd := c.ClientFlags(&cobra.Command{
+		Use:   "add NAME",
+		Short: "Add a user and print the password",
+		Long: `Add a user with a random password, and print the password. With --password-file, use that password instead.
+
+The scopes decide what the user may do: ` + strings.Join(wire.Scopes(), ", ") + `.
+
+With --allow, the user may run the given tasks without any scope. Write a task type, "PACK.*" for all tasks of a
+pack, or "*" for all tasks. Protected tasks can only be run by users who have them in --allow.
+
+The name of a removed user stays reserved, because their tasks remain. If you removed somebody by mistake, --restore
+adds them again, with their old tasks. They get a new password, and only the permissions that you pass with --scopes and
+--allow.`,
+		Example: `  pytasks user add ci --scopes tasks:write,packs:write
+  pytasks user add bob --allow 'physics.*'
+  pytasks user add bob --restore --scopes tasks:write`,
+		Args: Exactly("NAME"),
+	})
+	cmd.Flags().StringSliceVar(&scopes, "scopes", nil, "scopes of the user, separated by commas")
+	cmd.Flags().StringSliceVar(&allowed, "allow", nil, "tasks that the user may run, separated by commas")
+	cmd.Flags().BoolVar(&restore, "restore", false, "add a removed user again, with the tasks that they had")
+	passwordFlag(cmd, &file)
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		password := rand.Text()
+		if file != "" {
+			var err error
+			if password, err = c.password(file); err != nil {
+				return err
+			}
+		}
+		err := api.PutUser(ctx, client.UserChange{
+			Name: args[0], Password: password, Scopes: notNil(scopes), AllowedTasks: notNil(allowed), Create: true,
+			Restore: restore,
+		})
+		if err != nil || file != "" {
+			return err
+		}
+		_, err = fmt.Fprintln(c.Out, password)
+		return err
+	})
+	return cmd
+}
+
+// notNil returns a list for a client.UserChange. It turns nil into an empty list, which
+// removes all items.
+func notNil(items []string) *[]string {
+	all := append([]string{}, items...)
+	return &all
+}
+
+func (c *CLI) userListCommand() *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List the users", Args: Exactly()})
+	cmd.RunE = listRun(c, (*client.Client).Users, []string{"NAME", "SCOPES", "PROTECTED TASKS", "CREATED"},
+		func(u client.User) []string {
+			return []string{
+				u.Name, strings.Join(u.Scopes, ","), strings.Join(u.AllowedTasks, ","), localTime(u.CreatedAt),
+			}
+		})
+	return cmd
+}
+
+func (c *CLI) userPasswdCommand() *cobra.Command {
+	var file string
+	cmd := c.ClientFlags(&cobra.Command{
+		Use:   "passwd NAME",
+		Short: "Change the password of a user",
+		Long:  `Change the password of a user. The user's tokens become invalid.`,
+		Example: `  pytasks user passwd bob
+  pytasks user passwd bob --password-file new-password`,
+		Args: Exactly("NAME"),
+	})
+	passwordFlag(cmd, &file)
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		password, err := c.password(file)
+		if err != nil {
+			return err
+		}
+		return api.PutUser(ctx, client.UserChange{Name: args[0], Password: password})
+	})
+	return c.CompleteFirst(cmd, completeUsers)
+}
+
+func (c *CLI) userAllowCommand() *cobra.Command {
+	var scopes, deny []string
+	cmd := c.ClientFlags(&cobra.Command{
+		Use:   "allow NAME [TASK...]",
+		Short: "Change the scopes of a user, and the tasks that they may run",
+		Example: `  pytasks user allow bob physics.main.simulate 'tools.*'
+  pytasks user allow bob --deny 'tools.*'
+  pytasks user allow bob --scopes tasks:read`,
+		Args: cobra.MinimumNArgs(1),
+	})
+	cmd.Flags().StringSliceVar(&scopes, "scopes", nil, "replace the scopes of the user")
+	cmd.Flags().StringSliceVar(&deny, "deny", nil, "tasks that the user may no longer run")
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		u, err := api.User(ctx, args[0])
+		if err != nil {
+			return err
+		}
+		change := client.UserChange{Name: u.Name, Scopes: notNil(u.Scopes), AllowedTasks: notNil(nil)}
+		if cmd.Flags().Changed("scopes") {
+			change.Scopes = notNil(scopes)
+		}
+		for _, task := range append(u.AllowedTasks, args[1:]...) {
+			if !slices.Contains(deny, task) && !slices.Contains(*change.AllowedTasks, task) {
+				*change.AllowedTasks = append(*change.AllowedTasks, task)
+			}
+		}
+		return api.PutUser(ctx, change)
+	})
+	return c.CompleteFirst(cmd, completeUsers)
+}
+
+func (c *CLI) userRemoveCommand() *cobra.Command {
+	cmd := c.ClientFlags(&cobra.Command{
+		Use:   "rm NAME",
+		Short: "Remove a user",
+		Long: `Remove a user. The user's tokens become invalid. Their tasks remain, so nobody else can get the name.
+To add the same user again, use "pytasks user add NAME --restore".`,
+		Example: `  pytasks user rm bob`,
+		Args:    Exactly("NAME"),
+	})
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, args []string) error {
+		return api.RemoveUser(ctx, args[0])
+	})
+	return c.CompleteFirst(cmd, completeUsers)
+}
+
+func (c *CLI) auditCommand() *cobra.Command {
+	var f client.AuditFilter
+	cmd := c.ClientFlags(&cobra.Command{
+		Use:   "audit",
+		Short: "Print the audit log",
+		Long: `Print the audit log, which records who did what, oldest entries first. Each line is a
+JSON object.`,
+		Example: `  pytasks audit --changes --since 10m
+  pytasks audit --after 123456 --limit 1000`,
+		Args: Exactly(),
+	})
+	cmd.Flags().BoolVar(&f.Changes, "changes", false, "leave out everything about tasks and workflows, and uploaded files")
+	momentVar(cmd.Flags(), &f.Since, "since", "only entries since then: a time, or how long ago it was (10m)")
+	cmd.Flags().Uint64Var(&f.After, "after", 0, "only entries after this log index")
+	cmd.Flags().IntVar(&f.Limit, "limit", 0, "stop after this many lines (default: all)")
+	cmd.RunE = c.withClient(func(ctx context.Context, api *client.Client, _ []string) error {
+		return api.Audit(ctx, f, c.Out)
+	})
+	return cmd
+}
