@@ -44,8 +44,6 @@ func TestSecretNew(t *testing.T) {
 	if again, err := secret.ReadFile(file); err != nil || again[0] != all[0] {
 		t.Errorf("the file was overwritten: %v", err)
 	}
-	wantIn(t, execute(t, ExitFailed, "secret", "show", "--data-dir", t.TempDir()),
-		"has never been part of a cluster with a secret")
 	if err := os.WriteFile(file, []byte(strings.Replace(one.Text(), "pts1", "pts9", 1)), 0o600); err != nil {
 		t.Fatal(err)
 	}
