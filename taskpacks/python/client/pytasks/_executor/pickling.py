@@ -9,6 +9,7 @@ import functools
 import importlib
 import io
 import itertools
+import os
 import pickle
 import re
 import sys
@@ -50,6 +51,10 @@ LOCAL_MODULES = frozenset(
     "multiprocessing." + name
     for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
 )
+ON_WINDOWS = os.name == "nt"
+FOREIGN, FOREIGN_PATH = (("posix",), "PosixPath") if ON_WINDOWS else (("nt", "ntpath"), "WindowsPath")
+if ON_WINDOWS:
+    from .._values import paths
 
 without_source: set[str] = set()  # modules of this program whose functions can travel only as compiled code
 
@@ -139,6 +144,8 @@ class Recorder:
         cls = type(obj)
         if cls in self.ordinary:
             return NotImplemented
+        if ON_WINDOWS and (reduced := paths.reduce(obj)):
+            return reduced
         if runtime.folders and cls.__name__ in WITH_PATHS and (reduced := with_plain_paths(obj)):
             return reduced
         if is_array(obj):
@@ -357,6 +364,11 @@ class Unpickler(pickle.Unpickler):
             return find_stored(self.files, self.inputs, name)
         if (module, name) == reductions.RESTORE:
             return functools.partial(restore_storage, self.here == "on the cluster")
+        if module in FOREIGN or name == FOREIGN_PATH and module.startswith("pathlib"):
+            from .._values.paths import find_foreign
+
+            if found := find_foreign(module, name):
+                return found
         found = import_module(module, self.here)
         try:
             for part in name.split("."):

@@ -15,6 +15,7 @@ import re
 from typing import Any
 
 from .._base import runtime
+from .._base.conventions import is_inside
 from .._base.notices import tell
 from .._source.sources import UNSET
 from .origins import Origins
@@ -73,7 +74,7 @@ def is_in_callers_home(variable: Variable, origins: Origins) -> bool:
 
 
 def is_sent_along(path: str) -> bool:
-    return (path + "/").startswith(tuple(folder + "/" for folder in list(runtime.folders)))
+    return any(is_inside(path, folder) for folder in list(runtime.folders))
 
 
 def has_metaclass(variable: Variable) -> bool:

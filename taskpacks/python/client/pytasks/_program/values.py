@@ -16,6 +16,7 @@ import sys
 import types
 from typing import Any, Container, Iterable, Iterator, NamedTuple
 
+from .._base.conventions import portable
 from .._base.secret_names import looks_secret
 from .._source.sources import UNSET, is_own
 from .._values.reductions import pickler_class
@@ -78,8 +79,8 @@ def literal(value: Any) -> str | None:
             return "[%s]" % text if kind is list else "(%s%s)" % (text, "," * (len(value) == 1))
         if kind is range:
             return '__import__("builtins").%r' % (value,)
-        if kind is pathlib.PosixPath:
-            return '__import__("pathlib").Path(%r)' % str(value)
+        if kind in (pathlib.PosixPath, pathlib.WindowsPath):
+            return '__import__("pathlib").Path(%r)' % portable(value)
         raise ValueError
 
     try:

@@ -17,6 +17,7 @@ import types
 from typing import Any, Mapping
 
 from .._base import runtime
+from .._base.conventions import is_inside
 from .._base.notices import tell
 from .._engine.future import Future
 from .._program.reach import attributes_of, closure_of, read_code, sources_of
@@ -100,7 +101,7 @@ class Reader:
     def without_place(self, text: str) -> str:
         if os.path.isabs(text):
             for root in list(runtime.folders):
-                if (text + "/").startswith(root + "/"):
+                if is_inside(text, root):
                     return "\0folder" + text[len(root):]
             self.summary.paths.add(text)
         return text

@@ -142,6 +142,10 @@ SIMPLIFIERS = {
     "pytasks.Future": (lambda value: value._reference(), None),
     "uuid.UUID": (str, "str"),
 }
+if os.name == "nt":
+    from .._base.conventions import portable
+
+    SIMPLIFIERS["pathlib.Path"] = portable, "str"
 
 ADVICE = {
     "BytesIO": "use its getvalue()",
@@ -372,9 +376,9 @@ def decode_typed(data):
     if kind == "bytes":
         return inner.encode("latin-1", "replace")
     if kind == "path":
-        import pathlib
+        from .paths import arrived
 
-        return pathlib.Path(inner)
+        return arrived("PosixPath", inner)
     return float(inner) if kind == "float" else data
 
 

@@ -124,13 +124,22 @@ def read_uuid(reader: Reader, made: Tag) -> Any:
 
 
 def write_path(writer: Writer, value: Any) -> Tag:
+    if type(value).__name__ == "WindowsPath":
+        from ..._base.conventions import portable
+
+        return tag("path", writer.write(portable(value)), type="PosixPath")
     return tag("path", writer.write(str(value)), type=type(value).__name__)
 
 
 def read_path(reader: Reader, made: Tag) -> Any:
     import pathlib
 
-    return one_of(pathlib, PATHS, made["type"])(expect(reader.read(made["value"]), str))
+    cls, text = one_of(pathlib, PATHS, made["type"]), expect(reader.read(made["value"]), str)
+    if issubclass(cls, pathlib.Path) and not isinstance(pathlib.Path(), cls):
+        from ..paths import arrived
+
+        return arrived(made["type"], text)
+    return cls(text)
 
 
 def read_address(reader: Reader, made: Tag) -> Any:
