@@ -32,8 +32,15 @@ class FolderCopy:
         self.inward = moved_paths.inward(self.path, self.root) if self.is_moved else None
         prefixes = {self.top + "/": "/"} if self.top else {}  # also for the folders around it
         prefixes.update(self.link_from_home(settings.get("from_home", "..")))
-        self.outward = moved_paths.outward(prefixes) if prefixes else None
         runtime.folders.update([self.path, *prefixes])
+        if "on_windows" in settings:  # with slashes, which need no escape in JSON
+            from pytasks._base.conventions import to_windows
+
+            drive = self.path[:self.path.index("/", 1) + 1] if "/" in self.path[1:] else self.path
+            prefixes = {self.top + drive: to_windows(drive), self.path: to_windows(self.path), **{
+                old: to_windows(new) for old, new in prefixes.items()
+            }}
+        self.outward = moved_paths.outward(prefixes) if prefixes else None
         self.directory = ""  # in which the last call was to start
         self.caches: Dict[str, Any] = settings.get("caches", {})  # see cache_names in the client
         self.places: Dict[str, str] = {}  # where the caller has the pack's modules, by their paths in the pack

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import os
 import pickle
 import re
 from typing import Any, Callable, Dict
@@ -14,15 +13,15 @@ TEXTS = "SHORT_BINUNICODE", "BINUNICODE", "BINUNICODE8"  # the opcodes of string
 class Translation:
     """Replaces one prefix of paths with another, wherever it begins a path inside a string."""
 
-    def __init__(self, needle: str, change: Callable[[str], str]) -> None:
-        """Only a string with the needle can change."""
-        self.needle, self.change = needle, change
-        self.encoded = re.compile(re.escape(needle.encode(errors="surrogatepass")))
+    def __init__(self, needles: str, change: Callable[[str], str]) -> None:
+        """needles is a regular expression. Only a string in which it occurs can change."""
+        self.search, self.change = re.compile(needles).search, change
+        self.encoded = re.compile(needles.encode(errors="surrogatepass"))
 
     def of_value(self, value: Any) -> Any:
         """Takes strings, and tuples, lists and dicts of them. Other values stay as they are."""
         if type(value) is str:
-            return self.change(value) if self.needle in value else value
+            return self.change(value) if self.search(value) else value
         if type(value) in (tuple, list):
             return type(value)(map(self.of_value, value))
         return {self.of_value(key): self.of_value(one) for key, one in value.items()} if type(value) is dict else value
@@ -38,7 +37,7 @@ class Translation:
 
         source, parts = io.BytesIO(data), []
         for opcode, text, start in pickletools.genops(source):
-            if opcode.name in TEXTS and self.needle in str(text):
+            if opcode.name in TEXTS and self.search(str(text)):
                 changed = self.change(str(text)).encode(errors="surrogatepass")
                 parts.append(pickle.BINUNICODE8 + len(changed).to_bytes(8, "little") + changed)
             elif opcode.name != "FRAME":  # its length would be wrong, and it is optional
@@ -49,10 +48,10 @@ class Translation:
 def inward(path: str, root: str) -> Translation:
     """Returns the translation for arguments. A URL has two slashes before its path."""
     pattern = re.compile(r"(?:(?<![\w./~-])|(?<=://)|(?<=:///))%s(?![\w.-])" % re.escape(path))
-    return Translation(path, lambda text: pattern.sub(lambda _: root, text))
+    return Translation(re.escape(path), lambda text: pattern.sub(lambda _: root, text))
 
 
 def outward(prefixes: Dict[str, str]) -> Translation:
     """Returns the translation for results. prefixes has what the caller has in the place of each."""
     pattern = re.compile("|".join(map(re.escape, prefixes)))
-    return Translation(os.path.commonprefix(list(prefixes)), lambda text: pattern.sub(lambda at: prefixes[at[0]], text))
+    return Translation(pattern.pattern, lambda text: pattern.sub(lambda at: prefixes[at[0]], text))

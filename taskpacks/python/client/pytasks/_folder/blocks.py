@@ -11,6 +11,7 @@ import os
 import threading
 from typing import Any, Callable, Deque, Generic, Iterator, Optional, Sequence, Tuple, TypeVar
 
+from . import locks
 from .format import MAX_BLOCK, Block
 
 T = TypeVar("T")
@@ -45,7 +46,7 @@ class Soon(Generic[T]):
 
 
 def read_block(fd: int, offset: int, size: int) -> Tuple[Block, bytes]:
-    data = os.pread(fd, size, offset)
+    data = locks.read_at(fd, size, offset)
     return Block(hashlib.sha256(data).digest(), offset, len(data)), data
 
 
@@ -78,7 +79,7 @@ def cut(fd: int, size: int, old: Sequence[Block], marks: Sequence[bytes]) -> Ite
 
 def find_next(fd: int, offset: int, near: Sequence[Tuple[int, Block, bytes]]) -> Optional[Tuple[int, int]]:
     """Returns the distance to the next old block and its number, or None if that is farther than one block."""
-    window = os.pread(fd, MAX_BLOCK + MARK, offset)
+    window = locks.read_at(fd, MAX_BLOCK + MARK, offset)
     found = sorted((window.find(mark, 1), number, block) for number, block, mark in near)
     for distance, number, block in found:
         if 0 < distance <= MAX_BLOCK and read_block(fd, offset + distance, block.size)[0].hash == block.hash:

@@ -8,13 +8,15 @@ import shlex
 import signal
 from typing import Any, Dict, Optional
 
+from .._base import conventions
+from .._base.conventions import is_inside, native, relative
 from .._base.notices import tell
 from .._transport.command_line import Proxy, serve
 from .folder import Folder, folder_at
 from .index import Index
 from .option import check
-from .reader import is_inside
 from .rules import ENVIRONMENT
+from .scan import lstat
 
 
 def main(path: str, base: str, where: str) -> None:
@@ -25,14 +27,17 @@ def main(path: str, base: str, where: str) -> None:
 
 
 def root(folder: Optional[Folder], nodes: Proxy) -> Dict[str, str]:
-    return {"root": base64.b64encode(os.fsencode(folder.root if folder else "")).decode()}
+    encoded = base64.b64encode(os.fsencode(folder.root if folder else "")).decode()
+    return {"root": encoded, "conventions": conventions.own()}
 
 
 def snapshot(
     folder: Folder, nodes: Proxy, outputs: Any, run: str, command: str, start: int, has_environment: bool = False
 ) -> Dict[str, str]:
-    """outputs has the device and the inode of each file to which the command line prints."""
-    folder.scanner.streams.update((device, inode) for device, inode in outputs or ())
+    """outputs has the path, or the device and the inode, of each file to which the command line prints."""
+    for output in outputs or ():
+        info = lstat(output) if isinstance(output, str) else None
+        folder.scanner.streams.add((info.st_dev, info.st_ino or -1) if info else (output[0], output[1]))
     if has_environment:  # "not sending .venv" would mislead
         folder.quiet.add(ENVIRONMENT)
     # The commands of one start do not depend on each other's files. Those of another command line are input, even if
@@ -55,7 +60,8 @@ def receive(folder: Folder, nodes: Proxy, task: Dict[str, Any], fetched: Dict[st
 
 def receive_program(folder: Optional[Folder], nodes: Proxy, task: Dict[str, Any], when: str) -> Dict[str, str]:
     written = nodes.request("GET", "/task/%s/files/pytasks-files.json" % task["id"])
-    folder = folder or folder_at(folder_for(written["root"], written["dir"]))
+    written["root"] = native(written["root"])
+    folder = folder or folder_at(folder_for(written["root"], native(written["dir"])))
     name = "%s (%s)" % (task["run"], task["id"])  # the second time makes no further copies of files with two versions
     folder.begin_run(name, 2)
     journal = folder.receiver.journals[task["run"]] = folder.receiver.journals[name]
@@ -73,8 +79,8 @@ def receive_program(folder: Optional[Folder], nodes: Proxy, task: Dict[str, Any]
 
 def folder_for(root: str, directory: str) -> str:
     """Returns where the files of a program belong on this machine. It was submitted in a directory, with a root."""
-    here, inside = os.getcwd(), "/" + os.path.relpath(directory, root)
-    is_home = is_inside(os.path.realpath(os.path.expanduser("~")), here) or here == "/"
+    here, inside = os.getcwd(), os.sep + relative(directory, root).replace("/", os.sep)
+    is_home = is_inside(os.path.realpath(os.path.expanduser("~")), here) or here == os.path.dirname(here)
     was_sent_from_here = os.path.isdir(root) and os.path.exists(Index(root).file)
     if was_sent_from_here and (is_home or here == directory or is_inside(here, root)):
         return check(root) or ""
@@ -84,4 +90,4 @@ def folder_for(root: str, directory: str) -> str:
 
 
 def explain(folder: Folder, nodes: Proxy, path: str) -> Dict[str, str]:
-    return {"why": folder.why_missing(os.path.realpath(path))}
+    return {"why": folder.why_missing(os.path.realpath(native(path)))}

@@ -14,6 +14,7 @@ import weakref
 from typing import Any, Counter, Dict, List, Mapping, Optional, Tuple
 
 from .._base import runtime, submitted
+from .._base.conventions import is_inside, relative
 from .._base.interruptible import holding
 from .._base.notices import tell
 from .._display.screens import upload_of
@@ -22,8 +23,8 @@ from . import locks, rules
 from .format import OWN_PREFIX, Entry
 from .index import UNSURE, Index
 from .journal import Journal
-from .link import Link, Version
-from .reader import IsPrivateKey, Reader, is_inside
+from .link import Link, Version, working_directory
+from .reader import IsPrivateKey, Reader
 from .receiver import Receiver
 from .reuse import Moment, Reuse
 from .scan import Found, Scanner, lstat, split
@@ -62,7 +63,7 @@ class Folder:
             link = self.links.get(nodes) or self.links.setdefault(nodes, Link(self, nodes))
             if not link.is_in_place:
                 self.refresh(nodes, link)
-            version = link.latest(os.getcwd(), durable or link.is_in_place)
+            version = link.latest(working_directory(), durable or link.is_in_place)
             if link.generation != self.generation:  # now, because the program may change its files again
                 link.commit(nodes, version)
                 link.generation = self.generation
@@ -129,7 +130,7 @@ class Folder:
 
     def read_appended(self, nodes: Any, link: Link) -> None:
         """Brings the files to which calls have appended up to date in the index."""
-        infos = {path: lstat(self.root + "/" + path) for path in self.index.unread}
+        infos = {path: lstat(self.index.full(path)) for path in self.index.unread}
         if infos:
             gone = [path for path, info in infos.items() if info is None]
             found = [Found(path, info, True) for path, info in infos.items() if info is not None]
@@ -151,7 +152,7 @@ class Folder:
         progress = upload_of((), sum(new.values())) if sends else contextlib.nullcontext()
         with progress, contextlib.closing(reader.in_turn(found)) as in_turn:
             for path, info, is_wanted in in_turn:
-                is_sure = path not in self.scanner.watch.mapped or will_show_writes(self.root + "/" + path)
+                is_sure = path not in self.scanner.watch.mapped or will_show_writes(self.index.full(path))
                 try:
                     entry, signature = reader.read(path, info, is_wanted)
                     entries.append((entry, signature if is_sure else UNSURE))
@@ -188,7 +189,7 @@ class Folder:
     def tell_what_stays(self) -> None:
         stayed = self.scanner.stayed
         for path in [path for path in stayed if split(path)[1].startswith(OWN_PREFIX)]:
-            remove_litter(self.root + "/" + path)
+            remove_litter(self.index.full(path))
         paths = sorted((path for path in stayed if stayed[path] not in self.quiet), key=lambda path: (
             stayed[path] not in (rules.SECRET, rules.UNREADABLE), path.count("/"), path,
         ))
@@ -206,10 +207,10 @@ class Folder:
             return "it is outside of the folder %s, so put it in there%s, or pass a folder that contains both" % (
                 self.root, ' (the module tempfile takes dir=".")' * is_temporary,
             )
-        part, reason = self.scanner.why_stays(os.path.relpath(path, self.root), os.path.isdir(path))
+        part, reason = self.scanner.why_stays(relative(path, self.root), os.path.isdir(path))
         if reason in (rules.GOES, rules.LITTER, rules.OUTPUT):  # it may be newer than the call
             return ""
-        if not is_inside(os.path.realpath(self.root + "/" + part), self.root):
+        if not is_inside(os.path.realpath(self.index.full(part)), self.root):
             return "%s is a link out of the folder %s, so pass a folder that contains both" % (part, self.root)
         if reason in (rules.SPECIAL, rules.UNREADABLE):
             return "it stays here, because " + reason

@@ -15,7 +15,7 @@ PAGES = 256
 FILE, FOLDER, LINK = b"f", b"d", b"l"
 NOTHING = b"-" + hashlib.sha256().digest()[:16]  # the identity of a path that does not exist
 OWN_PREFIX = ".pytasks-"  # of the temporary files that this package puts into a folder
-ENCODING = sys.getfilesystemencoding(), sys.getfilesystemencodeerrors()  # os.fsencode is three times as slow
+ENCODING = sys.getfilesystemencoding(), "surrogateescape"  # os.fsencode is three times as slow
 
 ENTRY = struct.Struct(">HcHqq16sI")  # the length of the path, the fields of Entry, and the length of the content
 BLOCK = struct.Struct(">32sI")  # the hash and the size

@@ -12,6 +12,7 @@ import time
 import zlib
 from typing import Dict, Iterator, List, Optional, Sequence, Set, Tuple
 
+from .._base import file_names
 from .._environment.parts import cache_folder
 from . import locks
 from .blocks import MARK
@@ -19,7 +20,7 @@ from .format import MAX_BLOCK, PAGES, Entry, page_of
 
 FORMAT = 1
 KEPT = 60 * 24 * 3600  # how long the cache keeps what it knows about a folder that nobody uses, in seconds
-SAVED = "page_hashes", "signatures", "marks", "ignores", "outputs", "terms", "size"
+SAVED = "page_hashes", "signatures", "marks", "ignores", "outputs", "terms", "size", "names"
 STATE = operator.attrgetter("st_ino", "st_mode", "st_size", "st_mtime_ns", "st_ctime_ns")
 UNSURE = 0  # the signature of a file that must be read again
 
@@ -63,6 +64,7 @@ class Index:
         self.marks: Dict[str, List[bytes]] = {}  # for blocks.cut, of each large file
         self.ignores: Dict[str, str] = {}  # the rules that it has followed, by prefix
         self.outputs: Dict[str, int] = {}  # the signatures of files that stay, as calls have left them
+        self.names: Dict[str, Dict[str, str]] = {}  # by prefix: the disk's names, where those of the nodes differ
         self.terms = self.size = 0  # the sums for all entries
         self.unread: Set[str] = set()  # the files to which calls have appended; only their signatures are current
         self.is_saved, self.save_at = True, 0.0
@@ -71,6 +73,24 @@ class Index:
             if check == checksum(content):  # a damaged index would send wrong files
                 pages, *values = marshal.loads(content)
                 vars(self).update(zip(SAVED, values), pages=Pages(pages))
+
+    def full(self, path: str) -> str:
+        """Returns where the disk has a path. Whatever its names are, that is inside of the folder."""
+        if not self.names and not file_names.ILLEGAL:
+            return self.root + "/" + path
+        full, prefix = self.root, ""
+        for name in path.split("/"):
+            full += "/" + (self.names.get(prefix, {}).get(name) or file_names.legal(name))
+            prefix += name + "/"
+        return full
+
+    def names_for(self, prefix: str, entries: List[str]) -> List[str]:
+        """Returns the names that the nodes have for the entries of a folder. It forgets those that no longer apply."""
+        known, present = self.names.pop(prefix, {}), set(entries)
+        kept = {here: name for name, here in known.items() if here in present and name not in present}
+        self.names.update({prefix: {name: here for here, name in kept.items()}} if kept else {})
+        self.is_saved = self.is_saved and len(kept) == len(known)
+        return [kept.get(here, here) for here in entries]
 
     def save(self) -> None:
         """Without a cache, the next start only takes longer."""
@@ -129,8 +149,8 @@ class Index:
         self.terms, self.size, self.is_saved = self.terms + entry.term(), self.size + entry.size, False
         self.page_hashes.pop(number, None)
         if entry.size > MAX_BLOCK:
-            with contextlib.suppress(OSError), locks.opened(self.root + "/" + path) as fd:
-                self.marks[path] = [os.pread(fd, MARK, block.offset) for block in entry.blocks()]
+            with contextlib.suppress(OSError), locks.opened(self.full(path)) as fd:
+                self.marks[path] = [locks.read_at(fd, MARK, block.offset) for block in entry.blocks()]
 
     def remove(self, path: str) -> None:
         old = self.get(path)

@@ -59,7 +59,8 @@ class Journal:
         self.fd = -1
         with contextlib.suppress(OSError):
             os.makedirs(os.path.dirname(self.file), 0o700, exist_ok=True)
-            self.fd = os.open(self.file, os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_TRUNC * is_first, 0o600)
+            flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_TRUNC * is_first | getattr(os, "O_BINARY", 0)
+            self.fd = os.open(self.file, flags, 0o600)
             with open(self.fd, "rb", closefd=False) as file:
                 self.load(file)
 
@@ -80,7 +81,7 @@ class Journal:
 
     def recover(self, path: str, appender: str, original: int, before: State, after: State) -> None:
         """Finds out whether the last change has happened. An append has several steps, and a part of one is undone."""
-        full = self.index.root + "/" + path
+        full = self.index.full(path)
         state = state_of(lstat(full))
         has_begun = appender and state != before and abs(state[1] - after[1]) < APPEND_TIME
         is_cut = max(before[0], 0) <= state[0] < after[0] and 0 in (state[0] % PAGE, (state[0] - before[0]) % PAGE)
@@ -137,7 +138,7 @@ class Journal:
         """Returns the Entry.term that each path had before the calls, if it is still as they have left it."""
         return {
             path: written.original for path, written in self.paths.items()
-            if written.state == state_of(lstat(self.index.root + "/" + path))
+            if written.state == state_of(lstat(self.index.full(path)))
         }
 
     def inputs_key(self, changed: List[str]) -> str:

@@ -9,6 +9,7 @@ import stat
 import time
 from typing import Any, Dict, Iterable, List, Optional, Set, Tuple
 
+from .._base.conventions import is_inside, portable
 from .._base.interruptible import holding
 from .._base.notices import tell
 from .._display.screens import upload_of
@@ -17,7 +18,6 @@ from . import locks
 from .blocks import read_block
 from .format import PAGES, Block, Entry, digest_of
 from .index import UNSURE
-from .reader import is_inside
 from .sender import BYTES, Sender
 from .staging import own_name
 
@@ -26,6 +26,11 @@ PROOF_FRESH = 600.0  # the same for a folder in place, whose version takes no sp
 ROUNDS = 8  # how often a node may ask for more blocks, and make no progress
 WAIT = 600  # for a node to complete a version, in seconds; it goes on, and the client asks again
 SESSION = os.urandom(16).hex()  # a worker serves only one start of a program: its import may have read files
+
+
+def working_directory() -> str:
+    """Windows keeps the spelling, the links and the drive through which the user has entered it."""
+    return os.path.realpath(os.getcwd()) if os.name == "nt" else os.getcwd()
 
 
 class Version:
@@ -91,7 +96,7 @@ class Link:
         self.generation = -1  # the last one that has arrived
         self.is_in_place = False  # the nodes use the folder itself, on a shared disk
         if any(is_inside(folder.root, os.path.realpath(shared)) for shared in self.rules["shared"]):
-            self.is_in_place = self.try_in_place(nodes, self.latest(os.getcwd(), True))
+            self.is_in_place = self.try_in_place(nodes, self.latest(working_directory(), True))
 
     def try_in_place(self, nodes: Any, version: Version) -> bool:
         """Creates a file, so that the nodes can tell whether they see this very folder, and whose it is."""
@@ -120,7 +125,8 @@ class Link:
     def put(self, nodes: Any, version: Version, content: bytes, **fields: Any) -> Tuple[str, Dict[str, Any]]:
         """Sends a head. content stands for that of the folder. Returns the id, and the answer."""
         fields["session"] = "%s-%d" % (SESSION, self.folder.receiver.failures)
-        version.head = json.dumps({"root": self.folder.root, "dir": version.directory, **fields}).encode()
+        root, directory = (portable(path).rstrip("/") or "/" for path in (self.folder.root, version.directory))
+        version.head = json.dumps({"root": root, "dir": directory, **fields}).encode()
         id = content.hex() + hashlib.sha256(version.head).hexdigest()[32:]
         return id, version.put(nodes, id, version.head)
 
@@ -181,7 +187,7 @@ class Link:
 
     def send_blocks(self, sender: Sender, entry: Entry, blocks: List[Block]) -> bool:
         try:
-            fd = locks.open_file(self.folder.root + "/" + entry.path)
+            fd = locks.open_file(self.index.full(entry.path))
         except OSError:
             return False
         try:

@@ -9,6 +9,7 @@ from types import FunctionType
 from typing import Any, Dict, Mapping, Optional, Tuple
 
 from .._base import runtime, submitted
+from .._base.conventions import is_inside, relative
 from .._base.interruptible import holding
 from .._base.umask import current_umask
 from .._base.text import decode_source
@@ -23,12 +24,10 @@ def check(value: Any, base: str = "", where: str = "") -> Optional[str]:
     given = "%sfolder=%.200r: " % (where and where + ": ", value)
     if not isinstance(value, (str, os.PathLike)) or not os.fspath(value):
         raise ValueError(given + 'use the path of a folder, such as "." for the working directory, or False')
-    if os.name != "posix":
-        raise ValueError(given + "this option needs Linux or macOS; on Windows, use WSL")
     root = os.path.realpath(os.path.join(base, os.path.expanduser(os.fsdecode(value))))
     if not os.path.isdir(root):
         raise ValueError(given + "there is no folder %s" % root)
-    if (os.path.realpath(os.path.expanduser("~")) + "/").startswith(root.rstrip("/") + "/"):
+    if is_inside(os.path.realpath(os.path.expanduser("~")), root):
         raise ValueError(given + (
             "%s has your whole home folder, with its keys and caches. Move the program and its data into a folder of"
             " their own, or pass the one with the data, as in folder=\"data\"" % root
@@ -78,7 +77,7 @@ def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple
             return folder.snapshot(nodes, durable), (), None
         folder.begin_run(earlier.name, earlier.start)
         version = folder.snapshot(nodes, durable)
-        return version, (os.path.relpath(os.getcwd(), root),), folder.moment_for(nodes, earlier)
+        return version, (relative(version.directory, root),), folder.moment_for(nodes, earlier)
 
 
 def cache_names(source: bytes) -> Dict[str, Any]:
@@ -104,12 +103,13 @@ def for_manifest(root: str, places: Mapping[str, str], source: bytes) -> Dict[st
     files = {}
     for path, full in places.items():
         folder = os.path.realpath(os.path.dirname(full))
-        is_above = (root + "/").startswith(folder + "/") and "/" not in path  # it may find the folder through __file__
-        if path.endswith(".py") and os.path.isfile(full) and (is_above or (folder + "/").startswith(root + "/")):
-            files[path] = os.path.relpath(os.path.join(folder, os.path.basename(full)), root)
+        is_above = is_inside(root, folder) and "/" not in path  # it may find the folder through __file__
+        if path.endswith(".py") and os.path.isfile(full) and (is_above or is_inside(folder, root)):
+            files[path] = relative(os.path.join(folder, os.path.basename(full)), root)
     own = [path for path in sys.path if isinstance(path, str) and is_own(path)]
-    search = [os.path.relpath(os.path.realpath(path), root) for path in own]
+    search = [relative(os.path.realpath(path), root) for path in own]
     return {
         "files": files, "path": [path for path in search if path.split("/")[0] != ".."], "umask": current_umask(),
-        "from_home": os.path.relpath(root, os.path.realpath(os.path.expanduser("~"))), "caches": cache_names(source),
+        "from_home": relative(root, os.path.realpath(os.path.expanduser("~"))), "caches": cache_names(source),
+        **({"on_windows": True} if os.name == "nt" else {}),
     }

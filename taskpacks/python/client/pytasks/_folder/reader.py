@@ -9,6 +9,7 @@ import stat
 import time
 from typing import Callable, Dict, Generator, Optional, Sequence, Set, Tuple
 
+from .._base.conventions import is_inside, native, portable, relative
 from . import locks
 from .blocks import cut
 from .format import BLOCK, FILE, FOLDER, LINK, MAX_BLOCK, Block, Entry
@@ -28,8 +29,8 @@ class IsPrivateKey(Exception):
     pass
 
 
-def is_inside(path: str, folder: str) -> bool:
-    return (path + "/").startswith(folder.rstrip("/") + "/")
+def mode_of_folder(info: os.stat_result) -> int:
+    return 0o755 if os.name == "nt" else info.st_mode & 0o777
 
 
 class Reader:
@@ -49,7 +50,7 @@ class Reader:
                 for path, info, _ in found[start:start + AHEAD] if hasattr(os, "posix_fadvise") else ():
                     if stat.S_ISREG(info.st_mode) and info.st_size <= MAX_BLOCK:
                         try:
-                            self.ahead[path] = locks.open_file(self.root + "/" + path)
+                            self.ahead[path] = locks.open_file(self.index.full(path))
                             os.posix_fadvise(self.ahead[path], 0, 0, os.POSIX_FADV_WILLNEED)
                         except OSError:
                             pass  # read gets the same error
@@ -62,12 +63,12 @@ class Reader:
         """Returns an entry and its signature. If nothing has changed, it is the one in the index. Unless is_wanted,
         it may raise IsPrivateKey."""
         if stat.S_ISDIR(info.st_mode):
-            return Entry(path, FOLDER, info.st_mode & 0o777), signature_of(info)
+            return Entry(path, FOLDER, mode_of_folder(info)), signature_of(info)
         if stat.S_ISLNK(info.st_mode):
             target = self.target_of(path)
             may_leave = target.startswith(("/", ".."))  # then the next cluster may not have it
             return Entry(path, LINK, 0o777, content=os.fsencode(target)), UNSURE if may_leave else signature_of(info)
-        fd = self.ahead.pop(path) if path in self.ahead else locks.open_file(self.root + "/" + path)
+        fd = self.ahead.pop(path) if path in self.ahead else locks.open_file(self.index.full(path))
         try:
             return self.read_file(path, fd, info, is_wanted)
         finally:
@@ -75,11 +76,13 @@ class Reader:
 
     def read_file(self, path: str, fd: int, info: os.stat_result, is_wanted: bool) -> Tuple[Entry, int]:
         old, mode, mtime = self.index.get(path), info.st_mode & 0o777, info.st_mtime_ns
+        if os.name == "nt":  # it has no modes
+            mode = 0o755 if locks.read_at(fd, 4, 0).startswith((b"#!", b"\x7fELF")) else 0o644
         old_blocks = list(old.blocks()) if old else []
         self.known.update(block.hash for block in old_blocks)
         tick = TICK if mtime % 1_000_000_000 else COARSE_TICK
         if info.st_size <= MAX_BLOCK and len(old_blocks) <= 1:
-            is_racy, data = abs(time.time_ns() - mtime) < tick, os.pread(fd, info.st_size, 0)
+            is_racy, data = abs(time.time_ns() - mtime) < tick, locks.read_at(fd, info.st_size, 0)
             if PRIVATE_KEY.match(data):
                 is_racy = True  # the rules may change
                 if not is_wanted:
@@ -105,14 +108,14 @@ class Reader:
 
     def target_of(self, path: str) -> str:
         """Returns a target that means the same on a node, wherever that puts the folder."""
-        link = self.root + "/" + path
-        target, parent = os.readlink(link), os.path.dirname(link)
-        named = os.path.normpath(os.path.join(parent, target))
+        link = self.index.full(path)
+        target, parent = portable(os.readlink(link)), os.path.dirname(link)
+        named = os.path.normpath(os.path.join(parent, native(target)))
         if is_inside(named, self.root):
-            return os.path.relpath(named, parent) if os.path.isabs(target) else target
+            return relative(named, parent) if target.startswith("/") else target
         real = os.path.realpath(link)
         if is_inside(real, self.root):
-            return os.path.relpath(real, parent)
+            return relative(real, parent)
         for outside in named, real:
             if any(is_inside(outside, folder) for folder in (*SYSTEM, *self.opened)):
                 return outside

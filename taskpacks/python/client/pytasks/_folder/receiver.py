@@ -76,9 +76,9 @@ class Receiver:
                     remove_litter(os.path.join(cache, name))
                 info = os.stat(self.root)
                 if (os.stat(cache).st_dev, os.stat(cache).st_gid) == (info.st_dev, info.st_gid):
-                    place = cache if os.access(cache, os.W_OK) else place
+                    place = cache if os.access(cache, os.W_OK) and os.name != "nt" else place  # see Staging.new_path
             self.place = place
-        return Staging(nodes, task, self.root, self.place)
+        return Staging(nodes, task, self.scanner.index, self.place)
 
     def merge_in_order(self, nodes: Any, last: Staging, tree: Tree) -> None:
         with contextlib.ExitStack() as opened:

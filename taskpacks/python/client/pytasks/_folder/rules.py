@@ -7,6 +7,8 @@ import os
 import re
 from typing import Callable, Iterator, NamedTuple, Optional, Sequence, Tuple
 
+from .._base import conventions
+
 IGNORE = ".pytasksignore"
 NAMED = 5  # paths in a message
 
@@ -62,13 +64,17 @@ class Rules:
 
     def extended(self, prefix: str, text: str) -> Rules:
         """Returns the rules in a folder that has an ignore file. prefix is empty, or ends with a slash."""
-        return Rules((*self.rules, *parse(re.split(r"[\r\n]", text), prefix, LISTED)))
+        return Rules((*self.rules, *parse(re.split(r"[\r\n]", composed(text)), composed(prefix), LISTED)))
 
     def verdict(self, path: str, is_folder: bool) -> Optional[str]:
         """Returns why something in this folder stays, GOES, or None if no rule matches."""
-        names, paths = self.searches[is_folder]
+        (names, paths), path = self.searches[is_folder], composed(path)
         last = max(names(path[path.rfind("/") + 1:]), paths(path))
         return None if last < 0 else self.rules[last].verdict
+
+
+def composed(text: str) -> str:
+    return conventions.folded(text, False) if "forms" in conventions.own() else text
 
 
 def combine(rules: Sequence[Rule], is_for_path: bool, is_folder: bool) -> Callable[[str], int]:
@@ -76,7 +82,8 @@ def combine(rules: Sequence[Rule], is_for_path: bool, is_folder: bool) -> Callab
     numbers = [
         at for at, rule in enumerate(rules) if rule.is_for_path == is_for_path and (is_folder or not rule.needs_folder)
     ][::-1]
-    match = re.compile("|".join(rules[number].expression + "()" for number in numbers) or "(?!)", re.S).fullmatch
+    flags = re.S | re.I if "case" in conventions.own() else re.S
+    match = re.compile("|".join(rules[number].expression + "()" for number in numbers) or "(?!)", flags).fullmatch
     return lambda text: numbers[(found.lastindex or 1) - 1] if (found := match(text)) else -1
 
 

@@ -4,15 +4,20 @@ from __future__ import annotations
 
 import codecs
 import os
+import re
 import stat
 import time
-from typing import Dict, List, NamedTuple, Optional, Set, Tuple
+import types
+from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
 
+from .._base import conventions
 from . import rules
+from .format import ENCODING
 from .index import STATE, Index, signature_of
 from .rules import GOES, IGNORE, MARKERS, Rules
 from .watch import Watch
 
+JUNCTION = 0xA0000003  # IO_REPARSE_TAG_MOUNT_POINT
 SHARE = 0.05  # of the time may go into looking at all files although the Watch has seen nothing
 
 
@@ -36,7 +41,7 @@ class Scanner:
         self.streams: Set[Tuple[int, int]] = set()  # the files to which this program prints
         for fd in 1, 2:
             try:
-                self.streams.add((os.fstat(fd).st_dev, os.fstat(fd).st_ino))
+                self.streams.add((os.fstat(fd).st_dev, os.fstat(fd).st_ino or -1))  # some disks of Windows have none
             except OSError:
                 pass
 
@@ -45,7 +50,7 @@ class Scanner:
         index up to date and called done, the next scan looks at all files."""
         paths, began, due_at = self.watch.take(), time.monotonic(), self.due_at
         self.found, self.seen, self.due_at, self.next_at = [], [], 0.0, due_at
-        if paths is not None and began < due_at and self.look_at(paths):
+        if paths is not None and began < due_at and not self.index.names and self.look_at(paths):
             return self.found, [path for path in paths.difference(self.seen) if path in self.index.signatures]
         self.found, self.seen, self.rules, self.stayed, self.ignores = [], [], {}, {}, {}
         self.walk("", rules.defaults(), is_trusted=True)
@@ -75,14 +80,16 @@ class Scanner:
         """Visits all that a folder has, or returns why it stays. is_trusted says that the index has followed the same
         rules. This loop is most of the time that an unchanged folder costs."""
         self.watch.add(prefix)
-        fd = os.open(self.root + "/" + prefix, os.O_RDONLY | os.O_DIRECTORY)
+        full, is_renamed = self.index.full(prefix), prefix in self.index.names
+        fd = None if os.name == "nt" or is_renamed else os.open(full, os.O_RDONLY | os.O_DIRECTORY)
         try:
-            entries = os.listdir(fd)  # faster than scandir
+            entries = os.listdir(full) if fd is None else os.listdir(fd)  # faster than scandir
+            entries = self.index.names_for(prefix, entries) if is_renamed else entries
             for names, reason in () if is_wanted else MARKERS.items():
                 if all(map(entries.__contains__, names)):
                     return reason
             if IGNORE in entries:
-                self.ignores[prefix] = read_rules(self.root + "/" + prefix + IGNORE)
+                self.ignores[prefix] = read_rules(full + IGNORE)
                 around = around.extended(prefix, self.ignores[prefix])
             is_trusted = is_trusted and self.ignores.get(prefix) == self.index.ignores.get(prefix)
             self.rules[prefix], others, seen = around, [], self.seen
@@ -90,7 +97,7 @@ class Scanner:
             for name in entries:
                 path = prefix + name
                 try:
-                    info = os.lstat(name, dir_fd=fd)
+                    info = link_stat(self.index.full(path)) if fd is None else os.lstat(name, dir_fd=fd)
                 except FileNotFoundError:
                     continue
                 if signatures.get(path) == hash(STATE(info)):
@@ -98,7 +105,8 @@ class Scanner:
                 else:
                     others.append((path, info))
         finally:
-            os.close(fd)
+            if fd is not None:
+                os.close(fd)
         for path, info in others:
             self.visit(path, info, around, is_trusted)
         return GOES
@@ -154,11 +162,22 @@ def read_rules(file: str) -> str:
         raise ValueError("cannot read %s: %s" % (file, err.strerror)) from None
     if content[:2] in (b"\xff\xfe", b"\xfe\xff"):  # PowerShell writes that
         content = content.decode("utf-16", "replace").encode()
-    return os.fsdecode(content[len(codecs.BOM_UTF8):] if content.startswith(codecs.BOM_UTF8) else content)
+    text = (content[len(codecs.BOM_UTF8):] if content.startswith(codecs.BOM_UTF8) else content).decode(*ENCODING)
+    return re.sub(r"\\(?![][#! ])", "/", text) if "windows" in conventions.own() else text  # as in data\raw
+
+
+def link_stat(path: str) -> Any:
+    """Is os.lstat, but a junction of Windows is a link."""
+    info = os.lstat(path)
+    if getattr(info, "st_reparse_tag", 0) != JUNCTION:
+        return info
+    fields = {name: getattr(info, name) for name in dir(info) if name.startswith("st_")}
+    return types.SimpleNamespace(**{**fields, "st_mode": stat.S_IFLNK | 0o777})
 
 
 def lstat(path: str) -> Optional[os.stat_result]:
     try:
-        return os.lstat(path)
+        info: os.stat_result = link_stat(path)
+        return info
     except (FileNotFoundError, NotADirectoryError):
         return None

@@ -11,14 +11,15 @@ import os
 import shutil
 import socket
 import struct
-import tempfile
+import sys
 import time
 import zlib
 from typing import Any, BinaryIO, Dict, Iterator, List, NamedTuple
 
 from .._values.failures import ClusterError
 from . import locks
-from .format import BLOCK, ENTRY, FILE, MAX_BLOCK, NOTHING, OWN_PREFIX, Entry
+from .format import BLOCK, ENCODING, ENTRY, FILE, MAX_BLOCK, NOTHING, OWN_PREFIX, Entry
+from .index import Index
 
 REPLACE, WRITE, APPEND, DELETE, END = b"r", b"w", b"a", b"x", b"."
 FROM_FILE = b"f"  # in place of the content of a block: where the folder has had it
@@ -43,7 +44,7 @@ def remove_litter(path: str) -> None:
     """Removes something with an own_name if its program has been killed."""
     parts = os.path.basename(path).split("-")
     with contextlib.suppress(OSError, ValueError, IndexError, OverflowError):
-        if parts[:2] == own_name().split("-")[:2]:
+        if parts[:2] == own_name().split("-")[:2] and os.name != "nt":  # there, any signal would be sent
             with contextlib.suppress(ProcessLookupError):
                 return os.kill(int(parts[2]), 0)
         elif len(parts[1]) != 8 or not parts[2].isdigit() or os.lstat(path).st_mtime > time.time() - STALE:
@@ -55,9 +56,9 @@ def remove_litter(path: str) -> None:
 class Staging:
     """The changes of one task. Use it in a with statement."""
 
-    def __init__(self, nodes: Any, task: Dict[str, Any], root: str, place: str) -> None:
-        """task is as the API describes it. place is a folder on the same disk as root."""
-        self.nodes, self.task, self.root, self.place = nodes, task, root, place
+    def __init__(self, nodes: Any, task: Dict[str, Any], index: Index, place: str) -> None:
+        """task is as the API describes it. place is a folder on the same disk as that of the index."""
+        self.nodes, self.task, self.index, self.place = nodes, task, index, place
         self.parts = list(task["changes"])
         self.part: BinaryIO = io.BytesIO()
         self.folder, self.count = "", 0
@@ -72,7 +73,9 @@ class Staging:
             shutil.rmtree(self.folder, ignore_errors=True)
 
     def new_path(self) -> str:
-        self.folder = self.folder or tempfile.mkdtemp(prefix=own_name(), dir=self.place)
+        if not self.folder:
+            self.folder = os.path.join(self.place, own_name() + os.urandom(8).hex())
+            os.mkdir(self.folder, 0o777 if os.name == "nt" else 0o700)  # on Windows, files would keep its permissions
         self.count += 1
         return "%s/%d" % (self.folder, self.count)
 
@@ -93,6 +96,8 @@ class Staging:
             return io.BytesIO(buffer)
         path = self.new_path()
         self.nodes.download(file, self.task["id"], path)
+        if sys.platform == "win32":
+            return open(os.open(path, os.O_BINARY | os.O_TEMPORARY), "rb")
         part = open(path, "rb")
         os.remove(path)
         return part
@@ -129,7 +134,7 @@ class Staging:
                 data = self.find(hash, size, entry.path, file.tell()) if source == FROM_FILE else self.take(size)
                 has_node_paths = has_node_paths or top in data
                 file.write(data)
-        os.chmod(staged, entry.mode | 0o400)
+        os.chmod(staged, 0o600 if os.name == "nt" else entry.mode | 0o400)  # Windows cannot replace a read-only file
         os.utime(staged, ns=(time.time_ns(), entry.mtime))
         entry = entry._replace(content=b"".join(content), size=os.path.getsize(staged))  # an append has only the end
         return Change(change.operation, change.base, entry, staged, has_node_paths)
@@ -137,9 +142,9 @@ class Staging:
     def find(self, hash: bytes, size: int, new_path: str, new_offset: int) -> bytes:
         """Returns a block that the folder has had when the call was sent. An earlier start may have moved it."""
         old_offset, length = SOURCE.unpack(self.take(SOURCE.size))
-        for path, offset in (self.checked(os.fsdecode(self.take(length))), old_offset), (new_path, new_offset):
-            with contextlib.suppress(OSError), locks.opened(self.root + "/" + path) as fd:
-                data = os.pread(fd, size, offset)
+        for path, offset in (self.checked(self.take(length).decode(*ENCODING)), old_offset), (new_path, new_offset):
+            with contextlib.suppress(OSError), locks.opened(self.index.full(path)) as fd:
+                data = locks.read_at(fd, size, offset)
                 if hashlib.sha256(data).digest() == hash:
                     return data
         data = self.nodes.read("GET", "/folders/%s/%s" % (self.task["folder"], hash.hex()), wait=60)

@@ -9,7 +9,7 @@ import bisect
 import os
 from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
 
-from .format import Entry, digest_of, page_of, term_of
+from .format import ENCODING, Entry, digest_of, page_of, term_of
 from .index import Index, Pages
 
 NAME, CONTENT, LIST, ALL = 1, 2, 4, 8  # how a call has read a path: see node/internal/folders/reads.go
@@ -90,4 +90,4 @@ class Timeline:
 
 def part_of(path: str, term: int, how: int) -> int:
     """Returns what stands for an entry in a read."""
-    return term_of(os.fsencode(path)) if term and how in (NAME, LIST) else term
+    return term_of(path.encode(*ENCODING)) if term and how in (NAME, LIST) else term

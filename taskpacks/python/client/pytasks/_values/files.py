@@ -79,7 +79,7 @@ class File:
 
             folder = tempfile.mkdtemp(prefix="pytasks-")
             atexit.register(shutil.rmtree, folder, ignore_errors=True)
-            self._path = self._fetch(os.path.join(folder, safe_name(self.name)))
+            self._path = self._fetch(place_in(folder, self.name))
         return self._path
 
     def open(self, mode="r", **options):
@@ -103,7 +103,7 @@ class File:
         if to.endswith(("/", os.sep)):
             os.makedirs(to, exist_ok=True)
         if os.path.isdir(to):
-            to = os.path.join(to, safe_name(self.name))
+            to = place_in(to, self.name, is_told=True)
         if self._path is None or not os.path.exists(self._path):
             return self._fetch(to)
         import shutil
@@ -141,7 +141,12 @@ def from_json(value):
     return file
 
 
-def safe_name(name):
-    """Returns the name without folders: it comes from whoever wrote the task."""
-    name = os.path.basename(name.replace("\\", "/").replace("\0", ""))
-    return name if name.strip(". ") else "file"
+def place_in(folder, name, is_told=False):
+    """Returns the path for a name, without its folders: it comes from whoever wrote the task."""
+    from .._base.file_names import first_free, spelling_in, tell_changed
+
+    name = name.replace("\\", "/").replace("\0", "").rpartition("/")[2]
+    name = name if name.strip(". ") else "file"
+    here = first_free(name, lambda one: spelling_in(folder, one) in ("", one))
+    tell_changed({name: here} if is_told and here != name else {})
+    return os.path.join(folder, here)

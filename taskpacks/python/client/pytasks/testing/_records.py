@@ -16,7 +16,7 @@ from urllib.parse import parse_qsl, unquote
 from .._calls.future import FINAL, TaskFuture
 from .._transport.nodes import Nodes
 from .._values.failures import ClusterError
-from .._values.files import safe_name
+from .._values.files import place_in
 
 
 class RecordedCall:
@@ -100,7 +100,7 @@ class Files:
         return isinstance(value.get("$file"), str) and value["$file"] in self.paths
 
     def copy_of(self, file: Any) -> str:
-        return str(shutil.copyfile(self.paths[file.sha256], os.path.join(self.new_folder(), safe_name(file.name))))
+        return str(shutil.copyfile(self.paths[file.sha256], place_in(self.new_folder(), file.name)))
 
     def download(self, file: Any, to: str | memoryview) -> None:
         if isinstance(to, str):
