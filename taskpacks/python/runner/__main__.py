@@ -120,3 +120,5 @@ elif __name__ == "__mp_main__":  # a process that the pack's code started with m
     logs.show_info()
     keep_truncate_working()
     worker.install()
+    if pack.script:
+        pack.follow_caller()

@@ -324,6 +324,8 @@ class Worker(runtime.Runtime):
     def run_task(self, task, values, has_tags):
         try:
             try:
+                if self.pack.laptop:
+                    self.pack.laptop.check_arguments(values)
                 timing.start_computing()
                 result = protocol.start_task(task, values, has_tags, self.results)
                 if isinstance(result, types.GeneratorType):
@@ -345,6 +347,8 @@ class Worker(runtime.Runtime):
     def encode_result(self, result, continues=False):
         """Returns a result as JSON. continues is True if the task is still running, and this is one of the
         items that it yields."""
+        if self.pack.laptop:
+            self.pack.laptop.check_result(result)
         text = self.results.write(result, continues)
         paths = self.results.files.paths
         if paths and not self.forked:

@@ -571,6 +571,9 @@ class Batch:
                 result = self.function(*arguments)
             if tensors:
                 tensors(result)
+            if self.worker.pack.laptop:
+                self.worker.pack.laptop.check_arguments(arguments)
+                self.worker.pack.laptop.check_result(result)
         except BaseException as err:
             return self.failure(err, arguments=arguments)
         try:

@@ -63,6 +63,8 @@ def describe_error(pack, err, whose):
         elif isinstance(err, OSError) and pack.script:
             watcher = getattr(getattr(runtime.runtime, "process", None), "watcher", None)
             message += watcher.lookups.hint_for(message) if watcher and watcher.lookups else ""
+        if pack.laptop:
+            message += pack.laptop.hint_for(message)
         message += "".join(" " + note for note in notes_of_causes(err) if note not in message)
         if pack.is_loaded and lacks_gpu(message):
             message += ". The task has no GPU: " + gpu_advice(pack)

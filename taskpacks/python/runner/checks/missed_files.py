@@ -48,7 +48,11 @@ class Lookups:
     def notes(self) -> Dict[str, Any]:
         named = self.found.pop("named", {})
         for path in [path for path in named if not access(path, os.R_OK)]:  # the others were the command's output
-            self.found.setdefault("missing", {})[path] = named[path]
+            hint = self.pack.laptop.hint_for(path) if self.pack.laptop else ""
+            if hint:
+                self.pack.laptop.say("a command has missed a file" + hint)
+            else:
+                self.found.setdefault("missing", {})[path] = named[path]
         for path, note in self.found.get("missing", {}).items():
             if note.get("even_empty") and access(path, os.F_OK):  # the call has created it
                 note["even_empty"] = False

@@ -79,6 +79,8 @@ class Watcher(DenialWatcher):
 
     def start(self, request: Dict[str, Any]) -> None:
         self.request, self.lookups, self.missed = request, None, None
+        if self.pack.laptop:
+            self.pack.laptop.notes = set()
 
     def take(self, continues: bool = False) -> Dict[str, Any]:
         """Returns the new notes for pytasks._checks.missed. Unless the call continues, it stops watching."""
@@ -91,6 +93,8 @@ class Watcher(DenialWatcher):
         if left_out and left_out.for_caller:
             notes["packages"] = sorted(left_out.for_caller)
             left_out.for_caller.clear()
+        if self.pack.laptop and self.pack.laptop.notes:
+            notes["laptop"] = sorted(self.pack.laptop.notes)
         self.request = request if continues else None
         return notes
 

@@ -81,6 +81,7 @@ class Pack:
         self.modules = modules.Modules(folder, name, script)
         self.workdir = None  # a pytasks._program.workdir.WorkingDirectory, if tasks do not start in an empty folder
         self.folder_copy = None  # a base.folder_copy.FolderCopy, if they start in the caller's folder
+        self.laptop = None  # a pytasks._program.laptop.Laptop, if the caller has a Mac or Windows
         self.is_loaded = False
         self.tasks = {}
         self.warnings = []
@@ -228,6 +229,7 @@ class Script(Pack):
         except (OSError, ValueError):
             manifest = {}
         self.has_calls = bool(manifest.get("calls"))
+        self.conventions = self.release.startswith("script+") and manifest.get("python_flags", {}).get("conventions")
         self.imports = manifest.get("imports", ())  # modules that register something
         self.modules.plans = manifest.get("plans", {})
         if "_PYTASKS_FOLDER" in os.environ:
@@ -249,9 +251,18 @@ class Script(Pack):
             return name_cells(text, self.script, places)
         return text
 
+    def follow_caller(self):
+        """Runs after the Watcher has replaced the functions of os, so that it sees the paths that are really used."""
+        if self.conventions and sys.platform == "linux":
+            from pytasks._program.laptop import install
+
+            self.laptop = install(self.conventions)
+            self.laptop.script = os.path.join(self.folder, self.script)
+
     def import_tasks(self):
         from pytasks._program.workdir import open_for
 
+        self.follow_caller()
         self.workdir = None if self.folder_copy else open_for(self.folder, self.script)
         if self.folder_copy:
             self.folder_copy.share_caches(self.modules.script_module())

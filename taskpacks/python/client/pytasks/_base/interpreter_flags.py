@@ -6,7 +6,7 @@ import functools
 import os
 import sys
 
-from . import submitted
+from . import conventions, submitted
 
 
 def for_manifest() -> dict[str, object]:
@@ -18,6 +18,8 @@ def for_manifest() -> dict[str, object]:
         flags["optimize"] = min(sys.flags.optimize, 2)
     if submitted.VARIABLES:
         flags["variables"] = submitted.VARIABLES
+    if conventions.own():
+        flags["conventions"] = conventions.own()
     return {"python_flags": flags} if flags else {}
 
 

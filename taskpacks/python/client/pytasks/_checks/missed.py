@@ -10,8 +10,8 @@ With "even_empty", an empty folder at a missing path would have made a differenc
 call from an absolute path, and "advice" says what to do. The value is "sandbox", "owner" if the task's user lacks the
 rights, or "unknown" if the sandbox also hides whether the path exists.
 
-The note "changed" is from runner/checks/changed_arguments.py, "gpu" from runner/checks/cuda.py, and "packages" from
-runner/base/left_out.py."""
+The note "changed" is from runner/checks/changed_arguments.py, "gpu" from runner/checks/cuda.py, "packages" from
+runner/base/left_out.py, and "laptop" from _program/laptop.py."""
 
 from __future__ import annotations
 
@@ -20,6 +20,7 @@ import re
 import sys
 from typing import Any, Dict, Iterator, List, Sequence, Set, Tuple
 
+from .._base.conventions import is_inside, native
 from .._base.errors import SEND_FOLDER
 from .._base.notices import tell
 from . import written_files
@@ -55,7 +56,7 @@ class Differences:
             if remedy:
                 found.setdefault((kind, remedy), {})[path] = None
         messages = [text for text in notes.get("gpu", ()) if self.is_new("gpu")]
-        for text in notes.get("packages", ()):
+        for text in [*notes.get("packages", ()), *notes.get("laptop", ())]:
             tell(text)
         if notes.get("written") and self.is_new(name, "written"):
             messages.append(written_files.message(notes["written"], name))
@@ -80,23 +81,25 @@ class Differences:
     def findings(self, notes: Dict[str, Any], name: str) -> Iterator[Tuple[str, str, str]]:
         """Yields a key of TEXTS, a path and a remedy for each file that a local call would have seen or changed."""
         roots: List[str] = []
+        folder = native(notes.get("folder", ""))
         for kind in "missing", "listed", "removed", "folders", "refused":
             for note in notes.get(kind, ()):
                 place = next(place for place in PLACES if place in note)
+                note = {**note, place: native(note[place])}
                 if "denied" in note and is_about_node(kind, note):
                     needed = os.path.dirname(note[place]) if kind == "refused" else note[place]
                     is_mine = "folder" in notes and note["denied"] != "owner" and os.path.lexists(needed)
-                    remedy = remedy_for(note[place], place, notes["folder"]) if is_mine else ""
+                    remedy = remedy_for(note[place], place, folder) if is_mine else ""
                     remedy = remedy and remedy + ". If you mean that of the node: "
                     yield "denied", note[place], remedy + note["advice"]
                     continue
                 if place == "beside" and not roots:
-                    roots = roots_of(notes["script"])
+                    roots = roots_of(native(notes["script"]))
                 paths = [os.path.join(root, note[place]) for root in roots] if place == "beside" else [note[place]]
                 for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
                     for path in (paths[:1] if kind == "refused" else paths) if self.has_room(name, text) else ():
                         for other in differing("empty" if text == "empty" else kind, path, note):
-                            yield text, shown(other), remedy_for(other, place, notes.get("folder", ""))
+                            yield text, shown(other), remedy_for(other, place, folder)
 
     def has_room(self, name: str, kind: str) -> bool:
         return self.counts.get((name, kind), 0) < MAX_WARNINGS
@@ -120,7 +123,7 @@ def remedy_for(path: str, place: str, root: str) -> str:
 
 
 def is_here(path: str) -> bool:
-    return os.path.join(os.path.abspath(path), "").startswith(os.path.join(os.getcwd(), ""))
+    return is_inside(os.path.abspath(path), os.getcwd())
 
 
 def is_about_node(kind: str, note: Dict[str, Any]) -> bool:
@@ -134,6 +137,8 @@ def is_about_node(kind: str, note: Dict[str, Any]) -> bool:
 def differing(kind: str, path: str, note: Dict[str, Any]) -> Iterator[str]:
     """Yields the paths for which a local call would have had another outcome."""
     try:
+        if os.path.abspath(path).startswith("\\\\.\\"):
+            return  # Windows has devices such as con in every folder
         if kind == "listed":
             yield from unseen(path, note)
         elif kind == "refused":

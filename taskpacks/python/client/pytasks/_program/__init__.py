@@ -10,7 +10,7 @@ carries the global variables that its functions use.
     classifier.py   sorts variables into kinds by that, for both policies
     values.py       says what a variable holds, and what variables have in common
     options.py      reads and sets the options of libraries
-    loader.py and state.py are the worker's side
+    loader.py, state.py and laptop.py are the worker's side
 
 _executor/program.py puts these together for an Executor, whose variables are pickled. _calls/settings.py does so for
 @task, whose variables must be data."""

@@ -93,6 +93,8 @@ class Basis:
         yield "the header of " + script.path, header_of(script.source, script.path)
         flags = manifest.get("python_flags", {})
         yield from (("the variable " + text.partition("=")[0], text) for text in flags.pop("variables", ()))
+        if "conventions" in flags:
+            yield "the operating system", flags.pop("conventions")
         yield "PYTHONHASHSEED or -O", flags
         yield "the top level of " + script.path, manifest.get("imports")
         for path, content in sorted(script.files.items()):

@@ -30,7 +30,7 @@ running: contextvars.ContextVar[Attempt | None] = contextvars.ContextVar("pytask
 # What describe_error needs of a pack. Its hints about the sandbox and about scripts do not apply.
 NO_PACK = types.SimpleNamespace(
     modules=types.SimpleNamespace(contains=lambda path: False, roots=[]), script="", is_loaded=True, shorten_paths=str,
-    folder_copy=None,
+    folder_copy=None, laptop=None,
 )
 
 
