@@ -91,7 +91,8 @@ def protect_package() -> None:
 
 def is_library_file(module: "ModuleType") -> bool:
     folder = os.path.dirname(getattr(module, "__file__", None) or "")
-    return (folder + os.sep).startswith(FOLDER + os.sep) and "site-packages" not in folder
+    is_inside = (folder + os.sep).startswith(FOLDER + os.sep) or is_library_folder(folder)  # DLLs is beside Lib
+    return is_inside and "site-packages" not in folder
 
 
 def import_package(package: str) -> None:
