@@ -424,6 +424,9 @@ type Purge = record.Purge
 // NodeUp registers a boot of a node. Tasks that an earlier boot was running return to the queue.
 type NodeUp = record.NodeUp
 
+// Platform says which compiled code a node can run. Callers on other platforms fetch their packages for it.
+type Platform = record.Platform
+
 // Isolation describes the sandbox in which a node runs the code of tasks.
 type Isolation = record.Isolation
 

@@ -309,6 +309,9 @@ func drawUp(rt *rapid.T, m *model) *Command {
 	c.GetNodeUp().Labels = rapid.SampledFrom([][]*Label{nil, nil, {{Key: "zone", Value: "us"}}}).Draw(rt, "labels")
 	c.GetNodeUp().Isolation = rapid.SampledFrom([]*Isolation{nil, {Layers: []string{"landlock"}}}).Draw(rt, "isolation")
 	c.GetNodeUp().Resources = rapid.SampledFrom([]*Resources{nil, {CpuMilli: 4000}}).Draw(rt, "resources")
+	if m.level >= Level5 {
+		c.GetNodeUp().Platform = rapid.SampledFrom([]*Platform{nil, {Name: "linux/arm64"}}).Draw(rt, "platform")
+	}
 	c.GetNodeUp().Temporary = m.level >= Level3 && rapid.Bool().Draw(rt, "temporary")
 	c.GetNodeUp().Invited = m.level >= Level4 && rapid.IntRange(0, 9).Draw(rt, "invited") == 9
 	return c

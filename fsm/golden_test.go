@@ -93,6 +93,7 @@ func goldenCommands() []*Command {
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
 			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}},
 			Temporary: true, Invited: true,
+			Platform:  &Platform{Name: "linux/arm64", Libc: "2.36", Pythons: []string{"3.12"}},
 			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, GpuShare: 1, Concurrency: 1, Group: "g"},
 		}}},
 		{Kind: &Command_NodeDown{NodeDown: &NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},
@@ -303,7 +304,7 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"node_up": func(c *Command) {
 			n := c.GetNodeUp()
-			n.Labels, n.Isolation, n.Resources, n.Temporary, n.Invited = nil, nil, nil, false, false
+			n.Labels, n.Isolation, n.Resources, n.Temporary, n.Invited, n.Platform = nil, nil, nil, false, false, nil
 		},
 		"node_drain":   func(c *Command) { d := c.GetNodeDrain(); d.UntilResumed, d.TimeoutMs, d.Force = false, 0, false },
 		"pack_put":     func(c *Command) { p := c.GetPackPut(); p.Script, p.Unlisted, p.Parts = false, false, nil },

@@ -32,7 +32,7 @@ func (m *model) nodeUp(c *NodeUp) *Outcome {
 	}
 	n.Name, n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Name, c.Boot, c.Slots, c.Packs, c.Http, c.Version
 	n.Down, n.Gone, n.Temporary = false, false, c.Temporary
-	n.StartLabels, n.Isolation, n.Resources = c.Labels, c.Isolation, c.Resources
+	n.StartLabels, n.Isolation, n.Resources, n.Platform = c.Labels, c.Isolation, c.Resources, c.Platform
 	if credential != nil {
 		n.Invited, n.Temporary, n.Http = &Invited{Users: credential.Users, Pool: credential.Pool}, true, ""
 	}
@@ -66,7 +66,7 @@ func (m *model) changeNode(p *NodeBoot, f func(*Node)) *Outcome {
 	f(n)
 	if n.Temporary && n.Down {
 		n.Gone, n.Slots, n.Packs, n.Http, n.Version = true, 0, nil, "", ""
-		n.StartLabels, n.Isolation, n.Resources = nil, nil, nil
+		n.StartLabels, n.Isolation, n.Resources, n.Platform = nil, nil, nil, nil
 	}
 	m.putNode(n)
 	return &Outcome{}

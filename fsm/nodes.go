@@ -68,6 +68,7 @@ func (a *applier) nodeUp(c *NodeUp) (*Outcome, error) {
 	n.Name, n.Down, n.Temporary = strings.Clone(c.Name), false, c.Temporary || n.Invited != nil
 	n.Boot, n.Slots, n.Packs, n.Http, n.Version = c.Boot, c.Slots, c.Packs, c.Http, c.Version
 	n.Gone, n.StartLabels, n.Isolation, n.Resources = false, nil, record.Detach(c.Isolation), record.Detach(c.Resources)
+	n.Platform = record.Detach(c.Platform)
 	if n.Invited != nil {
 		n.Http = "" // clients send their tokens to the URL of every node
 	}

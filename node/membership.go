@@ -71,7 +71,7 @@ type membership struct {
 
 	*registration
 	reported []byte // the last result of packs.NodePacks that the cluster knows; used by Run only
-	complete bool   // the registration has every field of this release; used by Run only
+	level    uint32 // of the cluster, which has decided the fields of the registration; used by Run only
 
 	verified  time.Time // when the last contact with executor.Contact.Verified began; used by Run only
 	proof     *proof    // nil unless one is under way; used by Run only
@@ -100,7 +100,7 @@ func (m *membership) Run(ctx context.Context) error {
 		changed := m.link.LeaderChanged()
 		// This node was removed while it was silent, and has joined again; see fsm.ReasonSilent.
 		returned := !m.temporary && m.state.NodeByID(m.link.self).GetTemporary() && time.Since(lastContact) < heartbeatEvery*2
-		if returned && !m.left.Load() || !m.complete && m.state.Level() >= fsm.Level2 {
+		if returned && !m.left.Load() || m.lacksFields() {
 			if err := m.register(ctx); err != nil || ctx.Err() != nil {
 				return err
 			}
@@ -180,6 +180,7 @@ func (m *membership) register(ctx context.Context) error {
 	for {
 		changed := m.link.LeaderChanged()
 		tryCtx, cancel := context.WithTimeout(ctx, registerTimeout)
+		level := m.state.Level()
 		command, err := m.nodeUp()
 		if err != nil {
 			cancel()
@@ -193,7 +194,7 @@ func (m *membership) register(ctx context.Context) error {
 			nodeBoot := &fsm.NodeBoot{Node: number, Boot: m.boot}
 			m.exec.Register(nodeBoot)
 			m.verified, m.proof = sent, nil
-			m.reported, m.complete = command.Packs, command.Isolation != nil
+			m.reported, m.level = command.Packs, level
 			if old := m.nodeBoot.Swap(nodeBoot); !nodeBoot.Is(old) {
 				m.log.Info("node registered", "number", number, "dashboard", m.url())
 			}
@@ -217,6 +218,12 @@ func (m *membership) register(ctx context.Context) error {
 			return nil
 		}
 	}
+}
+
+// lacksFields reports whether the cluster has reached a level with more fields in a registration.
+func (m *membership) lacksFields() bool {
+	now := m.state.Level()
+	return m.level < fsm.Level2 && now >= fsm.Level2 || m.level < fsm.Level5 && now >= fsm.Level5
 }
 
 // namesakeIsAlive reports whether gossip finds another live node with this name. A silent one keeps the name

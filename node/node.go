@@ -90,6 +90,7 @@ type Node struct {
 	leader       *leader
 	queue        *fsm.Queue       // sends commands to the leader
 	sandbox      *sandbox.Sandbox // nil if it is off
+	platform     *fsm.Platform
 	runtime      *packdir.Runtime
 	shipments    *python.Shipments
 	caches       *process.Caches

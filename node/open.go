@@ -201,6 +201,7 @@ func (n *Node) openPacks() (err error) {
 	for _, name := range unset {
 		n.log.Warn("tasks do not get a variable of --task-env, because the node does not have it", "name", name)
 	}
+	n.platform = &fsm.Platform{Name: python.Platform, Libc: python.Libc(), Pythons: python.Minors(n.cfg.Python)}
 	n.runtime, err = packdir.NewWithEnv(packdir.Config{
 		WorkDir: dirs["work"], EnvDir: dirs["envs"], WASMDir: dirs["wasm"], Python: n.cfg.Python,
 		StartTimeout: n.cfg.PackTimeout, WorkerIdle: n.cfg.WorkerIdle, WorkerMaxRSS: n.cfg.WorkerMaxRSS,
@@ -432,6 +433,9 @@ func (n *Node) nodeUp() (*fsm.NodeUp, error) {
 	if n.state.Level() >= fsm.Level2 {
 		up.Isolation = &fsm.Isolation{Layers: n.sandbox.Layers(), Gaps: n.sandbox.Gaps()}
 		up.Resources = n.resources()
+	}
+	if n.state.Level() >= fsm.Level5 {
+		up.Platform = n.platform
 	}
 	return up, nil
 }

@@ -21,6 +21,7 @@ const (
 
 	maxEnvironmentFile = 8 << 20 // bytes
 	maxPrefixes        = 32
+	maxBuilds          = 16
 	maxActivation      = 120 << 10 // bytes of all variables
 )
 
@@ -36,6 +37,14 @@ const (
 	FitsAll      = ""         // the part has no compiled code
 	FitsPlatform = "platform" // it needs the caller's operating system and processor
 	FitsPython   = "python"   // and also the caller's kind and minor version of Python
+)
+
+// The values of Part.Format. Archives travel as their makers publish them, because Windows and macOS cannot unpack
+// their links, and their names that differ only in case.
+const (
+	FormatTar        = ""
+	FormatConda      = "conda"      // a package of conda, in either of its formats
+	FormatStandalone = "standalone" // a .tar.gz of python-build-standalone, which uv installs
 )
 
 // Environment lists the Python packages of the machine that has sent a pack with environment="local". The client's
@@ -60,6 +69,22 @@ type Environment struct {
 	BasePrefixes []string          `json:"base_prefixes"` // likewise of sys.base_prefix
 	Variables    map[string]string `json:"variables"`     // of its activation
 	Excluded     []string          `json:"excluded"`      // the modules of the packages that the user has excluded
+	Builds       []Build           `json:"builds"`        // for nodes of other platforms
+}
+
+// Build is what the caller has fetched for nodes that cannot run its own compiled code.
+type Build struct {
+	Platform string `json:"platform"` // such as "linux/amd64"
+	Libc     string `json:"libc"`     // the oldest glibc that it runs with, such as "2.28", or "musl"
+	Python   string `json:"python"`   // the version that it is for; that of its interpreter if a part has one
+	ABI      string `json:"abi"`      // the ending of its compiled modules
+
+	Parts    []Part            `json:"parts"`
+	Replaces []string          `json:"replaces"` // the caller's packages that Parts stand for, and excluded ones
+	Lacking  map[string]string `json:"lacking"`  // why the caller could not fetch a package, by its name or "python"
+
+	Conda     bool              `json:"conda"`     // Parts are a conda environment
+	Variables map[string]string `json:"variables"` // if so, those of the caller that no script of activation has set
 }
 
 // Part is a tar file with the installed files of one package. Its folder site/ is site-packages, and prefix/ is
@@ -71,6 +96,7 @@ type Part struct {
 	Size    int64  `json:"size"` // bytes
 	Kind    string `json:"kind"`
 	Fits    string `json:"fits"`
+	Format  string `json:"format"` // only in a Build
 
 	Files []PartFile `json:"files"` // those that are too large for the tar file
 	Moved []string   `json:"moved"` // the paths of the files that name a prefix or the interpreter
@@ -151,21 +177,34 @@ func (e *Environment) validate() error {
 			return fmt.Errorf("the prefix %.80q is no absolute path, or there are more than %d", prefix, maxPrefixes)
 		}
 	}
+	for i, b := range e.Builds {
+		if i == maxBuilds || !pythonVersion.MatchString(b.Python) || len(b.Parts) > MaxParts {
+			return fmt.Errorf("the packages for %.80q are not valid, or there are more than %d platforms", b.Platform, maxBuilds)
+		}
+		if err := validateContent(b.Parts, b.Variables); err != nil {
+			return err
+		}
+	}
+	return validateContent(e.Parts, e.Variables)
+}
+
+func validateContent(parts []Part, variables map[string]string) error {
 	size := 0
-	for name, value := range e.Variables {
+	for name, value := range variables {
 		if size += len(name) + len(value); size > maxActivation || strings.Contains(name, "=") ||
 			!variableText.MatchString(name+"="+value) {
 			return fmt.Errorf("the variable %.80q is not valid, or all have more than %d KiB", name, maxActivation>>10)
 		}
 	}
 	isWrong := func(f PartFile) bool { return !filepath.IsLocal(f.Path) || !partDigest.MatchString(f.SHA256) }
-	for i := range e.Parts {
-		p := &e.Parts[i]
+	for i := range parts {
+		p := &parts[i]
 		if !partName.MatchString(p.Version) { // old installers allowed any text
 			p.Version = "0"
 		}
 		if !partName.MatchString(p.Name) || !partDigest.MatchString(p.SHA256) || p.Size <= 0 || p.Size > 1<<40 ||
 			!slices.Contains([]string{PartPackage, PartPython, PartLibrary}, p.Kind) ||
+			!slices.Contains([]string{FormatTar, FormatConda, FormatStandalone}, p.Format) ||
 			!slices.Contains([]string{FitsAll, FitsPlatform, FitsPython}, p.Fits) || slices.ContainsFunc(p.Files, isWrong) {
 			return fmt.Errorf("the entry of the package %.80q is not valid", p.Name)
 		}

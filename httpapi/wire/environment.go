@@ -28,4 +28,14 @@ type MissingParts struct {
 	Missing []string `json:"missing" doc:"The SHA-256 of each part to upload."`
 	Level   uint32   `json:"level,omitempty" doc:"The cluster level. From 5 on, large files may be parts of their own."`
 	Owners  []string `json:"owners,omitempty" doc:"What a list of models must name as its owners, for this caller."`
+
+	Platforms []Platform `json:"platforms,omitempty" doc:"Those of the nodes, each once, from cluster level 5 on."`
+}
+
+// Platform says which compiled code some nodes can run.
+type Platform struct {
+	Name    string   `json:"name" doc:"Such as linux/amd64."`
+	Libc    string   `json:"libc,omitempty" doc:"The version of glibc, such as 2.36, or musl."`
+	Pythons []string `json:"pythons,omitempty" doc:"The minor versions of Python that the nodes have, such as 3.12."`
+	GPUs    bool     `json:"gpus,omitempty" doc:"The nodes have GPUs."`
 }

@@ -55,6 +55,25 @@ const excludeSome = "list those that tasks do not need as exclude-packages under
 // Level returns the cluster level, by which clients choose the format of their parts.
 func (i *Installer) Level() uint32 { return i.cfg.Level() }
 
+// Platforms returns those of the nodes, each once. Nodes that are down count, because they get tasks when they are back.
+func (i *Installer) Platforms() []wire.Platform {
+	if i.Level() < fsm.Level5 {
+		return nil
+	}
+	all := map[string]wire.Platform{}
+	for _, n := range i.loader.cfg.State.Nodes() {
+		if p := n.Platform; p != nil {
+			one := wire.Platform{Name: p.Name, Libc: p.Libc, Pythons: p.Pythons, GPUs: n.Resources.GetGpus() > 0}
+			all[fmt.Sprint(one)] = one
+		}
+	}
+	var sorted []wire.Platform
+	for _, key := range slices.Sorted(maps.Keys(all)) {
+		sorted = append(sorted, all[key])
+	}
+	return sorted
+}
+
 // UploadPart implements httpapi.Environments.
 func (i *Installer) UploadPart(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 	return i.cfg.Environments.Upload(ctx, r)
@@ -107,8 +126,8 @@ func (i *Installer) renew(ctx context.Context, parts []*fsm.Blob) {
 	_ = group.Wait() // the installation reports a part that has gone
 }
 
-// findParts returns the parts of an environment that a user may refer to, and those that they must upload. Nodes have
-// no use for the compiled code of other platforms, so that is in neither list unless the cluster has it.
+// findParts returns the parts of an environment that a user may refer to, and those that they must upload. Compiled
+// code for a platform that no node has is in neither list, unless the cluster has it.
 func (i *Installer) findParts(
 	ctx context.Context, user string, e *wire.EnvironmentParts,
 ) (stored []*fsm.Blob, missing []wire.EnvironmentPart, err error) {
@@ -120,13 +139,15 @@ func (i *Installer) findParts(
 	}
 	listed, wanted := i.partsOpenTo(user), map[blob.Digest]int64{}
 	largest, sizes := "", map[string]int64{} // by package
+	canRun := e.Platform == python.Platform ||
+		slices.ContainsFunc(i.Platforms(), func(p wire.Platform) bool { return p.Name == e.Platform })
 	for _, p := range e.Parts {
 		d, err := blob.ParseDigest(p.SHA256)
 		if err != nil || p.Size <= 0 || p.Size > 1<<40 {
 			return nil, nil, &httpapi.PackError{Message: fmt.Sprintf("the package %.80q has no valid SHA-256 and size", p.Name)}
 		}
 		size, isListed := listed[d]
-		if wanted[d] != 0 || !isListed && p.Native && e.Platform != python.Platform {
+		if wanted[d] != 0 || !isListed && p.Native && !canRun {
 			continue
 		}
 		if sizes[p.Name] += p.Size; sizes[p.Name] > sizes[largest] {
@@ -272,6 +293,13 @@ func (i *Installer) partsFor(ctx context.Context, dir string) ([]*fsm.Blob, *tas
 		for _, f := range storedFiles(&p) {
 			asked.Parts = append(asked.Parts,
 				wire.EnvironmentPart{Name: p.Name, SHA256: f.SHA256, Size: f.Size, Native: p.Fits != taskpacks.FitsAll})
+		}
+	}
+	for _, b := range e.Builds {
+		for _, p := range b.Parts {
+			for _, f := range storedFiles(&p) {
+				asked.Parts = append(asked.Parts, wire.EnvironmentPart{Name: p.Name, SHA256: f.SHA256, Size: f.Size})
+			}
 		}
 	}
 	stored, err := i.storedParts(ctx, user, asked, "package", taskpacks.EnvironmentFile)

@@ -68,10 +68,11 @@ func (s *shipment) variables(dir string) map[string]string {
 	for name, value := range s.Variables {
 		moved := relocation.Move{From: s.Prefixes, To: dir}.Text(value)
 		// On another platform, wheels replace conda's packages, and these have their data elsewhere.
-		if !nodeVariable.MatchString(name) && (moved == value || !s.Conda || s.Python.Platform == Platform) {
+		if !nodeVariable.MatchString(name) && (moved == value || !s.lacksConda()) {
 			all[name] = moved
 		}
 	}
+	maps.Copy(all, s.activated)
 	return all
 }
 
@@ -89,7 +90,7 @@ func Activate(ctx context.Context, o Options) (*Activated, error) {
 	if err := o.fill(); err != nil {
 		return nil, err
 	}
-	s, err := openShipment(&o)
+	s, err := openShipment(ctx, &o)
 	if s == nil {
 		return nil, err
 	}

@@ -177,7 +177,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 	if err := os.MkdirAll(o.Envs, 0o700); err != nil {
 		return nil, fmt.Errorf("make the folder of Python environments: %w", err)
 	}
-	shipment, err := openShipment(o)
+	shipment, err := openShipment(ctx, o)
 	if err != nil {
 		return nil, err
 	}

@@ -135,11 +135,15 @@ type sentPython struct {
 
 // sentPython unpacks the caller's interpreter. Its error is for problems that may pass, such as a full disk.
 func (s *shipment) sentPython(ctx context.Context) (sentPython, error) {
+	if s.isForeign() && !hasPython(s.build) {
+		return sentPython{problem: fmt.Sprintf("it is for %s, and this node is %s%s", s.sent.Python.Platform, Platform,
+			s.whyLacking("python"))}, nil
+	}
 	var parts []*taskpacks.Part
 	for i := range s.Parts {
 		if p := &s.Parts[i]; p.Kind == taskpacks.PartPython {
-			if !s.o.Parts.Has(p) || s.Python.Platform != Platform {
-				return sentPython{problem: fmt.Sprintf("it is for %s, and this node is %s", s.Python.Platform, Platform)}, nil
+			if !s.o.Parts.Has(p) {
+				return sentPython{problem: "the cluster had no node of this platform when you sent it; send it again"}, nil
 			}
 			parts = append(parts, p)
 		}

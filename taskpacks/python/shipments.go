@@ -15,6 +15,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/python/internal/published"
 	"pytasks/taskpacks/python/internal/trees"
 )
 
@@ -39,6 +40,7 @@ type Shipments struct {
 type part struct {
 	sha256 string
 	size   int64
+	format string
 	open   func() (io.ReadCloser, error)
 }
 
@@ -68,7 +70,7 @@ func (s *Shipments) KeepIn(dir string) error {
 // Expect makes Run unpack a part whose pack has yet to come, while the caller sends the other parts. It does not block.
 func (s *Shipments) Expect(sha256 string, size int64, open func() (io.ReadCloser, error)) {
 	select {
-	case s.expected <- part{sha256, size, open}:
+	case s.expected <- part{sha256, size, taskpacks.FormatTar, open}:
 	default:
 	}
 }
@@ -85,7 +87,7 @@ func (s *Shipments) Run(ctx context.Context) error {
 			group.Go(func() error {
 				lease := s.store.Lease()
 				defer lease.Close()
-				_, _ = s.unpack(ctx, lease, p) // a taskpacks.PartFile fails at once; the pack reports other errors
+				_, _ = s.unpack(ctx, lease, p) // what is no tar file fails at once; the pack reports other errors
 				return nil
 			})
 		case <-tick.C:
@@ -110,12 +112,15 @@ func (s *Shipments) CheckSpace(size int64) error {
 
 // unpack returns the folder with the files of a part.
 func (s *Shipments) unpack(ctx context.Context, lease *trees.Lease, p part) (string, error) {
-	return trees.Keep(ctx, lease, []string{"part", s.modes(), p.sha256}, func(dir string) error {
+	return trees.Keep(ctx, lease, []string{"part" + p.format, s.modes(), p.sha256}, func(dir string) error {
 		file, err := p.open()
 		if err != nil {
 			return err
 		}
 		defer file.Close()
+		if p.format != taskpacks.FormatTar {
+			return cmp.Or(published.Unpack(ctx, file, p.format, dir, s.CheckSpace), s.share(dir))
+		}
 		return cmp.Or(trees.Unpack(ctx, file, p.size, dir, s.CheckSpace), s.share(dir))
 	})
 }

@@ -25,22 +25,20 @@ import (
 	"pytasks/taskpacks/internal/pep440"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/python/client"
+	"pytasks/taskpacks/python/internal/published"
 	"pytasks/taskpacks/python/internal/relocation"
 	"pytasks/taskpacks/python/internal/trees"
 )
 
 // This file builds the virtual environment of a pack that has a taskpacks.Environment. pythons.go chooses its
-// interpreter, and substitute.go installs the packages whose files do not fit this node.
+// interpreter. For a caller on another platform, platform.go takes what that has fetched for this node, and substitute.go
+// installs the packages that still do not fit.
 
 //go:embed shipped.py
 var shippedSource string
 
-const (
-	// Platform is that of this node, as a taskpacks.Environment names it.
-	Platform = runtime.GOOS + "/" + runtime.GOARCH
-	// unpacking is how many parts a pack fetches and unpacks at the same time.
-	unpacking = 4
-)
+// unpacking is how many parts a pack fetches and unpacks at the same time.
+const unpacking = 4
 
 // Parts are the parts of a pack's taskpacks.Environment in the cluster.
 type Parts interface {
@@ -52,7 +50,10 @@ type Parts interface {
 
 // shipment is the environment of one pack.
 type shipment struct {
-	*taskpacks.Environment
+	*taskpacks.Environment // with the content of build
+
+	sent  *taskpacks.Environment // as the caller has it
+	build taskpacks.Build        // what the caller has fetched for this node, if anything
 	o     *Options
 	lease *trees.Lease
 
@@ -61,6 +62,7 @@ type shipment struct {
 	lacking      map[string][]string // the shared libraries that this node lacks, by package
 	layers       []layer             // of the environment
 	unusable     []*taskpacks.Part   // optional packages that this node cannot have
+	activated    map[string]string   // the variables that conda's scripts have set on this node
 	unmet        []string            // packages that others require only on this node, and that it cannot have
 
 	stop      context.CancelFunc // ends the compiler
@@ -70,11 +72,12 @@ type shipment struct {
 // layer is a folder with the files of a package, as in a taskpacks.Part.
 type layer struct {
 	*taskpacks.Part
-	dir string
+	dir      string
+	prefixes []string // that the files of an archive name
 }
 
 // openShipment returns nil if the pack has no taskpacks.Environment. Otherwise, the caller must close it.
-func openShipment(o *Options) (*shipment, error) {
+func openShipment(ctx context.Context, o *Options) (*shipment, error) {
 	listed, err := taskpacks.ReadEnvironment(o.Dir)
 	if listed == nil {
 		return nil, err
@@ -82,7 +85,9 @@ func openShipment(o *Options) (*shipment, error) {
 	if o.Parts == nil || o.Shipments == nil {
 		return nil, fmt.Errorf("only a node can open a pack with the file %s; remove it", taskpacks.EnvironmentFile)
 	}
-	return &shipment{Environment: listed, o: o, lease: o.Shipments.store.Lease(), stop: func() {}}, nil
+	s := &shipment{Environment: listed, sent: listed, o: o, lease: o.Shipments.store.Lease(), stop: func() {}}
+	s.takeBuild(ctx)
+	return s, nil
 }
 
 // close does nothing if s is nil.
@@ -112,6 +117,9 @@ func (s *shipment) open(ctx context.Context) (env environment, err error) {
 		if env.path, err = s.assemble(ctx); err != nil {
 			return environment{}, err
 		}
+		if err := s.runActivation(ctx, env.path); err != nil {
+			return environment{}, err
+		}
 		if err := s.findBroken(ctx, env.path, broken); err != nil {
 			return environment{}, err
 		}
@@ -133,10 +141,10 @@ func (s *shipment) open(ctx context.Context) (env environment, err error) {
 // misfit says why this node cannot use the files of a part, or returns "".
 func (s *shipment) misfit(p *taskpacks.Part) string {
 	isAllowed, _ := pep440.Matches(s.base.Version, p.RequiresPython)
-	isCallers, _ := pep440.Matches(s.Python.Version, p.RequiresPython)
+	isCallers, _ := pep440.Matches(s.sent.Python.Version, p.RequiresPython)
 	switch {
-	case p.Fits != taskpacks.FitsAll && s.Python.Platform != Platform:
-		return fmt.Sprintf("it is compiled for %s, and this node is %s", s.Python.Platform, Platform)
+	case p.Fits != taskpacks.FitsAll && s.isForeign() && !s.isFetched(p):
+		return fmt.Sprintf("it is compiled for %s, and this node is %s%s", s.sent.Python.Platform, Platform, s.whyLacking(p.Name))
 	case p.Fits == taskpacks.FitsPython && s.Python.ABI != s.base.ABI:
 		return fmt.Sprintf("it is compiled for Python %s (%s), and this node has Python %s (%s)",
 			s.Python.Version, s.Python.ABI, s.base.Version, s.base.ABI)
@@ -166,9 +174,11 @@ func (s *shipment) gather(ctx context.Context, broken map[string]string) error {
 		}
 	}
 	layers, err := s.unpack(ctx, fitting)
-	if err == nil && (s.Python.Platform != Platform || minorOf(s.Python.Version) != minorOf(s.base.Version)) {
+	if err == nil && (s.isForeign() || minorOf(s.Python.Version) != minorOf(s.base.Version)) {
 		for _, l := range layers {
-			substitutes.complete(ctx, l)
+			if l.Format == taskpacks.FormatTar { // conda has its own idea of what a package requires
+				substitutes.complete(ctx, l)
+			}
 		}
 	}
 	s.layers = append(layers, substitutes.layers...)
@@ -184,10 +194,16 @@ func (s *shipment) unpack(ctx context.Context, parts []*taskpacks.Part) ([]layer
 		group.Go(func() error {
 			p := parts[i]
 			open := func() (io.ReadCloser, error) { return s.o.Parts.Open(p) }
-			dir, err := s.o.Shipments.unpack(ctx, s.lease, part{p.SHA256, p.Size, open})
-			if layers[i] = []layer{{p, dir}}; err == nil && len(p.Files) > 0 {
+			dir, err := s.o.Shipments.unpack(ctx, s.lease, part{p.SHA256, p.Size, p.Format, open})
+			l := layer{Part: p, dir: dir}
+			if err == nil && p.Format != taskpacks.FormatTar {
+				copied := *p
+				l.Part = &copied
+				copied.Moved, l.prefixes, err = published.Moved(dir)
+			}
+			if layers[i] = []layer{l}; err == nil && len(p.Files) > 0 {
 				dir, err = s.o.Shipments.addFiles(ctx, s.lease, s.o.Parts, p.Files)
-				layers[i] = append(layers[i], layer{p, dir})
+				layers[i] = append(layers[i], layer{Part: p, dir: dir})
 			}
 			if err != nil {
 				return fmt.Errorf("unpack the package %s: %w", p.Name, err)
@@ -232,7 +248,7 @@ func keyOf(layers []layer, prefixes []string) []string {
 // join links some layers into dir, and makes their files name that folder instead of the caller's prefixes. site is the
 // path of site-packages in it.
 func (s *shipment) join(layers []layer, prefixes []string, dir, site string) error {
-	moved := map[string]bool{}
+	moved := map[string][]string{} // the further prefixes, by file
 	for _, l := range layers {
 		for top, at := range map[string]string{"site": site, "prefix": "."} {
 			if err := trees.Link(filepath.Join(l.dir, top), dir, at); err != nil {
@@ -240,7 +256,8 @@ func (s *shipment) join(layers []layer, prefixes []string, dir, site string) err
 			}
 			for _, name := range l.Moved {
 				if name, ok := strings.CutPrefix(name, top+"/"); ok {
-					moved[filepath.Join(at, name)] = true
+					name = filepath.Join(at, name)
+					moved[name] = append(moved[name], l.prefixes...)
 				}
 			}
 		}
@@ -250,8 +267,8 @@ func (s *shipment) join(layers []layer, prefixes []string, dir, site string) err
 		return err
 	}
 	defer root.Close()
-	for name := range moved {
-		if err := (relocation.Move{From: prefixes, To: dir}).File(root, name, s.o.Shipments.CheckSpace); err != nil {
+	for name, more := range moved {
+		if err := (relocation.Move{From: slices.Concat(prefixes, more), To: dir}).File(root, name, s.o.Shipments.CheckSpace); err != nil {
 			return err
 		}
 	}
@@ -374,9 +391,9 @@ func (s *shipment) warnings() (texts []string) {
 		}
 		return strings.Join(names, ", ")
 	}
-	if minorOf(s.base.Version) != minorOf(s.Python.Version) {
-		texts = append(texts, fmt.Sprintf("tasks run with Python %s, because the node cannot run your %s",
-			s.base.Version, s.Python.Version))
+	if minorOf(s.base.Version) != minorOf(s.sent.Python.Version) {
+		texts = append(texts, fmt.Sprintf("tasks run with Python %s, because the node cannot run your %s%s",
+			s.base.Version, s.sent.Python.Version, s.whyLacking("python")))
 	}
 	var unusable []string
 	for _, p := range s.unusable {
@@ -386,9 +403,9 @@ func (s *shipment) warnings() (texts []string) {
 		texts = append(texts, "the node can neither use nor install your "+list(unusable)+"; if tasks do not need "+
 			"that, add it to exclude-packages under [tool.pytasks], or else import it in your program to see why")
 	}
-	if s.Conda && s.Python.Platform != Platform {
+	if s.lacksConda() {
 		texts = append(texts, "tasks have only the Python packages of your conda environment, because its other programs "+
-			"are for "+s.Python.Platform+"; install those that tasks start on the node")
+			"are for "+s.sent.Python.Platform+s.whyLacking("conda")+"; install those that tasks start on the node")
 	}
 	if len(s.unmet) > 0 {
 		texts = append(texts, "the node could not install "+list(s.unmet)+", which your packages require there")
@@ -425,11 +442,14 @@ func (s *shipment) info() *taskpacks.EnvironmentInfo {
 	if !s.hasPackages() {
 		return nil
 	}
-	info := &taskpacks.EnvironmentInfo{Python: s.Python.Version, Platform: s.Python.Platform}
+	info := &taskpacks.EnvironmentInfo{Python: s.sent.Python.Version, Platform: s.sent.Python.Platform}
 	sum := sha256.New()
-	fmt.Fprintln(sum, s.Python)
-	sizes := map[string]int64{}
-	for _, p := range s.Parts {
+	fmt.Fprintln(sum, s.sent.Python)
+	sizes, parts := map[string]int64{}, s.sent.Parts
+	for _, b := range s.sent.Builds {
+		parts = slices.Concat(parts, b.Parts)
+	}
+	for _, p := range parts {
 		fmt.Fprintln(sum, p.SHA256)
 		sizes[p.SHA256] = p.Size
 		for _, f := range p.Files {
@@ -440,8 +460,8 @@ func (s *shipment) info() *taskpacks.EnvironmentInfo {
 	for _, size := range sizes {
 		info.Size += size
 	}
-	if len(s.Variables) > 0 {
-		fmt.Fprintf(sum, "%q", s.Variables)
+	if len(s.sent.Variables) > 0 {
+		fmt.Fprintf(sum, "%q", s.sent.Variables)
 	}
 	info.ID = hex.EncodeToString(sum.Sum(nil)[:16])
 	return info

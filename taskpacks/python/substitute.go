@@ -20,9 +20,13 @@ import (
 	"pytasks/taskpacks/python/internal/trees"
 )
 
-// This file installs the packages of a taskpacks.Environment whose files do not fit this node. It installs one at a
-// time, and only wheels. So an installer never chooses a name, and no code of a package runs before it is known to be
-// the caller's.
+// This file installs the packages of a taskpacks.Environment whose files do not fit this node, and that the caller
+// has not fetched for it. Clients of 0.4.0 fetch nothing, and the packs that they have stored rely on this. It installs one
+// at a time, and only wheels. So an installer never chooses a name, and no code of a package runs before it is known to
+// be the caller's.
+
+// noWheel is the reason in taskpacks.Build.Lacking if the caller has reached its index: see _environment/fetch/wheels.py.
+const noWheel = "your package index has no wheel of it for this node"
 
 // maxCompared limits each file of a wheel that the node reads, in bytes.
 const maxCompared = 32 << 20
@@ -103,6 +107,8 @@ func (s *substitutes) onlyHere(name string, metadata textproto.MIMEHeader) (requ
 func (s *substitutes) install(ctx context.Context, p *taskpacks.Part, requirement string) error {
 	// Nothing could show that a package from an index is the same as one without Python files and without a summary.
 	isPrivate := p.Private || p.SHA256 != "" && len(p.Proof) == 0 && p.Summary == ""
+	// Packages for the caller's system alone are common, and a node may need a minute to find that it has no index.
+	isPrivate = isPrivate || p.Optional && s.build.Lacking[p.Name] == noWheel
 	wheels := sha256.New()
 	if err := hashWheels(wheels, s.o.Dir); err != nil {
 		return err
@@ -139,7 +145,7 @@ func (s *substitutes) install(ctx context.Context, p *taskpacks.Part, requiremen
 		return fmt.Errorf("the %s that this node can get has other code than yours, so it may be somebody else's package",
 			requirement)
 	}
-	s.layers = append(s.layers, layer{p, dir})
+	s.layers = append(s.layers, layer{Part: p, dir: dir})
 	if s.wheels == nil {
 		s.wheels, s.extras = map[string]substitute{}, map[string][]string{}
 	}
@@ -166,10 +172,11 @@ func (s *substitutes) follow(ctx context.Context, p *taskpacks.Part) (err error)
 	return nil
 }
 
-// has reports whether the environment has a package, or will have it.
+// has reports whether the environment has a package, will have it, or must go without.
 func (s *substitutes) has(name string) bool {
 	return slices.ContainsFunc(s.Parts, func(p taskpacks.Part) bool { return p.Name == name }) ||
-		slices.ContainsFunc(s.layers, func(l layer) bool { return l.Name == name }) || isClient(name)
+		slices.ContainsFunc(s.layers, func(l layer) bool { return l.Name == name }) || isClient(name) ||
+		slices.Contains(s.build.Replaces, name)
 }
 
 // runInstaller installs one wheel into dir/site. With noIndex, only folders of wheels count.

@@ -220,6 +220,7 @@ func CopyNode(r *Node) *Node {
 		Resources:     r.Resources,
 		Temporary:     r.Temporary,
 		Invited:       r.Invited,
+		Platform:      r.Platform,
 	}
 }
 

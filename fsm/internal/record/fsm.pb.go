@@ -4602,6 +4602,7 @@ type NodeUp struct {
 	Resources     *Resources             `protobuf:"bytes,10,opt,name=resources,proto3" json:"resources,omitempty"`
 	Temporary     bool                   `protobuf:"varint,11,opt,name=temporary,proto3" json:"temporary,omitempty"` // the cluster forgets the node as soon as it is down
 	Invited       bool                   `protobuf:"varint,12,opt,name=invited,proto3" json:"invited,omitempty"`     // refuse the command unless the node has a NodeCredential
+	Platform      *Platform              `protobuf:"bytes,13,opt,name=platform,proto3" json:"platform,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4720,6 +4721,74 @@ func (x *NodeUp) GetInvited() bool {
 	return false
 }
 
+func (x *NodeUp) GetPlatform() *Platform {
+	if x != nil {
+		return x.Platform
+	}
+	return nil
+}
+
+// Platform says which compiled code a node can run. Callers on other platforms fetch their packages for it.
+type Platform struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`       // such as "linux/amd64"
+	Libc          string                 `protobuf:"bytes,2,opt,name=libc,proto3" json:"libc,omitempty"`       // the version of glibc, such as "2.36"; "musl"; or "" if it is unknown
+	Pythons       []string               `protobuf:"bytes,3,rep,name=pythons,proto3" json:"pythons,omitempty"` // the minor versions of its Pythons, such as "3.12"
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *Platform) Reset() {
+	*x = Platform{}
+	mi := &file_fsm_fsm_proto_msgTypes[45]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *Platform) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*Platform) ProtoMessage() {}
+
+func (x *Platform) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[45]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use Platform.ProtoReflect.Descriptor instead.
+func (*Platform) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+}
+
+func (x *Platform) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *Platform) GetLibc() string {
+	if x != nil {
+		return x.Libc
+	}
+	return ""
+}
+
+func (x *Platform) GetPythons() []string {
+	if x != nil {
+		return x.Pythons
+	}
+	return nil
+}
+
 // Isolation describes the sandbox in which a node runs the code of tasks.
 type Isolation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -4731,7 +4800,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4743,7 +4812,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4756,7 +4825,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -4785,7 +4854,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4797,7 +4866,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4810,7 +4879,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Label) GetKey() string {
@@ -4846,7 +4915,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4858,7 +4927,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4871,7 +4940,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -4910,7 +4979,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4922,7 +4991,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4935,7 +5004,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -4986,7 +5055,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4998,7 +5067,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5011,7 +5080,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -5055,7 +5124,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5067,7 +5136,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5080,7 +5149,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *PackPut) GetName() string {
@@ -5166,7 +5235,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5178,7 +5247,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5191,7 +5260,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *PackUse) GetName() string {
@@ -5224,7 +5293,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5236,7 +5305,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5249,7 +5318,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PackRemove) GetName() string {
@@ -5298,7 +5367,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5310,7 +5379,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5323,7 +5392,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -5357,7 +5426,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5369,7 +5438,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5382,7 +5451,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *UserPut) GetName() string {
@@ -5444,7 +5513,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5456,7 +5525,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5469,7 +5538,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *UserRemove) GetName() string {
@@ -5490,7 +5559,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5502,7 +5571,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5515,7 +5584,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -5544,7 +5613,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5556,7 +5625,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5569,7 +5638,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -5605,7 +5674,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5617,7 +5686,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5630,7 +5699,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -5674,7 +5743,7 @@ type ApiKey struct {
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5686,7 +5755,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5699,7 +5768,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ApiKey) GetName() string {
@@ -5783,7 +5852,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5795,7 +5864,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5808,7 +5877,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -5836,7 +5905,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5848,7 +5917,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5861,7 +5930,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -5891,7 +5960,7 @@ type AuthorityPut struct {
 
 func (x *AuthorityPut) Reset() {
 	*x = AuthorityPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5903,7 +5972,7 @@ func (x *AuthorityPut) String() string {
 func (*AuthorityPut) ProtoMessage() {}
 
 func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5916,7 +5985,7 @@ func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityPut.ProtoReflect.Descriptor instead.
 func (*AuthorityPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *AuthorityPut) GetCertificate() []byte {
@@ -5958,7 +6027,7 @@ type InvitationPut struct {
 
 func (x *InvitationPut) Reset() {
 	*x = InvitationPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5970,7 +6039,7 @@ func (x *InvitationPut) String() string {
 func (*InvitationPut) ProtoMessage() {}
 
 func (x *InvitationPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5983,7 +6052,7 @@ func (x *InvitationPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationPut.ProtoReflect.Descriptor instead.
 func (*InvitationPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *InvitationPut) GetInvitation() *Invitation {
@@ -6003,7 +6072,7 @@ type InvitationRemove struct {
 
 func (x *InvitationRemove) Reset() {
 	*x = InvitationRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6015,7 +6084,7 @@ func (x *InvitationRemove) String() string {
 func (*InvitationRemove) ProtoMessage() {}
 
 func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6028,7 +6097,7 @@ func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRemove.ProtoReflect.Descriptor instead.
 func (*InvitationRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *InvitationRemove) GetId() string {
@@ -6053,7 +6122,7 @@ type InvitationRedeem struct {
 
 func (x *InvitationRedeem) Reset() {
 	*x = InvitationRedeem{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6065,7 +6134,7 @@ func (x *InvitationRedeem) String() string {
 func (*InvitationRedeem) ProtoMessage() {}
 
 func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6078,7 +6147,7 @@ func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRedeem.ProtoReflect.Descriptor instead.
 func (*InvitationRedeem) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *InvitationRedeem) GetId() string {
@@ -6127,7 +6196,7 @@ type CredentialRemove struct {
 
 func (x *CredentialRemove) Reset() {
 	*x = CredentialRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6139,7 +6208,7 @@ func (x *CredentialRemove) String() string {
 func (*CredentialRemove) ProtoMessage() {}
 
 func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6152,7 +6221,7 @@ func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialRemove.ProtoReflect.Descriptor instead.
 func (*CredentialRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *CredentialRemove) GetNodeId() string {
@@ -6180,7 +6249,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6192,7 +6261,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6205,7 +6274,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -6232,7 +6301,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6244,7 +6313,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6257,7 +6326,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *EnvPut) GetName() string {
@@ -6306,7 +6375,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6318,7 +6387,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6331,7 +6400,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -6365,7 +6434,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6377,7 +6446,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6390,7 +6459,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -6452,7 +6521,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6464,7 +6533,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6477,7 +6546,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -6499,7 +6568,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6511,7 +6580,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6524,7 +6593,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -6569,7 +6638,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6581,7 +6650,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6594,7 +6663,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -6686,7 +6755,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6698,7 +6767,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6711,7 +6780,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -6784,7 +6853,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6796,7 +6865,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6809,7 +6878,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -6858,7 +6927,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6870,7 +6939,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6883,7 +6952,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -6965,7 +7034,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6977,7 +7046,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6990,7 +7059,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -7046,7 +7115,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7058,7 +7127,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7071,7 +7140,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -7107,7 +7176,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7119,7 +7188,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7132,7 +7201,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -7215,7 +7284,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7227,7 +7296,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7240,7 +7309,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *LimitPut) GetType() string {
@@ -7302,7 +7371,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7314,7 +7383,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7327,7 +7396,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -7348,7 +7417,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7360,7 +7429,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7373,7 +7442,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -7399,7 +7468,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7411,7 +7480,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7424,7 +7493,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -7480,7 +7549,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7492,7 +7561,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7505,7 +7574,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -7544,7 +7613,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7556,7 +7625,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7569,7 +7638,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -7651,7 +7720,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7663,7 +7732,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7676,7 +7745,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -7740,7 +7809,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7752,7 +7821,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7765,7 +7834,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -7799,7 +7868,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7811,7 +7880,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7824,7 +7893,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -7846,7 +7915,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7858,7 +7927,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7871,7 +7940,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -7910,7 +7979,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7922,7 +7991,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7935,7 +8004,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -7993,7 +8062,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8005,7 +8074,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8018,7 +8087,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -8063,7 +8132,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8075,7 +8144,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8088,7 +8157,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -8157,7 +8226,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8169,7 +8238,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8182,7 +8251,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -8202,7 +8271,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8214,7 +8283,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8227,7 +8296,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -8315,7 +8384,7 @@ type Task struct {
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8327,7 +8396,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8340,7 +8409,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Task) GetKey() []byte {
@@ -8839,7 +8908,7 @@ type Graph struct {
 
 func (x *Graph) Reset() {
 	*x = Graph{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8851,7 +8920,7 @@ func (x *Graph) String() string {
 func (*Graph) ProtoMessage() {}
 
 func (x *Graph) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8864,7 +8933,7 @@ func (x *Graph) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Graph.ProtoReflect.Descriptor instead.
 func (*Graph) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Graph) GetInputs() uint32 {
@@ -8961,7 +9030,7 @@ type Input struct {
 
 func (x *Input) Reset() {
 	*x = Input{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8973,7 +9042,7 @@ func (x *Input) String() string {
 func (*Input) ProtoMessage() {}
 
 func (x *Input) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8986,7 +9055,7 @@ func (x *Input) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Input.ProtoReflect.Descriptor instead.
 func (*Input) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Input) GetKey() []byte {
@@ -9048,7 +9117,7 @@ type Inputs struct {
 
 func (x *Inputs) Reset() {
 	*x = Inputs{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9060,7 +9129,7 @@ func (x *Inputs) String() string {
 func (*Inputs) ProtoMessage() {}
 
 func (x *Inputs) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9073,7 +9142,7 @@ func (x *Inputs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inputs.ProtoReflect.Descriptor instead.
 func (*Inputs) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Inputs) GetInputs() []*Input {
@@ -9117,7 +9186,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9129,7 +9198,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9142,7 +9211,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Run) GetOwner() string {
@@ -9311,7 +9380,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9323,7 +9392,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9336,7 +9405,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Ended) GetDone() int64 {
@@ -9380,7 +9449,7 @@ type Used struct {
 
 func (x *Used) Reset() {
 	*x = Used{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9392,7 +9461,7 @@ func (x *Used) String() string {
 func (*Used) ProtoMessage() {}
 
 func (x *Used) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9405,7 +9474,7 @@ func (x *Used) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Used.ProtoReflect.Descriptor instead.
 func (*Used) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Used) GetTasks() int64 {
@@ -9498,7 +9567,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9510,7 +9579,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9523,7 +9592,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -9565,7 +9634,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9577,7 +9646,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9590,7 +9659,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -9626,7 +9695,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9638,7 +9707,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9651,7 +9720,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -9743,7 +9812,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9755,7 +9824,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9768,7 +9837,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *Step) GetName() string {
@@ -9840,7 +9909,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9852,7 +9921,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9865,7 +9934,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -9910,7 +9979,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9922,7 +9991,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9935,7 +10004,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -9985,7 +10054,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9997,7 +10066,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10010,7 +10079,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -10046,7 +10115,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10058,7 +10127,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10071,7 +10140,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *Explanation) GetReason() string {
@@ -10106,7 +10175,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10118,7 +10187,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10131,7 +10200,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -10165,7 +10234,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10177,7 +10246,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10190,7 +10259,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -10272,13 +10341,14 @@ type Node struct {
 	Resources     *Resources             `protobuf:"bytes,17,opt,name=resources,proto3" json:"resources,omitempty"`                              // absent in the same case
 	Temporary     bool                   `protobuf:"varint,18,opt,name=temporary,proto3" json:"temporary,omitempty"`                             // see NodeUp
 	Invited       *Invited               `protobuf:"bytes,19,opt,name=invited,proto3" json:"invited,omitempty"`                                  // absent for a node with the cluster's secret
+	Platform      *Platform              `protobuf:"bytes,20,opt,name=platform,proto3" json:"platform,omitempty"`                                // absent if the node registered below Level5
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10290,7 +10360,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10303,7 +10373,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -10439,6 +10509,13 @@ func (x *Node) GetInvited() *Invited {
 	return nil
 }
 
+func (x *Node) GetPlatform() *Platform {
+	if x != nil {
+		return x.Platform
+	}
+	return nil
+}
+
 // Invited says which tasks an invited node may run. The fields are those of its Invitation.
 type Invited struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -10451,7 +10528,7 @@ type Invited struct {
 
 func (x *Invited) Reset() {
 	*x = Invited{}
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10463,7 +10540,7 @@ func (x *Invited) String() string {
 func (*Invited) ProtoMessage() {}
 
 func (x *Invited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10476,7 +10553,7 @@ func (x *Invited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invited.ProtoReflect.Descriptor instead.
 func (*Invited) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *Invited) GetUsers() []string {
@@ -10511,7 +10588,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10523,7 +10600,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10536,7 +10613,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -10569,7 +10646,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10581,7 +10658,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10594,7 +10671,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Pack) GetName() string {
@@ -10650,7 +10727,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10662,7 +10739,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10675,7 +10752,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -10717,7 +10794,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10729,7 +10806,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10742,7 +10819,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -10863,7 +10940,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10875,7 +10952,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10888,7 +10965,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *Schedule) GetName() string {
@@ -10983,7 +11060,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10995,7 +11072,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11008,7 +11085,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -11075,7 +11152,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11087,7 +11164,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11100,7 +11177,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *User) GetName() string {
@@ -11191,7 +11268,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11203,7 +11280,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11216,7 +11293,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -11249,7 +11326,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11261,7 +11338,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11274,7 +11351,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *SigningKey) GetId() string {
@@ -11341,7 +11418,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11353,7 +11430,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11366,7 +11443,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -11424,7 +11501,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11436,7 +11513,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11449,7 +11526,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *Authority) GetCertificate() []byte {
@@ -11505,7 +11582,7 @@ type Invitation struct {
 
 func (x *Invitation) Reset() {
 	*x = Invitation{}
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11517,7 +11594,7 @@ func (x *Invitation) String() string {
 func (*Invitation) ProtoMessage() {}
 
 func (x *Invitation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11530,7 +11607,7 @@ func (x *Invitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invitation.ProtoReflect.Descriptor instead.
 func (*Invitation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *Invitation) GetId() string {
@@ -11664,7 +11741,7 @@ type NodeCredential struct {
 
 func (x *NodeCredential) Reset() {
 	*x = NodeCredential{}
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11676,7 +11753,7 @@ func (x *NodeCredential) String() string {
 func (*NodeCredential) ProtoMessage() {}
 
 func (x *NodeCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11689,7 +11766,7 @@ func (x *NodeCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeCredential.ProtoReflect.Descriptor instead.
 func (*NodeCredential) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *NodeCredential) GetNodeId() string {
@@ -11778,7 +11855,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11790,7 +11867,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11803,7 +11880,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -11874,7 +11951,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[128]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11886,7 +11963,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[128]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11899,7 +11976,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{128}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *Webhook) GetName() string {
@@ -11987,7 +12064,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[129]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11999,7 +12076,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[129]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12012,7 +12089,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{129}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -12068,7 +12145,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[130]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12080,7 +12157,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[130]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12093,7 +12170,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{130}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -12127,7 +12204,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[131]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12139,7 +12216,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[131]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12152,7 +12229,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{131}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *Audit) GetUser() string {
@@ -12223,7 +12300,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12235,7 +12312,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12248,7 +12325,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -12285,7 +12362,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12297,7 +12374,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12310,7 +12387,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -12365,7 +12442,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12377,7 +12454,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12390,7 +12467,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -12530,7 +12607,7 @@ type ModelWorkers struct {
 
 func (x *ModelWorkers) Reset() {
 	*x = ModelWorkers{}
-	mi := &file_fsm_fsm_proto_msgTypes[135]
+	mi := &file_fsm_fsm_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12542,7 +12619,7 @@ func (x *ModelWorkers) String() string {
 func (*ModelWorkers) ProtoMessage() {}
 
 func (x *ModelWorkers) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[135]
+	mi := &file_fsm_fsm_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12555,7 +12632,7 @@ func (x *ModelWorkers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ModelWorkers.ProtoReflect.Descriptor instead.
 func (*ModelWorkers) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{135}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *ModelWorkers) GetPack() string {
@@ -12583,7 +12660,7 @@ type Card struct {
 
 func (x *Card) Reset() {
 	*x = Card{}
-	mi := &file_fsm_fsm_proto_msgTypes[136]
+	mi := &file_fsm_fsm_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12595,7 +12672,7 @@ func (x *Card) String() string {
 func (*Card) ProtoMessage() {}
 
 func (x *Card) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[136]
+	mi := &file_fsm_fsm_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12608,7 +12685,7 @@ func (x *Card) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Card.ProtoReflect.Descriptor instead.
 func (*Card) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{136}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *Card) GetHeld() []uint32 {
@@ -12637,7 +12714,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[137]
+	mi := &file_fsm_fsm_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12649,7 +12726,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[137]
+	mi := &file_fsm_fsm_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12662,7 +12739,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{137}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -12699,7 +12776,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[138]
+	mi := &file_fsm_fsm_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12711,7 +12788,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[138]
+	mi := &file_fsm_fsm_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12724,7 +12801,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{138}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -13151,7 +13228,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	" \x01(\x04B\x04\xc0\x8b$\x02R\rmaxEventBytes\x12,\n" +
 	"\x0fkeep_from_index\x18\v \x01(\x04B\x04\xc0\x8b$\x03R\rkeepFromIndex\x127\n" +
 	"\x15max_used_upload_bytes\x18\f \x01(\x04B\x04\xc0\x8b$\x04R\x12maxUsedUploadBytes\x12*\n" +
-	"\x0eruns_before_ms\x18\r \x01(\x03B\x04\xc0\x8b$\x05R\frunsBeforeMs\"\x82\x03\n" +
+	"\x0eruns_before_ms\x18\r \x01(\x03B\x04\xc0\x8b$\x05R\frunsBeforeMs\"\xbb\x03\n" +
 	"\x06NodeUp\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x12\n" +
@@ -13165,7 +13242,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tresources\x18\n" +
 	" \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x02R\tresources\x12\"\n" +
 	"\ttemporary\x18\v \x01(\bB\x04\xc0\x8b$\x03R\ttemporary\x12\x1e\n" +
-	"\ainvited\x18\f \x01(\bB\x04\xc0\x8b$\x04R\ainvited\"C\n" +
+	"\ainvited\x18\f \x01(\bB\x04\xc0\x8b$\x04R\ainvited\x127\n" +
+	"\bplatform\x18\r \x01(\v2\x15.pytasks.fsm.PlatformB\x04\xc0\x8b$\x05R\bplatform\"^\n" +
+	"\bPlatform\x12\x18\n" +
+	"\x04name\x18\x01 \x01(\tB\x04\xc0\x8b$\x05R\x04name\x12\x18\n" +
+	"\x04libc\x18\x02 \x01(\tB\x04\xc0\x8b$\x05R\x04libc\x12\x1e\n" +
+	"\apythons\x18\x03 \x03(\tB\x04\xc0\x8b$\x05R\apythons\"C\n" +
 	"\tIsolation\x12\x1c\n" +
 	"\x06layers\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\x06layers\x12\x18\n" +
 	"\x04gaps\x18\x02 \x03(\tB\x04\xc0\x8b$\x02R\x04gaps\"I\n" +
@@ -13654,7 +13736,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\amessage\x18\x06 \x01(\tR\amessage\x12\x10\n" +
 	"\x03log\x18\a \x01(\fR\x03log\x12\x1d\n" +
 	"\n" +
-	"given_back\x18\b \x01(\rR\tgivenBack\"\xdf\x04\n" +
+	"given_back\x18\b \x01(\rR\tgivenBack\"\x92\x05\n" +
 	"\x04Node\x12\x16\n" +
 	"\x06number\x18\x01 \x01(\rR\x06number\x12\x0e\n" +
 	"\x02id\x18\x02 \x01(\tR\x02id\x12\x12\n" +
@@ -13675,7 +13757,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tisolation\x18\x10 \x01(\v2\x16.pytasks.fsm.IsolationR\tisolation\x124\n" +
 	"\tresources\x18\x11 \x01(\v2\x16.pytasks.fsm.ResourcesR\tresources\x12\x1c\n" +
 	"\ttemporary\x18\x12 \x01(\bR\ttemporary\x12.\n" +
-	"\ainvited\x18\x13 \x01(\v2\x14.pytasks.fsm.InvitedR\ainvited\"I\n" +
+	"\ainvited\x18\x13 \x01(\v2\x14.pytasks.fsm.InvitedR\ainvited\x121\n" +
+	"\bplatform\x18\x14 \x01(\v2\x15.pytasks.fsm.PlatformR\bplatform\"I\n" +
 	"\aInvited\x12\x14\n" +
 	"\x05users\x18\x01 \x03(\tR\x05users\x12\x14\n" +
 	"\x05packs\x18\x02 \x03(\tR\x05packs\x12\x12\n" +
@@ -13957,7 +14040,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 139)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 140)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -14006,101 +14089,102 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Tick)(nil),                      // 44: pytasks.fsm.Tick
 	(*Purge)(nil),                     // 45: pytasks.fsm.Purge
 	(*NodeUp)(nil),                    // 46: pytasks.fsm.NodeUp
-	(*Isolation)(nil),                 // 47: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 48: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 49: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 50: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 51: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 52: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 53: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 54: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 55: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 56: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 57: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 58: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 59: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 60: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 61: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 62: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 63: pytasks.fsm.SecretRotate
-	(*AuthorityPut)(nil),              // 64: pytasks.fsm.AuthorityPut
-	(*InvitationPut)(nil),             // 65: pytasks.fsm.InvitationPut
-	(*InvitationRemove)(nil),          // 66: pytasks.fsm.InvitationRemove
-	(*InvitationRedeem)(nil),          // 67: pytasks.fsm.InvitationRedeem
-	(*CredentialRemove)(nil),          // 68: pytasks.fsm.CredentialRemove
-	(*ClockStep)(nil),                 // 69: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 70: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 71: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 72: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 73: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 74: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 75: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 76: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 77: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 78: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 79: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 80: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 81: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 82: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 83: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 84: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 85: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 86: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 87: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 88: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 89: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 90: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 91: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 92: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 93: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 94: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 95: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 96: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 97: pytasks.fsm.Task
-	(*Graph)(nil),                     // 98: pytasks.fsm.Graph
-	(*Input)(nil),                     // 99: pytasks.fsm.Input
-	(*Inputs)(nil),                    // 100: pytasks.fsm.Inputs
-	(*Run)(nil),                       // 101: pytasks.fsm.Run
-	(*Ended)(nil),                     // 102: pytasks.fsm.Ended
-	(*Used)(nil),                      // 103: pytasks.fsm.Used
-	(*TaskCache)(nil),                 // 104: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 105: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 106: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 107: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 108: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 109: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 110: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 111: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 112: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 113: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 114: pytasks.fsm.Node
-	(*Invited)(nil),                   // 115: pytasks.fsm.Invited
-	(*Drain)(nil),                     // 116: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 117: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 118: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 119: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 120: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 121: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 122: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 123: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 124: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 125: pytasks.fsm.SecretRotation
-	(*Authority)(nil),                 // 126: pytasks.fsm.Authority
-	(*Invitation)(nil),                // 127: pytasks.fsm.Invitation
-	(*NodeCredential)(nil),            // 128: pytasks.fsm.NodeCredential
-	(*EnvVariable)(nil),               // 129: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 130: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 131: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 132: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 133: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 134: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 135: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 136: pytasks.fsm.Heartbeat
-	(*ModelWorkers)(nil),              // 137: pytasks.fsm.ModelWorkers
-	(*Card)(nil),                      // 138: pytasks.fsm.Card
-	(*HeldGroup)(nil),                 // 139: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 140: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 141: google.protobuf.FieldOptions
+	(*Platform)(nil),                  // 47: pytasks.fsm.Platform
+	(*Isolation)(nil),                 // 48: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 49: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 50: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 51: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 52: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 53: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 54: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 55: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 56: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 57: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 58: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 59: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 60: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 61: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 62: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 63: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 64: pytasks.fsm.SecretRotate
+	(*AuthorityPut)(nil),              // 65: pytasks.fsm.AuthorityPut
+	(*InvitationPut)(nil),             // 66: pytasks.fsm.InvitationPut
+	(*InvitationRemove)(nil),          // 67: pytasks.fsm.InvitationRemove
+	(*InvitationRedeem)(nil),          // 68: pytasks.fsm.InvitationRedeem
+	(*CredentialRemove)(nil),          // 69: pytasks.fsm.CredentialRemove
+	(*ClockStep)(nil),                 // 70: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 71: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 72: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 73: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 74: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 75: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 76: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 77: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 78: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 79: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 80: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 81: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 82: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 83: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 84: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 85: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 86: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 87: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 88: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 89: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 90: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 91: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 92: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 93: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 94: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 95: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 96: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 97: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 98: pytasks.fsm.Task
+	(*Graph)(nil),                     // 99: pytasks.fsm.Graph
+	(*Input)(nil),                     // 100: pytasks.fsm.Input
+	(*Inputs)(nil),                    // 101: pytasks.fsm.Inputs
+	(*Run)(nil),                       // 102: pytasks.fsm.Run
+	(*Ended)(nil),                     // 103: pytasks.fsm.Ended
+	(*Used)(nil),                      // 104: pytasks.fsm.Used
+	(*TaskCache)(nil),                 // 105: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 106: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 107: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 108: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 109: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 110: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 111: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 112: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 113: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 114: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 115: pytasks.fsm.Node
+	(*Invited)(nil),                   // 116: pytasks.fsm.Invited
+	(*Drain)(nil),                     // 117: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 118: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 119: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 120: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 121: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 122: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 123: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 124: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 125: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 126: pytasks.fsm.SecretRotation
+	(*Authority)(nil),                 // 127: pytasks.fsm.Authority
+	(*Invitation)(nil),                // 128: pytasks.fsm.Invitation
+	(*NodeCredential)(nil),            // 129: pytasks.fsm.NodeCredential
+	(*EnvVariable)(nil),               // 130: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 131: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 132: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 133: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 134: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 135: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 136: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 137: pytasks.fsm.Heartbeat
+	(*ModelWorkers)(nil),              // 138: pytasks.fsm.ModelWorkers
+	(*Card)(nil),                      // 139: pytasks.fsm.Card
+	(*HeldGroup)(nil),                 // 140: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 141: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 142: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
@@ -14112,48 +14196,48 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	44,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
 	45,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
 	46,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	49,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	50,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	52,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	53,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	54,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	55,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	56,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	57,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	62,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	63,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	51,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	84,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	69,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	70,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	71,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	77,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	85,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	87,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	89,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	90,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	91,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	79,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	80,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	81,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	82,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	83,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	50,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	51,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	53,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	54,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	55,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	56,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	57,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	58,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	63,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	64,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	52,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	85,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	70,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	71,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	72,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	78,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	86,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	88,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	90,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	91,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	92,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	80,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	81,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	82,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	83,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	84,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
 	41,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	72,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	73,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	74,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	93,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	58,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	59,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	60,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	73,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	74,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	75,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	94,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	59,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	60,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	61,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
 	30,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
 	31,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
 	42,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
-	64,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
-	65,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
-	66,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
-	67,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
-	68,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
+	65,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
+	66,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
+	67,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
+	68,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
+	69,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
 	12,  // 51: pytasks.fsm.Command.run_report:type_name -> pytasks.fsm.RunReport
 	15,  // 52: pytasks.fsm.Command.run_cancel:type_name -> pytasks.fsm.RunCancel
 	9,   // 53: pytasks.fsm.Command.ledger_append:type_name -> pytasks.fsm.LedgerAppend
@@ -14196,119 +14280,121 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	24,  // 90: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
 	39,  // 91: pytasks.fsm.Requeue.lost:type_name -> pytasks.fsm.LostInput
 	43,  // 92: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
-	48,  // 93: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	47,  // 94: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	49,  // 93: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	48,  // 94: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
 	23,  // 95: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	28,  // 96: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
-	28,  // 97: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
-	28,  // 98: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	48,  // 99: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
-	24,  // 100: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
-	28,  // 101: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	61,  // 102: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	124, // 103: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	125, // 104: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	127, // 105: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
-	75,  // 106: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	76,  // 107: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
-	24,  // 108: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	78,  // 109: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
-	7,   // 110: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	85,  // 111: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
-	22,  // 112: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	86,  // 113: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	107, // 114: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
-	7,   // 115: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	88,  // 116: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
-	28,  // 117: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
-	18,  // 118: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
-	28,  // 119: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
-	24,  // 120: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
-	25,  // 121: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
-	18,  // 122: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	37,  // 123: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	92,  // 124: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
-	19,  // 125: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
-	1,   // 126: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
-	0,   // 127: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
-	3,   // 128: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	94,  // 129: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
-	0,   // 130: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
-	26,  // 131: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
-	28,  // 132: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	37,  // 133: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	113, // 134: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	110, // 135: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
-	24,  // 136: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
-	24,  // 137: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
-	23,  // 138: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
-	25,  // 139: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
-	25,  // 140: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
-	21,  // 141: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
-	20,  // 142: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
-	20,  // 143: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	104, // 144: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	111, // 145: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	105, // 146: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	108, // 147: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	109, // 148: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
-	16,  // 149: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
-	17,  // 150: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
-	32,  // 151: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	35,  // 152: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
-	8,   // 153: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
-	98,  // 154: pytasks.fsm.Task.graph:type_name -> pytasks.fsm.Graph
-	34,  // 155: pytasks.fsm.Graph.held:type_name -> pytasks.fsm.Held
-	37,  // 156: pytasks.fsm.Graph.lost:type_name -> pytasks.fsm.Failure
-	99,  // 157: pytasks.fsm.Graph.values:type_name -> pytasks.fsm.Input
-	24,  // 158: pytasks.fsm.Input.result_blob:type_name -> pytasks.fsm.Blob
-	25,  // 159: pytasks.fsm.Input.files:type_name -> pytasks.fsm.File
-	99,  // 160: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
-	0,   // 161: pytasks.fsm.Run.program_status:type_name -> pytasks.fsm.Status
-	102, // 162: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
-	102, // 163: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
-	103, // 164: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
-	13,  // 165: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
-	18,  // 166: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	107, // 167: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
-	0,   // 168: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
-	19,  // 169: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	112, // 170: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	116, // 171: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	48,  // 172: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	48,  // 173: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	47,  // 174: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
-	23,  // 175: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	115, // 176: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
-	119, // 177: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	118, // 178: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
-	24,  // 179: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
-	78,  // 180: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	121, // 181: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
-	5,   // 182: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	61,  // 183: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	124, // 184: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
-	5,   // 185: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
-	75,  // 186: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
-	5,   // 187: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
-	22,  // 188: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	133, // 189: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
-	1,   // 190: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	97,  // 191: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
-	28,  // 192: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	140, // 193: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
-	23,  // 194: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	139, // 195: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
-	23,  // 196: pytasks.fsm.Heartbeat.taken:type_name -> pytasks.fsm.Resources
-	138, // 197: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
-	137, // 198: pytasks.fsm.Heartbeat.models:type_name -> pytasks.fsm.ModelWorkers
-	23,  // 199: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	141, // 200: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
-	201, // [201:201] is the sub-list for method output_type
-	201, // [201:201] is the sub-list for method input_type
-	201, // [201:201] is the sub-list for extension type_name
-	200, // [200:201] is the sub-list for extension extendee
-	0,   // [0:200] is the sub-list for field type_name
+	47,  // 96: pytasks.fsm.NodeUp.platform:type_name -> pytasks.fsm.Platform
+	28,  // 97: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
+	28,  // 98: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
+	28,  // 99: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
+	49,  // 100: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	24,  // 101: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
+	28,  // 102: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
+	62,  // 103: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	125, // 104: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	126, // 105: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	128, // 106: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
+	76,  // 107: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	77,  // 108: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	24,  // 109: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
+	79,  // 110: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	7,   // 111: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
+	86,  // 112: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	22,  // 113: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
+	87,  // 114: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	108, // 115: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	7,   // 116: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
+	89,  // 117: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	28,  // 118: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
+	18,  // 119: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
+	28,  // 120: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
+	24,  // 121: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
+	25,  // 122: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
+	18,  // 123: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
+	37,  // 124: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	93,  // 125: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	19,  // 126: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
+	1,   // 127: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
+	0,   // 128: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
+	3,   // 129: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
+	95,  // 130: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	0,   // 131: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
+	26,  // 132: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
+	28,  // 133: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
+	37,  // 134: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	114, // 135: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	111, // 136: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	24,  // 137: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
+	24,  // 138: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
+	23,  // 139: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
+	25,  // 140: pytasks.fsm.Task.files:type_name -> pytasks.fsm.File
+	25,  // 141: pytasks.fsm.Task.result_files:type_name -> pytasks.fsm.File
+	21,  // 142: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
+	20,  // 143: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
+	20,  // 144: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
+	105, // 145: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	112, // 146: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	106, // 147: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	109, // 148: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	110, // 149: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	16,  // 150: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
+	17,  // 151: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
+	32,  // 152: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
+	35,  // 153: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
+	8,   // 154: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
+	99,  // 155: pytasks.fsm.Task.graph:type_name -> pytasks.fsm.Graph
+	34,  // 156: pytasks.fsm.Graph.held:type_name -> pytasks.fsm.Held
+	37,  // 157: pytasks.fsm.Graph.lost:type_name -> pytasks.fsm.Failure
+	100, // 158: pytasks.fsm.Graph.values:type_name -> pytasks.fsm.Input
+	24,  // 159: pytasks.fsm.Input.result_blob:type_name -> pytasks.fsm.Blob
+	25,  // 160: pytasks.fsm.Input.files:type_name -> pytasks.fsm.File
+	100, // 161: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
+	0,   // 162: pytasks.fsm.Run.program_status:type_name -> pytasks.fsm.Status
+	103, // 163: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
+	103, // 164: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
+	104, // 165: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
+	13,  // 166: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
+	18,  // 167: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
+	108, // 168: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	0,   // 169: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
+	19,  // 170: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
+	113, // 171: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	117, // 172: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	49,  // 173: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	49,  // 174: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	48,  // 175: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	23,  // 176: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
+	116, // 177: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
+	47,  // 178: pytasks.fsm.Node.platform:type_name -> pytasks.fsm.Platform
+	120, // 179: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	119, // 180: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	24,  // 181: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
+	79,  // 182: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	122, // 183: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	5,   // 184: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
+	62,  // 185: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	125, // 186: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	5,   // 187: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
+	76,  // 188: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	5,   // 189: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
+	22,  // 190: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
+	134, // 191: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	1,   // 192: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
+	98,  // 193: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	28,  // 194: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
+	141, // 195: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	23,  // 196: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
+	140, // 197: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	23,  // 198: pytasks.fsm.Heartbeat.taken:type_name -> pytasks.fsm.Resources
+	139, // 199: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
+	138, // 200: pytasks.fsm.Heartbeat.models:type_name -> pytasks.fsm.ModelWorkers
+	23,  // 201: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
+	142, // 202: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	203, // [203:203] is the sub-list for method output_type
+	203, // [203:203] is the sub-list for method input_type
+	203, // [203:203] is the sub-list for extension type_name
+	202, // [202:203] is the sub-list for extension extendee
+	0,   // [0:202] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -14372,14 +14458,14 @@ func file_fsm_fsm_proto_init() {
 		(*Command_LedgerAppend)(nil),
 		(*Command_LedgerRemove)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[134].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[135].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   139,
+			NumMessages:   140,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

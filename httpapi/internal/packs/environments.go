@@ -56,6 +56,9 @@ func (a *API) checkEnvironment(c *rest.Call) (any, error) {
 	if known, ok := a.Environments.(interface{ Owners(user string) []string }); ok {
 		answer.Owners = known.Owners(c.Caller.Sub)
 	}
+	if known, ok := a.Environments.(interface{ Platforms() []wire.Platform }); ok {
+		answer.Platforms = known.Platforms()
+	}
 	return answer, nil
 }
 

@@ -139,7 +139,7 @@ func TestLimits(t *testing.T) {
 	// The caller names another platform, so its interpreter does not count.
 	node := startAlone(t, nil, "--python", python, "--max-environment", "3MiB", "--environment-quota", "5MiB")
 	l := newLaptop(t, python, node)
-	l.env = append(l.env, "MACHINE=riscv64")
+	l.env = append(l.withIndex("").env, "MACHINE=riscv64")
 	l.write(l.home, files{"late.py": `import os, types, pytasks
 @pytasks.task
 def read() -> str:

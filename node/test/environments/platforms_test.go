@@ -1,9 +1,9 @@
 package environments
 
 import (
+	"crypto/sha256"
 	"fmt"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"slices"
@@ -44,7 +44,9 @@ func TestNodeWithoutPython(t *testing.T) {
 	l.install("mine", "1", files{"mine.py": "x = 7"})
 	l.fails(l.call("pass", ""), "install Python 3.8 or later")
 	l.prints(l.call(whereIsPython, local)+withVersion, `(7, True, True, b'7\n')`, "python (")
-	l.fails("MACHINE=riscv64 "+l.call("pass", local), "Your own Python cannot run here: it is for linux/riscv64")
+	l.withIndex("")
+	l.fails(elsewhere+l.call("pass", local), "Your own Python cannot run here: it is for linux/riscv64",
+		"uv could not download a Python on your machine; your machine has no conda")
 }
 
 const (
@@ -56,6 +58,7 @@ const (
 type index struct {
 	mu     sync.Mutex
 	wheels files
+	forged string // a file whose content is not the one that the index lists
 	asked  []string
 }
 
@@ -80,39 +83,32 @@ func (x *index) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	w.Header().Set("Content-Type", "text/html")
-	for file := range x.wheels {
+	for file, content := range x.wheels {
+		if file == x.forged {
+			content = "another"
+		}
 		if strings.HasPrefix(file, name+"-") {
-			fmt.Fprintf(w, "<!DOCTYPE html><a href=\"/%s\">%[1]s</a>\n", file)
+			fmt.Fprintf(w, "<!DOCTYPE html><a href=\"/%s#sha256=%x\">%[1]s</a>\n", file, sha256.Sum256([]byte(content)))
 		}
 	}
 }
 
+// The laptop has no index, so the node must fetch the wheels, as for a client of 0.4.0.
 func TestPackagesThatDoNotFit(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
-	public := &index{wheels: files{}}
-	server := httptest.NewServer(public)
-	t.Cleanup(server.Close)
+	public, server := serve(t)
 	node := startAlone(t, []string{"PIP_INDEX_URL=" + server.URL, "PIP_FIND_LINKS=", "PIP_NO_INDEX=", "PIP_CONFIG_FILE=/dev/null"},
 		"--python", python)
-	const elsewhere = "MACHINE=riscv64 "
-	code := "x = open(__path__[0] + '/built').read() " + strings.Repeat("#", 300) // shorter files prove nothing
-	onLaptop := func(l *laptop, name string, more files) {
-		more[name+"/__init__.py"], more[name+"/built"], more["@WHEEL"] = code, "for-the-laptop", native
-		l.install(name, "2.0", more)
-	}
-	forNodes := func(name, version, code, metadata string) (string, string) {
-		return wheel(t, name, version, files{name + "/__init__.py": code, name + "/built": "for nodes " + version, "@METADATA": metadata})
-	}
 
 	t.Run("from the index", func(t *testing.T) {
-		l := newLaptop(t, python, node)
-		onLaptop(l, "fast", files{})
-		onLaptop(l, "extra", files{})
+		l := newLaptop(t, python, node).withIndex("")
+		l.installCompiled("fast", files{})
+		l.installCompiled("extra", files{})
 		l.install("pure", "1", files{"pure.py": "from fast import x\ndef f():\n    import extra", "@METADATA": "Requires-Dist: fast\n"})
-		public.add(forNodes("fast", "2.0", code, "Requires-Dist: helper; sys_platform == 'linux'\nRequires-Dist: mac; os_name == 'x'\n"))
-		public.add(forNodes("fast", "3.0", code, ""))
-		public.add(forNodes("helper", "1", code, ""))
+		public.add(forNodes(t, "fast", "2.0", "Requires-Dist: helper; sys_platform == 'linux'\nRequires-Dist: mac; os_name == 'x'\n"))
+		public.add(forNodes(t, "fast", "3.0", ""))
+		public.add(forNodes(t, "helper", "1", ""))
 		l.prints(elsewhere+l.call(`import pure; return pure.x, __import__("helper").x`, local), "('for nodes 2.0', 'for nodes 1')",
 			"sending 1 of 4 packages", "can neither use nor install your extra;")
 		checkNotStored(t, node, "for-the-laptop")
@@ -121,20 +117,20 @@ func TestPackagesThatDoNotFit(t *testing.T) {
 		}
 	})
 	t.Run("somebody else's package", func(t *testing.T) {
-		l := newLaptop(t, python, node)
-		onLaptop(l, "inhouse", files{})
-		public.add(forNodes("inhouse", "2.0", "x = 'planted'", ""))
+		l := newLaptop(t, python, node).withIndex("")
+		l.installCompiled("inhouse", files{})
+		public.add(wheel(t, "inhouse", "2.0", files{"inhouse/__init__.py": "x = 'planted'"}))
 		l.fails(elsewhere+l.call("import inhouse", local), "your package inhouse 2.0", "compiled for linux/riscv64",
 			"somebody else's package", "Build a wheel")
 	})
 	t.Run("required only on the node", func(t *testing.T) {
-		l := newLaptop(t, python, node)
+		l := newLaptop(t, python, node).withIndex("")
 		const requires = "Requires-Dist: only%s; sys_platform == 'linux'\n"
 		for _, name := range []string{"open", "closed"} {
-			l.install(name, "1", files{name + "/__init__.py": code, name + "/built": "", "@METADATA": fmt.Sprintf(requires, name)})
-			public.add(forNodes("only"+name, "1", code, ""))
+			l.install(name, "1", files{name + "/__init__.py": sharedCode, name + "/built": "", "@METADATA": fmt.Sprintf(requires, name)})
+			public.add(forNodes(t, "only"+name, "1", ""))
 		}
-		public.add(forNodes("open", "1", code, fmt.Sprintf(requires, "open")))
+		public.add(forNodes(t, "open", "1", fmt.Sprintf(requires, "open")))
 		l.prints(elsewhere+l.call("import open, closed, onlyopen; return onlyopen.x", local), "for nodes 1",
 			"could not install onlyclosed")
 		if public.wasAsked("onlyclosed") {
@@ -142,12 +138,12 @@ func TestPackagesThatDoNotFit(t *testing.T) {
 		}
 	})
 	t.Run("private", func(t *testing.T) {
-		l := newLaptop(t, python, node)
-		onLaptop(l, "secret", files{"@direct_url.json": `{"url": "file:///secret"}`})
-		public.add(forNodes("secret", "2.0", code, ""))
+		l := newLaptop(t, python, node).withIndex("")
+		l.installCompiled("secret", files{"@direct_url.json": `{"url": "file:///secret"}`})
+		public.add(forNodes(t, "secret", "2.0", ""))
 		run := elsewhere + l.call("import secret; return secret.x", local)
 		l.fails(run, "your package secret 2.0", "does not come from an index", "folder wheels")
-		file, content := forNodes("secret", "2.0", code, "")
+		file, content := forNodes(t, "secret", "2.0", "")
 		l.write(l.home, files{"wheels/" + file: content})
 		l.prints(`sed -i '1i # /// script\n# tool.pytasks.include = ["wheels/*"]\n# ///' call.py; `+run, "for nodes 2.0")
 		if public.wasAsked("secret") {
@@ -155,7 +151,7 @@ func TestPackagesThatDoNotFit(t *testing.T) {
 		}
 	})
 	t.Run("missing library", func(t *testing.T) {
-		l := newLaptop(t, python, node)
+		l := newLaptop(t, python, node).withIndex("")
 		l.write(l.home, files{"lib/libanswer.so.1": l.compile("int answer() { return 42; }", "-Wl,-soname,libanswer.so.1")})
 		library := l.compile(callsAnswer, "lib/libanswer.so.1")
 		l.install("linked", "1", files{"linked/__init__.py": loadsLibrary, "linked/fast.so": library, "@WHEEL": native})
@@ -190,7 +186,7 @@ func TestOtherPythons(t *testing.T) {
 	l.env = append(l.env, "PYTASKS_ADDR="+startAlone(t, withoutPython(t), "--python", python).URL)
 	l.call(version, local)
 	l.prints(withHeader, "((3, 9), True)", "sending your Python 3.9.")
-	l.env = append(l.env, "MACHINE=riscv64")
+	l.env = append(l.withIndex("").env, "MACHINE=riscv64")
 	l.prints(l.call("import mine; return mine.x", local), "7", "cannot run your 3.9.")
 	l.install("mine", "1", files{"mine.py": "x = 8", "@METADATA": "Requires-Python: <3.10\n"})
 	l.fails("python call.py", "your package mine 1", "it requires Python <3.10", "install Python 3.9 on the node")

@@ -103,7 +103,7 @@ func (m Move) inBinary(name string, data []byte, found []edit) (edits []edit, er
 		var inString []edit
 		room := 0
 		for ; len(found) > 0 && found[0].start < start+len(text); found = found[1:] {
-			inString, room = append(inString, found[0]), room+max(1, MaxPrefix-(found[0].end-found[0].start))
+			inString, room = append(inString, found[0]), room+max(0, MaxPrefix-(found[0].end-found[0].start))
 		}
 		if room <= len(after) && len(bytes.TrimLeft(after[:room], "\x00")) == 0 {
 			moved, size := m.Text(string(text)), len(text)+room

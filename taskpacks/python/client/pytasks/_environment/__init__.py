@@ -15,6 +15,7 @@ their SHA-256. The list is a file in the archive of a script or pack, so another
     metadata.py     what a node and selection.py must know about a distribution
     selection.py    chooses among the packages of a Python that does not go whole
     contents.py     gives each file to a part, and writes the list
+    fetch/          gets packages and a Python for nodes of other platforms
     model_names.py  finds the cached models that a program names; they go along whatever the option says
     models.py       reads their files, and writes their list
     sending.py      uploads what the cluster lacks

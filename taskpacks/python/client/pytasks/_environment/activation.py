@@ -22,13 +22,13 @@ SOURCE = 'for file; do . "$file"; done >&2; for name in $(compgen -e); do printf
 TIMEOUT = 60  # of conda's scripts, in seconds
 
 
-def variables() -> dict[str, str]:
+def variables(with_scripts: bool = True) -> dict[str, str]:
     """Returns what activating sets, whether the user has done that or not, and each variable that leads into the
-    environment. Those that look secret stay here."""
+    environment. Those that look secret stay here. with_scripts says whether those of conda's scripts count."""
     conda = active_conda()
-    if not spellings(OWN) or not conda and not is_whole(OWN):
+    if not spellings(OWN) and with_scripts or not conda and not is_whole(OWN):
         return {}
-    found, paths = of_conda() if conda else {}, {*spellings(OWN), *spellings(conda)}
+    found, paths = of_conda(with_scripts) if conda else {}, {*spellings(OWN), *spellings(conda)}
     if os.environ.get("CONDA_PREFIX") in paths:  # the user may have changed some since
         found = {name: os.environ[name] for name in found if name in os.environ}
     found = {name: text.replace(conda.replace(" ", "%20"), conda) for name, text in found.items()}  # in a URL
@@ -42,7 +42,7 @@ def variables() -> dict[str, str]:
     return {name: text for name, text in found.items() if not NOT_SENT.fullmatch(name) and not looks_secret(name, text)}
 
 
-def of_conda() -> dict[str, str]:
+def of_conda(with_scripts: bool) -> dict[str, str]:
     """Returns what `conda activate` sets in a new shell."""
     parent, name = os.path.split(BASE)
     name = "base" if not is_whole(BASE) else name if os.path.basename(parent) == "envs" else BASE
@@ -51,11 +51,11 @@ def of_conda() -> dict[str, str]:
     for path in [*sorted(glob.glob(folder + "/env_vars.d/*")), os.path.join(BASE, "conda-meta", "state")]:
         try:
             listed = json.loads(read_text(path) or "{}")
-            listed = listed.get("env_vars", {}) if path.endswith("conda-meta/state") else listed
+            listed = listed.get("env_vars", {}) if path.endswith(os.path.join("conda-meta", "state")) else listed
             found.update({key: str(value) for key, value in listed.items() if value != "***unset***"})
         except (ValueError, AttributeError):
             raise ClusterError("Cannot activate your conda environment: %s has no valid variables." % path) from None
-    scripts = sorted(glob.glob(folder + "/activate.d/*.sh"))
+    scripts = sorted(glob.glob(folder + "/activate.d/*.sh")) if with_scripts else []
     state = found, list(map(read_text, scripts)), os.stat(os.path.join(BASE, "conda-meta")).st_mtime_ns
     return dict(cached(folder, state, lambda: run_scripts(scripts, found))) if scripts else found
 

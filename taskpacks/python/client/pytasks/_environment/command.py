@@ -18,7 +18,7 @@ from .._source import application
 from .._transport.command_line import Proxy, answer, serve
 from .._source.imports import Files
 from . import models, sending, setting
-from .contents import FILE, LEVEL, Environment, Program, is_below_level
+from .contents import FILE, LEVEL, Cluster, Environment, Program, ask
 from .installed import read_text
 from .model_names import MAX_TEXT, SETTINGS, WORD, Code, cached
 from .prefixes import OWN, SITE
@@ -76,14 +76,15 @@ class Command:
             project = "" if is_zip else os.path.realpath(source)
             program = Program(files, setting.excluded(source), project=project, is_command=is_zip)
         is_local = chosen == setting.LOCAL or not chosen and is_default
-        is_old = (is_local or needs_python) and is_below_level(nodes)
-        if not is_local and (is_old or not needs_python):
+        cluster = ask(nodes) if is_local or needs_python else Cluster()
+        if not is_local and (cluster.is_old or not needs_python):
             return {}
-        if is_old and program.is_command:
+        if cluster.is_old and program.is_command:
             raise ValueError("commands get your environment only on cluster level %d; finish the upgrade, or add"
                              " --environment nodes" % LEVEL)
         print("pytasks: using " + python, file=sys.stderr, flush=True)
-        self.environment = Environment(program if is_local else None, is_old)
+        self.environment = Environment(
+            program if is_local else None, cluster, source if os.path.isdir(source) else os.path.dirname(source))
         manifest = self.environment.manifest
         Path(file).write_bytes(self.zip_of({**files, FILE: manifest}) if is_zip else add_to_tar(archive, manifest))
         torch = "".join(read_text(part.paths.get(SITE + "torch/version.py", "")) for part, _ in self.environment.parts)

@@ -45,7 +45,7 @@ class Conda:
 
     def files(self, name: str) -> list[str]:
         """Returns the files of a package outside of site-packages."""
-        return [BASE + os.sep + path for path in self.packages[name]["files"]]
+        return [BASE + os.sep + path.replace("/", os.sep) for path in self.packages[name]["files"]]
 
     def records(self, names: Iterable[str]) -> dict[str, bytes]:
         """Returns the folder conda-meta, by which libraries recognize conda. The real one may have passwords."""
@@ -56,10 +56,12 @@ class Conda:
 
 def read_package(path: str) -> tuple[str, dict[str, Any]]:
     record = json.loads(read_text(path))
-    files = {file: IN_SITE.match(file) for file in record.get("files", ()) if "__pycache__" not in file}
+    paths = [file.replace(os.sep, "/") for file in record.get("files", ()) if "__pycache__" not in file]
+    files = {file: IN_SITE.match(file) for file in paths}
     return record["name"], {
         "name": record["name"], "version": record["version"], "build": record.get("build", "0"),
         "depends": [re.split(r"[ <>=]", text)[0] for text in record.get("depends", ())],
+        "record": os.path.basename(path),
         "files": [file for file, match in files.items() if not match],
         "in_site": sorted({match[1] for match in files.values() if match}),
     }

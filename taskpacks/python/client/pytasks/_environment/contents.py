@@ -30,13 +30,29 @@ MAX_TEXT = 1 << 20  # larger files of a program are data, and name no packages; 
 CHECK_EVERY = 0.05  # how often to look for new packages, in seconds
 
 
-def is_below_level(nodes: Any) -> bool:
-    """Reports whether a cluster says that it is below LEVEL, as it is for a day after an upgrade."""
+class Cluster(NamedTuple):
+    """What a cluster says about itself."""
+
+    is_old: bool = False  # it is below LEVEL, as it is for a day after an upgrade
+    platforms: Sequence[Any] = ()  # of its nodes; see wire.Platform
+    is_known: bool = True
+
+
+def ask(nodes: Any) -> Cluster:
+    # From another system, code that was sent without the answer would be useless.
+    patience = {"patience": 0} if sys.platform == "linux" else {}
     try:
-        answer = json.loads(nodes.read("POST", "/environments/check", b'{"parts": []}', patience=0))
+        answer = json.loads(nodes.read("POST", "/environments/check", b'{"parts": []}', **patience))
     except (ClusterError, ValueError) as err:
-        return getattr(err, "status", 0) in (404, 409)  # the call reports other errors
-    return bool(answer.get("level", 0) < LEVEL)
+        status = getattr(err, "status", None)
+        if not patience and not status:
+            raise
+        return Cluster(is_old=status in (404, 409), is_known=status in (404, 409))  # the call reports other errors
+    return Cluster(answer.get("level", 0) < LEVEL, answer.get("platforms", ()))
+
+
+def is_below_level(nodes: Any) -> bool:
+    return ask(nodes).is_old
 
 
 class Program(NamedTuple):
@@ -54,10 +70,15 @@ class Program(NamedTuple):
 class Environment:
     """The environment of one program, as it is now. Without a program, it has only the interpreter."""
 
-    def __init__(self, program: Program | None, is_old: bool = False) -> None:
-        """is_old says that the cluster is below LEVEL."""
-        self.has_packages, self.is_old, self.program = program is not None, is_old, program or Program({}, ())
-        self.state, self.checked_at = state_of_path(), time.monotonic()
+    def __init__(self, program: Program | None, cluster: Cluster = Cluster(), folder: str = ".") -> None:
+        """folder is that of the program. Its settings and its wheels count for what other platforms get."""
+        self.has_packages, self.is_old, self.program = program is not None, cluster.is_old, program or Program({}, ())
+        self.state, self.checked_at = state_of_path() if cluster.is_known else [("", 0)], time.monotonic()
+        own = interpreter.describe()["platform"]
+        foreign = [platform for platform in cluster.platforms if platform["name"] != own]
+        self.runs_on_nodes = os.name != "nt" and (not foreign or len(foreign) < len(cluster.platforms))
+        self.conda_names: list[str] = []  # of the packages of conda that tasks get
+        self.fetched: list[Upload] = []
         self.parts: list[tuple[Part, dict[str, Any]]] = []  # with more fields of their entries
         self.fields: dict[str, Any] = {"only_python": program is None}  # of the list
         self.packages: dict[Distribution, Part] = {}
@@ -69,7 +90,11 @@ class Environment:
                 self.add_conda("python", self.conda.for_python())
             if program is not None:
                 self.add_packages()
-            read_all([part for part, _ in self.parts], self.progress, is_old)
+            read_all([part for part, _ in self.parts], self.progress, self.is_old)
+        if foreign:
+            from .fetch.builds import fetch
+
+            self.fields["builds"], self.fetched = fetch(self, foreign, os.path.abspath(folder))
         self.manifest = self.write_list()
 
     def is_outdated(self) -> bool:
@@ -82,8 +107,9 @@ class Environment:
         return False
 
     def uploads(self) -> list[tuple[Upload, bool]]:
-        """Returns all that the cluster may store, and whether it has compiled code."""
-        return [(one, bool(fields.get("fits"))) for part, fields in self.parts for one in (part, *part.large)]
+        """Returns all that the cluster may store, and whether it has code that only runs on this platform."""
+        own = [(one, bool(fields.get("fits"))) for part, fields in self.parts for one in (part, *part.large)]
+        return own + [(one, False) for one in self.fetched]
 
     def add(self, part: Part, **fields: Any) -> None:
         self.parts.append((part, fields))
@@ -163,6 +189,7 @@ class Environment:
         moves = prefixes.is_whole(prefix) or prefix == BASE and self.conda.packages
         part = Part(found.name, found.info or os.path.join(found.folder, found.name), files, prefix if moves else "")
         part.followed, part.generated = found.own, found.generated(files)
+        part.programs = {name for name in found.own if name.startswith(PREFIX + "bin/")} if os.name == "nt" else ()
         part.describe = functools.partial(metadata.describe, found, part, is_from_conda)
         # A wheel from elsewhere can have a prefix such as /opt/venv only by chance.
         if found.tags() and not is_from_conda and not any("-linux_" in tag for tag in found.tags()):
@@ -191,6 +218,7 @@ class Environment:
         unwanted = set(map(conda.owner_of, excluded))
         names = [*conda.needed_by(names), *conda.packages.keys() & {"python"}]
         names = [name for name in names if name not in unwanted and not self.is_excluded(name)]
+        self.conda_names = names
         with_python = conda.for_python() if OWN == BASE and interpreter.executable() and not self.is_old else []
         self.add_conda("library", [name for name in names if name not in with_python])
         self.unclaimed.difference_update(*map(conda.files, conda.packages.keys() - set(names)))
@@ -213,7 +241,8 @@ class Environment:
                 part = Part(name, os.path.join(BASE, "conda-meta", name), files, BASE)
                 part.followed = files  # conda may link to its cache
                 self.unclaimed.difference_update(paths)
-                self.add(part, kind=kind, version=self.conda.packages[name]["version"], fits="platform")
+                if self.runs_on_nodes:  # reading them would take seconds
+                    self.add(part, kind=kind, version=self.conda.packages[name]["version"], fits="platform")
 
     def add_unclaimed(self, prefix: str, site: str) -> None:
         """Adds what belongs to no package, such as nltk_data. Each folder at the top is a part with its name."""

@@ -15,15 +15,19 @@ from urllib.parse import unquote, urlsplit
 from .._source.exact_default import read_file
 from .._source.own_modules import PACKAGE_FOLDERS
 from . import editable
+from .parts import ANY_PYTHON
 from .prefixes import PREFIX, SITE, USUAL, has, is_inside, is_whole, name_in, prefix_of, walk
 
 CLIENT = ("pytasks", "pytasks-cluster")  # nodes bring their own
+IS_WINDOWS = os.name == "nt"
 INFO = (".dist-info", ".egg-info")
 MODULE_FILE = re.compile(r"(\w+)(\.pyc?|(\.[\w-]+)?\.(so|pyd))?")
 # These say how a distribution came to this machine. direct_url.json may have a password.
 ABOUT_INSTALLATION = (
     "RECORD", "INSTALLER", "REQUESTED", "direct_url.json", "uv_cache.json", "uv_build.json", "SOURCES.txt",
 )
+ADDS_FOLDER = re.compile(r"import site; *site\.adds")
+SCRIPT = re.compile(r"(?m)^\s*(\w[\w.+-]*)\s*=\s*([\w.]+)\s*:\s*(\w+)([\w.]*)")  # an entry point
 TO_INSTALL = re.compile(r"(console|gui)_scripts|distutils\.|egg_info\.|pipx\.|pyinstaller40")  # groups of entry points
 
 
@@ -47,7 +51,7 @@ class Distribution:
         name, _, rest = entry.rpartition(".")[0].partition("-") if self.info else (entry, "", "")
         self.name = re.sub(r"[^a-z0-9-]|^-", "_", normalize(name))
         self.version = rest.partition("-")[0]
-        self.record = self.read("RECORD")
+        self.record = self.read("RECORD").replace(os.sep, "/")  # installers on Windows use both
         self.hooks = [entry] if entry.endswith(".pth") else re.findall(  # its .pth files
             r"(?m)^([^/,\n]+\.pth),", self.record if ".pth," in self.record else "")
         self.origin = self.read_origin() if "direct_url.json" in self.record else {}
@@ -87,7 +91,7 @@ class Distribution:
         """Yields the lines of some .pth files. Code that only adds folders, as with uv run --with, counts as those."""
         for line in (line for file in files for line in read_text(os.path.join(self.folder, file)).splitlines()):
             line = line.lstrip("\ufeff").rstrip()
-            paths = re.findall(r"""\(b?["'](/.*?)["']\)""", line) if re.match(r"import site; *site\.adds", line) else []
+            paths = re.findall(r"""\(b?["'](/.*?|\w:.*?)["']\)""", line) if ADDS_FOLDER.match(line) else []
             yield from paths or ([line] if line and not line.startswith("#") else [])
 
     def runs_at_start(self) -> bool:
@@ -105,7 +109,7 @@ class Distribution:
             if line.startswith("import ") and self.is_editable:
                 source = read_text(os.path.join(self.folder, re.split(r"\W+", line)[1] + ".py"))
                 found += [item for item in editable.from_finder(names, source) if self.is_in_project(item[1])
-                          or item[1].endswith(".so")]  # the folder of a build may be anywhere
+                          or item[1].endswith((".so", ".pyd"))]  # the folder of a build may be anywhere
             elif not os.access(path, os.R_OK) or path.endswith(PACKAGE_FOLDERS):
                 continue
             elif is_kept(path, self.folder):
@@ -127,8 +131,11 @@ class Distribution:
 
     def is_in_project(self, path: str) -> bool:
         """Reports whether a path is below the folder that an editable install was made of."""
-        project = os.path.realpath(unquote(urlsplit(str(self.origin.get("url"))).path))
-        return bool(self.origin) and os.path.realpath(path).startswith(project + os.sep)
+        return bool(self.origin) and os.path.realpath(path).startswith(self.project() + os.sep)
+
+    def project(self) -> str:
+        path = unquote(urlsplit(str(self.origin.get("url"))).path)
+        return os.path.realpath(path[1:] if IS_WINDOWS and re.match(r"/\w:", path) else path)
 
     def hosts(self) -> set[str]:
         """Returns the first word of each group that it has entry points in, such as "pytest" for pytest11. That is
@@ -140,7 +147,15 @@ class Distribution:
         return all(path.endswith(ending) for _, path in self.places)
 
     def programs(self) -> list[str]:
-        return re.findall(r"\.\./bin/([\w.-]+),", self.record) if "../bin/" in self.record else []
+        return re.findall(r"\.\./(?:bin|Scripts)/([\w.-]+?)(?:\.exe)?,", self.record) if "../" in self.record else []
+
+    def scripts(self) -> dict[str, str]:
+        """Returns the programs that an installer on Linux writes for its entry points, by their paths in the part.
+        Those of other systems work there, too, but Windows has an .exe for each."""
+        groups = re.findall(r"(?ms)^\[(?:console|gui)_scripts\](.*?)(?=^\[|\Z)", self.read("entry_points.txt"))
+        source = "import sys\nfrom {1} import {2}\nif __name__ == '__main__':\n    sys.exit({2}{3}())\n"
+        entries = SCRIPT.findall("\n".join(groups))
+        return {PREFIX + "bin/" + entry[0]: ANY_PYTHON.decode() + source.format(*entry) for entry in entries}
 
     def files(self, existing: Container[str] = ()) -> dict[str, str]:
         """Returns the path of each file by its path in the part. existing has some files that are known to exist."""
@@ -153,6 +168,8 @@ class Distribution:
             if ".." in path or path.startswith("/"):  # a program or a data file
                 full = os.path.normpath(os.path.join(self.folder, path))
                 name = PREFIX + name_in(prefix, full) if is_inside(full, prefix) else ""
+                if name.startswith(PREFIX + "Scripts/"):
+                    name = "" if name.endswith(".exe") else PREFIX + "bin/" + name[len(PREFIX + "Scripts/"):]
             if name and (full in existing or os.access(full, os.F_OK)):
                 files[name] = full
             elif name.startswith(SITE) and not path.endswith(".pyc"):
@@ -178,6 +195,7 @@ class Distribution:
         """Returns the files of its part that differ from those on this machine."""
         texts = {SITE + name: "".join(map(self.moved_line, self.hook_lines(name))) for name in self.hooks}
         texts = {name: text for name, text in texts.items() if text.strip()}
+        texts.update({name: text for name, text in self.scripts().items() if name not in files} if IS_WINDOWS else {})
         if self.record:
             record = SITE + os.path.basename(self.info) + "/RECORD"
             names = [*sorted(name for name in files if name in self.own or self.is_editable), *texts, record]

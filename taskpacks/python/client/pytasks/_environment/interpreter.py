@@ -12,12 +12,12 @@ from .parts import Part
 from .prefixes import BASE, PREFIX, SYSTEM, name_in, walk
 
 VERSION = "%d.%d.%d" % sys.version_info[:3]
-ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64"}  # as Go calls them
+ARCHITECTURES = {"x86_64": "amd64", "aarch64": "arm64", "AMD64": "amd64", "ARM64": "arm64"}  # as Go calls them
 UNUSED = ("site-packages", "dist-packages", "test", "sitecustomize.py", "EXTERNALLY-MANAGED")
 
 
 def describe() -> dict[str, str]:
-    machine = os.uname().machine if hasattr(os, "uname") else ""
+    machine = os.uname().machine if hasattr(os, "uname") else os.environ.get("PROCESSOR_ARCHITECTURE", "")
     return {
         "version": VERSION, "abi": EXTENSION_SUFFIXES[0], "executable": executable(),
         "platform": "%s/%s" % (sys.platform, ARCHITECTURES.get(machine, machine)),

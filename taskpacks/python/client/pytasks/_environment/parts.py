@@ -20,13 +20,13 @@ CHUNK = 256 << 10  # bytes
 BLOCK = 512  # of a tar file
 MAX_SCRIPT = 1 << 20  # bytes of a program whose first line may name the interpreter
 SETTLED = 2_000_000_000  # ns; until then, a file can change without getting another time on some file systems
-FORMAT = 3  # of the cache
+FORMAT = 4  # of the cache
 MIN_LARGE, MAX_LARGE = 4 << 20, 100  # from this size, so many files of a part travel alone
 LONG = 200_000_000  # reading so many bytes is worth a message
 READERS = 8  # threads at most
 # pyenv writes the folder of libpython into the interpreter. LD_LIBRARY_PATH would also reach all other programs.
 LIBRARY_FOLDER = re.compile(rb"(?<=[\0:])/[^\0:]{9,}/lib(?=[\0:])")
-SCRIPT_START = re.compile(rb"\A#!(/bin/sh\n'''exec' .*\n' '''|.*python[\d.]*[a-z]?)\r?\n")
+SCRIPT_START = re.compile(rb"\A#!(/bin/sh\n'''exec' .*\n' '''|.*python[\d.]*[a-z]?(\.exe\"?)?)\r?\n")
 ANY_PYTHON = b"#!/usr/bin/env python\n"  # the same for all users; the node writes its path there
 
 
@@ -47,6 +47,7 @@ class Upload:
         self.followed: Collection[str] = ()  # other links stay links, because they may lead to anything
         self.unmoved: Collection[str] = ()  # files in site-packages that cannot mean the prefix
         self.generated: dict[str, bytes] = {}  # more files
+        self.programs: Collection[str] = ()  # files that nodes may run, although Windows has no mode for that
         self.describe: Callable[[], dict[str, Any]] = dict  # returns the facts
         self.states: list[tuple[int, int, int, int]] = []
         self.sha256, self.size = "", 0
@@ -62,7 +63,8 @@ class Upload:
                     info = os.stat(full) if os.path.isfile(full) else info
             except OSError as err:
                 raise Changed(self.name, err) from None
-            states.append((info.st_mode, info.st_size, info.st_mtime_ns, info.st_ctime_ns))
+            mode = info.st_mode | 0o100 if name in self.programs else info.st_mode
+            states.append((mode, info.st_size, info.st_mtime_ns, info.st_ctime_ns))
         return states
 
     def inner_target(self, link: str) -> str:
@@ -185,7 +187,9 @@ class Part(Upload):
             elif stat.S_ISREG(mode):
                 yield from self.member(name, size, mode, self.read_file(full, size))
         for name, content in sorted(self.generated.items()):
-            yield from self.member(name, len(content), 0, iter([content]))
+            if content.startswith(ANY_PYTHON):
+                self.moved.setdefault(name, False)
+            yield from self.member(name, len(content), 0o100 * content.startswith(ANY_PYTHON), iter([content]))
 
     def member(self, name: str, size: int, mode: int, chunks: Iterator[bytes]) -> Iterator[bytes]:
         yield header(name, size, bool(mode & 0o100))
@@ -280,5 +284,5 @@ def cache_file(source: str) -> str:
 
 
 def cache_folder(name: str) -> str:
-    folder = os.environ.get("XDG_CACHE_HOME", "")
+    folder = os.environ.get("XDG_CACHE_HOME", "") or (os.environ.get("LOCALAPPDATA", "") if os.name == "nt" else "")
     return os.path.join(folder if os.path.isabs(folder) else os.path.expanduser("~/.cache"), "pytasks", name)

@@ -47,9 +47,10 @@ def missing_from(nodes: Any, environment: Shipment) -> list[Upload]:
 
 
 def check(nodes: Any, environment: Shipment) -> Any:
+    uploads = {one.sha256: (one, is_native) for one, is_native in environment.uploads()}  # platforms share some
     body = json.dumps({"platform": interpreter.describe()["platform"], "parts": [
         {"name": one.name, "sha256": one.sha256, "size": one.size, "native": is_native,
-         **({} if isinstance(one, Part) else {"file": True})} for one, is_native in environment.uploads()
+         **({} if isinstance(one, Part) else {"file": True})} for one, is_native in uploads.values()
     ]})
     try:
         return nodes.request("POST", "/environments/check", body.encode(), wait=WAIT)
@@ -102,7 +103,7 @@ def announcement(environment: Environment, uploads: Sequence[Upload]) -> Iterato
         yield "sending your Python %s for requires-python, %s" % (interpreter.VERSION, megabytes(total))
         return
     yield "sending %d of %d packages to the cluster, %s: %s" % (
-        len(sizes), len({part.name for part, _ in environment.parts}), megabytes(total), largest_of(sizes),
+        len(sizes), len({one.name for one, _ in environment.uploads()}), megabytes(total), largest_of(sizes),
     )
     if total > LARGE:
         yield 'to leave one out, write exclude-packages = ["NAME"] under [tool.pytasks] in pyproject.toml'

@@ -164,18 +164,18 @@ class Script:
     def with_environment(self, nodes, used, has_packages):
         import copy
 
-        from .._environment.contents import FILE, Environment, Program, is_below_level
+        from .._environment.contents import FILE, Environment, Program, ask
         from .reach import sources_of
 
-        script, is_old = copy.copy(self), is_below_level(nodes)
-        if is_old and not has_packages:
+        script, cluster = copy.copy(self), ask(nodes)
+        if cluster.is_old and not has_packages:
             return None
         modules = [str(getattr(item, "__module__", "")) for item in used]
         # The archive of a notebook has only some definitions, and the other cells make their arguments.
         cells = sources_of(vars(sys.modules["__main__"])) if self.name == CELLS else ()
         program = Program(self.files, setting.excluded(self.folder, self.source, self.path),
                           os.path.realpath(self.places.get(self.path, "")), used=modules, texts=cells)
-        script.environment = Environment(program if has_packages else None, is_old)
+        script.environment = Environment(program if has_packages else None, cluster, self.folder)
         script.set_files({**self.files, FILE: script.environment.manifest})
         return script
 
