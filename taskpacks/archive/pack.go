@@ -2,6 +2,7 @@ package archive
 
 import (
 	"archive/tar"
+	"bufio"
 	"bytes"
 	"cmp"
 	"compress/gzip"
@@ -12,6 +13,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"runtime"
 
 	"pytasks/taskpacks/internal/ignore"
 	"pytasks/taskpacks/textfile"
@@ -151,7 +153,7 @@ func isLinkedVenv(files fs.FS, dir string) (linked bool) {
 		}
 		return nil
 	})
-	return linked
+	return linked || runtime.GOOS == "windows" // there, it has copies of programs that no node can run
 }
 
 // IsLeftOut reports whether Pack leaves out the files and folders with this name.
@@ -172,11 +174,16 @@ func packEntry(t *tar.Writer, e entry, open opener) error {
 		return err
 	}
 	defer f.Close()
+	content := bufio.NewReader(f)
+	if start, _ := content.Peek(4); runtime.GOOS == "windows" && // it has no bit for programs
+		(bytes.HasPrefix(start, []byte("#!")) || string(start) == "\x7fELF") {
+		e.mode |= 0o111
+	}
 	h := &tar.Header{Typeflag: tar.TypeReg, Name: e.path, Mode: int64(modeOf(e.mode)), Size: e.size}
 	if err := t.WriteHeader(h); err != nil {
 		return err
 	}
-	if _, err := io.CopyN(t, f, e.size); err != nil {
+	if _, err := io.CopyN(t, content, e.size); err != nil {
 		return fmt.Errorf("the file was truncated while it was being read: %w", err)
 	}
 	return nil
