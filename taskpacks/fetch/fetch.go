@@ -393,7 +393,7 @@ func (c *Client) Find(ctx context.Context, indexes []string, name string) (Entry
 
 func (c *Client) readIndex(ctx context.Context, address string) (Index, error) {
 	u, err := url.Parse(address)
-	if err != nil || u.Scheme == "" {
+	if err != nil || u.Scheme == "" || filepath.IsAbs(address) { // C: is no scheme
 		u = &url.URL{Scheme: "file", Path: filepath.ToSlash(address)}
 	}
 	var data bytes.Buffer

@@ -131,7 +131,7 @@ func (p *project) mayNeed(name, real string, m mentions) bool {
 		case clutter.MatchString(e.Name()) && e.IsDir():
 			return fs.SkipDir
 		case !clutter.MatchString(e.Name()) && !e.IsDir():
-			ext := path.Ext(file)
+			ext := filepath.Ext(file)
 			if found = isUsed || ext == ".py" || ext == ".mo" || ext == ".so" || m.all["*"+ext]; found {
 				return fs.SkipAll
 			}

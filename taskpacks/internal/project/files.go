@@ -107,7 +107,7 @@ func readTree(dir string, o *Options) (*tree, error) {
 func (t *tree) addFolder(f folder) error {
 	entries, err := os.ReadDir(f.real)
 	if err == nil && !t.options.Tracked {
-		f.git, err = t.addRules(f.git, filepath.Join(f.real, gitignoreFile), path.Join(t.root, f.path))
+		f.git, err = t.addRules(f.git, filepath.Join(f.real, gitignoreFile), filepath.Join(t.root, f.path))
 	}
 	if errors.Is(err, textfile.ErrLimit) {
 		return fmt.Errorf("in the folder %s: %w", f.path, err)
@@ -133,7 +133,7 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 	if isForeign(real) || name == taskpacks.ApplicationDir {
 		return nil
 	}
-	ignored := f.ignored || f.git.ignores(path.Join(t.root, name), e.IsDir())
+	ignored := f.ignored || f.git.ignores(filepath.Join(t.root, name), e.IsDir())
 	unwanted, isListed := t.own.Match(name, e.IsDir())
 	switch {
 	case t.patterns.Err() != nil:
@@ -188,7 +188,7 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 // in it.
 func (t *tree) follow(f *folder, link string) string {
 	real, err := filepath.EvalSymlinks(link)
-	if err != nil || !strings.HasPrefix(real, t.root+"/") || slices.Contains(f.above, real) ||
+	if err != nil || !strings.HasPrefix(real, t.root+string(filepath.Separator)) || slices.Contains(f.above, real) ||
 		isDotenv(filepath.Base(real)) {
 		return ""
 	}
@@ -298,7 +298,7 @@ type rules []ruleFile
 // ignores returns what the last matching pattern says about an absolute path.
 func (all rules) ignores(name string, isDir bool) bool {
 	for _, r := range slices.Backward(all) {
-		if ignored, ok := r.Match(strings.TrimPrefix(name, r.base), isDir); ok {
+		if ignored, ok := r.Match(strings.TrimPrefix(filepath.ToSlash(name), r.base), isDir); ok {
 			return ignored
 		}
 	}
@@ -315,7 +315,7 @@ func (t *tree) addRules(all rules, file, base string) (rules, error) {
 		return nil, err
 	}
 	list, err := t.patterns.Git(text)
-	return append(slices.Clip(all), ruleFile{list, strings.TrimSuffix(base, "/") + "/"}), err
+	return append(slices.Clip(all), ruleFile{list, strings.TrimSuffix(filepath.ToSlash(base), "/") + "/"}), err
 }
 
 // outerRules returns the rules of the repository around a folder, apart from the folder's own .gitignore. There are

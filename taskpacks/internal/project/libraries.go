@@ -72,7 +72,7 @@ func (d *dependencies) findMember(name string) string {
 		}
 		if member, _ := filepath.Rel(top, real); member != "." && (isForeign(real) || e.Name() == "node_modules") {
 			return fs.SkipDir
-		} else if member == "." || d.top.hasMember(member) {
+		} else if member == "." || d.top.hasMember(filepath.ToSlash(member)) {
 			if file, err := d.readFolder(d.relative(real)); err == nil && file.Project != nil {
 				d.members[file.name()] = d.relative(real)
 			}
@@ -82,21 +82,29 @@ func (d *dependencies) findMember(name string) string {
 	return d.members[name]
 }
 
-// relative returns the shortest path from the project to a path, which may be absolute.
+// relative returns the shortest path from the project to a path, which may be absolute. The result has slashes.
 func (d *dependencies) relative(name string) string {
-	if !filepath.IsAbs(name) {
+	if !isAbs(name) {
 		name = filepath.Join(d.root, name)
 	} else if real, err := filepath.EvalSymlinks(name); err == nil && d.options.Local {
 		name = real
 	}
-	name, _ = filepath.Rel(d.root, name) // both are absolute
-	return name
+	if short, err := filepath.Rel(d.root, name); err == nil { // there is none to another drive
+		name = short
+	}
+	return filepath.ToSlash(name)
 }
+
+// isAbs reports whether a path is absolute on the nodes or on this machine.
+func isAbs(name string) bool { return path.IsAbs(name) || filepath.IsAbs(name) }
 
 // localPath returns the path in a file URL, as "poetry add" writes them. It returns "" unless the pack
 // can have that file: nodes may have it.
 func (d *dependencies) localPath(address string) string {
 	if u, err := url.Parse(address); err == nil && u.Scheme == "file" && u.Fragment == "" && path.IsAbs(u.Path) {
+		if filepath.VolumeName(u.Path[1:]) != "" { // file:///C:/lib
+			u.Path = u.Path[1:]
+		}
 		if name := d.relative(u.Path); d.canPack(name) {
 			return name
 		}

@@ -166,9 +166,9 @@ func (d *dependencies) addFrom(r *pep508.Requirement, source any) error {
 		r.URL = text("url")
 	case text("path") != "":
 		name, isInherited := text("path"), normalized(d.file.Tool.UV["sources"])[r.Name] == nil && d.file.Tool.Poetry == nil
-		if !path.IsAbs(name) && isInherited {
+		if !isAbs(name) && isInherited {
 			name = path.Join(d.up, name)
-		} else if !path.IsAbs(name) {
+		} else if !isAbs(name) {
 			name = path.Join(d.dir, name)
 		}
 		return d.addPath(*r, d.relative(name), source)
@@ -262,9 +262,10 @@ func (d *dependencies) findWorkspace() error {
 	}
 	top, _, err := readPyproject(dir)
 	member, _ := filepath.Rel(dir, d.root)
-	if err == nil && top.hasMember(member) {
+	if err == nil && top.hasMember(filepath.ToSlash(member)) {
 		d.top = top
 		d.up, err = filepath.Rel(d.root, dir)
+		d.up = filepath.ToSlash(d.up)
 	} else if !errors.Is(err, textfile.ErrLimit) {
 		return nil
 	}

@@ -132,28 +132,16 @@ func findPage(ctx context.Context, api *client.Client, args []string) (string, e
 	return "task/" + url.PathEscape(id), nil
 }
 
-// signIn opens a link with a login code, and waits until the page has used the code. Other users
-// and tasks on this machine can see the arguments of the browser. So it gets a private file that
-// leads to the link.
-func (c *CLI) signIn(ctx context.Context, api *client.Client, base, code, link string) error {
-	// Browsers in a sandbox (Snap, Flatpak) cannot read hidden files or the folder for temporary
-	// ones.
-	home, err := os.UserHomeDir()
-	if err != nil {
-		return err
+// signIn opens a link with a login code, and waits until the page has used the code.
+func (c *CLI) signIn(ctx context.Context, api *client.Client, base, code, link string) (err error) {
+	target := link
+	if runtime.GOOS != "windows" { // there, arguments are private, and an editor may open a file of HTML
+		if target, err = hideLink(link); err != nil {
+			return fmt.Errorf("open the dashboard: %w; use --print", err)
+		}
+		defer os.Remove(target)
 	}
-	file, err := os.CreateTemp(home, "pytasks-dashboard-*.html") // only its owner can read it
-	if err != nil {
-		return fmt.Errorf("open the dashboard: %w; use --print", err)
-	}
-	defer os.Remove(file.Name())
-	_, err = fmt.Fprintf(file, `<!doctype html><meta charset="utf-8"><title>pytasks</title>
-<meta http-equiv="refresh" content="0; url=%[1]s"><a href="%[1]s">Open the dashboard</a>
-`, html.EscapeString(link))
-	if err := errors.Join(err, file.Close()); err != nil {
-		return fmt.Errorf("open the dashboard: %w; use --print", err)
-	}
-	if err := c.browse(file.Name()); err != nil {
+	if err := c.browse(target); err != nil {
 		return err
 	}
 	fmt.Fprintf(c.Err, "Opening %s in your browser.\n", base)
@@ -164,6 +152,28 @@ func (c *CLI) signIn(ctx context.Context, api *client.Client, base, code, link s
 	}
 	fmt.Fprintf(c.Err, "If nothing opens, copy this link into your browser:\n%s\n", link)
 	return api.AwaitLogin(ctx, base, code)
+}
+
+// hideLink writes a private file that leads to a link, because other users and tasks on this machine can see the
+// arguments of the browser.
+func hideLink(link string) (path string, err error) {
+	// Browsers in a sandbox (Snap, Flatpak) cannot read hidden files or the folder for temporary
+	// ones.
+	home, err := os.UserHomeDir()
+	if err != nil {
+		return "", err
+	}
+	file, err := os.CreateTemp(home, "pytasks-dashboard-*.html") // only its owner can read it
+	if err != nil {
+		return "", err
+	}
+	_, err = fmt.Fprintf(file, `<!doctype html><meta charset="utf-8"><title>pytasks</title>
+<meta http-equiv="refresh" content="0; url=%[1]s"><a href="%[1]s">Open the dashboard</a>
+`, html.EscapeString(link))
+	if err = errors.Join(err, file.Close()); err != nil {
+		os.Remove(file.Name())
+	}
+	return file.Name(), err
 }
 
 // hasDisplay reports whether a browser can open a window.

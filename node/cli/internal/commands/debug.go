@@ -19,6 +19,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"pytasks/node/client"
+	"pytasks/node/internal/local"
 )
 
 func (c *CLI) debugCommand() *cobra.Command {
@@ -239,7 +240,7 @@ func redacted(base string) string {
 // writeBundle writes the archive and lists its contents. It never overwrites a file.
 func (c *CLI) writeBundle(file string, b *bundle) error {
 	b.add("about.txt", []byte(b.about.String()))
-	f, err := os.OpenFile(file, os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	f, err := local.CreatePrivate(file)
 	if err != nil {
 		return fmt.Errorf("write the bundle: %w", err)
 	}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,7 +29,7 @@ func (c *CLI) resetColours() {
 // supportsEscapes reports whether the terminal, if there is one, supports escape sequences.
 func (c *CLI) supportsEscapes() bool {
 	name := c.Getenv("TERM")
-	return name != "" && name != "dumb"
+	return (name != "" || runtime.GOOS == "windows") && name != "dumb" // a console has no TERM
 }
 
 // colours reports whether to write colours to w. See https://no-color.org.

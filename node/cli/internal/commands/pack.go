@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"runtime"
 	"strings"
 	"time"
 
@@ -41,16 +42,20 @@ func (c *CLI) packInitCommand() *cobra.Command {
 		if err := scaffold.Write(dir, name, kind); err != nil {
 			return err
 		}
-		build := ""
-		if kind == taskpacks.PackWASM {
-			build = fmt.Sprintf("  (cd %s && GOOS=wasip1 GOARCH=wasm go build -o main.wasm .)\n", dir)
+		first := ""
+		if kind == taskpacks.PackWASM && runtime.GOOS == "windows" { // this form works in PowerShell, too
+			first = fmt.Sprintf("  cmd /c \"cd /d %s&& set GOOS=wasip1&& set GOARCH=wasm&& go build -o main.wasm .\"\n", dir)
+		} else if kind == taskpacks.PackWASM {
+			first = fmt.Sprintf("  (cd %s && GOOS=wasip1 GOARCH=wasm go build -o main.wasm .)\n", dir)
+		}
+		if c.NodeCommands != nil {
+			first += "  pytasks pack test " + dir + "\n"
 		}
 		_, err := fmt.Fprintf(c.Out, `Created the %[2]s pack %[1]s. Next:
 
-%[3]s  pytasks pack test %[1]s
-  pytasks pack install %[1]s
+%[3]s  pytasks pack install %[1]s
   pytasks run %[4]s.main.greet name=Ada --wait
-`, dir, kind, build, name)
+`, dir, kind, first, name)
 		return err
 	}
 	return cmd

@@ -432,6 +432,7 @@ func readScript(ctx context.Context, file, version string) (*localScript, error)
 		return nil, err
 	}
 	const program = "import sys; sys.path.insert(0, sys.argv[1]); " +
+		"sys.stderr.reconfigure(encoding='utf-8', errors='backslashreplace', newline=''); " +
 		"from pytasks._program.script import main; main(*sys.argv[2:])"
 	cmd := exec.CommandContext(ctx, python, "-I", "-B", "-c", program, dir, file, version)
 	var stdout, stderr bytes.Buffer

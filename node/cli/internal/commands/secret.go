@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 	"time"
 
@@ -12,6 +11,7 @@ import (
 
 	"pytasks/cluster/secret"
 	"pytasks/node/client"
+	"pytasks/node/internal/local"
 	"pytasks/node/internal/options"
 )
 
@@ -47,7 +47,7 @@ traffic and to keep other machines out. Anyone who has the secret controls the c
 			_, err := fmt.Fprint(c.Out, text)
 			return err
 		}
-		f, err := os.OpenFile(args[0], os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600) // O_EXCL: never overwrite another secret
+		f, err := local.CreatePrivate(args[0]) // never overwrites another secret
 		if err != nil {
 			return fmt.Errorf("write the secret: %w", err)
 		}

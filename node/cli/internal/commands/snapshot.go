@@ -12,6 +12,7 @@ import (
 
 	"pytasks/node/backup/format"
 	"pytasks/node/client"
+	"pytasks/node/internal/local"
 	"pytasks/taskpacks/forms"
 )
 
@@ -49,7 +50,8 @@ that sign tokens, encrypted with the cluster secret.`,
 			if _, err := os.Lstat(file); err == nil && !force {
 				return fmt.Errorf("%s already exists; choose another name, or pass --force to overwrite it", file)
 			}
-			f, err := os.OpenFile(part, os.O_CREATE|os.O_WRONLY|os.O_TRUNC, 0o600)
+			os.Remove(part) // of an earlier try
+			f, err := local.CreatePrivate(part)
 			if err != nil {
 				return err
 			}
@@ -74,7 +76,7 @@ that sign tokens, encrypted with the cluster secret.`,
 			return err
 		}
 		if f, ok := out.(*os.File); ok && file != "-" {
-			err := errors.Join(f.Chmod(0o600), f.Sync(), f.Close(), os.Rename(part, file), syncDir(filepath.Dir(file)))
+			err := errors.Join(f.Sync(), f.Close(), os.Rename(part, file), syncDir(filepath.Dir(file)))
 			if err != nil {
 				return err
 			}

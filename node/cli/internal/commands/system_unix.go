@@ -16,6 +16,9 @@ import (
 // terminalDevice can be opened only if the process has a terminal.
 const terminalDevice = "/dev/tty"
 
+// thenCommand separates two commands in advice.
+const thenCommand = "; "
+
 func umask() fs.FileMode {
 	mask := syscall.Umask(0o022) // the only way to read it
 	syscall.Umask(mask)

@@ -3,12 +3,16 @@ package commands
 import (
 	"io/fs"
 	"os"
+	"strings"
 
 	"golang.org/x/sys/windows"
 )
 
 // terminalDevice can be opened only if the process has a console.
 const terminalDevice = "CONIN$"
+
+// thenCommand separates two commands in advice. cmd.exe and PowerShell have no separator in common.
+const thenCommand = "\nThen run: "
 
 // umask returns the usual one of Linux, because Windows has none.
 func umask() fs.FileMode { return 0o022 }
@@ -19,9 +23,10 @@ func notifyResize(chan<- os.Signal) {}
 // syncDir does nothing, because Windows cannot sync a folder.
 func syncDir(string) error { return nil }
 
-// openInBrowser opens a file or a URL as a double click does. No command line is parsed, so & and commas stay text.
-func openInBrowser(_, target string) error {
-	text, err := windows.UTF16PtrFromString(target)
+// openInBrowser opens a URL as a click does. No shell sees it, so & stays text. Windows pastes it into the command line
+// of the browser, where a quote or a space would end it.
+func openInBrowser(_, link string) error {
+	text, err := windows.UTF16PtrFromString(strings.NewReplacer(`"`, "%22", " ", "%20").Replace(link))
 	if err != nil {
 		return err
 	}

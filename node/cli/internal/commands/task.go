@@ -18,6 +18,8 @@ import (
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
+	"pytasks/node/internal/localfile"
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/forms"
 	"pytasks/taskpacks/ids"
 )
@@ -536,7 +538,9 @@ func (c *CLI) taskFilesCommand() *cobra.Command {
 				return err
 			}
 		}
-		saved := map[string]bool{}
+		saved, names := map[string]bool{}, localfile.Names{Dir: dir, Changed: func(remote, local string) {
+			c.Warn(fmt.Sprintf("saving %s as %s, because this system cannot store that name here", remote, local))
+		}}
 		for _, f := range files {
 			switch {
 			case dir == "":
@@ -547,6 +551,7 @@ func (c *CLI) taskFilesCommand() *cobra.Command {
 					f.Name = f.Digest[:8] + "-" + f.Name
 				}
 				saved[f.Name] = true
+				f.Name = names.Local(taskpacks.CleanFileName(f.Name))
 				path, err := api.Download(ctx, f, dir)
 				if err != nil {
 					return err

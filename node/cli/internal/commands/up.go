@@ -8,6 +8,7 @@ import (
 	"os"
 	"reflect"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -198,7 +199,11 @@ func adviseUp(flags *pflag.FlagSet, hosts []string, fix plan.Fix) string {
 	})
 	line := func(words []string) string {
 		for i := range words {
-			if !plainWord.MatchString(words[i]) {
+			switch {
+			case plainWord.MatchString(words[i]):
+			case runtime.GOOS == "windows": // cmd.exe has no single quotes
+				words[i] = `"` + words[i] + `"`
+			default:
 				words[i] = cmdline.Quote(words[i])
 			}
 		}
@@ -206,7 +211,7 @@ func adviseUp(flags *pflag.FlagSet, hosts []string, fix plan.Fix) string {
 	}
 	command := line(again)
 	if fix.Down || fix.Forget != nil {
-		command = line(down) + "; " + command
+		command = line(down) + thenCommand + command
 	}
 	switch {
 	case fix.Yes:
