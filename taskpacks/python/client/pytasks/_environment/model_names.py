@@ -13,7 +13,7 @@ from typing import Any, Iterable, Mapping
 from .._base.opened_models import asked
 
 HUB, CHECKPOINTS = "huggingface/hub/", "torch/hub/checkpoints/"  # below ~/.cache on a node; see taskpacks.Model
-OFFLINE = ("HF_HUB_OFFLINE", "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE")  # as in node/cli/exec.go
+OFFLINE = ("HF_HUB_OFFLINE", "TRANSFORMERS_OFFLINE", "HF_DATASETS_OFFLINE")  # as in commands/exec.go
 # Libraries put these before a short name. If such names are common words, the code must name the library.
 IMPLIED = {"sentence-transformers/": "", "cross-encoder/": "", "timm/": "", "Systran/faster-whisper-": "faster_whisper"}
 LIBRARIES = re.compile(rb"transformers|diffusers|hugging|timm|torch|whisper|from_pretrained")
