@@ -146,9 +146,7 @@ func (c *CLI) root() *cobra.Command {
 			c.ofNode("dev", "Start a temporary node, or run a Python program on one"),
 			c.upCommand(), c.downCommand(),
 			c.ofNode("start", "Start a node"),
-
 			c.ofNode("doctor", "Check whether a node can work on this machine"),
-
 			hidden(c.ofNode("host", "Commands that up runs on a machine")),
 		}},
 		{"Use a cluster", []*cobra.Command{

@@ -20,7 +20,6 @@ func (c *CLI) snapshotCommand() *cobra.Command {
 	return Group("snapshot", "Save, inspect and restore snapshots of the cluster",
 		c.snapshotSaveCommand(),
 		c.ofNode("snapshot inspect", "Verify a snapshot and show what it contains"),
-
 		c.ofNode("snapshot restore", "Restore a snapshot into a new cluster"))
 }
 
