@@ -13,6 +13,8 @@ import (
 
 	"mvdan.cc/sh/v3/expand"
 	"mvdan.cc/sh/v3/syntax"
+
+	"pytasks/node/internal/localfile"
 )
 
 // Needs are what a command or a script takes from its surroundings, as far as its text shows.
@@ -87,6 +89,11 @@ var (
 		`uv|poetry|run)$|^-|^\d[\d.]*[smhd]?$`)
 	identifier = regexp.MustCompile(`^[A-Za-z_]\w*$`)
 )
+
+// IsForShell reports whether a shell, or the first line of the file, decides how a script runs.
+func (s Script) IsForShell() bool {
+	return s.Interpreter == "" || slices.Contains(shells, s.Interpreter)
+}
 
 // ScanScript returns the needs of a script. They are empty if its language is not known.
 func (s *Scanner) ScanScript(script Script, text string) Needs {
@@ -353,7 +360,8 @@ type Scanner struct {
 // unknown stands for text that is known only when the command runs. No file has it in its name.
 const unknown = "\U0010fffd"
 
-// NewScanner returns a scanner for commands that run in dir with the variables env, written as KEY=value.
+// NewScanner returns a scanner for commands that run in dir with the variables env, written as KEY=value. Paths are in
+// the form of localfile.Portable.
 func NewScanner(dir string, env []string) *Scanner {
 	s := &Scanner{folders: map[string][]fs.DirEntry{}}
 	known := expand.ListEnviron(append(slices.Clone(env), "PWD="+dir, "IFS= \t\n")...)
@@ -378,7 +386,7 @@ func NewScanner(dir string, env []string) *Scanner {
 func (s *Scanner) ReadDir(dir string) (entries []fs.DirEntry, err error) {
 	entries, ok := s.folders[dir]
 	if !ok {
-		if entries, err = os.ReadDir(restoreBytes(dir)); err == nil {
+		if entries, err = os.ReadDir(localfile.Native(restoreBytes(dir))); err == nil {
 			s.folders[dir] = entries
 		}
 	}

@@ -13,12 +13,13 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"syscall"
+	"sync"
 
 	"golang.org/x/sync/errgroup"
 
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
+	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/shelljob"
 	"pytasks/taskpacks/transcript"
@@ -45,7 +46,7 @@ type report struct {
 	lastStatus          int
 	causes              list // why commands have failed
 	misplaced           list // files that do not have their paths
-	deleted             list
+	deleted, renamed    list
 	hasMissedFile       bool // see hint
 }
 
@@ -179,6 +180,8 @@ func (r *run) hint(ctx context.Context, j *job, errorOutput string) {
 // saveFiles stores the files of a job, and returns the digests of those that have their paths.
 func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string, err error) {
 	digests, r.target.isBlind = map[string]string{}, j.appendsBlindly()
+	has := sync.OnceValue(j.sent)
+	r.target.names.WasSent = func(name string) bool { _, ok := has()[name]; return ok }
 	if r.createdList != "" {
 		r.target.onCreate = func(name, digest string) { r.noteCreated(j, name, digest) }
 	}
@@ -198,7 +201,7 @@ func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string,
 		case s.note != "":
 			r.warn(s.note)
 		case s.digest != "" && r.target.same == same: // a file that was here before is not the command's to replace
-			digests[string(e.Path)] = s.digest
+			digests[r.target.names.Local(string(e.Path))] = s.digest
 		}
 		return nil
 	})
@@ -233,7 +236,7 @@ func (o *output) Write(p []byte) (int, error) {
 			text, o.midline = append(text, line...), line[len(line)-1] != '\n'
 		}
 	}
-	if _, err := o.w.Write(text); errors.Is(err, syscall.EPIPE) {
+	if _, err := o.w.Write(text); isBrokenPipe(err) {
 		return 0, outputError{ErrOutputClosed}
 	} else if err != nil {
 		return 0, outputError{err}
@@ -259,6 +262,7 @@ func (r *run) summarize(stopped bool) {
 		r.Say(fmt.Sprintf("pytasks: files that existed with the same content were left alone: %d", r.target.same))
 	}
 	section("pytasks: commands have deleted these files on the nodes, but yours are still here:", r.report.deleted)
+	section("pytasks: this machine cannot store these names, or takes them for those of other files:", r.report.renamed)
 	section("pytasks: these files could not get their names:", r.report.misplaced)
 	section("pytasks: these commands have failed:", r.report.causes)
 	how := "failed"
@@ -465,8 +469,8 @@ func missedFile(dir string, j *job, stderr string) string {
 		for text := range strings.FieldsFuncSeq(before+":"+after, endsName) {
 			text = strings.TrimSpace(text)
 			for _, name := range []string{text, text[strings.LastIndexByte(text, ' ')+1:]} {
-				name = path.Clean(name)
-				_, err := os.Stat(dir + "/" + name)
+				name = path.Clean(localfile.Portable(name))
+				_, err := os.Stat(localfile.Native(dir + "/" + localfile.Legal(name)))
 				if err == nil && !path.IsAbs(name) && !isAncestor(name) && !has.path(name) {
 					return name
 				}

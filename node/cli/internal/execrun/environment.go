@@ -5,16 +5,23 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"os/exec"
-	"path/filepath"
+	"path"
 	"regexp"
 	"slices"
 
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/userpython"
+	"pytasks/node/internal/localfile"
 )
 
 // This file has what differs if the commands run in the user's Python environment.
+
+func (r *run) findPython() userpython.Python {
+	if r.Python.Path != "" {
+		return r.Python
+	}
+	return userpython.Find(localfile.Native(r.Dir), r.Getenv)
+}
 
 func (r *run) openEnvironment(ctx context.Context) (err error) {
 	archive, _ := r.pack()
@@ -24,8 +31,10 @@ func (r *run) openEnvironment(ctx context.Context) (err error) {
 		words = append(words, r.Rows.At(row)...)
 	}
 	r.packages, err = localenv.Add(ctx, archive, localenv.Options{
-		Source: r.Dir, Asked: r.Environment, Words: words,
-		Config: userpython.Config{WriteClient: r.WriteClient, Forward: r.API.Forward, Say: r.Say, Bar: r.Bar},
+		Source: localfile.Native(r.Dir), Asked: r.Environment, Words: words,
+		Config: userpython.Config{
+			Python: r.Python, WriteClient: r.WriteClient, Forward: r.API.Forward, Say: r.Say, Bar: r.Bar,
+		},
 	})
 	if r.packages != nil && r.packages.NoGPU != "" && (r.Task.GPUShare > 0 || r.Task.GPU != nil && *r.Task.GPU > 0) {
 		r.warn(r.packages.NoGPU)
@@ -43,17 +52,17 @@ func (r *run) adviseEnvironment(stderr string) string {
 		return ""
 	}
 	if r.python == "" {
-		r.python = userpython.Find(r.Dir, r.Getenv).Path
+		r.python = r.findPython().Path
 	}
 	has := func(dir string, patterns ...string) bool {
 		return slices.ContainsFunc(patterns, func(pattern string) bool {
-			found, _ := fs.Glob(os.DirFS(dir), pattern)
+			found, _ := fs.Glob(os.DirFS(localfile.Native(dir)), pattern)
 			return found != nil
 		})
 	}
-	name, prefix := m[1]+m[2], filepath.Dir(filepath.Dir(r.python))
-	site := "lib/*/site-packages/" + name
-	switch isInstalled := isEnvironment(prefix) && has(prefix, "bin/"+name, site, site+"[.\\-]*"); {
+	name, prefix := m[1]+m[2], userpython.EnvironmentOf(r.python)
+	site := map[bool]string{false: "lib/*", true: "Lib"}[isWindows] + "/site-packages/" + name
+	switch isInstalled := prefix != "" && (userpython.Program(prefix, name) != "" || has(prefix, site, site+"[.\\-]*")); {
 	case isInstalled && !r.packages.HasPackages():
 		return name + " is in your environment; to send that, add --environment local"
 	case !r.packages.HasPackages():
@@ -69,25 +78,13 @@ func (r *run) adviseEnvironment(stderr string) string {
 
 // isInEnvironment reports whether a program with a name goes along with the environment.
 func (f *finder) isInEnvironment(name string) bool {
-	if !f.packages.HasPackages() {
-		return false
-	}
-	_, err := exec.LookPath(filepath.Join(f.packages.Prefix, "bin", name))
-	return err == nil
-}
-
-// isEnvironment reports whether a folder is a virtual environment or one of conda.
-func isEnvironment(dir string) bool {
-	return slices.ContainsFunc([]string{"pyvenv.cfg", "conda-meta"}, func(name string) bool {
-		_, err := os.Stat(filepath.Join(dir, name))
-		return err == nil
-	})
+	return f.packages.HasPackages() && userpython.Program(f.packages.Prefix, name) != ""
 }
 
 // checkProgramPath warns about a path such as .venv/bin/python. Only that one file would go along.
 func (f *finder) checkProgramPath(text string) {
-	if bin := filepath.Dir(text); filepath.Base(bin) == "bin" && !filepath.IsAbs(text) && isEnvironment(filepath.Dir(bin)) {
+	if path.Base(path.Dir(text)) == "bin" && !path.IsAbs(text) && userpython.EnvironmentOf(text) != "" {
 		f.warn(fmt.Sprintf("on a node, %s lacks its environment; with --environment local, write just %s",
-			text, filepath.Base(text)))
+			text, path.Base(text)))
 	}
 }

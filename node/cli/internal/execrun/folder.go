@@ -11,6 +11,7 @@ import (
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/userpython"
+	"pytasks/node/internal/localfile"
 )
 
 // This file has what differs if a whole folder goes along. Then jobs have no inputs, and their outcomes no files.
@@ -20,7 +21,7 @@ func (r *run) openFolder(ctx context.Context) (err error) {
 		r.delivered = make(chan struct{}, 1)
 	}
 	r.folder, err = localfolder.Open(ctx, r.Folder, userpython.Config{
-		Python: userpython.Find(r.Dir, r.Getenv), WriteClient: r.WriteClient, Say: r.Say,
+		Python: r.findPython(), WriteClient: r.WriteClient, Say: r.Say,
 		Forward: func(w http.ResponseWriter, request *http.Request) {
 			if request.Method != http.MethodPost {
 				r.API.Forward(w, request)
@@ -33,7 +34,7 @@ func (r *run) openFolder(ctx context.Context) (err error) {
 		},
 	})
 	if err == nil {
-		r.Shared = append(slices.Clip(r.Shared), r.folder.Root) // absolute paths into it work
+		r.Shared = append(slices.Clip(r.Shared), localfile.Portable(r.folder.Root)) // absolute paths into it work
 	}
 	return err
 }
@@ -55,12 +56,15 @@ func (f *finder) checkOutside(text string, c certainty) error {
 		return f.checkAbsolute(text, c)
 	}
 	name := path.Join(f.Dir, text)
+	if c == wholeWord {
+		f.checkSpelling(text)
+	}
 	if isInside(name, f.root) || isInside(f.root, name) || c == partOfWord {
 		return nil
 	}
-	if _, err := os.Lstat(name); err == nil && text != "" {
+	if _, err := os.Lstat(f.local(text)); err == nil && text != "" {
 		f.warn(fmt.Sprintf("%s is outside of the folder %s, so commands cannot use it; pass a folder that contains both",
-			cmdline.Quote(text), f.root))
+			cmdline.Quote(text), localfile.Native(f.root)))
 	}
 	return nil
 }

@@ -20,6 +20,7 @@ import (
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/client"
+	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/shelljob"
 )
@@ -128,7 +129,7 @@ func (f *finder) staysHere(name string) bool {
 		return false
 	}
 	isSet := func(v string) bool { return strings.HasPrefix(v, name+"=") }
-	return f.Getenv(name) != "" && !slices.ContainsFunc(f.Env, isSet) && !slices.ContainsFunc(f.Locale, isSet) &&
+	return (f.Getenv(name) != "" || name == "HOME" && f.home() != "") && !slices.ContainsFunc(f.Env, isSet) && !slices.ContainsFunc(f.Locale, isSet) &&
 		name != "PWD" && name != "TMPDIR" && name != "_" && !strings.HasPrefix(name, "PYTASKS_")
 }
 
@@ -158,13 +159,13 @@ func (f *finder) add(j *job, text string, c certainty) error {
 		return nil
 	}
 	f.addFolders(j, text)
-	info, err := os.Stat(f.Dir + "/" + text)
+	info, err := os.Stat(f.local(text))
 	name := f.clean(text)
 	switch {
 	case (err != nil || text == "") && c == requested:
 		return fmt.Errorf("--input %s: there is no such file or folder", cmdline.Quote(text))
 	case err != nil || text == "":
-	case info.Mode().IsRegular():
+	case isFile(info):
 		j.add(f.single(name, info))
 		return f.checkReadable(name)
 	case c == partOfWord:
@@ -196,7 +197,7 @@ func (f *finder) addFolders(j *job, text string) {
 		if text[i] != '/' {
 			continue
 		}
-		info, err := os.Stat(f.Dir + "/" + text[:i])
+		info, err := os.Stat(f.local(text[:i]))
 		if err != nil || !info.IsDir() {
 			break
 		}
@@ -208,15 +209,14 @@ func (f *finder) addFolders(j *job, text string) {
 
 // clean returns the shortest form of a relative path.
 func (f *finder) clean(text string) string {
-	name, _ := filepath.Rel(f.Dir, path.Join(f.Dir, text)) // cannot fail for absolute paths
-	return name
+	return f.relative(path.Join(f.Dir, text))
 }
 
 // isAncestor reports whether a clean path is the working directory or a folder around it.
 func isAncestor(name string) bool { return name == "." || path.Base(name) == ".." }
 
 func (f *finder) checkReadable(name string) error {
-	file, err := os.Open(f.Dir + "/" + name)
+	file, err := os.Open(f.local(name))
 	if err != nil {
 		return fmt.Errorf("cannot read %s: %s", name, cause(err))
 	}
@@ -227,7 +227,7 @@ func (f *finder) checkReadable(name string) error {
 func (f *finder) checkAbsolute(text string, c certainty) error {
 	name := path.Clean(text)
 	isIn := func(dir string) bool { return isInside(name, dir) }
-	exists := func(name string) bool { _, err := os.Lstat(name); return err == nil && name != "/" }
+	exists := func(name string) bool { _, err := os.Lstat(localfile.Native(name)); return err == nil && name != "/" }
 	fd, isPipe := strings.CutPrefix(name, "/dev/fd/")
 	switch {
 	case c == requested:
@@ -239,8 +239,11 @@ func (f *finder) checkAbsolute(text string, c certainty) error {
 	case slices.ContainsFunc(systemFolders, isIn) && (f.Dir == "/" || !isIn(f.Dir)): // a project may be in /usr/src
 		return nil
 	}
+	if local := localfile.Native(name); filepath.VolumeName(local) != "" {
+		return f.refuseDrive(local, c)
+	}
 	shared := name
-	if info, err := os.Stat(name); (err != nil || !info.IsDir()) && path.Dir(name) != "/" {
+	if info, err := os.Stat(localfile.Native(name)); (err != nil || !info.IsDir()) && path.Dir(name) != "/" {
 		shared = path.Dir(name)
 	}
 	if c == partOfWord {
@@ -257,14 +260,14 @@ func (f *finder) checkAbsolute(text string, c certainty) error {
 
 func (f *finder) relative(absolute string) string {
 	name, _ := filepath.Rel(f.Dir, absolute) // cannot fail for absolute paths
-	return name
+	return filepath.ToSlash(name)
 }
 
 // single returns the input for a file, or for a folder without its content.
 func (f *finder) single(name string, info fs.FileInfo) *input {
 	key := inputKey{path: name}
 	if f.inputs[key] == nil {
-		f.inputs[key] = &input{entries: []shelljob.Entry{shelljob.NewEntry(name, info)}}
+		f.inputs[key] = &input{entries: []shelljob.Entry{f.newEntry(name, info)}}
 	}
 	return f.inputs[key]
 }
@@ -275,14 +278,14 @@ func (f *finder) tree(name string, info fs.FileInfo, c certainty) (*input, error
 	if f.inputs[key] != nil {
 		return f.inputs[key], nil
 	}
-	in, size := &input{isTree: true, entries: []shelljob.Entry{shelljob.NewEntry(name, info)}}, int64(0)
-	top := f.Dir + "/" + name + "/" // with the slash, WalkDir enters a link to a folder
+	in, size := &input{isTree: true, entries: []shelljob.Entry{f.newEntry(name, info)}}, int64(0)
+	top := f.local(name) + string(filepath.Separator) // with the slash, WalkDir enters a link to a folder
 	err := filepath.WalkDir(top, func(local string, d fs.DirEntry, err error) error {
 		if err != nil || local == top {
 			return err
 		}
 		inside, _ := filepath.Rel(top, local) // cannot fail for absolute paths
-		e, ok, err := f.entry(name, inside, d)
+		e, ok, err := f.entry(name, filepath.ToSlash(inside), d)
 		if ok {
 			in.entries, size = append(in.entries, e), size+e.Size
 		}
@@ -306,17 +309,17 @@ func (f *finder) entry(folder, inside string, d fs.DirEntry) (e shelljob.Entry, 
 	switch {
 	case err != nil:
 		return e, false, err
-	case info.Mode()&fs.ModeSymlink != 0:
-		target, err := os.Readlink(f.Dir + "/" + name)
+	case !info.Mode().IsRegular() && f.linkTarget(name) != "":
+		target := f.linkTarget(name)
 		if path.IsAbs(target) || !filepath.IsLocal(path.Join(path.Dir(inside), target)) {
 			f.warn("the folder " + folder + " has links that lead out of it; their targets do not go along")
 		}
-		return shelljob.Entry{Path: shelljob.Text(name), Kind: shelljob.KindLink, Target: shelljob.Text(target)}, true, err
-	case !info.IsDir() && !info.Mode().IsRegular():
+		return shelljob.Entry{Path: shelljob.Text(name), Kind: shelljob.KindLink, Target: shelljob.Text(target)}, true, nil
+	case !info.IsDir() && !isFile(info):
 		f.warn("the folder " + folder + " has pipes, sockets or devices, which do not go along")
 		return e, false, nil
 	}
-	return shelljob.NewEntry(name, info), true, f.checkReadable(name)
+	return f.newEntry(name, info), true, f.checkReadable(name)
 }
 
 // maxLinks is how many symbolic links Linux follows in one path.
@@ -330,9 +333,8 @@ func (f *finder) addLinks(j *job, text string, c certainty) (resolved string, ok
 	for links := 0; rest != ""; {
 		part, after, hasSlash := strings.Cut(rest, "/")
 		name, tail := done+part, rest[len(part):]
-		target, err := os.Readlink(f.Dir + "/" + name)
-		switch {
-		case err != nil:
+		switch target := f.linkTarget(name); {
+		case target == "":
 		case path.IsAbs(target) && slices.ContainsFunc(f.Shared, func(dir string) bool { return isInside(target, dir) }):
 			f.addLink(j, name, target)
 			return "", false
@@ -373,7 +375,7 @@ func (f *finder) warnReplaced(name, target string, c certainty) {
 	if f.hasReplacedLink {
 		return
 	}
-	if info, err := os.Stat(f.Dir + "/" + name); c == partOfWord && (err != nil || !info.Mode().IsRegular()) {
+	if info, err := os.Stat(f.local(name)); c == partOfWord && (err != nil || !isFile(info)) {
 		return // nothing goes along
 	}
 	f.hasReplacedLink = true
@@ -443,13 +445,15 @@ func (u *uploader) send(ctx context.Context, entries []shelljob.Entry) (t shellj
 		if e.Size == 0 {
 			continue
 		}
-		file, err := u.file(ctx, u.dir+"/"+string(e.Path), string(e.Path))
+		file, err := u.file(ctx, localfile.Native(u.dir+"/"+string(e.Path)), string(e.Path))
 		if err != nil {
 			return t, err
 		}
 		t.Entries[i].Content = &file
 	}
-	open := func(e shelljob.Entry) (io.ReadCloser, error) { return os.Open(u.dir + "/" + string(e.Path)) }
+	open := func(e shelljob.Entry) (io.ReadCloser, error) {
+		return os.Open(localfile.Native(u.dir + "/" + string(e.Path)))
+	}
 	for len(archives) > 0 {
 		group := archives[0]
 		archives = archives[1:]

@@ -15,6 +15,7 @@ import (
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/client"
+	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks/shelljob"
 )
 
@@ -140,7 +141,7 @@ func (r *run) noteCreated(j *job, name, digest string) {
 func (r *run) leaveOutCreated() {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %q", r.Dir, r.Target, r.name))
 	r.createdList = filepath.Join(r.CacheDir, fmt.Sprintf("%.16x.created", sum))
-	target := r.Target
+	target := localfile.Portable(r.Target)
 	if !path.IsAbs(target) {
 		target = path.Join(r.Dir, target)
 	}

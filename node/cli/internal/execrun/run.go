@@ -23,6 +23,7 @@ import (
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
 	"pytasks/node/cli/internal/term"
+	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/client"
 	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks"
@@ -43,7 +44,7 @@ type Config struct {
 	Tag      bool // start each line of output with the arguments
 	DryRun   bool // only print the commands
 
-	Dir        string              // the working directory: absolute, and without links
+	Dir        string              // the working directory, without links, as localfile.Portable writes it
 	Inputs     []*cmdline.Template // more files that go along
 	OnlyInputs bool                // do not look for files in the commands
 	Shared     []string            // absolute paths that are meant to be those of the nodes
@@ -56,6 +57,7 @@ type Config struct {
 
 	Folder      localfolder.Option     // replaces Inputs, OnlyInputs, Target and Overwrite
 	Environment string                 // the value of --environment, or ""
+	Python      userpython.Python      // if the command names an environment
 	Command     string                 // the text of Template
 	WriteClient func(dir string) error // writes the Python client into a folder
 
@@ -220,7 +222,7 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{}, checked: map[string]bool{},
 	}
 	if r.folder != nil {
-		f.root = r.folder.Root
+		f.root = localfile.Portable(r.folder.Root)
 	}
 	var arguments [][]string // of each job
 	hasWarned := false
@@ -257,6 +259,7 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 			return repeated
 		})
 	}
+	r.checkConventions()
 	return earlierFailures, nil
 }
 
@@ -332,6 +335,7 @@ func (r *run) prepare(ctx context.Context) error {
 	r.target = &target{
 		root: root, overwrite: r.Overwrite, keptDir: "pytasks-kept-" + strings.ToLower(rand.Text()[:10]),
 		written: map[localfile.ID]int{}, created: map[string]string{},
+		names: localfile.Names{Dir: r.Target, Changed: func(remote, local string) { r.report.renamed.add("%q is %s", remote, local) }},
 	}
 	if r.Resume {
 		r.target.leftovers = r.log.readLeftovers()

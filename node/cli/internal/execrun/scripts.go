@@ -14,6 +14,8 @@ import (
 	"strings"
 
 	"pytasks/node/cli/internal/cmdline"
+	"pytasks/node/cli/internal/userpython"
+	"pytasks/node/internal/localfile"
 )
 
 // This file finds the files and variables that the scripts of a command use by themselves. Without them, many
@@ -129,10 +131,14 @@ type scriptKey struct {
 }
 
 func (f *finder) readScript(run cmdline.Script, dir string) *script {
-	if info, err := os.Stat(f.Dir + "/" + run.Path); err != nil || !info.Mode().IsRegular() || info.Size() > maxScriptSize {
+	info, err := os.Stat(f.local(run.Path))
+	if err != nil || !isFile(info) {
 		return nil
 	}
-	text, err := os.ReadFile(f.Dir + "/" + run.Path)
+	if f.checkFormat(run); info.Size() > maxScriptSize {
+		return nil
+	}
+	text, err := os.ReadFile(f.local(run.Path))
 	if err != nil || bytes.IndexByte(text, 0) >= 0 {
 		return nil
 	}
@@ -167,17 +173,20 @@ func (f *finder) newScript(run cmdline.Script, dir, text string) *script {
 
 // lookUp returns what a text in a script means on this machine.
 func (f *finder) lookUp(s *script, text string, use cmdline.Use) (all []found) {
+	if !strings.HasPrefix(text, `\`) { // an escape, or a pattern
+		text = localfile.Portable(text)
+	}
 	if path.IsAbs(text) {
-		home := f.Getenv("HOME")
-		if _, err := os.Stat(text); err == nil && (isInside(text, f.Dir) || len(home) > 1 && isInside(text, home)) {
+		home := f.home()
+		if _, err := os.Stat(localfile.Native(text)); err == nil && (isInside(text, f.Dir) || len(home) > 1 && isInside(text, home)) {
 			all = append(all, found{use: use, name: text})
 		}
 		return all
 	}
 	for _, dir := range s.dirs {
 		name := f.clean(path.Join(dir, text))
-		info, err := os.Stat(f.Dir + "/" + name)
-		switch isFile := err == nil && info.Mode().IsRegular(); {
+		info, err := os.Stat(f.local(name))
+		switch isFile := err == nil && isFile(info); {
 		case isFile && use != cmdline.Writes:
 			all = append(all, found{use: cmdline.Reads, name: name})
 		case use == cmdline.Lists, use == cmdline.Reads && err != nil && cmdline.Mention{Name: text}.IsPattern(),
@@ -204,7 +213,7 @@ func (f *finder) glob(pattern string) (names []string) {
 	}
 	for _, folders := range []string{"", "*/", "*/*/"} {
 		if folders == "" || strings.Contains(pattern, "**/") {
-			files := cachedFolder{os.DirFS(root), root, f.scanner}
+			files := cachedFolder{os.DirFS(localfile.Native(root)), root, f.scanner}
 			matches, _ := fs.Glob(files, strings.Replace(pattern, "**/", folders, 1)) // none for a bad pattern
 			for _, match := range matches {
 				if !strings.HasPrefix(path.Base(match), ".") {
@@ -274,8 +283,8 @@ func (f *finder) addMentioned(j *job, scripts []*script, args []string) error {
 
 // maySend reports whether a file may go along although the user has not named it.
 func (f *finder) maySend(name string) bool {
-	real, err := filepath.EvalSymlinks(f.Dir + "/" + name)
-	if err != nil || private.MatchString(name) || private.MatchString(f.relative(real)) { // .. is private, too
+	real, err := localfile.RealPath(f.local(name))
+	if err != nil || private.MatchString(name) || private.MatchString(f.relative(localfile.Portable(real))) { // .. is private, too
 		return false
 	}
 	info, err := os.Stat(real)
@@ -347,8 +356,9 @@ func (f *finder) checkProgram(name string, scripts []*script) {
 	isShared := slices.ContainsFunc(f.Shared, isIn) && (f.root == "" || !isIn(f.root))
 	switch {
 	case f.OnlyInputs || isShared || !f.staysHere("PATH") || f.isInEnvironment(name):
-	case !f.packages.HasPackages() && f.Environment == "" && isEnvironment(filepath.Dir(filepath.Dir(local))):
+	case !f.packages.HasPackages() && f.Environment == "" && userpython.EnvironmentOf(local) != "":
 		f.warn(fmt.Sprintf("%s is %s here, but nodes use their own PATH; to send it, add --environment local", name, local))
+	case isWindows: // its programs cannot run there
 	case !slices.ContainsFunc(nodeFolders, isIn) && !strings.Contains(local, "/shims/"): // pyenv and others manage the system's versions
 		f.warn(fmt.Sprintf("%s is %s here, but nodes use their own PATH; write a relative path to send it, or add "+
 			"--shared %s if they find it, too", name, local, cmdline.Quote(filepath.Dir(local))))
@@ -359,7 +369,7 @@ func (f *finder) checkProgram(name string, scripts []*script) {
 		rest, ok := strings.CutPrefix(key, prefix)
 		isNamedAfter := ok && (len(prefix) > 3 || rest == "" || rest[0] == '_') && !changesNothing.MatchString(key)
 		// A path elsewhere belongs to this machine's installation.
-		isElsewhere := filepath.IsAbs(value) && !strings.Contains(value, f.Dir)
+		isElsewhere := filepath.IsAbs(value) && !strings.Contains(value, localfile.Native(f.Dir))
 		if (isNamedAfter && !isElsewhere || slices.Contains(shellSettings, key)) && !setsVariable(scripts, key) {
 			f.checkVariables([]string{key})
 		}

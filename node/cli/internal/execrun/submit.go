@@ -309,7 +309,7 @@ func typeName(program string) string {
 func (r *run) submission(ctx context.Context, j *job) (task client.Submission, err error) {
 	args := shelljob.Job{
 		Command: shelljob.Text(j.command), Dir: shelljob.Text(r.Dir[1:]), Stdin: r.stdin, Umask: fmt.Sprintf("%03o", r.Umask),
-		Env: texts(slices.Concat(r.Env, j.functions)), Locale: texts(r.Locale),
+		Env: texts(slices.Concat(r.conventions(), r.Env, j.functions)), Locale: texts(r.Locale),
 	}
 	if !r.Single {
 		args.Env = append(args.Env, shelljob.Text("PARALLEL_SEQ="+strconv.Itoa(j.number)))

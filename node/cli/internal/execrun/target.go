@@ -23,6 +23,7 @@ import (
 // that cannot have its path is kept in a folder beside the others.
 type target struct {
 	root      *os.Root
+	names     localfile.Names
 	overwrite bool
 	keptDir   string            // in root; created when it is first needed
 	leftovers map[string]string // SHA-256 by path: files of commands that failed in an earlier run, which may be replaced
@@ -50,15 +51,20 @@ const outside = "is outside the target folder"
 // save stores an entry of the command with this number. An error means that the content is not on this machine.
 func (t *target) save(number int, e shelljob.Entry, content io.Reader) (s saved, err error) {
 	name, why := string(e.Path), ""
+	if path.Clean(name) != name || strings.Contains(name, "\x00") || !filepath.IsLocal(localfile.Legal(name)) {
+		why = outside
+	} else {
+		name = t.names.Local(name)
+	}
 	dir := path.Dir(name)
 	if e.Kind == shelljob.KindFolder {
 		dir = name
 	}
 	_, missing := t.root.Lstat(dir)
-	if !filepath.IsLocal(name) || path.Clean(name) != name || strings.Contains(name, "\x00") {
-		why = outside
-	} else if err := t.makeFolder(dir); err != nil {
-		why = "cannot be created: " + cause(err)
+	if why == "" {
+		if err := t.makeFolder(dir); err != nil {
+			why = "cannot be created: " + cause(err)
+		}
 	}
 	if e.Kind == shelljob.KindFolder {
 		if why != "" {
@@ -197,7 +203,7 @@ func (t *target) digestOf(name string, info fs.FileInfo) (digest string) {
 			return digest
 		}
 	} else if to, err := t.root.Readlink(name); err == nil {
-		return "link to " + to
+		return "link to " + filepath.ToSlash(to)
 	}
 	return ""
 }
@@ -217,7 +223,7 @@ func (t *target) moveToNew(from, to string) error {
 // keep moves a file to the kept folder, and returns its path for the user.
 func (t *target) keep(number int, temp, name string) string {
 	dir := path.Join(t.keptDir, strconv.Itoa(number))
-	inside := path.Clean("/" + strings.ReplaceAll(name, "\x00", ""))
+	inside := localfile.Legal(path.Clean("/" + strings.ReplaceAll(name, "\x00", "")))
 	for _, to := range []string{dir + inside, dir + "/" + strings.TrimPrefix(path.Base(temp), ".")} {
 		if t.root.MkdirAll(path.Dir(to), 0o777) == nil && t.moveToNew(temp, to) == nil {
 			return filepath.Join(t.root.Name(), to)

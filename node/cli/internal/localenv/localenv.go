@@ -48,7 +48,7 @@ main(zip_of, *sys.argv[1:])`
 
 // Options configure Add.
 type Options struct {
-	userpython.Config        // without Python and Args
+	userpython.Config        // without Args; without Python, Add finds it
 	Source            string // the script or folder that the archive is made of; for commands, the working directory
 	Asked             string // the value of --environment, or ""
 	IsDefault         bool   // whether to send the packages if nothing else decides
@@ -64,6 +64,8 @@ type Environment struct {
 	Variables []string // the names of those that go along
 	NoGPU     string   // why its PyTorch cannot use a GPU, or ""
 
+	Conventions string // how paths and text files differ from those of the nodes: see the client's _base/conventions.py
+
 	python *userpython.Process
 	bar    *term.Bar
 }
@@ -78,7 +80,10 @@ func Add(ctx context.Context, archive []byte, o Options) (_ *Environment, err er
 		return nil, err
 	}
 	e := &Environment{bar: o.Bar}
-	o.Python, o.Args = userpython.Find(source, os.Getenv), []string{"-B", "-c", program, source, fmt.Sprint(o.Bar != nil)}
+	if o.Path == "" {
+		o.Python = userpython.Find(source, os.Getenv)
+	}
+	o.Args = []string{"-B", "-c", program, source, fmt.Sprint(o.Bar != nil)}
 	if e.python, err = userpython.Start(o.Config); errors.Is(err, exec.ErrNotFound) && !isAsked || err != nil && onlyModels {
 		return nil, nil
 	} else if err != nil {
@@ -103,12 +108,13 @@ var runsPython = regexp.MustCompile(`python|\.(py|sh)\b`)
 
 // hasModels reports whether this machine has models in a cache: see folders in the client's _environment/model_names.py.
 func hasModels() bool {
+	home, _ := os.UserHomeDir() // without one, there are no models
 	base := cmp.Or(os.Getenv("XDG_CACHE_HOME"), "~/.cache")
 	hub := cmp.Or(os.Getenv("HF_HUB_CACHE"), os.Getenv("HUGGINGFACE_HUB_CACHE"),
 		cmp.Or(os.Getenv("HF_HOME"), base+"/huggingface")+"/hub")
 	return slices.ContainsFunc([]string{hub, cmp.Or(os.Getenv("TORCH_HOME"), base+"/torch") + "/hub/checkpoints"}, func(dir string) bool {
 		if rest, ok := strings.CutPrefix(dir, "~/"); ok {
-			dir = filepath.Join(os.Getenv("HOME"), rest)
+			dir = filepath.Join(home, rest)
 		}
 		entries, _ := os.ReadDir(os.ExpandEnv(dir))
 		return len(entries) > 0

@@ -68,7 +68,7 @@ func Of(stream any) *os.File {
 	case *filteredTerminal:
 		return w.screen
 	case *os.File:
-		if term.IsTerminal(int(w.Fd())) {
+		if term.IsTerminal(int(w.Fd())) && enableSequences(w) {
 			return w
 		}
 	}

@@ -73,6 +73,9 @@ func Start(cfg Config) (*Process, error) {
 }
 
 func (p *Process) start() (err error) {
+	if p.cfg.Path == missing { // on Windows, that name leads to the Microsoft Store
+		return &exec.Error{Name: pythonName, Err: exec.ErrNotFound}
+	}
 	if p.Dir, err = os.MkdirTemp("", "pytasks-client-"); err != nil {
 		return err
 	}

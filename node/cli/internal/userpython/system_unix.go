@@ -7,6 +7,13 @@ import (
 	"syscall"
 )
 
+const pythonName = "python3"
+
+var programFolders = []string{"bin"}
+
+// working returns the interpreter to use if this is the first on the PATH.
+func working(first string) string { return first }
+
 // isTrusted reports whether a folder belongs to this user or to root. Anybody can create /tmp/.venv.
 func isTrusted(dir string) bool {
 	var info syscall.Stat_t

@@ -2,10 +2,28 @@ package userpython
 
 import (
 	"os"
+	"os/exec"
 	"syscall"
 
 	"golang.org/x/sys/windows"
 )
+
+const pythonName = "python"
+
+// programFolders has the top of an environment, because conda puts python.exe there.
+var programFolders = []string{"Scripts", ""}
+
+// working returns the first interpreter that starts, or "". What is on the PATH may be a launcher, a batch file of pyenv,
+// or a stand-in that only points to the Microsoft Store.
+func working(first string) string {
+	for _, name := range []string{first, "python3", "py"} {
+		out, err := exec.Command(name, "-I", "-c", "import sys; sys.stdout.buffer.write(sys.executable.encode())").Output()
+		if _, absent := os.Lstat(string(out)); err == nil && absent == nil {
+			return string(out)
+		}
+	}
+	return ""
+}
 
 // isTrusted reports whether a folder belongs to this user or to the administrators. Anybody can create C:\Temp\.venv.
 func isTrusted(dir string) bool {
