@@ -10,8 +10,10 @@ import (
 	"os"
 	"os/exec"
 	"os/signal"
+	"path"
 	"path/filepath"
 	"regexp"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -25,6 +27,8 @@ import (
 	"pytasks/node/cli/internal/localenv"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/term"
+	"pytasks/node/cli/internal/userpython"
+	"pytasks/node/internal/localfile"
 )
 
 // Exit statuses of `exec` for a run that a signal has ended, as shells report them.
@@ -189,8 +193,8 @@ func (c *CLI) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 		return Usagef("--jobs: use a number from 1 to %d, or 0 for no limit", wire.MaxRunning)
 	case o.run.Jobs > 0 && task.Limit != nil:
 		return Usagef("use only one of --jobs and --limit")
-	case slices.ContainsFunc(o.run.Shared, func(dir string) bool { return !filepath.IsAbs(dir) }):
-		return Usagef("--shared needs an absolute path")
+	case slices.ContainsFunc(o.run.Shared, func(dir string) bool { return !path.IsAbs(dir) }):
+		return Usagef("--shared needs an absolute path, such as /data")
 	case o.retries < 1 || o.retries > wire.MaxAttempts:
 		return Usagef("--retries: use a number from 1 to %d", wire.MaxAttempts)
 	case cmd.Flags().Changed("retries") && cmd.Flags().Changed("max-attempts"):
@@ -243,7 +247,7 @@ func (c *CLI) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 // chooseFolder reads the default of --folder, and refuses the flags that are for single files.
 func (o *execOptions) chooseFolder(flags *pflag.FlagSet) (err error) {
 	if o.run.WriteClient = WriteClient; !flags.Changed("folder") {
-		o.run.Folder, err = localfolder.OfProject(o.run.Dir)
+		o.run.Folder, err = localfolder.OfProject(localfile.Native(o.run.Dir))
 	}
 	for _, name := range []string{"input", "only-inputs", "output-dir"} {
 		switch {
@@ -271,7 +275,7 @@ func (c *CLI) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 		}
 	}
 	stdin := &cmdline.Stdin{Reader: c.In, Done: cmd.Context().Done(), Slow: func() {
-		c.Warn("waiting for standard input; to run one command without input, add </dev/null")
+		c.Warn("waiting for standard input; to run one command without input, add <" + os.DevNull)
 	}}
 	switch hasInput := cmdline.IsPipeOrFile(c.In); {
 	case o.once && len(sources) > 0:
@@ -287,22 +291,58 @@ func (c *CLI) readExecCommand(cmd *cobra.Command, o *execOptions, args []string)
 		return Usagef("the command has a placeholder, but there are no arguments; add them after :::, " +
 			"or use --once if it is text")
 	}
-	o.run.Command = strings.Join(words, " ")
 	options := cmdline.Options{Quote: o.quote, Replace: o.replace, Warn: c.Warn}
+	windows := &cmdline.Windows{Warn: c.Warn}
+	for i := 0; i < len(sources) && runtime.GOOS == "windows" && c.Getenv("MSYSTEM") == ""; i++ { // Git Bash has done it
+		sources[i].Values = windows.Expand(sources[i].Values)
+	}
 	if err := o.readRows(sources, stdin, &options); err != nil {
 		return err
 	}
+	if runtime.GOOS == "windows" {
+		if words, err = o.fromWindows(windows, words, sources); err != nil {
+			return &UsageError{err}
+		}
+	}
+	o.run.Command = strings.Join(words, " ")
 	if o.run.Template, err = cmdline.Parse(words, options); err != nil {
 		return &UsageError{err}
 	}
 	for _, text := range o.inputs {
-		t, err := cmdline.ParsePath(text, options)
+		t, err := cmdline.ParsePath(localfile.Portable(text), options)
 		if err != nil {
 			return Usagef("--input: %w", err)
 		}
 		o.run.Inputs = append(o.run.Inputs, t)
 	}
 	return nil
+}
+
+// fromWindows returns the words of the command for the nodes, and rewrites the arguments in place.
+func (o *execOptions) fromWindows(w *cmdline.Windows, words []string, sources []cmdline.Source) (_ []string, err error) {
+	if o.quote {
+		words, err = w.Words(words)
+	} else if len(words) > 0 {
+		words[0], err = w.Code(words...)
+		words = words[:1]
+	}
+	for _, s := range sources {
+		for _, row := range append(s.Rows, s.Values) {
+			for i := 0; i < len(row) && err == nil; i++ {
+				if len(words) == 0 || words[0] == "{}" && !o.quote {
+					row[i], err = w.Code(row[i])
+				} else {
+					row[i] = w.Word(row[i])
+				}
+			}
+		}
+	}
+	if w.Environment != "" && o.run.Environment == localenv.Nodes {
+		return nil, fmt.Errorf("the command needs the environment %s; leave out --environment nodes", w.Environment)
+	} else if w.Environment != "" {
+		o.run.Environment, o.run.Python = localenv.Local, userpython.Of(w.Environment)
+	}
+	return words, err
 }
 
 // readRows reads the arguments, and tells options how many a command gets and what their names are.
@@ -373,9 +413,11 @@ func (c *CLI) execEnv(flags []string) (env, locale []string, err error) {
 			env = append(env, name+"=1")
 		}
 	}
-	locale = []string{"LANG=" + cmp.Or(c.Getenv("LANG"), "C")}
+	locale = []string{"LANG=" + cmp.Or(c.Getenv("LANG"), map[string]string{"windows": "C.UTF-8"}[runtime.GOOS], "C")}
 	for _, name := range []string{"LC_ALL", "LC_COLLATE", "LC_CTYPE", "LC_MESSAGES", "LC_NUMERIC", "LC_TIME"} {
-		if value := c.Getenv(name); value != "" {
+		if value := c.Getenv(name); value == "UTF-8" { // as the terminal of a Mac sets it
+			locale = append(locale, name+"=C.UTF-8")
+		} else if value != "" {
 			locale = append(locale, name+"="+value)
 		}
 	}
@@ -437,11 +479,8 @@ func (c *CLI) runExec(ctx context.Context, cfg execrun.Config, run func(context.
 	return nil
 }
 
-// workingDir returns the working directory without links, as the system reports it to programs.
+// workingDir returns the working directory without links, as the nodes know it.
 func workingDir() (string, error) {
-	dir, err := os.Getwd()
-	if err != nil {
-		return "", err
-	}
-	return filepath.EvalSymlinks(dir)
+	dir, err := localfile.RealPath(".")
+	return localfile.Portable(dir), err
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"os"
 	"path"
 	"regexp"
 	"strings"
@@ -84,7 +85,7 @@ func (r *run) sendProgram(ctx context.Context) error {
 		return err
 	}
 	if r.stdin != nil && r.stdin.Size > 0 {
-		r.Say("pytasks: the program gets all of standard input; to leave that alone, add </dev/null")
+		r.Say("pytasks: the program gets all of standard input; to leave that alone, add <" + os.DevNull)
 	}
 	r.Bar.Show(r.meter, "")
 	defer r.Bar.Show(nil, "")

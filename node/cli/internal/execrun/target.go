@@ -92,7 +92,7 @@ func (t *target) save(number int, e shelljob.Entry, content io.Reader) (s saved,
 		}
 	}
 	if err != nil {
-		_ = t.root.Remove(temp) // it may not exist
+		_ = t.remove(temp) // it may not exist
 		return saved{}, err
 	}
 	if why == "" {
@@ -133,7 +133,7 @@ func (t *target) create(name string, e shelljob.Entry, content io.Reader) (diges
 		}
 		_, err := t.root.Stat(name)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) || !filepath.IsLocal(path.Join(path.Dir(name), string(e.Target))) {
-			return "", "is a link to a place that " + outside, t.root.Remove(name)
+			return "", "is a link to a place that " + outside, t.remove(name)
 		}
 		return "link to " + string(e.Target), "", nil
 	}
@@ -166,7 +166,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 		isLeftover := oldDigest != "" && (oldDigest == t.leftovers[name] || oldDigest == t.created[name])
 		switch {
 		case other != 0 && isSame:
-			_ = t.root.Remove(temp) // we have just created it
+			_ = t.remove(temp) // we have just created it
 			return "", fmt.Sprintf("several commands have written %s with the same content; it is here once", name)
 		case other != 0:
 			return fmt.Sprintf("was also written by command %d", other), ""
@@ -178,7 +178,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 			err = t.root.Rename(temp, name)
 		case isSame:
 			t.same++
-			err = t.root.Remove(temp)
+			err = t.remove(temp)
 		default:
 			return "exists (--overwrite replaces it)", ""
 		}
@@ -188,6 +188,15 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 	}
 	t.written[t.idOf(name)] = number
 	return "", ""
+}
+
+// remove deletes a temporary file. Wine lacks the system call that os.Root uses for that.
+func (t *target) remove(name string) error {
+	err := t.root.Remove(name)
+	if isWindows && err != nil {
+		return os.Remove(filepath.Join(t.root.Name(), name))
+	}
+	return err
 }
 
 // has reports whether a path is a file or link with this digest, or a folder if digest is "".
@@ -212,7 +221,7 @@ func (t *target) digestOf(name string, info fs.FileInfo) (digest string) {
 func (t *target) moveToNew(from, to string) error {
 	err := t.root.Link(from, to)
 	if err == nil {
-		return t.root.Remove(from)
+		return t.remove(from)
 	}
 	if _, err := t.root.Lstat(to); err == nil {
 		return fs.ErrExist

@@ -1,0 +1,65 @@
+package laptops
+
+import (
+	"testing"
+
+	"pytasks/node/test/harness"
+	"pytasks/node/test/rig"
+)
+
+// atPrompt returns a laptop with Windows that uses a new node.
+func atPrompt(t *testing.T, flags ...string) *rig.Laptop {
+	laptop := rig.New(t, rig.Windows)
+	nodes := harness.StartCluster(t, 1, flags...)
+	nodes[0].Token = nodes[0].Login("admin", nodes.AdminPassword())
+	laptop.Use(nodes[0])
+	return laptop
+}
+
+func wantFiles(laptop *rig.Laptop, want map[string]string) {
+	laptop.T.Helper()
+	for name, text := range want {
+		if got := laptop.Read(name); got != text {
+			laptop.T.Errorf("%s: got %q, want %q", name, got, text)
+		}
+	}
+}
+
+func TestExecFromWindows(t *testing.T) {
+	t.Parallel()
+	laptop := atPrompt(t)
+	for name, text := range map[string]string{
+		"data/a.csv": "2\n1\n", "data/B.CSV": "4\n3\n", "out/old": "", "tool": "#!/bin/sh\nsort \"$1\"\n", "crlf.sh": "x=1\r\n",
+	} {
+		laptop.Write(name, text)
+	}
+	want := func(output string, args ...string) {
+		t.Helper()
+		if got := laptop.Run("pytasks", append([]string{"exec"}, args...)...); got != output {
+			t.Errorf("%q: got %q, want %q", args, got, output)
+		}
+	}
+	want("", `.\tool {} >out\{/.}.txt 2>NUL`, ":::", `data\*.csv`)
+	wantFiles(laptop, map[string]string{"out/a.txt": "1\n2\n", "out/B.txt": "3\n4\n"})
+	want("aux 644 755\n", `echo aux $(stat -c %a data\a*.csv tool)`)
+	want("", "--overwrite", `echo new >>DATA\A.csv`)
+	wantFiles(laptop, map[string]string{"data/a.csv": "2\n1\nnew\n"})
+
+	out := laptop.Run("pytasks", "exec", "--output-dir", `odd\names`,
+		`mkdir x X; for n in a:b con.txt dot. ..$(printf '\134')up 'why?' x/A.txt x/a.txt X/a.txt; do echo "$n" >"$n"; done`)
+	harness.CheckContains(t, out, `"a:b" is a%3Ab`, `"x" is x~2`)
+	wantFiles(laptop, map[string]string{
+		"odd/names/a%3Ab": "a:b\n", "odd/names/co%6E.txt": "con.txt\n", "odd/names/dot%2E": "dot.\n",
+		"odd/names/..%5Cup": "..\\up\n", "odd/names/why%3F": "why?\n",
+		"odd/names/X/a.txt": "X/a.txt\n", "odd/names/x~2/A.txt": "x/A.txt\n", "odd/names/x~2/a~2.txt": "x/a.txt\n",
+	})
+
+	for command, says := range map[string]string{
+		`cat new\a`:    "would drop the backslash",
+		`bash crlf.sh`: "Windows line ends",
+		"cat " + laptop.Path(laptop.Dir) + `\tool`: `the nodes do not have C:\users\ann\project\tool`,
+	} {
+		out, _ := laptop.Try("pytasks", "exec", "--dry-run", command)
+		harness.CheckContains(t, out, says)
+	}
+}
