@@ -14,6 +14,7 @@ import zipfile
 from pathlib import Path
 from typing import Any, Callable
 
+from .._base import conventions
 from .._source import application
 from .._transport.command_line import Proxy, answer, serve
 from .._source.imports import Files
@@ -90,7 +91,8 @@ class Command:
         torch = "".join(read_text(part.paths.get(SITE + "torch/version.py", "")) for part, _ in self.environment.parts)
         lacks_gpu = torch and sys.platform == "linux" and not re.search(r"""(?m)^(cuda|hip|xpu)\b.*= *["']""", torch)
         variables = ["VIRTUAL_ENV", *self.environment.fields.get("variables", ())]
-        return {"prefix": OWN, "variables": variables, "noGPU": NO_GPU if lacks_gpu else ""}
+        no_gpu = NO_GPU if lacks_gpu else ""
+        return {"prefix": OWN, "variables": variables, "noGPU": no_gpu, "conventions": conventions.own()}
 
     def send(self, nodes: Proxy) -> Any:
         if self.environment:

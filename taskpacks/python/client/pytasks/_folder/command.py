@@ -8,7 +8,6 @@ import shlex
 import signal
 from typing import Any, Dict, Optional
 
-from .._base import conventions
 from .._base.conventions import is_inside, native, relative
 from .._base.notices import tell
 from .._transport.command_line import Proxy, serve
@@ -27,8 +26,7 @@ def main(path: str, base: str, where: str) -> None:
 
 
 def root(folder: Optional[Folder], nodes: Proxy) -> Dict[str, str]:
-    encoded = base64.b64encode(os.fsencode(folder.root if folder else "")).decode()
-    return {"root": encoded, "conventions": conventions.own()}
+    return {"root": base64.b64encode(os.fsencode(folder.root if folder else "")).decode()}
 
 
 def snapshot(
