@@ -8,8 +8,8 @@ import (
 	"syscall"
 )
 
-// IDOf returns the ID of an open file.
-func IDOf(file *os.File) ID { return idFrom(file.Stat()) }
+// Identify returns the ID of an open file, for Python.
+func Identify(file *os.File) any { return idFrom(file.Stat()) }
 
 // IDAt returns the ID of the file, folder or link with a path.
 func IDAt(path string) ID { return idFrom(os.Lstat(path)) }

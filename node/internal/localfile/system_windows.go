@@ -8,13 +8,13 @@ import (
 	"golang.org/x/sys/windows"
 )
 
-// IDOf returns the ID of an open file.
-func IDOf(file *os.File) ID {
-	var info syscall.ByHandleFileInformation
-	if syscall.GetFileInformationByHandle(syscall.Handle(file.Fd()), &info) != nil {
-		return ID{}
+// Identify returns the path of an open file, for Python, whose numbers for devices differ from those in an ID. For a pipe
+// or a console, it returns the zero ID.
+func Identify(file *os.File) any {
+	if info, err := file.Stat(); err == nil && info.Mode().IsRegular() && pathOf(file) != "" {
+		return pathOf(file)
 	}
-	return ID{uint64(info.VolumeSerialNumber), uint64(info.FileIndexHigh)<<32 | uint64(info.FileIndexLow)}
+	return ID{}
 }
 
 // IDAt returns the ID of the file, folder or link with a path.
@@ -24,7 +24,9 @@ func IDAt(path string) ID {
 		return ID{}
 	}
 	defer file.Close()
-	return IDOf(file)
+	var info syscall.ByHandleFileInformation
+	_ = syscall.GetFileInformationByHandle(syscall.Handle(file.Fd()), &info) // it stays zero
+	return ID{uint64(info.VolumeSerialNumber), uint64(info.FileIndexHigh)<<32 | uint64(info.FileIndexLow)}
 }
 
 // RealPath returns the absolute path of an existing file or folder, without links. Like Python, and unlike
@@ -35,9 +37,17 @@ func RealPath(path string) (string, error) {
 		return "", err
 	}
 	defer file.Close()
-	real := make([]uint16, windows.MAX_LONG_PATH)
-	if _, err := windows.GetFinalPathNameByHandle(windows.Handle(file.Fd()), &real[0], uint32(len(real)), 0); err != nil {
-		return filepath.Abs(path) // some drivers do not know
+	if real := pathOf(file); real != "" {
+		return real, nil
 	}
-	return Native(Portable(windows.UTF16ToString(real))), nil
+	return filepath.Abs(path)
+}
+
+// pathOf returns "" if the driver of the disk does not know.
+func pathOf(file *os.File) string {
+	path := make([]uint16, windows.MAX_LONG_PATH)
+	if _, err := windows.GetFinalPathNameByHandle(windows.Handle(file.Fd()), &path[0], uint32(len(path)), 0); err != nil {
+		return ""
+	}
+	return Native(Portable(windows.UTF16ToString(path)))
 }

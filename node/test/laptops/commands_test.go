@@ -1,6 +1,9 @@
 package laptops
 
 import (
+	"os"
+	"path/filepath"
+	"strings"
 	"testing"
 
 	"pytasks/node/test/harness"
@@ -62,4 +65,30 @@ func TestExecFromWindows(t *testing.T) {
 		out, _ := laptop.Try("pytasks", "exec", "--dry-run", command)
 		harness.CheckContains(t, out, says)
 	}
+}
+
+// The program must print and write on a node what it does under Wine.
+func TestSubmitFromWindows(t *testing.T) {
+	t.Parallel()
+	laptop := atPrompt(t)
+	laptop.Write("data/a.csv", "caf\xe9\r\n")
+	laptop.Write("src/train.py", strings.ReplaceAll(`import glob, os, sys
+texts = [open(path).read() for path in (*sys.argv[1:], "DATA\\A.csv")]
+print(ascii(texts), [os.path.basename(path) for path in glob.glob("data\\*.CSV")])
+with open("data\\out.txt", "w") as file:
+    file.write(texts[0])
+`, "\n", "\r\n"))
+	args := []string{`src\train.py`, `.\data\a.csv`, laptop.Path(laptop.Dir) + `\data\a.csv`}
+	local := laptop.Run("python", args...)
+	written := map[string]string{"data/out.txt": laptop.Read("data/out.txt")}
+	if err := os.Remove(filepath.Join(laptop.Dir, "data/out.txt")); err != nil {
+		t.Fatal(err)
+	}
+	laptop.Run("pytasks", append([]string{"submit", "--detach", "--run", "study", `..\venv\Scripts\python.exe`}, args...)...)
+	harness.CheckContains(t, laptop.Run("pytasks", "runs", "attach", "study"), local)
+	wantFiles(laptop, written)
+
+	out := laptop.Run("pytasks", "submit", "--environment", "nodes", "echo 1 >é:.txt; echo 2 >R.txt; echo 3 >r.txt")
+	harness.CheckContains(t, out, "é:.txt is é%3A.txt")
+	wantFiles(laptop, map[string]string{"é%3A.txt": "1\n", "R.txt": "2\n", "r~2.txt": "3\n"})
 }

@@ -11,7 +11,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 
 	"github.com/BurntSushi/toml"
 
@@ -109,12 +108,12 @@ type Run struct {
 // Snapshot sends the folder as it is now, and returns the value for the task option folder. For a run with a name, key
 // stands for the folder without the files that its commands have written.
 func (f *Folder) Snapshot(ctx context.Context, r Run) (version, key string, err error) {
-	outputs := []localfile.ID{localfile.IDOf(os.Stdout), localfile.IDOf(os.Stderr)}
+	outputs := []any{localfile.Identify(os.Stdout), localfile.Identify(os.Stderr)}
 	for _, path := range r.Outputs {
-		path, _ = filepath.EvalSymlinks(path) // "" if there is no such file
-		outputs = append(outputs, localfile.IDAt(path))
+		if real, err := localfile.RealPath(path); err == nil && path != "" {
+			outputs = append(outputs, real)
+		}
 	}
-	outputs = slices.DeleteFunc(outputs, func(id localfile.ID) bool { return id == localfile.ID{} })
 	a, err := f.ask(ctx, map[string]any{
 		"operation": "snapshot", "outputs": outputs, "run": r.Name, "command": r.Command,
 		"start": map[bool]int{false: 1, true: 2}[r.IsResumed], "has_environment": r.HasEnvironment,
