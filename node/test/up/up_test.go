@@ -165,7 +165,7 @@ func TestFailingHosts(t *testing.T) {
 	fails("--binary sim.py", "needs a pytasks program")
 
 	b.Write("bin/uname", "#!/bin/sh\ncase $1 in -s) echo Linux;; -m) echo riscv64;; *) echo b;; esac", 0o700)
-	fails("ann@b", "ann@b: ", "linux_riscv64.tar.gz")
+	fails("ann@b", "ann@b: ", "GOOS=linux GOARCH=riscv64 go build")
 	b.Run("rm", "bin/uname")
 
 	for options, cause := range map[string]string{
