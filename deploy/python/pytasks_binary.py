@@ -72,7 +72,7 @@ def this_platform() -> str:
         return WINDOWS[sysconfig.get_platform()]
     architecture = ARCHITECTURES.get(platform.machine())
     if sys.platform not in ("linux", "darwin") or architecture is None or sys.maxsize < 1 << 32:
-        raise ClientOnly("wheels have the program only for Linux, macOS and Windows, with a 64-bit Python on x86 or ARM")
+        raise ClientOnly("the program needs Linux, macOS or Windows, with a 64-bit Python on x86 or ARM")
     return sys.platform + "/" + architecture
 
 

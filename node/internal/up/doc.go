@@ -27,4 +27,7 @@
 //
 // A host that the voters cannot reach runs an invited node, which needs one outgoing connection. Tunnels between all
 // voters would keep their votes, but would put a key on every machine, and gossip needs UDP.
+//
+// Wheels and archives have the programs for Linux beside this one, not inside it: those would have to contain each other.
+// A build tag shows that they have the same packs; see binary.go.
 package up

@@ -2,7 +2,9 @@ package install
 
 import (
 	"bytes"
+	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -46,6 +48,26 @@ func (u *user) newEnv() (install func(args ...string) []string) {
 	}
 }
 
+// withQuickGo returns the user with a go that builds an empty program for other platforms, which saves minutes.
+func (u *user) withQuickGo() *user {
+	u.t.Helper()
+	program, err := exec.LookPath("go")
+	must(u.t, err)
+	u.write("quick/go.mod", "module pytasks\n")
+	u.write("quick/main.go", "package main\n\nfunc main() {}\n")
+	u.write("quick/go", fmt.Sprintf("#!/bin/sh\n[ $1 != build ] || [ $GOOS/$GOARCH = %s/%s ] || cd \"${0%%/*}\"\nexec '%s' \"$@\"\n",
+		runtime.GOOS, runtime.GOARCH, program))
+	return u.with("PATH=" + u.path("quick") + ":" + os.Getenv("PATH"))
+}
+
+// tagsOf returns the build tags of a program in the user's folder.
+func (u *user) tagsOf(pattern string) string {
+	u.t.Helper()
+	_, tags, _ := strings.Cut(u.run("go", "version", "-m", u.only(pattern)), "-tags=")
+	tags, _, _ = strings.Cut(tags, "\n")
+	return tags
+}
+
 // checkReadme checks that the README's program prints the same on a temporary node as with local calls,
 // and that the versions agree.
 func (u *user) checkReadme() {
@@ -72,7 +94,7 @@ func TestWheel(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	u := newUser(t)
-	u.run(libraries.Python(), "-m", "build", "--no-isolation", "--wheel", "--outdir", ".", u.unpackSdist())
+	u.withQuickGo().run(libraries.Python(), "-m", "build", "--no-isolation", "--wheel", "--outdir", ".", u.unpackSdist())
 	wheel := u.only("*.whl")
 	u.run(libraries.Python(), "-m", "wheel", "unpack", "--dest", "unpacked", wheel) // checks the hashes in RECORD
 	u.run(libraries.Python(), "-m", "twine", "check", "--strict", wheel, u.only("*.tar.gz"))
@@ -86,6 +108,9 @@ func TestWheel(t *testing.T) {
 	u = u.with("PATH=" + u.path("env/bin"))
 	u.run(install(wheel)...)
 	u.checkReadme()
+	if own, other := u.tagsOf("env/bin/pytasks"), u.tagsOf("env/bin/pytasks-linux-a*64"); own == "" || own != other {
+		t.Errorf("the programs have the tags %q and %q, want the same", own, other)
+	}
 	u.run("env/bin/pip", "uninstall", "--yes", "pytasks-cluster")
 	for _, pattern := range []string{"env/bin/*pytasks*", "env/lib/*/site-packages/*pytasks*"} {
 		if left, _ := filepath.Glob(u.path(pattern)); len(left) > 0 {
@@ -104,7 +129,7 @@ func TestGitURL(t *testing.T) {
 	for _, args := range [][]string{{"init"}, {"add", "--force", "."}, {"commit", "--no-gpg-sign", "-m", "all"}} {
 		u.run(append(git, args...)...)
 	}
-	u.run(u.newEnv()("git+file://" + source)...)
+	u.withQuickGo().run(u.newEnv()("git+file://" + source)...)
 	u.checkReadme()
 }
 
@@ -121,13 +146,13 @@ func TestWithoutGo(t *testing.T) {
 
 	u.write("bin/go", "#!/bin/sh\necho go version go1.19.8 linux/amd64\n")
 	u.run(install("--editable", source)...)
-	harness.CheckContains(t, u.fails("env/bin/pytasks", "dev"), "Go 1.19.8 is too old", "To get the node")
+	harness.CheckContains(t, u.fails("env/bin/pytasks", "dev"), "Go 1.19.8 is too old", "To get the program")
 	harness.CheckContains(t, u.run("env/bin/python", "-c", "import pytasks; print(pytasks.__file__)"), source)
 
 	must(t, os.Remove(u.path("bin/go")))
 	u.run(install("--force-reinstall", source)...)
 	harness.CheckContains(t, u.fails("env/bin/pytasks", "dev"), "Go was not on the PATH", "make install")
-	harness.CheckContains(t, u.fails("env/bin/python", "-c", "import pytasks; pytasks.local()"), "To get the node")
+	harness.CheckContains(t, u.fails("env/bin/python", "-c", "import pytasks; pytasks.local()"), "To get the program")
 	u.want("pytasks "+client.PackageVersion()+" (the client alone)\n", "env/bin/pytasks", "--version")
 
 	must(t, os.Symlink(harness.Program(t), u.path("bin/pytasks")))
@@ -159,25 +184,56 @@ func TestBothDistributions(t *testing.T) {
 	harness.CheckContains(t, u.fails(call...), "No module named 'pytasks'")
 }
 
-// TestPlatformTags asks pip which of the wheels of a release it would install on other machines.
-func TestPlatformTags(t *testing.T) {
+// TestRelease asks pip which of the wheels of a release it would install on other machines, and looks into the files.
+func TestRelease(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	t.Parallel()
-	u := newUser(t)
-	u.write("main.go", "package main\n\nfunc main() {}\n")
-	u.with("GOOS=darwin", "GOARCH="+runtime.GOARCH, "CGO_ENABLED=0").run("go", "build", "-o", "program", "main.go")
+	u, source := newUser(t), harness.Repository(t)
+	platforms := []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64", "windows/amd64", "windows/arm64"}
+	u.withQuickGo().backend(source, append([]string{"programs", "programs"}, platforms...)...)
 	must(t, os.Mkdir(u.path("dist"), 0o755))
-	u.backend(harness.Repository(t), "wheel", "dist")
-	for _, platform := range []string{"linux/amd64", "linux/arm64", "darwin/amd64", "darwin/arm64"} {
-		u.backend(harness.Repository(t), "wheel", "dist", platform, "program")
+	u.backend(source, "wheel", "dist")
+	for _, platform := range platforms {
+		u.backend(source, "wheel", "dist", platform, "programs")
 	}
-	for platform, want := range map[string]string{
-		"manylinux2014_x86_64": "musllinux_1_1_x86_64", "musllinux_1_1_aarch64": "musllinux_1_1_aarch64",
-		"macosx_15_0_arm64": "_0_arm64", "macosx_15_0_x86_64": "_0_x86_64", "macosx_11_0_arm64": "-any", "win_amd64": "-any",
+	const both = " pytasks-linux-amd64 pytasks-linux-arm64"
+	for platform, want := range map[string]struct{ tag, programs string }{
+		"manylinux2014_x86_64":  {"musllinux_1_1_x86_64", "pytasks pytasks-linux-arm64"},
+		"musllinux_1_1_aarch64": {"musllinux_1_1_aarch64", "pytasks pytasks-linux-amd64"},
+		"macosx_15_0_arm64":     {"_0_arm64", "pytasks" + both},
+		"macosx_15_0_x86_64":    {"_0_x86_64", "pytasks" + both},
+		"win_amd64":             {"win_amd64", "pytasks.exe" + both},
+		"win_arm64":             {"win_arm64", "pytasks.exe" + both},
+		"macosx_11_0_arm64":     {"-any", ""},
+		"win32":                 {"-any", ""},
 	} {
 		u.run("python3", "-m", "pip", "download", "--no-index", "--find-links", "dist", "--only-binary", ":all:",
 			"--platform", platform, "--dest", platform, "pytasks-cluster")
-		u.only(platform + "/*" + want + ".whl")
+		u.want(want.programs+"\n", "python3", "-c", "import sys, zipfile; names = zipfile.ZipFile(sys.argv[1]).namelist()\n"+
+			"print(*(name.split('/')[-1] for name in names if '.data/scripts/' in name))", u.only(platform+"/*"+want.tag+".whl"))
+	}
+
+	u.backend(source, "archive", "dist", "windows/arm64", "programs")
+	u.backend(source, "archive", "dist", "darwin/arm64", "programs")
+	u.run("python3", "-m", "zipfile", "-e", u.only("dist/*.zip"), ".")
+	u.run("tar", "xf", u.only("dist/*.tar.gz"))
+	u.with("UV_TOOL_DIR="+u.path("tools"), "UV_TOOL_BIN_DIR="+u.path("links")).run(libraries.UV(), "tool", "install",
+		"--no-cache", "--no-index", "--find-links", "dist", "--python", libraries.Python(), "pytasks-cluster")
+	tag := u.tagsOf("links/pytasks")
+	for _, file := range []string{"*_windows_arm64/pytasks.exe", "*_windows_arm64/pytasks-linux-amd64", "*_darwin_arm64/pytasks",
+		"*_darwin_arm64/pytasks-linux-arm64", "tools/*/bin/pytasks-linux-*", "links/pytasks-linux-*"} {
+		if got := u.tagsOf(file); got != tag {
+			t.Errorf("%s has the tags %q, want %q", file, got, tag)
+		}
+	}
+
+	// A build with other packs has another tag.
+	other := newUser(t)
+	custom := other.unpackSdist()
+	other.write(filepath.Base(custom)+"/main.go", "package main\n\nfunc main() {}\n")
+	other.backend(custom, "programs", "programs", "linux/amd64")
+	if got := other.tagsOf("programs/pytasks-linux-amd64"); got == tag {
+		t.Errorf("a build with its own main.go has the tag %q of the release", got)
 	}
 }
 

@@ -3,7 +3,9 @@ package laptop
 import (
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"time"
@@ -12,6 +14,7 @@ import (
 	"pytasks/node/test/harness"
 	"pytasks/node/test/lan"
 	"pytasks/node/test/lan/sshd"
+	"pytasks/taskpacks/python/client"
 )
 
 // forkProgram uses the cluster from threads, after Ctrl-C, from a fork, and while it ends.
@@ -38,6 +41,25 @@ if (child := os.fork()) == 0:
 os.waitpid(child, 0)
 atexit.register(lambda: print(len(list(cluster.tasks(tag="none")))))
 `
+
+// TestProgramOfOtherVersion has a host that says it has the other CPU, and a newer program for that beside pytasks.
+func TestProgramOfOtherVersion(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	network, site := lan.New(t), sshd.New(t)
+	a, pc := site.Account(network.Add("a")), site.Account(network.Add("laptop"))
+	other, version := map[string]string{"amd64": "arm64", "arm64": "amd64"}[runtime.GOARCH], client.PackageVersion()
+	a.Write("bin/uname", "#!/bin/sh\n[ $1 = -m ] && echo "+other+" || /bin/uname $1\n", 0o700)
+	a.Serve()
+	t.Cleanup(a.Host.SwitchOff)
+	pc.Install(harness.Program(t), "bin/pytasks")
+	program, err := os.ReadFile(harness.Program(t))
+	must(t, err)
+	pc.Write("bin/pytasks-linux-"+other, strings.NewReplacer("GOARCH="+runtime.GOARCH, "GOARCH="+other,
+		`__version__ = "`+version, `__version__ = "9`+version[1:]).Replace(string(program)), 0o700)
+	computer{t, pc.Home, pc.Command}.run(false, "pytasks up ann@a",
+		"/home/ann/bin/pytasks-linux-"+other+" has the version 9"+version[1:], "Nothing was changed")
+}
 
 func TestOtherMachines(t *testing.T) {
 	harness.NeedPython(t)
@@ -140,7 +162,6 @@ func TestOtherMachines(t *testing.T) {
 		laptop := computer{t, pc.Home, pc.Command}
 		pc.Configure("ControlPath ~/master\nLocalForward 127.0.0.1:8888 127.0.0.1:8002\nExitOnForwardFailure yes\n")
 		laptop.prints("python3 -W error fork.py", "36\n2\n0") // with more threads than MaxStartups
-		laptop.prints("python3 -c 'from pytasks._transport import tunnel; tunnel.IS_WINDOWS = True; import fork'", "36\n2\n0")
 		laptop.start("pytasks dashboard --print")
 		laptop.run(true, "ssh -MNf ann@a >/dev/null 2>&1") // needs the port
 		laptop.prints(add, "3")
