@@ -1,3 +1,5 @@
+//go:build unix
+
 package remembered
 
 import (
@@ -5,6 +7,7 @@ import (
 	"errors"
 	"net/http/httptest"
 	"os"
+	"os/user"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -72,5 +75,20 @@ func TestChoose(t *testing.T) {
 	}
 	if err := store.Forget("../clusters/a"); err == nil {
 		t.Error("a path counts as a name")
+	}
+}
+
+func TestWithoutHome(t *testing.T) {
+	account, err := user.Current()
+	if err != nil {
+		t.Skip("needs an account")
+	}
+	if got := StoreOf(func(string) string { return "" }); got != "" && os.Getenv("HOME") != "" {
+		t.Errorf("a caller that hides HOME: got %q, want no store", got)
+	}
+	t.Setenv("HOME", "")
+	t.Setenv("XDG_CONFIG_HOME", "")
+	if got, want := StoreOf(os.Getenv), Store(filepath.Join(account.HomeDir, ".config/pytasks")); got != want {
+		t.Errorf("got %q, want %q", got, want)
 	}
 }

@@ -42,7 +42,7 @@ func findRoute(ctx context.Context, forced, args []string, hops int) (route, err
 	if i := slices.Index(args, "-J"); i >= 0 && i+1 < len(args) { // ssh refuses -J beside a ProxyCommand
 		args[i], args[i+1] = "-o", "ProxyJump="+args[i+1]
 	}
-	show := exec.CommandContext(ctx, "ssh", append([]string{"-GT"}, args...)...)
+	show := exec.CommandContext(ctx, program(), append([]string{"-GT"}, args...)...)
 	show.Stdin = strings.NewReader("") // with NUL instead of a pipe, the older ssh of Windows hangs
 	out, err := show.Output()
 	if exit, ok := errors.AsType[*exec.ExitError](err); ok && exit.ExitCode() != 255 { // a wrapper that lacks -G
@@ -89,7 +89,7 @@ func findRoute(ctx context.Context, forced, args []string, hops int) (route, err
 		if r, err = findRoute(ctx, forced, jump, hops+1); err != nil {
 			return r, err
 		}
-		proxy := "-oProxyCommand=" + proxyProgram(show.Path) + " -oClearAllForwardings=yes -W " + quote("[%h]:%p")
+		proxy := "-oProxyCommand=" + quote(program()) + " -oClearAllForwardings=yes -W " + quote("[%h]:%p")
 		for _, arg := range r.args {
 			proxy += " " + quote(strings.ReplaceAll(arg, "%", "%%"))
 		}
@@ -107,7 +107,7 @@ func findRoute(ctx context.Context, forced, args []string, hops int) (route, err
 
 // command returns an ssh without a terminal. askpass is a program that may answer its questions, or "".
 func (r route) command(ctx context.Context, askpass string, options ...string) *exec.Cmd {
-	cmd := exec.CommandContext(ctx, "ssh", slices.Concat(options, r.args)...)
+	cmd := exec.CommandContext(ctx, program(), slices.Concat(options, r.args)...)
 	if detach(cmd); r.needsGuard || askpass != "" {
 		guard(cmd, askpass)
 	}
@@ -130,7 +130,7 @@ func Command(ctx context.Context, options []string, destination, command string,
 		return nil, err
 	}
 	if r.args = append(r.args, command); hasTerminal {
-		return exec.Command("ssh", r.args...), nil
+		return exec.Command(program(), r.args...), nil
 	}
 	return r.command(context.Background(), askpass), nil
 }

@@ -56,8 +56,7 @@ func usersAskpass() string {
 	return os.Getenv("SSH_ASKPASS")
 }
 
-// proxyProgram returns the first word of a ProxyCommand that runs ssh.
-func proxyProgram(string) string { return "ssh" }
+func program() string { return "ssh" }
 
 // quote makes one word of a ProxyCommand, for sh, csh and fish.
 func quote(word string) string { return "'" + strings.ReplaceAll(word, "'", `'"'"'`) + "'" }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"regexp"
 	"strings"
 	"syscall"
@@ -18,7 +19,7 @@ const (
 		"if the key has a passphrase, start the service ssh-agent and run `ssh-add`"
 )
 
-var beforeQuote = regexp.MustCompile(`(\\*)("|$)`)
+var beforeQuote = regexp.MustCompile(`(\\+)("|$)`)
 
 // Start starts an ssh in a job. Windows then ends it with this program, and ends its ProxyCommand with it.
 func Start(cmd *exec.Cmd) error {
@@ -58,16 +59,17 @@ func guard(cmd *exec.Cmd, _ string) {
 // usersAskpass returns "". If that program were cancelled, nothing could keep ssh from sending an empty password.
 func usersAskpass() string { return "" }
 
-// proxyProgram returns the first word of a ProxyCommand that runs ssh. No shell reads that line, and Windows would
-// search the current folder for a bare name.
-func proxyProgram(path string) string { return quote(path) }
+// program returns the ssh on the PATH. For a bare name, Windows would search the current folder first.
+func program() string {
+	for _, dir := range filepath.SplitList(os.Getenv("PATH")) {
+		if path, err := exec.LookPath(filepath.Join(dir, "ssh.exe")); err == nil && filepath.IsAbs(path) {
+			return path
+		}
+	}
+	return "ssh.exe" // os/exec reports that it is missing
+}
 
 // quote makes one word of a ProxyCommand, for CreateProcess and for the sh that the ssh of Git uses.
 func quote(word string) string {
-	return `"` + beforeQuote.ReplaceAllStringFunc(word, func(end string) string {
-		if slashes, ok := strings.CutSuffix(end, `"`); ok {
-			return slashes + slashes + `\"`
-		}
-		return end + end
-	}) + `"`
+	return `"` + strings.ReplaceAll(beforeQuote.ReplaceAllString(word, "$1$1$2"), `"`, `\"`) + `"`
 }

@@ -154,6 +154,8 @@ func TestLogin(t *testing.T) {
 	bob.prints("ls -l .config/pytasks/clusters/*.json | cut -c1-10", "-rw-------")
 	bob.prints("pytasks run test.main.add x=1 y=2 --wait", "3", using)
 	bob.prints("python3 -W error where.py", "on "+node.Name, using)
+	bob.prints(`env -u HOME python3 -c 'import os, pwd; pwd.getpwuid = lambda _: pwd.struct_passwd([os.getcwd()] * 7)
+from pytasks import cluster; print(cluster.test.main.add.remote(1, 2))'`, "3", using)
 	bob.run(false, "pytasks user ls", "users:write")
 	bob.prints("pytasks exec 'echo {}' ::: mine", "mine")
 	admin.run(true, "pytasks run test.main.add x=1 y=2 --delay 1h --id theirs")

@@ -9,11 +9,12 @@ import sysconfig
 
 from ._version import __version__
 
-HOW_TO_GET = """To get the node, do one of these:
+HOW_TO_GET = """To get the program, do one of these:
   - install the wheel of pytasks-cluster for your platform, which `make dist` builds;
   - install Go, then install pytasks-cluster from its source again, with pip's --force-reinstall and --no-cache-dir;
-  - put the program pytasks on your PATH, for example with `make install` or from the .deb or .rpm package.
+  - put the program pytasks on your PATH, from an archive or a package of a release, or with `make install`.
 To use a node on another machine, set PYTASKS_ADDR. Your Python programs need nothing else."""
+MAX_LAUNCHER = 4 << 20  # bytes; on Windows, a script is a small program
 
 
 def find() -> str | None:
@@ -24,8 +25,9 @@ def find() -> str | None:
         folders.insert(0, os.path.join(site.USER_BASE, "bin"))
     elif not packages.endswith("-packages"):  # pip install --target
         folders.insert(0, os.path.join(packages, "bin"))
-    paths = (os.path.join(folder, "pytasks") for folder in folders if os.path.isabs(folder))
-    return next((path for path in paths if is_binary(path)), None) if os.name == "posix" else None
+    name = "pytasks.exe" if os.name == "nt" else "pytasks"
+    paths = (os.path.join(folder, name) for folder in folders if os.path.isabs(folder))
+    return next((path for path in paths if is_binary(path)), None)
 
 
 def is_binary(path: str) -> bool:
@@ -33,6 +35,8 @@ def is_binary(path: str) -> bool:
     try:
         if not os.path.isfile(path) or not os.access(path, os.X_OK):
             return False
+        if os.name == "nt":
+            return os.path.getsize(path) > MAX_LAUNCHER
         with open(path, "rb") as file:
             return file.read(2) != b"#!"
     except OSError:
@@ -41,8 +45,6 @@ def is_binary(path: str) -> bool:
 
 def missing() -> str:
     """Explains that the program is missing, and what to do."""
-    if os.name != "posix":
-        return "Nodes run on Linux and macOS. Use WSL, or set PYTASKS_ADDR to the address of a node on another machine."
     from importlib import metadata
 
     try:
@@ -58,6 +60,11 @@ def main() -> str | None:
     if program:
         import signal
 
+        if os.name == "nt":  # where execv does not wait
+            import subprocess
+
+            signal.signal(signal.SIGINT, lambda *_: None)  # the program gets Ctrl-C too
+            sys.exit(subprocess.call([program, *sys.argv[1:]]))
         for number in (signal.SIGPIPE, signal.SIGXFSZ):  # Python ignores these, and a program would inherit that
             signal.signal(number, signal.SIG_DFL)
         os.execv(program, sys.argv)  # argv[0] tells `pytasks dev` which environment it was started from

@@ -161,6 +161,9 @@ def local(**options: object) -> LocalCluster:
         )
     if Nodes.eager is not None:
         raise RuntimeError("pytasks.testing starts no node: call pytasks.local() outside of the eager mode")
+    if os.name == "nt":
+        raise ClusterError("pytasks.local() starts a node, and nodes run on Linux and macOS. Use WSL, or start nodes "
+                           "on other machines with `pytasks up`.")
     program = _binary.find()
     if program is None:
         raise ClusterError("pytasks.local() needs the program pytasks. " + _binary.missing())

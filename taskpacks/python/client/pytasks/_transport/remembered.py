@@ -7,6 +7,8 @@ import json
 import os
 import re
 import ssl
+import time
+from contextlib import suppress
 
 from .._base.notices import tell
 from .._values.failures import ClusterError
@@ -15,6 +17,7 @@ from .dial import Dialer
 
 NONE = "none"
 MAX_FILE = 1 << 20  # bytes
+BUSY_TIME = 2  # seconds to wait on Windows, which does not open a file that is being replaced
 NAME = re.compile(r"[A-Za-z0-9][\w.-]{0,63}", re.ASCII)
 
 # By name and content of the file. Threads that make their first calls together must not each log in with SSH.
@@ -38,17 +41,43 @@ def choose() -> tuple[list[str], Dialer | None]:
 
 def path_of(*names: str) -> str:
     folder = os.environ.get("XDG_CONFIG_HOME", "")
-    if not os.path.isabs(folder):
-        if not os.environ.get("HOME"):
-            raise FileNotFoundError("HOME is not set")
-        folder = os.path.join(os.environ["HOME"], ".config")
+    if not os.path.isabs(folder) or os.name == "nt" and not os.path.splitdrive(folder)[0]:
+        folder = settings_folder()
+    if not folder:
+        raise FileNotFoundError("this user has no home folder")
     return os.path.join(folder, "pytasks", *names)
+
+
+def settings_folder() -> str:
+    """Returns the folder for the settings of this user's programs, or ""."""
+    if os.name == "nt":
+        from .windows import appdata
+
+        return os.environ.get("APPDATA") or appdata()
+    home = os.environ.get("HOME")
+    if not home:
+        import pwd
+
+        with suppress(KeyError):  # a user without an account, as in some containers
+            home = pwd.getpwuid(os.getuid()).pw_dir
+    return os.path.join(home, ".config") if home else ""
+
+
+def read(*names: str) -> bytes:
+    until = time.monotonic() + BUSY_TIME
+    while True:
+        try:
+            with open(path_of(*names), "rb") as file:
+                return file.read(MAX_FILE)
+        except PermissionError:
+            if os.name != "nt" or time.monotonic() > until:
+                raise
+            time.sleep(0.01)
 
 
 def current_name() -> str:
     try:
-        with open(path_of("current"), "rb") as file:
-            return file.read(MAX_FILE).decode(errors="replace").strip() or NONE
+        return read("current").decode(errors="replace").strip() or NONE
     except OSError:
         return NONE
 
@@ -57,8 +86,7 @@ def load(name: str) -> Dialer:
     try:
         if not NAME.fullmatch(name):
             raise FileNotFoundError(name)
-        with open(path_of("clusters", name + ".json"), "rb") as file:
-            text = file.read(MAX_FILE)
+        text = read("clusters", name + ".json")
         saved = json.loads(text)
         nodes = {node["url"]: node.get("ssh", "") for node in saved["nodes"]}
         key = read_token(saved["key"], "its key")

@@ -17,10 +17,14 @@ from typing import Any, Callable, NamedTuple
 from .connection import split_lines
 from .forks import no_forks
 
+IS_WINDOWS = os.name == "nt"
+if IS_WINDOWS:
+    from . import windows
+
 MAX_HOPS, MAX_LOGINS = 8, 4
 MASTER_TIMEOUT, LOGIN_TIMEOUT, FAILURE_PAUSE, REFUSAL_PAUSE = 3, 20, 2, 300  # seconds
 PING, PING_INTERVAL, PING_TIMEOUT = b"OPTIONS * HTTP/1.1\r\nHost: pytasks\r\n\r\n", 5, 20
-IS_WINDOWS = os.name == "nt"
+CREATION_FLAGS = windows.CREATE_NO_WINDOW if IS_WINDOWS else 0
 UNATTENDED = ["-oBatchMode=yes", "-oControlMaster=no", "-oControlPersist=no", "-oPermitLocalCommand=no",
               "-oRemoteCommand=none", "-oTunnel=no", "-oLogLevel=INFO"]
 DEFAULTS = ["-oConnectTimeout=8", "-oServerAliveInterval=5"]
@@ -30,7 +34,7 @@ case $SSH_ASKPASS_PROMPT$1 in none*|confirm*|"Enter passphrase"*) exit 1; esac
 echo "Permission denied without an answer to:" $1 >&2; kill -9 $PPID
 """
 LAST_JUMP = re.compile(r"(?:(.*),)?(?:(.*)@)?\[?(.+?)]?(?::(\d+))?")
-PLAIN_PROXY = re.compile(r"""ssh ([\w @.:/=,+-]*)-W ['"\[]*%h]?:%p['"]?([\w @.:/=,+-]*)""")
+PLAIN_PROXY = re.compile(r"""ssh(?:\.exe)? ([\w @.:/=,+-]*)-W ['"\[]*%h]?:%p['"]?([\w @.:/=,+-]*)""")
 LOGGED_IN = re.compile(r"^debug1: .*(Entering interactive session|master session id)")
 REFUSED = re.compile(r"Permission denied [(w]|Too many authentication|Host key verification failed")
 CHATTER = re.compile(r"^(debug\d|OpenSSH_|Authenticated|Transferred|Bytes per|stdio forw|kex_exch|$)|UNKNOWN port")
@@ -39,6 +43,9 @@ SILENT = "no answer in time"
 CHECK_HOST = "check your network, and that the machine runs"
 NEEDS_LOGIN = ("to log in without a question, use a key (`ssh-copy-id`, `ssh-add`), or put `ControlMaster auto`, "
                "`ControlPath ~/.ssh/master-%C` and `ControlPersist 8h` into ~/.ssh/config and log in once")
+if IS_WINDOWS:
+    NEEDS_LOGIN = ("to log in without a question, add your public key to ~/.ssh/authorized_keys on that machine; "
+                   "if the key has a passphrase, start the service ssh-agent and run `ssh-add`")
 NEEDS_FORWARD = "ask the administrator to set `AllowTcpForwarding yes` in sshd_config, or to open the node's port"
 
 
@@ -60,6 +67,8 @@ class Route(NamedTuple):
     def environ(self) -> dict[str, str] | None:
         if not self.needs_guard:
             return None
+        if IS_WINDOWS:  # an ssh then asks on the hidden console, until the login takes too long
+            return dict(os.environ, SSH_ASKPASS_REQUIRE="never", DISPLAY="")
         guard = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "pytasks", "askpass")
         with suppress(OSError):
             if not os.access(guard, os.X_OK) or guard.read_text() != ASKPASS_GUARD:
@@ -86,6 +95,10 @@ class Route(NamedTuple):
         return CHECK_HOST
 
 
+def find_ssh() -> str:
+    return windows.find_ssh() if IS_WINDOWS else "ssh"
+
+
 def find_route(args: list[str], hops: int = 0) -> Route:
     """Gives our options to the ssh with these args, and to that of each jump host."""
     args = [arg for arg in args if arg != "-q"]
@@ -93,8 +106,10 @@ def find_route(args: list[str], hops: int = 0) -> Route:
         i = args.index("-J")
         args[i:i + 2] = ["-oProxyJump=" + args[i + 1]]
     try:
+        ssh = find_ssh()
         with no_forks():
-            shown = subprocess.run(["ssh", "-GT", *args], input="", capture_output=True, errors="replace")
+            shown = subprocess.run([ssh, "-GT", *args], input="", capture_output=True, errors="replace",
+                                   encoding="utf-8" if IS_WINDOWS else None, creationflags=CREATION_FLAGS)
     except FileNotFoundError:
         raise SSHError("there is no program ssh", "install the OpenSSH client") from None
     if not shown.stdout or hops > MAX_HOPS:
@@ -103,7 +118,9 @@ def find_route(args: list[str], hops: int = 0) -> Route:
     config = dict(line.partition(" ")[::2] for line in shown.stdout.splitlines())
     own, end_master = list(UNATTENDED), []
     jump: list[str] = []
-    if "controlpath" in config:
+    if IS_WINDOWS:
+        own.append("-oControlPath=none")
+    elif "controlpath" in config:
         shared = [*own, "-oProxyCommand=false", *args]  # cannot log in
         probe = Stream(Route([*shared, "exit"]), "-Tax", "-oClearAllForwardings=yes")
         if not probe.settled.wait(MASTER_TIMEOUT):
@@ -120,8 +137,8 @@ def find_route(args: list[str], hops: int = 0) -> Route:
         jump = [word for option in options if option[1] for word in option]
     inner = find_route(jump, hops + 1) if jump else Route([], needs_guard="proxycommand" in config)
     if jump:
-        proxy = ["ssh", "-oClearAllForwardings=yes", "-W", "[%h]:%p", *(arg.replace("%", "%%") for arg in inner.args)]
-        command = subprocess.list2cmdline(proxy) if IS_WINDOWS else shlex.join(proxy)
+        proxy = [ssh, "-oClearAllForwardings=yes", "-W", "[%h]:%p", *(arg.replace("%", "%%") for arg in inner.args)]
+        command = windows.join(proxy) if IS_WINDOWS else shlex.join(proxy)
         own += "-oProxyCommand=" + command, "-oProxyUseFdpass=no"
     logins = "%(user)s@%(hostname)s:%(port)s" % config, *inner.logins
     can_listen = config.keys().isdisjoint(["localforward", "remoteforward", "dynamicforward"])
@@ -140,11 +157,11 @@ class Stream:
         with far:
             ends = subprocess.PIPE if IS_WINDOWS else far.fileno()
             self.ssh: Any = subprocess.Popen(
-                ["ssh", *options, "-oLogLevel=DEBUG1", *route.args], bufsize=0, stdin=ends, stdout=ends, env=env,
-                stderr=subprocess.PIPE, start_new_session=True,
-                creationflags=getattr(subprocess, "CREATE_NO_WINDOW", 0),
+                [find_ssh(), *options, "-oLogLevel=DEBUG1", *route.args], bufsize=0, stdin=ends, stdout=ends, env=env,
+                stderr=subprocess.PIPE, start_new_session=True, creationflags=CREATION_FLAGS,
             )
             if IS_WINDOWS:  # where a socket cannot be the input of a process
+                background(windows.Job(self.ssh).watch)
                 background(copy, far.makefile("rb", 0), self.ssh.stdin, far)
                 background(copy, self.ssh.stdout, far.makefile("wb", 0), far)
         try:
