@@ -81,7 +81,7 @@ type Build struct {
 
 	Parts    []Part            `json:"parts"`
 	Replaces []string          `json:"replaces"` // the caller's packages that Parts stand for, and excluded ones
-	Lacking  map[string]string `json:"lacking"`  // why the caller could not fetch a package, by its name or "python"
+	Lacking  map[string]string `json:"lacking"`  // why the caller could not fetch a package, "python" or "conda"
 
 	Conda     bool              `json:"conda"`     // Parts are a conda environment
 	Variables map[string]string `json:"variables"` // if so, those of the caller that no script of activation has set

@@ -142,7 +142,7 @@ func wheel(t *testing.T, name, version string, own files) (file, content string)
 	var out bytes.Buffer
 	z := zip.NewWriter(&out)
 	for path, text := range distribution(name, version, own) {
-		header := &zip.FileHeader{Name: path}
+		header := &zip.FileHeader{Name: path, Method: zip.Deflate}
 		header.SetMode(0o755)
 		w, err := z.CreateHeader(header)
 		must(t, err)

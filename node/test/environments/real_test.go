@@ -3,6 +3,7 @@ package environments
 import (
 	"fmt"
 	"os"
+	"strings"
 	"testing"
 
 	"pytasks/node/test/harness"
@@ -78,6 +79,30 @@ func TestRealEnvironments(t *testing.T) {
 				t.Logf("%.100s", want)
 			}
 		})
+	}
+}
+
+// TestRealCondaFromElsewhere solves an environment again with each tool, as for a node of another platform.
+func TestRealCondaFromElsewhere(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	node := startAlone(t, append(withoutPython(t), "PATH=/usr/bin:/bin", "PIP_NO_INDEX=1"))
+	l := newLaptop(t, python, node)
+	l.sh(true, `micromamba create -qy -p $PWD/env --override-channels -c conda-forge python=3.12 pyproj jq tabulate=0.9.0 pip
+		env/bin/pip -q install markupsafe; echo '{"env_vars": {"STUDY": "b"}}' > env/conda-meta/state
+		micromamba create -qy -p $PWD/base --override-channels -c conda-forge conda mamba`)
+	run := l.call(`import markupsafe._speedups, pyproj, subprocess; return sys.version_info[:3], pyproj.__version__, os.environ["STUDY"], `+
+		`subprocess.check_output("jq -n 1+1; projinfo -o PROJ EPSG:3035; echo a | tabulate; ls $PROJ_DATA/proj.db | wc -l", shell=True)`, local)
+	const activated = "micromamba run -p $PWD/env env "
+	want, _ := l.sh(true, activated+"python -c 'import call; print(call.work())'")
+	for i, tool := range []string{"$(which micromamba)", "$PWD/base/bin/conda", "$PWD/base/bin/mamba"} {
+		variables := fmt.Sprintf("XDG_CACHE_HOME=$PWD/cache%d MAMBA_EXE=%s %s", i, tool, elsewhere)
+		if file := os.Getenv("SSL_CERT_FILE"); file != "" { // mamba ignores that variable
+			variables += "MAMBA_SSL_VERIFY=" + file + " "
+		}
+		stderr := l.prints(activated+variables+run, want, "fetching packages for linux/")
+		if t.Log(stderr); strings.Contains(stderr, "cannot fetch") || strings.Contains(stderr, "include (") {
+			t.Errorf("%s has not solved it, or the laptop's own files went along", tool)
+		}
 	}
 }
 

@@ -117,8 +117,11 @@ func (a *agent) check(_ context.Context, s protocol.Spec) (differs bool, err err
 		return false, err
 	}
 	const isRecent = "import sys; sys.exit(sys.version_info < (3, 8) and 'it is older than 3.8')"
-	if _, err := command("", cfg.Python, "-c", isRecent); err != nil {
-		a.note("warning: no Python here: %v; if yours does not fit, install one, or set the option `python`", err)
+	// A node needs no Python of its own, because callers send one.
+	if cfg.Python != config.Default().Python {
+		if _, err := command("", cfg.Python, "-c", isRecent); err != nil {
+			a.note("warning: the option `python` does not work here: %v", err)
+		}
 	}
 	// Only writing shows a quota. Without this room, the node could not even say why it ends.
 	probe := a.path("probe")

@@ -78,6 +78,7 @@ class Environment:
         foreign = [platform for platform in cluster.platforms if platform["name"] != own]
         self.runs_on_nodes = os.name != "nt" and (not foreign or len(foreign) < len(cluster.platforms))
         self.conda_names: list[str] = []  # of the packages of conda that tasks get
+        self.useless: set[str] = set()  # files of conda that no node can run; reading them would take seconds
         self.fetched: list[Upload] = []
         self.parts: list[tuple[Part, dict[str, Any]]] = []  # with more fields of their entries
         self.fields: dict[str, Any] = {"only_python": program is None}  # of the list
@@ -125,7 +126,7 @@ class Environment:
             installed.hide(found)
         sites = {prefixes.prefix_of(folder): folder for folder in reversed(installed.folders)}
         sites = {prefix: folder for prefix, folder in reversed(list(sites.items())) if prefixes.is_whole(prefix)}
-        self.unclaimed = {path for prefix in sites for path in prefixes.files_of(prefix)}
+        self.unclaimed = {path for prefix in sites for path in prefixes.files_of(prefix)} - self.useless
         self.unclaimed.difference_update(full for part, _ in self.parts for full in part.paths.values())
         whole = [one for one in installed.by_name.values() if prefixes.goes_whole(one.folder) or program.is_command]
         self.claim(installed, whole, sites.values())
@@ -241,8 +242,10 @@ class Environment:
                 part = Part(name, os.path.join(BASE, "conda-meta", name), files, BASE)
                 part.followed = files  # conda may link to its cache
                 self.unclaimed.difference_update(paths)
-                if self.runs_on_nodes:  # reading them would take seconds
+                if self.runs_on_nodes:
                     self.add(part, kind=kind, version=self.conda.packages[name]["version"], fits="platform")
+                else:
+                    self.useless.update(paths)
 
     def add_unclaimed(self, prefix: str, site: str) -> None:
         """Adds what belongs to no package, such as nltk_data. Each folder at the top is a part with its name."""

@@ -18,6 +18,7 @@ MIN_PROOF = 300  # build tools generate smaller files, which are the same in all
 TESTS = re.compile(r"/(tests?/|conftest\.py)")
 IMPORT = re.compile(rb"\n(?:from|import)[ \t]+(\w+)")
 REQUIREMENT = re.compile(r"\s*([\w.-]*)\s*(?:\[(.*?)\])?[^;]*;?(.*)", re.DOTALL)
+ABOUT_PLATFORM = re.compile(r"\b(sys_platform|os_name|platform_(system|machine))\b")  # in a marker
 COMPILED = (".so", ".pyd", ".dylib", ".dll")
 
 
@@ -41,7 +42,8 @@ def describe(distribution: Distribution, part: Part, is_from_conda: bool) -> dic
         (size, name[len(SITE):], full) for (name, full), (_, size, _, _) in zip(part.files, part.states)
         if name.endswith(".py") and name.startswith(SITE) and not TESTS.search(name)
     )
-    if entry["fits"] or any(marker and "extra" not in marker for _, _, marker in requires):  # a node may need a wheel
+    markers = [marker for _, _, marker in requires if "extra" not in marker or ABOUT_PLATFORM.search(marker)]
+    if entry["fits"] or any(markers):  # a node may need a wheel
         entry["summary"], entry["proof"] = " ".join(str(metadata.get("Summary") or "").split()), {
             name: hashlib.sha256((read_file(full) or b"").replace(b"\r\n", b"\n")).hexdigest()
             for size, name, full in sources[-PROOFS:] if size >= MIN_PROOF

@@ -79,7 +79,7 @@ class Build:
         ]
 
     def lack(self, name: str, what: str, lack: Lack, is_needed: bool = True) -> None:
-        self.lacking[name] = lack.why
+        self.lacking.update({name: lack.why} if name else {})
         if is_needed:
             detail = "".join("\n    " + line for line in lack.detail.splitlines() if line.strip())
             why = lack.why.replace("this node", "such nodes")
@@ -96,7 +96,8 @@ class Build:
             fields = {"kind": "python" if name in with_python else "library", "version": record["version"]}
             if own and name not in with_python:
                 fields.update(kind="", modules=own.fields["modules"], optional=own.fields["optional"])
-            self.add_archive(name if fields["kind"] or not own else own.found.name, files[name], format="conda", **fields)
+            listed = name if fields["kind"] or not own else own.found.name
+            self.add_archive(listed, files[name], format="conda", **fields)
             if name == "python":
                 self.python = re.sub(r"[a-z].*", "", record["version"])
 
@@ -150,7 +151,8 @@ class Build:
 
     def add_standalone(self) -> None:
         target = self.target
-        request = "cpython-3.%d-linux-%s-%s" % (target.minor, target.machine, "musl" if target.libc == "musl" else "gnu")
+        libc = "musl" if target.libc == "musl" else "gnu"
+        request = "cpython-3.%d-linux-%s-%s" % (target.minor, target.machine, libc)
 
         def fill(folder: str) -> Any:
             """uv compares the hash while it unpacks, and leaves the archive in its cache."""
@@ -168,8 +170,8 @@ class Build:
         self.add_archive("python", os.path.join(folder, file), format="standalone", kind="python", version=self.python)
 
     def add_wheels(self) -> None:
-        versions = {package.found.name: package.fields["version"] for package in self.packages if package.found.info}
-        versions.update({normalize(one.name): more["version"] for one, more in self.archives if one.name not in versions})
+        versions = {normalize(one.name): more["version"] for one, more in self.archives if self.is_conda}
+        versions.update({found.name: fields["version"] for found, fields, _ in self.packages if found.info})
         wheels = Wheels(self.uv, self.target, versions, self.environment.is_excluded)
         packages = [package for package in self.packages if package.found.name not in self.replaces]
         wheels.fetch(packages)
@@ -179,6 +181,8 @@ class Build:
             if found.name in wheels.lacking:
                 what = "%s %s" % (found.name, fields["version"])
                 self.lack(found.name, what, wheels.lacking[found.name], not fields["optional"])
+            if found.name in wheels.incomplete:
+                self.lack("", "the requirements of " + found.name, wheels.incomplete[found.name])
 
     def entry(self, progress: Progress) -> dict[str, Any]:
         read_all([part for part, _ in self.wheels], progress, False)

@@ -28,8 +28,10 @@ FIELDS = ("name", "version", "url", "fn", "sha256", "md5", "depends")
 def find_tool() -> str:
     beside = [os.path.join(base, folder) for base in (BASE, os.path.dirname(os.path.dirname(BASE)))
               for folder in ("bin", "Scripts")]
-    found = [os.environ.get("MAMBA_EXE"), os.environ.get("CONDA_EXE"), *map(shutil.which, ("micromamba", "mamba", "conda")),
-             shutil.which("conda", path=os.pathsep.join(beside))]
+    found = [
+        os.environ.get("MAMBA_EXE"), os.environ.get("CONDA_EXE"), shutil.which("micromamba"), shutil.which("mamba"),
+        shutil.which("conda"), shutil.which("conda", path=os.pathsep.join(beside)),
+    ]
     return next((path for path in found if path and os.path.isfile(path)), "")
 
 

@@ -45,7 +45,7 @@ def groups_of(platforms: Iterable[Any]) -> dict[Target, Group]:
             libc = one.get("libc", "")
             version = max([GLIBCS[0], *(known for known in GLIBCS if known <= minor_of(libc))])
             target = Target(one["name"], libc if libc == "musl" else "2.%d" % version)
-            pythons, has_gpus = groups.get(target, ([], False))
+            pythons, has_gpus = groups.get(target, Group([], False))
             minors = sorted(filter(None, map(minor_of, one.get("pythons", ()))))
             groups[target] = Group([*pythons, minors], has_gpus or bool(one.get("gpus")))
     return dict(sorted(groups.items())[:MAX_TARGETS])

@@ -22,7 +22,7 @@ from .target import Target
 
 OLDEST = (0, 9)  # of uv
 NO_WHEEL = "your package index has no wheel of it for this node"  # substitute.go has it, too
-NOT_FOUND = "your package index does not have this version"
+NOT_FOUND = "your package index has no fitting version"
 NO_INDEX = "your machine could not reach its package index"
 PUBLIC = "pypi.org"
 # pip's settings that uv has under another name.
@@ -93,7 +93,7 @@ class UV:
         if first or "index-url" in pip or "extra-index-url" in pip:
             urls = [*first, *pip.get("extra-index-url", "").split(), *pip.get("index-url", "").split()]
             if "index-url" in pip:
-                urls.sort(key=lambda url: urlsplit(url).hostname == PUBLIC)
+                urls.sort(key=lambda url: bool(urlsplit(url).hostname == PUBLIC))
                 found["UV_DEFAULT_INDEX"] = urls.pop()
             # As pip does, it looks at all of them for a version. Unlike pip, it takes the public one last.
             found.update(UV_INDEX=" ".join(urls), UV_INDEX_STRATEGY="unsafe-first-match")

@@ -1,12 +1,13 @@
 """Fetches this machine's versions as wheels for a Target, with all that they require only there.
 
 Nothing records which index a package came from, and anyone can publish one with a private name. So a wheel counts only
-if it has the same Python files, and only the requirements of such a wheel are looked for in an index. No code of a wheel
-runs on this machine."""
+if it has the same Python files, and only the requirements of such a wheel are looked for in an index. No code of a
+wheel runs on this machine."""
 
 from __future__ import annotations
 
 import base64
+import contextlib
 import csv
 import glob
 import hashlib
@@ -19,7 +20,7 @@ from typing import Any, Callable, Iterable, Mapping, NamedTuple, Sequence
 
 from ..._source.exact_default import read_file, table
 from ..installed import CLIENT, Distribution, module_of, normalize
-from ..metadata import split_requirement
+from ..metadata import ABOUT_PLATFORM, split_requirement
 from ..parts import Part
 from ..prefixes import PREFIX
 from ..progress import Workers
@@ -30,10 +31,13 @@ from .uv import NO_WHEEL, NOT_FOUND, UV
 
 DOWNLOADS = 4  # at the same time
 FOLDER = "wheels"  # beside the program
-ABOUT_PLATFORM = re.compile(r"\b(sys_platform|os_name|platform_(system|machine))\b")
 NEVER_ON_LINUX = re.compile(r"""(?!.* or ).*== *["'](win32|Windows|nt|darwin|Darwin|cygwin|emscripten)["']""")
 EXTRA = re.compile(r"""extra *== *["']([\w.-]+)["']""")
 PIN = re.compile(r"(?m)^([\w.-]+)==([^\s;]+)(?:.*\\\r?\n)*.*")  # in the output of `uv pip compile`, with its hashes
+STAND_IN = {
+    "METADATA": "Metadata-Version: 2.1\nName: {}\nVersion: {}\n", "RECORD": "",
+    "WHEEL": "Wheel-Version: 1.0\nRoot-Is-Purelib: true\nTag: py3-none-any\n",
+}
 VERSION = re.compile(r"(\d+!)?\d+(\.\d+)*((a|b|rc)\d+)?(\.post\d+)?(\.dev\d+)?(\+[a-z0-9.]+)?")
 
 
@@ -63,10 +67,11 @@ class Wheels:
         self.local = [(os.path.basename(path), os.path.getmtime(path)) for path in files]
         self.got: dict[str, Wheel] = {}  # by name
         self.lacking: dict[str, Lack] = {}
+        self.incomplete: dict[str, Lack] = {}  # the packages whose requirements are lacking
         self.excluded: set[str] = set()  # of what only the nodes require
 
     def fetch(self, packages: Sequence[Package]) -> None:
-        """Fills got and lacking."""
+        """Fills the results."""
         extras: dict[str, set[str]] = {}
         for name, asked, marker in (one for package in packages for one in package.requires):
             extras.setdefault(name, set()).update(() if EXTRA.search(marker) else asked)
@@ -91,16 +96,20 @@ class Wheels:
             lines[name] = [
                 EXTRA.sub(lambda extra: "python_version %s '0'" % "<>"[normalize(extra[1]) in asked], line)
                 for line in wheel.requires for other, _, marker in [split_requirement(line)]
-                if "@" not in line and other not in elsewhere and self.may_apply(other, marker, asked, other not in known)
+                if "@" not in line and other not in elsewhere
+                and self.may_apply(other, marker, asked, other not in known)
             ], wheel.is_from_index
 
         Workers().run(DOWNLOADS, packages, fetch_one)
-        groups = [(own, is_public) for _, (own, is_public) in sorted(lines.items()) if own]
-        public = [line for own, is_public in groups if is_public for line in own]
-        if public and self.add_required(public, True):
-            groups = [group for group in groups if not group[1]]
-        for own, is_public in groups:  # one that fails must not stop the others
-            self.add_required(own, is_public)
+        with contextlib.suppress(Lack):
+            self.add_required(sorted({line for own, is_public in lines.values() if is_public for line in own}), True)
+            lines = {name: (own, is_public) for name, (own, is_public) in lines.items() if not is_public}
+        for name, (own, is_public) in sorted(lines.items()):  # one that fails must not stop the others
+            try:
+                self.add_required(own, is_public)
+            except Lack as lack:
+                self.incomplete[name] = lack if is_public else self.uv.broken or self.uv.offline or Lack(
+                    "it is not from an index, so put their wheels into the folder " + FOLDER, lack.detail)
 
     def may_apply(self, name: str, marker: str, extras: set[str], is_new: bool = False) -> bool:
         """Reports whether nodes may need a package that this machine lacks. Only uv can tell for sure. is_new says that
@@ -134,9 +143,8 @@ class Wheels:
         is_needed = bool(fields.get("fits")) and not fields.get("optional")
         return self.wheel(name, *keep(key, fill, is_needed), with_index, fields)
 
-    def add_required(self, lines: list[str], with_index: bool) -> bool:
-        """Adds what some requirements need beside the known packages, and reports whether it could. A node says what it
-        still lacks."""
+    def add_required(self, lines: list[str], with_index: bool) -> None:
+        """Adds what some requirements need beside the known packages."""
         versions = {**self.versions, **{name: wheel.fields["version"] for name, wheel in self.got.items()}}
 
         def resolve(folder: str) -> Any:
@@ -149,13 +157,10 @@ class Wheels:
             folder, result = keep(("required", self.target, text), lambda new: self.install(text, new, with_index))
             self.got[name] = self.wheel(name, folder, result, with_index, {"version": version, "optional": True})
 
-        try:
+        if lines:
             pins = keep((self.target, lines, with_index, sorted(versions.items()), self.local), resolve, False)[1]
             self.excluded.update(name for name, _, _ in pins if self.is_excluded(name))
             Workers().run(DOWNLOADS, [pin for pin in pins if pin[0] not in self.excluded], add)
-        except Lack:
-            return False
-        return True
 
     def compile(self, lines: str, with_index: bool, *more: str) -> str:
         args = ["compile", "-", "--generate-hashes", "--no-header", "--no-annotate", *more]
@@ -166,10 +171,11 @@ class Wheels:
         # With links, uv would change the times of these files whenever it installs the wheel elsewhere.
         args = ["install", "-r", "-", "--no-deps", "--link-mode", "copy", "--prefix", folder]
         self.uv.pip(args, pin, self.target, self.folder, with_index)
-        infos = glob.glob(os.path.join(glob.escape(folder), "[Ll]ib*", "**", "site-packages", "*.dist-info"), recursive=True)
+        sites = "/Lib/site-packages", "/lib/*/site-packages"
+        infos = [info for site in sites for info in glob.glob(glob.escape(folder) + site + "/*.dist-info")]
         if not infos:
             raise Lack("uv has installed nothing on your machine")
-        found = distribution_at(min(infos, key=len))
+        found = distribution_at(os.path.normpath(infos[0]))
         check_record(found)
         files = found.files()
         return {
@@ -222,8 +228,8 @@ def stand_ins(folder: str, versions: Mapping[str, str]) -> Iterable[str]:
             stem = "%s-%s" % (name.replace("-", "_"), version)
             path = pathlib.Path(folder, stem + "-py3-none-any.whl")
             with zipfile.ZipFile(path, "w") as wheel:
-                wheel.writestr(stem + ".dist-info/METADATA", "Metadata-Version: 2.1\nName: %s\nVersion: %s\n" % (
-                    name, version))
+                for file, text in STAND_IN.items():
+                    wheel.writestr("%s.dist-info/%s" % (stem, file), text.format(name, version))
             yield "%s @ %s\n" % (name, path.as_uri())
 
 
