@@ -107,7 +107,7 @@ class Build:
         owners = {package.found.name: conda.owner_of(package.found) for package in self.packages}
         owned = {owners[package.found.name]: package for package in self.packages}
         try:
-            records = self.solver.environment(conda, environment.conda_names)
+            records, missing = self.solver.environment(conda, environment.conda_names)
             # pip may have replaced a package of conda.
             replaced = {name for name in conda.packages if conda.packages[name]["in_site"] and name not in owned}
             replaced |= {name for name, owner in owners.items() if not owner} - solver.for_python(records)
@@ -119,8 +119,13 @@ class Build:
         versions = {record["name"]: record["version"] for record in records}
         self.is_conda, self.replaces = True, {name for name, owner in owners.items() if owner in versions}
         # The solution has left out what is for this platform alone.
-        self.replaces |= {one.found.name for one in self.packages if owners[one.found.name] and one.fields.get("fits")
-                          and one.fields["optional"]}
+        self.replaces |= {
+            found.name for found, fields, _ in self.packages
+            if owners[found.name] not in ("", *missing) and fields.get("fits") and fields["optional"]
+        }
+        if missing:
+            tell("your channels lack your %s for %s; if tasks do not need that, add it to exclude-packages under"
+                 " [tool.pytasks]" % (", ".join(missing), self.target.platform))
         differing = ["%s %s instead of %s" % (name, version, conda.packages[name]["version"]) for name, version in
                      sorted(versions.items()) if conda.packages.get(name, {}).get("version", version) != version]
         if differing:

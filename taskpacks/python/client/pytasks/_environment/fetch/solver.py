@@ -6,6 +6,7 @@ import hashlib
 import http.client
 import json
 import os
+import re
 import shutil
 import urllib.request
 from typing import Any, Callable, Mapping, Sequence
@@ -22,6 +23,8 @@ from .target import Target
 SUBDIRS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
 CUDA = "12.9"  # for nodes with GPUs; each driver for CUDA 12 runs the code of all its versions
 DOWNLOADS, TIMEOUT = 4, 60  # at the same time; of a silent server, in seconds
+NOT_FOUND = re.compile("does not exist|are not available")  # in the errors of mamba and of conda
+NAMED = re.compile(r"([\w.-]+) ?==?\d")
 FIELDS = ("name", "version", "url", "fn", "sha256", "md5", "depends")
 
 
@@ -50,9 +53,10 @@ class Solver:
         records = keep(("conda", self.variables, specs), lambda folder: self.solve(folder, specs, channels))[1]
         return [record for record in records if record["name"] in for_python(records)]
 
-    def environment(self, conda: Conda, names: Sequence[str]) -> list[Any]:
-        """Returns the records for some packages of this machine, in their versions and from their channels. Those that
-        others depend on may be for this platform alone, so the solution decides about them."""
+    def environment(self, conda: Conda, names: Sequence[str]) -> tuple[list[Any], list[str]]:
+        """Returns the records for some packages of this machine, in their versions and from their channels, and the
+        packages that Linux lacks. Those that others depend on may be for this platform alone, so the solution decides
+        about them."""
         packages = conda.packages
         roots = set(names) - {other for name in names for other in packages[name]["depends"]}
         roots |= set(names) - set(conda.needed_by(roots)) | {"python"}  # some depend on each other
@@ -67,28 +71,39 @@ class Solver:
                     + ("==" + packages[name]["version"] if name in pinned else "") for name in sorted(present)
                 ], by_use)
 
-            records = solve(roots, roots)
-            common = {record["name"] for record in records} & set(names)
+            wanted, records = set(roots), None
+            while records is None:
+                try:
+                    records = solve(wanted, wanted)
+                except Lack as lack:
+                    missing = wanted.intersection(NAMED.findall(lack.detail)) - {"python"}
+                    if not missing or not NOT_FOUND.search(lack.detail):
+                        raise
+                    wanted -= missing
+            common = {record["name"] for record in records} & set(names) - (roots - wanted)
             try:
-                return solve(common, common)
+                records = solve(common, common)
             except Lack:  # libraries of the system have other versions on each platform
-                return solve({name for name in common if packages[name]["in_site"]} | roots, common)
+                records = solve({name for name in common if packages[name]["in_site"]} | wanted, common)
+            return records, sorted(roots - wanted)
 
         key = "conda", self.variables, [packages[name]["record"] for name in sorted(names)]
-        return list(keep(key, fill, is_needed=False)[1])
+        records, missing = keep(key, fill, is_needed=False)[1]
+        return records, missing
 
     def solve(self, folder: str, specs: Sequence[str], channels: Sequence[str]) -> list[Any]:
         # With a folder of its own, which never has packages, conda lists each package among those to fetch.
         lists = folder_for("conda's lists")
         os.makedirs(lists, exist_ok=True)
         os.utime(lists)
-        more = ["--dry-run", "--json", "--override-channels", *(arg for url in channels for arg in ("-c", url))]
-        out, complaint = self.create(folder, specs, lists, more)
+        more = ["--dry-run", "--override-channels", *(arg for url in channels for arg in ("-c", url))]
+        out = self.create(folder, specs, lists, [*more, "--quiet", "--json"])[0]
         try:
             answer = json.loads(out[out.find("{"):])
             return [{key: one.get(key) for key in FIELDS} for one in answer["actions"]["FETCH"]]
         except (ValueError, LookupError, TypeError):
-            raise Lack("conda could not solve it for this node", complaint + out) from None
+            complaint = self.create(folder, specs, lists, more)[1]  # mamba's JSON does not name the packages
+            raise Lack("conda could not solve it for this node", complaint) from None
 
     def create(self, folder: str, specs: Sequence[str], cache: str, more: Sequence[str]) -> tuple[str, str]:
         tool, file = find_tool(), os.path.join(folder, "specs.txt")
@@ -96,7 +111,7 @@ class Solver:
             raise Lack("conda has no packages for musl" if tool else "your machine has no conda, mamba or micromamba")
         self.on_start()
         write(file, "\n".join(specs) + "\n")
-        command = [tool, "create", "--yes", "--quiet", "--prefix", os.path.join(folder, "env"), "--file", file, *more]
+        command = [tool, "create", "--yes", "--prefix", os.path.join(folder, "env"), "--file", file, *more]
         return run(command, folder, {**self.variables, "CONDA_PKGS_DIRS": cache})[1:]
 
     def download(self, records: Sequence[Any]) -> dict[str, str]:
