@@ -92,7 +92,9 @@ func (f *finder) refuseDrive(local string, c certainty) error {
 	if c != partOfWord {
 		return errors.New(text)
 	}
-	f.warn(text)
+	if _, err := os.Lstat(local); err == nil { // otherwise, it is rather the part of a path before a space
+		f.warn(text)
+	}
 	return nil
 }
 
@@ -130,6 +132,7 @@ func (r *run) checkConventions() {
 }
 
 func isBrokenPipe(err error) bool {
-	const pipeEnded, pipeClosing = syscall.Errno(109), syscall.Errno(232)
-	return errors.Is(err, syscall.EPIPE) || isWindows && (errors.Is(err, pipeEnded) || errors.Is(err, pipeClosing))
+	const ended, closing, notConnected = 109, 232, 233 // on Windows
+	code, _ := errors.AsType[syscall.Errno](err)
+	return code == syscall.EPIPE || isWindows && (code == ended || code == closing || code == notConnected)
 }

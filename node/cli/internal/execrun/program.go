@@ -15,6 +15,7 @@ import (
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/localfolder"
 	"pytasks/node/cli/internal/runview"
+	"pytasks/node/cli/internal/term"
 	"pytasks/node/client"
 	"pytasks/taskpacks/shelljob"
 )
@@ -71,6 +72,7 @@ func (r *run) sendProgram(ctx context.Context) error {
 	if err := g.Wait(); err != nil {
 		return err
 	}
+	r.Bar.Update(term.Unknown, r.name)
 	if err := r.takeOver(ctx, earlier); err != nil {
 		return err
 	}

@@ -132,3 +132,18 @@ func TestWithout(t *testing.T) {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }
+
+func TestScriptsFromOtherSystems(t *testing.T) {
+	for content, says := range map[string]string{
+		"#!/bin/sh\r\nls\r\n": "Windows line ends", "\xef\xbb\xbf#!/bin/sh\n": "byte order mark", "\xff\xfel\x00s\x00": "byte order mark",
+		"MZ\x90\x00": "build it for Linux", "\xcf\xfa\xed\xfe\x00": "build it for Linux", "#!/bin/sh\n": "", "\x7fELF\x00\r": "",
+	} {
+		dir, said := t.TempDir(), &strings.Builder{}
+		check(t, os.WriteFile(dir+"/tool", []byte(content), 0o755))
+		cfg := config(t, dir, "./tool", said)
+		cfg.DryRun = true
+		if _, err := Run(t.Context(), cfg); err != nil || !strings.Contains(said.String(), says) || (said.Len() == 0) != (says == "") {
+			t.Errorf("%q: got %q, %v, want %q", content, said, err, says)
+		}
+	}
+}
