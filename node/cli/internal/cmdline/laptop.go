@@ -47,7 +47,7 @@ func (w *Windows) Word(text string) string {
 	portable := localfile.FromWindows(name)
 	parts := strings.Split(strings.TrimSuffix(portable, "/"), "/")
 	switch {
-	case portable == name:
+	case portable == name, strings.Contains(portable, ":"): // as in sed s:/a:/b:
 	case name[0] == '\\' && !strings.HasPrefix(strings.ToLower(portable), strings.ToLower(w.volume())):
 	case path.IsAbs(portable):
 		if dir, err := localfile.RealPath(localfile.Native(path.Dir(portable))); err == nil { // in the disk's spelling
@@ -115,6 +115,9 @@ func (w *Windows) Code(words ...string) (string, error) {
 		var texts []string
 		for _, word := range call.Args {
 			texts, err = append(texts, constant(word)), cmp.Or(err, checkBackslashes(code, word))
+		}
+		if strings.ContainsAny(code[call.Args[0].Pos().Offset():call.Args[0].End().Offset()], "$`") { // as in $PYTHON
+			return true
 		}
 		program, replaced, wrong := w.program(texts)
 		if start := call.Args[0].Pos().Offset(); program != nil && start >= done {

@@ -25,6 +25,7 @@ func TestWindowsCode(t *testing.T) {
 		{`python -c "print(\"data\", open('data\a.csv'))"`, `python -c "print(\"data\", open('data/a.csv'))"`, ""},
 		{`printf 'data\n' | grep '.\d+' | tr "\t" '\\' | sed "s/a\.b//"; find -exec rm {} \;`, "", ""},
 		{`py -3 a.py && Python.exe b.py | pytest.exe; .\run.py $(py c.py)`, `python3 a.py && python3 b.py | pytest; python3 ./run.py $(python3 c.py)`, ""},
+		{`$PYTHON a.py | sed 's:/a:/b:' | curl http://a/b`, "", ""},
 		{`cat 'new\a.csv'`, "", "write new/a.csv"},
 		{`cat >new\a`, "", `drop the backslash in new\a;`},
 		{`py -3.11 a.py`, "", "write the path of its python.exe"},
