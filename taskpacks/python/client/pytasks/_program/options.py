@@ -6,7 +6,9 @@ names: the worker's import may have set what the program has set back since."""
 from __future__ import annotations
 
 import contextlib
+import functools
 import importlib
+import itertools
 import os
 import sys
 import time
@@ -219,6 +221,8 @@ def copy_of(stamp: Any) -> Any:
 
 def zone() -> list[Any]:
     """Returns the time zone of this process, for write_zone."""
+    if os.name == "nt":
+        return [rule_of_year(), rule_of_year(), time.timezone]
     name = os.environ.get("TZ", "/etc/localtime").lstrip(":") or "UTC0"
     path = os.path.join("/usr/share/zoneinfo", name)
     try:
@@ -229,6 +233,28 @@ def zone() -> list[Any]:
     if os.path.isabs(name):
         name = os.path.realpath(path).partition("/zoneinfo/")[2] or rule
     return [name, rule, time.timezone]
+
+
+@functools.lru_cache(maxsize=None)
+def rule_of_year() -> str:
+    """Returns a value of TZ with the changes of this year. Windows has no file for its zone."""
+    import calendar
+
+    def clock(seconds: int) -> str:
+        return "%s%d:%02d" % ("-" * (seconds < 0), *divmod(abs(seconds) // 60, 60))
+
+    start, day, changes = calendar.timegm((time.gmtime().tm_year, 1, 1, 0, 0, 0)), 24 * 3600, {}
+    for at in range(start, start + 365 * day, day):
+        before = time.localtime(at)
+        if before.tm_isdst != time.localtime(at + day).tm_isdst:
+            at = next(one for one in itertools.count(at, 900) if time.localtime(one).tm_isdst != before.tm_isdst)
+            wall = time.gmtime(at - (time.altzone if before.tm_isdst else time.timezone))
+            is_last = wall.tm_mday + 7 > calendar.monthrange(*wall[:2])[1]
+            changes[before.tm_isdst] = ",M%d.%d.%d/%d:%02d" % (
+                wall.tm_mon, 5 if is_last else (wall.tm_mday + 6) // 7, (wall.tm_wday + 1) % 7, *wall[3:5],
+            )
+    summer = "DST" + clock(time.altzone) + changes[0] + changes[1] if len(changes) == 2 else ""
+    return "STD" + clock(time.timezone) + summer
 
 
 def apply(options: dict[str, Values]) -> dict[str, Values]:

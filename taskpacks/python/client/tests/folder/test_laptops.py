@@ -7,11 +7,13 @@ import subprocess
 import sys
 import tempfile
 import textwrap
+import time
 import unittest
 from unittest import mock
 
 from pytasks._base import conventions, file_names
 from pytasks._executor import pickling
+from pytasks._program import options
 from pytasks._values import exact
 
 WINDOWS, MAC = "windows,case,encoding=cp1252", "case,forms"
@@ -44,6 +46,13 @@ class FormsTest(unittest.TestCase):
             self.assertEqual(loaded, pathlib.Path("data/a.csv"))
         tag = {**exact.encode(pathlib.Path("C:\\a"), "x", 100), "type": "WindowsPath"}
         self.assertEqual(exact.decode(tag), pathlib.Path("/C/a"))
+
+    def test_rule_of_a_time_zone(self):
+        self.addCleanup(time.tzset)
+        for rule in "STD-1:00DST-2:00,M3.5.0/2:00,M10.5.0/3:00", "STD3:30DST2:30,M10.1.6/0:00,M4.2.0/3:00", "STD-5:45":
+            with mock.patch.dict(os.environ, TZ=rule):
+                time.tzset()
+                self.assertEqual(options.rule_of_year.__wrapped__(), rule)
 
     def test_names_on_windows(self):
         with mock.patch.object(file_names, "ILLEGAL", file_names.ON_WINDOWS):
