@@ -48,7 +48,7 @@ class Lookups:
     def notes(self) -> Dict[str, Any]:
         named = self.found.pop("named", {})
         for path in [path for path in named if not access(path, os.R_OK)]:  # the others were the command's output
-            hint = self.pack.laptop.hint_for(path) if self.pack.laptop else ""
+            hint = self.pack.laptop.hint_for(os.path.relpath(path)) if self.pack.laptop else ""
             if hint:
                 self.pack.laptop.say("a command has missed a file" + hint)
             else:
