@@ -1,5 +1,6 @@
 """pandas and joblib with the paths of Windows. It compares calls with local ones, and prints "ok"."""
 
+import sys
 from pathlib import Path
 
 import joblib
@@ -14,6 +15,9 @@ def convert(path):
 
     frame = pandas.read_csv(r"Data\%s" % path.name)
     frame.to_csv(r"data\out.csv")
+    if sys.platform == "linux":  # the laptop lacks pyarrow
+        frame.to_parquet(r"data\out.parquet")
+        assert pandas.read_parquet(r"Data\OUT.parquet").equals(frame) and (FOLDER / "out.parquet").exists()
     return path.with_name("out.csv"), (FOLDER / "out.csv").read_bytes()
 
 

@@ -110,6 +110,7 @@ class Laptop:
             self.adapt_text()
         if self.is_windows:
             self.adapt_paths()
+        Replaced(os.path, "expanduser", self.expand)
         for name in NATIVE:
             after_import(name, self.adapt_native)
         after_import("pathlib", self.adapt_pathlib)
@@ -174,6 +175,11 @@ class Laptop:
             is_respelled = target is not dst and posixpath.abspath(target) == posixpath.abspath(src)
             dst = posixpath.join(posixpath.dirname(target), ntpath.basename(dst)) if is_respelled else target
         return original(src, dst, *args, **kwargs)
+
+    def expand(self, original: Any, path: Any) -> Any:
+        """pandas and pyarrow call expanduser before they give a path to native code."""
+        path = original(self.convert(path))
+        return path if is_program(sys._getframe(2)) else self.place(path)
 
     def adapt_native(self, module: Any) -> None:
         for name in NATIVE[module.__name__]:
