@@ -65,8 +65,9 @@ func (b *binaries) get(platform string) (*binary, error) {
 func (b *binaries) find(platform string) (*binary, error) {
 	system, machine, _ := strings.Cut(platform, "_")
 	missing := func(cause string) error {
-		return fmt.Errorf("it needs the program for %s, %s. Pass one with --binary, once for each platform: take it from a "+
-			"release, or build it with `CGO_ENABLED=0 GOOS=%s GOARCH=%s go build`", platform, cause, system, machine)
+		return fmt.Errorf("it needs the program for %s, %s. Pass one with --binary, once for each platform: build it with "+
+			"`CGO_ENABLED=0 GOOS=%s GOARCH=%s go build`, or take it from a release if you have no Go packs of your own",
+			platform, cause, system, machine)
 	}
 	switch {
 	case b.chosen[platform] != "":
