@@ -115,6 +115,20 @@ func TestWindowsThroughSSH(t *testing.T) {
 	}
 }
 
+// TestWindowsWithoutGo: the client alone explains itself, and uses a program that is later on the PATH.
+func TestWindowsWithoutGo(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	t.Parallel()
+	pc := rig.Bare(t, rig.Windows)
+	pc.Run("python", "-B", "-m", "pip", "install", "--no-index", "--no-compile", pc.Path(harness.Repository(t)))
+	out, _ := pc.Try("pytasks", "up", "a")
+	harness.CheckContains(t, out, "Go was not on the PATH", "To get the program")
+	pc.Add("pytasks")
+	harness.CheckContains(t, pc.Run("pytasks", "up", "--help"), "Make a cluster")
+	out, _ = pc.Try("python", "-c", "import pytasks; pytasks.local()")
+	harness.CheckContains(t, out, "Use WSL")
+}
+
 // commandLines returns a line for each process of a host.
 func commandLines(host *lan.Host) string {
 	return host.Shell(`for p in /proc/[0-9]*; do
