@@ -54,6 +54,9 @@ test-all: ## run every check: it goes on after a failed step, and ends with a ta
 
 test-full: test-deps ## run every test, and the searches at their full size
 	@.ci/install all
+	@.ci/install arm64
+	@python3 -B .ci/laptops.py install
+	@python3 -B .ci/laptops.py linux
 	@for name in poetry pytorch; do python3 -B .ci/tools.py $$name > /dev/null || exit; done
 	@.ci/test -timeout 3h
 

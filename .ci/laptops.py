@@ -1,7 +1,7 @@
-"""Sets up the foreign machines of node/test/rig, beside the tools of tools.py. It needs Linux on x86-64, and micromamba.
+"""Sets up the laptops of node/test/rig, in the folder of tools.py. It needs Linux on x86-64, and micromamba.
 
     install        the Mac, and Windows if Wine is installed
-    arm64          the C library and the Python of an ARM64 host
+    linux          a laptop with Linux, for the tests of make test-all
     lock           writes the newest releases of .ci/laptops.in into the lock file
 """
 
@@ -41,11 +41,15 @@ def fill_cache(target: str) -> None:
         wheels(scratch, target, LOCK)
 
 
-def mac(folder: Path) -> None:
-    """Makes a Python that says it is on a Mac. The disguise is in its standard library, where no option turns it off."""
-    fill_cache("aarch64-apple-darwin")
+def linux(folder: Path, target: str = "x86_64-manylinux_2_28") -> None:
+    fill_cache(target)
     conda(folder, "linux-64", "python=" + PYTHON)
-    shutil.rmtree(folder / "conda-meta")  # like a Python from python.org
+    shutil.rmtree(folder / "conda-meta")  # a plain Python
+
+
+def mac(folder: Path) -> None:
+    """Makes a Python that says it is on a Mac. No option turns the disguise off: it is in the standard library."""
+    linux(folder, "aarch64-apple-darwin")
     shutil.copy(DISGUISE, folder / "lib" / ("python" + PYTHON) / "sitecustomize.py")
 
 
@@ -69,6 +73,9 @@ def windows(folder: Path) -> None:
     for name in "lib", "bin", "conda-meta":  # the first two are what micromamba on Linux makes of pip
         shutil.rmtree(python / name, ignore_errors=True)
     (python / "DLLs/_wmi.pyd").unlink()  # Wine 8 crashes in it; Python has a fallback
+    # The copies have new times, so each laptop would compile the standard library again.
+    run(CACHE / "mac/bin/python3", "-W", "ignore", "-m", "compileall", "-qqf", "--invalidation-mode", "unchecked-hash",
+        "-x", "/(test|idlelib|lib2to3|tkinter|turtledemo)/", python / "Lib")
     # Go and Rust get random numbers from a library that Wine 8 lacks. An older function does the same.
     exports = folder / "random.def"
     exports.write_text("LIBRARY bcryptprimitives.dll\nEXPORTS ProcessPrng=advapi32.SystemFunction036\n")
@@ -84,10 +91,6 @@ def windows(folder: Path) -> None:
         conda(scratch / "conda", "win-64", "--no-deps", "micromamba")
         for program in "uv.exe", "micromamba.exe":
             shutil.copy(next(scratch.rglob(program)), folder / "tools")
-
-
-def arm64(folder: Path) -> None:
-    conda(folder, "linux-aarch64", "sysroot_linux-aarch64")
 
 
 def make(build: Callable[[Path], None]) -> None:
@@ -106,12 +109,12 @@ def main(arguments: List[str]) -> None:
         fcntl.flock(turn, fcntl.LOCK_EX)
         if arguments == ["lock"]:
             tools.lock_newest(LOCK, CI / "laptops.in", int(PYTHON.split(".")[1]))
-        elif arguments not in (["install"], ["arm64"]):
+        elif arguments not in (["install"], ["linux"]):
             sys.exit(__doc__)
         elif (sys.platform, platform.machine()) != ("linux", "x86_64") or not shutil.which("micromamba"):
             print("Tests of other platforms need Linux on x86-64, and micromamba.")
-        elif arguments == ["arm64"]:
-            make(arm64)
+        elif arguments == ["linux"]:
+            make(linux)
         else:
             make(mac)
             if os.path.exists(WINE / "wine64"):

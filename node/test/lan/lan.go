@@ -276,6 +276,16 @@ func (h *Host) Dial(ctx context.Context, network, addr string) (conn net.Conn, e
 	return conn, err
 }
 
+// Listen listens on a free port of the host's loopback.
+func (h *Host) Listen() (listener net.Listener) {
+	h.network.t.Helper()
+	h.must(h.inNetwork(func() (err error) {
+		listener, err = net.Listen("tcp", "127.0.0.1:0")
+		return err
+	}))
+	return listener
+}
+
 // HTTPClient returns a client whose requests come from the host.
 func (h *Host) HTTPClient() *http.Client {
 	transport := &http.Transport{DialContext: h.Dial}

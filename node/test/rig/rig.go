@@ -33,10 +33,11 @@ import (
 // System is the operating system of a laptop.
 type System string
 
-// The systems. Both have Python 3.12.
+// The systems. All have Python 3.12.
 const (
 	Windows System = "windows"
 	Mac     System = "mac"
+	Linux   System = "linux"
 )
 
 // Laptop is the account of the user ann, who has activated the virtual environment "venv" in her home folder.
@@ -75,7 +76,7 @@ func Bare(t *testing.T, system System, packages ...string) *Laptop {
 	if system == Windows {
 		l.setUpWindows(packages)
 	} else {
-		l.setUpMac(packages)
+		l.setUpUnix(packages)
 	}
 	l.Dir = filepath.Join(l.Home, "project")
 	l.must(os.Mkdir(l.Dir, 0o755))
@@ -93,13 +94,14 @@ func Bare(t *testing.T, system System, packages ...string) *Laptop {
 	return l
 }
 
-func (l *Laptop) setUpMac(packages []string) {
+func (l *Laptop) setUpUnix(packages []string) {
 	l.Home = filepath.Join(l.T.TempDir(), "ann")
 	venv := filepath.Join(l.Home, "venv")
-	l.host(libraries.Folder("mac", "bin/python3"), "-m", "venv", "--without-pip", venv)
+	l.host(libraries.Folder(string(l.System), "bin/python3"), "-m", "venv", "--without-pip", venv)
 	l.install(append(packages, "pip"), "--python", venv)
 	l.must(os.Mkdir(filepath.Join(l.Home, "bin"), 0o755))
-	l.Env = append(l.Env, "HOME="+l.Home, "VIRTUAL_ENV="+venv, "PATH="+venv+"/bin:"+l.Home+"/bin:/usr/bin:/bin")
+	l.Env = append(l.Env, "HOME="+l.Home, "VIRTUAL_ENV="+venv, "PATH="+venv+"/bin:"+l.Home+"/bin:/usr/bin:/bin",
+		"XDG_RUNTIME_DIR="+l.T.TempDir()) // or it would find a `pytasks dev` of this machine
 }
 
 // install installs the locked releases of packages, from the cache that the set-up has filled.
@@ -152,7 +154,7 @@ func (l *Laptop) Path(path string) string {
 	return "Z:" + strings.ReplaceAll(path, "/", `\`)
 }
 
-// Add puts tools on the PATH: "pytasks", "uv" or "micromamba". On the Mac, they are the programs for Linux.
+// Add puts tools on the PATH: "pytasks", "uv" or "micromamba". The Mac gets the programs for Linux.
 func (l *Laptop) Add(tools ...string) {
 	l.T.Helper()
 	for _, name := range tools {

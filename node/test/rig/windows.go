@@ -16,6 +16,9 @@ const (
 	wineServer = "/usr/lib/wine/wineserver64"
 )
 
+// WindowsPath is the variable WINEPATH of a laptop, with which its PATH begins.
+const WindowsPath = `C:\users\ann\venv\Scripts;C:\users\ann\bin;C:\Python312`
+
 // runtimeLibraries are Microsoft's, which come with Python. NumPy and micromamba crash with those of Wine 8.
 var runtimeLibraries = []string{"ucrtbase", "msvcp140", "vcruntime140", "vcruntime140_1"}
 
@@ -37,7 +40,7 @@ func (l *Laptop) setUpWindows(packages []string) {
 	l.host("sh", "-ec", copyPrefix, "copy", libraries.Folder("windows", "prefix"), l.prefix)
 	// Wine sets APPDATA, USERPROFILE and the like.
 	l.Env = append(l.Env, "WINEPREFIX="+l.prefix, "WINEDEBUG=-all", `VIRTUAL_ENV=C:\users\ann\venv`,
-		`WINEPATH=C:\users\ann\venv\Scripts;C:\users\ann\bin;C:\Python312`,
+		"WINEPATH="+WindowsPath,
 		"WINEDLLOVERRIDES=mscoree,mshtml,winemenubuilder.exe,winedbg.exe=;"+strings.Join(runtimeLibraries, ",")+"=n,b")
 	for _, name := range runtimeLibraries {
 		l.must(os.Link(filepath.Join(l.prefix, "drive_c/Python312", name+".dll"), filepath.Join(l.Home, "bin", name+".dll")))

@@ -41,9 +41,11 @@ type Account struct {
 	// Env are more variables for Command, as KEY=value.
 	Env []string
 
-	site  *Site
-	root  string   // has the host's own files
-	clock []string // arguments of unshare
+	site   *Site
+	root   string   // has the host's own files
+	clock  []string // arguments of unshare
+	enter  []string // a command that runs unshare in another user namespace
+	mounts string   // more lines for the script of isolated
 }
 
 // New returns a site without accounts. It skips the test if OpenSSH is missing.
@@ -131,7 +133,8 @@ func (a *Account) isolated(command ...string) []string {
 		shift 3
 		cd /home/ann
 		exec "$@"`
-	return slices.Concat(a.clock, []string{"--mount", "sh", "-ec", mounts, "mounts", a.root, a.Home, a.site.keys}, command)
+	script := []string{"--mount", "sh", "-ec", a.mounts + mounts, "mounts", a.root, a.Home, a.site.keys}
+	return slices.Concat(a.enter, a.clock, script, command)
 }
 
 // SetBootClock makes CLOCK_BOOTTIME show the time of day plus an offset, for later commands and servers.
