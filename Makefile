@@ -6,6 +6,7 @@ BUILD := build
 LDFLAGS := -s -w
 PREFIX ?= /usr/local
 STATICCHECK := honnef.co/go/tools/cmd/staticcheck@v0.8.2
+ACTIONLINT := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_VT := github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto@v0.6.0
 
@@ -110,8 +111,12 @@ check: ## run gofmt and go vet
 lint-scripts: ## check Python with flake8 and mypy, and JavaScript with ESLint
 	@.ci/lint-scripts
 
-lint: check ## run gofmt, go vet and staticcheck
+# Prints a line for each package of the program, with its files. Many tests do not compile for Windows.
+FILES_OF_PROGRAM := go list -deps -f '{{if and .Module .Module.Main}}{{range .GoFiles}} {{$$.Dir}}/{{.}}{{end}}{{end}}' .
+lint: check ## run gofmt, go vet, also for Windows, staticcheck and actionlint
 	go -C deploy/bench/nats vet .
+	export GOOS=windows; $(FILES_OF_PROGRAM) | grep _windows.go | xargs -L 1 go vet
+	go run $(ACTIONLINT)
 	GOGC=300 go run $(STATICCHECK) ./...
 
 vuln: ## look for known vulnerabilities in the dependencies
