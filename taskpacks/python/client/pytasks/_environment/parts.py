@@ -151,6 +151,7 @@ class Part(Upload):
             name, full = self.files.pop(index)
             file = Upload(self.name, full, {name: full}, self.prefix)
             file.states, file.followed, file.unmoved = [self.states.pop(index)], self.followed, self.unmoved
+            file.programs = self.programs
             self.large.append(file)
 
     def names_prefix(self) -> bool:
