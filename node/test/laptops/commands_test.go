@@ -10,10 +10,10 @@ import (
 	"pytasks/node/test/rig"
 )
 
-// atPrompt returns a laptop with Windows that uses a new node.
-func atPrompt(t *testing.T, flags ...string) *rig.Laptop {
-	laptop := rig.New(t, rig.Windows)
-	nodes := harness.StartCluster(t, 1, flags...)
+// atPrompt returns a laptop that uses a new node.
+func atPrompt(t *testing.T, system rig.System) *rig.Laptop {
+	laptop := rig.New(t, system)
+	nodes := harness.StartCluster(t, 1)
 	nodes[0].Token = nodes[0].Login("admin", nodes.AdminPassword())
 	laptop.Use(nodes[0])
 	return laptop
@@ -30,7 +30,7 @@ func wantFiles(laptop *rig.Laptop, want map[string]string) {
 
 func TestExecFromWindows(t *testing.T) {
 	t.Parallel()
-	laptop := atPrompt(t)
+	laptop := atPrompt(t, rig.Windows)
 	for name, text := range map[string]string{
 		"data/a.csv": "2\n1\n", "data/B.CSV": "4\n3\n", "out/old": "", "tool": "#!/bin/sh\nsort \"$1\"\n", "crlf.sh": "x=1\r\n",
 	} {
@@ -58,11 +58,12 @@ func TestExecFromWindows(t *testing.T) {
 	})
 
 	for command, says := range map[string]string{
-		`cat new\a`:    "would drop the backslash",
-		`bash crlf.sh`: "Windows line ends",
+		`cat new\a`:                 "would drop the backslash",
+		`--folder=. cat DATA\a.csv`: "the disk has DATA in another case",
+		`bash crlf.sh`:              "Windows line ends",
 		"cat " + laptop.Path(laptop.Dir) + `\tool`: `the nodes do not have C:\users\ann\project\tool`,
 	} {
-		out, _ := laptop.Try("pytasks", "exec", "--dry-run", command)
+		out, _ := laptop.Try("pytasks", append([]string{"exec", "--dry-run"}, strings.Fields(command)...)...)
 		harness.CheckContains(t, out, says)
 	}
 }
@@ -70,7 +71,7 @@ func TestExecFromWindows(t *testing.T) {
 // The program must print and write on a node what it does under Wine.
 func TestSubmitFromWindows(t *testing.T) {
 	t.Parallel()
-	laptop := atPrompt(t)
+	laptop := atPrompt(t, rig.Windows)
 	laptop.Write("data/a.csv", "caf\xe9\r\n")
 	laptop.Write("src/train.py", strings.ReplaceAll(`import glob, os, sys
 texts = [open(path).read() for path in (*sys.argv[1:], "DATA\\A.csv")]
@@ -91,4 +92,15 @@ with open("data\\out.txt", "w") as file:
 	out := laptop.Run("pytasks", "submit", "--environment", "nodes", "echo 1 >é:.txt; echo 2 >R.txt; echo 3 >r.txt")
 	harness.CheckContains(t, out, "é:.txt is é%3A.txt")
 	wantFiles(laptop, map[string]string{"é%3A.txt": "1\n", "R.txt": "2\n", "r~2.txt": "3\n"})
+}
+
+func TestSubmitFromMac(t *testing.T) {
+	harness.LeaveToTestAll(t)
+	laptop := atPrompt(t, rig.Mac)
+	laptop.Env = append(laptop.Env, "LC_ALL=", "LC_CTYPE=UTF-8")
+	laptop.Write("cafe\u0301.txt", "decomposed")
+	laptop.Write("sim.py", `print(open("caf\u00e9.txt").read())`)
+	if out := laptop.Run("pytasks", "submit", "python", "sim.py"); !strings.Contains(out, "decomposed\n") || strings.Contains(out, "locale") {
+		t.Errorf("got %q, want the text of the file, and no warning about the locale", out)
+	}
 }
