@@ -38,21 +38,21 @@ class Cluster(NamedTuple):
     is_known: bool = True
 
 
-def ask(nodes: Any) -> Cluster:
-    # From another system, code that was sent without the answer would be useless.
-    patience = {"patience": 0} if sys.platform == "linux" else {}
+def ask(nodes: Any, must_know: bool = sys.platform != "linux") -> Cluster:
+    """From another system, an environment that was made without the answer would be useless."""
+    patience = {} if must_know else {"patience": 0}
     try:
         answer = json.loads(nodes.read("POST", "/environments/check", b'{"parts": []}', **patience))
     except (ClusterError, ValueError) as err:
         status = getattr(err, "status", None)
-        if not patience and not status:
+        if must_know and not status:
             raise
         return Cluster(is_old=status in (404, 409), is_known=status in (404, 409))  # the call reports other errors
     return Cluster(answer.get("level", 0) < LEVEL, answer.get("platforms", ()))
 
 
 def is_below_level(nodes: Any) -> bool:
-    return ask(nodes).is_old
+    return ask(nodes, must_know=False).is_old
 
 
 class Program(NamedTuple):

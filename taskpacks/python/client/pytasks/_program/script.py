@@ -12,7 +12,7 @@ import os
 import re
 import sys
 
-from .._base import interpreter_flags, runtime, submitted
+from .._base import conventions, interpreter_flags, runtime, submitted
 from .._base.notices import tell
 from .._base.runtime import original, sources, started
 from .._environment import model_names, setting
@@ -74,6 +74,12 @@ class Script:
         key = asked or nodes.environment, nodes.dialer is not None, nodes.has_this_python
         variant = self.variants.get(key)
         if key not in self.variants or variant and variant.environment and variant.environment.is_outdated():
+            if conventions.own() and not nodes.has_this_python:
+                from .._environment.contents import is_below_level
+
+                if is_below_level(nodes):
+                    tell("this cluster is too old to follow your system in backslashes, case and the default encoding."
+                         " %s" % UPGRADE)
             chosen = setting.of_script(self.source, self.path, self.folder, key[0])
             is_local = chosen == setting.LOCAL or not chosen and key[1]
             if submitted.ENVIRONMENT and submitted.is_own(nodes) and key[0] != setting.NODES:
