@@ -65,6 +65,7 @@ def tell_changed(names: Mapping[str, str]) -> None:
     shown = shown[:max(0, MAX_TOLD - len(told))]
     told.update(new)
     if shown:
-        tell("this machine cannot store some file names, or takes them for the names of other files, so %s%s" % (
+        tell("this machine cannot store some file names, or takes them for the names of other files, so %s%s%s" % (
             ", ".join(shown), ". Further names are not reported" * (len(told) >= MAX_TOLD),
+            ". If a backslash meant a folder, pass a pathlib.Path to the library" * any("\\" in old for old in new),
         ))

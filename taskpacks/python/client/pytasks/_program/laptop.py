@@ -44,8 +44,8 @@ RETURNED = (
     " equal your own: return a pathlib.Path"
 )
 CUT = (
-    "%s cuts strings at %s, but the nodes make paths with a slash where Windows has a backslash: use"
-    " os.path.basename, or pathlib.Path"
+    "%s splits or replaces strings at %s, but the nodes make paths with a slash where Windows has a backslash, so it"
+    " may use other files than on your machine: use os.path.basename, or pathlib.Path"
 )
 LITERAL = ". On the nodes, commands and native libraries take the %s in %s literally: write it as %s"
 
@@ -262,6 +262,13 @@ class Laptop:
         def resolve(original: Any, filename: Any, **kwargs: Any) -> Any:
             return self.note_made(original(self.place(filename), **kwargs), sys._getframe(2))
 
+        def scan(original: Any, *args: Any, **kwargs: Any) -> Entries:
+            frame = sys._getframe(2)
+            while frame.f_back and frame.f_globals is vars(os):  # in os.walk
+                frame = frame.f_back
+            self.check_cuts(frame)
+            return Entries(original(*args, **kwargs))
+
         def attribute(name: str) -> str:
             if name != "linesep":
                 raise AttributeError("module 'os' has no attribute %r" % name)
@@ -278,7 +285,7 @@ class Laptop:
         vars(os).update(path=path, __getattr__=attribute)
         del os.linesep
         Replaced(os, "listdir", lambda original, *args, **kwargs: sorted(original(*args, **kwargs), key=in_order))
-        Replaced(os, "scandir", lambda original, *args, **kwargs: Entries(original(*args, **kwargs)))
+        Replaced(os, "scandir", scan)
         after_import("glob", self.adapt_glob)
         after_import("fnmatch", adapt_fnmatch)
 
@@ -334,9 +341,12 @@ class Laptop:
             if len(self.made) >= MAX_PATHS:
                 self.made.clear()
             self.made.add(path)
-            if has_in_source(frame.f_code.co_filename, AT_BACKSLASH):
-                self.say(CUT % (posixpath.basename(frame.f_code.co_filename), "a backslash"))
+            self.check_cuts(frame)
         return path
+
+    def check_cuts(self, frame: types.FrameType) -> None:
+        if is_program(frame) and has_in_source(frame.f_code.co_filename, AT_BACKSLASH):
+            self.say(CUT % (posixpath.basename(frame.f_code.co_filename), "a backslash"))
 
     def check_arguments(self, values: Any) -> None:
         if self.is_windows and has_in_source(self.script, AT_SEPARATOR) and any(map(looks_windows, texts_in(values))):
