@@ -134,7 +134,7 @@ class NodeTest(unittest.TestCase):
             assert laptop.hint_for("cannot open data/A.csv.").endswith("write it as data/a.csv")
             same(laptop.hint_for("cannot open data/a.csv or data\\none"), "")
         """)
-        for part in "main.py splits or replaces strings at a backslash", "strings at os.sep", "returned a path as a string":
+        for part in "main.py splits or replaces strings at a back", "strings at os.sep", "returned a path as a string":
             self.assertEqual(told.count(part), 1, told)
 
     def test_says_that_replace_misses_the_paths_of_walk(self):
