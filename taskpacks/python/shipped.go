@@ -395,9 +395,17 @@ func (s *shipment) warnings() (texts []string) {
 		texts = append(texts, fmt.Sprintf("tasks run with Python %s, because the node cannot run your %s%s",
 			s.base.Version, s.sent.Python.Version, s.whyLacking("python")))
 	}
-	var unusable []string
+	var unusable, withoutWheel []string
 	for _, p := range s.unusable {
-		unusable = append(unusable, p.Name)
+		if s.build.Lacking[p.Name] == noWheel {
+			withoutWheel = append(withoutWheel, p.Name)
+		} else {
+			unusable = append(unusable, p.Name)
+		}
+	}
+	if len(withoutWheel) > 0 {
+		texts = append(texts, "your index has no wheel of your "+list(withoutWheel)+" for "+Platform+"; if tasks do not "+
+			"need that, add it to exclude-packages under [tool.pytasks]")
 	}
 	if len(unusable) > 0 {
 		texts = append(texts, "the node can neither use nor install your "+list(unusable)+"; if tasks do not need "+

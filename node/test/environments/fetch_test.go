@@ -72,6 +72,8 @@ func TestLaptopFetchesWheels(t *testing.T) {
 		l.install("app", "1", files{"app.py": "", "@METADATA": "Requires-Dist: pure[std]\n"})
 		public.add(forNodes(t, "pure", "1", requires))
 		public.add(forNodes(t, "loop", "1", ""))
+		_, content := forNodes(t, "maconly", "2.0", "")
+		public.add("maconly-2.0-py3-none-macosx_14_0_arm64.whl", content)
 		public.add(forNodes(t, "fast", "2.0", "Requires-Dist: helper\nRequires-Dist: mac; os_name == 'x'\n"))
 		public.add(forNodes(t, "fast", "3.0", ""))
 		public.add(forNodes(t, "helper", "1", "Requires-Dist: deep\nRequires-Dist: known\n"))
@@ -79,7 +81,7 @@ func TestLaptopFetchesWheels(t *testing.T) {
 		public.add(wheel(t, "deep", "1", files{"deep.py": "main = lambda: print('deep')", "@entry_points.txt": "[console_scripts]\ndeep = deep:main"}))
 		run := elsewhere + l.call(`import fast; return fast.x, __import__("helper").x, __import__("loop").x, os.popen("deep").read()`, local)
 		const want = `('for nodes 2.0', 'for nodes 1', 'for nodes 1', 'deep\n')`
-		l.prints(run, want, "can neither use nor install your maconly;")
+		l.prints(run, want, "your index has no wheel of your maconly for linux/")
 		checkNotStored(t, node, "for-the-laptop")
 		for _, name := range []string{"known", "mac", "lint", "app"} {
 			if public.wasAsked(name) {

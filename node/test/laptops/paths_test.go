@@ -70,7 +70,7 @@ func TestFolderFromMac(t *testing.T) {
 	t.Parallel()
 	laptop := withProgram(t, rig.Mac, "mac.py", nil)
 	laptop.Write("cafe\u0301.txt", "decomposed")
-	harness.CheckContains(t, laptop.Run("python", "main.py"), "decomposed ['%FF.txt']\n")
+	harness.CheckContains(t, laptop.Run("python", "main.py"), "decomposed ['%FF.txt'] %FF.txt\n")
 }
 
 func TestPandasAndJoblibFromWindows(t *testing.T) {

@@ -67,6 +67,11 @@ def check(what, got, want):
     assert got == want, "%s: got %r, want %r" % (what, got, want)
 
 
+def written(name):
+    Path(name).write_text(name)
+    return Path(name).absolute()
+
+
 def names(pool, text):
     """Its second start must replace the files of the first."""
     odd = "'a:b' con.txt 'dot.' '..\\up' C:x x.txt X.txt 'q?/in'"
@@ -76,6 +81,9 @@ def names(pool, text):
         "a%3Ab": "a:b", "co%6E.txt": "con.txt", "dot%2E": "dot.", "..%5Cup": "..\\up", "C%3Ax": "C:x", "X.txt": "X.txt",
         "x~2.txt": "x.txt", "q%3F/in": "q?/in",
     }.items()})
+    for name in "odd/a:b", "odd/x.txt", "odd/X.txt":
+        check("a returned path", read(pool.submit(Path, name).result()), text + name[4:])
+    check("one of a new file", read(pool.submit(written, "new:" + text).result()), "new:" + text)
     pool.submit(shell, "printf %s >Result.csv; echo %s >>'log:1'" % (text, text)).result()
     check("another spelling", (glob.glob("result*"), read("result.csv")), (["result.csv"], text))
 

@@ -1,6 +1,7 @@
 """Reads a file by the composed form of its name, and writes one whose name is not UTF-8."""
 
 import glob
+from pathlib import Path
 
 import pytasks
 
@@ -12,4 +13,4 @@ def work():
 
 if __name__ == "__main__":
     with pytasks.Executor(folder=".") as pool:
-        print(pool.submit(work).result(), glob.glob("%*"))
+        print(pool.submit(work).result(), glob.glob("%*"), pool.submit(Path, "\udcff.txt").result())

@@ -364,7 +364,8 @@ class Unpickler(pickle.Unpickler):
             return find_stored(self.files, self.inputs, name)
         if (module, name) == reductions.RESTORE:
             return functools.partial(restore_storage, self.here == "on the cluster")
-        if module in FOREIGN or name == FOREIGN_PATH and module.startswith("pathlib"):
+        may_differ = name == FOREIGN_PATH or name == "PosixPath" and any(index.names for index in runtime.indexes)
+        if module in FOREIGN or may_differ and module.startswith("pathlib"):
             from .._values.paths import find_foreign
 
             if found := find_foreign(module, name):

@@ -47,6 +47,7 @@ class Folder:
     def __init__(self, root: str) -> None:
         """root is absolute, and has no links."""
         self.root, self.index = root, Index(root)
+        runtime.indexes.append(self.index)
         self.lock = threading.RLock()  # guards all of this, and what calls do to the folder
         self.scanner = Scanner(root, self.index)
         self.receiver = Receiver(self.scanner, self.lock)

@@ -6,6 +6,8 @@ Only the processes of such callers load this file: a worker for its script, and 
 from __future__ import annotations
 
 import builtins
+import codecs
+import errno
 import functools
 import io
 import itertools
@@ -35,16 +37,16 @@ UNWATCHED = "/./././"  # see unwatchedMark in node/internal/folders/reads.go
 LARGE_FOLDER = 1000  # entries; such a listing is used again for 20 times as long as it has taken
 MAX_PATHS = 10_000  # that are remembered, of each kind
 MAX_ITEMS = 1000  # that are looked at, in the arguments and in the result of a call
-CUTS = r"\.(?:r?split|r?partition|r?find|r?index|count)\(\s*"
-AT_BACKSLASH = r"""(?:%s['"]|\.replace\(\s*['"]\w)[^'"\n]*\\\\""" % CUTS
-AT_SEPARATOR = CUTS + r"os\.(?:path\.)?sep\b"
+CUTS = "split rsplit partition rpartition find rfind index rindex count".split()  # methods of strings
+SEARCHES = [*CUTS, *"replace startswith endswith removeprefix removesuffix contains".split()]
+AT_SEPARATOR = r"\.(?:%s)\(\s*os\.(?:path\.)?sep\b" % "|".join(CUTS)
 
 RETURNED = (
     "a call has returned a path as a string. On the nodes, it has a slash where Windows has a backslash, so it may not"
     " equal your own: return a pathlib.Path"
 )
 CUT = (
-    "%s splits or replaces strings at %s, but the nodes make paths with a slash where Windows has a backslash, so it"
+    "%s looks for %s in strings, but the nodes make paths with a slash where Windows has a backslash, so it"
     " may use other files than on your machine: use os.path.basename, or pathlib.Path"
 )
 LITERAL = ". On the nodes, commands and native libraries take the %s in %s literally: write it as %s"
@@ -174,6 +176,9 @@ class Laptop:
             src, target = self.place(src), self.place(dst, replaces=True)
             is_respelled = target is not dst and posixpath.abspath(target) == posixpath.abspath(src)
             dst = posixpath.join(posixpath.dirname(target), ntpath.basename(dst)) if is_respelled else target
+            refuses = self.is_windows and original.__name__ == "rename" and exists(os.fsdecode(dst))
+            if refuses and posixpath.abspath(src) != posixpath.abspath(dst) and is_program(first_caller()):
+                raise FileExistsError(errno.EEXIST, "On Windows, only os.replace replaces a file", src, None, dst)
         return original(src, dst, *args, **kwargs)
 
     def expand(self, original: Any, path: Any) -> Any:
@@ -213,10 +218,7 @@ class Laptop:
         if is_stream or name.startswith((*SYSTEM, "<std")):
             return encoding, newline
         if self.is_windows and writes and newline is None and not name.endswith(".sh"):
-            frame: Any = sys._getframe()
-            while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] in OPENERS:
-                frame = frame.f_back
-            if is_program(frame) or name and (name[0] != "/" or name.startswith(self.root + "/")):
+            if is_program(first_caller()) or name and (name[0] != "/" or name.startswith(self.root + "/")):
                 newline = "\r\n"  # the other files are those that a library writes for itself
         return self.encoding or encoding if encoding in (None, "locale") else encoding, newline
 
@@ -259,35 +261,53 @@ class Laptop:
             path = original(*map(self.convert, args), **{key: self.convert(one) for key, one in kwargs.items()})
             return self.note_made(path, sys._getframe(2))
 
+        def relate(original: Any, *args: Any, **kwargs: Any) -> Any:
+            path = original(*map(self.place, args), **{key: self.place(one) for key, one in kwargs.items()})
+            return self.note_made(path, sys._getframe(2))
+
+        def common(original: Any, paths: Any) -> Any:
+            return self.note_made(original([self.place(one) for one in paths]), sys._getframe(2))
+
+        def normcase(original: Any, path: Any) -> Any:
+            return (ntpath.normcase if is_program(sys._getframe(2)) else original)(path)
+
         def resolve(original: Any, filename: Any, **kwargs: Any) -> Any:
             return self.note_made(original(self.place(filename), **kwargs), sys._getframe(2))
 
         def scan(original: Any, *args: Any, **kwargs: Any) -> Entries:
-            frame = sys._getframe(2)
-            while frame.f_back and frame.f_globals is vars(os):  # in os.walk
-                frame = frame.f_back
-            self.check_cuts(frame)
+            self.check_cuts(first_caller())
             return Entries(original(*args, **kwargs))
 
-        def attribute(name: str) -> str:
+        def attribute(name: str) -> object:
+            frame = sys._getframe(1)
+            if name == "O_BINARY" and is_program(frame):
+                return 0
             if name != "linesep":
                 raise AttributeError("module 'os' has no attribute %r" % name)
-            frame = sys._getframe(1)
             return "\r\n" if is_program(frame) or "/pandas/io/" in frame.f_code.co_filename else "\n"
 
         path = sys.modules["os.path"] = types.ModuleType("os.path")  # posixpath and PurePosixPath stay as they are
         vars(path).update(vars(posixpath), __name__="os.path")
         for name in "basename", "dirname", "isabs", "split", "splitdrive", "splitext":
             Replaced(path, name, functools.partial(parse, name))
-        for name in "abspath", "join", "normpath", "relpath":
+        for name in "abspath", "join", "normpath":
             Replaced(path, name, make)
-        Replaced(path, "realpath", resolve)
+        for name, call in ("relpath", relate), ("commonpath", common), ("normcase", normcase), ("realpath", resolve):
+            Replaced(path, name, call)
         vars(os).update(path=path, __getattr__=attribute)
         del os.linesep
         Replaced(os, "listdir", lambda original, *args, **kwargs: sorted(original(*args, **kwargs), key=in_order))
         Replaced(os, "scandir", scan)
         after_import("glob", self.adapt_glob)
         after_import("fnmatch", adapt_fnmatch)
+        after_import("tarfile", self.adapt_tarfile)
+        codecs.register(lambda name: codecs.lookup(self.encoding or "utf-8") if name in ("ansi", "mbcs") else None)
+
+    def adapt_tarfile(self, tarfile: Any) -> None:
+        def describe(original: Any, tar: Any, name: Any = None, arcname: Any = None, fileobj: Any = None) -> Any:
+            return original(tar, self.convert(name), self.convert(arcname), fileobj)
+
+        tarfile.TarFile.gettarinfo = as_method(describe, tarfile.TarFile.gettarinfo)
 
     def adapt_glob(self, glob: Any) -> None:
         def search(original: Any, pathname: Any, **kwargs: Any) -> Iterator[Any]:
@@ -315,6 +335,9 @@ class Laptop:
             pattern = self.convert(os.fspath(pattern))
             return original(path, pattern if kwargs.get("case_sensitive") else any_case(pattern), **kwargs)
 
+        def resolve(original: Any, path: Any, *args: Any, **kwargs: Any) -> Any:
+            return original(type(path)(self.place(path)), *args, **kwargs)
+
         def compare(how: Any, path: Any, other: Any) -> Any:
             if not isinstance(other, pathlib.PurePosixPath):
                 return NotImplemented
@@ -328,6 +351,7 @@ class Laptop:
             cls._parse_args = staticmethod(lambda parts: parse(converted(parts)))
         for name in "glob", "rglob", "match":
             setattr(cls, name, as_method(search, getattr(cls, name)))
+        cls.resolve = as_method(resolve, cls.resolve)
         for name in "__eq__", "__lt__", "__le__", "__gt__", "__ge__":
             setattr(cls, name, as_method(compare, getattr(operator, name)))
         cls.__hash__ = lambda path: hash(text_of(path).lower())
@@ -345,7 +369,7 @@ class Laptop:
         return path
 
     def check_cuts(self, frame: types.FrameType) -> None:
-        if is_program(frame) and has_in_source(frame.f_code.co_filename, AT_BACKSLASH):
+        if is_program(frame) and seeks_backslash(frame.f_code.co_filename):
             self.say(CUT % (posixpath.basename(frame.f_code.co_filename), "a backslash"))
 
     def check_arguments(self, values: Any) -> None:
@@ -380,7 +404,9 @@ class Entries:
 
 def adapt_fnmatch(fnmatch: Any) -> None:
     def match(original: Any, name: Any, pat: Any) -> Any:
-        return original(name, any_case(pat) if isinstance(pat, str) and is_program(sys._getframe(2)) else pat)
+        frame = sys._getframe(2)
+        is_users = is_program(frame) or frame.f_globals.get("__name__") == "shutil"  # as in ignore_patterns
+        return original(name, any_case(pat) if isinstance(pat, str) and is_users else pat)
 
     for name in "fnmatch", "filter":
         Replaced(fnmatch, name, match)
@@ -412,6 +438,14 @@ def exists(path: str) -> bool:
     return bool(access("." * (path[0] != "/") + UNWATCHED + path, os.F_OK))
 
 
+def first_caller() -> types.FrameType:
+    """Returns the frame for which this file, or one of OPENERS, is working."""
+    frame = sys._getframe()
+    while frame.f_back and frame.f_globals.get("__name__", "").partition(".")[0] in OPENERS:
+        frame = frame.f_back
+    return frame
+
+
 def is_program(frame: types.FrameType) -> bool:
     return not frame.f_code.co_filename.startswith(LIBRARIES) and "-packages/" not in frame.f_code.co_filename
 
@@ -423,6 +457,33 @@ def has_in_source(file: str, pattern: str) -> bool:
             return bool(re.search(pattern.encode(), source.readall()))
     except OSError:
         return False
+
+
+@functools.lru_cache(maxsize=None)
+def seeks_backslash(file: str) -> bool:
+    """Reports whether a module compares or searches strings with a literal that has a backslash, and no slash."""
+    import ast
+
+    sought: List[Tuple[Any, str]] = []  # each node, and how it would spell a backslash
+    try:
+        with io.FileIO(file) as source:
+            nodes = list(ast.walk(ast.parse(source.readall())))
+    except (OSError, SyntaxError, ValueError):
+        return False
+    for node in nodes:
+        if isinstance(node, ast.Compare):
+            sought += [(side, "\\") for side in (node.left, *node.comparators)]
+        elif isinstance(node, ast.Dict):
+            sought += [(key, "\\") for key in node.keys]
+        elif isinstance(node, ast.Call) and isinstance(node.func, ast.Attribute) and node.args:
+            owner, name = node.func.value, node.func.attr
+            module = getattr(getattr(owner, "value", owner), "id", "")  # "os" for os.path, too
+            is_harmless = [getattr(one, "value", None) for one in node.args] == ["\\", "/"] or (
+                module == "os" or name == "replace" and len(node.args) == 1)  # these take paths
+            if module == "re" or name in SEARCHES and not is_harmless:
+                sought.append((node.args[0], "\\\\" if module == "re" else "\\"))
+    texts = [(node.value, mark) for node, mark in sought if isinstance(node, ast.Constant)]
+    return any(isinstance(text, str) and mark in text and "/" not in text for text, mark in texts)
 
 
 def texts_in(value: Any) -> Iterator[str]:

@@ -1,5 +1,5 @@
 """A concrete path travels in the form of the nodes, and arrives as the receiver's Path. Only values that go between
-Windows and the nodes need this file."""
+Windows and the nodes need this file, and those that may name a file which has come back under another name."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import pathlib
 import posixpath
 from typing import Any
 
+from .._base import runtime
 from .._base.conventions import from_windows, native, portable
 
 
@@ -15,7 +16,21 @@ def arrived(kind: str, *parts: str) -> pathlib.Path:
     """Returns the Path of this machine for a PosixPath or a WindowsPath."""
     if kind == "WindowsPath":
         return pathlib.Path(native(from_windows(str(pathlib.PureWindowsPath(*parts)))))
-    return pathlib.Path(native(posixpath.join("", *parts)))
+    return pathlib.Path(renamed(posixpath.join("", *parts)))
+
+
+def renamed(path: str) -> str:
+    """Returns this machine's name for a path of a node. Its file may have come back under another name."""
+    if os.name == "nt" and path[1:3] == ":/":  # workers return the paths in a folder like this
+        path = "/" + path[0].upper() + path[2:]
+    here = portable(os.getcwd()).rstrip("/") + "/" if runtime.indexes and path[:1] != "/" else ""
+    for index in runtime.indexes:
+        root = portable(index.root).rstrip("/") + "/"
+        if (here + path).startswith(root) and ".." not in path.split("/"):
+            full = portable(index.full((here + path)[len(root):]))
+            if full.startswith(here) and os.path.lexists(native(full)):
+                return native(full[len(here):])
+    return native(path)
 
 
 def reduce(value: Any) -> Any:

@@ -134,12 +134,36 @@ class NodeTest(unittest.TestCase):
             assert laptop.hint_for("cannot open data/A.csv.").endswith("write it as data/a.csv")
             same(laptop.hint_for("cannot open data/a.csv or data\\none"), "")
         """)
-        for part in "main.py splits or replaces strings at a back", "strings at os.sep", "returned a path as a string":
+        for part in "main.py looks for a backslash", "looks for os.sep", "returned a path as a string":
             self.assertEqual(told.count(part), 1, told)
 
-    def test_says_that_replace_misses_the_paths_of_walk(self):
-        told = self.run_as(WINDOWS, r"""[root.replace("data\\", "out\\") for root, _, _ in os.walk("data")]""")
-        self.assertIn("may use other files than on your machine", told)
+    def test_says_when_a_program_looks_for_a_backslash(self):
+        for code, is_told in {
+            r"p.replace('data\\', 'out\\')": True, r"r'data\a' in p": True, r"{'data\\a': 1}.get(p)": True,
+            r"re.findall(r'\\(.*)', p)": True, r"re.findall(r'\d', p)": False, r"p.replace('\\', '/')": False,
+            r"re.split(r'[\\/]', p)": False, r"os.path.exists(r'data\a')": False,
+        }.items():
+            told = self.run_as(WINDOWS, "import re; [%s for p, _, _ in os.walk('data')]" % code)
+            self.assertEqual("may use other files than on your machine" in told, is_told, code)
+
+    def test_library_functions_ignore_case(self):
+        self.assertEqual(self.run_as(WINDOWS, r"""
+            import tarfile
+            same(os.path.relpath(r"DATA\a.csv", "data"), "a.csv")
+            same(os.path.commonpath([r"data\a", r"Data\b"]), "data")
+            same(os.path.normcase("AB"), "ab")
+            same(Path("DATA/A.CSV").resolve().name, "a.csv")
+            same(shutil.ignore_patterns("B*")(".", ["a.txt", "b.txt"]), {"b.txt"})
+            with tarfile.open("t.tar", "w") as tar:
+                tar.add(r"data\a.csv")
+                same(tar.getnames(), ["data/a.csv"])
+            same(b"\xe9".decode("mbcs"), "\xe9")
+            try:
+                Path("t.tar").rename("data/A.csv")
+            except FileExistsError:
+                os.close(os.open("t.tar", os.O_RDONLY | os.O_BINARY))
+            os.replace("t.tar", "data/A.csv")
+        """), "")
 
 
 if __name__ == "__main__":

@@ -6,6 +6,7 @@ import collections
 import sys
 import types
 
+from ..._base import runtime
 from .tags import expect, refuse, short, stand_in, tag
 
 TYPE_CHECKING = False
@@ -135,7 +136,8 @@ def read_path(reader: Reader, made: Tag) -> Any:
     import pathlib
 
     cls, text = one_of(pathlib, PATHS, made["type"]), expect(reader.read(made["value"]), str)
-    if issubclass(cls, pathlib.Path) and not isinstance(pathlib.Path(), cls):
+    may_differ = not isinstance(pathlib.Path(), cls) or any(index.names for index in runtime.indexes)
+    if issubclass(cls, pathlib.Path) and may_differ:
         from ..paths import arrived
 
         return arrived(made["type"], text)
