@@ -5,6 +5,8 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"io/fs"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -38,7 +40,7 @@ func Libc() string {
 	if version, ok := strings.CutPrefix(strings.TrimSpace(string(out)), "glibc "); ok {
 		return version
 	}
-	if loaders, _ := filepath.Glob("/lib/ld-musl-*"); len(loaders) > 0 {
+	if loaders, _ := fs.Glob(os.DirFS("/lib"), "ld-musl-*"); len(loaders) > 0 {
 		return "musl"
 	}
 	return ""
@@ -133,9 +135,12 @@ func (s *shipment) runActivation(ctx context.Context, env string) error {
 		return nil
 	}
 	s.activated = map[string]string{"CONDA_PREFIX": env}
-	scripts, _ := filepath.Glob(filepath.Join(env, "etc/conda/activate.d/*.sh"))
+	scripts, _ := fs.Glob(os.DirFS(env), "etc/conda/activate.d/*.sh")
 	if len(scripts) == 0 {
 		return nil
+	}
+	for i, name := range scripts {
+		scripts[i] = filepath.Join(env, name)
 	}
 	ctx, cancel := context.WithTimeout(ctx, activationTimeout)
 	defer cancel()

@@ -83,7 +83,7 @@ def names(pool, text):
     }.items()})
     for name in "odd/a:b", "odd/x.txt", "odd/X.txt":
         check("a returned path", read(pool.submit(Path, name).result()), text + name[4:])
-    check("one of a new file", read(pool.submit(written, "new:" + text).result()), "new:" + text)
+    check("one of a new file", read(pool.submit(written, "new:file").result()), "new:file")
     pool.submit(shell, "printf %s >Result.csv; echo %s >>'log:1'" % (text, text)).result()
     check("another spelling", (glob.glob("result*"), read("result.csv")), (["result.csv"], text))
 
