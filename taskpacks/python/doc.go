@@ -18,7 +18,8 @@
 // If a pack has a requirements.txt, its packages are installed into a virtual environment. Packs
 // with the same requirements share one. environment.go finds it, and build.go builds it with the
 // steps in installer.py and the operator's settings for pip and uv from settings.go.
-// A pack with a taskpacks.Environment gets the packages of the machine that has sent it instead: see shipped.go.
+// A pack with a taskpacks.Environment gets the packages of the machine that has sent it instead: see shipped.go,
+// and platform.go for a machine of another platform.
 //
 // The folder runner has the part that runs inside the interpreter, Python 3.8 or later. This
 // package checks the arguments with Spec.Check. The runner converts them to the annotated types,
