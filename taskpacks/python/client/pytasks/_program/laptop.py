@@ -292,8 +292,10 @@ class Laptop:
             Replaced(path, name, functools.partial(parse, name))
         for name in "abspath", "join", "normpath":
             Replaced(path, name, make)
-        for name, call in ("relpath", relate), ("commonpath", common), ("normcase", normcase), ("realpath", resolve):
-            Replaced(path, name, call)
+        Replaced(path, "relpath", relate)
+        Replaced(path, "commonpath", common)
+        Replaced(path, "normcase", normcase)
+        Replaced(path, "realpath", resolve)
         vars(os).update(path=path, __getattr__=attribute)
         del os.linesep
         Replaced(os, "listdir", lambda original, *args, **kwargs: sorted(original(*args, **kwargs), key=in_order))

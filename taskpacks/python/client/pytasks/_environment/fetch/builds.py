@@ -6,12 +6,13 @@ import glob
 import os
 import re
 import shutil
-from typing import TYPE_CHECKING, Any, Sequence
+from typing import Any, Protocol, Sequence
 
 from ..._base.notices import tell
 from ..._values.failures import ClusterError
 from .. import activation, interpreter
-from ..installed import normalize
+from ..conda import Conda
+from ..installed import Distribution, normalize
 from ..parts import Part, Upload, read_all, read_uploads
 from ..progress import Progress
 from . import solver
@@ -20,8 +21,18 @@ from .target import MAX_TARGETS, OWN_MINOR, Group, Target, groups_of
 from .uv import UV
 from .wheels import Package, Wheels
 
-if TYPE_CHECKING:
-    from ..contents import Environment
+
+class Environment(Protocol):
+    """What this file needs of contents.Environment."""
+
+    parts: list[tuple[Part, dict[str, Any]]]
+    packages: dict[Distribution, Part]
+    fields: dict[str, Any]
+    has_packages: bool
+    conda: Conda
+    conda_names: list[str]
+
+    def is_excluded(self, *names: str) -> bool: ...
 
 
 def fetch(environment: Environment, platforms: Sequence[Any], folder: str) -> tuple[list[Any], list[Upload]]:
