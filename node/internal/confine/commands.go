@@ -122,6 +122,9 @@ func invalid(what string) error { return fsm.ErrInvalid.WithMessage("an invited 
 
 // This section has what a node says about itself.
 
+// maxPythons limits the versions in the platform of a node.
+const maxPythons = 32
+
 var validName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 func (g *Guard) nodeUp(_ context.Context, from string, c *fsm.Command) (err error) {
@@ -146,6 +149,12 @@ func (g *Guard) nodeUp(_ context.Context, from string, c *fsm.Command) (err erro
 		return fsm.ErrNameTaken
 	}
 	up.Invited, up.Temporary, up.Http, up.Version = true, true, "", plain(up.Version, maxWord)
+	if p := up.Platform; p != nil { // every client that sends packages gets it
+		p.Name, p.Libc, p.Pythons = plain(p.Name, maxWord), plain(p.Libc, maxWord), p.Pythons[:min(len(p.Pythons), maxPythons)]
+		for i := range p.Pythons {
+			p.Pythons[i] = plain(p.Pythons[i], maxWord)
+		}
+	}
 	for _, texts := range [][]string{up.Isolation.GetLayers(), up.Isolation.GetGaps()} {
 		for i := range texts {
 			texts[i] = plain(texts[i], maxText)
