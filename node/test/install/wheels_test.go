@@ -68,7 +68,7 @@ func (u *user) tagsOf(pattern string) string {
 	return tags
 }
 
-// checkReadme checks that the README's program prints the same on a temporary node as with local calls,
+// checkReadme checks that the README's program prints the same on a development node as with local calls,
 // and that the versions agree.
 func (u *user) checkReadme() {
 	u.t.Helper()
@@ -76,11 +76,14 @@ func (u *user) checkReadme() {
 	must(u.t, err)
 	_, program, _ := strings.Cut(string(page), "```python\n")
 	program, _, _ = strings.Cut(program, "```")
-	u.write("sim.py", program)
-	want := u.run("env/bin/python", "-c", "from sim import simulate\nfor seed in range(100): print(simulate(seed))")
-	u.want(want, "env/bin/pytasks", "dev", "sim.py")
-	u.want(want, "env/bin/python", "-c",
-		"import pytasks, sim\nwith pytasks.local(): print(*sim.simulate.map(range(100)), sep='\\n')")
+	u.write("study/sim.py", program)
+	u.write("study/die.txt", "1 2 3 4 5 6\n")
+	study, python := u.with(), u.path("env/bin/python")
+	study.dir = u.path("study")
+	want := study.run(python, "-c", "from sim import simulate; print(max(map(simulate, range(100))))")
+	study.want(want, u.path("env/bin/pytasks"), "dev", "sim.py")
+	study.want(want, python, "-c", "import pytasks, sim\nwith pytasks.local(), pytasks.Executor(folder='.') as pool:\n"+
+		"    print(max(pool.map(sim.simulate, range(100))))")
 	must(u.t, u.leftovers())
 
 	version := client.PackageVersion()
