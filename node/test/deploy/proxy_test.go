@@ -179,12 +179,12 @@ func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
 // checkLargeFile uploads a file that is larger than any --max-body, with a long URL, and gets as much back.
 // Like our clients, it repeats the request after a 503, or the 502 of a node that did not read the body.
-func (p *backends) checkLargeFile(t *testing.T, client *http.Client) {
+func (p *backends) checkLargeFile(t *testing.T, client *http.Client, route string) {
 	t.Helper()
 	const size = 129 << 20
 	patient := &http.Client{Transport: client.Transport}
-	harness.Eventually(t, time.Minute, "the file passes in both directions", func() error {
-		resp, err := patient.Post("https://"+p.host+"/files?name="+strings.Repeat("n", 10_000),
+	harness.Eventually(t, time.Minute, "the file passes through "+route, func() error {
+		resp, err := patient.Post("https://"+p.host+route+"?name="+strings.Repeat("n", 10_000),
 			"application/octet-stream", io.LimitReader(zeros{}, size))
 		if err != nil {
 			return errors.Unwrap(err) // without the URL
@@ -296,7 +296,9 @@ func TestNginx(t *testing.T) {
 		t.Error("no request went to the busy node first, so this test proves nothing")
 	}
 	p.checkStreaming(t, client)
-	p.checkLargeFile(t, client)
+	for _, route := range []string{"/files", "/uploads/1", "/environments/parts"} {
+		p.checkLargeFile(t, client, route)
+	}
 	if got := tooLarge(t, trust, p.host); got != http.StatusRequestEntityTooLarge {
 		t.Errorf("a task of 129 MiB: %d, want 413", got)
 	}
@@ -348,5 +350,5 @@ func TestCaddy(t *testing.T) {
 		return nil
 	})
 	p.checkStreaming(t, client)
-	p.checkLargeFile(t, client)
+	p.checkLargeFile(t, client, "/files")
 }
