@@ -119,6 +119,11 @@ if __name__ == "__main__":
             code = "from pytasks._program.script import read_files; read_files('sim.py')"
             self.assertIn(want, run(files, "-c", code))
 
+    def test_folder_is_a_known_setting(self):
+        files = {"sim.py": "# /// script\n# [tool.pytasks]\n# folder = '.'\n# ///\n"}
+        code = "from pytasks._program.script import read_files; print(sorted(read_files('sim.py').contents))"
+        self.assertNotIn("has no setting", run(files, "-c", code))
+
     def test_included_file_changes(self):
         got = run({"d/a.csv": "0", "lib.py": "old = 1", "sim.py": """
 # /// script
