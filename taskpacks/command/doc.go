@@ -17,7 +17,7 @@
 //		}
 //	}
 //
-// docs/guide/commands.md explains to pack authors how a program gets its arguments and returns
+// docs/reference/packs.md explains to pack authors how a program gets its arguments and returns
 // its result. Package process starts the programs, each in its own process and folder.
 //
 // A pack with "calls": true has no tasks of its own. It runs the shell commands of pytasks exec: see
