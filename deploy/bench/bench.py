@@ -1,5 +1,5 @@
 #!/usr/bin/python3
-"""Measures what `pytasks bench` alone cannot, on this machine. Linux only. docs/performance.md has the methods.
+"""Measures what `pytasks bench` alone cannot, on this machine. Linux only.
 
 The tables show medians. A part is skipped if its tools are not installed.
 """

@@ -178,10 +178,13 @@ def judge(key: str, table: Table) -> Iterator[str]:
 
 
 def plot(pyplot: Any, tables: dict[str, Table], file: Path) -> None:
-    heights = [len(table.values) for table in tables.values()]
+    bars, columns = [len(table.values) for table in tables.values()], min(2, len(tables))
+    heights = [max(bars[first:first + columns]) for first in range(0, len(bars), columns)]
     picture, panels = pyplot.subplots(
-        len(tables), squeeze=False, gridspec_kw={"height_ratios": heights}, constrained_layout=True,
-        figsize=(9, 0.4 + 0.7 * len(heights) + 0.27 * sum(heights)))
+        len(heights), columns, squeeze=False, gridspec_kw={"height_ratios": heights}, constrained_layout=True,
+        figsize=(8 * columns, 0.4 + 0.7 * len(heights) + 0.22 * sum(heights)))
+    for unused in panels.flat[len(tables):]:
+        unused.set_visible(False)
     for panel, (key, table) in zip(panels.flat, tables.items()):
         row = ROWS[key]
         for name in filter(table.medians, table.values):
