@@ -14,6 +14,7 @@ LABEL org.opencontainers.image.title="pytasks" \
       org.opencontainers.image.licenses="MIT"
 # The volume gets its owner from this folder. There is no RUN, because scratch has no shell.
 COPY --chown=10001:10001 deploy/volume/ /data/
+# PYTASKS_DATA_POOL is the older name of PYTASKS_DATA_DIRS. It stays, because existing manifests override it.
 ENV HOME=/data \
     PYTHONDONTWRITEBYTECODE=1 \
     PYTASKS_NAME=node \

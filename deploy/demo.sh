@@ -51,7 +51,7 @@ for i in 0 1 2; do
 	for task in "test.main.add x=$i y=40" "test.main.hypot x=3.0 y=4.0" \
 		"physicsjs.main.mov3d dt=0.1 r0=[0,2,0] v0=[$((i + 1)),3,0] mass=1 radius=0.1 drag=true"; do
 		read -ra words <<<"$task"
-		id=$("$pytasks" run --addr "$here" --tag demo "${words[@]}")
+		id=$("$pytasks" call --addr "$here" --tag demo "${words[@]}")
 		result=$("$pytasks" task get --addr "$next" --wait "$id" | sed -n -e 's/^status  *//p' -e 's/^result  *//p' | cut -c 1-70 | paste -sd ' ')
 		printf '  %-6s got %-22s %s answers: %s\n' "${names[i]}" "${words[0]}" "$nextname" "$result"
 	done
@@ -69,7 +69,7 @@ left=$(url $(((victim + 1) % 3))),$(url $(((victim + 2) % 3)))
 say "Starting twelve tasks of two seconds each, and killing the leader, $leader, while they run"
 ids=()
 for i in $(seq 12); do
-	ids+=("$("$pytasks" run --addr "$left" --tag long test.main.sleep seconds=2)")
+	ids+=("$("$pytasks" call --addr "$left" --tag long test.main.sleep seconds=2)")
 done
 sleep 0.5
 kill -9 "${pids[victim]}"

@@ -16,12 +16,13 @@ import (
 func TestImportOrder(t *testing.T) {
 	mayImport := map[string][]string{
 		"main":      {"node", "taskpacks"},
-		"node":      {"httpapi", "scheduler", "cluster", "fsm", "taskpacks"},
+		"node":      {"httpapi", "scheduler", "cluster", "fsm", "taskpacks", "docs"},
 		"httpapi":   {"fsm", "taskpacks"},
 		"scheduler": {"fsm"},
 		"fsm":       {"cluster/disk", "taskpacks/forms", "taskpacks/ids", "taskpacks/rawjson", "taskpacks/typo"},
 		"cluster":   {},
 		"taskpacks": {},
+		"docs":      {},
 	}
 	for _, p := range modulePackages(t) {
 		from := folderOf(p.ImportPath)
@@ -98,7 +99,7 @@ func TestClientHasNoServer(t *testing.T) {
 // only those. A package may join this list if a laptop needs it, and if it runs no part of a node.
 func TestCommandsHaveNoNode(t *testing.T) {
 	allowed := strings.Fields(`
-		cluster/secret httpapi/wire node/backup/format node/client node/cli/bench node/cli/clientonly
+		cluster/secret docs httpapi/wire node/backup/format node/client node/cli/bench node/cli/clientonly
 		node/cli/internal/cmdline node/cli/internal/commands node/cli/internal/execrun node/cli/internal/localenv
 		node/cli/internal/localfolder node/cli/internal/runview node/cli/internal/term node/cli/internal/userpython
 		node/internal/interrupt node/internal/invitetext node/internal/local node/internal/localfile

@@ -369,7 +369,7 @@ func (n *Node) openSecurity() (err error) {
 // openPools creates the manager of the pools, which orders machines while this node leads.
 func (n *Node) openPools() (err error) {
 	if n.cfg.Temporary && n.cfg.Pools != "" {
-		return errors.New("pools have no effect on a temporary node, because it never leads; set them on the voting nodes")
+		return errors.New("fleets have no effect on a temporary node, because it never leads; set them on the voting nodes")
 	}
 	n.pools, err = pool.New(pool.Config{
 		Pools: n.cfg.Pools, Environ: n.cfg.PoolEnviron(os.Environ()), Dir: filepath.Join(n.cfg.DataDir, "work"),

@@ -53,7 +53,7 @@ type TaskManifest struct {
 	// Protected is the option protected, such as true. Callers need a token that allows this task.
 	Protected bool `json:"protected,omitempty"`
 	// Secrets is the option secrets, such as ["API_KEY"]. The environment variables that the task
-	// needs. Set them with `pytasks env set`.
+	// needs. Set them with `pytasks var set`.
 	Secrets []string `json:"secrets,omitempty"`
 	// Schedule is the option schedule, such as {"cron":"0 3 * * *","timezone":"Europe/Berlin"}. When
 	// the task runs by itself, while its pack is installed. All its parameters need defaults.

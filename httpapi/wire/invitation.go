@@ -14,13 +14,13 @@ type NewInvitation struct {
 // Invitation lets machines join the cluster.
 type Invitation struct {
 	ID        string   `json:"id"`
-	Status    string   `json:"status" enum:"open,used,expired,failed" doc:"Machines can join while it is open. It has failed if its pool has given up the order."`
+	Status    string   `json:"status" enum:"open,used,expired,failed" doc:"Machines can join while it is open. It has failed if its fleet has given up the order."`
 	Temporary bool     `json:"temporary"`
 	Uses      int      `json:"uses"`
 	MaxUses   int      `json:"max_uses" doc:"0 means any number."`
 	Users     []string `json:"users"`
 	Packs     []string `json:"packs"`
-	Pool      string   `json:"pool,omitempty" doc:"The pool that has ordered a machine with it."`
+	Pool      string   `json:"pool,omitempty" doc:"The fleet that has ordered a machine with it."`
 	CreatedBy string   `json:"created_by,omitempty"`
 	ExpiresAt string   `json:"expires_at" jsonschema:"format=date-time"`
 	Text      string   `json:"invitation,omitempty" doc:"The value for --join of pytasks start. Only the answer to POST /invitations has it."`

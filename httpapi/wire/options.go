@@ -41,7 +41,7 @@ const (
 	InSchedule                    // the task of a schedule
 	InRetry                       // the retry of a task keeps the option
 	InGo                          // Submission
-	InFlag                        // pytasks run; with InSchedule, also pytasks schedule set
+	InFlag                        // pytasks call; with InSchedule, also pytasks schedule set
 	InPython                      // f.options(...)
 	InForm                        // the dashboard
 	InManifest                    // package.json, as the default of a task type
@@ -488,7 +488,7 @@ var OptionTable = []Option{
 	},
 	OptionSecrets: {
 		Name: "secrets", Kind: KindList, In: anyType, Example: `["API_KEY"]`,
-		Doc:     "The environment variables that the task needs. Set them with `pytasks env set`.",
+		Doc:     "The environment variables that the task needs. Set them with `pytasks var set`.",
 		Without: "none",
 	},
 	OptionSchedule: {

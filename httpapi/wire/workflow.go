@@ -71,7 +71,7 @@ type Step struct {
 	OnFailure  string          `json:"on_failure,omitempty" enum:"continue"`
 	Status     string          `json:"status" enum:"SCHEDULED,PENDING,STARTED,RETRY,SUCCESS,FAILURE,REVOKED,SKIPPED,UNKNOWN" doc:"SCHEDULED: the step waits for other steps. SKIPPED: it did not run, and error says why. UNKNOWN: its task was deleted."`
 	Each       bool            `json:"each,omitempty" doc:"The step runs once for each item of a list."`
-	Parts      *Parts          `json:"parts" optional:"true" doc:"The runs of a step with each, once it has started."`
+	Parts      *Parts          `json:"parts" optional:"true" doc:"The tasks of a step with each, once it has started."`
 	StartedAt  string          `json:"started_at" optional:"true" jsonschema:"format=date-time"`
 	FinishedAt string          `json:"finished_at" optional:"true" jsonschema:"format=date-time"`
 	Reason     string          `json:"reason" optional:"true" doc:"Why the step did not succeed, as in a task."`

@@ -114,7 +114,7 @@ func (c *cli) runPrivate(ctx context.Context, cfg config.Config) error {
 	if err != nil {
 		return err
 	}
-	// Nobody can run `pytasks env set` before the owner starts. As in `pytasks pack test`, its environment counts.
+	// Nobody can run `pytasks var set` before the owner starts. As in `pytasks pack test`, its environment counts.
 	if n, ok := n.(secretsUser); ok {
 		n.LookUpSecrets(os.LookupEnv)
 	}
@@ -148,7 +148,7 @@ func (c *cli) reportUnfinished(ctx context.Context, node privateNode) {
 	}
 	counts, err := api.Count(ctx, url.Values{"status": {"SCHEDULED", "PENDING", "STARTED", "RETRY"}})
 	if err == nil && counts.Total > 0 {
-		c.Warn(fmt.Sprintf("the temporary node stops with %s unfinished; to let tasks finish, wait for their results",
+		c.Warn(fmt.Sprintf("the development node stops with %s unfinished; to let tasks finish, wait for their results",
 			commands.Plural(counts.Total, "task")))
 	}
 }
@@ -166,7 +166,7 @@ done`
 // deletes it and waits for that.
 func temporaryFolder() (dir string, remove func(), err error) {
 	if dir, err = os.MkdirTemp("", "pytasks-dev-"); err != nil {
-		return "", nil, fmt.Errorf("create a temporary data directory: %w", err)
+		return "", nil, fmt.Errorf("create a scratch data directory: %w", err)
 	}
 	if dir, err = filepath.Abs(dir); err != nil {
 		return "", nil, err
@@ -190,7 +190,7 @@ func (c *cli) devCommand() *cobra.Command {
 	cfg.Anonymous = "read" // so that the first steps work without a login
 	cmd := &cobra.Command{
 		Use: "dev [FILE [ARG...]]",
-		Long: `Start a node to try things out. Its data is deleted when you stop it with Ctrl-C.
+		Long: `Start a development node, to try things out. Its data is deleted when you stop it with Ctrl-C.
 
 All programs on this machine can submit tasks and read everything without a token. To change
 that, use --anonymous none.
@@ -225,7 +225,7 @@ needs a token, and has no sandbox unless you pass --isolation default.`,
 		}
 		dir, err := os.MkdirTemp("", "pytasks-dev-")
 		if err != nil {
-			return fmt.Errorf("create a temporary data directory: %w", err)
+			return fmt.Errorf("create a scratch data directory: %w", err)
 		}
 		defer os.RemoveAll(dir)
 		cfg.DataDir = dir
@@ -280,7 +280,7 @@ To run a Python function on this node, save it as hello.py:
 
 Then call it in another terminal:
 
-%s  pytasks run hello.py x=1 y=2 --wait
+%s  pytasks call hello.py x=1 y=2 --wait
 
 Press Ctrl-C to stop the node and delete its data.
 `, c.devLink(ctx, n.URL()), exportAddr(n.URL()))
@@ -359,7 +359,7 @@ func (c *cli) devProgram(ctx context.Context, args []string) error {
 func startPrivate(ctx context.Context, argv []string) (node privateNode, stop func(), err error) {
 	self, err := os.Executable()
 	if err != nil {
-		return node, nil, fmt.Errorf("start the temporary node: %w", err)
+		return node, nil, fmt.Errorf("start the development node: %w", err)
 	}
 	cmd := &exec.Cmd{
 		Path: self, Args: append(argv, "--"+privateFlag), SysProcAttr: &syscall.SysProcAttr{Setsid: true},
@@ -372,7 +372,7 @@ func startPrivate(ctx context.Context, argv []string) (node privateNode, stop fu
 		err = cmd.Start()
 	}
 	if err != nil {
-		return node, nil, fmt.Errorf("start the temporary node: %w", err)
+		return node, nil, fmt.Errorf("start the development node: %w", err)
 	}
 	stop = func() {
 		lifeline.Close()
@@ -381,7 +381,7 @@ func startPrivate(ctx context.Context, argv []string) (node privateNode, stop fu
 	defer context.AfterFunc(ctx, func() { lifeline.Close() })()
 	if err := json.NewDecoder(answer).Decode(&node); err != nil {
 		stop()
-		return node, nil, errors.Join(errors.New("the temporary node did not start"), context.Cause(ctx))
+		return node, nil, errors.Join(errors.New("the development node did not start"), context.Cause(ctx))
 	}
 	return node, stop, nil
 }

@@ -61,7 +61,7 @@ The Python environments of packs with requirements are kept in pytasks/envs in y
 		}
 		scratch, err := os.MkdirTemp("", "pytasks-pack-")
 		if err != nil {
-			return fmt.Errorf("create a temporary folder: %w", err)
+			return fmt.Errorf("create a scratch folder: %w", err)
 		}
 		defer os.RemoveAll(scratch)
 		source := packSource{dir: dir}
@@ -281,7 +281,7 @@ func (c *cli) stageApplication(source *packSource, scratch string, o *packdir.Ap
 	var body bytes.Buffer
 	packed, err := packdir.PackApplication(&body, source.dir, *o)
 	if packed == nil && err == nil && envFile != "" {
-		return commands.Usagef("--env-file is for applications; other packs take their secrets from your environment")
+		return commands.Usagef("--env-file is for applications; other packs take their secrets from your environment variables")
 	}
 	if packed == nil {
 		return err
@@ -292,7 +292,7 @@ func (c *cli) stageApplication(source *packSource, scratch string, o *packdir.Ap
 		return err
 	}
 	if source.dir, err = os.MkdirTemp(scratch, "application-"); err != nil {
-		return fmt.Errorf("create a temporary folder: %w", err)
+		return fmt.Errorf("create a scratch folder: %w", err)
 	}
 	limits := archive.Limits{Files: archive.MaxApplicationFiles}
 	_, err = archive.Unpack(bytes.NewReader(body.Bytes()), int64(body.Len()), source.dir, limits)

@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -103,7 +104,7 @@ func TestDevAddress(t *testing.T) {
 		if got := strings.Contains(out.String(), "in use by another program"); got != tt.why {
 			t.Errorf("dev %q says that the address is in use: %v, want %v:\n%s", tt.args, got, tt.why, out.String())
 		}
-		if !strings.Contains(out.String(), "  export PYTASKS_ADDR="+url+"\n  pytasks run") {
+		if !strings.Contains(out.String(), "  export PYTASKS_ADDR="+url+"\n  pytasks call") {
 			t.Errorf("dev %q does not print how to reach the node:\n%s", tt.args, out.String())
 		}
 		if !strings.HasPrefix(out.String(), url+"/#login=login-x\n\n") {
@@ -157,7 +158,8 @@ func TestStartPrintsItsConfiguration(t *testing.T) {
 // TestHelpFits: without a terminal, help is at most 80 columns wide.
 func TestHelpFits(t *testing.T) {
 	for _, line := range []string{
-		"--help", "start --help", "run --help", "task retry --help", "bench --help",
+		"--help-all", "start --help-all", "call --help-all", "task retry --help-all", "bench --help-all",
+		"--help", "schedule set --help",
 		"runs --help", "runs show --help", "runs cancel --help", "runs retry --help",
 	} {
 		_, out, _ := runCLI(t, nil, strings.Fields(line)...)
@@ -166,5 +168,38 @@ func TestHelpFits(t *testing.T) {
 				t.Errorf("%s has a line of %d columns, want 80 at most: %s", line, utf8.RuneCountInString(text), text)
 			}
 		}
+	}
+}
+
+// TestShortHelp: --help is short for every command, and says so exactly if --help-all has more.
+func TestShortHelp(t *testing.T) {
+	entry := regexp.MustCompile(`(?m)^  (?:(?:-\w, |    )--[\w-]+|[a-z]+  )`)
+	var check func(path ...string)
+	check = func(path ...string) {
+		_, short, _ := runCLI(t, nil, slices.Concat(path, []string{"--help"})...)
+		code, all, errs := runCLI(t, nil, slices.Concat(path, []string{"--help-all"})...)
+		if code != ExitOK || errs != "" || !strings.Contains(all, "Usage:") {
+			t.Fatalf("%s --help-all: got %d, %q, %q", path, code, all, errs)
+		}
+		shown, hasMore := len(entry.FindAllString(short, -1)), strings.HasSuffix(short, "--help-all\" has more.\n")
+		if hasMore != (shown < len(entry.FindAllString(all, -1))) || shown > 20 || !hasMore && shown > 12 {
+			t.Errorf("%s --help has %d entries; change its row in shortHelp:\n%s", path, shown, short)
+		}
+		if !strings.Contains(all, " [command] --help") {
+			return
+		}
+		_, completions, _ := runCLI(t, nil, slices.Concat([]string{"__complete"}, path, []string{""})...)
+		for line := range strings.Lines(completions) {
+			if sub, _, ok := strings.Cut(line, "\t"); ok {
+				if isListed := strings.Contains(all, "\n  "+sub+" "); isListed == (sub == "manager") {
+					t.Errorf("%s --help-all lists %s: got %t", path, sub, isListed)
+				}
+				check(slices.Concat(path, []string{sub})...)
+			}
+		}
+	}
+	check()
+	if _, out, _ := runCLI(t, nil, "__complete", "start", "--max-vot"); !strings.Contains(out, "--max-voters") {
+		t.Errorf("got the completions %q, want also the flags that --help leaves out", out)
 	}
 }

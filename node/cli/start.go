@@ -43,7 +43,7 @@ can join. The easiest way to join is the command that "pytasks invite" prints.
 To stop the node gracefully, press Ctrl-C or send SIGTERM. Do it twice to stop immediately.
 
 You can also set each option with the environment variable in brackets, or in a YAML file (--config,
-with lines like "cpus: 4"). Flags override the environment, and the environment overrides the file.
+with lines like "cpus: 4"). Flags override variables, and variables override the file.
 
 On SIGHUP, the node reloads its certificates, and the log level from the file. Other changes to the
 file take effect after a restart.`,

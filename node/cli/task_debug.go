@@ -85,7 +85,7 @@ func (c *cli) confirmCode(ctx context.Context, t *reproduce.Task, yes bool) erro
 func (c *cli) debugTask(ctx context.Context, api *client.Client, t *reproduce.Task, interpreter string) (err error) {
 	scratch, err := os.MkdirTemp("", "pytasks-debug-")
 	if err != nil {
-		return fmt.Errorf("create a temporary folder: %w", err)
+		return fmt.Errorf("create a scratch folder: %w", err)
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(scratch)) }()
 	dir, err := process.RealPath(scratch)

@@ -44,7 +44,7 @@ var poolName = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,31}$`)
 // Parse returns the pools.
 func (p Pools) Parse() ([]Pool, error) {
 	if len(p) > maxPoolsBytes {
-		return nil, fmt.Errorf("the pools have more than %d KiB; put long commands into scripts", maxPoolsBytes>>10)
+		return nil, fmt.Errorf("the fleets have more than %d KiB; put long commands into scripts", maxPoolsBytes>>10)
 	}
 	list, err := yamlfile.Parse([]byte(p))
 	if err != nil || list == nil {
@@ -62,7 +62,7 @@ func (p Pools) public() any {
 	return []string{}
 }
 
-// poolsInFile returns the value of the key pools as text, or an error and its line.
+// poolsInFile returns the value of the key fleets as text, or an error and its line.
 func poolsInFile(list *yaml.Node) (values []string, line int, err error) {
 	if _, line, err = parsePools(list); err != nil {
 		return nil, line, err
@@ -78,7 +78,7 @@ func parsePools(list *yaml.Node) (pools []Pool, line int, err error) {
 	}
 	isOther := func(n *yaml.Node) bool { return n.Kind != yaml.MappingNode }
 	if list.Kind != yaml.SequenceNode || len(list.Content) > maxPools || slices.ContainsFunc(list.Content, isOther) {
-		return nil, list.Line, fmt.Errorf("write a list of at most %d pools, each beginning with `- name: NAME`", maxPools)
+		return nil, list.Line, fmt.Errorf("write a list of at most %d fleets, each beginning with `- name: NAME`", maxPools)
 	}
 	for _, item := range list.Content {
 		p := Pool{IdleExit: 5 * time.Minute, StartTimeout: 15 * time.Minute}
@@ -93,10 +93,10 @@ func parsePools(list *yaml.Node) (pools []Pool, line int, err error) {
 			}
 		}
 		if slices.ContainsFunc(pools, func(other Pool) bool { return other.Name == p.Name }) {
-			return nil, item.Line, fmt.Errorf("two pools have the name %s; rename one", p.Name)
+			return nil, item.Line, fmt.Errorf("two fleets have the name %s; rename one", p.Name)
 		}
 		if err := p.check(); err != nil {
-			return nil, item.Line, fmt.Errorf("pool %q: %w", p.Name, err)
+			return nil, item.Line, fmt.Errorf("fleet %q: %w", p.Name, err)
 		}
 		pools = append(pools, p)
 	}
@@ -111,7 +111,7 @@ func (p *Pool) set(key string, value *yaml.Node) error {
 	}
 	field := &setting{ptr: fields[key]}
 	if field.ptr == nil {
-		return fmt.Errorf("a pool has no key %q%s", key, typo.Hint(key, slices.Sorted(maps.Keys(fields))))
+		return fmt.Errorf("a fleet has no key %q%s", key, typo.Hint(key, slices.Sorted(maps.Keys(fields))))
 	}
 	texts, err := yamlValues(value)
 	list, isList := field.ptr.(*[]string)

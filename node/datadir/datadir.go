@@ -280,12 +280,12 @@ func Claim(cfg *config.Config, fault fsm.Fault) (*Dir, error) {
 			continue
 		}
 		if err != nil {
-			return nil, fmt.Errorf("--data-pool: %w", err)
+			return nil, fmt.Errorf("--data-dirs: %w", err)
 		}
 		cfg.DataDir, cfg.Name = dir.Path, name
 		return dir, nil
 	}
-	return nil, fmt.Errorf("--data-pool %s: all %d data directories are in use; use another --name or pool",
+	return nil, fmt.Errorf("--data-dirs %s: all %d data directories are in use; use another --name or folder",
 		cfg.DataPool, maxPool)
 }
 
@@ -316,7 +316,7 @@ func openTemporary(invitation *config.Invitation, fault fsm.Fault) (d *Dir, err 
 		path, err = os.MkdirTemp(root, "")
 	}
 	if err != nil {
-		return nil, fmt.Errorf("create a temporary data directory: %w; set TMPDIR or --data-dir", err)
+		return nil, fmt.Errorf("create a scratch data directory: %w; set TMPDIR or --data-dir", err)
 	}
 	if invitation != nil {
 		d, err = openInvited(root, invitation.ID, fault)
@@ -357,7 +357,7 @@ func (d *Dir) remove() error {
 		}
 	}
 	if err != nil {
-		return fmt.Errorf("remove the temporary data directory: %w", err)
+		return fmt.Errorf("remove the scratch data directory: %w", err)
 	}
 	if isKept(d.Path) {
 		return nil

@@ -115,7 +115,7 @@ func TestDataPool(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := Claim(&config.Config{Name: "a", DataPool: file}, nil); err == nil || !strings.Contains(err.Error(), "--data-pool") || errors.Is(err, ErrInUse) {
-		t.Errorf("a pool that is a file: %v, want an error that names --data-pool", err)
+	if _, err := Claim(&config.Config{Name: "a", DataPool: file}, nil); err == nil || !strings.Contains(err.Error(), "--data-dirs") || errors.Is(err, ErrInUse) {
+		t.Errorf("a pool that is a file: %v, want an error that names --data-dirs", err)
 	}
 }

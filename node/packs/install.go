@@ -594,5 +594,5 @@ func dotenvWarnings(files fs.FS) []string {
 	}
 	return []string{fmt.Sprintf("the pack was uploaded with %s, which all nodes and snapshots store unencrypted. "+
 		"To leave out such a file, add its name to a file %s in the pack's folder, or remove it from the archive. "+
-		"For passwords and keys, use `pytasks env`", names, archive.IgnoreFile)}
+		"For passwords and keys, use `pytasks var`", names, archive.IgnoreFile)}
 }

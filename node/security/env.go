@@ -74,11 +74,11 @@ func (e *Env) Secrets(ctx context.Context, index uint64, taskType string, names 
 		if err != nil && e.Fallback != nil {
 			var ok bool
 			if value, ok = e.Fallback(name); !ok {
-				return nil, taskpacks.Permanent(fmt.Errorf("%w; set it in the environment, and start the program again", err))
+				return nil, taskpacks.Permanent(fmt.Errorf("%w; set it as an environment variable, and start the program again", err))
 			}
 		} else if err != nil {
 			return nil, taskpacks.Permanent(
-				fmt.Errorf("%w; run `pytasks env set %s --pack %s`, then retry the task", err, name, pack))
+				fmt.Errorf("%w; run `pytasks var set %s --pack %s`, then retry the task", err, name, pack))
 		}
 		env = append(env, name+"="+value)
 	}

@@ -23,7 +23,7 @@ func TestEnv(t *testing.T) {
 		t.Helper()
 		got, err := e.Secrets(ctx, state.Applied(), pack+".main.f", []string{"KEY"})
 		if want == nil {
-			run := "run `pytasks env set KEY --pack " + pack + "`"
+			run := "run `pytasks var set KEY --pack " + pack + "`"
 			if !taskpacks.IsPermanent(err) || !strings.Contains(err.Error(), run) {
 				t.Errorf("pack %s got %q, %v, want a permanent error with %q", pack, got, err, run)
 			}

@@ -396,7 +396,7 @@ func (m *mux) afterCall(failed bool) string {
 	}
 	h.tmpChecked = time.Now()
 	if isFull(w.tmp.path) {
-		return "its calls have left too many temporary files"
+		return "its calls have left too many files in TMPDIR"
 	}
 	return ""
 }

@@ -348,7 +348,7 @@ func newOutsideFolder() (f outsideFolder, err error) {
 	}
 	if err != nil {
 		f.remove()
-		return f, fmt.Errorf("make a temporary folder, because the path of the Python environments has a colon: %w", err)
+		return f, fmt.Errorf("make a scratch folder, because the path of the Python environments has a colon: %w", err)
 	}
 	return f, nil
 }

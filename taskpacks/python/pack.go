@@ -547,7 +547,7 @@ func (a *application) startEnv() ([]string, error) {
 	}
 	if size > maxStartEnv {
 		return nil, taskpacks.Permanent(fmt.Errorf("the variables of the pack have %d bytes, but the limit is %d; "+
-			"remove some with `pytasks env rm`", size, maxStartEnv))
+			"remove some with `pytasks var rm`", size, maxStartEnv))
 	}
 	return env, nil
 }
@@ -562,8 +562,8 @@ func applicationHint(e *ImportError) string {
 	case strings.HasPrefix(e.Message, "Unable to configure handler"):
 		return "; if it writes to a file, note that tasks cannot write to the project's folders: use " +
 			"logging.StreamHandler, whose output goes to the log of each task"
-	case missingVariable.MatchString(e.Type+": "+e.Message) && !strings.Contains(e.Message, "pytasks env set"):
-		return "; to set variables, use `pytasks env set NAME --pack PACK` or `pytasks env import .env --pack PACK`"
+	case missingVariable.MatchString(e.Type+": "+e.Message) && !strings.Contains(e.Message, "pytasks var set"):
+		return "; to set variables, use `pytasks var set NAME --pack PACK` or `pytasks var import .env --pack PACK`"
 	}
 	return ""
 }

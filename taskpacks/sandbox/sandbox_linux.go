@@ -246,7 +246,7 @@ func shareFile(path string, d fs.DirEntry) error {
 // As a side effect, the process leaves no core dump, and only root can attach a debugger.
 func Hide() error {
 	if err := eraseEnvironment(); err != nil {
-		return fmt.Errorf("hide the environment of the node: %w", err)
+		return fmt.Errorf("hide the environment variables of the node: %w", err)
 	}
 	if err := unix.Prctl(unix.PR_SET_DUMPABLE, 0, 0, 0, 0); err != nil {
 		return fmt.Errorf("hide the memory of the node: %w", err)

@@ -86,6 +86,8 @@ var functions = template.FuncMap{
 	"python":  strings.NewReplacer("true", "True", "false", "False").Replace,
 	"goName":  goName,
 	"rules":   rules,
+	// Only clients set these, so the reference of the REST API is enough.
+	"isProtocol": func(o *wire.Option) bool { return o.Name == "calls" || o.Name == "resume_keys" },
 	// These are fields of taskpacks.Resources, which Spec and TaskManifest embed.
 	"isResource": func(o *wire.Option) bool { return slices.Contains([]string{"cpu", "memory", "gpu", "where"}, o.Name) },
 	"goType":     byKind(func(t types) string { return t.manifest }),

@@ -28,13 +28,13 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "POST", Pattern: "/schedules", Needs: rest.TokenOrSubmit, Handle: a.putSchedule,
 			ID: "putSchedule", Summary: "Run a task at certain times: create a schedule, or replace the one with this name",
-			Doc: "The tasks belong to you, and each run checks your permissions. If you replace a schedule, it stays paused " +
-				"if it was. Its next run stays at the same time, unless you change the times.",
+			Doc: "The tasks belong to you, and each firing checks your permissions. If you replace a schedule, it stays paused " +
+				"if it was. Its next firing stays at the same time, unless you change the times.",
 			Body: wire.ScheduleChange{}, Answer: wire.Schedule{}, Errors: rest.Codes(tasks.SubmitErrors, "conflict"),
 		},
 		{
 			Method: "GET", Pattern: "/schedules/:name", Needs: rest.TokenOrSubmit, Handle: a.schedule, CatchUp: true,
-			ID: "getSchedule", Summary: "Get a schedule with its next and its last runs", Answer: wire.Schedule{},
+			ID: "getSchedule", Summary: "Get a schedule with its next and its last firings", Answer: wire.Schedule{},
 			Errors: rest.Codes(wire.CodeNotFound),
 		},
 		{
@@ -48,7 +48,7 @@ func (a *API) Routes() []rest.Route {
 		},
 		{
 			Method: "POST", Pattern: "/schedules/:name/resume", Needs: rest.TokenOrSubmit, Handle: a.resumeSchedule,
-			ID: "resumeSchedule", Summary: "Resume a paused schedule; runs during the pause do not count as missed",
+			ID: "resumeSchedule", Summary: "Resume a paused schedule; firings during the pause do not count as missed",
 			Answer: wire.Schedule{}, Errors: scheduleErrors,
 		},
 		{

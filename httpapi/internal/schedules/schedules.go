@@ -216,7 +216,7 @@ func hasAccount(c *rest.Call) error {
 	u, err := c.Server.Users.Find(ctx, c.Caller.Sub)
 	if err == nil && u == nil {
 		return problem.Forbidden("There is no user " + c.Caller.Sub + " in this cluster. A schedule must belong to a user, " +
-			"because each run checks the permissions of its owner.")
+			"because each firing checks the permissions of its owner.")
 	}
 	return err
 }

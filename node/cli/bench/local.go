@@ -49,7 +49,7 @@ func StartLocal(ctx context.Context, o LocalOptions) (*Local, error) {
 	}
 	l := &Local{}
 	if l.dir, err = os.MkdirTemp("", "pytasks-bench-"); err != nil {
-		return nil, fmt.Errorf("create a temporary folder: %w", err)
+		return nil, fmt.Errorf("create a scratch folder: %w", err)
 	}
 	addrs, err := freePorts(3 * size)
 	if err != nil {

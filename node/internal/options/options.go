@@ -22,12 +22,37 @@ import (
 
 //go:generate go test ../../config -run TestOptionTypes -update
 
+// formerNames has the names that options had in earlier releases. They work wherever the current names do.
+var formerNames = map[string]string{"cpus": "slots", "data-dirs": "data-pool", "fleets": "pools"}
+
+// FormerName returns the name that an option had in an earlier release, or "".
+func FormerName(name string) string { return formerNames[name] }
+
 // CurrentName returns the name of an option that may have had another name in an earlier release.
 func CurrentName(_ *pflag.FlagSet, name string) pflag.NormalizedName {
-	if name == "slots" {
-		name = "cpus"
+	for current, former := range formerNames {
+		if name == former {
+			name = current
+		}
 	}
 	return pflag.NormalizedName(name)
+}
+
+// StoredName returns the name that we write into files and send to other machines. It is that of 0.4.0, whose
+// programs may read it during an upgrade or after a rollback.
+func StoredName(name string) string {
+	if name == "cpus" || formerNames[name] == "" {
+		return name
+	}
+	return formerNames[name]
+}
+
+// SetTwice returns the error for an option that one place sets twice.
+func SetTwice(name string) error {
+	if former := formerNames[name]; former != "" {
+		return fmt.Errorf("%q is set twice (%q is its older name); keep one of the two", name, former)
+	}
+	return fmt.Errorf("%q is set twice; keep one of the two", name)
 }
 
 // DefaultDataDir returns /var/lib/pytasks for root, and $XDG_DATA_HOME/pytasks or
@@ -87,12 +112,12 @@ const (
 // IsReserved reports whether `up` sets an option itself, or whether the option contradicts those.
 func IsReserved(name string) bool {
 	return slices.Contains([]string{
-		"name", "data-dir", "data-pool", "secret-file", "require-tls", "http", "gossip", "cluster", "join", "bootstrap-expect",
+		"name", "data-dir", "data-dirs", "secret-file", "require-tls", "http", "gossip", "cluster", "join", "bootstrap-expect",
 	}, name)
 }
 
-// ParseSet reads the values of `up --set`. A list has the values of all pairs with its name. It checks the form of
-// each value, and leaves the rest to the machines.
+// ParseSet reads the values of `up --set`, by StoredName. A list has the values of all pairs with its name. It checks
+// the form of each value, and leaves the rest to the machines.
 func ParseSet(pairs []string) (map[string][]string, error) {
 	if len(strings.Join(pairs, "")) > maxOptions {
 		return nil, fmt.Errorf("the options may have at most %s", forms.RoundSize(maxOptions))
@@ -101,7 +126,7 @@ func ParseSet(pairs []string) (map[string][]string, error) {
 	for _, pair := range pairs {
 		typed, value, ok := strings.Cut(pair, "=")
 		name := string(CurrentName(nil, strings.ReplaceAll(strings.TrimLeft(typed, "-"), "_", "-")))
-		switch {
+		switch stored := StoredName(name); {
 		case types[name] == "":
 			return nil, fmt.Errorf("--set: a node has no option %q%s", typed, typo.Hint(typed, slices.Sorted(maps.Keys(types))))
 		case IsReserved(name) || name == "temporary":
@@ -109,10 +134,10 @@ func ParseSet(pairs []string) (map[string][]string, error) {
 		case !ok:
 			return nil, fmt.Errorf("--set %s needs a value: write %[1]s=VALUE, or %[1]s= to remove it", name)
 		case value == "":
-			set[name] = nil
+			set[stored] = nil
 			continue
-		case set[name] != nil && types[name] != "strings":
-			return nil, fmt.Errorf("%s is set twice; keep one of the two", name)
+		case set[stored] != nil && types[name] != "strings":
+			return nil, SetTwice(name)
 		}
 		var size int64
 		parsed := map[string]any{"bool": new(bool), "int": new(int), "size": &size, "duration": new(time.Duration)}
@@ -122,7 +147,7 @@ func ParseSet(pairs []string) (map[string][]string, error) {
 		if name == "memory" && size < minMemory {
 			return nil, fmt.Errorf("memory: %q is less than %s; add a unit, as in 16GiB", value, forms.RoundSize(minMemory))
 		}
-		set[name] = append(set[name], value)
+		set[StoredName(name)] = append(set[StoredName(name)], value)
 	}
 	return set, nil
 }

@@ -7,7 +7,7 @@ func types() map[string]string {
 	return map[string]string{
 		"name":                    "string",
 		"data-dir":                "string",
-		"data-pool":               "string",
+		"data-dirs":               "string",
 		"http":                    "string",
 		"gossip":                  "string",
 		"cluster":                 "string",
@@ -22,7 +22,7 @@ func types() map[string]string {
 		"gpus":                    "int",
 		"guest":                   "bool",
 		"label":                   "strings",
-		"pools":                   "string",
+		"fleets":                  "string",
 		"max-voters":              "int",
 		"log-level":               "string",
 		"log-format":              "string",

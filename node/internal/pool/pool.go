@@ -76,7 +76,7 @@ type Manager struct {
 func New(cfg Config) (*Manager, error) {
 	pools, err := cfg.Pools.Parse()
 	if err != nil {
-		return nil, fmt.Errorf("pools: %w", err)
+		return nil, fmt.Errorf("fleets: %w", err)
 	}
 	return &Manager{
 		cfg: cfg, pools: pools, log: cfg.Logger.With("component", "pool"),

@@ -45,8 +45,8 @@ func (m *Manager) Problems(ctx context.Context) []wire.HealthProblem {
 		return own.Problems
 	}
 	if leaders.Digest != own.Digest {
-		leaders.warn("Any node with the log can come to lead, so give all of them the same pools, and restart them.",
-			"The leader has other pools in its configuration than the node that answers.")
+		leaders.warn("Any node with the log can come to lead, so give all of them the same fleets, and restart them.",
+			"The leader has other fleets in its configuration than the node that answers.")
 	}
 	return leaders.Problems
 }
@@ -54,11 +54,11 @@ func (m *Manager) Problems(ctx context.Context) []wire.HealthProblem {
 func (m *Manager) report() report {
 	r, now := report{Digest: sha256.Sum256(fmt.Appendf(nil, "%#v", m.pools))}, m.now()
 	if err := m.refused.Load(); err != nil {
-		r.warn("", "The pools cannot invite machines: %v.", *err)
+		r.warn("", "The fleets cannot invite machines: %v.", *err)
 	}
 	for _, p := range m.read() {
 		if failed, retryAt := p.failures(now); len(failed) > 0 {
-			r.warn("", "The pool %s has failed, and pauses until %s: %s", p.Name, retryAt.UTC().Format("15:04:05 UTC"),
+			r.warn("", "The fleet %s has failed, and pauses until %s: %s", p.Name, retryAt.UTC().Format("15:04:05 UTC"),
 				failed[len(failed)-1].Failure)
 		}
 		var ids []string
@@ -68,8 +68,8 @@ func (m *Manager) report() report {
 			}
 		}
 		if ids != nil {
-			r.warn("Give the pool a cancel command. For a machine that will never start, run: pytasks invite rm ID",
-				"The pool %s keeps %d of its %d places for late machines, with the invitations %s.",
+			r.warn("Give the fleet a cancel command. For a machine that will never start, run: pytasks invite rm ID",
+				"The fleet %s keeps %d of its %d places for late machines, with the invitations %s.",
 				p.Name, len(ids), p.Max, strings.Join(ids[:min(len(ids), maxFailures)], ", "))
 		}
 	}
@@ -86,7 +86,7 @@ func (m *Manager) noteFailures(pools []*pool) {
 	var all []failing
 	for _, p := range pools {
 		if failed, _ := p.failures(m.now()); len(failed) > 0 {
-			all = append(all, failing{machineOf(&p.Pool), "the pool " + p.Name + " has failed: " + failed[len(failed)-1].Failure})
+			all = append(all, failing{machineOf(&p.Pool), "the fleet " + p.Name + " has failed: " + failed[len(failed)-1].Failure})
 		}
 	}
 	m.failing.Store(&all)

@@ -78,7 +78,7 @@ func fill(ps harness.Cluster) []page {
 		{"workflows", "workflows", "5 steps"},
 		{"workflow", "workflow/" + workflow, "Run failed steps again"},
 		{"schedules", "schedules", "Add a schedule"},
-		{"schedule", "schedules/nightly", "Last runs"},
+		{"schedule", "schedules/nightly", "Last firings"},
 		{"packs", "packs", "Pictures for the web shop"},
 		{"pack", "packs/etl", "Releases"},
 		{"nodes", "nodes", "gpu=a100"},

@@ -31,8 +31,8 @@ func TestRights(t *testing.T) {
 		{"tasks?status=FAILURE", "out of paper", "Retry all"},
 		{"task/" + failed, "Timeline", "Retry,Edit and run"},
 		{"workflow/" + workflow, "1 of 1 finished", "Run failed steps again,Run again from here"},
-		{"schedules", "Next run", "Add a schedule"},
-		{"schedules/hourly", "Last runs", "Run now,Pause,Edit,Remove"},
+		{"schedules", "Next firing", "Add a schedule"},
+		{"schedules/hourly", "Last firings", "Run now,Pause,Edit,Remove"},
 		{"packs", "Built in", "Install a pack"},
 		{"nodes", "Free disk", "Drain,Edit labels,Add a node,Transfer leadership,Limit a task type"},
 	}

@@ -28,7 +28,7 @@ var referenceVariables = []string{"FRONTEND_URL", "JWT_PRIVATE_PEM", "JWT_PUBLIC
 // TestDeployOptions checks that nodes know all variables in the files of deploy/, and that no file
 // kills a node while it drains.
 func TestDeployOptions(t *testing.T) {
-	known := []string{"PYTASKS_SECRET", "PYTASKS_ADDR", "PYTASKS_TOKEN", "PYTASKS_CONFIG"}
+	known := []string{"PYTASKS_SECRET", "PYTASKS_ADDR", "PYTASKS_TOKEN", "PYTASKS_CONFIG", "PYTASKS_DATA_POOL"}
 	for _, o := range config.Options(&config.Config{}) {
 		known = append(known, o.Env())
 	}

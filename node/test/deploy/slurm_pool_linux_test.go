@@ -20,7 +20,7 @@ import (
 // poolOfManual returns a file of the manual's page about pools.
 func poolOfManual(t *testing.T, name string) string {
 	t.Helper()
-	_, text, ok := strings.Cut(readPage(t, "docs/operate/pools.md"), "`"+name+"`:\n\n```yaml\n")
+	_, text, ok := strings.Cut(readPage(t, "docs/operate/fleets.md"), "`"+name+"`:\n\n```yaml\n")
 	if text, _, _ = strings.Cut(text, "```"); !ok {
 		t.Fatalf("the page has no file %s", name)
 	}
@@ -119,15 +119,15 @@ func TestSlurmJobsDie(t *testing.T) {
 	}
 	early, queued := submit("early"), submit("queued")
 	ps[0].WaitSucceeded(submit("joined"), time.Minute)
-	await("/task/"+early, `pool early has failed.*FAILED; its output ended with "no luck with \*\*\*"`)
+	await("/task/"+early, `fleet early has failed.*FAILED; its output ended with "no luck with \*\*\*"`)
 	if got := read("/task/" + queued); strings.Contains(got, "has failed") {
 		t.Errorf("got %s, want no failure for a job that waits", got)
 	}
 	ps.Leader().Kill()
 	shell("scancel --state PENDING --user nobody; kill -9 $(cat home/pid)")
 	died := time.Now()
-	await("/cluster", `pool queued has failed[^]]*CANCELLED`)
-	await("/cluster", `pool joined has failed[^]]*FAILED; its output ended with`)
+	await("/cluster", `fleet queued has failed[^]]*CANCELLED`)
+	await("/cluster", `fleet joined has failed[^]]*FAILED; its output ended with`)
 	t.Log("noticed after", time.Since(died))
 }
 

@@ -204,9 +204,9 @@ func TestModelAdvice(t *testing.T) {
 	l.prints(l.program(other, inPool), "{}")
 
 	const secret = `return read("closed/c"), os.environ["HF_TOKEN"] == AT_TOP` + "\nAT_TOP = os.environ.get('HF_TOKEN')"
-	l.fails("HF_TOKEN="+hubToken+" "+l.program(secret, inPool), `add secrets=["HF_TOKEN"]`, "pytasks env set HF_TOKEN --pack job")
+	l.fails("HF_TOKEN="+hubToken+" "+l.program(secret, inPool), `add secrets=["HF_TOKEN"]`, "pytasks var set HF_TOKEN --pack job")
 	checkNotStored(t, l.node, hubToken)
-	l.fails(l.program(secret, "pytasks.Executor(secrets=['HF_TOKEN']).submit(work).result()"), "pytasks env set HF_TOKEN --pack job")
+	l.fails(l.program(secret, "pytasks.Executor(secrets=['HF_TOKEN']).submit(work).result()"), "pytasks var set HF_TOKEN --pack job")
 	l.fails(l.program(secret, "pytasks.Executor(secrets=['PYTASKS_X']).submit(work).result()"), "PYTASKS_")
 	l.sh(true, "echo "+hubToken+" | pytasks env set HF_TOKEN --pack job")
 	for _, main := range []string{

@@ -47,7 +47,7 @@ sys.exit(7)
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = strings.NewReader("ab\n"), &stdout, &stderr
 	_ = cmd.Run()
 	want := "abab ['--cpus', '--', 'a b', '--help'] FROM THE SHELL\n"
-	wantErr := "to stderr\nwarning: the temporary node stops with 1 task unfinished; to let tasks finish, wait for their results\n"
+	wantErr := "to stderr\nwarning: the development node stops with 1 task unfinished; to let tasks finish, wait for their results\n"
 	if got := cmd.ProcessState.ExitCode(); got != 7 || stdout.String() != want || stderr.String() != wantErr {
 		t.Errorf("got status %d, %q and %q; want 7, %q and %q", got, &stdout, &stderr, want, wantErr)
 	}

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/pflag"
 
 	"pytasks/node/config"
+	"pytasks/node/internal/options"
 	"pytasks/node/test/harness"
 )
 
@@ -30,11 +31,14 @@ var machineDefaults = map[string]string{
 const optionsIntro = `# Node options
 
 These are the options of ~pytasks start~. Set each as a flag, as an environment variable, or in the YAML file of
-~--config~, where the key is the flag without its dashes: ~cpus: 4~. Flags override the environment, and the environment
-overrides the file. ~pytasks start --print-config~ prints the result.
+~--config~, where the key is the flag without its dashes: ~cpus: 4~. Flags override variables, and variables
+override the file. ~pytasks start --print-config~ prints the result.
 
 On SIGHUP, a node reloads its certificates, and the log level from the file. Other changes need a restart.
-[Typed values](inputs.md) lists the spellings of durations and sizes. ~--slots~ is an older name of ~--cpus~.
+[Inputs](inputs.md) lists the spellings of durations and sizes.
+
+An older name works wherever the current name does: as a flag, as a variable, in the file and in ~pytasks up --set~.
+~--print-config~ writes ~data-pool~ and ~pools~, which earlier releases know too.
 `
 
 // TestGeneratedNodeOptions writes docs/reference/node-options.md.
@@ -48,6 +52,10 @@ func TestGeneratedNodeOptions(t *testing.T) {
 			variables += ", or " + code(alias)
 		}
 		meaning, value := splitDefault(strings.Replace(f.Usage, " [$"+o.Env()+"]", "", 1))
+		if former := options.FormerName(o.Name); former != "" {
+			variables += ", or " + code(config.Option{Name: former}.Env())
+			meaning += ". Older name: --" + former
+		}
 		if value == "" && !reflect.ValueOf(o.Field).Elem().IsZero() {
 			value = code(f.DefValue)
 		}
@@ -80,6 +88,7 @@ func splitDefault(usage string) (meaning, value string) {
 // command is what the program's help says about a command.
 type command struct {
 	path, summary         string
+	alias                 string // its older name, if it has one
 	about, usage, example string
 	flags                 []option
 	subcommands           []*command
@@ -110,13 +119,15 @@ func commands(t *testing.T) *command {
 	defer tree.Unlock()
 	if tree.root == nil {
 		tree.root = readHelp(t, "pytasks", "")
+		tree.root.subcommands = append(tree.root.subcommands, // no help lists it
+			readHelp(t, "pytasks manager", "Install packs like the old Python manager.py (deprecated)"))
 	}
 	return tree.root
 }
 
 // readHelp reads the help of a command and of its subcommands.
 func readHelp(t *testing.T, path, summary string) *command {
-	cmd := exec.Command(harness.Program(t), append(strings.Fields(path)[1:], "--help")...)
+	cmd := exec.Command(harness.Program(t), append(strings.Fields(path)[1:], "--help-all")...)
 	cmd.Env = []string{}
 	out, err := cmd.Output()
 	must(t, err)
@@ -126,6 +137,8 @@ func readHelp(t *testing.T, path, summary string) *command {
 		switch title, text := section[1], section[2]; title {
 		case "Usage":
 			c.usage = text
+		case "Aliases":
+			_, c.alias, _ = strings.Cut(strings.TrimSpace(text), ", ")
 		case "Examples":
 			_, c.example, _ = strings.Cut(rest, "\nExamples:\n") // they may contain empty lines
 			c.example = regexp.MustCompile(`(?s)\n\n\S.*`).ReplaceAllString(c.example, "\n")
@@ -147,7 +160,8 @@ func readHelp(t *testing.T, path, summary string) *command {
 }
 
 func (c *command) hasFlag(name string) bool {
-	return slices.ContainsFunc(c.flags, func(o option) bool { return o.name == name })
+	name = string(options.CurrentName(nil, name))
+	return name == "help" || name == "help-all" || slices.ContainsFunc(c.flags, func(o option) bool { return o.name == name })
 }
 
 func isNodeOption(name string) bool {
@@ -158,14 +172,15 @@ func isNodeOption(name string) bool {
 func TestGeneratedCommands(t *testing.T) {
 	root := commands(t)
 	var shared []option // the flags of all commands that call a cluster
-	run, _ := root.find([]string{"run"})
-	for _, o := range run.flags {
+	call, _ := root.find([]string{"call"})
+	for _, o := range call.flags {
 		if slices.Contains([]string{"addr", "token", "ca", "json"}, o.name) {
 			shared = append(shared, o)
 		}
 	}
 	page := "# Commands\n\n" + paragraphs(root.about) + root.contents() +
-		"\n## Client flags\n\nCommands that call a cluster have these flags. Every command has `--help`.\n" +
+		"\nFor every command, `--help` shows what most people need, and `--help-all` also shows the rest.\n" +
+		"\n## Client flags\n\nCommands that call a cluster have these flags.\n" +
 		flagTable(shared)
 	for _, c := range root.subcommands {
 		page += c.markdown(shared)
@@ -192,12 +207,15 @@ func (c *command) markdown(shared []option) string {
 		text += verbatim(c.usage) + "\n"
 	}
 	text += paragraphs(c.about)
+	if c.alias != "" {
+		text += "\nIts older name, " + code(c.olderPath()) + ", also works.\n"
+	}
 	if c.example != "" {
 		text += "\nExamples:\n\n" + verbatim(c.example)
 	}
 	isClient := !slices.ContainsFunc(shared, func(o option) bool { return !slices.Contains(c.flags, o) })
 	text += flagTable(slices.DeleteFunc(slices.Clone(c.flags), func(o option) bool {
-		return o.name == "help" || isClient && slices.Contains(shared, o) ||
+		return isClient && slices.Contains(shared, o) ||
 			c.path == "pytasks start" && isNodeOption(o.name)
 	}))
 	if isClient {
@@ -214,6 +232,9 @@ func (c *command) markdown(shared []option) string {
 	return text
 }
 
+// olderPath returns the path with the alias as its last word.
+func (c *command) olderPath() string { return c.path[:strings.LastIndex(c.path, " ")+1] + c.alias }
+
 func flagTable(flags []option) string {
 	if len(flags) == 0 {
 		return ""
@@ -222,7 +243,7 @@ func flagTable(flags []option) string {
 	variable := regexp.MustCompile(`\[\\\$(\w+)\]`)
 	for _, o := range flags {
 		meaning, value := splitDefault(o.usage)
-		if machineDefaults[o.name] != "" && strings.Contains(o.usage, "[$PYTASKS_") {
+		if machineDefaults[o.name] != "" && strings.Contains(o.usage, "[$"+config.Option{Name: o.name}.Env()+"]") {
 			value = "[as for a node](node-options.md)"
 		}
 		table += Row(code(o.form), value, variable.ReplaceAllString(Prose(meaning), "(`$1`)"))
@@ -254,7 +275,7 @@ func verbatim(lines string) string {
 // find returns the command that the words select, and the words after its name.
 func (c *command) find(words []string) (*command, []string) {
 	for _, sub := range c.subcommands {
-		if len(words) > 0 && sub.path == c.path+" "+words[0] {
+		if len(words) > 0 && slices.Contains([]string{sub.path, sub.olderPath()}, c.path+" "+words[0]) {
 			return sub.find(words[1:])
 		}
 	}

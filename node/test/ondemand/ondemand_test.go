@@ -17,7 +17,7 @@ func TestMain(m *testing.M) { harness.Main(m) }
 
 // A machine of "local" stays in the foreground, and holds one of two locks while it runs. Like ssh, it gets its options
 // from the standard input. The other pools never deliver.
-const pools = `pools:
+const pools = `fleets:
   - name: local
     command: |
       echo $$ >> DIR/pids
@@ -95,7 +95,7 @@ func TestPools(t *testing.T) {
 	submit("stuck", 2)
 
 	ps[0].WaitStarted(ids[1]) // it starts with the first one, or after it
-	await("cluster status", "The pool broken has failed", `exit status 7; its output ended with "no account for ***"`)
+	await("cluster status", "The fleet broken has failed", `exit status 7; its output ended with "no account for ***"`)
 	killed := ps.Leader()
 	killed.Kill()
 	alive := ps.Running()
@@ -120,7 +120,7 @@ func TestPools(t *testing.T) {
 	await("invite ls", "!local")
 	ps = harness.Cluster{killed}
 	stuck := strings.Fields(read("stuck"))
-	await("cluster status", "other pools", "no node joined within 2s", "job 12",
+	await("cluster status", "other fleets", "no node joined within 2s", "job 12",
 		"late machines, with the invitations "+strings.TrimPrefix(stuck[0], "stuck-"))
 	if len(stuck) != 1 || len(strings.Fields(read("pids"))) < 2 {
 		t.Errorf("got the late machines %q and the processes %q, want one and at least two", stuck, read("pids"))

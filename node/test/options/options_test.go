@@ -402,8 +402,8 @@ func (n *node) readReference(t *testing.T) check {
 		row := fmt.Sprintf("| `%s` | %s | %s | `%s` |", e.Name, e.Description(), e.Without, e.Example)
 		if e.Doc == "" || e.Without == "" || e.In&wire.InFlag != 0 && e.Usage == "" {
 			t.Errorf("%s: its row needs Doc, Without, and Usage if it has a flag", e.Name)
-		} else if !strings.Contains(string(page), row) {
-			t.Errorf("%s: the page lacks the row %s", e.Name, row)
+		} else if want := e.Name != "calls" && e.Name != "resume_keys"; strings.Contains(string(page), row) != want {
+			t.Errorf("%s: the page has the row %s: got %t, want %t", e.Name, row, !want, want)
 		}
 	}
 }

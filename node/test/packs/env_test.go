@@ -43,7 +43,7 @@ func TestEnv(t *testing.T) {
 	}
 	for _, name := range []string{"mine", "other"} {
 		out := ps[0].CLI("pack", "install", dir, "--name", name)
-		harness.CheckContains(t, out, "run `pytasks env set TEST_KEY --pack "+name+"`")
+		harness.CheckContains(t, out, "run `pytasks var set TEST_KEY --pack "+name+"`")
 		ps.WaitPackReady(name, 3)
 	}
 	everywhere := func(ps harness.Cluster, want string) {
@@ -56,7 +56,7 @@ func TestEnv(t *testing.T) {
 	everywhere(ps, "9")
 	task := ps[1].RunTask("other.main.count", "{}")
 	harness.CheckContains(t, string(task.Raw), `"status":"FAILURE"`, "TEST_KEY is not set for the pack other",
-		"run `pytasks env set TEST_KEY --pack other`")
+		"run `pytasks var set TEST_KEY --pack other`")
 
 	setKey(ps[1], "second-key", "mine")
 	for _, task := range ps.RunAll(harness.Repeat(`{"type":"mine.main.count","args":{}}`, 30), 6) {

@@ -28,10 +28,9 @@ func TestFlags(t *testing.T) {
 func compareCommand(t *testing.T, before, after string, command ...string) (count int) {
 	name := strings.Join(append([]string{"pytasks"}, command...), " ")
 	help := append(slices.Clone(command), "--help")
-	oldHelp, _ := try(t, before, nil, help...)
-	newHelp, _ := try(t, after, nil, help...)
+	oldHelp, newHelp := fullHelp(t, before, command...), fullHelp(t, after, command...)
 	// For an unknown command, the program prints the help of its parent.
-	if !regexp.MustCompile(`Usage:\n  ` + name + `\s`).MatchString(newHelp) {
+	if !strings.Contains(newHelp, "Usage:") || len(command) > 0 && newHelp == fullHelp(t, after, command[:len(command)-1]...) {
 		t.Errorf("%s: the command was removed", name)
 		return 0
 	}
@@ -59,6 +58,15 @@ func compareCommand(t *testing.T, before, after string, command ...string) (coun
 		}
 	}
 	return count + len(old)
+}
+
+// fullHelp returns the help of a command with all its flags. Before 0.5.0, that was --help.
+func fullHelp(t *testing.T, program string, command ...string) string {
+	help, ok := try(t, program, nil, append(slices.Clone(command), "--help-all")...)
+	if !ok {
+		help, _ = try(t, program, nil, append(slices.Clone(command), "--help")...)
+	}
+	return help
 }
 
 var (
@@ -128,7 +136,7 @@ func TestSettings(t *testing.T) {
 // variablesOf returns the environment variables that configure a node of a release: those in the
 // help, and other names in its source.
 func variablesOf(t *testing.T, r release) (names []string) {
-	text := output(t, "", r.program(t), "start", "--help")
+	text := fullHelp(t, r.program(t), "start")
 	for _, file := range []string{"load.go", "credentials.go"} {
 		source, err := os.ReadFile(filepath.Join(r.source(t), "node", "config", file))
 		must(t, err)

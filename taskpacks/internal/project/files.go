@@ -59,7 +59,7 @@ const (
 )
 
 var reasons = [...]string{
-	hasVariables: "left out %s; to give the pack these variables, use `pytasks env import FILE --pack PACK`",
+	hasVariables: "left out %s; to give the pack these variables, use `pytasks var import FILE --pack PACK`",
 	ignoredFile: "left out %s, which git ignores; if the tasks need such a file, add a line with ! and its path to " +
 		archive.IgnoreFile,
 	outsideLink: "left out links that do not lead to a file of the project: %s",

@@ -12,7 +12,6 @@ import (
 	"strings"
 	"sync"
 	"time"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -143,7 +142,7 @@ func (c *CLI) root() *cobra.Command {
 		commands []*cobra.Command
 	}{
 		{"Start nodes", []*cobra.Command{
-			c.ofNode("dev", "Start a temporary node, or run a Python program on one"),
+			c.ofNode("dev", "Start a development node, or run a Python program on one"),
 			c.upCommand(), c.downCommand(),
 			c.ofNode("start", "Start a node"),
 			c.ofNode("doctor", "Check whether a node can work on this machine"),
@@ -173,18 +172,22 @@ func (c *CLI) root() *cobra.Command {
 	}
 	root.SetHelpCommandGroupID("Other commands")
 	root.SetCompletionCommandGroupID("Other commands")
-	root.Long = `Run typed functions ("tasks") on a cluster of identical nodes. You submit tasks
-and read their results over REST, or with this program.
+	root.Long = `Run Python functions, programs and shell commands on a cluster of identical nodes.
+Make the cluster with "pytasks up", and replace the process pool in your program with pytasks.Executor.
+You can also call tasks over REST, or with this program.
+
+For coding agents, "pytasks help agents" prints all that they need on one page.
 
 Exit codes:
   0  success
   1  the task failed, the node did not start, or the cluster refused the request
   2  the command line is wrong
   3  no node could be reached`
-	root.Example = `  pytasks dev sim.py                            run a program on a new node
-  pytasks dev                                   start a node to try things out
-  pytasks run test.main.add x=1 y=2 --wait      run a task on it
-  pytasks pack init hello                       write your own tasks`
+	root.Example = `  pytasks dev sim.py              try your program on this machine
+  pytasks up ann@a ann@b ann@c    make a cluster of three machines
+  python sim.py                   run the program's calls on the cluster
+  pytasks submit python sim.py    run the whole program there, and walk away
+  pytasks runs                    see how far it is`
 	showVersion, help := root.Flags().Bool("version", false, "print the version"), root.RunE
 	root.RunE = func(cmd *cobra.Command, args []string) error {
 		if *showVersion && len(args) == 0 {
@@ -198,7 +201,7 @@ Exit codes:
 	root.SetOut(c.Out)
 	root.SetErr(c.Err)
 	useForms(root)
-	c.wrapHelp(root)
+	c.addHelp(root)
 	return root
 }
 
@@ -353,62 +356,6 @@ func (c *CLI) printVersion() error {
 		"pytasks %s %s %s\n", c.Version, runtime.Version(), platform)
 }
 
-// maxHelpWidth limits the width of help texts on wide terminals, because long lines are hard to
-// read.
-const maxHelpWidth = 100
-
-// wrapHelp wraps the help of a command and its subcommands to the width of the terminal.
-func (c *CLI) wrapHelp(cmd *cobra.Command) {
-	width := 80
-	if screen := term.Of(c.Out); screen != nil {
-		width, _ = term.Size(screen)
-	}
-	width = min(width, maxHelpWidth)
-	usage := strings.ReplaceAll(cmd.UsageTemplate(), ".FlagUsages", fmt.Sprintf(".FlagUsagesWrapped %d", width))
-	cmd.SetUsageTemplate(usage)
-	var wrapLong func(*cobra.Command)
-	wrapLong = func(cmd *cobra.Command) {
-		cmd.Long = wrap(cmd.Long, width)
-		for _, sub := range cmd.Commands() {
-			wrapLong(sub)
-		}
-	}
-	wrapLong(cmd)
-}
-
-// wrap wraps the paragraphs of a text at width columns. Indented lines stay as they are.
-func wrap(text string, width int) string {
-	var out strings.Builder
-	column := 0 // 0 means that the line is empty
-	newline := func() {
-		if column > 0 {
-			out.WriteByte('\n')
-		}
-		column = 0
-	}
-	for line := range strings.Lines(text) {
-		words := strings.Fields(line)
-		if len(words) == 0 || line[0] == ' ' {
-			newline()
-			out.WriteString(strings.TrimRight(line, "\n") + "\n")
-			continue
-		}
-		for _, word := range words {
-			size := utf8.RuneCountInString(word)
-			if column > 0 && column+1+size > width {
-				newline()
-			}
-			if column > 0 {
-				out.WriteByte(' ')
-				column++
-			}
-			out.WriteString(word)
-			column += size
-		}
-	}
-	return strings.TrimRight(out.String(), "\n")
-}
-
 // suggestCommand returns the end of the error message for an unknown command. It suggests the first
 // of these that exists:
 //
@@ -425,7 +372,7 @@ func suggestCommand(parent *cobra.Command, word string) string {
 	var search func(*cobra.Command)
 	search = func(cmd *cobra.Command) {
 		for _, sub := range cmd.Commands() {
-			if sub.Name() == word && !sub.Hidden {
+			if (sub.Name() == word || sub.HasAlias(word)) && !sub.Hidden {
 				same = append(same, "`"+sub.CommandPath()+"`")
 			}
 			search(sub)

@@ -60,7 +60,7 @@ func TestExitCodes(t *testing.T) {
 		{"run test.main.add x=1 --addr " + dead, 3, "", dead},
 		{"run test.main.add x=1 y=two --addr " + url, 2, "", "y of test.main.add must be an int"},
 		{"run test.main.sub x=1 --addr " + url, 2, "", `did you mean "test.main.add"`},
-		{"run add.delay x=1 --addr " + url, 2, "", "add.delay is how Celery calls a task; write `pytasks run test.main.add`, and --delay"},
+		{"run add.delay x=1 --addr " + url, 2, "", "add.delay is how Celery calls a task; write `pytasks call test.main.add`, and --delay"},
 		{"run add x=1 --addr " + url, 2, "", `did you mean "test.main.add"`},
 		{"run test.main.fail --addr " + url, 2, "", "test.main.fail needs message; add message=..."},
 		{"run test.main.add x=1 y=2 --addr " + url, 0, "0192f0c1-", ""},

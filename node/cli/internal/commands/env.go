@@ -20,8 +20,10 @@ import (
 )
 
 func (c *CLI) envCommand() *cobra.Command {
-	return Group("env", "Set API keys and other environment variables for tasks",
+	cmd := Group("var", "Set API keys and other environment variables for tasks",
 		c.envSetCommand(), c.envImportCommand(), c.envListCommand(), c.envRemoveCommand())
+	cmd.Aliases = []string{"env"}
+	return cmd
 }
 
 func (c *CLI) envSetCommand() *cobra.Command {
@@ -34,9 +36,9 @@ reads it from standard input. Nobody can read the value back, except the tasks t
 variable as a secret, and all tasks of an application.
 
 The next attempt of a task gets the new value. You need not install the pack again.`,
-		Example: `  pytasks env set OPENAI_API_KEY --pack stats
-  pytasks env set TLS_KEY --pack stats --pack mail < key.pem
-  pytasks env set HTTPS_PROXY --pack '*'`,
+		Example: `  pytasks var set OPENAI_API_KEY --pack stats
+  pytasks var set TLS_KEY --pack stats --pack mail < key.pem
+  pytasks var set HTTPS_PROXY --pack '*'`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) > 1 || len(args) == 1 && strings.Contains(args[0], "=") {
 				// Do not repeat the arguments, because one of them is probably a secret.
@@ -64,7 +66,7 @@ The next attempt of a task gets the new value. You need not install the pack aga
 				continue
 			}
 			if _, _, err := api.Pack(ctx, pack); isNotFound(err) { // only a warning, because people may install it later
-				fmt.Fprintf(c.Err, "warning: there is no pack %s yet; if this is a typo, run `pytasks env rm %s --pack %[1]s`\n",
+				fmt.Fprintf(c.Err, "warning: there is no pack %s yet; if this is a typo, run `pytasks var rm %s --pack %[1]s`\n",
 					pack, args[0])
 			}
 		}
@@ -108,8 +110,8 @@ func (c *CLI) envRemoveCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "rm NAME",
 		Short: "Remove an environment variable for tasks",
-		Example: `  pytasks env rm OPENAI_API_KEY
-  pytasks env rm OPENAI_API_KEY --pack stats`,
+		Example: `  pytasks var rm OPENAI_API_KEY
+  pytasks var rm OPENAI_API_KEY --pack stats`,
 		Args: Exactly("NAME"),
 	})
 	cmd.Flags().StringVar(&pack, "pack", "", "remove it only for this pack (default: for all packs)")
@@ -136,7 +138,7 @@ func (c *CLI) warnAboutSecrets(ctx context.Context, api *client.Client, p *wire.
 	for _, name := range slices.Compact(needed) {
 		isSet := func(v wire.Env) bool { return v.Name == name && (v.Pack == p.Name || v.Pack == forms.AllPacks) }
 		if !slices.ContainsFunc(variables, isSet) {
-			fmt.Fprintf(c.Err, "warning: tasks of this pack need the secret %s: run `pytasks env set %[1]s --pack %s`\n",
+			fmt.Fprintf(c.Err, "warning: tasks of this pack need the secret %s: run `pytasks var set %[1]s --pack %s`\n",
 				name, p.Name)
 		}
 	}
@@ -147,9 +149,9 @@ func (c *CLI) envImportCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
 		Use:   "import FILE --pack PACK",
 		Short: "Set the environment variables in a .env file for the tasks of a pack",
-		Long: `Set the variables in a .env file for the tasks of a pack, as "pytasks env set" does for one. The file "-" is
+		Long: `Set the variables in a .env file for the tasks of a pack, as "pytasks var set" does for one. The file "-" is
 standard input. Other variables of the pack stay as they are.`,
-		Example: `  pytasks env import .env --pack shop`,
+		Example: `  pytasks var import .env --pack shop`,
 		Args:    Exactly("FILE"),
 	})
 	cmd.Flags().StringVar(&pack, "pack", "", "pack whose tasks may use the variables, or '*' for all packs")
@@ -177,7 +179,7 @@ standard input. Other variables of the pack stay as they are.`,
 		}
 		if plain := notSecret(variables); plain != nil {
 			c.Warn("logs and exceptions of tasks show *** wherever the value of " + strings.Join(plain, ", ") + " occurs; " +
-				"if it is no secret, remove it with `pytasks env rm`, and put it into env under [tool.pytasks]")
+				"if it is no secret, remove it with `pytasks var rm`, and put it into env under [tool.pytasks]")
 		}
 		if c.JSON {
 			return c.PrintJSON(map[string]any{"pack": pack, "variables": append([]string{}, names...)})

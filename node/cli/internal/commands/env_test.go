@@ -32,7 +32,7 @@ func TestEnvSet(t *testing.T) {
 		t.Errorf("got exit code %d, %q and the requests %q, want %q", code, out, bodies, want)
 	}
 	wantIn(t, errs, "warning: the value has fewer than 6 characters")
-	wantIn(t, errs, "there is no pack tset yet; if this is a typo, run `pytasks env rm KEY --pack tset`")
+	wantIn(t, errs, "there is no pack tset yet; if this is a typo, run `pytasks var rm KEY --pack tset`")
 	if n := strings.Count(errs, "there is no pack"); n != 1 {
 		t.Errorf("got %d warnings about packs, want one:\n%s", n, errs)
 	}

@@ -89,7 +89,7 @@ func usesOf(i *wire.Invitation) string {
 
 func (c *CLI) inviteListCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{Use: "ls", Short: "List the invitations", Args: Exactly()})
-	heading := []string{"ID", "KIND", "USES", "EXPIRES", "BY", "POOL", "USERS", "PACKS", "STATUS"}
+	heading := []string{"ID", "KIND", "USES", "EXPIRES", "BY", "FLEET", "USERS", "PACKS", "STATUS"}
 	cmd.RunE = listRun(c, (*client.Client).Invitations, heading, func(i wire.Invitation) []string {
 		kind := map[bool]string{true: "temporary", false: "permanent"}[i.Temporary]
 		return []string{

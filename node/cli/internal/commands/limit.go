@@ -35,7 +35,7 @@ func (c *CLI) limitSetCommand() *cobra.Command {
 TYPE is a task type, pack.* for all tasks of a pack together, or * for all tasks. PERIOD is s, m, h, d or a
 time such as 30s. If you change a limit, flags that you leave out keep their value.
 
-To limit tasks by something else, such as the customer they are for, use "pytasks run --limit".`,
+To limit tasks by something else, such as the customer they are for, use "pytasks call --limit".`,
 		Example: `  pytasks limit set shop.main.charge --running 5 --rate 100/m
   pytasks limit set 'shop.*' --running 20
   pytasks limit set shop.main.charge --rate none`,

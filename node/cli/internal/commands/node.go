@@ -223,12 +223,12 @@ func (c *CLI) nodeLabelCommand() *cobra.Command {
 		Use:   "label NAME [KEY=VALUE...] [KEY-...]",
 		Short: "Set or remove labels of a node",
 		Long: `Set labels of a node with KEY=VALUE, and remove them with KEY-. Tasks can require
-labels with "pytasks run --where".
+labels with "pytasks call --where".
 
 These labels override the node's --label flag, even after a restart, until you run this command with
 --forget.`,
 		Example: `  pytasks node label n2 zone=eu gpu-
-  pytasks run test.main.add x=1 y=2 --where zone=eu`,
+  pytasks call test.main.add x=1 y=2 --where zone=eu`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 || len(args) == 1 && !forget {
 				return Usagef("%s needs the name of a node and labels such as zone=eu", cmd.CommandPath())

@@ -54,7 +54,7 @@ func (c *CLI) packInitCommand() *cobra.Command {
 		_, err := fmt.Fprintf(c.Out, `Created the %[2]s pack %[1]s. Next:
 
 %[3]s  pytasks pack install %[1]s
-  pytasks run %[4]s.main.greet name=Ada --wait
+  pytasks call %[4]s.main.greet name=Ada --wait
 `, dir, kind, first, name)
 		return err
 	}

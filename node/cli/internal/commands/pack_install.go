@@ -355,7 +355,7 @@ separated by commas. If it contains a *, the names of -i are ignored.`,
 		Example:            `  pytasks manager -i physicsjs -pl https://example.com/packages.json`,
 		DisableFlagParsing: true,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			if slices.Contains(args, "--help") || slices.Contains(args, "-h") {
+			if slices.Contains(args, "--help") || slices.Contains(args, "--help-all") || slices.Contains(args, "-h") {
 				return cmd.Help()
 			}
 			o, err := parseManager(args)

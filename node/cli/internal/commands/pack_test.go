@@ -34,7 +34,7 @@ func wantIn(t *testing.T, text string, parts ...string) {
 func TestPackInit(t *testing.T) {
 	dir := filepath.Join(t.TempDir(), "hello")
 	wantIn(t, execute(t, ExitOK, "pack", "init", dir, "--kind", "wasm"),
-		"Created the wasm pack ", "go build -o main.wasm", "pytasks pack install "+dir, "pytasks run hello.main.greet name=Ada")
+		"Created the wasm pack ", "go build -o main.wasm", "pytasks pack install "+dir, "pytasks call hello.main.greet name=Ada")
 	wantIn(t, execute(t, ExitFailed, "pack", "init", dir), "already exists and is not empty")
 	wantIn(t, execute(t, ExitFailed, "pack", "init", filepath.Join(dir, "my-pack")), "such as my_pack")
 }

@@ -37,7 +37,7 @@ import (
 	"pytasks/taskpacks/typo"
 )
 
-// runOptions are the flags of `run`.
+// runOptions are the flags of `call`.
 type runOptions struct {
 	taskOptions
 	wait, logs bool
@@ -46,8 +46,8 @@ type runOptions struct {
 func (c *CLI) runCommand() *cobra.Command {
 	var o runOptions
 	cmd := c.ClientFlags(&cobra.Command{
-		Use:   "run TYPE|SCRIPT.py[::TASK] [NAME=VALUE... | @FILE | -]",
-		Short: "Run a task",
+		Use:   "call TYPE|SCRIPT.py[::TASK] [NAME=VALUE... | @FILE | -]",
+		Short: "Call one task", Aliases: []string{"run"},
 		Long: `Queue a task and print its id. With --wait, wait until it is finished and print its
 result as JSON. If the task fails, the error goes to stderr and the exit code is 1.
 
@@ -63,10 +63,10 @@ and null. You can also write:
   NAME=-        read the value from standard input
   NAME=@@TEXT   a string that starts with @
   @FILE or -    read all arguments from a JSON object`,
-		Example: `  pytasks run test.main.add x=1 y=2 --wait
-  pytasks run test.main.echo value='{"a": [1, 2]}' --delay 10s --tag night
-  pytasks run test.main.add @args.json
-  pytasks run sim.py::simulate seed=3 --wait`,
+		Example: `  pytasks call test.main.add x=1 y=2 --wait
+  pytasks call test.main.echo value='{"a": [1, 2]}' --delay 10s --tag night
+  pytasks call test.main.add @args.json
+  pytasks call sim.py::simulate seed=3 --wait`,
 		Args: func(cmd *cobra.Command, args []string) error {
 			if len(args) == 0 {
 				return Usagef("%s needs a task type, such as test.main.add", cmd.CommandPath())
@@ -184,7 +184,7 @@ func (c *CLI) schemaOf(ctx context.Context, api *client.Client, taskType, releas
 		if _, exists := types[plain]; !exists {
 			plain = cmp.Or(typo.Closest(plain, names), plain)
 		}
-		return nil, Usagef("%s is how Celery calls a task; write `pytasks run %s`, and --delay to start it later",
+		return nil, Usagef("%s is how Celery calls a task; write `pytasks call %s`, and --delay to start it later",
 			taskType, plain)
 	}
 	hint := typo.Hint(taskType, names)
@@ -413,7 +413,7 @@ func scriptFile(arg string) (file, function string, ok bool) {
 }
 
 // readScript packs a script and the modules that it needs. It uses the Python client for this, so that
-// `pytasks run sim.py` and `python3 sim.py` create the same release. If version is not empty, the cluster
+// `pytasks call sim.py` and `python3 sim.py` create the same release. If version is not empty, the cluster
 // installs the archive like any other pack.
 func readScript(ctx context.Context, file, version string) (*localScript, error) {
 	if _, err := os.Stat(file); err != nil {
@@ -517,7 +517,7 @@ func (c *CLI) runScript(
 		c.PrintWarnings(strings.Split(strings.ReplaceAll(s.warnings, "pytasks: ", ""), "\n"))
 	}
 	if hasFolderOption(file) {
-		c.Warn("pytasks run ignores folder under [tool.pytasks]; to send the folder, call the task from Python")
+		c.Warn("pytasks call ignores folder under [tool.pytasks]; to send the folder, call the task from Python")
 	}
 	p, err := c.send(ctx, api, s)
 	if err != nil {

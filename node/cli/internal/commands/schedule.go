@@ -61,7 +61,7 @@ daylight saving.`,
 	cmd.Flags().StringVar(&s.Missed, "missed", "",
 		"after the cluster was down: run once (one), not at all (skip), or once for each missed time (all) (default one)")
 	cmd.Flags().StringVar(&s.Overlap, "overlap", "",
-		"if the previous run is unfinished: start another one (allow), do nothing (forbid), or start another one "+
+		"if the previous firing is unfinished: start another one (allow), do nothing (forbid), or start another one "+
 			"and cancel the previous one (replace) (default allow)")
 	cmd.Flags().StringVar(&workflow, "workflow", "", "run the workflow of this YAML or JSON file instead of a task")
 	completeFlag(cmd, "missed", "one", "skip", "all")
@@ -219,7 +219,7 @@ func typeOf(s *wire.Schedule) string {
 
 func (c *CLI) scheduleGetCommand() *cobra.Command {
 	cmd := c.ClientFlags(&cobra.Command{
-		Use: "get NAME", Short: "Show a schedule with its next and its last runs", Args: Exactly("NAME"),
+		Use: "get NAME", Short: "Show a schedule with its next and its last firings", Args: Exactly("NAME"),
 	})
 	read := func(api *client.Client, ctx context.Context, name string) (*wire.Schedule, json.RawMessage, error) {
 		c.readExact(api)
@@ -257,7 +257,7 @@ func (c *CLI) showSchedule(s *wire.Schedule) error {
 func (c *CLI) scheduleRunCommand() *cobra.Command {
 	var wait bool
 	cmd := c.ClientFlags(&cobra.Command{
-		Use:   "run NAME",
+		Use: "trigger NAME", Aliases: []string{"run"},
 		Short: "Run the task or the workflow of a schedule now, and print its id",
 		Args:  Exactly("NAME"),
 	})

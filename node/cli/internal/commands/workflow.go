@@ -31,7 +31,7 @@ func (c *CLI) workflowCommand() *cobra.Command {
 func (c *CLI) workflowRunCommand() *cobra.Command {
 	wait := false
 	cmd := c.ClientFlags(&cobra.Command{
-		Use: "run FILE|-", SuggestFor: []string{"start", "submit"},
+		Use: "start FILE|-", Aliases: []string{"run"}, SuggestFor: []string{"submit"},
 		Short: "Start a workflow",
 		Long: `Start a workflow from a YAML or JSON file, and print its id. With --wait, follow it until it is finished, and
 then print the results of its steps. The exit code is 0 if the workflow succeeds, and 1 if not.
@@ -50,8 +50,8 @@ A workflow has steps. Each runs a task, and can use the results of other steps:
     - name: report                          # after all of them
       type: shop.main.report
       args: {paid: {$from: charge}}`,
-		Example: `  pytasks workflow run nightly.yaml --wait
-  generate-steps | pytasks workflow run -`,
+		Example: `  pytasks workflow start nightly.yaml --wait
+  generate-steps | pytasks workflow start -`,
 		Args: Exactly("FILE"),
 	})
 	cmd.Flags().BoolVar(&wait, "wait", false, "follow the workflow until it is finished")
@@ -83,7 +83,7 @@ func (c *CLI) readWorkflow(file string) (json.RawMessage, error) {
 	case errors.Is(err, os.ErrNotExist):
 		return nil, Usagef("there is no file %s", file)
 	case strings.HasSuffix(file, ".py"):
-		return nil, Usagef("%s is a program: start it with python3, or run one of its tasks with `pytasks run %[1]s`", file)
+		return nil, Usagef("%s is a program: start it with python3, or run one of its tasks with `pytasks call %[1]s`", file)
 	case err != nil:
 		return nil, fmt.Errorf("read the workflow: %w", err)
 	}
@@ -349,7 +349,7 @@ func (c *CLI) workflowRemoveCommand() *cobra.Command {
 	return c.workflowChangeCommand((*client.Client).DeleteWorkflow, &cobra.Command{
 		Use: "rm ID|NAME", SuggestFor: []string{"delete", "remove"},
 		Short: "Delete a finished workflow",
-		Long: `Delete a finished workflow now, with the results, logs and files of all its runs. Otherwise, the cluster
+		Long: `Delete a finished workflow now, with the results, logs and files of all its tasks. Otherwise, the cluster
 deletes it when it is older than --keep-finished, a day by default. A name means the newest workflow with that name.`,
 		Example: `  pytasks workflow rm 01a282cb`,
 		Args:    Exactly("ID"),

@@ -52,13 +52,15 @@ func (a *agent) ownOptions() (protocol.Options, error) {
 	if err := config.Load(flags, func(string) string { return "" }, file); err != nil { // names the line of a wrong value
 		return nil, err
 	}
-	options, err := config.ReadConfigFile(file)
-	for name := range options {
+	inFile, err := config.ReadConfigFile(file)
+	options := protocol.Options{}
+	for name, values := range inFile {
 		if nodeoptions.IsReserved(name) {
 			return nil, fmt.Errorf("%s: remove %q, which `pytasks up` sets itself", file, name)
+		} else if len(values) > 0 {
+			options[nodeoptions.StoredName(name)] = values
 		}
 	}
-	maps.DeleteFunc(options, func(_ string, values []string) bool { return len(values) == 0 })
 	return options, err
 }
 

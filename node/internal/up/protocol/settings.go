@@ -30,7 +30,7 @@ type Entry struct {
 	HasLog             bool   // as a member of this cluster
 }
 
-// Options are the values of node options, by name. An option without values has its default.
+// Options are the values of node options, by options.StoredName. An option without values has its default.
 type Options map[string][]string
 
 // OptionsOf returns the options that are set for a node.

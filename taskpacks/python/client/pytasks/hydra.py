@@ -85,7 +85,7 @@ def variables_of(config: Any, given: Sequence[str]) -> Dict[str, str]:
     secrets = {name for name in names if looks_secret(name, os.environ[name])}
     for name in sorted(secrets):
         tell("the environment variable %s is not sent, because it looks like a secret: set it with"
-             " `pytasks env set`, and add 'hydra.launcher.secrets=[%s]'" % (name, name))
+             " `pytasks var set`, and add 'hydra.launcher.secrets=[%s]'" % (name, name))
     return {name: os.environ[name] for name in names - secrets}
 
 

@@ -73,7 +73,7 @@ def check_settings(app: Any) -> None:
     if not _client.uses_pytasks(app):
         raise PackError(
             "the broker of the application is %s, so its tasks would send their retries and links there. Set it to"
-            " pytasks://; if it comes from an environment variable, set that with `pytasks env set`. The variable"
+            " pytasks://; if it comes from an environment variable, set that with `pytasks var set`. The variable"
             " CELERY_BROKER_URL overrides the settings"
             % _client.hide_secrets(str(app.conf.broker_write_url or "not set"))
         )

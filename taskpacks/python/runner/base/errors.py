@@ -158,7 +158,7 @@ NO_GPU = (
 )
 ASK_FOR_GPU = "ask for one with the option gpu=1, or for a share of one with gpu=0.25"
 SANDBOX_HINT = (
-    ". Tasks run in a sandbox, which does not contain this file. For temporary files, use the module tempfile"
+    ". Tasks run in a sandbox, which does not contain this file. For scratch files, use the module tempfile"
     " inside the task. For a path on the nodes, run `pytasks up --shared PATH`, or start them with --task-read or"
     " --task-write"
 )
@@ -173,7 +173,7 @@ SHARED_HINT = (
 BESIDE_HINT = ". If this file is beside the script on your machine, " + SEND_FOLDER
 AROUND_HINT = ". If this path is built from __file__, " + SEND_FOLDER
 MOUNT_HINT = (
-    '. On a node, your folder and TMPDIR are different mounts. Use shutil.move, or give the temporary file dir="."'
+    '. On a node, your folder and TMPDIR are different mounts. Use shutil.move, or give the scratch file dir="."'
 )
 MEMORY_HINT = (
     ". Workers on the cluster share no memory with your program or with each other, so they cannot open a SharedMemory."
@@ -235,7 +235,7 @@ def is_outside(path):
 
 
 SECRETS_HINT = '. To get this environment variable, add secrets=["%s"] to @task or to the pool, and read it in the function'
-VARIABLE_HINT = ". To set this environment variable, run: pytasks env set %s --pack %s"
+VARIABLE_HINT = ". To set this environment variable, run: pytasks var set %s --pack %s"
 
 
 def missing_variable(err):

@@ -23,7 +23,7 @@ MISSING = ("LocalEntryNotFoundError", "RepositoryNotFoundError", "GatedRepoError
 NAME_IT = 'If your machine has it in its cache, write "%s" in the code of your program, and it goes along.'
 USE_TOKEN = (
     'If a node must download it with a token, add secrets=["HF_TOKEN"] to @task or to the pool, and run'
-    " `pytasks env set HF_TOKEN --pack %s`."
+    " `pytasks var set HF_TOKEN --pack %s`."
 )
 
 

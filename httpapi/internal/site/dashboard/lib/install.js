@@ -18,7 +18,7 @@ let closeDialog = () => {};
 // because the page of the pack asks for their values.
 export function warningsFor(pack) {
   if (latest?.name !== pack.name || latest.release !== pack.release) return [];
-  return (latest.warnings || []).filter((text) => !text.includes("pytasks env set"));
+  return (latest.warnings || []).filter((text) => !/pytasks (var|env) set/.test(text));
 }
 
 // acceptDrops lets the user drop packs anywhere on the page.

@@ -26,8 +26,8 @@ function drawAll(page, schedules) {
       page.can.submit ? h("button", { class: "primary", onclick: add }, "Add a schedule") : signInTo(page, "add schedules")),
     !schedules.length ? empty(page)
       : h("section", { class: "card", "aria-label": "Schedules" }, h("div", { class: "table first" }, h("table", {},
-        h("thead", {}, h("tr", {}, h("th", {}, "Schedule"), h("th", { class: "wide" }, "When"), h("th", {}, "Next run"),
-          h("th", {}, "Last run"))),
+        h("thead", {}, h("tr", {}, h("th", {}, "Schedule"), h("th", { class: "wide" }, "When"), h("th", {}, "Next firing"),
+          h("th", {}, "Last firing"))),
         h("tbody", {}, schedules.map(row))))));
 }
 
@@ -47,7 +47,7 @@ const when = ({ cron, at, timezone }) => (cron
 const nextRun = (s) => (s.paused ? "Paused" : s.next_runs[0] ? time(s.next_runs[0]) : "–");
 
 const reasons = { missed: "Missed", overlap: "Skipped", error: "Not started" };
-const reasonTexts = { missed: "The cluster was down.", overlap: "The previous run had not finished." };
+const reasonTexts = { missed: "The cluster was down.", overlap: "The previous firing had not finished." };
 
 const hasStarted = (run) => run.task || run.workflow;
 
@@ -96,15 +96,15 @@ function drawOne(page, s) {
     h("div", { class: "with-aside" },
       h("div", { class: "stack" }, lastRuns(s), s.workflow && card("Steps", {}, code(print(s.workflow.steps, "  ")))),
       h("div", { class: "stack" },
-        card("Next runs", {}, s.paused || !s.next_runs.length
+        card("Next firings", {}, s.paused || !s.next_runs.length
           ? h("p", { class: "muted" }, s.paused ? "None while it is paused." : "None.")
           : h("ul", { class: "entries" }, s.next_runs.map((t) =>
             h("li", { key: t }, date(t), " ", h("span", { class: "muted" }, time(t)))))),
-        card("What it runs", {}, facts(["When", when(s)], ["Runs", target(s)], ["Owner", s.owner]),
+        card("What it runs", {}, facts(["When", when(s)], ["Starts", target(s)], ["Owner", s.owner]),
           s.task && code(print(readable(s.task.args), "  "))))));
 }
 
-const lastRuns = ({ last_runs: runs }) => card("Last runs", {}, !runs.length ? h("p", { class: "muted" }, "It has not run yet.")
+const lastRuns = ({ last_runs: runs }) => card("Last firings", {}, !runs.length ? h("p", { class: "muted" }, "It has not run yet.")
   : h("div", { class: "table" }, h("table", {},
     h("thead", {}, h("tr", {}, h("th", {}, "When"), h("th", {}, "Result"))),
     h("tbody", {}, runs.map((run) => h("tr", { key: run.at + hasStarted(run) },

@@ -138,7 +138,7 @@ function draw(view) {
 
 const revokedBecause = {
   expired: "This task expired before it could start.",
-  replaced: "The next run of its schedule replaced this task.",
+  replaced: "The next firing of its schedule replaced this task.",
   skipped: "This step was skipped.",
   run_cancelled: "This task was cancelled with its run.",
   input_failed: "This task needs the result of another one, which was revoked.",

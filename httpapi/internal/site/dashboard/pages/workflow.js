@@ -96,7 +96,7 @@ function heading(view) {
 
 const rerunButton = (view, text, what, props) => actionButton(text, props, async () => {
   const { steps } = await post(`workflows/${view.workflow.id}/rerun`, {}, what);
-  say(steps.length ? `Running ${plural(steps.length, "step")} again: ${listed(steps)}` : "Nothing has changed since the last run.");
+  say(steps.length ? `Running ${plural(steps.length, "step")} again: ${listed(steps)}` : "Nothing has changed since the steps last ran.");
   await view.page.refresh("default");
 });
 

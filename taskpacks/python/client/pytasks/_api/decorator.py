@@ -43,7 +43,7 @@ def task(
         4.
     protected: Callers need a token that allows this task. Example: True.
     name: The name of the task, instead of that of the function. Example: "resize".
-    secrets: The environment variables that the task needs. Set them with `pytasks env set`.
+    secrets: The environment variables that the task needs. Set them with `pytasks var set`.
         Example: ["API_KEY"].
     cpu: How many CPUs the task needs. Example: 0.5.
     memory: How much memory the task needs. Example: "256MiB".

@@ -1,4 +1,4 @@
-"""Starts a temporary node for this program. node/cli/dev.go is the other side."""
+"""Starts a development node for this program. node/cli/dev.go is the other side."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ outside: dict[str, str] = {}  # the values of VARIABLES without a local cluster
 
 
 class Node(Nodes):
-    """The process of a temporary node. Once it has ended, requests fail at once: another program may get its port."""
+    """The process of a development node. Once it has ended, requests fail at once: another program may get its port."""
 
     has_this_python = True
 
@@ -85,7 +85,7 @@ class Node(Nodes):
 
 
 class LocalCluster(Cluster):
-    """A temporary node on this machine, as pytasks.local returns it."""
+    """A development node on this machine, as pytasks.local returns it."""
 
     def __init__(self, node: Node) -> None:
         super().__init__(node.addresses[0], node.token or "")
@@ -146,7 +146,7 @@ def flags_for(options: dict[str, object]) -> list[str]:
 
 
 def local(**options: object) -> LocalCluster:
-    """Starts a temporary node on this machine, and runs your tasks there until you close it.
+    """Starts a development node on this machine, and runs your tasks there until you close it.
 
         with pytasks.local():
             print(area.remote(3, 2))

@@ -319,7 +319,7 @@ class Look:
         self.explained.append(variable)
         if isinstance(err, Secret) or hidden:
             tell('%s uses %s, which differs on the cluster: it looks like a secret, so it is not sent. Add'
-                 ' secrets=["%s"] to @task, and set it with `pytasks env set`' % (
+                 ' secrets=["%s"] to @task, and set it with `pytasks var set`' % (
                      self.fn.__name__, err, hidden[0] if hidden else str(err).rpartition(".")[2].upper(),
                  ))
         else:

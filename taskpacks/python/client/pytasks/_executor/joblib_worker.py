@@ -28,7 +28,7 @@ LOST_CHANGES = (
 )
 LOST_SEED = (
     "drew from the global generator of numpy.random. Your seed does not reach the workers, so the results differ from "
-    "run to run: pass a seed or a random_state"
+    "start to start: pass a seed or a random_state"
 )
 SHARED_GENERATOR = (
     "gets the same random generator in several calls. On the cluster, each batch has a copy, so they draw the same "

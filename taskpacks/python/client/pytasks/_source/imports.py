@@ -1,7 +1,7 @@
 """Finds the files that a script needs: the modules that it imports from its own folder and from the rest of its
 project, the data of their packages, and the files in its include list (see included).
 
-It reads the source and runs nothing. So "python sim.py" and "pytasks run sim.py" find the same files."""
+It reads the source and runs nothing. So "python sim.py" and "pytasks call sim.py" find the same files."""
 
 import ast
 import glob

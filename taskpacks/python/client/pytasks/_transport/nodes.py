@@ -521,8 +521,8 @@ def ends_by_itself(problem, path):
 def unreachable(address, err, proxy):
     why = "it did not answer in time" if isinstance(err, socket.timeout) else getattr(err, "strerror", None) or err
     hint = (
-        "Set PYTASKS_ADDR to the address of a node, or start one with `pytasks dev`. For a temporary node, run your"
-        " program with `pytasks dev FILE`, or use `with pytasks.local():`"
+        "Set PYTASKS_ADDR to the address of a node, or start one with `pytasks dev`. For a node that ends with your"
+        " program, use `pytasks dev FILE` or `with pytasks.local():`"
     )
     if explain_tls(address, err):
         why = getattr(err, "verify_message", None) or "the TLS handshake has failed"

@@ -69,7 +69,7 @@ class File:
     @property
     def path(self) -> str:
         """The path of the file on this machine. If a task returned the file, this first fetches it to a
-        temporary folder. Do not change it there."""
+        scratch folder. Do not change it there."""
         if self._path is None or not os.path.exists(self._path):
             if self._source is None and self._parts is None:
                 raise FileNotFoundError("the file %s has been deleted" % self._path)

@@ -45,7 +45,7 @@ class Backend(BaseTaskBackend):
 
     ADDRESS             of the nodes, with commas between them; the default is PYTASKS_ADDR, the current cluster,
                         or this machine
-    API_KEY             or USER and PASSWORD; the default is the login of the environment
+    API_KEY             or USER and PASSWORD; the default is the login in the environment variables
     PACK                the pack to use if several have the same tasks
     WAIT                how long to keep trying while no node answers, in seconds
     """

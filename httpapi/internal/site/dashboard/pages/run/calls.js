@@ -33,10 +33,10 @@ export function commandLine({ type, schema, args, options }) {
     `--${name.replaceAll("_", "-")}${name === "cache" ? "=" : " "}${quoted(value)}`);
   if (options.retry_on?.length === 0) flags.push("--retry-on ''");
   if (!isDefaultAddress) flags.push("--addr " + address);
-  return ["pytasks run", quoted(type), ...values, ...flags, "--wait"].join(" ");
+  return ["pytasks call", quoted(type), ...values, ...flags, "--wait"].join(" ");
 }
 
-// argument writes a value for pytasks run. A text is written without quotes if it cannot be taken for
+// argument writes a value for pytasks call. A text is written without quotes if it cannot be taken for
 // something else: the name of a file, JSON or a number.
 function argument(schema, value) {
   if (isFile(value) && kindOf(schema).kind === "file") return "@" + value.name;

@@ -8,7 +8,7 @@ import { dialog, dialogButtons, errorNotice, field } from "../../lib/ui.js";
 
 const examples = [["*/15 * * * *", "every 15 minutes"], ["0 3 * * *", "every night at 3:00"],
   ["0 9 * * 1-5", "on weekdays at 9:00"], ["@every 10s", "every 10 seconds"]];
-const overlaps = [["allow", "Start another one"], ["forbid", "Skip this run"], ["replace", "Cancel it, and start another one"]];
+const overlaps = [["allow", "Start another one"], ["forbid", "Skip this firing"], ["replace", "Cancel it, and start another one"]];
 const misses = [["one", "Run once when it is up again"], ["skip", "Do not run"], ["all", "Run once for each missed time"]];
 
 // edit asks for the fields of a schedule, and saves it. s is null for a new one, whose name must not be one of
@@ -49,7 +49,7 @@ export async function edit(page, s, taken = []) {
         "or a single time, such as 2030-01-31T15:00:00Z."),
       h("datalist", { id: "crons" }, examples.map(([value, label]) => h("option", { key: value, value }, label))),
       input("Time zone", "timezone", { value: s?.timezone || Intl.DateTimeFormat().resolvedOptions().timeZone }),
-      select("If the last run has not finished", "overlap", s?.overlap || "allow", overlaps),
+      select("If the last firing has not finished", "overlap", s?.overlap || "allow", overlaps),
       select("If the cluster was down", "missed", s?.missed || "one", misses),
       dialogButtons(close, "Go back", h("button", { class: "primary" }, s ? "Save" : "Add")));
   });
