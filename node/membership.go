@@ -146,9 +146,7 @@ func (m *membership) Run(ctx context.Context) error {
 				return nil
 			}
 		case <-m.exec.LendingChanged(): // the leader may have tasks for these CPUs
-			select {
-			case <-time.After(lendingPause):
-			case <-ctx.Done():
+			if !loops.Sleep(ctx, lendingPause) {
 				return nil
 			}
 		case <-ctx.Done():

@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/uuid"
 
+	"pytasks/cluster/disk"
 	"pytasks/fsm"
 	"pytasks/node/config"
 	"pytasks/taskpacks/process"
@@ -235,13 +236,7 @@ func (d *Dir) Close() (err error) {
 
 // SyncDir syncs a directory, so that created, renamed and removed files stay that way after a
 // crash.
-func SyncDir(path string) error {
-	dir, err := os.Open(path)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
-}
+func SyncDir(path string) error { return disk.SyncDir(path) }
 
 // maxPool is how many nodes can share a pool of data directories.
 const maxPool = 1000

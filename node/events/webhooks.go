@@ -14,6 +14,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi/event"
 	"pytasks/node/internal/loops"
+	"pytasks/taskpacks/rawjson"
 )
 
 // WebhooksConfig is what NewWebhooks needs.
@@ -177,11 +178,6 @@ func (w *Webhooks) Test(ctx context.Context, record *fsm.Webhook) (answer string
 	defer w.http.CloseIdleConnections()
 	return w.send(ctx, record.Url, key, message{
 		id: "test-" + fsm.NewKey(now).String(), Type: "test", Timestamp: now,
-		Data: json.RawMessage(`{"webhook":` + quote(record.Name) + `}`),
+		Data: json.RawMessage(`{"webhook":` + string(rawjson.Quote(record.Name)) + `}`),
 	})
-}
-
-func quote(text string) string {
-	b, _ := json.Marshal(text) // cannot fail for a string
-	return string(b)
 }

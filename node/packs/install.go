@@ -2,6 +2,7 @@ package packs
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -397,9 +398,7 @@ func (i *Installer) receive(ctx context.Context, from *httpapi.PackSource) (d bl
 			return d, 0, packError(err)
 		}
 		from.URL, from.Name = e.Link, from.Index
-		if from.SHA256 == "" {
-			from.SHA256 = e.SHA256
-		}
+		from.SHA256 = cmp.Or(from.SHA256, e.SHA256)
 	}
 	var want blob.Digest
 	if from.SHA256 != "" {

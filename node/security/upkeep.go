@@ -15,6 +15,7 @@ import (
 	"pytasks/cluster"
 	"pytasks/fsm"
 	"pytasks/node/config"
+	"pytasks/node/internal/loops"
 )
 
 const (
@@ -72,14 +73,14 @@ func (u *Upkeep) Handlers() map[string]cluster.Handler {
 // Observe wakes the loops that depend on what changed. It does not block.
 func (u *Upkeep) Observe(c fsm.Changes) {
 	if c.Users || c.SigningKeys || c.SecretRotation || c.Reset {
-		notify(u.cfg.Secrets.wake)
-		notify(u.wake)
+		loops.Notify(u.cfg.Secrets.wake)
+		loops.Notify(u.wake)
 	}
 	if u.lacksAuthority() { // the cluster level may have risen
-		notify(u.wake)
+		loops.Notify(u.wake)
 	}
 	if c.Users || c.Reset {
-		notify(u.usersChanged)
+		loops.Notify(u.usersChanged)
 	}
 }
 
@@ -161,14 +162,6 @@ func (u *Upkeep) updateKeys(ctx context.Context) error {
 		return fmt.Errorf("save the signing keys: %w", err)
 	}
 	return nil
-}
-
-// notify wakes the loop that receives from c, a channel of capacity 1.
-func notify(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // SealWebhookKey encrypts the key that signs the requests of a webhook. by is the id of the cluster secret that

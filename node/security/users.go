@@ -12,6 +12,7 @@ import (
 	"pytasks/httpapi/auth"
 	"pytasks/node/config"
 	"pytasks/node/datadir"
+	"pytasks/node/internal/loops"
 )
 
 // Users are the users of the API. It implements httpapi.Users.
@@ -67,7 +68,7 @@ func (u *Upkeep) createFirstUser(ctx context.Context) error {
 		return fmt.Errorf("write the password of the first user: %w", err)
 	}
 	u.drafted.Store([2]string{password, hash})
-	defer notify(u.usersChanged)
+	defer loops.Notify(u.usersChanged)
 	err = u.cfg.Queue.UserPut(ctx, &fsm.UserPut{
 		Name: config.FirstUser, PasswordHash: hash, Create: true,
 		AllowedTasks: []string{"*"}, Scopes: []string{auth.Admin},

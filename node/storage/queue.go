@@ -202,24 +202,13 @@ func NotStored(f *fsm.Finish, why error) *fsm.Finish {
 // Checkpoint commits a checkpoint. Like Finish, it copies a large value and the files to a majority of the
 // voters first. If their disks are full, it returns fsm.ErrDiskFull, because the task can go on without it.
 func (q *Queue) Checkpoint(ctx context.Context, c *fsm.Checkpoint) error {
-	blobs := blobsOf(c.Saved)
+	blobs := c.Saved.Blobs()
 	unpin := q.blobs.pinRefs(blobs)
 	defer unpin()
 	if err := q.replicateAll(ctx, blobs, fsm.ErrDiskFull); err != nil {
 		return err
 	}
 	return q.Queue.Checkpoint(ctx, c)
-}
-
-// blobsOf returns the large value and the files of a checkpoint.
-func blobsOf(s *fsm.Saved) (blobs []*fsm.Blob) {
-	if s.GetValueBlob() != nil {
-		blobs = append(blobs, s.ValueBlob)
-	}
-	for _, file := range s.GetFiles() {
-		blobs = append(blobs, file.Blob)
-	}
-	return blobs
 }
 
 // replicateAll copies blobs to a majority of the voters. It tries until that succeeds, ctx ends, they

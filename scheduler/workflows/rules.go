@@ -1,6 +1,7 @@
 package workflows
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -101,9 +102,7 @@ func (g *graph) whySkip(step *fsm.Step, when refs.When) (string, error) {
 		if err != nil {
 			return "", err
 		}
-		if failure == "" {
-			failure = e.failure
-		}
+		failure = cmp.Or(failure, e.failure)
 		if e.stops && stop == "" {
 			stop = e.failure
 		}

@@ -16,6 +16,8 @@ import (
 	"net"
 	"sync"
 	"time"
+
+	"pytasks/cluster/internal/loops"
 )
 
 const (
@@ -194,22 +196,15 @@ func (s *Session) take(kind byte, id, size uint32, data []byte, accept func(net.
 			return fmt.Errorf("stream %d has exceeded its window", id)
 		}
 		st.received = append(st.received, data...)
-		wake(st.arrived)
+		loops.Notify(st.arrived)
 	case kind == kindCredit:
 		st.credit = min(st.credit+int(min(size, window)), window)
-		wake(st.granted)
+		loops.Notify(st.granted)
 	case kind == kindClose:
 		st.closed = true
-		wake(st.arrived)
+		loops.Notify(st.arrived)
 	}
 	return nil
-}
-
-func wake(c chan struct{}) {
-	select {
-	case c <- struct{}{}:
-	default:
-	}
 }
 
 // write sends a frame. frame has room for the header, followed by the data. An error ends the session.
@@ -313,7 +308,7 @@ func (st *stream) spend(n int) bool {
 // deliver hands the received bytes to the user. If the user has closed the stream, it drops them, so that the
 // other side does not wait for credit.
 func (st *stream) deliver() {
-	defer wake(st.granted)
+	defer loops.Notify(st.granted)
 	defer st.inner.Close()
 	for s, taken := st.session, 0; ; {
 		select {

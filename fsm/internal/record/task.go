@@ -62,6 +62,9 @@ func (b *Blob) IsEphemeral() bool {
 // Blobs returns the large value and the files that a node holds.
 func (h *Held) Blobs() []*Blob { return blobsOf(h.GetValue(), h.GetFiles()) }
 
+// Blobs returns the large value and the files of a checkpoint.
+func (s *Saved) Blobs() []*Blob { return blobsOf(s.GetValueBlob(), s.GetFiles()) }
+
 func blobsOf(value *Blob, files []*File) (blobs []*Blob) {
 	if value != nil {
 		blobs = append(blobs, value)

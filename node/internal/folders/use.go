@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"pytasks/fsm"
+	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
 )
 
@@ -46,9 +47,7 @@ func (s *Store) Fetch(ctx context.Context, t *fsm.Task) (*Use, error) {
 		case !errors.Is(err, fsm.ErrValueLost) || time.Now().After(end):
 			return nil, err
 		}
-		select {
-		case <-time.After(retryPeers):
-		case <-ctx.Done():
+		if !loops.Sleep(ctx, retryPeers) {
 			return nil, context.Cause(ctx)
 		}
 	}

@@ -2,9 +2,9 @@ package commands
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
-	"unicode/utf8"
 
 	"github.com/spf13/cobra"
 	"github.com/spf13/pflag"
@@ -78,33 +78,9 @@ func (c *CLI) addHelp(root *cobra.Command) {
 
 // wrap wraps the paragraphs of a text at width columns. Indented lines stay as they are.
 func wrap(text string, width int) string {
-	var out strings.Builder
-	column := 0 // 0 means that the line is empty
-	newline := func() {
-		if column > 0 {
-			out.WriteByte('\n')
-		}
-		column = 0
-	}
-	for line := range strings.Lines(text) {
-		words := strings.Fields(line)
-		if len(words) == 0 || line[0] == ' ' {
-			newline()
-			out.WriteString(strings.TrimRight(line, "\n") + "\n")
-			continue
-		}
-		for _, word := range words {
-			size := utf8.RuneCountInString(word)
-			if column > 0 && column+1+size > width {
-				newline()
-			}
-			if column > 0 {
-				out.WriteByte(' ')
-				column++
-			}
-			out.WriteString(word)
-			column += size
-		}
-	}
-	return strings.TrimRight(out.String(), "\n")
+	paragraph := regexp.MustCompile(`(?m)^\S.*(?:\n\S.*)*`)
+	line := regexp.MustCompile(fmt.Sprintf(`(.{1,%d}|\S+)(?: |$)`, max(width, 1)))
+	return paragraph.ReplaceAllStringFunc(text, func(p string) string {
+		return strings.TrimSuffix(line.ReplaceAllString(strings.Join(strings.Fields(p), " "), "$1\n"), "\n")
+	})
 }

@@ -307,12 +307,8 @@ func resultOf(t *client.Task) string {
 
 // Truncate cuts a text to the 60 characters that fit in a table.
 func Truncate(text string) string {
-	n := 0
-	for i := range text {
-		if n == 60 {
-			return text[:i] + "..."
-		}
-		n++
+	if start := fmt.Sprintf("%.60s", text); start != text {
+		return start + "..."
 	}
 	return text
 }

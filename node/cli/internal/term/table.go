@@ -85,7 +85,6 @@ type Style string
 // The colours and weights.
 const (
 	Plain  Style = ""
-	Bold   Style = "[1m"
 	Faint  Style = "[2m"
 	Red    Style = "[31m"
 	Green  Style = "[32m"
