@@ -174,6 +174,9 @@ func TestHelpFits(t *testing.T) {
 // TestShortHelp: --help is short for every command, and says so exactly if --help-all has more.
 func TestShortHelp(t *testing.T) {
 	entry := regexp.MustCompile(`(?m)^  (?:(?:-\w, |    )--[\w-]+|[a-z]+  )`)
+	count := func(help string) int {
+		return len(entry.FindAllString(regexp.MustCompile(`(?s)\nExamples:.*?\n\n`).ReplaceAllString(help, ""), -1))
+	}
 	var check func(path ...string)
 	check = func(path ...string) {
 		_, short, _ := runCLI(t, nil, slices.Concat(path, []string{"--help"})...)
@@ -181,8 +184,8 @@ func TestShortHelp(t *testing.T) {
 		if code != ExitOK || errs != "" || !strings.Contains(all, "Usage:") {
 			t.Fatalf("%s --help-all: got %d, %q, %q", path, code, all, errs)
 		}
-		shown, hasMore := len(entry.FindAllString(short, -1)), strings.HasSuffix(short, "--help-all\" has more.\n")
-		if hasMore != (shown < len(entry.FindAllString(all, -1))) || shown > 20 || !hasMore && shown > 12 {
+		shown, hasMore := count(short), strings.HasSuffix(short, "--help-all\" has more.\n")
+		if hasMore != (shown < count(all)) || shown > 20 || !hasMore && shown > 12 {
 			t.Errorf("%s --help has %d entries; change its row in shortHelp:\n%s", path, shown, short)
 		}
 		if !strings.Contains(all, " [command] --help") {

@@ -261,8 +261,8 @@ func (s *Submitter) SpecOf(
 		if plain, found := taskpacks.CutCelery(name); found {
 			p.Detail = "This is how Celery calls a task. Use the type " + plain + ", and the option delay to start it later."
 		} else if jsonbuf.IsSet(wanted) { // Python does not send its script for a call that chooses a release
-			p.Detail = `The release "` + valueText(wanted) + `" is only for installed packs. If this task is in a script, ` +
-				"leave out the option release, or install the script with `pytasks pack install`."
+			p.Message += `. The release "` + valueText(wanted) + `" is only for installed packs: if the task is in a ` +
+				"script, leave out the option release, or install the script with `pytasks pack install`"
 		}
 		return nil, "", p
 	}

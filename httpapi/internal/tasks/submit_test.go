@@ -294,10 +294,11 @@ func TestSubmitBadWait(t *testing.T) {
 	apitest.WantStatus(t, s.Do("POST", "/task?wait=0", `{"type":"test.main.none","args":{}}`), 200)
 }
 
-// TestLatestOfUnknownType: this is the first call of a script that chooses the release "latest".
+// TestLatestOfUnknownType: this is the first call of a script that chooses the release "latest". The cause
+// is in the message, because the faults of a batch have no detail.
 func TestLatestOfUnknownType(t *testing.T) {
 	w := apitest.New().Do("POST", "/task", `{"type":"s.main.f","args":{},"release":"latest"}`)
-	if w.Code != 404 || !strings.Contains(w.Body.String(), "only for installed packs") {
+	if w.Code != 404 || !strings.Contains(apitest.Decode(t, w).Message, "only for installed packs") {
 		t.Errorf("got %d %s, want the cause", w.Code, w.Body)
 	}
 }
