@@ -1,6 +1,7 @@
 package auth
 
 import (
+	"maps"
 	"net/netip"
 	"sync"
 	"time"
@@ -76,11 +77,7 @@ func (l *Limiter) makeRoom(now time.Time) {
 	if len(l.buckets) < maxTracked {
 		return
 	}
-	for key, b := range l.buckets {
-		if b.TokensAt(now) >= float64(l.burst) {
-			delete(l.buckets, key)
-		}
-	}
+	maps.DeleteFunc(l.buckets, func(_ string, b *rate.Limiter) bool { return b.TokensAt(now) >= float64(l.burst) })
 	if len(l.buckets) > maxTracked*3/4 {
 		clear(l.buckets)
 	}

@@ -7,6 +7,7 @@
 package ready
 
 import (
+	"maps"
 	"slices"
 	"strings"
 
@@ -208,11 +209,7 @@ func (x *Queue) ForgetRelease(pack, release string) {
 	key := PackKey(pack, release)
 	delete(x.packs, key)
 	delete(x.queues, QueueKey{Pack: key, Needs: OneCPU})
-	for k := range x.types {
-		if k.release == release && PackOf(k.name) == pack {
-			delete(x.types, k)
-		}
-	}
+	maps.DeleteFunc(x.types, func(k typeKey, _ *Type) bool { return k.release == release && PackOf(k.name) == pack })
 }
 
 // PackKey returns what a node needs to run a task: "pack" for a pack that is compiled into the

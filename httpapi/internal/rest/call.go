@@ -183,17 +183,13 @@ func (c *Call) Header() http.Header { return c.Writer.Header() }
 
 // WriteHeader sends the status and the headers.
 func (c *Call) WriteHeader(status int) {
-	if c.status == 0 {
-		c.status = status
-	}
+	c.status = cmp.Or(c.status, status)
 	c.Writer.WriteHeader(status)
 }
 
 // Write sends a part of the body.
 func (c *Call) Write(b []byte) (int, error) {
-	if c.status == 0 {
-		c.status = http.StatusOK
-	}
+	c.status = cmp.Or(c.status, http.StatusOK)
 	return c.Writer.Write(b)
 }
 

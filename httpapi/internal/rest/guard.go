@@ -1,6 +1,7 @@
 package rest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -212,9 +213,7 @@ const sendStep = 1 << 20
 
 // ReadFrom sends a part of the body. If r is a file, the kernel can send it without a copy.
 func (c *Call) ReadFrom(r io.Reader) (int64, error) {
-	if c.status == 0 {
-		c.status = http.StatusOK
-	}
+	c.status = cmp.Or(c.status, http.StatusOK)
 	return io.Copy(c.Writer, r)
 }
 
