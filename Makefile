@@ -20,7 +20,7 @@ export PYTASKS_CONTEXT := none
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist cross test test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments bench-folders compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist cross site test test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments bench-folders compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -41,6 +41,13 @@ dist: ## build the wheels, archives, .deb and .rpm packages of a release
 cross: ## compile the program for every platform of a release
 	./deploy/dist.sh compile
 
+# Each warning, such as a broken link, fails the build.
+site: ## build the manual as a site with search: open build/site/index.html
+	rm -rf $(BUILD)/site $(BUILD)/site-cache
+	python=$$(python3 -B .ci/tools.py site) && \
+		"$$python" -m sphinx --quiet --fail-on-warning --conf-dir .ci/site --doctree-dir $(BUILD)/site-cache . $(BUILD)/site
+	cp $(BUILD)/site/README.html $(BUILD)/site/index.html
+
 demo: build ## start three nodes on this machine, run tasks and kill the leader
 	@./deploy/demo.sh
 
@@ -50,7 +57,7 @@ test: test-deps check lint-scripts ## check the code and run the quick tests
 
 # Each step is a target, so it can be run alone.
 test-all: ## run every check: it goes on after a failed step, and ends with a table
-	@.ci/steps lint lint-scripts test-full test-variants 'test-pythons SELECTION=quick' test-newest test-old \
+	@.ci/steps lint lint-scripts site test-full test-variants 'test-pythons SELECTION=quick' test-newest test-old \
 		cross vuln 'fuzz FUZZTIME=2s'
 
 test-full: test-deps ## run every test, and the searches at their full size

@@ -2,7 +2,7 @@
 
     install        makes the environment with the libraries, unless it is up to date
     lock           writes the newest releases of .ci/libraries.in into the lock file
-    NAME           makes the environment of .ci/NAME.lock, and prints the path of its Python: compare, poetry or pytorch
+    NAME           makes the environment of .ci/NAME.lock, and prints the path of its Python, such as poetry or site
     lock NAME      writes the newest releases of .ci/NAME.in into that file
 
 Everything is in pytasks-test in the user's cache folder. A Python that the machine lacks comes from conda-forge if
