@@ -15,14 +15,14 @@
 //	internal/runs       the counts of runs, and what tasks have used; it reads tasks, but never changes one
 //	internal/subject/*  one subject each: users, keys, audit, variables, webhooks, packs, invitations,
 //	                    ledgers; none imports another
-//	internal/runs       the counts and sums of runs, which follow the changes of tasks
 //	internal/subject    what a subject knows about the current command
 //	internal/tables     the buckets, their encodings, and the changes that are not written yet
 //	store               the file, and the checks for damage to it
 //	internal/record     the Go types of fsm.proto, and methods that need only their fields
 //	internal/ready      which pending tasks may start
 //
-// refs and results are for the users of fsm, and Apply does not call them.
+// refs and results are for the users of fsm, and Apply does not call them. From the rest of the program, fsm imports
+// only a few helpers, which node/imports_test.go lists.
 //
 // # Subjects
 //
@@ -90,7 +90,7 @@
 // the task is SCHEDULED without a due time. When the steps before it have ended, the leader sends
 // StepRun, or StepEnd if it need not or cannot run. Apply never reads arguments or results.
 //
-// A step with "each" runs once for each item of a list. These runs are the parts of the step, and each
+// A step with "each" runs once for each item of a list. Each item is a part of the step, and each
 // part is a task of its own. The keys of the parts are consecutive, so a part's key shows to which step
 // it belongs. The log entry that ends the last part also ends the step, and the entry that
 // ends the last step also ends the workflow. If a step ends before its parts, no further part starts,
@@ -133,8 +133,8 @@
 //
 // Arguments and results that are too large for the log are stored as files, and commands refer to
 // them by digest and size. The sender first makes sure that a majority of the nodes has the file on
-// disk. EachBlob lists the blobs that records refer to; all others can be deleted. The limits for
-// the queue and for finished tasks include the size of blobs.
+// disk, unless the blob is ephemeral: see package cluster/blob. EachBlob lists the blobs that records refer to;
+// all others can be deleted. The limits for the queue and for finished tasks include the size of blobs.
 //
 // # Events
 //
@@ -172,6 +172,7 @@
 //  3. Add it to the tests: the model (model_test.go), the random commands (draw_test.go) and
 //     goldenCommands (golden_test.go). Then write its golden bytes:
 //     go test ./fsm -run TestGoldenCommands -update
+//  4. Say in node/internal/confine/commands.go whether invited nodes may send it.
 //
 // Send it with Queue.Do. Add a method to Queue only if several callers need one.
 //
@@ -218,8 +219,8 @@
 // as long as it is too low, the log contains no NewTask with the field. If the node that runs the task
 // needs the field, also copy it in forNode, in package scheduler.
 //
-// Then set it in drawNew (draw_test.go) and in the model's queue (model_test.go). Otherwise
-// TestModel does not notice when the field gets lost.
+// Then set it in drawNew (draw_test.go), and copy it in the model's newTask (model_test.go) and fresh
+// (model_workflows_test.go). Otherwise TestModel does not notice when the field gets lost.
 //
 // # Levels in tests
 //
