@@ -26,8 +26,8 @@ type UnreachableError struct {
 
 // Error names the addresses and suggests what to do.
 func (e *UnreachableError) Error() string {
-	hint := "is a node running there? Start one with `pytasks dev`, " +
-		"or pass the address of another one with --addr or PYTASKS_ADDR"
+	hint := "is a node running there? Start one with `pytasks dev`, make a cluster with `pytasks up`, " +
+		"or pass the address of a node with --addr or PYTASKS_ADDR"
 	if named, ok := errors.AsType[*clusterError](e.Err); ok {
 		return fmt.Sprintf("cannot reach the cluster %s (%v): %s", named.name, named, named.advice)
 	}

@@ -454,3 +454,17 @@ func TestShowTask(t *testing.T) {
 	}
 	wantIn(t, out.String(), "release   1.0+ab\n", "progress  25% step 2\n", "page      http://n1/#task/1\n")
 }
+
+func TestTaskListSaysThatItStops(t *testing.T) {
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		size, _ := strconv.Atoi(r.URL.Query().Get("limit"))
+		fmt.Fprintf(w, `{"tasks":[%s{"id":"a"}],"next_cursor":"more"}`, strings.Repeat(`{"id":"a"},`, max(size-1, 0)))
+	}))
+	defer node.Close()
+	for flags, want := range map[string]bool{"": true, "--limit 3": false} {
+		code, _, errs := runCLI(t, nil, strings.Fields("task ls --addr "+node.URL+" "+flags)...)
+		if got := strings.Contains(errs, "the newest 50 tasks. Add --all"); code != 0 || got != want {
+			t.Errorf("%q: got the status %d and %q, want a note: %v", flags, code, errs, want)
+		}
+	}
+}

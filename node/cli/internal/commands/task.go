@@ -116,6 +116,9 @@ func (c *CLI) taskListCommand() *cobra.Command {
 			if err := show(tasks, !more); err != nil {
 				return err
 			}
+			if !more && next != "" && !cmd.Flags().Changed("limit") && !cmd.Flags().Changed("watch") {
+				fmt.Fprintf(c.Err, "These are the newest %d tasks. Add --all to see every task.\n", limit)
+			}
 		}
 		return nil
 	}
