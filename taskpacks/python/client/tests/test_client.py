@@ -32,6 +32,7 @@ from pytasks._calls import cancel
 from pytasks._transport import backoff
 from pytasks._transport.connection import Response, split_lines
 from pytasks._transport.nodes import Nodes
+from pytasks._values.failures import failure_of
 
 # A test may end before its tasks. Then the client must not look for their node: another test may get its port.
 backoff.STREAM_PATIENCE = 0
@@ -197,6 +198,8 @@ class ClientTest(unittest.TestCase):
             self.assertEqual((error.url, getattr(error, "__notes__", [])), (future.url, notes))
         with unittest.mock.patch.object(runtime.runtime, "current", lambda: runtime.Call("id", 1, "n1")):
             self.assertFalse(hasattr(fail.submit("OSError").exception(), "__notes__"))
+        with unittest.mock.patch("pytasks._base.submitted.RUN", "study"):
+            self.assertFalse(hasattr(failure_of(future.exception()._task, future.url), "__notes__"))
 
     def test_nothing_runs_twice(self):
         self.node.faults = ["answer lost", 503, "drop", "half an answer"]

@@ -18,7 +18,7 @@ from .._base.unread_calls import log
 from .._checks.missed import Differences
 from .._checks.process_state import check_assigned, check_draw
 from .._environment.versions import SEND_YOURS, explain_import
-from .._values.failures import TaskFailed, failure_of
+from .._values.failures import TaskFailed, failure_of, is_usable
 from .envelope import RECORD, Answer, Failure, handle_record, unseal
 from .pickling import Incompatible, Parcel, differences, load
 
@@ -179,7 +179,7 @@ def exception_of(failure: Failure, id: str, url: str) -> BaseException:
             if advice:
                 vars(error).setdefault("__notes__", []).append(advice)  # Python prints them since 3.11
                 text += advice + "\n"
-            where = "" if runtime.current().id else "See %s\n" % url
+            where = "See %s\n" % url if is_usable(url) else ""
             error.__cause__ = _RemoteTraceback('\n"""\n%s%s"""' % (text, where))  # type: ignore[arg-type]
             return error
     note = "This stands in for an exception of the class %s, which cannot be restored here: %s\n"

@@ -4,7 +4,7 @@ import os
 import re
 import reprlib
 
-from .._base import runtime, tracebacks
+from .._base import runtime, submitted, tracebacks
 from .._base.json_text import loads
 from .exceptions import allocate, find_class, find_own, is_sent, keep_shadowed, namespace
 from .plain import decode_typed
@@ -177,13 +177,17 @@ def failure_of(task, url):
     error.url = url
     if failure.get("traceback"):
         error.__cause__ = RemoteTraceback(failure["traceback"])
-    # Inside a task, leave out the address: it may only work on this machine, and people read the error
-    # elsewhere. The node of `pytasks dev FILE` is gone by then.
-    temporary = url.startswith(os.environ.get("_PYTASKS_TEMPORARY", "-") + "/")
-    if hasattr(Exception, "add_note") and not runtime.current().id and url and not temporary:
+    if hasattr(Exception, "add_note") and is_usable(url):
         notes = vars(error).get("__notes__")  # add_note would call the __getattr__ of an own class
         error.__notes__ = [*(notes if isinstance(notes, list) else ()), "See " + url]
     return error
+
+
+def is_usable(url: str) -> bool:
+    """Reports whether the reader of an error can open an address. That of a task or a submitted program may only work
+    on its node, and the node of `pytasks dev FILE` is gone by then."""
+    is_gone = url.startswith(os.environ.get("_PYTASKS_TEMPORARY", "-") + "/")
+    return bool(url) and not (is_gone or runtime.current().id or submitted.RUN)
 
 
 for _class in (ClusterError, InvalidCall, TaskFailed):
