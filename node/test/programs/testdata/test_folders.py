@@ -223,6 +223,13 @@ class Refusals(FolderTest):
         os.symlink(os.path.dirname(__file__), self.folder + "/out")
         self.assertEqual(self.python("job.py")[0], "[False, False, False]\n[True, True, True]")
 
+    def test_the_own_environment_is_not_named_as_missing(self):
+        self.job("""
+            sys.prefix = os.path.abspath("env")
+            pytasks.Pool(folder=".").apply(abs, [1])
+        """, files={"env/pyvenv.cfg": "", "other/pyvenv.cfg": ""})
+        self.assertIn("not sending other: ", self.python("job.py")[1])
+
     def test_a_missing_file_gets_one_warning(self):
         self.job("""
             os.chdir("inner")

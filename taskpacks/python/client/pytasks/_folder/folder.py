@@ -8,6 +8,7 @@ import contextlib
 import itertools
 import os
 import stat
+import sys
 import tempfile
 import threading
 import weakref
@@ -191,7 +192,11 @@ class Folder:
         stayed = self.scanner.stayed
         for path in [path for path in stayed if split(path)[1].startswith(OWN_PREFIX)]:
             remove_litter(self.index.full(path))
-        paths = sorted((path for path in stayed if stayed[path] not in self.quiet), key=lambda path: (
+        own = os.path.realpath(sys.prefix)  # its packages go along in another way, or the nodes have them
+        notable = [
+            path for path in stayed if stayed[path] not in self.quiet and os.path.normpath(self.index.full(path)) != own
+        ]
+        paths = sorted(notable, key=lambda path: (
             stayed[path] not in (rules.SECRET, rules.UNREADABLE), path.count("/"), path,
         ))
         if paths and not runtime.current().id:
