@@ -124,6 +124,14 @@ if __name__ == "__main__":
         code = "from pytasks._program.script import read_files; print(sorted(read_files('sim.py').contents))"
         self.assertNotIn("has no setting", run(files, "-c", code))
 
+    def test_pins_of_a_header(self):
+        code = "from pytasks._environment.setting import is_installed; print(is_installed(['tool%s']))"
+        info = "tool-1.26.0.dist-info/"
+        files = {info + "METADATA": "Name: tool\nVersion: 1.26.0\n", info + "RECORD": ""}
+        for want, pins in {"True": ["", "==1.26", "==1.26.0", "==1.*"], "False": ["==1.2", "==1"]}.items():
+            for pin in pins:
+                self.assertIn(want, run(files, "-c", code % pin), pin)
+
     def test_included_file_changes(self):
         got = run({"d/a.csv": "0", "lib.py": "old = 1", "sim.py": """
 # /// script

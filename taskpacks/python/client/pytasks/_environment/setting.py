@@ -46,9 +46,15 @@ def is_installed(dependencies: Any) -> bool:
     for text in map(str, dependencies if isinstance(dependencies, list) else [""]):
         name, pin = re.findall(r"([\w.-]*)(?:\[.*\])?\s*(?:==\s*([\d.]*))?", text.strip())[0]
         package = found.get(normalize(name))
-        if normalize(name) not in CLIENT and ";" not in text and not (package and package.version.startswith(pin)):
+        if normalize(name) not in CLIENT and ";" not in text and not (package and fits(package.version, pin)):
             return False
     return bool(dependencies)
+
+
+def fits(version: str, pin: str) -> bool:
+    """pin has the digits and dots after ==, if there are any. 1.2 allows 1.2.0 and 1.2+cpu, and 1.2. allows 1.2.7."""
+    exact = re.escape(re.sub(r"(\.0)+$", "", pin)) + r"(\.0)*(?![\d.])"
+    return version.startswith(pin) if pin[-1:] in ("", ".") else bool(re.match(exact, version))
 
 
 def needs_python(source: bytes, path: str) -> bool:
