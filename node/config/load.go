@@ -25,7 +25,7 @@ import (
 // key "name" in the file.
 type Option struct {
 	Name  string
-	alias string // the variable that sets it in the Python implementation
+	alias string // another variable that sets it, for example of the Python implementation
 	usage string
 	Field any // pointer to the field of the Config that the option sets
 }
@@ -35,7 +35,7 @@ func Options(c *Config) []Option {
 	return []Option{
 		{"name", "WORKER_NAME", "name of this node, unique in the cluster", &c.Name},
 		{"data-dir", "", "folder for the node's log, state and identity", &c.DataDir},
-		{"data-dirs", "",
+		{"data-dirs", "PYTASKS_DATA_POOL",
 			"folder of data directories for several nodes; the node takes the first free one and its name: NAME-1, NAME-2, ...",
 			&c.DataPool},
 		{"http", "", "host:port of the REST API", &c.HTTP},
@@ -51,12 +51,13 @@ func Options(c *Config) []Option {
 			&c.Temporary},
 		{"idle-exit", "", "stop a temporary node that has had no task for this long; 0 means never", &c.IdleExit},
 		{"time-limit", "", "drain a temporary node so that it ends within this time; 0 means no limit", &c.TimeLimit},
-		{"cpus", "", "CPUs for tasks; a task uses one unless it asks for more", &c.CPUs},
+		{"cpus", "PYTASKS_SLOTS", "CPUs for tasks; a task uses one unless it asks for more", &c.CPUs},
 		{"memory", "", "memory for all tasks together", &c.Memory},
 		{"gpus", "", "GPUs for tasks", &c.GPUs},
 		{"guest", "", "use only the CPUs and memory that other people leave free, and yield to their processes", &c.Guest},
 		{"label", "", "labels that tasks can require: key=value[,...]", &c.Labels},
-		{"fleets", "", "commands that start machines while tasks wait, as a list in YAML; the same on all voting nodes", &c.Pools},
+		{"fleets", "PYTASKS_POOLS",
+			"commands that start machines while tasks wait, as a list in YAML; the same on all voting nodes", &c.Pools},
 		{"max-voters", "", "largest number of voting nodes, must be odd", &c.MaxVoters},
 		{"log-level", "", "debug, info, warn or error", &c.LogLevel},
 		{"log-format", "", "text or json", &c.LogFormat},
@@ -148,6 +149,7 @@ func CurrentName(flags *pflag.FlagSet, name string) pflag.NormalizedName {
 
 // Bind adds flags that set the fields of cfg: one for every option, or only for names.
 func Bind(flags *pflag.FlagSet, cfg *Config, names ...string) {
+	flags.SetNormalizeFunc(CurrentName)
 	for _, o := range Options(cfg) {
 		if len(names) > 0 && !slices.Contains(names, o.Name) {
 			continue
@@ -159,9 +161,6 @@ func Bind(flags *pflag.FlagSet, cfg *Config, names ...string) {
 		}
 		if f.DefValue == "0s" {
 			f.DefValue = "" // for other types, pflag omits a zero from the help itself
-		}
-		if former := options.FormerName(o.Name); former != "" { // a flag of its own, so that Load can compare the two
-			flags.VarPF(&setting{ptr: o.Field}, former, "", "").Hidden = true
 		}
 	}
 }
@@ -181,17 +180,7 @@ func Load(flags *pflag.FlagSet, getenv func(string) string, path string) error {
 	}
 	for _, o := range Options(&Config{}) {
 		f := flags.Lookup(o.Name)
-		if f == nil {
-			continue
-		}
-		former := Option{Name: options.FormerName(o.Name)}
-		if old := flags.Lookup(former.Name); old != nil {
-			if err := o.checkNames(f, old, getenv); err != nil {
-				return err
-			}
-			f.Changed, o.alias = f.Changed || old.Changed, former.Env()
-		}
-		if f.Changed {
+		if f == nil || f.Changed {
 			continue
 		}
 		values, source := file[o.Name], fmt.Sprintf("%s:%d: %s", path, lines[o.Name], o.Name)
@@ -211,20 +200,6 @@ func Load(flags *pflag.FlagSet, getenv func(string) string, path string) error {
 				return fmt.Errorf("%s: %q %w", source, text, err)
 			}
 		}
-	}
-	return nil
-}
-
-// checkNames returns an error if the flags or the variables with both names of an option have different values.
-func (o Option) checkNames(current, former *pflag.Flag, getenv func(string) string) error {
-	const differ = "%s and %s are two names of one option, and have different values; keep one of the two"
-	formerEnv := Option{Name: former.Name}.Env()
-	switch a, b := getenv(o.Env()), getenv(formerEnv); {
-	case o.Name == "cpus": // releases have let the last flag win, and PYTASKS_CPUS, which a fleet sets
-	case current.Changed && former.Changed && current.Value.(*setting).text != former.Value.(*setting).text:
-		return fmt.Errorf(differ, "--"+current.Name, "--"+former.Name)
-	case a != "" && b != "" && a != b:
-		return fmt.Errorf(differ, o.Env(), formerEnv)
 	}
 	return nil
 }
@@ -402,8 +377,7 @@ func (c *Credentials) masked() string {
 // with the value: "x" is not a whole number.
 type setting struct {
 	ptr     any
-	text    string // the last value
-	changed bool   // the first value replaces the default of a list; more values are added
+	changed bool // the first value replaces the default of a list; more values are added
 }
 
 func (v *setting) Set(text string) error {
@@ -433,7 +407,7 @@ func (v *setting) Set(text string) error {
 			return err
 		}
 	}
-	v.text, v.changed = text, true
+	v.changed = true
 	return nil
 }
 

@@ -53,7 +53,6 @@ func TestGeneratedNodeOptions(t *testing.T) {
 		}
 		meaning, value := splitDefault(strings.Replace(f.Usage, " [$"+o.Env()+"]", "", 1))
 		if former := options.FormerName(o.Name); former != "" {
-			variables += ", or " + code(config.Option{Name: former}.Env())
 			meaning += ". Older name: --" + former
 		}
 		if value == "" && !reflect.ValueOf(o.Field).Elem().IsZero() {
