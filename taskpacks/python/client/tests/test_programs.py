@@ -132,6 +132,12 @@ if __name__ == "__main__":
             for pin in pins:
                 self.assertIn(want, run(files, "-c", code % pin), pin)
 
+    def test_environment_declares_no_application(self):
+        code = "import os; from pytasks._api.imported import pack_of; print(pack_of(os.path.abspath('shop/jobs.py')))"
+        for line, want in ("environment = 'local'", False), ("application = true", True):
+            project = "[project]\nname = 'shop'\n[tool.pytasks]\n%s\n" % line
+            self.assertIn("('shop', %s)" % want, run({"pyproject.toml": project, "shop/jobs.py": ""}, "-c", code))
+
     def test_included_file_changes(self):
         got = run({"d/a.csv": "0", "lib.py": "old = 1", "sim.py": """
 # /// script

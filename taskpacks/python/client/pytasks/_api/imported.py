@@ -52,7 +52,7 @@ def pack_of(file: str) -> tuple[str, bool]:
     if folder not in projects:
         projects[folder] = application.find(file)
     project = projects[folder]
-    return (project.name, bool(project.options.keys() - {"exact", "folder"})) if project else ("", False)
+    return (project.name, bool(project.options.keys() - application.FOR_ALL_CODE)) if project else ("", False)
 
 
 def client_of(task: Any, known: Any) -> Any:

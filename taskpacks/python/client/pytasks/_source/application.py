@@ -16,6 +16,7 @@ if TYPE_CHECKING:
 FOLDER = ".pytasks-application"  # in the archive; see taskpacks.ApplicationDir
 TOOLS = ("tests.py", "setup.py", "manage.py", "__main__.py")
 OTHER_CODE = ("tests", "test", "docs", "examples", "scripts", "build")
+FOR_ALL_CODE = {"exact", "environment", "exclude-packages", "folder"}  # options that do not make an application
 OTHER_KIND = rb'"kind"\s*:\s*"(command|wasm)"|"script"\s*:\s*".*\.py"'
 
 
@@ -68,7 +69,7 @@ def is_application(folder: str, document: Dict[str, Any]) -> bool:
         return False
     if options.keys() & {"application", "celery", "django", "modules"}:
         return options.get("application") is not False
-    has_options = options.keys() - {"exact", "environment", "exclude-packages", "folder"}
+    has_options = options.keys() - FOR_ALL_CODE
     is_project = has_options or "project" in document or "poetry" in table(document, "tool")
     return bool(is_project or has_manage(folder)) and not is_plain_pack(folder)
 
