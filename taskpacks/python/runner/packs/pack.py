@@ -177,7 +177,7 @@ class Pack:
         elif not self.tasks:
             raise PackError(
                 "the pack has no tasks: add a function with the decorator @task (from pytasks import task) to main.py."
-                " `pytasks pack init hello` creates an example. For a project with Celery, add --application"
+                " `pytasks pack init hello` creates an example. For Celery, pass --celery with its app"
             )
 
     def import_late_tasks(self):
