@@ -376,7 +376,7 @@ func TestTaskListPages(t *testing.T) {
 		flag  string
 		want  int
 		calls int
-	}{{"--all", total, 3}, {"--limit=1200", 1200, 2}, {"--limit=1", 1, 1}} {
+	}{{"--all", total, 3}, {"--limit=1200", 1200, 2}, {"--limit=1", 1, 1}, {"--all=false", 50, 1}} {
 		before := len(api.Requests())
 		code, out, errs := runCLI(t, nil, "task", "ls", "--json", tt.flag, "--addr", url)
 		var tasks []client.Task
@@ -385,6 +385,9 @@ func TestTaskListPages(t *testing.T) {
 		}
 		if calls := len(api.Requests()) - before; len(tasks) != tt.want || calls != tt.calls {
 			t.Errorf("%s: got %d tasks in %d requests, want %d in %d", tt.flag, len(tasks), calls, tt.want, tt.calls)
+		}
+		if got, want := strings.Contains(errs, "the newest 50 tasks. Add --all"), tt.want == 50; got != want {
+			t.Errorf("%s: got %q, want a note that the list stops: %v", tt.flag, errs, want)
 		}
 		if first := api.Order[total-1]; tasks[0].ID != first {
 			t.Errorf("%s: got %s first, want the newest, %s", tt.flag, tasks[0].ID, first)
@@ -453,18 +456,4 @@ func TestShowTask(t *testing.T) {
 		t.Fatal(err)
 	}
 	wantIn(t, out.String(), "release   1.0+ab\n", "progress  25% step 2\n", "page      http://n1/#task/1\n")
-}
-
-func TestTaskListSaysThatItStops(t *testing.T) {
-	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		size, _ := strconv.Atoi(r.URL.Query().Get("limit"))
-		fmt.Fprintf(w, `{"tasks":[%s{"id":"a"}],"next_cursor":"more"}`, strings.Repeat(`{"id":"a"},`, max(size-1, 0)))
-	}))
-	defer node.Close()
-	for flags, want := range map[string]bool{"": true, "--limit 3": false} {
-		code, _, errs := runCLI(t, nil, strings.Fields("task ls --addr "+node.URL+" "+flags)...)
-		if got := strings.Contains(errs, "the newest 50 tasks. Add --all"); code != 0 || got != want {
-			t.Errorf("%q: got the status %d and %q, want a note: %v", flags, code, errs, want)
-		}
-	}
 }
