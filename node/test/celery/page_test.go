@@ -72,7 +72,7 @@ func TestProjectWithoutPyproject(t *testing.T) {
 	t.Parallel()
 	node := harness.StartCluster(t, 1, append(pythonFlags(t, "celery"), "--python", pythonWithTickets(t))...)[0]
 	const script = `mkdir -p shop/proj; cd shop; touch proj/__init__.py README
-		printf 'import celery, pytasks.celery\napp = celery.Celery("proj", include=["proj.tasks"])\n' > proj/celery.py
+		printf 'import celery, pytasks.celery\napp = celery.Celery("proj", broker="pytasks://", include=["proj.tasks"])\n' > proj/celery.py
 		printf 'from .celery import app\n@app.task\ndef ship(): pass\n' > proj/tasks.py
 		"$PROGRAM" pack install . 2>&1 || "$PROGRAM" pack install . --celery proj.celery:app 2>&1`
 	cmd := exec.CommandContext(t.Context(), "bash", "-ec", script)
