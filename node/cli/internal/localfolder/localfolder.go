@@ -70,7 +70,7 @@ func Open(ctx context.Context, o Option, cfg userpython.Config) (*Folder, error)
 	python, err := userpython.Start(cfg)
 	if errors.Is(err, exec.ErrNotFound) {
 		return nil, fmt.Errorf(`%s: to send a folder, this machine needs Python 3.8 or later on the PATH; install it, `+
-			`or use --folder="" to send only the files that a command names`, cmp.Or(o.File, "--folder"))
+			`or use "pytasks exec --folder=" to send only the files that a command names`, cmp.Or(o.File, "--folder"))
 	} else if err != nil {
 		return nil, fmt.Errorf("--folder: %w", err)
 	}

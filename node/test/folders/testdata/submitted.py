@@ -29,8 +29,8 @@ class Submitting(Case):
         super().setUp()
         self.name = "run-" + os.urandom(4).hex()
 
-    def begin(self, *args):
-        env = {**os.environ, "XDG_CACHE_HOME": str(self.cache), "VIRTUAL_ENV": ENVIRONMENT.name, "PYTHONPATH": ""}
+    def begin(self, *args, **env):
+        env = {**os.environ, "XDG_CACHE_HOME": str(self.cache), "VIRTUAL_ENV": ENVIRONMENT.name, "PYTHONPATH": "", **env}
         command = subprocess.Popen([os.environ["PROGRAM"], *args], cwd=self.folder, env=env, text=True,
                                    stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self.addCleanup(command.__exit__, None, None, None)
@@ -201,6 +201,14 @@ class Programs(Submitting):
         self.end(self.submit(*code), 1)
         self.assertIn("installed is in your environment; to send that, add --environment local", self.errors)
         self.assertEqual(self.end(self.submit("--environment", "local", *code)), "42\n")
+
+    def test_the_advice_for_a_laptop_without_python_works(self):
+        self.write({"pyproject.toml": "[tool.pytasks]\nfolder = '.'\n", "named": "42\n"})
+        bare = {"PATH": str(self.folder), "VIRTUAL_ENV": "", "CONDA_PREFIX": ""}
+        for command in ["submit"], ["exec", "--once"]:
+            self.end(self.begin(*command, "cat", "named", **bare), 255)
+            self.assertIn('"pytasks exec --folder="', self.errors)
+        self.assertEqual(self.end(self.begin("exec", "--folder=", "--once", "cat", "named", **bare)), "42\n")
 
     def test_much_output(self):
         def used():
