@@ -161,7 +161,8 @@ class Results:
         from pytasks._values import exact
 
         # Callers can read the files of an item only when the task has finished.
-        if not is_huge(value, self.limit) and (self.files.continues or not not_json(value)):
+        is_foreign = not (self.files.continues or isinstance(value, (list, dict))) and not_json(value)  # a quick look
+        if not is_foreign and not is_huge(value, self.limit) and (self.files.continues or not not_json(value)):
             yield self.text_of(exact.encode(value, "result", None))
         else:
             tree = exact.encode(value, "result", self.inline())
