@@ -30,7 +30,8 @@ class Submitting(Case):
         self.name = "run-" + os.urandom(4).hex()
 
     def begin(self, *args, **env):
-        env = {**os.environ, "XDG_CACHE_HOME": str(self.cache), "VIRTUAL_ENV": ENVIRONMENT.name, "PYTHONPATH": "", **env}
+        env = {**os.environ, "XDG_CACHE_HOME": str(self.cache), "VIRTUAL_ENV": ENVIRONMENT.name, "PYTHONPATH": "",
+               **env}
         command = subprocess.Popen([os.environ["PROGRAM"], *args], cwd=self.folder, env=env, text=True,
                                    stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self.addCleanup(command.__exit__, None, None, None)
