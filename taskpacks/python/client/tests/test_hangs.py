@@ -217,8 +217,11 @@ class Cost(TestWithNode):
 
     def test_dropped_futures(self):
         self.submit_many()
-        add.remote(1)
-        self.assertLessEqual(sum(len(stream.watches) for stream in cluster._queue.watcher.streams), 400)
+        future = add.submit(1)
+        self.flush()  # a direct call would not involve the watcher
+        future.result(30)
+        with cluster._queue.watcher.lock:
+            self.assertLessEqual(sum(len(stream.watches) for stream in cluster._queue.watcher.streams), 400)
 
     def test_kept_futures(self):
         kept = self.submit_many()
