@@ -36,6 +36,7 @@ func (n *network) read(id string, d Digest) []byte {
 
 // asReleased makes a node answer as those before level 5 do.
 func (n *network) asReleased(id string) {
+	n.replicators[id].PutsCRC = nil
 	for _, r := range n.replicators {
 		call := r.Call
 		r.Call = func(ctx context.Context, to, method string, body []byte) ([]byte, error) {
@@ -50,9 +51,8 @@ func (n *network) asReleased(id string) {
 	}
 }
 
-// TestLargeCopiesAreChecked: no node confirms a damaged copy, and only a trusted node's CRC replaces the hash.
-func TestLargeCopiesAreChecked(t *testing.T) {
-	content := randomBytes(chunk + 5)
+// TestCopiesAreChecked: no node confirms a damaged copy, and only a trusted node's CRC replaces the hash.
+func TestCopiesAreChecked(t *testing.T) {
 	for name, c := range map[string]struct {
 		prepare func(n *network)
 		hashes  bool
@@ -61,20 +61,25 @@ func TestLargeCopiesAreChecked(t *testing.T) {
 		"a released node": {func(n *network) { n.asReleased("a") }, true},
 		"an invited node": {func(n *network) { n.replicators["b"].Peers = func() []string { return nil } }, true},
 	} {
-		for _, damaged := range []bool{false, true} {
-			n := newNetwork(t, "a", "b")
-			c.prepare(n)
-			a, b, d := n.replicators["a"], n.replicators["b"], n.put("a", string(content))
-			if damaged {
-				if err := os.WriteFile(a.Store.path(d), append([]byte{^content[0]}, content[1:]...), 0o600); err != nil {
-					t.Fatal(err)
+		for _, size := range []int{minTrusted - 1, minTrusted, MaxPut, MaxPut + 1, chunk + 5} {
+			for _, damaged := range []bool{false, true} {
+				n, content := newNetwork(t, "a", "b"), randomBytes(size)
+				a, b, d := n.replicators["a"], n.replicators["b"], n.put("a", string(content))
+				a.PutsCRC = func() bool { return true }
+				c.prepare(n)
+				if damaged {
+					if err := os.WriteFile(a.Store.path(d), append([]byte{^content[0]}, content[1:]...), 0o600); err != nil {
+						t.Fatal(err)
+					}
 				}
+				err := a.Replicate(t.Context(), d, int64(size), []string{"b"}, atLeast(1))
+				hashed, want := b.Store.Work().Hashed.Load() > 0, c.hashes || size < minTrusted
+				if (err == nil) == damaged || hashed != want {
+					t.Errorf("%d bytes from %s, damaged: %v: got %v, hashed: %v; want hashed: %v",
+						size, name, damaged, err, hashed, want)
+				}
+				n.holds("b", string(content), !damaged)
 			}
-			err := a.Replicate(t.Context(), d, int64(len(content)), []string{"b"}, atLeast(1))
-			if hashed := b.Store.Work().Hashed.Load() > 0; (err == nil) == damaged || hashed != c.hashes {
-				t.Errorf("from %s, damaged: %v: got %v, hashed: %v; want hashed: %v", name, damaged, err, hashed, c.hashes)
-			}
-			n.holds("b", string(content), !damaged)
 		}
 	}
 }

@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"io/fs"
 	"os"
@@ -62,10 +63,10 @@ type Replicator struct {
 	// Peers returns the ids of the nodes to ask for a blob, the most likely ones first. Only they are
 	// trusted to say which CRC a blob has. If it is nil, all nodes are.
 	Peers func() []string
-	// CheckSpace returns an error if there is no space for a blob of the given size. nil means no
-	// check.
+	// CheckSpace returns an error if there is no space for a blob of the given size. nil means no check.
 	CheckSpace func(size int64) error
-
+	// PutsCRC reports whether all nodes take a CRC after the bytes of methodPut, which saves the hash. nil means no.
+	PutsCRC func() bool
 	// OnToRead is called for each blob that this node has got or sent for ToRead. It must not block, and may be nil.
 	OnToRead func(d Digest, size int64)
 
@@ -82,7 +83,7 @@ type Replicator struct {
 type source struct {
 	nodes func() []string
 	spare bool   // nobody on this node is waiting to read the blob
-	bytes []byte // if set, the node has sent the blob with its request
+	bytes []byte // if set, the node has sent the blob with its request; its CRC may follow
 }
 
 // Handlers returns the methods that other nodes call.
@@ -197,9 +198,6 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 	if d.IsEphemeral() && !isTrusted {
 		return errors.New("a CRC cannot prove what this node sends")
 	}
-	if from.bytes != nil {
-		return r.Store.putAs(d, from.bytes)
-	}
 	if p := r.partials.take(d); p != nil && (p.limit != size || p.sum == nil && !isTrusted) {
 		p.discard()
 	} else if p != nil {
@@ -216,7 +214,18 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 		w.out = uncached(w.file)
 	}
 	w.expect(d)
-	return r.complete(ctx, d, &partial{writer: w}, id, isTrusted && w.sum != nil && size >= chunk)
+	takesCRC := isTrusted && w.sum != nil && size >= minTrusted
+	if from.bytes == nil {
+		return r.complete(ctx, d, &partial{writer: w}, id, takesCRC)
+	}
+	defer w.discard()
+	if crc := from.bytes[size:]; takesCRC && len(crc) == crc32.Size {
+		w.sum, w.wantCRC = nil, new(binary.BigEndian.Uint32(crc))
+	}
+	if _, err := w.Write(from.bytes[:size]); err != nil {
+		return fmt.Errorf("store blob: %w", err)
+	}
+	return w.commit(d)
 }
 
 func (r *Replicator) readFrom(id string, d Digest) ReadChunk {
@@ -324,10 +333,13 @@ func (r *Replicator) putRequest(d Digest, size int64) []byte {
 		return nil
 	}
 	defer f.Close()
-	body := make([]byte, requestSize+size)
+	body := make([]byte, requestSize+size, requestSize+size+crc32.Size)
 	binary.BigEndian.PutUint64(body[copy(body, d[:]):], uint64(size))
 	if _, err := io.ReadFull(f, body[requestSize:]); err != nil {
 		return nil
+	}
+	if crc, known := r.Store.CRC(d); known && r.PutsCRC != nil && r.PutsCRC() {
+		return binary.BigEndian.AppendUint32(body, crc)
 	}
 	return body
 }
@@ -409,7 +421,7 @@ func (r *Replicator) handleKeepToRead(ctx context.Context, from string, body []b
 func (r *Replicator) handlePut(ctx context.Context, from string, body []byte) ([]byte, error) {
 	request := body[:min(len(body), requestSize)]
 	content := body[len(request):]
-	if _, size, err := decodeRequest(request); err == nil && (size != int64(len(content)) || size > MaxPut) {
+	if _, size, err := decodeRequest(request); err == nil && (size > int64(len(content)) || size > MaxPut) {
 		return nil, fmt.Errorf("blob request has %d bytes for a blob of %d", len(content), size)
 	}
 	return nil, r.keep(ctx, from, request, source{bytes: content})

@@ -63,7 +63,7 @@ type Store struct {
 	mu       sync.Mutex
 	unused   map[Digest]int // number of consecutive checks in which FindUnused found no use for the blob
 	verified map[Digest]verified
-	crcs     map[Digest]uint32 // of the blobs of a chunk or more that were checked since Open
+	crcs     map[Digest]uint32 // of the blobs of minTrusted or more that were checked since Open
 }
 
 // Work counts bytes since Open.
@@ -259,7 +259,7 @@ func (s *Store) rename(file string, d Digest, size int64, crc uint32) error {
 	if err := os.Rename(file, s.path(d)); err != nil {
 		return err
 	}
-	if s.bytes.Add(size - replaced); size >= chunk {
+	if s.bytes.Add(size - replaced); size >= minTrusted {
 		s.crcs[d] = crc // now, or a reader that comes before trust would hash the blob
 	}
 	return nil

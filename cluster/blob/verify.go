@@ -19,7 +19,7 @@ const (
 	// trustFor is how long a large blob is not checked again while its file looks unchanged. Thousands of
 	// tasks may open it in that time. Only a fault of the disk or the memory can go unnoticed so long.
 	trustFor = time.Minute
-	// minTrusted is the size below which a blob is checked whenever it is opened, in bytes.
+	// minTrusted is the size below which a blob is hashed whenever it is copied or opened, in bytes.
 	minTrusted = 64 << 10
 	// timestampSlack is how old the time of a file must be so that every write changes it. Some file
 	// systems store only whole seconds.
@@ -36,7 +36,7 @@ type verified struct {
 func (s *Store) trust(d Digest, file fs.FileInfo, crc uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if file.Size() >= chunk {
+	if file.Size() >= minTrusted {
 		s.crcs[d] = crc
 	}
 	if file.Size() >= minTrusted && time.Since(file.ModTime()).Abs() >= timestampSlack {
@@ -45,7 +45,7 @@ func (s *Store) trust(d Digest, file fs.FileInfo, crc uint32) {
 }
 
 // CRC returns the CRC-32 (IEEE) that a blob must have. It is known for an ephemeral blob, and for one of at least
-// 1 MiB that was stored or opened since Open.
+// 64 KiB that was stored or opened since Open.
 func (s *Store) CRC(d Digest) (crc uint32, known bool) {
 	if d.IsEphemeral() {
 		return d.CRC(), true
@@ -116,12 +116,11 @@ func (s *Store) check(d Digest, f *os.File) error {
 		return nil
 	}
 	hashed := false
-	hash := func() (any, error) {
+	// Tasks that start together share one pass. If it has failed, each caller checks its own file.
+	_, err, _ = s.hashing.Do(d.String(), func() (any, error) {
 		hashed = true
 		return nil, s.hash(d, f, info)
-	}
-	// Tasks that start together share one pass. If it has failed, each caller checks its own file.
-	_, err, _ = s.hashing.Do(d.String(), hash)
+	})
 	switch {
 	case hashed:
 		return err

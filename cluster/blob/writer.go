@@ -74,20 +74,6 @@ func (k sink) fill(w *writer, r io.Reader) (Digest, int64, error) {
 	return d, w.size, w.commit(d)
 }
 
-// putAs stores content as blob d, if it matches that name.
-func (s *Store) putAs(d Digest, content []byte) error {
-	w, err := s.create(int64(len(content)))
-	if err != nil {
-		return err
-	}
-	defer w.discard()
-	w.expect(d)
-	if _, err := w.Write(content); err != nil {
-		return fmt.Errorf("store blob: %w", err)
-	}
-	return w.commit(d)
-}
-
 // writer writes a new blob. The blob appears in the store only when commit succeeds.
 type writer struct {
 	store *Store

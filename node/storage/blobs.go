@@ -54,6 +54,7 @@ type State interface {
 	// EachBlob calls f for the arguments and results of all tasks.
 	EachBlob(f func(digest []byte, size int64)) error
 	Packs() []*fsm.Pack
+	Level() uint32
 }
 
 // Cluster is how Blobs reaches the other nodes.
@@ -114,6 +115,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 	}
 	b.replicator = &blob.Replicator{
 		Store: cfg.Store, Call: cfg.Cluster.Call, Peers: cfg.Cluster.Peers, CheckSpace: b.CheckSpace, OnToRead: cfg.OnToRead,
+		PutsCRC: func() bool { return cfg.State.Level() >= fsm.Level5 },
 	}
 	for _, what := range []string{"fetch", "spread"} {
 		b.failures.WithLabelValues(what)

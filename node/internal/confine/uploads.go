@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"maps"
 	"slices"
@@ -51,10 +52,10 @@ func (g *Guard) keepBlob(ctx context.Context, c call) ([]byte, error) {
 	return g.storeBlob(ctx, c, nil)
 }
 
-// putBlob is keepBlob for a request that has the bytes.
+// putBlob is keepBlob for a request that has the bytes. It ignores a CRC after them, which is easy to forge.
 func (g *Guard) putBlob(ctx context.Context, c call) ([]byte, error) {
 	content := c.body[min(len(c.body), digestLen+8):]
-	if len(content) > blob.MaxPut {
+	if len(content) > blob.MaxPut+crc32.Size {
 		return nil, forbidden("the request is too long")
 	}
 	return g.storeBlob(ctx, c, content)

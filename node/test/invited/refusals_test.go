@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -20,6 +21,7 @@ import (
 	"google.golang.org/protobuf/reflect/protoreflect"
 
 	"pytasks/cluster"
+	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/node/datadir"
 	"pytasks/node/internal/confine"
@@ -398,7 +400,15 @@ func (r *rogue) storingBlobs(t *testing.T) {
 	r.refused(t, "a huge blob", "blob.keep", blobRequest(small, 1<<40), fsm.ErrTooLarge)
 	r.refused(t, "other bytes", "blob.keep", blobRequest(r.offer("right", "wrong"), 5), fsm.ErrInvalid)
 	r.refused(t, "other bytes in the request", "blob.put", append(blobRequest(blobOf("right"), 5), "wrong"...), fsm.ErrInvalid)
-	_, err := r.call(t, "", "blob.put", append(blobRequest(blobOf("put"), 3), "put"...))
+	right, wrong := strings.Repeat("r", blob.MaxPut), strings.Repeat("w", blob.MaxPut)
+	withCRC := func(content string) []byte {
+		body := append(blobRequest(blobOf(right), blob.MaxPut), content...)
+		return binary.BigEndian.AppendUint32(body, crc32.ChecksumIEEE([]byte(content)))
+	}
+	r.refused(t, "other bytes with their CRC", "blob.put", withCRC(wrong), fsm.ErrInvalid)
+	_, err := r.call(t, "", "blob.put", withCRC(right))
+	must(t, err)
+	_, err = r.call(t, "", "blob.put", append(blobRequest(blobOf("put"), 3), "put"...))
 	must(t, err)
 	follower := slices.DeleteFunc(r.Voters(), func(id string) bool { leader, _ := r.Leader(); return id == leader })[0]
 	for i, want := range []error{nil, nil, fsm.ErrTooLarge} { // the quota is 12 MiB
