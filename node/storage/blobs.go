@@ -54,7 +54,6 @@ type State interface {
 	// EachBlob calls f for the arguments and results of all tasks.
 	EachBlob(f func(digest []byte, size int64)) error
 	Packs() []*fsm.Pack
-	Level() uint32
 }
 
 // Cluster is how Blobs reaches the other nodes.
@@ -113,9 +112,10 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 			Help: "Failed attempts of this node to fetch a blob, or to copy one to a majority of the voters.",
 		}, []string{"what"}),
 	}
+	state, hasLevel := cfg.State.(interface{ Level() uint32 }) // the released State lacks it
 	b.replicator = &blob.Replicator{
 		Store: cfg.Store, Call: cfg.Cluster.Call, Peers: cfg.Cluster.Peers, CheckSpace: b.CheckSpace, OnToRead: cfg.OnToRead,
-		PutsCRC: func() bool { return cfg.State.Level() >= fsm.Level5 },
+		PutsCRC: func() bool { return hasLevel && state.Level() >= fsm.Level5 },
 	}
 	for _, what := range []string{"fetch", "spread"} {
 		b.failures.WithLabelValues(what)

@@ -123,8 +123,6 @@ func (c *testCluster) EachBlob(f func([]byte, int64)) error {
 	return nil
 }
 
-func (*testCluster) Level() uint32 { return fsm.Level5 }
-
 func (c *testCluster) Packs() []*fsm.Pack {
 	c.mu.Lock()
 	defer c.mu.Unlock()
