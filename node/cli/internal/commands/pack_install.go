@@ -221,17 +221,16 @@ func (c *CLI) installWithPackages(
 }
 
 // lacksPython reports whether a node has no Python for a project, given the outcome of its installation. Nodes
-// find that out before they install its packages.
+// find that out before they install its packages, but a busy one may take long.
 func lacksPython(ctx context.Context, api *client.Client, p *wire.Pack, err error) bool {
-	const patience, pause = 5 * time.Second, 50 * time.Millisecond
 	says := func(text string) bool { return strings.Contains(text, "the project requires Python ") }
-	for end := time.Now().Add(patience); err == nil; p, err = api.Release(ctx, p.Name, p.Release) {
-		done, waiting := splitPreparing(p.Nodes, nil)
+	for ; err == nil; p, err = api.Release(ctx, p.Name, p.Release) {
+		done, waiting := splitPreparing(p.Nodes, silentNodes(ctx, api))
 		if slices.ContainsFunc(p.Warnings, says) ||
 			slices.ContainsFunc(done, func(n wire.PackNode) bool { return says(n.Error) }) {
 			return true
 		}
-		if len(waiting) == 0 || time.Now().After(end) || client.Pause(ctx, pause) != nil {
+		if len(waiting) == 0 || client.Pause(ctx, installPause) != nil {
 			return false
 		}
 	}
