@@ -12,6 +12,7 @@ import itertools
 import json
 import multiprocessing
 import os
+import pathlib
 import pickle
 import pydoc
 import subprocess
@@ -22,7 +23,7 @@ import typing
 import unittest
 import unittest.mock
 
-from fake import SCHEMA, Node
+from fake import SCHEMA, Handler, Node
 
 import pytasks
 from pytasks._display.screens import display
@@ -321,6 +322,30 @@ class ClientTest(unittest.TestCase):
                 add.remote(1)
         tokens = [token for _, path, token in self.node.requests if path in ("/task", "/tasks/batch")]
         self.assertEqual(tokens, ["Bearer local-token", "Bearer another"])
+
+    def test_local_token_of_a_node_that_starts(self):
+        """A node takes connections before it writes its token, so it can get a request with its last one, or none."""
+        for old, new in ("local-old", "local-new"), (None, "local-new"), ("local-same", "local-same"):
+            with self.subTest(old=old), tempfile.TemporaryDirectory() as folder:
+                os.mkdir(folder + "/pytasks", 0o700)
+                file = pathlib.Path(folder, "pytasks", "local_%d" % self.node.server_port)
+                if old:
+                    file.write_text(old)
+
+                def refuse(*args, file=file, new=new, error=Handler.error):
+                    file.write_text(new)
+                    error(*args)
+
+                self.node.faults = [401]
+                with unittest.mock.patch.dict(os.environ, XDG_RUNTIME_DIR=folder, PYTASKS_TOKEN=""):
+                    pytasks.connect(self.node.url)
+                    with unittest.mock.patch.object(Handler, "error", refuse):
+                        if old == new:
+                            self.assertRaises(pytasks.ClusterError, add.remote, 1)
+                        else:
+                            self.assertEqual(add.remote(1), 2)
+                tokens = [token for _, path, token in self.node.requests if path in ("/task", "/tasks/batch")]
+                self.assertEqual(tokens[-1], "Bearer " + new)
 
     def test_password(self):
         """The client logs in again when half of the token's time is over, whatever the clock here says."""

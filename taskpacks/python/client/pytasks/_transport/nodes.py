@@ -429,6 +429,8 @@ class Nodes:
                 upload_time = size // SLOWEST_UPLOAD if isinstance(body, bytes) else 0  # it is sent in one piece
                 sock.settimeout(ANSWER_TIMEOUT + wait + upload_time)
                 answer = exchange(connection, method, target, body, all_headers, size, stall)
+                if answer.status == 401 and not self.token and local_token(address) != token:
+                    raise ConnectionResetError("the node has just started, with a new token")
                 self.has_tags = self.has_tags or answer.getheader(VALUES) == "exact"
                 return Response(self, address, connection, sock, answer)
             except BaseException as err:
@@ -552,8 +554,7 @@ def loopback_ip(address):
 
 
 def local_token(address):
-    """Returns the token that a node on this machine has written for the user who runs it, or None. The
-    program pytasks finds it the same way."""
+    """Returns the token that a node on this machine has written for its user, as the program finds it, or None."""
     ip = loopback_ip(address)
     folder = None if ip is None else token_folder()
     if folder is None:
