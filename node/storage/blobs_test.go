@@ -28,6 +28,7 @@ type testCluster struct {
 	nodes map[string]*Blobs
 	calls sync.WaitGroup // the calls between nodes that are running
 	rate  int            // of answers, in bytes per second; 0 means no limit
+	level uint32
 
 	mu         sync.Mutex
 	down       map[string]bool       // by node; guarded by mu
@@ -122,6 +123,8 @@ func (c *testCluster) EachBlob(f func([]byte, int64)) error {
 	}
 	return nil
 }
+
+func (c *testCluster) Level() uint32 { return c.level }
 
 func (c *testCluster) Packs() []*fsm.Pack {
 	c.mu.Lock()
@@ -234,6 +237,20 @@ func TestReplicate(t *testing.T) {
 	c.change(func() { c.voters = nil })
 	if a.Replicate(t.Context(), second, 6) == nil {
 		t.Error("Replicate succeeded in a cluster without voters")
+	}
+}
+
+// TestCRCNeedsLevel5: a released node refuses a request with a CRC after the bytes. Without one, it hashes them.
+func TestCRCNeedsLevel5(t *testing.T) {
+	for level, want := range map[uint32]int64{fsm.Level4: blob.MaxPut, fsm.Level5: 0} {
+		c := newTestCluster(t)
+		c.level, c.down["c"] = level, true
+		if err := c.nodes["a"].Replicate(t.Context(), c.put("a", strings.Repeat("x", blob.MaxPut)), blob.MaxPut); err != nil {
+			t.Fatal(err)
+		}
+		if got := c.nodes["b"].store.Work().Hashed.Load(); got != want {
+			t.Errorf("at level %d, the receiver has hashed %d bytes, want %d", level, got, want)
+		}
 	}
 }
 
