@@ -14,7 +14,7 @@ OTHERS = ["test_annotations.py", "test_calls.py", "test_scripts.py", "test_store
 NOT_ON_WINDOWS = {
     "test_fork", "test_without_fork", "test_exit_of_child", "test_child_leaves_loops",  # they need fork
     "test_passwords", "test_password_file",  # they open a NamedTemporaryFile twice
-    "test_environment",  # it needs the token of a node on the same machine
+    "test_environment", "test_local_token_of_a_node_that_starts",  # they need the token of a node on the same machine
     "test_gathers",  # under Wine, the calls come too slowly to be sent together
 }
 LEFT_OUT = NOT_ON_WINDOWS if sys.platform == "win32" else set()
