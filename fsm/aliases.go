@@ -758,8 +758,10 @@ const (
 	Level3 = record.Level3
 	// Level4 is the level of release 0.4.0.
 	Level4 = record.Level4
-	// Level5 adds everything that is new since then.
+	// Level5 is the level of release 0.5.0.
 	Level5 = record.Level5
+	// Level6 adds everything that is new since then.
+	Level6 = record.Level6
 	// MaxLevel is the highest level that this build can apply. Start the next level right after a
 	// release, not before: a release must not claim a level whose commands it does not know.
 	MaxLevel = record.MaxLevel

@@ -168,7 +168,7 @@
 //
 //  1. Add its message to fsm.proto, and to Command with the next number. Run `make generate`.
 //  2. Write its apply function, call it in dispatch, and add its row to internal/record/commands.go. Its level is
-//     the current value of MaxLevel, now Level5. Do not write MaxLevel there: it rises after each release.
+//     the current value of MaxLevel, now Level6. Do not write MaxLevel there: it rises after each release.
 //  3. Add it to the tests: the model (model_test.go), the random commands (draw_test.go) and
 //     goldenCommands (golden_test.go). Then write its golden bytes:
 //     go test ./fsm -run TestGoldenCommands -update
@@ -181,22 +181,17 @@
 // ignores the field, and its state then differs from that of the others. So the cluster has a
 // level, State.Level. It rises to MaxLevel of the newest release when every member can apply that
 // level, and never falls. Below that level, Queue and the leader refuse new commands and fields
-// with ErrUpgradeNeeded. If you can do without the new command, check the level first:
+// with ErrUpgradeNeeded. If you can do without the new command, use the old way below that level:
 //
-//	if state.Level() >= fsm.Level5 {
-//		// the new way
-//	} else {
-//		// as before
-//	}
+//	if state.Level() < fsm.Level6 {
 //
-// If an API route may return this error, list its code, "upgrade_needed", with the route in
-// httpapi.
+// If an API route may return this error, list its code, "upgrade_needed", with the route in httpapi.
 //
 // # Changing a command
 //
 // To add a field to an existing message:
 //
-//  1. Add it to fsm.proto with the next number and the level of a new command, [(level) = 5]. Run
+//  1. Add it to fsm.proto with the next number and the level of a new command, [(level) = 6]. Run
 //     `make generate`. TestLevels reports fields without a level.
 //  2. Set it in goldenCommands, and clear it in TestGoldenBefore, which checks that commands without
 //     it keep their bytes. If testdata/before has no file for the command, first copy the command's
@@ -204,10 +199,10 @@
 //
 // To change what an existing command does to the state, check the level in its apply function:
 //
-//	if a.Level() >= Level5 {
+//	if a.Level() >= Level6 {
 //
 // The level is part of the state, so all nodes switch at the same log entry. This also applies to
-// new fields of records (Task, Node, ...) and to new values in them: below Level5, the state must be
+// new fields of records (Task, Node, ...) and to new values in them: below Level6, the state must be
 // the same, byte for byte, as the previous release produces from the same log. TestSavedLogs checks
 // that. A new bucket is a field of tables.Memtable and a line in NewMemtable. It also needs a new snapshot
 // format with its level, in formats (snapshot.go).
@@ -224,7 +219,7 @@
 //
 // # Levels in tests
 //
-// In tests of this package, a state starts at Level1, and m.ok(levelRaise(Level5)) raises it. A new
+// In tests of this package, a state starts at Level1, and m.ok(levelRaise(Level6)) raises it. A new
 // cluster reaches MaxLevel before it registers its first node.
 package fsm
 

@@ -25,12 +25,14 @@ const (
 	Level3 uint32 = ids.Level3
 	// Level4 is the level of release 0.4.0.
 	Level4 uint32 = ids.Level4
-	// Level5 adds everything that is new since then.
+	// Level5 is the level of release 0.5.0.
 	Level5 uint32 = ids.Level5
+	// Level6 adds everything that is new since then.
+	Level6 uint32 = 6
 
 	// MaxLevel is the highest level that this build can apply. Start the next level right after a
 	// release, not before: a release must not claim a level whose commands it does not know.
-	MaxLevel = Level5
+	MaxLevel = Level6
 )
 
 // MaxNameLen limits custom ids and Idempotency-Keys, in bytes. The API allows less. bbolt refuses
