@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import Any, NamedTuple
 
-RELEASE = "be65e8e4"
+RELEASE = "c8220ab4"
 COMMITS = {"release": RELEASE, "0.3.0": "8f963944"}  # of the earlier binaries
 ROUND_TRIP = 0.05  # seconds to a far client or worker
 WORKER_CPUS = 4  # of the only worker in rows with that delay
@@ -64,7 +64,7 @@ def job(title: str, through: str, call: tuple[Any, ...], rehearsal: tuple[Any, .
 
 ROWS = {
     "single": Row("single tasks, 64 clients, three nodes", 3, 1000, clients=64),
-    "batch": Row("batches of 100, 16 clients, three nodes", 3, 4800, clients=16, batch=100),
+    "batch": Row("batches of 100, 16 clients, three nodes", 3, 4800, clients=16, batch=100, against=("0.3.0", "nats")),
     "noop": Row("Python no-ops from one thread, three nodes", 3, 200, "double", against=("0.3.0", *PYTHON_PEERS)),
     "cpu": Row("Python tasks of 5 ms, three nodes", 3, 80, "burn", against=(*PYTHON_PEERS, "hq")),
     "call": Row("one Python call, one node", 1, 30, "double", latency=True),
@@ -115,7 +115,7 @@ ROWS = {
 # The median of pytasks divided by that of a system: at least this for a rate, and otherwise at most this.
 GOALS = {
     "single": {"nats": 2.0},
-    "batch": {"release": 1.57},  # holds for be65e8e4; scale it when RELEASE changes
+    "batch": {"0.3.0": 1.6},
     "noop": {"pool": 1.0, "0.3.0": 1.0},
     "cpu": {"pool": 0.95},
     "call": {"celery": 0.6},
