@@ -69,8 +69,8 @@ func writeArchive(t *testing.T, ps harness.Cluster, archive string, held *dataDi
 	if err := errors.Join(errs...); err != nil {
 		t.Fatal(err)
 	}
-	if b.Len() > 512<<10 {
-		t.Errorf("%s has %d bytes, want at most 512 KiB", archive, b.Len())
+	if b.Len() > 640<<10 {
+		t.Errorf("%s has %d bytes, want at most 640 KiB", archive, b.Len())
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"testing"
 	"time"
 
+	"pytasks/fsm"
 	"pytasks/node/test/harness"
 )
 
@@ -114,7 +115,7 @@ func TestSnapshots(t *testing.T) {
 	t.Parallel()
 	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		held := readArchive(t, nil, savedFile(r.commit+".tar.gz"))
-		held.restored()
+		held.restored(r)
 		if !r.getsAllChecks() {
 			held.Programs = nil // TestDataDirs runs the same pickles
 		}
@@ -303,6 +304,9 @@ func saveDataDirs(t *testing.T, r release) {
 		}
 		return nil
 	})
+	if r.level >= fsm.Level5 { // after the drain, which would move the program
+		held.Submitted = useSubmit(session{ps[1], admin}, r)
+	}
 	held.Packs = packsOf(t, ps[0].Request(http.StatusOK, http.MethodGet, "/packs", "").Body)
 	for line := range bytes.Lines(ps[0].Request(http.StatusOK, http.MethodGet, "/audit", "", admin...).Body) {
 		held.Audit = append(held.Audit, bytes.TrimSpace(line))

@@ -10,12 +10,27 @@
 //	TestUpgrade, TestMixedReleases   rolling upgrades, going back, and equal states in a mixed cluster
 //	TestNineNodes                    an upgrade after which some nodes no longer hold the log
 //	TestUp                           a cluster that a release has made over SSH, and has remembered
+//	TestLaptop                       runs, folders and programs that a release has begun continue
 //	TestOpenAPI                      routes, parameters, requests and responses
 //	TestFlags, TestSettings          commands, flags, defaults, variables and the configuration file
 //	TestGoAPI, TestGoPrograms        exported Go names, and the Go programs in the release's documents
 //	TestPythonAPI                    public Python names and their signatures
 //	TestClients, TestReleasedPages   old and new clients with old and new nodes
 //	TestExecutors                    the same for Executor, Pool and joblib, whose pickles name modules
+//
+// # Records on the user's machine
+//
+// Their names and contents depend on paths and inodes, so they cannot be saved. The release writes them anew in each
+// test. These are in the folder pytasks of the user's cache, each with its stories in TestLaptop:
+//
+//	folders/HASH             the index of a folder          unnamedRuns, runningProgram
+//	folders/HASH.HASH        the journal of a named run     killedRun, execWithFolder, fetchedProgram
+//	exec/*.created           the outputs of exec --run      execWithFiles
+//	exec/*.log, *.files      what --resume-failed needs     failedExec
+//
+// A submitted program keeps its journal in the cluster: see runningProgram and nextProgram. TestUp covers remembered
+// clusters, and TestClients the tokens of local nodes. Losing parts, linux, envs or askpass in the cache only costs
+// time. No test covers the part of an index that lists the files which Windows or macOS had to rename.
 //
 // # Which releases are tested
 //
@@ -28,6 +43,7 @@
 //
 // Add a line with its commit and cluster level to releases in releases_test.go. If it has new
 // features that store something, add them to leaveWork, or to the programs in testdata/stored.
+// Add a story to TestLaptop for each new record on the user's machine.
 // Then save its data directories and a snapshot in node/test/testdata/datadirs:
 //
 //	go test ./node/test/upgrade -run 'TestDataDirs$' -datadirs.write COMMIT

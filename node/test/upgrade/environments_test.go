@@ -2,7 +2,6 @@ package upgrade
 
 import (
 	"fmt"
-	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -37,7 +36,7 @@ func useEnvironments(s session, r release) *environments {
 func (e *environments) finish(s session, r release) {
 	t := s.T
 	t.Helper()
-	s.do(http.MethodPost, "/nodes/"+s.Name+"/labels", `{"environments":"open"}`)
+	s.open("environments")
 	for id, result := range e.Waiting {
 		s.awaitResult(id, result)
 	}

@@ -22,7 +22,8 @@ func TestGoAPI(t *testing.T) {
 	t.Parallel()
 	today := loadGoAPI(t, harness.Repository(t))
 	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
-		for _, change := range breakingChanges(loadGoAPI(t, r.source(t), quickCompile), today) {
+		r.program(t) // or this test and another would compile the same packages at once
+		for _, change := range breakingChanges(loadGoAPI(t, r.source(t), r.compileFlags(t)...), today) {
 			if !harmless.MatchString(change) {
 				t.Error(change)
 			}

@@ -63,12 +63,6 @@ func testMixedReleases(t *testing.T, r release) {
 	before, after := r.program(t), harness.Program(t)
 	ps := startProgram(t, before, r.flags(t)...)
 	password := adminPassword(ps)
-	upgrade := func(p *harness.Process) {
-		p.Stop()
-		p.Program, p.Env = after, append(p.Env, "PYTASKS_UPGRADE_DELAY=0s")
-		p.Start()
-		p.WaitReady()
-	}
 	checkStates := func() {
 		admin := newSession(ps[0], password).admin
 		harness.Eventually(t, 30*time.Second, "all nodes have the same state", func() error { return compareStates(ps, admin) })
@@ -99,6 +93,12 @@ func testMixedReleases(t *testing.T, r release) {
 				checkStates()
 				used.finish(newSession(pair[1], password))
 			}
+		}
+		if usesFeatures && r.level >= fsm.Level5 { // each command line uses the node of the other program
+			nodes := []session{newSession(old, password), newSession(upgraded[0], password)}
+			callers, name := []release{current, r}, fmt.Sprint("mixed", round)
+			useFolders(nodes[round], callers[round], name).finish(nodes[1-round], callers[1-round])
+			useLedgers(nodes[round], name).finish(nodes[1-round])
 		}
 		// With -short, each client meets only a leader of the other program.
 		for i, p := range []pairing{{upgraded[0], current, current}, {old, r, r}} {

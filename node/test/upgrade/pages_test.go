@@ -53,7 +53,7 @@ func TestReleasedPages(t *testing.T) {
 // manual would take minutes.
 var mainPages = map[string]uint32{
 	"docs/guide/exec.md": 3, "docs/guide/executor.md": 3, "docs/guide/long-tasks.md": 3, "docs/guide/scripts.md": 3,
-	"docs/guide/graphs.md": 4, "docs/guide/runs.md": 4,
+	"docs/guide/graphs.md": 4, "docs/guide/runs.md": 4, "docs/guide/files.md": 5,
 }
 
 // pageScripts returns a shell script for some pages of the release, by their paths.

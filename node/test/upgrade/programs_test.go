@@ -87,7 +87,7 @@ func (p *programs) finish(s session, r release) {
 	t := s.T
 	t.Helper()
 	s.await("/task/"+p.Resuming, `{"status":"PENDING","checkpoint":{}}`)
-	s.do(http.MethodPost, "/nodes/"+s.Name+"/labels", `{"programs":"open"}`)
+	s.open("programs")
 	s.awaitResult(p.Resuming, `"[1, 2] (3, 4) 2020 halfway"`)
 	p.checkResults(s, current, p.Finished, p.Waiting)
 	p.checkResults(s, r, p.Waiting)

@@ -6,6 +6,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -26,6 +27,7 @@ var releases = []release{
 	{"2257499", 2},
 	{"8f963944", 3}, // 0.3.0
 	{"be65e8e4", 4}, // 0.4.0
+	{"c8220ab4", 5}, // 0.5.0
 }
 
 // current stands for this program where a test takes a release.
@@ -99,9 +101,19 @@ func (r release) source(t *testing.T) string {
 	})
 }
 
-// quickCompile turns off the optimizer and debug information for the release's own packages, which saves a third of
-// the compile time. All other packages keep the flags of this test, so Go finds them in its cache.
-const quickCompile = "-gcflags=pytasks/...=-N -l -dwarf=false"
+// compileFlags turns off the optimizer and debug information for the release's own packages, which saves a third of
+// the compile time. Dependencies keep the flags of this test, so Go finds them in its cache. With -trimpath, so do
+// the packages that have not changed since the release.
+func (r release) compileFlags(t *testing.T) []string {
+	t.Helper()
+	flags := []string{"-buildvcs=false", "-gcflags=pytasks/...=-N -l -dwarf=false"}
+	if !r.isLatest() { // too few are unchanged
+		return flags
+	}
+	const unchanged = `{{if and .Module .Module.Main (not .Stale)}}-gcflags={{.ImportPath}}={{end}}`
+	list := output(t, r.source(t), "go", "list", "-buildvcs=false", "-deps", "-f", unchanged, ".")
+	return append(flags, strings.Fields(list)...)
+}
 
 // program returns the path of the release's program.
 func (r release) program(t *testing.T) string {
@@ -114,7 +126,7 @@ func (r release) program(t *testing.T) string {
 		link += " -X pytasks/node.version=" + r.commit
 	}
 	return r.cached(t, "pytasks", func(path string) {
-		output(t, source, "go", "build", "-buildvcs=false", quickCompile, link, "-o", path, ".")
+		output(t, source, slices.Concat([]string{"go", "build", link, "-o", path}, r.compileFlags(t))...)
 	})
 }
 

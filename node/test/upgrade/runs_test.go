@@ -68,7 +68,7 @@ func (u *runs) finish(s session, r release) {
 	}
 	s.await("/runs/study", `{"status":"SUCCESS","starts":3,"calls":{"done":10,"reused":8}}`)
 
-	s.do(http.MethodPost, "/nodes/"+s.Name+"/labels", `{"runs":"open"}`)
+	s.open("runs")
 	s.await("/runs/later", `{"calls":{"done":5,"failed":0}}`)
 	s.awaitResult("reader", "42")
 

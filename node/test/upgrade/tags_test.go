@@ -33,12 +33,6 @@ func TestTagsNeedLevel3(t *testing.T) {
 	)
 	ps := startProgram(t, release{"2257499", fsm.Level2}.program(t))
 	password := adminPassword(ps)
-	upgrade := func(p *harness.Process) {
-		p.Stop()
-		p.Program, p.Env = harness.Program(t), append(p.Env, "PYTASKS_UPGRADE_DELAY=0s")
-		p.Start()
-		p.WaitReady()
-	}
 	old := newSession(ps[0], password)
 	old.CLI("pack", "install", harness.WriteFolder(t, "old", "main.py", reprPack), "--addr", old.URL)
 	finished, waiting := old.run(data, `{%s}`, task), old.create("/task", `{%s,%s}`, task, gate)

@@ -44,18 +44,28 @@ func testUp(t *testing.T, r release) {
 		must(t, json.Unmarshal(out, &view))
 		return view
 	}
-	checkClients := func(name string) {
+	runAs := func(user string, argv ...string) string {
+		if user != "ann" {
+			argv = append([]string{"XDG_CONFIG_HOME=/home/ann/" + user}, argv...)
+		}
+		return laptop.Run("env", argv...)
+	}
+	checkClients := func(user, name string) {
 		t.Helper()
-		harness.CheckContains(t, laptop.Run(name, "task", "get", "kept", "--json"), "from the release")
-		harness.CheckContains(t, laptop.Run("env", "PYTHONPATH="+name, "python3", "-c",
+		harness.CheckContains(t, runAs(user, name, "task", "get", "kept", "--json"), "from the release")
+		harness.CheckContains(t, runAs(user, "PYTHONPATH="+name, "python3", "-c",
 			"from pytasks import cluster; print('got', cluster.test.main.add.remote(20, 22))"), "got 42")
 	}
 
 	laptop.Run("old", "up", "ann@x", "ann@y", "ann@z")
 	laptop.Run("old", "run", "test.main.echo", "value=from the release", "--id", "kept", "--wait")
 	laptop.Run("old", "run", "test.main.add", "x=1", "y=2", "--id", "waiting", "--where", "gate=open")
-	line := regexp.MustCompile(`ptl1_\S+`).FindString(laptop.Run("old", "user", "invite", "bob"))
-	checkClients("new")
+	invite := func(user string) string {
+		return regexp.MustCompile(`ptl1_\S+`).FindString(laptop.Run("old", "user", "invite", user))
+	}
+	line := invite("bob")
+	runAs("eve", "old", "login", invite("eve"), "--name", "lab")
+	checkClients("ann", "new")
 	before := status()
 
 	if !testing.Short() { // each release's `up` works with the agent of the other, until the level rises
@@ -79,13 +89,11 @@ func testUp(t *testing.T, r release) {
 		return nil
 	})
 	harness.CheckContains(t, laptop.Run("new", "task", "get", "waiting", "--wait", "--json"), "SUCCESS")
-	checkClients("new")
-	checkClients("old")
-	bob := func(args ...string) string {
-		return laptop.Run("env", append([]string{"XDG_CONFIG_HOME=/home/ann/bob", "new"}, args...)...)
-	}
-	bob("login", line)
-	harness.CheckContains(t, bob("task", "get", "kept", "--json"), "from the release")
+	checkClients("ann", "new")
+	checkClients("ann", "old")
+	checkClients("eve", "new")
+	runAs("bob", "new", "login", line)
+	harness.CheckContains(t, runAs("bob", "new", "task", "get", "kept", "--json"), "from the release")
 
 	laptop.Run("new", "down", "--delete-data")
 	for _, host := range hosts {

@@ -109,6 +109,15 @@ func testUpgrade(t *testing.T, r release) {
 	}
 }
 
+// upgrade restarts a node with this program. The cluster level rises as soon as all nodes have it.
+func upgrade(p *harness.Process) {
+	p.T.Helper()
+	p.Stop()
+	p.Program, p.Env = harness.Program(p.T), append(p.Env, "PYTASKS_UPGRADE_DELAY=0s")
+	p.Start()
+	p.WaitReady()
+}
+
 // replace restarts a node with another program, while clients submit tasks to it and to the next one. They take all
 // the CPU that they can get, so they do not run in between.
 func replace(ps harness.Cluster, p *harness.Process, program string) {

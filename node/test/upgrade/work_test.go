@@ -23,6 +23,9 @@ type work struct {
 	Runs         *runs         `json:"runs"`
 	Environments *environments `json:"environments"`
 	Invitations  *invitations  `json:"invitations"`
+	Folders      *folders      `json:"folders"`
+	Ledgers      *ledgers      `json:"ledgers"`
+	Submitted    *submitted    `json:"submitted"` // only in saved data: each restart of its node would restart the program
 }
 
 // leaveWork uses the features of a release through one of its nodes, and leaves some work unfinished. The programs in
@@ -39,14 +42,21 @@ func leaveWork(s session, r release, withPrograms bool) (w work) {
 	if r.level >= fsm.Level4 && r.getsAllChecks() {
 		w.Runs, w.Environments, w.Invitations = useRuns(s, r), useEnvironments(s, r), useInvitations(s)
 	}
+	if r.level >= fsm.Level5 && r.getsAllChecks() {
+		w.Folders, w.Ledgers = useFolders(s, r, "folder"), useLedgers(s, "saved")
+	}
 	return w
 }
 
-// restored says that the cluster was restored from a snapshot.
-func (w work) restored() {
+// restored says that the cluster was restored from the snapshot of a release.
+func (w work) restored(r release) {
 	w.Features.restored()
 	if w.Invitations != nil {
 		w.Invitations.restored()
+	}
+	if r.level >= fsm.Level5 { // a snapshot has neither folders nor values with one copy
+		w.Folders.isLost, w.Submitted.isLost = true, true
+		delete(w.Programs.Waiting, "large")
 	}
 }
 
@@ -78,6 +88,13 @@ func (w work) finish(s session, r release) {
 		w.Environments.finish(s, r)
 		w.Invitations.finish(s)
 	}
+	if w.Folders != nil {
+		w.Folders.finish(s, current)
+		w.Ledgers.finish(s)
+	}
+	if w.Submitted != nil {
+		w.Submitted.finish(s)
+	}
 }
 
 // session sends requests to one node as the user admin. All of them must succeed.
@@ -90,9 +107,17 @@ func newSession(p *harness.Process, password string) session {
 	return session{p, harness.Bearer(p.Login("admin", password))}
 }
 
+func (s session) token() string { return strings.TrimPrefix(s.admin[1], "Bearer ") }
+
 func (s session) do(method, path, body string) []byte {
 	s.T.Helper()
 	return s.Request(http.StatusOK, method, path, body, s.admin...).Body
+}
+
+// open gives the node the label NAME=open.
+func (s session) open(name string) {
+	s.T.Helper()
+	s.do(http.MethodPost, "/nodes/"+s.Name+"/labels", `{"`+name+`":"open"}`)
 }
 
 // create posts a task or a workflow, and returns its id.
@@ -138,7 +163,7 @@ func (s session) command(r release, folder string, argv ...string) *exec.Cmd {
 	t.Cleanup(cancel)
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+s.URL, "PYTASKS_TOKEN="+strings.TrimPrefix(s.admin[1], "Bearer "),
+	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+s.URL, "PYTASKS_TOKEN="+s.token(),
 		"IPYTHONDIR="+t.TempDir(), "XDG_CACHE_HOME="+t.TempDir(), "PYTHONDONTWRITEBYTECODE=1",
 		"PYTHONPATH="+client+":"+filepath.Join(dir, "shop"))
 	return cmd
