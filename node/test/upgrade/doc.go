@@ -36,8 +36,9 @@
 //
 // Without -short, every release gets every check. In CI, the latest release does. For the earlier ones, CI opens their
 // data and snapshots, upgrades their clusters, and pairs their clients and nodes with today's; it leaves out what
-// proves the same for each release (see getsAllChecks). make test builds only the latest release, compares its
-// interfaces with today's, and runs its clients.
+// proves the same for each release (see getsAllChecks). make test does not run this package. To run it as CI does:
+//
+//	SLOW_TESTS=1 go test -short -timeout 30m ./node/test/upgrade
 //
 // # At each release
 //

@@ -18,19 +18,19 @@ func TestFlags(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
 	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
-		if count := compareCommand(t, r.program(t), harness.Program(t)); count < 500 {
+		if count := compareCommand(t, r.program(t), harness.Program(t), ""); count < 500 {
 			t.Errorf("found only %d flags: does flagsOf still understand the help?", count)
 		}
 	})
 }
 
 // compareCommand compares a command and all below it, and returns how many flags they had.
-func compareCommand(t *testing.T, before, after string, command ...string) (count int) {
+func compareCommand(t *testing.T, before, after, parentHelp string, command ...string) (count int) {
 	name := strings.Join(append([]string{"pytasks"}, command...), " ")
 	help := append(slices.Clone(command), "--help")
 	oldHelp, newHelp := fullHelp(t, before, command...), fullHelp(t, after, command...)
 	// For an unknown command, the program prints the help of its parent.
-	if !strings.Contains(newHelp, "Usage:") || len(command) > 0 && newHelp == fullHelp(t, after, command[:len(command)-1]...) {
+	if !strings.Contains(newHelp, "Usage:") || newHelp == parentHelp {
 		t.Errorf("%s: the command was removed", name)
 		return 0
 	}
@@ -53,7 +53,7 @@ func compareCommand(t *testing.T, before, after string, command ...string) (coun
 		completions := output(t, "", slices.Concat([]string{before, "__complete"}, command, []string{""})...)
 		for line := range strings.Lines(completions) {
 			if sub, _, found := strings.Cut(line, "\t"); found {
-				count += compareCommand(t, before, after, append(slices.Clone(command), sub)...)
+				count += compareCommand(t, before, after, newHelp, append(slices.Clone(command), sub)...)
 			}
 		}
 	}

@@ -62,8 +62,8 @@ func TestGoPrograms(t *testing.T) {
 	}
 	output(t, dir, "go", "mod", "init", "programs")
 	output(t, dir, "go", "work", "init", ".", harness.Repository(t))
-	output(t, dir, "go", "list", "-export", "./...")
-	output(t, dir, "go", "run", node, "version")
+	runGo(t, dir, "list", "-export", "./...")
+	runGo(t, dir, "run", node, "version")
 }
 
 // documents returns the text of the release's Markdown files, by their paths.

@@ -31,8 +31,8 @@ func loadGoAPI(t *testing.T, dir string, flags ...string) goAPI {
 		}
 	}
 	files := map[string]string{}
-	list := slices.Concat([]string{"go", "list", "-deps", "-export", "-f", "{{.ImportPath}} {{.Export}}"}, flags, paths)
-	for line := range strings.Lines(output(t, dir, list...)) {
+	list := slices.Concat([]string{"list", "-deps", "-export", "-f", "{{.ImportPath}} {{.Export}}"}, flags, paths)
+	for line := range strings.Lines(runGo(t, dir, list...)) {
 		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
 		files[path] = file
 	}

@@ -51,23 +51,20 @@ var requests = []struct {
 
 // TestMixedReleases: while a release and this program run together, an upgraded node accepts what
 // both can do, and refuses new features. The nodes always have the same state, whichever of the two
-// the leader runs. When the last node is upgraded, the cluster level rises.
+// the leader runs. When the last node is upgraded, the cluster level rises. For the releases that
+// do not get all checks, TestUpgrade calls checkMixed instead.
 func TestMixedReleases(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
 	t.Parallel()
-	forEach(t, olderLevels(), testMixedReleases)
+	forEach(t, withAllChecks(olderLevels()), testMixedReleases)
 }
 
 func testMixedReleases(t *testing.T, r release) {
 	before, after := r.program(t), harness.Program(t)
 	ps := startProgram(t, before, r.flags(t)...)
 	password := adminPassword(ps)
-	checkStates := func() {
-		admin := newSession(ps[0], password).admin
-		harness.Eventually(t, 30*time.Second, "all nodes have the same state", func() error { return compareStates(ps, admin) })
-	}
-	usesFeatures := r.level >= fsm.Level2 && r.getsAllChecks() // TestUpgrade uses them with each release
+	usesFeatures := r.level >= fsm.Level2
 	var guest *harness.Process
 	if r.level >= fsm.Level4 {
 		guest = ps.NewInvited("guest", ps[0].Invite("--temporary", "--pack", "test"), "--label", "guest=yes")
@@ -90,11 +87,11 @@ func testMixedReleases(t *testing.T, r release) {
 				}
 				used := useFeatures(newSession(pair[0], password), fmt.Sprintf("mixed%d%d", round, i))
 				used.checkUnchanged(newSession(upgraded[0], password)) // the old node lacks fields that are new
-				checkStates()
+				checkStates(ps, newSession(ps[0], password).admin)
 				used.finish(newSession(pair[1], password))
 			}
 		}
-		if usesFeatures && r.level >= fsm.Level5 { // each command line uses the node of the other program
+		if r.level >= fsm.Level5 { // each command line uses the node of the other program
 			nodes := []session{newSession(old, password), newSession(upgraded[0], password)}
 			callers, name := []release{current, r}, fmt.Sprint("mixed", round)
 			useFolders(nodes[round], callers[round], name).finish(nodes[1-round], callers[1-round])
@@ -107,13 +104,13 @@ func testMixedReleases(t *testing.T, r release) {
 			}
 		}
 		// Today's client must not need the next level.
-		if usesFeatures && r.level >= fsm.Level3 && (round == 1 || !testing.Short()) {
+		if r.level >= fsm.Level3 && (round == 1 || !testing.Short()) {
 			runStored(newSession(upgraded[round], password), current, "live.py")
 		}
 		if guest != nil {
 			checkGuestWorks(newSession(upgraded[round], password))
 		}
-		checkStates()
+		checkStates(ps, newSession(ps[0], password).admin)
 	}
 	if usesFeatures { // the old release can still read what this program saves
 		used := useFeatures(newSession(old, password), "saved")
@@ -126,12 +123,6 @@ func testMixedReleases(t *testing.T, r release) {
 	}
 	s := newSession(upgraded[0], password)
 	s.await("/cluster", fmt.Sprintf(`{"level":%d}`, r.level))
-	var workflow string
-	if r.level == fsm.Level2 { // deleting a workflow needs level 3
-		workflow = "/workflows/" + s.create("/workflows", doubling, `"priority":7`)
-		s.await(workflow, doubled)
-		checkRefused(s, http.MethodDelete, workflow, "")
-	}
 
 	if guest != nil { // its invitation is used up, so it needs the credential that the release has stored
 		upgrade(guest)
@@ -141,15 +132,29 @@ func testMixedReleases(t *testing.T, r release) {
 	for _, p := range ps {
 		newSession(p, password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
 	}
-	if workflow != "" {
-		s.do(http.MethodDelete, workflow, "")
-	}
-	checkStates()
+	checkStates(ps, newSession(ps[0], password).admin)
 	for _, p := range ps {
 		if strings.Contains(p.Log(), "panic:") {
 			t.Errorf("%s panicked", p.Name)
 		}
 	}
+}
+
+// checkMixed checks requests and states under a leader of each program. Only the last node still runs the release.
+func checkMixed(ps harness.Cluster, r release, password string) {
+	for i, leader := range []release{r, current} {
+		s := newSession(ps[i], password)
+		makeLeader(ps, leader.program(s.T), s.admin)
+		checkRequests(s, r.level, fmt.Sprint("user", i))
+		checkStates(ps, s.admin)
+	}
+}
+
+// checkStates waits until all nodes have the same state.
+func checkStates(ps harness.Cluster, admin []string) {
+	t := ps[0].T
+	t.Helper()
+	harness.Eventually(t, 30*time.Second, "all nodes have the same state", func() error { return compareStates(ps, admin) })
 }
 
 // makeLeader moves the leadership until a node that runs the program has it.

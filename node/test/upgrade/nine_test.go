@@ -58,7 +58,11 @@ func TestNineNodes(t *testing.T) {
 	}
 	last, others := ps[0], ps[1:]
 	for _, p := range slices.Backward(others) {
-		replace(ps, p, harness.Program(t))
+		if testing.Short() { // TestUpgrade replaces nodes of this release under load
+			upgrade(p)
+		} else {
+			replace(ps, p, harness.Program(t))
+		}
 	}
 	refuseTemporary(ps, "early2")
 	last.Stop()

@@ -64,8 +64,8 @@ func releaseOf(t *testing.T, commit string) release {
 	return releases[i]
 }
 
-// forEach runs a subtest for each of the releases. In make test, it leaves all but the latest to CI, so that they
-// need not be built.
+// forEach runs a subtest for each of the releases. With -short outside of CI, it takes only the latest, so that the
+// others need not be built.
 func forEach(t *testing.T, list []release, test func(*testing.T, release)) {
 	for _, r := range list {
 		if harness.Quick() && !r.isLatest() {
@@ -101,12 +101,12 @@ func (r release) source(t *testing.T) string {
 	})
 }
 
-// compileFlags turns off the optimizer and debug information for the release's own packages, which saves a third of
-// the compile time. Dependencies keep the flags of this test, so Go finds them in its cache. With -trimpath, so do
-// the packages that have not changed since the release.
+// compileFlags turns off the optimizer, debug information and the compiler's threads for the release's own packages,
+// which saves over a third of the CPU time. Dependencies keep the flags of this test, so Go finds them in its cache.
+// With -trimpath, so do the packages that have not changed since the release.
 func (r release) compileFlags(t *testing.T) []string {
 	t.Helper()
-	flags := []string{"-buildvcs=false", "-gcflags=pytasks/...=-N -l -dwarf=false"}
+	flags := []string{"-buildvcs=false", "-gcflags=pytasks/...=-N -l -dwarf=false -c=1"}
 	if !r.isLatest() { // too few are unchanged
 		return flags
 	}
@@ -126,8 +126,17 @@ func (r release) program(t *testing.T) string {
 		link += " -X pytasks/node.version=" + r.commit
 	}
 	return r.cached(t, "pytasks", func(path string) {
-		output(t, source, slices.Concat([]string{"go", "build", link, "-o", path}, r.compileFlags(t))...)
+		runGo(t, source, append([]string{"build", link, "-o", path}, r.compileFlags(t)...)...)
 	})
+}
+
+// runGo runs a go command that compiles, and returns its output. Collecting garbage would take a quarter of the time.
+func runGo(t *testing.T, dir string, args ...string) string {
+	t.Helper()
+	cmd := exec.CommandContext(t.Context(), "go", args...)
+	cmd.Dir = dir
+	cmd.Env = append(cmd.Environ(), "GOGC=off", "GOMEMLIMIT=768MiB")
+	return outputOf(t, cmd)
 }
 
 // client returns a folder with the release's Python package. Compiling that takes longer than most of our programs

@@ -62,12 +62,16 @@ func TestTagsNeedLevel3(t *testing.T) {
 		t.Errorf("the old node answers a call with %v, %v; want %s", a, err, wire.CodeUnknownType)
 	}
 	s.run(data, `{%s}`, task)
+	ended := "/workflows/" + s.create("/workflows", doubling, `"priority":7`)
+	s.await(ended, doubled)
+	checkRefused(s, http.MethodDelete, ended, "") // that needs level 3, too
 
 	upgrade(ps[0])
 	s.await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
 	if !takesTags() {
 		t.Error("the upgraded cluster takes no tags")
 	}
+	s.do(http.MethodDelete, ended, "")
 	sendsCode.do(http.MethodPost, "/packs", calls)
 	s.do(http.MethodPost, "/nodes/n2/labels", `{"gate":"open"}`)
 	for _, id := range []string{finished, waiting, s.create("/task/"+finished+"/retry", ""), s.create("/schedules/s/run", "")} {

@@ -71,7 +71,7 @@ func testUpgrade(t *testing.T, r release) {
 
 	trying := ps
 	if !r.getsAllChecks() {
-		trying = ps[:1]
+		trying = harness.Cluster{ps.Leader()}
 	}
 	for _, p := range trying {
 		replace(ps, p, after)
@@ -82,16 +82,24 @@ func testUpgrade(t *testing.T, r release) {
 		replace(ps, p, before)
 	}
 	left.checkUnchanged(newSession(ps[0], password))
+	if !r.getsAllChecks() { // the leader goes last, so that the release still leads in checkMixed
+		leader := ps.Leader()
+		ps = append(ps.Without(leader), leader)
+	}
 	for i, p := range ps {
 		p.Env = append(p.Env, "PYTASKS_UPGRADE_DELAY=0s", "PYTASKS_MAX_IDEMPOTENCY_KEYS=3")
 		replace(ps, p, after)
 		waitView(p, "which nodes the upgrade waits for", func(v client.Cluster) bool {
 			return i == 2 || v.Level == r.level && v.Upgrade != nil && len(v.Upgrade.WaitingFor) == 2-i
 		})
+		if i == 1 && !r.getsAllChecks() {
+			checkMixed(ps, r, password)
+		}
 	}
 	for _, p := range ps {
 		waitView(p, "the new level", func(v client.Cluster) bool { return v.Level == fsm.MaxLevel && v.Upgrade == nil })
 	}
+	checkStates(ps, newSession(ps[0], password).admin)
 	checkKeysAreForgotten(ps)
 	left.checkUnchanged(newSession(ps[2], password))
 	left.finish(newSession(ps[1], password), r)
