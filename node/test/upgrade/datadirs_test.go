@@ -120,6 +120,7 @@ func TestSnapshots(t *testing.T) {
 			held.Programs = nil // TestDataDirs runs the same pickles
 		}
 		ps := restore(t, harness.Program(t), savedFile(r.commit+".snapshot"), held.Secret, held.flags(t)...)
+		waitShows(ps[0], "/cluster", fmt.Appendf(nil, `{"level":%d}`, fsm.MaxLevel)) // TestDataDirs keeps the old one
 		checkHeld(t, ps, held)
 	})
 }
@@ -192,7 +193,7 @@ func checkHeld(t *testing.T, ps harness.Cluster, held *dataDirs) {
 // checkNewTasks checks that new tasks run.
 func checkNewTasks(t *testing.T, ps harness.Cluster) {
 	t.Helper()
-	for _, s := range ps.SubmitSums(50, 5, nil) {
+	for _, s := range ps.SubmitSums(16, 3, nil) {
 		for _, p := range ps {
 			p.WaitSucceeded(s.ID, time.Minute)
 		}

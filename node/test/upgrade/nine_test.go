@@ -58,11 +58,7 @@ func TestNineNodes(t *testing.T) {
 	}
 	last, others := ps[0], ps[1:]
 	for _, p := range slices.Backward(others) {
-		if testing.Short() { // TestUpgrade replaces nodes of this release under load
-			upgrade(p)
-		} else {
-			replace(ps, p, harness.Program(t))
-		}
+		replace(ps, p, harness.Program(t), !testing.Short()) // TestUpgrade replaces this release under load
 	}
 	refuseTemporary(ps, "early2")
 	last.Stop()

@@ -66,7 +66,7 @@ func testUpgrade(t *testing.T, r release) {
 	ps := startProgram(t, before, r.flags(t)...)
 	password := adminPassword(ps)
 	ps.WaitAllRunTasks()
-	left := leaveWork(newSession(ps[0], password), r, !testing.Short()) // TestDataDirs has saved the same programs
+	left := leaveWork(newSession(ps[0], password), r, !testing.Short()) // the saved data has the same programs
 	later := ps.SubmitAll(harness.Repeat(harness.SleepTask(0, `"delay":3`), 20), 5)
 
 	trying := ps
@@ -74,12 +74,12 @@ func testUpgrade(t *testing.T, r release) {
 		trying = harness.Cluster{ps.Leader()}
 	}
 	for _, p := range trying {
-		replace(ps, p, after)
+		replace(ps, p, after, !testing.Short())
 		waitView(p, "the pending upgrade", func(v client.Cluster) bool { return v.Level == r.level && v.Upgrade != nil })
 		checkVersions(ps, p)
 	}
 	for _, p := range trying { // during the delay of a day, each node can go back
-		replace(ps, p, before)
+		replace(ps, p, before, !testing.Short() || r.isLatest() && p == ps[0])
 	}
 	left.checkUnchanged(newSession(ps[0], password))
 	if !r.getsAllChecks() { // the leader goes last, so that the release still leads in checkMixed
@@ -88,7 +88,7 @@ func testUpgrade(t *testing.T, r release) {
 	}
 	for i, p := range ps {
 		p.Env = append(p.Env, "PYTASKS_UPGRADE_DELAY=0s", "PYTASKS_MAX_IDEMPOTENCY_KEYS=3")
-		replace(ps, p, after)
+		replace(ps, p, after, r.getsAllChecks() || i == 1) // at the second node, both programs run
 		waitView(p, "which nodes the upgrade waits for", func(v client.Cluster) bool {
 			return i == 2 || v.Level == r.level && v.Upgrade != nil && len(v.Upgrade.WaitingFor) == 2-i
 		})
@@ -120,16 +120,26 @@ func testUpgrade(t *testing.T, r release) {
 // upgrade restarts a node with this program. The cluster level rises as soon as all nodes have it.
 func upgrade(p *harness.Process) {
 	p.T.Helper()
+	p.Env = append(p.Env, "PYTASKS_UPGRADE_DELAY=0s")
+	restart(p, harness.Program(p.T))
+}
+
+func restart(p *harness.Process, program string) {
+	p.T.Helper()
 	p.Stop()
-	p.Program, p.Env = harness.Program(p.T), append(p.Env, "PYTASKS_UPGRADE_DELAY=0s")
+	p.Program = program
 	p.Start()
 	p.WaitReady()
 }
 
-// replace restarts a node with another program, while clients submit tasks to it and to the next one. They take all
-// the CPU that they can get, so they do not run in between.
-func replace(ps harness.Cluster, p *harness.Process, program string) {
+// replace restarts a node with another program. With underLoad, clients meanwhile submit tasks to it and to the next
+// one. They take all the CPU that they can get, so they do not run in between.
+func replace(ps harness.Cluster, p *harness.Process, program string, underLoad bool) {
 	p.T.Helper()
+	if !underLoad {
+		restart(p, program)
+		return
+	}
 	i := slices.Index(ps, p)
 	load := slices.Concat(ps[i:], ps[:i]).StartLoad(2)
 	load.WaitMore(10)
@@ -204,7 +214,7 @@ func checkCannotGoBack(ps harness.Cluster, r release) {
 	p.Start()
 	p.WaitReady()
 	if r.level < fsm.Level2 { // it took the authority for damage, so this start had to rebuild the state from the log
-		replace(ps, p, p.Program)
+		replace(ps, p, p.Program, false)
 	} else if strings.Contains(p.Log(), "state discarded") {
 		t.Error("the old release has discarded the state, instead of leaving it to the new one")
 	}

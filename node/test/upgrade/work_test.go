@@ -28,8 +28,8 @@ type work struct {
 	Submitted    *submitted    `json:"submitted"` // only in saved data: each restart of its node would restart the program
 }
 
-// leaveWork uses the features of a release through one of its nodes, and leaves some work unfinished. The programs in
-// testdata/stored take longer than all the rest, so they are optional.
+// leaveWork uses the features of a release through one of its nodes, and leaves some work unfinished. The Python
+// programs take longer than all the rest, so they are optional.
 func leaveWork(s session, r release, withPrograms bool) (w work) {
 	s.T.Helper()
 	if r.level >= fsm.Level2 {
@@ -39,8 +39,11 @@ func leaveWork(s session, r release, withPrograms bool) (w work) {
 		w.Programs = usePrograms(s, r)
 		w.APIKeys = useAPIKeys(s)
 	}
+	if r.level >= fsm.Level4 && withPrograms {
+		w.Runs, w.Environments = useRuns(s, r), useEnvironments(s, r)
+	}
 	if r.level >= fsm.Level4 && r.getsAllChecks() {
-		w.Runs, w.Environments, w.Invitations = useRuns(s, r), useEnvironments(s, r), useInvitations(s)
+		w.Invitations = useInvitations(s)
 	}
 	if r.level >= fsm.Level5 && r.getsAllChecks() {
 		w.Folders, w.Ledgers = useFolders(s, r, "folder"), useLedgers(s, "saved")
@@ -86,6 +89,8 @@ func (w work) finish(s session, r release) {
 	if w.Runs != nil {
 		w.Runs.finish(s, r)
 		w.Environments.finish(s, r)
+	}
+	if w.Invitations != nil {
 		w.Invitations.finish(s)
 	}
 	if w.Folders != nil {

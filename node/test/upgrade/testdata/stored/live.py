@@ -2,8 +2,6 @@
 
 import warnings
 
-import numpy
-
 import pytasks
 import work
 from work import Account, Overdrawn, Pair
@@ -26,6 +24,7 @@ def in_notebook():
 
 def main():
     import joblib  # likewise
+    import numpy
 
     warnings.simplefilter("error", RuntimeWarning)
     work.RATE = 10

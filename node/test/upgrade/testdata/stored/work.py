@@ -9,8 +9,6 @@ import functools
 import mmap
 import threading
 
-import numpy
-
 import pytasks
 
 Pair = collections.namedtuple("Pair", "left right")
@@ -90,6 +88,8 @@ def with_settings(x):
 
 def cases():
     """Yields the name of each case, its number of tasks, and a function that starts them with some options."""
+    import numpy  # at the top, each worker would import it
+
     global RATE, GRID, ROW, SHARED
     RATE, GRID, SHARED = 10, numpy.zeros((2, 2), int), numpy.frombuffer(mmap.mmap(-1, 2), "u1")
     ROW, FOUND["key"] = GRID[1], MISSING
