@@ -173,8 +173,12 @@ func checkHeld(t *testing.T, ps harness.Cluster, held *dataDirs) {
 		t.Fatal(err)
 	}
 	for _, pack := range saved.Packs {
+		name := harness.StringField(pack, "name")
+		if held.Submitted != nil && (name == "exec" || name == "survey") {
+			continue // the running program changes these as soon as it restarts or fails
+		}
 		if harness.StringField(pack, "kind") != "go" { // those belong to the program, not to the data
-			waitShows(ps[0], "/packs/"+harness.StringField(pack, "name"), pack)
+			waitShows(ps[0], "/packs/"+name, pack)
 		}
 	}
 	for _, p := range ps {
