@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/libraries"
+	"pytasks/node/test/tiers"
 )
 
 // TestExactLibraries runs the tests of exact values that need numpy, pandas, pydantic and attrs.
@@ -13,8 +14,10 @@ func TestExactLibraries(t *testing.T) { runValues(t, libraries.Python(), "librar
 
 func TestTables(t *testing.T) { runValues(t, libraries.Python(), "tables_exact.py") }
 
+func TestExactResultsOfSciPy(t *testing.T) { runValues(t, libraries.Python(), "bunches_exact.py") }
+
 func TestTensors(t *testing.T) {
-	if testing.Short() { // the harness imports this package
+	if testing.Short() {
 		t.Skip("runs in make test-all")
 	}
 	python := libraries.Program("pytorch", "python3")
@@ -25,8 +28,9 @@ func TestTensors(t *testing.T) {
 // runValues runs a file of tests/values, with more environment variables.
 func runValues(t *testing.T, python, file string, env ...string) {
 	t.Helper()
-	dir := t.TempDir()
-	if err := os.CopyFS(dir, embedded); err != nil {
+	tiers.LeaveToCI(t)
+	dir, err := os.Getwd()
+	if err != nil {
 		t.Fatal(err)
 	}
 	rounds := "2000"

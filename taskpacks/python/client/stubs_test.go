@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 )
 
@@ -111,6 +112,7 @@ func TestStubsParse(t *testing.T) {
 
 // TestMypy checks that mypy knows the types of tasks, and finds mistakes in their use.
 func TestMypy(t *testing.T) {
+	tiers.LeaveToCI(t)
 	if _, err := exec.LookPath("mypy"); err != nil {
 		t.Skip("no mypy on the PATH")
 	}

@@ -79,6 +79,8 @@ class NoEvaluation(unittest.TestCase):
 
         top = Path(__file__).resolve().parents[2]
         files = [*top.glob("client/pytasks/**/*.py"), *top.glob("runner/**/*.py")]
+        words = [word.encode() for word in (*functions, "__annotations__", "from_callable")]
+        files = [file for file in files if any(map(file.read_bytes().__contains__, words))]  # parsing is slow
         found = {file.name for file in files if any(map(evaluates, ast.walk(ast.parse(file.read_bytes()))))}
         self.assertEqual(found, {"signature.py"})
 

@@ -36,7 +36,15 @@ from pytasks._transport.nodes import Nodes
 from pytasks._values.failures import failure_of
 
 # A test may end before its tasks. Then the client must not look for their node: another test may get its port.
-backoff.STREAM_PATIENCE = 0
+no_patience = unittest.mock.patch.object(backoff, "STREAM_PATIENCE", 0)
+
+
+def setUpModule():
+    no_patience.start()
+
+
+def tearDownModule():
+    no_patience.stop()
 
 
 # The tasks of the fake node, as if this file were its pack.
@@ -594,12 +602,12 @@ class ClientTest(unittest.TestCase):
         locked, forked = threading.Event(), threading.Event()
 
         def get_result():
-            with future._cancelling, future._condition:  # the thread that gets the results holds them for a moment
+            with future._condition:  # the thread that gets the results holds it for a moment
                 locked.set()
                 forked.wait(30)
 
         threading.Thread(target=get_result).start()
-        locked.wait(30)
+        self.assertTrue(locked.wait(30))
         child = os.fork()
         forked.set()
         if child == 0:

@@ -3,6 +3,7 @@
 The limits are about a tenth above the counts. A feature that needs more should cost only the tasks that use it."""
 
 import collections
+import gc
 import inspect
 import itertools
 import socket
@@ -39,6 +40,7 @@ class Counts(WithDirectCalls):
 
     def check(self, work, tasks, max_calls, posts):
         self.flush()
+        gc.collect()  # or the futures of earlier tests would count, when they are freed
         self.calls.clear()
         self.node.requests.clear()
         sys.setprofile(self.note)

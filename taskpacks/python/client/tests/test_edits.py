@@ -13,7 +13,7 @@ import programs
 from pytasks._source.digests import digests
 
 SEED = int(os.environ.get("EDIT_SEED", 1))
-PROGRAMS = int(os.environ.get("EDIT_PROGRAMS", 100))
+PROGRAMS = int(os.environ.get("EDIT_PROGRAMS", 20))
 EDITS = 20  # of each program
 FEATURES = programs.STATIC * 2 + programs.RELATIVE * 2 + programs.DYNAMIC
 

@@ -1,6 +1,8 @@
 """Imports go in one direction, also those in functions, in stubs and under TYPE_CHECKING."""
 
 import ast
+import copy
+import functools
 import pathlib
 import unittest
 
@@ -21,6 +23,7 @@ LAYERS = {
 MAX_FILES = 30  # of a folder; more hide a second subject
 
 
+@functools.lru_cache(maxsize=None)
 def read_imports():
     """Returns the modules of pytasks that each module imports, by name."""
     files = {
@@ -96,7 +99,7 @@ class ImportsTest(unittest.TestCase):
         self.assertEqual(users, {"_pytasks_runner"})
 
     def test_finds_a_cycle_through_a_function(self):
-        imports = read_imports()
+        imports = copy.deepcopy(read_imports())
         imports["pytasks._transport.transfer"].add("pytasks._transport.nodes")  # nodes imports it in a method
         self.assertIn("pytasks._transport.transfer", find_cycle(imports))
 
