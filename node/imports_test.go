@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 )
 
@@ -176,12 +177,14 @@ type goPackage struct {
 	Imports    []string
 }
 
+var listModule = sync.OnceValues(func() ([]byte, error) {
+	return exec.Command("go", "list", "-e", "-json=ImportPath,Imports", "../...").Output()
+})
+
 // modulePackages lists the packages of this module.
 func modulePackages(t *testing.T) []goPackage {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-e", "-json=ImportPath,Imports", "./...")
-	cmd.Dir = ".."
-	out, err := cmd.Output()
+	out, err := listModule()
 	if err != nil {
 		t.Fatalf("go list: %v", err)
 	}

@@ -3,8 +3,9 @@
 package process
 
 import (
-	"os"
 	"testing"
+
+	"pytasks/node/test/tiers"
 )
 
 func TestLeakRule(t *testing.T) {
@@ -58,8 +59,8 @@ func TestOnlyLeakingWorkerIsReplaced(t *testing.T) {
 	h := newHost(t, Config{})
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
-			if testing.Short() && os.Getenv("SLOW_TESTS") == "" && tt.task != "pid" && tt.task != "open" {
-				t.Skip("runs in make test-all")
+			if tt.task != "pid" && tt.task != "open" {
+				tiers.LeaveToCI(t)
 			}
 			p := h.NewPool(testProgram(t, "worker"))
 			defer p.Close()

@@ -5,20 +5,18 @@ package process
 import (
 	"context"
 	"errors"
-	"os"
 	"runtime/debug"
 	"slices"
 	"strings"
 	"testing"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 )
 
 func TestMemory(t *testing.T) {
 	// It fills gigabytes, and TestAskedMemory also reaches the limit.
-	if testing.Short() && os.Getenv("SLOW_TESTS") == "" {
-		t.Skip("runs in make test-all")
-	}
+	tiers.LeaveToCI(t)
 	if raceDetector() {
 		t.Skip("the race detector's own memory is beyond the limit")
 	}

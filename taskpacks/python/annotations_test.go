@@ -166,8 +166,9 @@ var plainCases = []annotationCase{
 }
 
 // TestAnnotations checks that a task gets the types that its annotations name, or that its author gets a
-// warning. `make test` repeats it with each version of Python.
+// warning. `make test-pythons` repeats it with each version of Python.
 func TestAnnotations(t *testing.T) {
+	t.Parallel()
 	minor := minorVersion(t)
 	all := append(lateCases[:len(lateCases):len(lateCases)], plainCases...)
 	t.Run("future", func(t *testing.T) { checkAnnotations(t, minor, "from __future__ import annotations", all) })
@@ -219,6 +220,7 @@ func checkAnnotations(t *testing.T, minor int, first string, cases []annotationC
 
 // A file that works with the author's Python may not work with the node's.
 func TestAnnotationsOfNewerPython(t *testing.T) {
+	t.Parallel()
 	minor := minorVersion(t)
 	for code, since := range map[string]int{
 		"def f(\n  v: list[int]): pass": 9,

@@ -18,6 +18,7 @@ import (
 	"sync"
 	"testing"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/sandbox"
 )
@@ -152,6 +153,7 @@ func isQuick() bool { return testing.Short() && ownPip() != "" }
 // withQuickPip completes options with a Host in dir, and with a Python from lendPip.
 func withQuickPip(t *testing.T, o Options, dir string, c sandbox.Config) Options {
 	t.Helper()
+	tiers.LeaveToCI(t) // pip needs seconds, and not every Python has it
 	if o.Python = python3(); isQuick() {
 		python, library, original := copyPython(t)
 		o.Python, c.Read = python, lendPip(t, python, library, original)
@@ -194,6 +196,7 @@ func TestPythonBehindLink(t *testing.T) {
 
 // Debian's python3 has no ensurepip, and may or may not have pip.
 func TestPythonWithoutEnsurepip(t *testing.T) {
+	tiers.LeaveToCI(t) // it needs pip
 	withoutSettings(t)
 	t.Setenv("PIP_NO_INDEX", "1")
 	python, library, _ := copyPython(t)
@@ -219,6 +222,7 @@ func TestPythonWithoutEnsurepip(t *testing.T) {
 
 // The copy of the interpreter needs a library under a name that only one folder has.
 func TestPythonNeedsLibraryPath(t *testing.T) {
+	tiers.LeaveToCI(t) // it needs pip
 	withoutSettings(t)
 	t.Setenv("PIP_NO_INDEX", "1")
 	python, library, original := copyPython(t)

@@ -9,6 +9,7 @@ import (
 // TestCode checks that the code hash of a function does not depend on the folder, in a script and in an
 // installed pack. The client's test_code.py checks which edits change the hash.
 func TestCode(t *testing.T) {
+	t.Parallel()
 	needPython(t)
 	const text = "# /// script\n# dependencies = []\n# ///\nfrom pytasks import task\nimport helpers\n\n" +
 		"@task\ndef f(): return helpers.one()\n\n@task\ndef g(): return eval('1')\n"

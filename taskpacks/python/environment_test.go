@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 )
 
@@ -59,6 +60,7 @@ func wheel(t *testing.T, version, text string) string {
 // If two packs with the same requirements are opened at the same time, they share one environment.
 // pip builds it from the wheels in the packs.
 func TestEnvironment(t *testing.T) {
+	tiers.LeaveToCI(t) // it needs pip
 	files := map[string]string{
 		"main.py":                              usesWheel + "import subprocess\n@task\ndef script(): return subprocess.getoutput('greet')\n",
 		"requirements.txt":                     "# what it needs\ngreeting == 1.0  # pinned\n\n",
@@ -93,9 +95,7 @@ func TestEnvironment(t *testing.T) {
 // If several packs each have their own library in "./lib", each pack gets its own. Building the
 // library does not change the pack.
 func TestEnvironmentOfOwnLibrary(t *testing.T) {
-	if testing.Short() && os.Getenv("SLOW_TESTS") == "" {
-		t.Skip("runs in make test-all")
-	}
+	tiers.LeaveToCI(t)
 	const backend = `
 import os, zipfile
 def build_wheel(to, config_settings=None, metadata_directory=None):

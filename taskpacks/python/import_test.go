@@ -17,6 +17,7 @@ import (
 // If a pack cannot be imported, the error looks like Python's, and the traceback starts at the
 // pack's first line.
 func TestImportErrors(t *testing.T) {
+	t.Parallel()
 	o := options(t, "")
 	base, err := new(Interpreters).find(t.Context(), o.Python, o.Envs)
 	if err != nil {

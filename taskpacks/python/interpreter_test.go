@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pytasks/node/test/tiers"
 )
 
 // With Run, find does not wait for the modules. They follow, and tasks of other users can read them.
@@ -38,6 +40,7 @@ func TestCompileLater(t *testing.T) {
 
 // A node that gets the compiled runner from another node runs it under its own paths.
 func TestSharedBytecode(t *testing.T) {
+	tiers.LeaveToCI(t)
 	needPython(t)
 	shared := t.TempDir()
 	t.Setenv(sharedBytecode, shared)

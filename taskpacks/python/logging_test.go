@@ -3,6 +3,7 @@ package python
 import "testing"
 
 func TestLogging(t *testing.T) {
+	t.Parallel()
 	o := newOpener(t)
 	const lines = "log = logging.getLogger('app'); log.debug('d'); log.info('i'); log.warning('w')"
 	for name, tt := range map[string]struct{ top, body, main, want string }{

@@ -16,6 +16,7 @@ import (
 )
 
 func TestModernPack(t *testing.T) {
+	t.Parallel()
 	p := mustOpen(t, "testdata/modern")
 	t.Run("log", func(t *testing.T) { testLog(t, p) }) // must be first, because it checks what the import prints
 	t.Run("specs", func(t *testing.T) { testModernSpecs(t, p) })

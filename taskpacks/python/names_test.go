@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"pytasks/node/test/tiers"
 )
 
 // opener opens many packs with one host and one compiled runner, which saves most of the time.
@@ -62,6 +64,8 @@ func answer(t *testing.T, p *Pack, name, args string) string {
 const okModule = "value = 'ok'\n"
 
 func TestScriptNames(t *testing.T) {
+	t.Parallel()
+	tiers.LeaveToCI(t)
 	o := newOpener(t)
 	// The class must be found again by the name of its module.
 	source := "import pickle\nclass Text(str): pass\n" + returning("pickle.loads(pickle.dumps(Text('ok')))")
@@ -80,6 +84,7 @@ func TestScriptNames(t *testing.T) {
 }
 
 func TestScriptLayouts(t *testing.T) {
+	t.Parallel()
 	o := newOpener(t)
 	const otherF = "from pytasks import task\n@task\ndef f(): return 'other'\n"
 	for name, tt := range map[string]struct {
@@ -129,6 +134,7 @@ func TestScriptLayouts(t *testing.T) {
 // A pack has a module for each name in the standard library that a file can hide. Its own code gets these
 // modules, while the worker and the client in it keep working.
 func TestEveryLibraryNameIsTaken(t *testing.T) {
+	t.Parallel()
 	o := newOpener(t)
 	const list = "import sys; sys.path.insert(0, 'client'); from pytasks._base import stdlib as s; " +
 		"print(*s.hidden_by(s.modules_in(s.FOLDER)))"
@@ -162,6 +168,7 @@ async def f(fail: bool):
 }
 
 func TestPackModules(t *testing.T) {
+	t.Parallel()
 	o := newOpener(t)
 	const taskG = "from pytasks import task\n@task\ndef g(): pass\n"
 	const counted = "import seen\nseen.runs.append(1)\n" + taskG

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"testing"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/python/client"
 	"pytasks/taskpacks/sandbox"
@@ -156,6 +157,7 @@ func TestClientRequirementSpellings(t *testing.T) {
 
 // The index even has a package with the name of the client.
 func TestIndexIsNeverAskedForClient(t *testing.T) {
+	tiers.LeaveToCI(t) // it needs pip
 	for _, installer := range []string{"pip", "uv"} {
 		t.Run(installer, func(t *testing.T) { testIndexIsNeverAskedForClient(t, installer) })
 	}
@@ -209,6 +211,7 @@ def child():
 
 // An old release has recorded a version of the client, and the file has hashes for everything.
 func TestClientInLockFile(t *testing.T) {
+	tiers.LeaveToCI(t) // it needs pip
 	app := emptyWheel(t, "app", "pytasks")
 	recordingIndex(t, map[string]string{"app-1.0-py3-none-any.whl": app})
 	o := pipOptions(t, folder(t, "edge", map[string]string{
@@ -244,6 +247,7 @@ func TestClientInScriptHeader(t *testing.T) {
 
 // A package with a hash requires a library, whose name recordingIndex must not hear.
 func TestLibraryBesideHashes(t *testing.T) {
+	tiers.LeaveToCI(t) // it needs pip
 	for _, installer := range []string{"pip", "uv"} {
 		t.Run(installer, func(t *testing.T) {
 			app := emptyWheel(t, "app", "pytasks-lib")

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/libraries"
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 )
 
@@ -64,6 +65,7 @@ func TestResults(t *testing.T) {
 // TestResultsOfModules returns values of the real modules, such as numpy. For each module, it uses
 // the first Python that has it.
 func TestResultsOfModules(t *testing.T) {
+	tiers.LeaveToCI(t)
 	needPython(t)
 	for module, want := range map[string]string{
 		"numpy": `{"scalars":[1,2,0.5,null,true,"x",1.0],"arrays":[[0,1,2],[[1.0],[1.0]],5,[1,null],[1,null]],` +
@@ -88,6 +90,7 @@ func TestResultsOfModules(t *testing.T) {
 
 // TestArrayArguments calls tasks whose parameters are arrays of the real numpy.
 func TestArrayArguments(t *testing.T) {
+	tiers.LeaveToCI(t)
 	needPython(t)
 	o := options(t, folder(t, "arrays", map[string]string{"main.py": `
 from typing import Optional

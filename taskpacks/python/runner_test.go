@@ -7,9 +7,11 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"testing"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks/python/runner"
 )
 
@@ -44,10 +46,12 @@ var (
 // TestOldestPython checks that the runner, new packs and the examples in the docs work with the
 // oldest Python that the docs promise.
 func TestOldestPython(t *testing.T) {
+	tiers.LeaveToCI(t)
 	needPython(t)
 	sources := map[string]string{}
 	err := filepath.WalkDir("../..", func(path string, d fs.DirEntry, err error) error {
-		if err == nil && d.IsDir() && d.Name() == ".git" { // git may remove folders there at any time
+		// These hold other people's code, and other programs may remove folders there at any time.
+		if err == nil && d.IsDir() && slices.Contains([]string{".git", ".venv", "env", "build"}, d.Name()) {
 			return fs.SkipDir
 		}
 		if err == nil && d.IsDir() && d.Name() == "optiongen" { // the files that come from its templates are checked

@@ -58,6 +58,7 @@ func returning(expression string) string { return strings.Replace(scriptTask, "%
 
 // TestScript sends scripts in several layouts, and runs them. It checks which files are sent.
 func TestScript(t *testing.T) {
+	t.Parallel()
 	for name, tt := range map[string]struct {
 		file  string
 		files map[string]string
@@ -146,6 +147,7 @@ func TestScriptRefused(t *testing.T) {
 
 // TestScriptErrors checks what the author of a script sees if a node cannot open it.
 func TestScriptErrors(t *testing.T) {
+	t.Parallel()
 	o := pipOptions(t, "", sandbox.Config{})
 	for source, want := range map[string]string{
 		"x = 1\n":                           "sim.py has no tasks: add the decorator @task",

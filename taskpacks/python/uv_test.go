@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"pytasks/node/test/libraries"
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
@@ -23,6 +24,7 @@ func useUV(t *testing.T) {
 
 func addUV(t *testing.T) {
 	t.Helper()
+	tiers.LeaveToCI(t)
 	if _, err := os.Stat(libraries.UV()); err != nil {
 		t.Fatalf("%v; run make test-deps", err)
 	}

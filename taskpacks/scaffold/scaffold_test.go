@@ -14,6 +14,7 @@ import (
 
 	"go.uber.org/goleak"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/packdir"
 )
@@ -179,6 +180,7 @@ func TestC(t *testing.T) {
 }
 
 func TestWASM(t *testing.T) {
+	tiers.LeaveToCI(t) // it compiles Go's library for WebAssembly
 	dir := scaffold(t, taskpacks.PackWASM)
 	if _, err := open(t, dir); err == nil || !strings.Contains(err.Error(), "main.wasm does not exist: build it") {
 		t.Errorf("before the module is built: got %v, want an error that says so", err)

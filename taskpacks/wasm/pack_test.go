@@ -12,6 +12,7 @@ import (
 	"strings"
 	"testing"
 
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 )
 
@@ -24,6 +25,7 @@ func underRace() bool {
 
 // TestExample builds the example with the go tool and runs it.
 func TestExample(t *testing.T) {
+	tiers.LeaveToCI(t) // it compiles Go's library for WebAssembly
 	if underRace() {
 		t.Skip("the compiler takes too long under the race detector")
 	}

@@ -21,6 +21,7 @@ import (
 	"pytasks/httpapi/internal/access"
 	"pytasks/httpapi/internal/site"
 	"pytasks/httpapi/internal/test/apitest"
+	"pytasks/node/test/tiers"
 	"pytasks/taskpacks"
 )
 
@@ -100,6 +101,7 @@ func TestPackageIndex(t *testing.T) {
 // TestPackageChanges: after a pack was installed, the index has a newer file. Programs that have
 // read the old index still get the old file.
 func TestPackageChanges(t *testing.T) {
+	tiers.LeaveToCI(t) // it makes many wheels
 	catalog := apitest.NewCatalog()
 	s := apitest.New(func(o *httpapi.Options) { o.Catalog = catalog })
 	before := packageLink(t, s)
@@ -143,9 +145,7 @@ func TestPackageChanges(t *testing.T) {
 // TestPinsStayInstallable: pip installs what it has recorded after packs have changed, from a node that
 // has just started, and from a cluster that was upgraded.
 func TestPinsStayInstallable(t *testing.T) {
-	if testing.Short() && os.Getenv("SLOW_TESTS") == "" {
-		t.Skip("runs in make test-all")
-	}
+	tiers.LeaveToCI(t)
 	catalog := apitest.NewCatalog()
 	// install returns the output of pip, the pin that it records, and the stubs.
 	install := func(version, requirement string) (output, pin, stubs string) {

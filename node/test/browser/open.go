@@ -15,7 +15,7 @@ import (
 	"github.com/chromedp/cdproto/network"
 	"github.com/chromedp/chromedp"
 
-	"pytasks/node/test/harness"
+	"pytasks/node/test/tiers"
 )
 
 // patience is how long to wait for the page. Tests wait that long only when they fail.
@@ -42,7 +42,7 @@ const debianPackage = "chromium-headless-shell"
 // skips the test otherwise.
 func find(t testing.TB) string {
 	t.Helper()
-	harness.SkipIfShort(t)
+	tiers.LeaveToCI(t)
 	for _, name := range []string{debianPackage, "chromium", "chromium-browser", "google-chrome"} {
 		if path, err := exec.LookPath(name); err == nil {
 			return path

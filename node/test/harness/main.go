@@ -3,6 +3,8 @@ package harness
 import (
 	"os"
 	"testing"
+
+	"pytasks/node/test/tiers"
 )
 
 // Main runs the tests of a package and removes the program and the clients that they made.
@@ -20,17 +22,14 @@ func Main(m *testing.M) {
 	os.Exit(code)
 }
 
-// Quick reports whether this is a run of make test. CI passes -short as well, which makes searches and loads
-// smaller, but it sets SLOW_TESTS=1.
-func Quick() bool { return testing.Short() && os.Getenv("SLOW_TESTS") == "" }
+// Quick reports whether this run has -short without SLOW_TESTS=1, as make race does.
+func Quick() bool { return tiers.Quick() }
 
-// SkipIfShort leaves a test to CI. It is for tests that cannot be made cheap, if make test has another
+// SkipIfShort leaves a test to CI. It is for tests that cannot be made cheap, if a quick run has another
 // one for the same subject.
 func SkipIfShort(t testing.TB) {
 	t.Helper()
-	if Quick() {
-		t.Skip("runs in make test-all")
-	}
+	tiers.LeaveToCI(t)
 }
 
 // LeaveToTestAll leaves a test to make test-all. It is for the slowest tests, if CI has another one for the

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"pytasks/httpapi"
+	"pytasks/httpapi/wire"
 )
 
 // NeedPython skips the test if there is no Python interpreter.
@@ -34,7 +34,7 @@ func (ps Cluster) WaitPackReady(name string, nodes int) {
 			return err
 		}
 		for _, n := range p.Nodes {
-			if n.Status != httpapi.PackReady {
+			if n.Status != wire.PackReady {
 				return fmt.Errorf("%s: %s %s", n.Name, n.Status, n.Error)
 			}
 		}

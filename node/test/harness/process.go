@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/http"
 	"os"
 	"os/exec"
@@ -101,6 +102,7 @@ func NewProcess(t *testing.T, name string, flags ...string) *Process {
 	t.Cleanup(func() {
 		p.Kill()
 		p.waitForChildren()
+		p.unlockFolders()
 		if _, race, found := strings.Cut(p.Log(), "WARNING: DATA RACE"); found {
 			t.Errorf("%s has a data race: %.3000s", p.Name, race)
 		}
@@ -200,6 +202,16 @@ func (p *Process) waitForChildren() {
 		}
 	}
 	p.T.Logf("a process still uses the folder of %s", p.Name)
+}
+
+// unlockFolders lets a user other than root remove the read-only folders that a killed node has left.
+func (p *Process) unlockFolders() {
+	_ = filepath.WalkDir(filepath.Join(p.DataDir(), "work"), func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.IsDir() {
+			_ = os.Chmod(path, 0o700) // the removal reports what matters
+		}
+		return nil
+	})
 }
 
 // Signal sends a signal to the process.

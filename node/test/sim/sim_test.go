@@ -44,6 +44,7 @@ func TestMain(m *testing.M) {
 	if harness.RaceEnabled() {
 		runtime.GOMAXPROCS(1)
 	}
+	debug.SetGCPercent(400) // saves up to a third of the time
 	m.Run()
 }
 
@@ -52,7 +53,6 @@ func TestMain(m *testing.M) {
 // the faults but not the order of goroutines, so it may take several runs to see a failure again.
 func TestSim(t *testing.T) {
 	harness.SkipIfShort(t)
-	defer debug.SetGCPercent(debug.SetGCPercent(400)) // saves a third of the time
 	first, seeds := max(*firstSeed, 1), *seedCount
 	switch {
 	case seeds == 0 && harness.RaceEnabled():
