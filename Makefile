@@ -10,17 +10,17 @@ ACTIONLINT := github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 PROTOC_GEN_GO := google.golang.org/protobuf/cmd/protoc-gen-go@v1.36.12
 PROTOC_GEN_VT := github.com/planetscale/vtprotobuf/cmd/protoc-gen-go-vtproto@v0.6.0
 
-GOVULNCHECK := golang.org/x/vuln/cmd/govulncheck@v1.9.0
-
-# Everything is compiled as a release is, so that the program, the tests and the linters share the build cache.
-export CGO_ENABLED := 0
-export GOFLAGS += -trimpath
+# These targets, and .ci/run, compile as a release does. The others pass no flag that changes the compiled code, so they
+# share Go's build cache with a plain "go test".
+AS_RELEASE := build test-all test-full chaos soak
+$(AS_RELEASE): export CGO_ENABLED := 0
+$(AS_RELEASE): export GOFLAGS += -trimpath
 # Tests and benchmarks must not use the cluster that this machine remembers.
 export PYTASKS_CONTEXT := none
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist cross site test test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments bench-folders compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist cross site test quick test-clusters test-costs test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments bench-folders compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -36,6 +36,7 @@ uninstall: ## remove what make install has copied
 	rm -f "$(DESTDIR)$(PREFIX)/bin/pytasks"
 
 dist: ## build the wheels, archives, .deb and .rpm packages of a release
+	@.ci/toolchain check
 	./deploy/dist.sh
 
 cross: ## compile the program for every platform of a release
@@ -48,12 +49,25 @@ site: ## build the manual as a site with search: open build/site/index.html
 		"$$python" -m sphinx --quiet --fail-on-warning --conf-dir .ci/site --doctree-dir $(BUILD)/site-cache . $(BUILD)/site
 	cp $(BUILD)/site/README.html $(BUILD)/site/index.html
 
-demo: build ## start three nodes on this machine, run tasks and kill the leader
+demo: ## start three nodes on this machine, run tasks and kill the leader
+	go build -ldflags '$(LDFLAGS)' -o pytasks .
 	@./deploy/demo.sh
 
-# With SLOW_TESTS=1, as in CI, it leaves out only the tests of harness.LeaveToTestAll, and the long searches.
-test: test-deps check lint-scripts ## check the code and run the quick tests
-	@.ci/test -short -timeout 40m
+# Each package belongs to one of test, test-clusters and test-costs; node/test/tooling/packages.py says to which.
+# With SLOW_TESTS=1, as in CI, it adds the unit tests that are slow, or need what make test-deps installs.
+test: ## run the unit tests, and each main way of use on three nodes; needs only Go and Python
+	@TEST_GROUP=base .ci/test -short -timeout 40m
+
+SINCE ?= HEAD
+quick: ## run the tests that your edits can affect; SINCE=main adds those of your commits
+	@python3 -B node/test/tooling/quick.py '$(SINCE)'
+
+# To select: make test-clusters PACKAGES=./node/test/runs
+test-clusters: test-deps ## run the other tests of whole clusters, as CI does
+	@TEST_GROUP=clusters SLOW_TESTS=1 RESULTS=build/test-clusters.json .ci/test -short -timeout 40m
+
+test-costs: ## count the work for one call; the machine must be idle
+	@TEST_GROUP=costs SLOW_TESTS=1 RESULTS=build/test-costs.json .ci/test -short
 
 # Each step is a target, so it can be run alone.
 test-all: ## run every check: it goes on after a failed step, and ends with a table
@@ -80,7 +94,7 @@ test-variants: test-deps ## repeat some tests on light nodes, and on the oldest 
 		-skip 'TestFeatures/changes_are_visible|TestSecurity/(another_secret|nothing_readable)'
 	@python3 -B .ci/pythons.py ends
 
-test-deps: ## install what make test needs; without root, list the Debian packages among that
+test-deps: ## install what the tests of CI need; without root, list the Debian packages among that
 	@.ci/install
 	@python3 -B .ci/tools.py install
 	@python3 -B .ci/laptops.py install
@@ -104,7 +118,7 @@ test-vm: ## install the .deb in Debian 12 and 13 under qemu, and test it there; 
 	go test ./node/test/vm -run 'TestGuests/$(GUESTS)' -vm -count 1 -timeout 0 -v
 
 # With SLOW_TESTS=1, it runs those of CI. To select: make race SLOW_TESTS=1 PACKAGES=./node/test/runs
-race: test-deps ## run the tests of make test with the race detector
+race: test-deps ## run the quick tests of all packages with the race detector
 	@RESULTS=build/race.json .ci/test -race -short -timeout 2h
 
 sim: ## simulate a cluster with random failures; SEEDS=200 runs, starting with SEED=1
@@ -126,13 +140,8 @@ lint: check ## run gofmt, go vet, also for Windows, staticcheck and actionlint
 	go run $(ACTIONLINT)
 	GOGC=300 go run $(STATICCHECK) ./...
 
-vuln: ## look for known vulnerabilities in the dependencies
-	@mkdir -p $(BUILD)
-	@GOBIN=$(CURDIR)/$(BUILD)/bin go install $(GOVULNCHECK)
-	@$(BUILD)/bin/govulncheck ./... > $(BUILD)/vuln.log 2>&1; status=$$?; \
-	if [ $$status = 1 ] && grep -q 'fetching vulnerabilities' $(BUILD)/vuln.log; then \
-		echo "skipped: cannot reach the vulnerability database: $$(tail -1 $(BUILD)/vuln.log)"; \
-	else cat $(BUILD)/vuln.log; exit $$status; fi
+vuln: ## look for known vulnerabilities in the dependencies and in Go
+	@.ci/vuln
 
 # Inputs that fail are saved in testdata. From then on, `make test` runs them, too.
 FUZZTIME ?= 10m

@@ -7,6 +7,7 @@
 //
 // These tests start real processes of the program, with package harness:
 //
+//	smoke      each main way of use, once; of the folders here, make test runs only this one
 //	tasks      what a task can ask for, slots, priorities, overload, large arguments
 //	costs      allocations, log bytes and syncs for each task
 //	options    each option of a task in each place where users can set it
@@ -44,5 +45,6 @@
 //
 // They record what clients see and check it with package history, and with internal/stories for workflows,
 // caches, limits and webhooks of several users. Package failpoint kills a node at
-// an exact point of its code. Package browser uses web pages in a real Chromium.
+// an exact point of its code. Package browser uses web pages in a real Chromium. Package tooling
+// selects the tests of make test and make quick.
 package test
