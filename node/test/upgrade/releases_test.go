@@ -106,13 +106,16 @@ func (r release) source(t *testing.T) string {
 // With -trimpath, so do the packages that have not changed since the release.
 func (r release) compileFlags(t *testing.T) []string {
 	t.Helper()
-	flags := []string{"-buildvcs=false", "-gcflags=pytasks/...=-N -l -dwarf=false -c=1"}
-	if !r.isLatest() { // too few are unchanged
-		return flags
+	packages := "pytasks/..."
+	if r.isLatest() { // of the others, too few are unchanged
+		const changed = `{{if and .Module .Module.Main .Stale}}{{.ImportPath}}{{end}}`
+		packages = output(t, r.source(t), "go", "list", "-buildvcs=false", "-deps", "-f", changed, ".")
 	}
-	const unchanged = `{{if and .Module .Module.Main (not .Stale)}}-gcflags={{.ImportPath}}={{end}}`
-	list := output(t, r.source(t), "go", "list", "-buildvcs=false", "-deps", "-f", unchanged, ".")
-	return append(flags, strings.Fields(list)...)
+	flags := []string{"-buildvcs=false"}
+	for _, pattern := range strings.Fields(packages) {
+		flags = append(flags, "-gcflags="+pattern+"=-N -l -dwarf=false -c=1")
+	}
+	return flags
 }
 
 // program returns the path of the release's program.
