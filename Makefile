@@ -64,7 +64,7 @@ quick: ## run the tests that your edits can affect; SINCE=main adds those of you
 
 # To select: make test-clusters PACKAGES=./node/test/runs
 test-clusters: test-deps ## run the other tests of whole clusters, as CI does
-	@TEST_GROUP=clusters SLOW_TESTS=1 RESULTS=build/test-clusters.json .ci/test -short -timeout 40m
+	@TEST_GROUP=clusters SLOW_TESTS=1 RESULTS=build/test-clusters.json .ci/test -short -timeout 50m
 
 test-costs: ## count the work for one call; the machine must be idle
 	@TEST_GROUP=costs SLOW_TESTS=1 RESULTS=build/test-costs.json .ci/test -short

@@ -57,7 +57,11 @@ func testUp(t *testing.T, r release) {
 			"from pytasks import cluster; print('got', cluster.test.main.add.remote(20, 22))"), "got 42")
 	}
 
-	laptop.Run("old", "up", "ann@x", "ann@y", "ann@z")
+	up := []string{"up", "ann@x", "ann@y", "ann@z"}
+	if r.level >= fsm.Level5 { // a guest would run no task while other tests keep the CPUs busy
+		up = append(up, "--set=guest=false")
+	}
+	laptop.Run("old", up...)
 	laptop.Run("old", "run", "test.main.echo", "value=from the release", "--id", "kept", "--wait")
 	laptop.Run("old", "run", "test.main.add", "x=1", "y=2", "--id", "waiting", "--where", "gate=open")
 	invite := func(user string) string {
