@@ -3,6 +3,7 @@ package environments
 import (
 	"archive/zip"
 	"bytes"
+	"cmp"
 	"fmt"
 	"maps"
 	"os"
@@ -37,10 +38,12 @@ func newLaptop(t *testing.T, python string, nodes ...*harness.Process) *laptop {
 	for _, p := range nodes {
 		addrs = append(addrs, p.URL)
 	}
+	// With a folder of its own, each laptop compiles the standard library and the client again.
+	bytecode := cmp.Or(os.Getenv("PREBUILT_PYTASKS_BYTECODE"), l.home) + "/bytecode"
 	l.env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "XDG_CACHE_HOME="+l.home+"/cache",
 		"PATH="+l.home+"/venv/bin:"+filepath.Dir(harness.Program(t))+":"+os.Getenv("PATH"), "PYTASKS="+harness.Program(t),
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"),
-		"VIRTUAL_ENV=", "CONDA_PREFIX=", "PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+l.home+"/bytecode")
+		"VIRTUAL_ENV=", "CONDA_PREFIX=", "PYTHONDONTWRITEBYTECODE=", "PYTHONPYCACHEPREFIX="+bytecode)
 	l.site, _ = l.sh(true, python+" -m venv --without-pip venv; echo $PWD/venv/lib/python3*/site-packages")
 	return l
 }
