@@ -26,11 +26,11 @@ func poolWithFolder(t *testing.T, nodes harness.Cluster) {
 func submit(t *testing.T, nodes harness.Cluster) {
 	l := newLaptop(t, nodes[2])
 	l.write("factor.txt", "4")
-	l.run(harness.Program(t), "submit", "--detach", "--run", "study", "python", "study.py")
-	l.write("notes.txt", "written while the program runs")
-	harness.CheckContains(t, l.run(harness.Program(t), "runs", "attach", "study"),
-		"results: [100, 104, 108, 112, 116, 120]", "raised: TypeError", "on the laptop: False")
-	l.checkFiles(map[string]string{"out-5.txt": "120", "sum.txt": "660", "notes.txt": "written while the program runs"})
+	l.run(harness.Program(t), "submit", "--detach", "--run", "study", "python", "study.py", "3")
+	l.write("out-0.txt", "the user's own") // the program has not seen it, and writes the same path
+	harness.CheckContains(t, l.run("sh", "-c", `"$0" runs attach study; echo "exit: $?"`, harness.Program(t)),
+		"results: [100, 104, 108, 112, 116, 120]", "raised: TypeError", "on the laptop: False", "exit: 3\n")
+	l.checkFiles(map[string]string{"out-5.txt": "120", "sum.txt": "660", "out-0.txt": "the user's own"})
 }
 
 // laptop is a user with a home, an active virtual environment, and a copy of testdata/study.

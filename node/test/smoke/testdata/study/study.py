@@ -1,6 +1,7 @@
 """Each call reads a file of the folder and writes one. The program itself reads what the calls have written."""
 
 import os
+import sys
 from pathlib import Path
 
 import pytasks
@@ -25,3 +26,4 @@ if __name__ == "__main__":
             print("raised: TypeError")
     Path("sum.txt").write_text(str(sum(int(file.read_text()) for file in Path().glob("out-*.txt"))))
     print("on the laptop:", "ON_LAPTOP" in os.environ)
+    sys.exit(int(sys.argv[1]) if sys.argv[1:] else 0)
