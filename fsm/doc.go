@@ -181,9 +181,13 @@
 // ignores the field, and its state then differs from that of the others. So the cluster has a
 // level, State.Level. It rises to MaxLevel of the newest release when every member can apply that
 // level, and never falls. Below that level, Queue and the leader refuse new commands and fields
-// with ErrUpgradeNeeded. If you can do without the new command, use the old way below that level:
+// with ErrUpgradeNeeded. If you can do without the new command, check the level first:
 //
-//	if state.Level() < fsm.Level6 {
+//	if state.Level() >= fsm.Level6 {
+//		// the new way
+//	} else {
+//		// as before
+//	}
 //
 // If an API route may return this error, list its code, "upgrade_needed", with the route in httpapi.
 //
