@@ -5,6 +5,7 @@ import concurrent.futures
 import contextvars
 import socket
 import time
+import threading
 import unittest
 from unittest import mock
 
@@ -73,8 +74,15 @@ class EagerTest(EagerTasks, unittest.TestCase):
         self.assertRaisesRegex(RuntimeError, "not stopping", current().move)
 
     def setUp(self):
-        patch = mock.patch.object(socket.socket, "connect", side_effect=AssertionError("a connection"))
-        self.connect = patch.start()
+        self.connect = mock.Mock(side_effect=AssertionError("a connection"))
+        # The threads of earlier tests may still look for their nodes.
+        earlier, real = set(threading.enumerate()) - {threading.current_thread()}, socket.socket.connect
+
+        def connect(*args):
+            return (real if threading.current_thread() in earlier else self.connect)(*args)
+
+        patch = mock.patch.object(socket.socket, "connect", connect)
+        patch.start()
         self.addCleanup(patch.stop)
         self.addCleanup(self.connect.assert_not_called)
 
