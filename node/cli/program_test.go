@@ -78,6 +78,7 @@ func (n readyNode) Run(context.Context) error { return nil }
 // TestDevAddress: `pytasks dev` first prints a link that signs a browser in. If the node is not at the
 // usual address, it also prints how to reach it. If another program uses the usual address, it says so.
 func TestDevAddress(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir()) // dev announces its node there
 	api, url := clienttest.New(t)
 	api.Override = func(w http.ResponseWriter, r *http.Request) bool {
 		if r.URL.Path == "/token/code" {
@@ -116,6 +117,7 @@ func TestDevAddress(t *testing.T) {
 // TestDevSandbox: when a sandboxed task fails, the error recommends options such as --task-read.
 // `pytasks dev` must accept them too.
 func TestDevSandbox(t *testing.T) {
+	t.Setenv("TMPDIR", t.TempDir()) // dev announces its node there
 	_, url := clienttest.New(t)
 	var got config.Config
 	c := withNode(&commands.CLI{Out: io.Discard, Err: io.Discard, Getenv: func(name string) string { return map[string]string{"PYTASKS_TASK_READ": "/a"}[name] }}, Program{})
