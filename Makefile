@@ -35,7 +35,7 @@ install: build ## build the binary and copy it to PREFIX=/usr/local, below DESTD
 uninstall: ## remove what make install has copied
 	rm -f "$(DESTDIR)$(PREFIX)/bin/pytasks"
 
-dist: ## build the wheels, archives, .deb and .rpm packages of a release
+dist: ## build the wheels, archives, .deb and .rpm packages of a release; needs the toolchain of go.mod
 	@.ci/toolchain check
 	./deploy/dist.sh
 
