@@ -35,8 +35,9 @@
 // # Which releases are tested
 //
 // Without -short, every release gets every check. In CI, the latest release does. For the earlier ones, CI opens their
-// data and snapshots, upgrades their clusters, and pairs their clients and nodes with today's; it leaves out what
-// proves the same for each release (see getsAllChecks). make test does not run this package. To run it as CI does:
+// data and snapshots, upgrades their clusters, compares their routes, and pairs their clients and nodes with today's;
+// it leaves out what proves the same for each release (see getsAllChecks). make test does not run this package.
+// To run it as CI does:
 //
 //	SLOW_TESTS=1 go test -short -timeout 30m ./node/test/upgrade
 //

@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
 	"testing"
 
 	"pytasks/node/test/harness"
@@ -17,7 +18,11 @@ import (
 func TestFlags(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
+	list := stableReleases()
+	if testing.Short() { // the latest is not enough, because its help lacks what 0.5.0 has renamed
+		list = append(withAllChecks(list), releaseOf(t, "be65e8e4"))
+	}
+	forEach(t, list, func(t *testing.T, r release) {
 		if count := compareCommand(t, r.program(t), harness.Program(t), ""); count < 500 {
 			t.Errorf("found only %d flags: does flagsOf still understand the help?", count)
 		}
@@ -60,12 +65,20 @@ func compareCommand(t *testing.T, before, after, parentHelp string, command ...s
 	return count + len(old)
 }
 
+// helps has the results of fullHelp, by program and command. Each release is compared with the same help of today.
+var helps sync.Map
+
 // fullHelp returns the help of a command with all its flags. Before 0.5.0, that was --help.
 func fullHelp(t *testing.T, program string, command ...string) string {
+	key := program + " " + strings.Join(command, " ")
+	if help, ok := helps.Load(key); ok {
+		return help.(string)
+	}
 	help, ok := try(t, program, nil, append(slices.Clone(command), "--help-all")...)
 	if !ok {
 		help, _ = try(t, program, nil, append(slices.Clone(command), "--help")...)
 	}
+	helps.Store(key, help)
 	return help
 }
 

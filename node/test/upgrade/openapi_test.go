@@ -17,7 +17,7 @@ import (
 // this program: it can send the same requests, and finds what it expects in the responses.
 func TestOpenAPI(t *testing.T) {
 	today := openAPIOf(t, harness.Program(t))
-	forEach(t, withAllChecks(stableReleases()), func(t *testing.T, r release) {
+	forEach(t, stableReleases(), func(t *testing.T, r release) {
 		released := openAPIOf(t, r.program(t))
 		if paths := len(released.object("paths")); paths < 50 {
 			t.Fatalf("the released document has only %d paths", paths)
