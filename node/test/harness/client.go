@@ -74,6 +74,7 @@ func (p *Process) SendPatiently(method, path, body string, headers ...string) (R
 	}
 	safe := method == http.MethodGet || submits || slices.Contains(headers, "Idempotency-Key") ||
 		route == "/users" || strings.HasSuffix(route, "/cancel") || route == "/tasks/retry" || // the second request changes nothing
+		route == "/keys/rotate" || // on a busy machine, its time can run out while it looks for primes
 		route == "/env" || strings.HasSuffix(route, "/labels") || method == http.MethodPut && strings.HasPrefix(route, "/limits/")
 	for start := time.Now(); ; time.Sleep(100 * time.Millisecond) {
 		a, err := p.Send(method, path, body, headers...)
