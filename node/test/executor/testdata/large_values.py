@@ -39,6 +39,8 @@ def check(results, first):
 def main():
     shared, sums = numpy.zeros(ITEMS), [(number, number) for number in range(30)]
     with pytasks.Executor() as pool:
+        # A program without tasks waits only ten seconds for room. On a busy machine, loading it can take longer.
+        assert (pool.submit(negate, 1).result(), negate_task.remote(1)) == (-1, -1)
         check(pool.map(negate, arrays(100)), 100)
         assert list(pool.map(add_in_place, [shared] * 30, range(30))) == sums
         try:
