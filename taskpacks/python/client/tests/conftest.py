@@ -1,6 +1,7 @@
 """Makes the tests, and the programs that they start, use the client in this checkout."""
 
 import os
+import signal
 import sys
 from pathlib import Path
 
@@ -10,3 +11,4 @@ sys.dont_write_bytecode = True  # some tests import a module, edit it and compar
 sys.path.insert(0, CLIENT)
 os.environ["PYTHONPATH"] = CLIENT
 os.environ["PYTASKS_CONTEXT"] = "none"  # no test may use the developer's current cluster
+signal.signal(signal.SIGINT, signal.default_int_handler)  # a script's background jobs ignore it, but tests send it
