@@ -129,7 +129,7 @@ print(json.dumps({
 // longer than opening a small pack. The zero value is ready to use. It is safe for concurrent use.
 type Interpreters struct {
 	mu    sync.Mutex
-	found map[[3]string]knownInterpreter // by path, folder of the runner and environment; guarded by mu
+	found map[[3]string]knownInterpreter // by path, dir of find and environment; guarded by mu
 	later chan func(context.Context)     // nil unless Run runs; guarded by mu
 }
 
@@ -173,16 +173,16 @@ func (i *Interpreters) find(ctx context.Context, name, dir string, env ...string
 		return interpreter{}, fmt.Errorf("%w: %w; install Python 3.8 or later, or pass its path with --python",
 			taskpacks.ErrNotEligible, err)
 	}
-	folder, err := writeRunner(dir)
-	if err != nil {
-		return interpreter{}, err
-	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	key := [3]string{path, folder, strings.Join(env, "\x00")}
+	key := [3]string{path, dir, strings.Join(env, "\x00")}
 	known, ok := i.found[key]
 	if ok && known.changed == changeTimes(path, known.Executable) && exists(known.Runner) {
 		return known.interpreter, nil
+	}
+	folder, err := writeRunner(dir)
+	if err != nil {
+		return interpreter{}, err
 	}
 	mode := "all"
 	if len(i.later) < cap(i.later) && os.Getenv(sharedBytecode) == "" {
