@@ -25,8 +25,7 @@ from typing import Iterator
 
 import harness
 from harness import (
-    HERE, Cluster, Failure, Node, Processes, Table, attempt, family, log, megabytes, new_parser, output, save,
-    take_turns, within)
+    Cluster, Failure, HERE, Node, family, log, megabytes, new_parser, output, run_rows, take_turns, within)
 from hosts import network, serve_ssh
 
 LOCAL = 'environment="local"'
@@ -297,18 +296,7 @@ def main() -> int:
     add("--rounds", type=within(1, 1000), default=3, help="how often to measure each case")
     add("--rates", type=within(0, 100_000), nargs="+", default=[0, 1000, 100], help="in Mbit/s; 0 means no limit")
     options, harness.TIMEOUT = parser.parse_args(), 300  # at 100 Mbit/s, each copy takes almost half a minute
-    tables = {row: Table(row) for row in options.rows}
-    failures: list[str] = []
-    for row, table in tables.items():
-        with attempt(row, failures), Processes() as scratch:
-            for figure, value in rows[row](options, scratch.folder):
-                log(f"{row}, {figure}: {value:.2f}")
-                table.add(figure, {"median": value})
-        for figure, cells in table.values.items():
-            table.add(figure, {"lowest": min(cells["median"]), "highest": max(cells["median"])})
-        table.values = dict(sorted(table.values.items()))
-    print("\n" + save(options.out / "environments", [table for table in tables.values() if table.values], failures))
-    return 1 if failures else 0
+    return run_rows("environments", rows, options, sort=True)
 
 
 if __name__ == "__main__":

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Callable, Iterator, Tuple
 
 import harness
-from harness import Cluster, Failure, Processes, Table, attempt, log, megabytes, new_parser, save, take_turns, within
+from harness import Cluster, Failure, Processes, megabytes, new_parser, run_rows, take_turns, within
 from hosts import network, serve_ssh
 
 RECEIVED = "pytasks_folder_received_bytes_total"
@@ -220,17 +220,7 @@ def main() -> int:
     add("--files", type=within(1, 900_000), default=100_000, help="how many small files")
     add("--size", type=within(10, 10_000), default=5000, help="of the large file, in MB; the disk needs 6 times that")
     options, harness.TIMEOUT = parser.parse_args(), 600
-    tables = {row: Table(row) for row in options.rows}
-    failures: list[str] = []
-    for row, table in tables.items():
-        with attempt(row, failures), Processes() as scratch:
-            for figure, value in rows[row](options, scratch.folder):
-                log(f"{row}, {figure}: {value:.2f}")
-                table.add(figure, {"median": value})
-        for figure, cells in table.values.items():
-            table.add(figure, {"lowest": min(cells["median"]), "highest": max(cells["median"])})
-    print("\n" + save(options.out / "folders", [table for table in tables.values() if table.values], failures))
-    return 1 if failures else 0
+    return run_rows("folders", rows, options)
 
 
 if __name__ == "__main__":

@@ -361,6 +361,23 @@ def save(stem: Path, tables: Collection[Table], notes: list[str]) -> str:
     return text
 
 
+def run_rows(name: str, rows: dict[str, Any], options: argparse.Namespace, sort: bool = False) -> int:
+    """Saves a table of the figures that each selected row yields, and returns the exit status."""
+    tables = {row: Table(row) for row in options.rows}
+    failures: list[str] = []
+    for row, table in tables.items():
+        with attempt(row, failures), Processes() as scratch:
+            for figure, value in rows[row](options, scratch.folder):
+                log(f"{row}, {figure}: {value:.2f}")
+                table.add(figure, {"median": value})
+        for figure, cells in table.values.items():
+            table.add(figure, {"lowest": min(cells["median"]), "highest": max(cells["median"])})
+        if sort:
+            table.values = dict(sorted(table.values.items()))
+    print("\n" + save(options.out / name, [table for table in tables.values() if table.values], failures))
+    return 1 if failures else 0
+
+
 def within(low: float, high: float) -> Callable[[str], float]:
     """Returns the type of an option that takes a number like low."""
     def number(text: str) -> float:
