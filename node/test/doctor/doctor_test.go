@@ -15,6 +15,7 @@ import (
 	"pytasks/cluster/secret"
 	"pytasks/node/internal/doctor"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/libraries"
 	"pytasks/node/test/ports"
 )
 
@@ -73,6 +74,9 @@ func (r report) wantOK() {
 // noPython makes a run quick, for checks that do not need tasks.
 const noPython = "--python=/no/python"
 
+// useUV makes a run with tasks quicker, because installing pip takes most of its time.
+func useUV(t *testing.T) { t.Setenv("PATH", filepath.Dir(libraries.UV())+":"+os.Getenv("PATH")) }
+
 func TestHealthyMachine(t *testing.T) {
 	harness.NeedPython(t)
 	dir, shared := filepath.Join(t.TempDir(), "odd [1] é"), t.TempDir()
@@ -98,6 +102,7 @@ func TestSharedFolderOfRoot(t *testing.T) {
 	harness.SkipIfShort(t)
 	needRoot(t)
 	harness.NeedPython(t)
+	useUV(t)
 	shared := t.TempDir()
 	write(t, filepath.Join(shared, "old.db"), "")
 	r := run(t, command(t, t.TempDir(), "--task-write", shared)...)
@@ -149,6 +154,7 @@ func TestBrokenMounts(t *testing.T) {
 	if out, err := exec.Command("unshare", "--mount", "true").CombinedOutput(); err != nil {
 		t.Skipf("cannot create namespaces here: %v %s", err, out)
 	}
+	useUV(t)
 	dir, shared := t.TempDir(), t.TempDir()
 	hosts := filepath.Join(t.TempDir(), "hosts")
 	write(t, hosts, "127.0.0.1 localhost\n127.0.0.2 only.example\n")
@@ -237,6 +243,7 @@ func TestJoin(t *testing.T) {
 func TestRunningNode(t *testing.T) {
 	harness.SkipIfShort(t)
 	harness.NeedPython(t)
+	useUV(t)
 	nodes := harness.StartCluster(t, 3)
 	node := nodes[0]
 	nodes.WaitAllRunTasks()

@@ -20,13 +20,18 @@ import (
 // elsewhere makes the program of laptop.call say that it has another platform than the nodes.
 const elsewhere = "MACHINE=riscv64 "
 
-// withIndex gives the laptop uv, no conda, and one index in pip's settings. "" means none.
+// debianPip is a module that starts the system's pip. Without it, the client runs pip from a wheel, which has no
+// bytecode and takes seconds.
+const debianPip = "import os, sys; os.execl('" + python + "', '" + python + "', '-I', '-m', 'pip', *sys.argv[1:])"
+
+// withIndex gives the laptop pip, uv, no conda, and one index in pip's settings. "" means none.
 func (l *laptop) withIndex(url string) *laptop {
 	settings := "[global]\nindex-url = " + url
 	if url == "" {
 		settings = "[global]\nno-index = true"
 	}
 	l.write(l.home, files{"pip.conf": settings})
+	l.write(l.site, files{"pip.py": debianPip})
 	l.env = append(l.env, "PIP_CONFIG_FILE="+l.home+"/pip.conf", "PIP_INDEX_URL=", "PIP_FIND_LINKS=", "PIP_NO_INDEX=",
 		"UV_CACHE_DIR="+l.home+"/uv", "UV_PYTHON_DOWNLOADS=never", "UV_HTTP_RETRIES=0", "CONDA_EXE=", "MAMBA_EXE=",
 		"PATH="+strings.Join([]string{l.home + "/venv/bin", filepath.Dir(libraries.UV()), "/usr/bin", "/bin"}, ":"))
@@ -144,6 +149,7 @@ func TestLaptopFetchesWheels(t *testing.T) {
 	t.Run("the settings of uv, and uv itself from pip", func(t *testing.T) {
 		public, server := serve(t)
 		l := newLaptop(t, python, node).withIndex("")
+		must(t, os.Remove(l.site+"/pip.py")) // an environment that uv has made has no pip
 		l.installCompiled("byuv", files{"@INSTALLER": "uv"})
 		public.add(forNodes(t, "byuv", "2.0", ""))
 		file, content := wheel(t, "uv", "0.13.0", files{"uv-0.13.0.data/scripts/uv": "#!/bin/sh\nexec " + libraries.UV() + ` "$@"`})

@@ -110,7 +110,7 @@ func TestPackagesThatDoNotFit(t *testing.T) {
 		public.add(forNodes(t, "fast", "3.0", ""))
 		public.add(forNodes(t, "helper", "1", ""))
 		l.prints(elsewhere+l.call(`import pure; return pure.x, __import__("helper").x`, local), "('for nodes 2.0', 'for nodes 1')",
-			"sending 1 of 4 packages", "can neither use nor install your extra;")
+			"sending 2 of 5 packages", "pure (", "pip (", "can neither use nor install your extra;")
 		checkNotStored(t, node, "for-the-laptop")
 		if public.wasAsked("pure") || public.wasAsked("mac") {
 			t.Errorf("the node has asked for too much: %v", public.asked)
