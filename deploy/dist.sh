@@ -12,9 +12,9 @@ cd "$(dirname "$0")/.."
 all='linux/amd64 linux/arm64 darwin/amd64 darwin/arm64 windows/amd64'
 if [ "${1:-}" = compile ]; then
 	for platform in ${PLATFORMS:-$all}; do # windows/arm64 has the same source files as windows/amd64
-		# The tests have compiled the packages for this machine and for Windows. For the others, optimizing would take
-		# a quarter of the time.
-		flags=(-gcflags 'all=-N -l -dwarf=false')
+		# The tests have compiled the packages for this machine and for Windows. For the others, inlining would take
+		# a third of the time.
+		flags=(-gcflags 'all=-l -dwarf=false')
 		case $platform in "$(go env GOHOSTOS)/$(go env GOHOSTARCH)" | windows/amd64) flags=() ;; esac
 		GOGC=400 CGO_ENABLED=0 GOOS=${platform%/*} GOARCH=${platform#*/} go build -trimpath -buildvcs=false \
 			"${flags[@]}" -ldflags "-s -w" -o /dev/null .

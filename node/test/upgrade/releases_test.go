@@ -101,7 +101,7 @@ func (r release) source(t *testing.T) string {
 	})
 }
 
-// compileFlags turns off the optimizer, debug information and the compiler's threads for the release's own packages,
+// compileFlags turns off inlining, debug information and the compiler's threads for the release's own packages,
 // which saves over a third of the CPU time. Dependencies keep the flags of this test, so Go finds them in its cache.
 // With -trimpath, so do the packages that have not changed since the release.
 func (r release) compileFlags(t *testing.T) []string {
@@ -113,7 +113,7 @@ func (r release) compileFlags(t *testing.T) []string {
 	}
 	flags := []string{"-buildvcs=false"}
 	for _, pattern := range strings.Fields(packages) {
-		flags = append(flags, "-gcflags="+pattern+"=-N -l -dwarf=false -c=1")
+		flags = append(flags, "-gcflags="+pattern+"=-l -dwarf=false -c=1")
 	}
 	return flags
 }
