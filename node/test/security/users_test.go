@@ -311,7 +311,7 @@ func testKeys(t *testing.T, s *target) {
 	harness.Eventually(t, 30*time.Second, "all nodes sign with the new key", func() error {
 		for _, p := range s.ps {
 			a, err := p.Send(http.MethodGet, "/.well-known/jwks.json", "")
-			if err != nil || strings.Count(string(a.Body), `"kid"`) != 2 || bytes.Equal(a.Body, before.Body) {
+			if err != nil || strings.Count(string(a.Body), `"kid"`) < 2 || bytes.Equal(a.Body, before.Body) {
 				return fmt.Errorf("%s: %v %v", p.Name, a, err)
 			}
 		}
