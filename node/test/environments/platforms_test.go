@@ -21,6 +21,15 @@ func startAlone(t *testing.T, env []string, flags ...string) *harness.Process {
 	p.Env = append(p.Env, env...)
 	p.Start()
 	p.WaitReady()
+	admin := harness.Bearer(p.Login("admin", harness.Cluster{p}.AdminPassword()))
+	// A node that has registered while its new cluster was below level 5 adds its platform at the next heartbeat.
+	harness.Eventually(t, harness.ReadyTimeout, "the cluster knows the node's platform", func() error {
+		a := p.Request(http.StatusOK, http.MethodPost, "/environments/check", `{"parts": []}`, admin...)
+		if !strings.Contains(string(a.Body), `"platforms"`) {
+			return fmt.Errorf("got %s", a.Body)
+		}
+		return nil
+	})
 	return p
 }
 
