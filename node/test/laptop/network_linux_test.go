@@ -91,8 +91,8 @@ func TestOtherMachines(t *testing.T) {
 		return fmt.Sprintf("%s:%d", server.Host.IP, port)
 	}
 	strict, plain := start("lab", 8001, "--require-tls"), start("old", 8002, "")
-	harness.Eventually(t, 30*time.Second, "the nodes", func() error {
-		const ask = "pytasks authority show --addr 127.0.0.1:800"
+	harness.Eventually(t, 30*time.Second, "the nodes are ready", func() error {
+		const ask = "pytasks node health --ready --addr 127.0.0.1:800"
 		return server.Command("sh", "-ec", ask+"1; "+ask+"2").Run()
 	})
 
