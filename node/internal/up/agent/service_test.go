@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"pytasks/node/test/tiers"
 )
 
 func write(t *testing.T, path, text string) {
@@ -61,7 +63,7 @@ func TestAutostart(t *testing.T) {
 	if calls, _ := os.ReadFile(filepath.Join(home, "calls")); !bytes.Contains(calls, []byte("--user enable "+f.unit())) {
 		t.Errorf("got the calls %q, want one that enables the unit", calls)
 	}
-	if verify != "" {
+	if verify != "" && !tiers.Quick() { // as root, systemd-analyze leaves a file in /run
 		if err := os.MkdirAll(string(f), 0o700); err != nil {
 			t.Fatal(err)
 		}
