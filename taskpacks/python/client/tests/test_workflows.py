@@ -62,7 +62,7 @@ class WorkflowTest(unittest.TestCase):
         self.assertEqual(add.remote(5), 6, "after the block, calls are ordinary tasks")
 
     def test_references(self):
-        with workflow("w"):
+        with self.assertWarnsRegex(UserWarning, "has a tuple"), workflow("w"):
             step = add.submit(1)
             fail.submit({"a": [step, step["b/c~"][0]], "d": (step["x"]["y"],)})
         self.assertEqual(self.sent()[1]["args"], {"type": {
