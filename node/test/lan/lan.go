@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -71,7 +72,8 @@ const killAll = `
 				kill -9 ${p#/proc/} 2>/dev/null && again=1
 			fi
 		done
-	done`
+	done
+	true # also if the last one has ended by itself`
 
 func (n *Network) newHost(name string) *Host {
 	n.t.Helper()
@@ -220,6 +222,31 @@ func (h *Host) Run(program string, args ...string) string {
 func (h *Host) Shell(script string) string {
 	h.network.t.Helper()
 	return h.Run("sh", "-ec", script)
+}
+
+// Processes returns the command lines of the host's programs by their ids, with spaces between the words. One that
+// ends while the list is made may be missing.
+func (h *Host) Processes() map[int]string {
+	h.network.t.Helper()
+	keeper := h.keeper.Process.Pid
+	network, err := os.Stat(fmt.Sprintf("/proc/%d/ns/net", keeper))
+	h.must(err)
+	entries, err := os.ReadDir("/proc")
+	h.must(err)
+	found := map[int]string{}
+	for _, entry := range entries {
+		pid, err := strconv.Atoi(entry.Name())
+		if err != nil || pid == keeper || pid == os.Getpid() { // a thread of the test may be dialing there
+			continue
+		}
+		if its, err := os.Stat(fmt.Sprintf("/proc/%d/ns/net", pid)); err != nil || !os.SameFile(its, network) {
+			continue
+		}
+		if words, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid)); err == nil {
+			found[pid] = strings.Join(strings.Fields(strings.ReplaceAll(string(words), "\x00", " ")), " ")
+		}
+	}
+	return found
 }
 
 // Start starts a program in the background, and returns the file with its output. A failed test shows the end of it.

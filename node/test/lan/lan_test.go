@@ -78,3 +78,18 @@ func TestDaemonsEnd(t *testing.T) {
 	a.Plug()
 	pid = start(a)
 }
+
+func TestProcessesWhileSomeEnd(t *testing.T) {
+	n := New(t)
+	a, b := n.Add("a"), n.Add("b")
+	a.Shell(`setsid sh -c 'while :; do sleep 0.005; done' >/dev/null 2>&1 &`)
+	for range 100 {
+		if onA, onB := a.Processes(), b.Processes(); len(onA) == 0 || len(onB) > 0 {
+			t.Fatalf("a runs %v and b runs %v, want the loop on a, and nothing on b", onA, onB)
+		}
+	}
+	a.SwitchOff()
+	if running := a.Processes(); len(running) > 0 {
+		t.Errorf("a is off and runs %v", running)
+	}
+}

@@ -80,14 +80,14 @@ func TestWindowsThroughSSH(t *testing.T) {
 			cmd.Stdout, cmd.Stderr = new(strings.Builder), new(strings.Builder)
 			check(cmd.Start())
 			harness.Eventually(t, time.Minute, "a question on the hidden console", func() error {
-				if !strings.Contains(commandLines(account.Host), "The authenticity of host") {
+				if !strings.Contains(fmt.Sprint(account.Host.Processes()), "The authenticity of host") {
 					return errors.New("ssh does not wait for an answer")
 				}
 				return nil
 			})
 			_, _ = cmd.Process.Kill(), cmd.Wait()
 			harness.Eventually(t, time.Minute, "the end of ssh", func() error {
-				if running := commandLines(account.Host); strings.Contains(running, " -W ") {
+				if running := fmt.Sprint(account.Host.Processes()); strings.Contains(running, " -W ") {
 					return fmt.Errorf("after %s, these still run:\n%s", argv[0], running)
 				}
 				return nil
@@ -127,11 +127,4 @@ func TestWindowsWithoutGo(t *testing.T) {
 	harness.CheckContains(t, pc.Run("pytasks", "up", "--help"), "Make a cluster")
 	out, _ = pc.Try("python", "-c", "import pytasks; pytasks.local()")
 	harness.CheckContains(t, out, "Use WSL")
-}
-
-// commandLines returns a line for each process of a host.
-func commandLines(host *lan.Host) string {
-	return host.Shell(`for p in /proc/[0-9]*; do
-		if [ $p/ns/net -ef /proc/$$/ns/net ] && [ $p != /proc/$$ ]; then tr '\0\n' '  ' <$p/cmdline; echo; fi
-	done 2>/dev/null; true`)
 }

@@ -194,13 +194,10 @@ func (s *site) remembered(laptop *sshd.Account) *remembered.Cluster {
 
 // processes returns the command lines of pytasks on a host by their process ids.
 func (s *site) processes(host string) map[string]string {
-	const list = `for p in /proc/[0-9]*; do
-		if [ $p/ns/net -ef /proc/$$/ns/net ] && [ $p != /proc/$$ ]; then echo ${p#/proc/} $(tr '\0\n' '  ' <$p/cmdline); fi
-	done 2>/dev/null`
 	found := map[string]string{}
-	for line := range strings.Lines(s.hosts[host].Host.Run("sh", "-c", list)) {
-		if pid, command, _ := strings.Cut(strings.TrimSpace(line), " "); strings.HasPrefix(command, "/home/ann/.pytasks") {
-			found[pid] = command
+	for pid, command := range s.hosts[host].Host.Processes() {
+		if strings.HasPrefix(command, "/home/ann/.pytasks") {
+			found[fmt.Sprint(pid)] = command
 		}
 	}
 	return found
