@@ -4,6 +4,7 @@ package lan
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"net"
 	"os"
@@ -83,10 +84,16 @@ func TestProcessesWhileSomeEnd(t *testing.T) {
 	n := New(t)
 	a, b := n.Add("a"), n.Add("b")
 	a.Shell(`setsid sh -c 'while :; do sleep 0.005; done' >/dev/null 2>&1 &`)
+	named := false // a process that is just starting its program has no command line
 	for range 100 {
-		if onA, onB := a.Processes(), b.Processes(); len(onA) == 0 || len(onB) > 0 {
+		onA, onB := a.Processes(), b.Processes()
+		if len(onA) == 0 || len(onB) > 0 {
 			t.Fatalf("a runs %v and b runs %v, want the loop on a, and nothing on b", onA, onB)
 		}
+		named = named || strings.Contains(fmt.Sprint(onA), "sh -c while :; do sleep")
+	}
+	if !named {
+		t.Errorf("a runs %v, want the words of the loop", a.Processes())
 	}
 	a.SwitchOff()
 	if running := a.Processes(); len(running) > 0 {
