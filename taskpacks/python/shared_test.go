@@ -205,6 +205,16 @@ func TestSharedCallsStopAlone(t *testing.T) {
 	s.release(neighbours...)
 }
 
+// Before Python 3.12, a thread that has not begun would get the stop of its creator. The creator's child would be
+// killed all the same, and the call would return as if the child had finished.
+func TestSharedCallGoesOnWhenItsThreadHasBegun(t *testing.T) {
+	s := openSharing(t, time.Minute)
+	if c := s.run("count_begun_threads", `{}`); c.result != "1" {
+		t.Errorf("%s threads have begun, error %v; want 1", c.result, c.err)
+	}
+	s.release()
+}
+
 func TestSharedCallThatDoesNotStop(t *testing.T) {
 	for _, w := range []string{"lock", "daemon"} {
 		t.Run(w, func(t *testing.T) {

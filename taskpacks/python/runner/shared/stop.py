@@ -10,6 +10,8 @@ import os
 import sys
 import threading
 import time
+from functools import partial
+from queue import SimpleQueue
 
 from pytasks import TaskStopped
 from pytasks._base.frames import ThreadFrames
@@ -52,9 +54,26 @@ class Sleep:
         waiter.acquire(True, seconds)
 
 
+def start_new_thread(original: Callable[..., int], function: Callable[..., object], *arguments: Any) -> int:
+    """Makes a call wait until its new thread has begun, as threading does. Before Python 3.12, the thread has the id of
+    its creator until then, and would get the TaskStopped that is meant for the creator."""
+    if running.get() is None or not callable(function):
+        return original(function, *arguments)
+    begun: SimpleQueue[None] = SimpleQueue()
+
+    def run(*args: Any, **kwargs: Any) -> None:
+        begun.put(None)
+        function(*args, **kwargs)
+
+    thread = original(run, *arguments)
+    begun.get()
+    return thread
+
+
 def install() -> None:
-    """Must be called before the pack can import sleep by its name."""
+    """Must be called before the pack can import these functions by their names."""
     setattr(time, "sleep", Sleep())
+    setattr(_thread, "start_new_thread", partial(start_new_thread, _thread.start_new_thread))
 
 
 def is_safe(frame: FrameType) -> bool:

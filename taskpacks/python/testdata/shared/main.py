@@ -1,5 +1,6 @@
 """Tasks that share a process. A task reports progress when it is where its test needs it."""
 
+import _thread
 import asyncio
 import concurrent.futures
 import logging
@@ -98,6 +99,13 @@ def native():
 def count_in_thread():
     local.count = getattr(local, "count", 0) + 1
     return local.count
+
+
+@shared
+def count_begun_threads():
+    before = _thread._count()
+    _thread.start_new_thread(released.wait, (), {"timeout": 600})
+    return _thread._count() - before
 
 
 def spin():
