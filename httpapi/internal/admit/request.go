@@ -138,7 +138,12 @@ func queryValue(kind wire.OptionKind, texts []string) []byte {
 	case wire.KindList, wire.KindFailures:
 		return jsonbuf.Strings(nil, texts)
 	case wire.KindLabels:
-		return labelObject(texts)
+		for _, label := range texts {
+			if !strings.Contains(label, "=") {
+				return jsonbuf.Quoted(label) // NewTask refuses a string
+			}
+		}
+		return jsonbuf.Labels(nil, texts)
 	case wire.KindLimit:
 		return wire.LimitObject(texts[0])
 	}
@@ -153,25 +158,6 @@ func withMember(object []byte, name string, value []byte) []byte {
 		object[len(object)-1] = ','
 	}
 	return append(append(jsonbuf.Key(object, name), value...), '}')
-}
-
-// labelObject converts KEY=VALUE labels to a JSON object. It returns an invalid label as a string,
-// which NewTask refuses.
-func labelObject(labels []string) []byte {
-	b := []byte("{")
-	for i, label := range labels {
-		key, value, ok := strings.Cut(label, "=")
-		if !ok {
-			return jsonbuf.Quoted(label)
-		}
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = jsonbuf.String(b, key)
-		b = append(b, ':')
-		b = jsonbuf.String(b, value)
-	}
-	return append(b, '}')
 }
 
 // NewTask checks a request and fills in n, except for its key. The order of the checks matters: a

@@ -5,6 +5,7 @@ package jsonbuf
 import (
 	"bytes"
 	"strconv"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -67,6 +68,19 @@ func Strings(b []byte, list []string) []byte {
 		b = String(b, s)
 	}
 	return append(b, ']')
+}
+
+// Labels writes KEY=VALUE labels as an object.
+func Labels(b []byte, labels []string) []byte {
+	b = append(b, '{')
+	for i, label := range labels {
+		if i > 0 {
+			b = append(b, ',')
+		}
+		key, value, _ := strings.Cut(label, "=")
+		b = String(append(String(b, key), ':'), value)
+	}
+	return append(b, '}')
 }
 
 // Time writes milliseconds since 1970 as RFC 3339 in UTC.

@@ -25,3 +25,10 @@ func TestAppendSeconds(t *testing.T) {
 		}
 	}
 }
+
+func TestLabels(t *testing.T) {
+	got := Labels([]byte(`"where":`), []string{"zone=eu", `a"b=c=d`})
+	if want := `"where":{"zone":"eu","a\"b":"c=d"}`; string(got) != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

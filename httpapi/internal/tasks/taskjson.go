@@ -240,7 +240,7 @@ func (e *encoder) appendFields(b []byte, t *fsm.Task) []byte {
 	b = jsonbuf.Strings(b, t.Tags)
 	if t.Where != "" {
 		b = append(b, `,"where":`...)
-		b = appendWhere(b, t.Where)
+		b = jsonbuf.Labels(b, strings.Split(t.Where, ","))
 	}
 	b = appendResources(b, t.Resources)
 	if t.Limit != nil {
@@ -341,23 +341,6 @@ func AppendTaskError(b []byte, e *fsm.Failure) []byte {
 	b = append(b, `,"error":{"type":`...)
 	b = jsonbuf.String(b, e.Type)
 	return jsonbuf.Text(b, "message", e.Message)
-}
-
-// appendWhere writes the labels that a node must have to run a task.
-func appendWhere(b []byte, where string) []byte {
-	b = append(b, '{')
-	for i := 0; where != ""; i++ {
-		var label string
-		label, where, _ = strings.Cut(where, ",")
-		key, value, _ := strings.Cut(label, "=")
-		if i > 0 {
-			b = append(b, ',')
-		}
-		b = jsonbuf.String(b, key)
-		b = append(b, ':')
-		b = jsonbuf.String(b, value)
-	}
-	return append(b, '}')
 }
 
 func appendRetry(b []byte, r *fsm.Retry) []byte {
