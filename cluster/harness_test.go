@@ -257,6 +257,10 @@ func eventually(t testing.TB, what string, cond func() bool) {
 	}
 }
 
+// exchanged lets two nodes exchange all that they have announced, and reports whether that has worked. Gossip can miss
+// a node with news that is not urgent, and its own exchanges can take longer than a test waits.
+func exchanged(a, b *testNode) bool { return a.gossip.Join(b.local.Self.GossipAddr) == nil }
+
 // leader waits until one of the nodes is the leader and all of them know it.
 func leader(t testing.TB, nodes []*testNode) *testNode {
 	t.Helper()

@@ -43,7 +43,7 @@ func waitCommitted(t *testing.T, others []*testNode, n *testNode, index uint64) 
 	t.Helper()
 	for _, other := range others {
 		eventually(t, fmt.Sprintf("%s knows that %s has entry %d", other.cfg.Name, n.cfg.Name, index), func() bool {
-			return other.local.Peers.Get(n.cfg.ID).Committed >= index
+			return exchanged(other, n) && other.local.Peers.Get(n.cfg.ID).Committed >= index
 		})
 	}
 }
