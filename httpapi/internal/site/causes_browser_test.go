@@ -3,6 +3,7 @@ package site_test
 import (
 	"net/http/httptest"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -19,7 +20,13 @@ func TestRetryCause(t *testing.T) {
 	s := apitest.New(func(o *httpapi.Options) { o.LoopbackOnly = true })
 	token := strings.TrimPrefix(s.Accounts.Add(t, "ann", []string{auth.TasksRead, auth.TasksWrite}, nil), "Bearer ")
 	failed := apitest.EndedAs("a", func(t *fsm.Task) { t.Type, t.Args, t.Release = "test.main.none", []byte(`{}`), "" })
-	s.Tasks.OnList = func(f fsm.Filter) (fsm.Page, error) { return fsm.Page{Tasks: []*fsm.Task{failed}}, nil }
+	var retried atomic.Pointer[fsm.Filter]
+	s.Tasks.OnList = func(f fsm.Filter) (fsm.Page, error) {
+		if f.Preview == 0 { // the page refreshes its own list at any time, with previews
+			retried.Store(&f)
+		}
+		return fsm.Page{Tasks: []*fsm.Task{failed}}, nil
+	}
 	s.Tasks.OnCount = func(f fsm.Filter) (counts fsm.StatusCounts, err error) {
 		if counts.Tasks[fsm.Status_FAILURE] = 1215; f.Cause == "3f2a9c81d4e7" {
 			counts.Tasks[fsm.Status_FAILURE] = 1203
@@ -43,7 +50,7 @@ func TestRetryCause(t *testing.T) {
 	p.Until(`document.querySelector("dialog").innerText.includes("the same cause")`)
 	p.ClickNamed("button", "Retry 1,203 tasks")
 	p.Until(`document.querySelector("dialog [role=status]")?.textContent.includes("1 of 1,203")`)
-	if f := s.Tasks.Filter; f.Cause != "3f2a9c81d4e7" || f.Type != "shop.*" || f.Statuses[0] != fsm.Status_FAILURE {
+	if f := retried.Load(); f == nil || f.Cause != "3f2a9c81d4e7" || f.Type != "shop.*" || f.Statuses[0] != fsm.Status_FAILURE {
 		t.Errorf("retried %+v", f)
 	}
 	p.ClickNamed("button", "Close")
