@@ -295,7 +295,9 @@ class ClientTest(unittest.TestCase):
             with self.assertRaisesRegex(pytasks.ClusterError, "lacks the `packs:write`.*call cluster.x.main.add instead"):
                 add.remote(1)
 
+    @unittest.mock.patch("pytasks._calls.submitter.MAX_BATCH", 5)
     def test_no_leader(self):
+        """The batches behind the first one fail with it, and do not wait again."""
         all_submitted = threading.Event()
 
         def request(*_, **__):
@@ -303,7 +305,7 @@ class ClientTest(unittest.TestCase):
             raise pytasks.ClusterError("There is no leader.", "no_leader", 503)
 
         with unittest.mock.patch.object(cluster._queue.nodes, "request", side_effect=request) as sent:
-            futures = [add.submit(1) for _ in range(12_000)]
+            futures = [add.submit(1) for _ in range(12)]
             all_submitted.set()
             for future in futures:
                 self.assertRegex(str(future.exception(30)), "no leader")
