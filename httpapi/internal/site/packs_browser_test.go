@@ -93,6 +93,7 @@ func TestDropPack(t *testing.T) {
 			t.Errorf("%s: got the folder %s with %q, want %s with %q", tt.dropped, root, files, tt.root, tt.want)
 		}
 		p.ClickNamed("button", "Close")
+		p.Until(`!document.querySelector(".notice.error")`) // a drop is lost if the element below it has just been removed
 	}
 }
 
