@@ -75,6 +75,8 @@ func repairFailed(u user) {
 	u.ClickNamed("link", "Failed")
 	u.FillNamed("combobox", "Task type", "etl.main.load_orders")
 	u.Press("Enter")
+	// The causes arrive on their own, and push the list away from below the mouse.
+	u.Until(`location.hash.includes("load_orders") && !!document.querySelector(".causes") && !document.querySelector("main [aria-busy]")`)
 	u.Click("main tr:has(.badge.failure) a") // the list may still have tasks that succeeded
 	u.sees("ValueError: unknown region 'au', want one of eu, us, asia", "in count_orders")
 	u.ClickNamed("link", "Edit and run")
