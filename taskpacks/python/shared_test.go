@@ -209,8 +209,8 @@ func TestSharedCallsStopAlone(t *testing.T) {
 // killed all the same, and the call would return as if the child had finished.
 func TestSharedCallGoesOnWhenItsThreadHasBegun(t *testing.T) {
 	s := openSharing(t, time.Minute)
-	if c := s.run("count_begun_threads", `{}`); c.result != "1" {
-		t.Errorf("%s threads have begun, error %v; want 1", c.result, c.err)
+	if c := s.run("count_begun_threads", `{}`); c.result != "2" {
+		t.Errorf("%s threads have begun, error %v; want 2", c.result, c.err)
 	}
 	s.release()
 }

@@ -32,6 +32,7 @@ OWN = os.path.dirname(os.path.dirname(__file__)) + os.sep
 UNSAFE_MODULES = ("logging", "importlib", "_frozen_importlib", "_frozen_importlib_external")
 UNSAFE_FUNCTIONS = ("acquire", "release", "__enter__", "__exit__", "_acquire_restore", "_release_save")
 CHILD_WAITS = ("subprocess.wait", "subprocess.communicate")
+NAMES_OF_START = ("start_new_thread", "start_new")  # one function in _thread
 
 
 class Sleep:
@@ -73,7 +74,7 @@ def start_new_thread(original: Callable[..., int], function: Callable[..., objec
 def install() -> None:
     """Must be called before the pack can import these functions by their names."""
     setattr(time, "sleep", Sleep())
-    setattr(_thread, "start_new_thread", partial(start_new_thread, _thread.start_new_thread))
+    vars(_thread).update(dict.fromkeys(NAMES_OF_START, partial(start_new_thread, _thread.start_new_thread)))
 
 
 def is_safe(frame: FrameType) -> bool:

@@ -104,7 +104,8 @@ def count_in_thread():
 @shared
 def count_begun_threads():
     before = _thread._count()
-    _thread.start_new_thread(released.wait, (), {"timeout": 600})
+    for start in _thread.start_new_thread, _thread.start_new:
+        start(released.wait, (), {"timeout": 600})
     return _thread._count() - before
 
 
