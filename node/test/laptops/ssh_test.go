@@ -5,8 +5,10 @@ package laptops
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 	"time"
@@ -29,6 +31,9 @@ with ThreadPoolExecutor(3) as threads:
     print("sum", sum(threads.map(lambda x: cluster.test.main.add.remote(x, 1), range(3))), flush=True)
 subprocess.run("pytasks run test.main.add x=400 y=20 --wait", check=True)
 `
+
+// windowsTunnel matches the command line of an ssh.exe, but not that of its half on Linux, which can outlive it.
+var windowsTunnel = regexp.MustCompile(`^\S*ssh\.exe .*-W `)
 
 // TestWindowsThroughSSH uses a machine of which only the port of SSH is open.
 func TestWindowsThroughSSH(t *testing.T) {
@@ -57,7 +62,8 @@ func TestWindowsThroughSSH(t *testing.T) {
 	pc.Add("pytasks")
 	check(os.Symlink(harness.Program(t), filepath.Join(pc.Home, "bin/pytasks-linux-amd64")))
 
-	harness.CheckContains(t, pc.Run("pytasks", "up", "-o", "ConnectTimeout=60", "--set=guest=false", "ann@a"),
+	// With this timeout, an ssh does not give up by itself while the test waits for its end.
+	harness.CheckContains(t, pc.Run("pytasks", "up", "-o", "ConnectTimeout=600", "--set=guest=false", "ann@a"),
 		"It has run a task from this machine")
 	for _, name := range []string{"current", "clusters/default.json"} {
 		// Wine keeps an ACL as a mode, in which the group has the user's rights.
@@ -74,21 +80,26 @@ func TestWindowsThroughSSH(t *testing.T) {
 	t.Run("a question, and a killed program", func(t *testing.T) {
 		account.Configure("Host a\nProxyCommand " + openSSH + "\\ssh.exe -o \"StrictHostKeyChecking ask\" -W %h:%p j\n" +
 			"Host j\nUserKnownHostsFile /dev/null\nHostName " + a.Host.IP + "\n")
+		tunnels := func() map[int]string {
+			running := account.Host.Processes()
+			maps.DeleteFunc(running, func(_ int, command string) bool { return !windowsTunnel.MatchString(command) })
+			return running
+		}
 		for _, argv := range [][]string{{"pytasks", "task", "ls"}, {"python", "main.py"}} {
 			cmd := pc.Command(argv[0], argv[1:]...)
 			cmd.Env = append(cmd.Env, "SSH_ASKPASS=echo no", "SSH_ASKPASS_REQUIRE=force")
 			cmd.Stdout, cmd.Stderr = new(strings.Builder), new(strings.Builder)
 			check(cmd.Start())
 			harness.Eventually(t, time.Minute, "a question on the hidden console", func() error {
-				if !strings.Contains(fmt.Sprint(account.Host.Processes()), "The authenticity of host") {
+				if len(tunnels()) == 0 || !strings.Contains(fmt.Sprint(account.Host.Processes()), "The authenticity of host") {
 					return errors.New("ssh does not wait for an answer")
 				}
 				return nil
 			})
 			_, _ = cmd.Process.Kill(), cmd.Wait()
 			harness.Eventually(t, time.Minute, "the end of ssh", func() error {
-				if running := fmt.Sprint(account.Host.Processes()); strings.Contains(running, " -W ") {
-					return fmt.Errorf("after %s, these still run:\n%s", argv[0], running)
+				if running := tunnels(); len(running) > 0 {
+					return fmt.Errorf("after %s, these still run:\n%v", argv[0], running)
 				}
 				return nil
 			})
@@ -124,6 +135,7 @@ func TestWindowsWithoutGo(t *testing.T) {
 	out, _ := pc.Try("pytasks", "up", "a")
 	harness.CheckContains(t, out, "Go was not on the PATH", "To get the program")
 	pc.Add("pytasks")
+	// With this timeout, an ssh does not give up by itself while the test waits for its end.
 	harness.CheckContains(t, pc.Run("pytasks", "up", "--help"), "Make a cluster")
 	out, _ = pc.Try("python", "-c", "import pytasks; pytasks.local()")
 	harness.CheckContains(t, out, "Use WSL")
