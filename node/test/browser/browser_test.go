@@ -102,6 +102,24 @@ func TestUnreachable(t *testing.T) {
 	}
 }
 
+// TestClickOnMovedElement lets the page put another button below the mouse, as a late answer of the
+// server can.
+func TestClickOnMovedElement(t *testing.T) {
+	p := Open(t)
+	p.Goto(serve(t, map[string]string{"/": `<!doctype html><style>button { width: 100px }</style>
+		<button id="late" hidden>late</button><button id="wanted">wanted</button>
+		<script>
+			const clicked = [];
+			wanted.onmousemove = () => { late.hidden = false };
+			document.onclick = (e) => clicked.push(e.target.id);
+		</script>`}))
+	p.Click("#wanted")
+	p.Click("#late")
+	if got, want := p.Eval(`clicked.join(" ")`), "wanted late"; got != want {
+		t.Errorf("the page got clicks on %q, want %q", got, want)
+	}
+}
+
 // TestNetwork checks which requests and console messages are recorded.
 func TestNetwork(t *testing.T) {
 	p := Open(t)

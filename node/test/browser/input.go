@@ -8,6 +8,7 @@ import (
 
 	"github.com/chromedp/cdproto/accessibility"
 	"github.com/chromedp/cdproto/input"
+	"github.com/chromedp/cdproto/runtime"
 	"github.com/chromedp/chromedp"
 	"github.com/chromedp/chromedp/kb"
 )
@@ -71,7 +72,7 @@ func (p *Page) fillIn(what string, find finder, text string) {
 // type="file">.
 func (p *Page) Drop(selector string, files ...string) {
 	p.t.Helper()
-	x, y := p.reach(selector, p.bySelector(selector))
+	_, at := p.reach(selector, p.bySelector(selector))
 	paths := make([]string, len(files))
 	for i, file := range files {
 		var err error
@@ -82,7 +83,7 @@ func (p *Page) Drop(selector string, files ...string) {
 	const copyFiles = 1
 	data := &input.DragData{Items: []*input.DragDataItem{}, Files: paths, DragOperationsMask: copyFiles}
 	for _, event := range []input.DispatchDragEventType{"dragEnter", "dragOver", "drop"} {
-		must(p, command(input.DispatchDragEvent, input.DispatchDragEventParams{Type: event, X: x, Y: y, Data: data}))
+		must(p, command(input.DispatchDragEvent, input.DispatchDragEventParams{Type: event, X: at.X, Y: at.Y, Data: data}))
 	}
 }
 
@@ -110,25 +111,49 @@ func (p *Page) byName(role, name string) finder {
 	}
 }
 
+// clickOn aims again if the page has moved the element away from below the mouse.
 func (p *Page) clickOn(what string, find finder) {
 	p.t.Helper()
-	x, y := p.reach(what, find)
-	must(p, chromedp.Steps(chromedp.MouseEvent("mouseMoved", x, y), chromedp.MouseClickXY(x, y)))
+	for deadline := time.Now().Add(patience); time.Now().Before(deadline); {
+		element, at := p.reach(what, find)
+		guard, err := try(p, callOn[*runtime.RemoteObject](element, guardClick))
+		if err != nil {
+			continue // the browser has opened another page
+		}
+		must(p, chromedp.Steps(chromedp.MouseEvent("mouseMoved", at.X, at.Y), chromedp.MouseClickXY(at.X, at.Y)))
+		// The guard is gone if the click has opened another page.
+		if missed, _ := try(p, callOn[bool](guard.ObjectID, `function () { this.abort(); return !!this.missed }`)); !missed {
+			return
+		}
+	}
+	p.t.Fatalf("%s moves away before each click", what)
 }
 
-// reach waits until the mouse can reach an element, and returns the point to click on.
-func (p *Page) reach(what string, find finder) (x, y float64) {
+// guardClick keeps a click from the page if it begins on another element than this one.
+const guardClick = `function () {
+	const guard = new AbortController();
+	for (const type of ["pointerdown", "mousedown", "pointerup", "mouseup", "click"]) {
+		addEventListener(type, (e) => {
+			guard.missed ??= !e.composedPath().some((node) => node === this || node.control === this);
+			if (guard.missed) { e.preventDefault(); e.stopImmediatePropagation() }
+		}, { capture: true, signal: guard.signal });
+	}
+	return guard;
+}`
+
+// reach waits until the mouse can reach an element, and returns it with the point to click on.
+func (p *Page) reach(what string, find finder) (objectID, point) {
 	p.t.Helper()
 	for deadline := time.Now().Add(patience); ; {
-		at := point{Problem: "does not exist"}
-		if element := find(); element != "" {
+		element, at := find(), point{Problem: "does not exist"}
+		if element != "" {
 			var err error
 			if at, err = try(p, callOn[point](element, clickPoint)); err != nil {
 				at.Problem = err.Error() // the browser has opened another page
 			}
 		}
 		if at.Problem == "" {
-			return at.X, at.Y
+			return element, at
 		}
 		if time.Now().After(deadline) || p.ctx.Err() != nil {
 			text, _ := p.evaluate(`document.body?.innerText.slice(0, 2000)`)
