@@ -135,7 +135,6 @@ func TestWindowsWithoutGo(t *testing.T) {
 	out, _ := pc.Try("pytasks", "up", "a")
 	harness.CheckContains(t, out, "Go was not on the PATH", "To get the program")
 	pc.Add("pytasks")
-	// With this timeout, an ssh does not give up by itself while the test waits for its end.
 	harness.CheckContains(t, pc.Run("pytasks", "up", "--help"), "Make a cluster")
 	out, _ = pc.Try("python", "-c", "import pytasks; pytasks.local()")
 	harness.CheckContains(t, out, "Use WSL")
