@@ -30,8 +30,8 @@ func (n *Node) openFolders(work string) error {
 	n.folders, err = folders.Open(folders.Config{
 		Dir: dir, TreeDir: trees, NodeID: n.dir.ID, Cluster: n.link, Sandbox: n.sandbox,
 		Opened: slices.Concat(n.cfg.TaskRead, n.cfg.TaskWrite), Shared: n.cfg.TaskWrite,
-		PerUser: perUser, Total: total, MaxFile: n.cfg.MaxFile, Spare: n.disk.Spare, Unfinished: n.unfinishedFolders,
-		Logger: n.log,
+		PerUser: perUser, Total: total, MaxFile: n.cfg.MaxFile, Spare: n.disk.Spare, Reserve: n.disk.ReserveSpare,
+		Unfinished: n.unfinishedFolders, Logger: n.log,
 	})
 	if err == nil {
 		n.onClose(n.folders.Close)

@@ -176,7 +176,7 @@ func (n *Node) environments() packs.EnvironmentConfig {
 	parts := storage.NewFiles(n.blobs, n.queue, n.state, size)
 	parts.Quota, parts.Flag = n.files.Quota, "--max-environment"
 	return packs.EnvironmentConfig{
-		MaxSize: size, Quota: quota, CheckSpace: n.shipments.CheckSpace,
+		MaxSize: size, Quota: quota, CheckSpace: n.disk.ReserveSpare,
 		Upload: func(ctx context.Context, r io.Reader) (*fsm.Blob, error) { return parts.Upload(blob.ToRead(ctx), r) },
 		Renew:  parts.Renew,
 		EndUpload: func(ctx context.Context, b *fsm.Blob) error {

@@ -120,10 +120,6 @@ func (n *Node) openBlobs() error {
 		Store: store, NodeID: n.dir.ID, Disk: n.disk, State: n.state, Cluster: n.link,
 		IsInvited: n.isInvited(), Fault: n.host.Fault, Logger: n.log,
 		MayHold: func() bool { return !n.isInvited() && !n.cluster.IsAttached() },
-		DropCaches: func(spare int64) {
-			n.folders.MakeRoom(spare)
-			n.caches.MakeRoom(spare)
-		},
 		OnToRead: func(d blob.Digest, size int64) { // only the parts of environments
 			n.shipments.Expect(d.String(), size, func() (io.ReadCloser, error) { return store.Open(d) })
 		},
@@ -132,7 +128,6 @@ func (n *Node) openBlobs() error {
 			return kept.Bytes + kept.FileBytes + n.state.UsedUploads()
 		},
 	})
-	n.disk.Reclaimable = n.blobs.Reclaimable
 	dir = filepath.Join(n.cfg.DataDir, "values")
 	if err := os.RemoveAll(dir); err != nil {
 		return fmt.Errorf("remove old intermediate values: %w", err)
@@ -141,7 +136,7 @@ func (n *Node) openBlobs() error {
 		return err
 	}
 	n.values, err = values.Open(values.Config{
-		Dir: dir, NodeID: n.dir.ID, MaxFile: n.cfg.MaxFile, CheckSpace: n.blobs.CheckSpare, IsInvited: n.isInvited,
+		Dir: dir, NodeID: n.dir.ID, MaxFile: n.cfg.MaxFile, CheckSpace: n.disk.ReserveSpare, IsInvited: n.isInvited,
 		State: n.state, Cluster: n.link, Logger: n.log,
 	})
 	return err
@@ -213,18 +208,21 @@ func (n *Node) openPacks() (err error) {
 		return err
 	}
 	n.onClose(n.runtime.Close)
-	if n.shipments, err = n.runtime.KeepShipments(dirs["shipped"], n.blobs.CheckSpare); err != nil {
+	if n.shipments, err = n.runtime.KeepShipments(dirs["shipped"], n.disk.ReserveSpare); err != nil {
 		return err
 	}
 	if err := n.shipments.KeepIn(dirs["unpacked"]); err != nil {
 		return err
 	}
 	n.caches, err = n.runtime.KeepCaches(process.CacheConfig{
-		Dir: dirs["caches"], Limit: n.cfg.CacheLimit(), Spare: n.disk.Spare, CheckSpace: n.blobs.CheckSpare,
+		Dir: dirs["caches"], Limit: n.cfg.CacheLimit(), Spare: n.disk.Spare, CheckSpace: n.disk.ReserveSpare,
 	})
 	if err != nil {
 		return err
 	}
+	n.disk.Register(n.folders.MakeRoom)
+	n.disk.Register(n.shipments.MakeRoom)
+	n.disk.Register(n.caches.MakeRoom)
 	n.runtime.SetVariables(func(pack string) ([]string, error) { return n.env.ForPack(pack) })
 	n.packs = packs.NewLoader(packs.LoaderConfig{
 		Compiled: n.compiled, State: packState{n.state, n.link}, Blobs: n.blobs, OpenWithParts: n.openPack,

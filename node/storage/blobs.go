@@ -45,7 +45,7 @@ type BlobsConfig struct {
 	IsInvited bool
 	// MayHold reports whether all other nodes can get an ephemeral blob from this one. nil means no.
 	MayHold func() bool
-	// DropCaches removes what the node can fetch again, until Disk.Spare is at least so many bytes. It may be nil.
+	// DropCaches is passed to Disk.Register, unless it is nil.
 	DropCaches func(spare int64)
 }
 
@@ -95,8 +95,6 @@ type Blobs struct {
 	sweeps       int                       // how many there have been; used by runSweeps only
 	lastArchives map[blob.Digest]int64     // of the packs at the last sweep; used by runSweeps only
 	sweep        chan struct{}             // capacity 1: there is something to sweep
-	wanted       atomic.Int64              // bytes for which writes wait
-	stopped      chan struct{}             // closed when Run returns
 }
 
 // NewBlobs returns the blobs of a store. Run maintains them.
@@ -106,11 +104,15 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		cfg:      cfg, store: cfg.Store, log: cfg.Logger.With("component", "blobs"),
 		missing: map[blob.Digest]int64{}, pinned: map[int]map[[32]byte]int64{},
 		wake: make(chan struct{}, 1), reset: make(chan struct{}, 1), transfers: make(chan struct{}, maxTransfers),
-		freed: map[blob.Digest]freedBlob{}, sweep: make(chan struct{}, 1), stopped: make(chan struct{}),
+		freed: map[blob.Digest]freedBlob{}, sweep: make(chan struct{}, 1),
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pytasks_blob_failures_total",
 			Help: "Failed attempts of this node to fetch a blob, or to copy one to a majority of the voters.",
 		}, []string{"what"}),
+	}
+	cfg.Disk.Reclaimable = b.Reclaimable
+	if cfg.DropCaches != nil {
+		cfg.Disk.Register(cfg.DropCaches)
 	}
 	state, hasLevel := cfg.State.(interface{ Level() uint32 }) // the released State lacks it
 	b.replicator = &blob.Replicator{
@@ -227,7 +229,7 @@ func (b *Blobs) Save(content []byte) (*fsm.Blob, error) {
 // Receive stores up to limit bytes from a node that is not trusted. Like an upload, they never take the space that
 // the cluster needs to accept tasks.
 func (b *Blobs) Receive(ctx context.Context, r io.Reader, limit int64) (*fsm.Blob, error) {
-	check := func(size int64) error { return b.awaitSpace(ctx, size, b.cfg.Disk.Minimum()) }
+	check := func(size int64) error { return b.cfg.Disk.Reserve(ctx, size, b.cfg.Disk.Minimum()) }
 	return b.save(&spaceReader{r: r, check: check}, limit)
 }
 

@@ -54,7 +54,7 @@ func newTestCluster(t *testing.T) *testCluster {
 		if err != nil {
 			t.Fatal(err)
 		}
-		disk := &Disk{minimum: 2 << 20}
+		disk := &Disk{minimum: 2 << 20, short: make(chan struct{}, 1)}
 		disk.free = func(string) (int64, error) { return disk.last.Load(), nil }
 		disk.last.Store(1 << 40)
 		c.nodes[id] = NewBlobs(BlobsConfig{

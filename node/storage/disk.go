@@ -28,23 +28,27 @@ const (
 	stopFraction = 16
 )
 
-// Disk watches the free space on the disk of the data directory. Below the minimum, the cluster
-// accepts no new tasks. The rest is reserved for results, requeued tasks, snapshots and membership
-// changes. Space that finished work is about to give back counts as free.
+// Disk owns the free space on the disk of the data directory: all stores call Reserve before they
+// write. Below the minimum, the cluster accepts no new tasks. The rest is for results, requeued tasks,
+// snapshots and membership changes. Space that finished work is about to give back counts as free.
 type Disk struct {
-	// Reclaimable returns how many bytes finished work can give back. nil means none. Set it before Run.
+	// Reclaimable returns how many bytes finished work can give back. nil means none. NewBlobs sets it.
 	Reclaimable func() int64
 
 	dir     string
 	minimum int64 // bytes
 	free    func(dir string) (int64, error)
 	log     *slog.Logger
+	stores  []func(spare int64) // see Register
 
 	last    atomic.Int64 // free bytes at the last check
 	budget  atomic.Int64 // see Budget
 	low     atomic.Bool
 	checked atomic.Pointer[time.Time] // when the last check began
 	stale   chan struct{}             // capacity 1: wakes Run
+	wanted  atomic.Int64              // bytes for which writes wait
+	short   chan struct{}             // capacity 1: a write has begun to wait
+	stopped chan struct{}             // closed when Run returns
 }
 
 // OpenDisk creates the directory and checks the free space on its disk, in bytes. It returns an
@@ -53,7 +57,10 @@ func OpenDisk(dir string, minimum int64, free func(dir string) (int64, error), l
 	if free == nil {
 		free = FreeSpace
 	}
-	d := &Disk{dir: dir, minimum: minimum, free: free, log: log.With("component", "disk"), stale: make(chan struct{}, 1)}
+	d := &Disk{
+		dir: dir, minimum: minimum, free: free, log: log.With("component", "disk"),
+		stale: make(chan struct{}, 1), short: make(chan struct{}, 1), stopped: make(chan struct{}),
+	}
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("create data directory: %w", err)
 	}
@@ -113,6 +120,7 @@ func (d *Disk) refresh() {
 func (d *Disk) Run(ctx context.Context) error {
 	tick := time.NewTicker(checkDiskEvery)
 	defer tick.Stop()
+	defer close(d.stopped)
 	for {
 		select {
 		case <-tick.C:
@@ -214,58 +222,66 @@ func (b *Blobs) isCache() bool { return len(b.cfg.Cluster.Voters()) > 0 && !b.is
 // deleting all of that would not make enough room. isTight means that the node has to make room now.
 func (b *Blobs) Budget() (bytes int64, isTight bool) {
 	disk := b.cfg.Disk
-	if wanted := b.wanted.Load(); wanted > 0 {
+	if wanted := disk.wanted.Load(); wanted > 0 {
 		return max(1, disk.Budget()-wanted), true
 	}
 	return max(0, disk.Budget()), disk.Free() < disk.Minimum()
 }
 
-// CheckSpace returns fsm.ErrDiskFull if there is no space for another size bytes. It reserves half of the minimum
-// free space for the log and the state, because a node cannot run without them. If finished work is in the way, it
-// waits for up to a minute.
+// CheckSpace is Disk.Reserve for results and copies. It leaves half of the minimum free for the log and the state,
+// because a node cannot run without them.
 func (b *Blobs) CheckSpace(size int64) error {
-	return b.awaitSpace(context.Background(), size, b.cfg.Disk.Minimum()/2)
+	return b.cfg.Disk.Reserve(context.Background(), size, b.cfg.Disk.Minimum()/2)
 }
 
-// CheckSpare is CheckSpace for what a user sends. That leaves all of the minimum free, because below it, the cluster
-// would refuse everybody's tasks.
-func (b *Blobs) CheckSpare(size int64) error {
-	return b.awaitSpace(context.Background(), size, b.cfg.Disk.Minimum())
-}
+// CheckSpare is Disk.ReserveSpare.
+func (b *Blobs) CheckSpare(size int64) error { return b.cfg.Disk.ReserveSpare(size) }
 
 // awaitSweep holds back the results of this node while freed blobs crowd the disk. Workers write without asking, so
 // those must not fill it to the brim. Copies and reads do not wait, because a caller may be late for its result.
 func (b *Blobs) awaitSweep() {
-	b.poll(context.Background(), sweepTimeout, func() bool {
+	b.cfg.Disk.poll(context.Background(), sweepTimeout, func() bool {
 		return b.freedBytes.Load() == 0 || !b.isLittered(b.cfg.Disk.measure())
 	})
 }
 
-// awaitSpace waits until size bytes fit on the disk and leave reserve bytes free.
-func (b *Blobs) awaitSpace(ctx context.Context, size, reserve int64) error {
-	disk := b.cfg.Disk
-	lacking := size + reserve - disk.measure()
-	if lacking > 0 && b.cfg.DropCaches != nil {
-		b.cfg.DropCaches(size + reserve - disk.Minimum())
-		lacking = size + reserve - disk.measure()
+// Register adds a store that can give space back. giveBack removes what the node can fetch or make again, until Spare
+// is at least so many bytes. It must leave what an unfinished task or an unfetched run needs. Register all stores
+// before the first write, beginning with the one whose content is the cheapest to get again.
+func (d *Disk) Register(giveBack func(spare int64)) { d.stores = append(d.stores, giveBack) }
+
+// Reserve makes room for size bytes, so that keepFree bytes stay free, or returns fsm.ErrDiskFull. It asks the
+// registered stores first. If finished work is still in the way, it waits for up to a minute. The room is not set
+// aside, so a large write calls it for each part.
+func (d *Disk) Reserve(ctx context.Context, size, keepFree int64) error {
+	lacking := size + keepFree - d.measure()
+	for i := 0; i < len(d.stores) && lacking > 0; i++ {
+		d.stores[i](size + keepFree - d.minimum)
+		lacking = size + keepFree - d.measure()
 	}
 	if lacking <= 0 {
 		return nil
 	}
-	if lacking > b.Reclaimable() {
+	if d.Reclaimable == nil || lacking > d.Reclaimable() {
 		return fsm.ErrDiskFull
 	}
-	b.wanted.Add(max(1, size))
-	defer b.wanted.Add(-max(1, size))
-	loops.Notify(b.sweep)
-	if !b.poll(ctx, spaceTimeout, func() bool { return disk.measure() >= size+reserve }) {
+	d.wanted.Add(max(1, size))
+	defer d.wanted.Add(-max(1, size))
+	loops.Notify(d.short)
+	if !d.poll(ctx, spaceTimeout, func() bool { return d.measure() >= size+keepFree }) {
 		return fsm.ErrDiskFull
 	}
 	return nil
 }
 
+// ReserveSpare is Reserve for what a user sends. That leaves all of the minimum free, because below it, the cluster
+// would refuse everybody's tasks.
+func (d *Disk) ReserveSpare(size int64) error {
+	return d.Reserve(context.Background(), size, d.minimum)
+}
+
 // poll waits until done returns true. It returns false if the time is up, ctx ends, or the node stops.
-func (b *Blobs) poll(ctx context.Context, timeout time.Duration, done func() bool) bool {
+func (d *Disk) poll(ctx context.Context, timeout time.Duration, done func() bool) bool {
 	for waited := time.Duration(0); !done(); waited += trySpaceEvery {
 		if waited >= timeout {
 			return false
@@ -274,7 +290,7 @@ func (b *Blobs) poll(ctx context.Context, timeout time.Duration, done func() boo
 		case <-time.After(trySpaceEvery):
 		case <-ctx.Done():
 			return false
-		case <-b.stopped:
+		case <-d.stopped:
 			return false
 		}
 	}

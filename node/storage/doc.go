@@ -2,6 +2,6 @@
 //
 // Arguments and results above MaxInline bytes, and the archives of packs, are blobs: files next to
 // the log. Blobs copies them to a majority of the voters before the log refers to them, unless they
-// are ephemeral. Queue is a task queue that stores large arguments and results that way. Disk reports
-// when the disk is nearly full.
+// are ephemeral. Queue is a task queue that stores large arguments and results that way. Disk gives
+// space to all stores of the node, and reports when the disk is nearly full.
 package storage

@@ -137,7 +137,7 @@ func (f *Files) Upload(ctx context.Context, r io.Reader) (*fsm.Blob, error) {
 		if disk.Low() {
 			return fsm.ErrDiskFull
 		}
-		return f.blobs.awaitSpace(ctx, size, disk.Minimum()) // below that, the cluster would refuse everybody's tasks
+		return disk.Reserve(ctx, size, disk.Minimum()) // below that, the cluster would refuse everybody's tasks
 	})
 	if err != nil {
 		return nil, err

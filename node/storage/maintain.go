@@ -81,7 +81,6 @@ func (b *Blobs) Run(ctx context.Context) error {
 	defer retry.Stop()
 	var sweeper sync.WaitGroup // a slow fetch must not keep the disk full
 	defer sweeper.Wait()
-	defer close(b.stopped)
 	sweeper.Go(func() { b.runSweeps(ctx) })
 	b.RemoveUnused(ctx)
 	voter := false
@@ -369,6 +368,7 @@ func (b *Blobs) runSweeps(ctx context.Context) {
 	for {
 		select {
 		case <-b.sweep:
+		case <-b.cfg.Disk.short:
 		case <-ctx.Done():
 			return
 		}
@@ -384,7 +384,7 @@ func (b *Blobs) runSweeps(ctx context.Context) {
 
 // sweepOnce removes the freed blobs whose grace has ended. more says that others are left.
 func (b *Blobs) sweepOnce(ctx context.Context) (more bool) {
-	isWanted := b.wanted.Load() > 0
+	isWanted := b.cfg.Disk.wanted.Load() > 0
 	dropped, archives := b.lastArchives, b.archives()
 	b.lastArchives = archives
 	maps.DeleteFunc(dropped, func(d blob.Digest, _ int64) bool { _, stays := archives[d]; return stays })

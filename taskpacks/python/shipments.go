@@ -45,7 +45,7 @@ type part struct {
 }
 
 // NewShipments returns Shipments in dir, which must be empty. checkSpace returns an error if its disk has no room for
-// more bytes.
+// more bytes. It may call MakeRoom.
 func NewShipments(dir string, host *process.Host, checkSpace func(size int64) error, log *slog.Logger) *Shipments {
 	s := &Shipments{
 		store: trees.New(dir), host: host, checkSpace: checkSpace, log: log.With("component", "packs"),
@@ -101,14 +101,11 @@ func (s *Shipments) Run(ctx context.Context) error {
 	}
 }
 
-// CheckSpace returns an error if the disk has no room for more bytes, even without the files that no pack has.
-func (s *Shipments) CheckSpace(size int64) error {
-	if s.checkSpace(size) == nil {
-		return nil
-	}
-	_ = s.store.Sweep(0) // the next check shows whether it has helped
-	return s.checkSpace(size)
-}
+// CheckSpace returns an error if the disk has no room for more bytes.
+func (s *Shipments) CheckSpace(size int64) error { return s.checkSpace(size) }
+
+// MakeRoom removes all files that no pack has, however few bytes are wanted.
+func (s *Shipments) MakeRoom(int64) { _ = s.store.Sweep(0) } // Run reports what cannot be removed
 
 // unpack returns the folder with the files of a part.
 func (s *Shipments) unpack(ctx context.Context, lease *trees.Lease, p part) (string, error) {

@@ -244,6 +244,9 @@ func (sh *shelf) put(s slot, p part, content io.Reader) error {
 	if isKnown {
 		return nil
 	}
+	if err := sh.store.needDisk(cost); err != nil {
+		return err
+	}
 	if err := sh.reserve(cost); err != nil {
 		return err
 	}

@@ -71,7 +71,7 @@ func (sh *shelf) charge(bytes int64) {
 	}
 }
 
-// reserve counts bytes that are about to be written. If necessary, it makes room for them.
+// reserve counts bytes that are about to join the shelf. If necessary, it makes room for them in the quotas.
 func (sh *shelf) reserve(bytes int64) error {
 	s := sh.store
 	if !s.evict(sh, func() bool { return sh.used.Load()+bytes <= s.cfg.PerUser }) {
@@ -79,9 +79,6 @@ func (sh *shelf) reserve(bytes int64) error {
 	}
 	if !s.evict(nil, func() bool { return s.used.Load()+bytes <= s.cfg.Total }) {
 		return exceeded("the folders of all users", s.cfg.Total, "--max-upload-bytes")
-	}
-	if err := s.needDisk(bytes); err != nil {
-		return err
 	}
 	sh.charge(bytes)
 	return nil
@@ -95,8 +92,8 @@ func exceeded(whose string, limit int64, flag string) error {
 // needDisk returns fsm.ErrDiskFull unless the disk has room for some bytes.
 func (s *Store) needDisk(bytes int64) error {
 	if s.unchecked.Add(bytes) >= checkEvery {
-		if !s.evict(nil, func() bool { return s.cfg.Spare() >= bytes }) {
-			return fsm.ErrDiskFull
+		if err := s.cfg.Reserve(bytes); err != nil {
+			return err
 		}
 		s.unchecked.Store(0)
 	}

@@ -52,6 +52,8 @@ type Config struct {
 	MaxFile        int64 // the largest file of a result, in bytes
 	// Spare returns how many bytes the disk can still give; it is negative if the disk is short of space.
 	Spare func() int64
+	// Reserve makes room on the disk for more bytes, or returns fsm.ErrDiskFull. It may call MakeRoom.
+	Reserve func(bytes int64) error
 	// Unfinished returns the versions of the tasks that have not finished, as far as this node knows them.
 	Unfinished func() (map[Hash]bool, error)
 
@@ -208,7 +210,7 @@ func (s *Store) Commit(
 ) (answer wire.FolderCommitted, err error) {
 	sh, err := s.shelfOf(owner)
 	if err == nil {
-		err = sh.reserve(0)
+		err = cmp.Or(sh.reserve(0), s.needDisk(0))
 	}
 	if err != nil {
 		return answer, err

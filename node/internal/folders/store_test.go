@@ -44,6 +44,7 @@ func run(t *testing.T, count int, test func(t *testing.T, nodes ...*testNode)) {
 				Dir: t.TempDir(), TreeDir: t.TempDir(), NodeID: string(rune('a' + i)), Cluster: n,
 				PerUser: 3*unit + unit/2, Total: 4*unit + unit/2, MaxFile: 1 << 20, Logger: slog.New(slog.DiscardHandler),
 				Spare:      func() int64 { return n.disk - n.used.Load() },
+				Reserve:    n.reserve,
 				Unfinished: func() (map[Hash]bool, error) { return n.unfinished, nil },
 			})
 			nodes[i] = n
@@ -57,6 +58,13 @@ func (n *testNode) open(cfg Config) {
 	var err error
 	n.Store, err = Open(cfg)
 	must(n.t, err)
+}
+
+func (n *testNode) reserve(bytes int64) error {
+	if n.MakeRoom(bytes); n.cfg.Spare() < bytes {
+		return fsm.ErrDiskFull
+	}
+	return nil
 }
 
 func (n *testNode) restart() {

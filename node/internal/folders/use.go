@@ -54,7 +54,12 @@ func (s *Store) Fetch(ctx context.Context, t *fsm.Task) (*Use, error) {
 }
 
 // Close lets the node remove the version.
-func (u *Use) Close() { u.shelf.release(u.version) }
+func (u *Use) Close() {
+	u.shelf.release(u.version)
+	if u.changes != nil { // its files have joined the shelf as links, without asking for space
+		u.shelf.store.MakeRoom(0)
+	}
+}
 
 // Changes returns the files that describe what the call has changed.
 func (u *Use) Changes() []taskpacks.File { return u.changes }

@@ -22,6 +22,8 @@ import (
 const (
 	// sweepEvery is the shortest time between two looks at the caches. It grows if they have many files.
 	sweepEvery = 5 * time.Second
+	// endTimeout is how long a sweep waits for idle workers to end.
+	endTimeout = 5 * time.Second
 	// keepUnused is how long an entry stays without use. The caches of removed users and packs end that way.
 	keepUnused = 90 * 24 * time.Hour
 	// readSlack is how much later than its access time a file may have been read, with the usual mount option relatime.
@@ -148,7 +150,7 @@ func (c *Caches) remove(e entry, isUrgent bool) bool {
 		return h != nil && h.cache == e.cache &&
 			(mayBeUsed() || slices.ContainsFunc(h.models, func(m taskpacks.Model) bool { return m.Path == e.path }))
 	}
-	c.host.EndIdle(isInTheWay)
+	c.endIdle(isInTheWay)
 	defer c.emptyTrash()
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -173,6 +175,17 @@ func (c *Caches) remove(e entry, isUrgent bool) bool {
 	e.cache.isKnown = false
 	trash := filepath.Join(c.cfg.Dir, trashDir, rand.Text())
 	return unix.Renameat(int(parent.Fd()), path.Base(e.path), unix.AT_FDCWD, trash) == nil
+}
+
+// endIdle ends the idle workers that match. It may return earlier, because a worker's folder can need space before
+// the worker ends, and would then wait for this sweep.
+func (c *Caches) endIdle(match func(*Hold) bool) {
+	ctx, ended := context.WithTimeout(context.Background(), endTimeout)
+	go func() { // ends with the workers
+		defer ended()
+		c.host.EndIdle(match)
+	}()
+	<-ctx.Done()
 }
 
 func (c *Caches) emptyTrash() {
