@@ -109,7 +109,8 @@ func TestCommandsHaveNoNode(t *testing.T) {
 		taskpacks taskpacks/application taskpacks/archive taskpacks/cron taskpacks/fetch taskpacks/forms taskpacks/ids
 		taskpacks/internal/ignore taskpacks/internal/pep440 taskpacks/internal/pep508 taskpacks/internal/project
 		taskpacks/internal/tomlfile taskpacks/python/client taskpacks/python/internal/embedfs taskpacks/python/runner
-		taskpacks/rawjson taskpacks/scaffold taskpacks/shelljob taskpacks/textfile taskpacks/transcript taskpacks/typo`)
+		taskpacks/rawjson taskpacks/scaffold taskpacks/secretfiles taskpacks/shelljob taskpacks/textfile
+		taskpacks/transcript taskpacks/typo`)
 	ofNode := regexp.MustCompile(`hashicorp|bbolt|wazero|prometheus|protobuf`)
 	for system, path := range map[string]string{"linux": "pytasks/node/cli/clientonly", "windows": "pytasks"} {
 		cmd := exec.CommandContext(t.Context(), "go", "list", "-deps", path)

@@ -24,6 +24,7 @@ import (
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/fetch"
 	"pytasks/taskpacks/packdir"
+	"pytasks/taskpacks/secretfiles"
 )
 
 const (
@@ -565,22 +566,13 @@ func (b *limitedBuffer) Write(p []byte) (int, error) {
 // maxNamedFiles is how many files a warning names.
 const maxNamedFiles = 5
 
-// isDotenv reports whether a file has a name that people give files with passwords in environment variables.
-func isDotenv(name string) bool {
-	name = strings.ToLower(name)
-	if slices.Contains([]string{".example", ".sample", ".template", ".dist"}, path.Ext(name)) {
-		return false
-	}
-	return name == ".envrc" || strings.HasPrefix(name, ".env.") || strings.HasPrefix(name, ".env-") ||
-		strings.HasSuffix(name, ".env")
-}
-
-// dotenvWarnings returns a warning if the files of a pack include a .env. It is installed all the same, because
-// the pack may read it.
-func dotenvWarnings(files fs.FS) []string {
+// secretWarnings returns a warning if some files of a pack look secret. It is installed all the same, because the pack
+// may read them.
+func secretWarnings(files fs.FS) []string {
 	var found []string
 	_ = fs.WalkDir(files, ".", func(name string, d fs.DirEntry, err error) error { // unreadable parts are skipped
-		if err == nil && !d.IsDir() && isDotenv(d.Name()) {
+		if err == nil && d.Type().IsRegular() && path.Ext(name) != ".py" &&
+			(secretfiles.Secret.MatchPath(name) || secretfiles.HasContent(files, name)) {
 			found = append(found, name)
 		}
 		return nil

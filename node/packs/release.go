@@ -90,7 +90,7 @@ func (l *Loader) prepare(ctx context.Context, r *release, from *unpacked) (err e
 		return fmt.Errorf("move the unpacked pack: %w", err)
 	}
 	start := time.Now()
-	warnings := dotenvWarnings(os.DirFS(dir)) // before the pack's code can write there
+	warnings := secretWarnings(os.DirFS(dir)) // before the pack's code can write there
 	opened, err := l.open(l.asSender(ctx, r), r, dir, parts)
 	if err != nil {
 		return errors.Join(err, os.RemoveAll(dir))

@@ -1,5 +1,6 @@
 // Optiongen writes the files that follow from wire.OptionTable but cannot import it: the options of
-// manifests, Python's options and stubs, the dashboard's fields, and the reference page.
+// manifests, Python's options and stubs, the dashboard's fields, and the reference page. It also
+// gives Python the table of package secretfiles.
 //
 // Usage: optiongen ROOT, where ROOT is the folder of go.mod. `make generate` runs it.
 package main
@@ -24,6 +25,7 @@ import (
 	"time"
 
 	"pytasks/httpapi/wire"
+	"pytasks/taskpacks/secretfiles"
 )
 
 // outputs are the generated files. The template of each has its base name, without a leading _.
@@ -33,6 +35,7 @@ var outputs = []string{
 	"taskpacks/taskmanifest.go",
 	"taskpacks/python/client/pytasks/_api/decorator.py",
 	"taskpacks/python/client/pytasks/_base/option_table.py",
+	"taskpacks/python/client/pytasks/_base/secret_table.py",
 	"taskpacks/python/client/pytasks/_typed.pyi",
 }
 
@@ -93,6 +96,12 @@ var functions = template.FuncMap{
 	"goType":     byKind(func(t types) string { return t.manifest }),
 	"callType":   byKind(func(t types) string { return t.call }),
 	"taskType":   byKind(func(t types) string { return t.decorator }),
+	"secretFiles": func() map[string]any {
+		return map[string]any{
+			"Secret": string(secretfiles.Secret), "OnlyLikely": secretfiles.Likely[len(secretfiles.Secret):],
+			"Examples": secretfiles.Examples, "Content": secretfiles.Content, "ContentSize": secretfiles.ContentSize,
+		}
+	},
 }
 
 // types has the type of a kind of option in a TaskManifest, in options(...) and in @task(...). "" means

@@ -10,6 +10,7 @@ import (
 
 	"mvdan.cc/sh/v3/pattern"
 
+	"pytasks/taskpacks/secretfiles"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -107,6 +108,21 @@ func (b *Budget) parse(data []byte, isGit bool) (*List, error) {
 // Match returns what the last matching pattern says about a path, which is relative to the folder of the file. ok is
 // false if none matches, or l is nil. The caller must check Budget.Err before it relies on the answers.
 func (l *List) Match(path string, isDir bool) (ignored, ok bool) {
+	return l.match(path, isDir, func(*rule) bool { return true })
+}
+
+// Names reports whether a line with ! names a path: its last part has no wildcard, or is itself the name of a secret,
+// as *.pem is. rules.py in the Python client has the same rule.
+func (l *List) Names(path string, isDir bool) bool {
+	_, ok := l.match(path, isDir, func(r *rule) bool {
+		last := r.pattern[strings.LastIndexByte(r.pattern, '/')+1:]
+		return r.keep && (!strings.ContainsAny(escaped.ReplaceAllString(last, ""), "*?[") || secretfiles.Secret.MatchPath(last))
+	})
+	return ok
+}
+
+// match is Match for the rules that count.
+func (l *List) match(path string, isDir bool, counts func(*rule) bool) (ignored, ok bool) {
 	if l == nil {
 		return false, false
 	}
@@ -127,7 +143,7 @@ func (l *List) Match(path string, isDir bool) (ignored, ok bool) {
 			if free -= len(r.pattern) + 1; free < 0 {
 				l.budget.steps, free = l.budget.steps-free, 0
 			}
-			if (isDir || !r.dirOnly) && r.compile() != nil && r.paths.MatchString(path) {
+			if (isDir || !r.dirOnly) && r.compile() != nil && r.paths.MatchString(path) && counts(r) {
 				last = i
 			}
 		}
@@ -136,6 +152,7 @@ func (l *List) Match(path string, isDir bool) (ignored, ok bool) {
 }
 
 var (
+	escaped   = regexp.MustCompile(`\\.`)
 	manyStars = regexp.MustCompile(`\*{3,}`)
 	// Unlike a shell, we match whole paths, so a negated class must not match a slash.
 	withoutSlash = strings.NewReplacer("[^]", `[^/\]`, "[^-", `[^/\-`, "[^", "[^/")

@@ -17,6 +17,7 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/archive"
 	"pytasks/taskpacks/internal/ignore"
+	"pytasks/taskpacks/secretfiles"
 	"pytasks/taskpacks/textfile"
 )
 
@@ -135,6 +136,9 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 	}
 	ignored := f.ignored || f.git.ignores(filepath.Join(t.root, name), e.IsDir())
 	unwanted, isListed := t.own.Match(name, e.IsDir())
+	if isListed && !unwanted && (secretfiles.Secret.MatchPath(e.Name()) || e.Name() == "node_modules") {
+		isListed = t.own.Names(name, e.IsDir())
+	}
 	switch {
 	case t.patterns.Err() != nil:
 		return t.patterns.Err()
@@ -142,8 +146,8 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 		return nil
 	case isListed:
 		ignored = false
-	case isDotenv(e.Name()) && !e.IsDir():
-		if !isExample(e.Name()) {
+	case secretfiles.Variables.Match(e.Name()) && !e.IsDir():
+		if !secretfiles.Examples.Match(e.Name()) {
 			t.report(hasVariables, name)
 		}
 		return nil
@@ -189,7 +193,7 @@ func (t *tree) addEntry(f *folder, e fs.DirEntry) error {
 func (t *tree) follow(f *folder, link string) string {
 	real, err := filepath.EvalSymlinks(link)
 	if err != nil || !strings.HasPrefix(real, t.root+string(filepath.Separator)) || slices.Contains(f.above, real) ||
-		isDotenv(filepath.Base(real)) {
+		secretfiles.Variables.Match(filepath.Base(real)) {
 		return ""
 	}
 	for above := real; above != t.root; above = filepath.Dir(above) {
@@ -206,16 +210,6 @@ func isForeign(real string) bool {
 	return archive.IsLeftOut(name) ||
 		slices.Contains([]string{".hg", ".svn", ".tox", ".nox", ".mypy_cache", ".pytest_cache", ".ruff_cache"}, name) ||
 		exists(filepath.Join(real, "pyvenv.cfg")) || exists(filepath.Join(real, "conda-meta"))
-}
-
-// isDotenv reports whether a file has a name that people give files with environment variables.
-func isDotenv(name string) bool {
-	name = strings.ToLower(name)
-	return strings.HasPrefix(name, ".env") || strings.HasSuffix(name, ".env")
-}
-
-func isExample(name string) bool {
-	return slices.Contains([]string{".example", ".sample", ".template", ".dist"}, path.Ext(name))
 }
 
 func (t *tree) add(f archive.File) {

@@ -16,6 +16,7 @@ import (
 	"pytasks/node/cli/internal/cmdline"
 	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/internal/localfile"
+	"pytasks/taskpacks/secretfiles"
 )
 
 // This file finds the files and variables that the scripts of a command use by themselves. Without them, many
@@ -33,8 +34,6 @@ var (
 		`COLORTERM|COLUMNS|LINES|DISPLAY|OLDPWD|TE?MP|IFS|PS\d|E?UID|EDITOR|PAGER|LANG|LANGUAGE|VIRTUAL_ENV|` +
 		`JAVA_HOME|PYTHONPATH|MANPATH|(?:BASH|CONDA|CUDA|DYLD|LC|LD|PARALLEL|SSH|XDG)_\w+|\w+_NUM_THREADS)$`)
 	functionName = regexp.MustCompile(`[\w.-]+(?:::[\w.-]+)*`)
-	// private matches paths that only the user may send: all who see a task can read its files.
-	private = regexp.MustCompile(`(?i)(?:^|/)\.|secret|credential|passw|token|id_[a-z]+\d*$|key(?:s?\.\w+)?$|\.pem$`)
 )
 
 // script is what a file that a command runs needs. It is the same for all commands of a run.
@@ -281,14 +280,16 @@ func (f *finder) addMentioned(j *job, scripts []*script, args []string) error {
 	return nil
 }
 
-// maySend reports whether a file may go along although the user has not named it.
+// maySend reports whether a file may go along although the user has not named it. All who see a task can read its files.
 func (f *finder) maySend(name string) bool {
 	real, err := localfile.RealPath(f.local(name))
-	if err != nil || private.MatchString(name) || private.MatchString(f.relative(localfile.Portable(real))) { // .. is private, too
+	isPrivate := secretfiles.Possible.MatchPath // .. is private, too
+	if err != nil || isPrivate(name) || isPrivate(f.relative(localfile.Portable(real))) {
 		return false
 	}
 	info, err := os.Stat(real)
-	return err == nil && info.Size() <= maxMentionedSize && f.checkReadable(name) == nil
+	return err == nil && info.Size() <= maxMentionedSize && f.checkReadable(name) == nil &&
+		!secretfiles.HasContent(os.DirFS(filepath.Dir(real)), filepath.Base(real))
 }
 
 func (f *finder) warnUnsent(s *script, m found, has sent) {

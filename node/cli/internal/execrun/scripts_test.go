@@ -16,6 +16,7 @@ func planned(t *testing.T, command, text string) (j *job, files, warnings string
 	dir := t.TempDir()
 	for name, content := range map[string]string{
 		"s": text, "in.txt": "x", "log.csv": "x", "1.cfg": "x", "2.cfg": "x", ".env": "x", "api_token.txt": "x",
+		"prod.tfstate": "x", "deploy.txt": "-----BEGIN PRIVATE KEY-----",
 		"data/a.csv": "x", "out/1.png": "x", "lib/set.sh": "K=1", "lib/run.sh": `. "$(dirname "$0")/set.sh"; echo $K $N`,
 	} {
 		name = filepath.Join(dir, name)
@@ -93,6 +94,8 @@ func TestNeeds(t *testing.T) {
 		{py, `for name in ["in.txt", "log.csv"]: read(name)`, "in.txt log.csv", ""},
 		{"./s .env", "source .env", ".env", ""},
 		{py, `open("api_token.txt")`, "", "--input api_token.txt"},
+		{py, `open("prod.tfstate")`, "", "--input prod.tfstate"},
+		{py, `open("deploy.txt")`, "", "--input deploy.txt"},
 		{py, `open("log.csv","a").write(open('in.txt').read())`, "in.txt log.csv", ""},
 		{py, "D = Path('data')\nread(D / 'a.csv', f'{n}.cfg')", "1.cfg data data/a.csv", ""},
 		{py, `len(glob.glob("data/*.csv"))`, "", "--input data"},

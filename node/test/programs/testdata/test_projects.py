@@ -11,7 +11,7 @@ PACKAGE = {
         import importlib, pkgutil
         def rate(): return int(pkgutil.get_data("shop", "data/rate.txt")) + importlib.import_module("shop.late").N
     """,
-    "src/shop/late.py": "N = 2\n", "src/shop/data/rate.txt": "5\n", "src/shop/.env": "", "src/shop/server.pem": "",
+    "src/shop/late.py": "N = 2\n", "src/shop/data/rate.txt": "5\n", "src/shop/.env": "",
     "src/unused/__init__.py": "",
 }
 SCRIPT = """

@@ -1,8 +1,13 @@
-"""Recognizes passwords and keys by their names and their looks."""
+"""Recognizes passwords and keys, and the files that hold them, by their names and their looks."""
+
+from __future__ import annotations
 
 import os
 import re
 
+from . import secret_table
+
+NAMED = 4  # files in a message
 SECRET_NAME = re.compile(
     r"(?i)secret|passw(or)?d|passphrase|credential|(api|access|private|auth|license)_?key"
     r"|(?<![a-z])(pwd|pass|auth|dsn)(?![a-z])"
@@ -15,6 +20,31 @@ PLAIN_NAME = re.compile(
 SECRET_TEXT = re.compile(
     r"://[^/\s:@]*:[^/\s@]+@|-----BEGIN [A-Z ]*PRIVATE KEY|\b(sk-|ghp_|github_pat_|xox[bp]-|hf_|AKIA|Bearer )[\w-]{12}"
 )
+
+
+def expression_for(patterns: str) -> str:
+    """Returns the regular expression for the names in a row of secret_table. It has no groups."""
+    rows = patterns, secret_table.EXAMPLES
+    names, examples = ("|".join(row.replace(".", r"\.").replace("*", ".*").split()) for row in rows)
+    return r"(?is:(?!(?:%s)\Z)(?:%s))" % (examples, names)
+
+
+SECRET_FILE, LIKELY_FILE = expression_for(secret_table.SECRET), expression_for(secret_table.LIKELY)
+
+
+def has_secret_content(file: str) -> bool:
+    try:
+        with open(file, "rb", buffering=0) as opened:
+            return bool(re.match(secret_table.CONTENT, opened.read(secret_table.CONTENT_SIZE)))
+    except OSError:
+        return False  # then it goes nowhere
+
+
+def not_sending(paths: list[str]) -> str:
+    """Returns the message about the secret files of packages."""
+    return "not sending %s%s, because they look secret; if tasks need one, rename it or pass it as an argument" % (
+        ", ".join(paths[:NAMED]), " and %d more files" % (len(paths) - NAMED) if len(paths) > NAMED else "",
+    )
 
 
 def looks_secret(name: str, text: str) -> bool:

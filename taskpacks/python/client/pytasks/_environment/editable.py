@@ -9,6 +9,7 @@ import re
 import sys
 from typing import Any, Collection, Iterable, Iterator, Tuple
 
+from .._base.secret_names import has_secret_content
 from .._source.own_modules import PRIVATE_FILE, files_in, is_own, is_too_wide, locate
 from .prefixes import SITE, has, is_inside, name_in
 
@@ -79,7 +80,8 @@ def hook_for(name: str, places: Iterable[tuple[str, str]]) -> dict[str, str]:
 
 
 def is_private(root: str, path: str) -> bool:
-    return not path.endswith(CODE) and any(map(PRIVATE_FILE.fullmatch, name_in(root, path).split("/")))
+    names = name_in(root, path).split("/")
+    return not path.endswith(CODE) and (any(map(PRIVATE_FILE.fullmatch, names)) or has_secret_content(path))
 
 
 def files_below(root: str, withheld: list[str]) -> Iterator[str]:

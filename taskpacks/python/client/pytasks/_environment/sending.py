@@ -13,12 +13,13 @@ from typing import Any, Iterable, Iterator, Protocol, Sequence
 from urllib.parse import quote
 
 from .._base.notices import tell
+from .._base.secret_names import not_sending
 from .._transport.nodes import CallNodes
 from .._values.failures import ClusterError
 from . import interpreter
 from .contents import Environment
 from .parts import Changed, Part, Upload, forget
-from .progress import NAMED, Progress, Workers, largest_of, megabytes, start
+from .progress import Progress, Workers, largest_of, megabytes, start
 
 UPLOADS = 6  # at the same time: while a node copies one part to the others, the line is free for the next
 FAST = 100_000_000  # on a faster line, compressing would take longer than it saves; in bytes per second
@@ -70,9 +71,7 @@ def send(environment: Environment, nodes: Any) -> bool:
              " the upgrade of the cluster; `pytasks cluster status` shows what is missing")
     paths = [path for found in environment.packages for path in dict.fromkeys(found.withheld)]
     if paths:
-        tell("not sending %s%s, because they look secret; if tasks need one, rename it or pass it as an argument" % (
-            ", ".join(paths[:NAMED]), " and %d more files" % (len(paths) - NAMED) if len(paths) > NAMED else "",
-        ))
+        tell(not_sending(paths))
     if uploads:
         transfer(nodes, environment, uploads, "sending your packages", announcement(environment, uploads))
     return bool(uploads)

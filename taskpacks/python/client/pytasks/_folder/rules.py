@@ -7,7 +7,8 @@ import os
 import re
 from typing import Callable, Iterator, NamedTuple, Optional, Sequence, Tuple
 
-from .._base import conventions
+from .._base import conventions, secret_table
+from .._base.secret_names import SECRET_FILE
 
 IGNORE = ".pytasksignore"
 NAMED = 5  # paths in a message
@@ -16,26 +17,20 @@ NAMED = 5  # paths in a message
 HISTORY, ENVIRONMENT, CACHE = "it belongs to version control", "it is an environment", "it is a cache"
 SECRET, LISTED, LITTER = "it looks secret", "it is listed in " + IGNORE, "no program needs it"
 SPECIAL, UNREADABLE, OUTPUT = "it is no ordinary file", "you may not read it", "this program prints to it"
-GOES = ""  # a pattern with ! has said so
+GOES = ""  # a pattern with ! has named it
+BROAD = "!"  # of a pattern such as !*/ or !*.json, which only takes back the user's own patterns
 
 DEFAULTS = {
     LITTER: "__pycache__/ .DS_Store .pytasks-*",
     HISTORY: ".git .hg/ .svn/ .bzr/ .jj/ .pijul/",
     ENVIRONMENT: ".venv node_modules/ .tox/ .nox/ .pixi/ .direnv/ __pypackages__/",
     CACHE: ".cache/ .mypy_cache/ .pytest_cache/ .ruff_cache/ .hypothesis/ .ipynb_checkpoints/ **/.dvc/cache/",
-    SECRET: """
-        .env .env.* *.env !.env.example !.env.sample !.env.template .envrc .netrc _netrc .pgpass .my.cnf .pypirc .npmrc
-        .git-credentials .htpasswd .s3cfg .cdsapirc .ssh/ .aws/ .azure/ .gnupg/ .kube/ .docker/ .secrets
-        id_rsa* id_dsa* id_ecdsa* id_ed25519* *.pem *.key *.p12 *.pfx *.jks *.keytab *.kdbx *.ppk *.secret *.tfstate
-        credentials credentials.json secrets.json secrets.toml secrets.yaml secrets.yml token.json kaggle.json
-        client_secret*.json service[-_]account*.json stored_tokens
-    """,
 }
 # A folder that has all names of one of these stays, whatever its own name is. The last one is the data of a node.
 MARKERS = {
     ("pyvenv.cfg",): ENVIRONMENT, ("conda-meta",): ENVIRONMENT, ("CACHEDIR.TAG",): CACHE, ("node.json", "envs"): SECRET,
 }
-PRIVATE_KEY = re.compile(rb"-----BEGIN [A-Z ]*PRIVATE KEY|hf_[\w.-]{20,}\s*\Z")  # also the token file of Hugging Face
+PRIVATE_KEY = re.compile(secret_table.CONTENT)
 
 CLASSES = {
     "alnum": "a-zA-Z0-9", "alpha": "a-zA-Z", "blank": r" \t", "cntrl": r"\x00-\x1f\x7f", "digit": "0-9", "graph": "!-~",
@@ -54,7 +49,7 @@ class Rule(NamedTuple):
 
 
 class Rules:
-    """The rules in one folder. The last one that matches counts."""
+    """The rules in one folder. The last one that matches counts, but only one that names a path overrides a default."""
 
     def __init__(self, rules: Tuple[Rule, ...]) -> None:
         self.rules = rules
@@ -70,7 +65,13 @@ class Rules:
         """Returns why something in this folder stays, GOES, or None if no rule matches."""
         (names, paths), path = self.searches[is_folder], composed(path)
         last = max(names(path[path.rfind("/") + 1:]), paths(path))
-        return None if last < 0 else self.rules[last].verdict
+        verdict = None if last < 0 else self.rules[last].verdict
+        return self.strict.verdict(path, is_folder) if verdict == BROAD else verdict
+
+    @functools.cached_property
+    def strict(self) -> Rules:
+        """The defaults, and the patterns that can override them."""
+        return Rules(tuple(rule for rule in self.rules if rule.verdict not in (LISTED, BROAD)))
 
 
 def composed(text: str) -> str:
@@ -89,7 +90,8 @@ def combine(rules: Sequence[Rule], is_for_path: bool, is_folder: bool) -> Callab
 
 @functools.lru_cache(maxsize=None)
 def defaults() -> Rules:
-    return Rules(tuple(rule for reason, text in DEFAULTS.items() for rule in parse(text.split(), "", reason)))
+    listed = (rule for reason, text in DEFAULTS.items() for rule in parse(text.split(), "", reason))
+    return Rules((*listed, Rule(SECRET_FILE, False, False, SECRET)))
 
 
 def parse(lines: Sequence[str], prefix: str, reason: str) -> Iterator[Rule]:
@@ -97,10 +99,17 @@ def parse(lines: Sequence[str], prefix: str, reason: str) -> Iterator[Rule]:
         line = re.sub(r"(\\.)| +$", lambda found: found[1] or "", line)
         verdict, line = (GOES, line[1:]) if line.startswith("!") else (reason, "" if line.startswith("#") else line)
         needs_folder, line = (True, line[:-1]) if line.endswith("/") else (False, line)
+        if verdict == GOES and is_broad(line.rpartition("/")[2]):
+            verdict = BROAD
         if "/" in line:
             yield Rule(re.escape(prefix) + translate(line[line.startswith("/"):]), True, needs_folder, verdict)
         elif line:
             yield Rule(translate(line), False, needs_folder, verdict)
+
+
+def is_broad(name: str) -> bool:
+    """Takes the last part of a pattern. One such as *.pem has a wildcard, but names a kind of secret."""
+    return bool(re.search(r"[*?\[]", re.sub(r"\\.", "", name))) and not re.fullmatch(SECRET_FILE, name)
 
 
 def translate(pattern: str) -> str:

@@ -26,7 +26,7 @@ class Found(NamedTuple):
 
     path: str
     info: os.stat_result
-    is_wanted: bool  # a rule says that it goes, whatever it contains
+    is_wanted: bool  # a pattern names it, so it goes, whatever it contains
 
 
 class Scanner:
@@ -53,13 +53,15 @@ class Scanner:
         if paths is not None and began < due_at and not self.index.names and self.look_at(paths):
             return self.found, [path for path in paths.difference(self.seen) if path in self.index.signatures]
         self.found, self.seen, self.rules, self.stayed, self.ignores = [], [], {}, {}, {}
-        self.walk("", rules.defaults(), is_trusted=True)
+        self.ignores["/"] = repr(rules.defaults().rules)  # an index of another release may have files that now stay
+        self.walk("", rules.defaults(), is_trusted=self.ignores["/"] == self.index.ignores.get("/"))
         known = self.index.signatures
         has_all = len(self.seen) == len(known) + sum(one.path not in known for one in self.found)
         self.next_at = began + (time.monotonic() - began) / SHARE
         return self.found, [] if has_all else list(known.keys() - self.seen)
 
     def done(self) -> None:
+        self.index.is_saved = self.index.is_saved and self.ignores == self.index.ignores
         self.due_at, self.index.ignores = self.next_at, self.ignores
 
     def look_at(self, paths: Set[str]) -> bool:

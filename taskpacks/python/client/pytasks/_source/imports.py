@@ -11,6 +11,7 @@ import sys
 import time
 
 from .._base.notices import tell
+from .._base.secret_names import SECRET_FILE, has_secret_content, not_sending
 from .._base.stdlib import hidden_by, modules_in
 from .._base.text import decode_source
 from . import own_modules
@@ -115,6 +116,7 @@ class Files:
 
     def add_packages(self):
         """Adds what the code of packages finds without an import statement: data files, and modules by their names."""
+        withheld = []
         for top in sorted({path.partition("/")[0] for path in self.contents if "/" in path} - {".."}):
             code = {path: text for path, text in self.contents.items() if path.startswith(top + "/")}
             code = {path: text for path, text in code.items() if path.endswith(".py") and path not in self.included}
@@ -127,14 +129,22 @@ class Files:
             for folder in sorted(folder for folder in folders if not own_modules.is_too_wide(folder)):
                 for full in own_modules.files_in(folder):
                     path = top + full[len(folder):].replace(os.sep, "/")
-                    if path in self.contents or own_modules.PRIVATE_FILE.fullmatch(os.path.basename(full)):
+                    if path in self.contents:
                         continue
-                    if full.endswith(".py") and has_plugins and is_elsewhere:
+                    is_private = own_modules.PRIVATE_FILE.fullmatch(os.path.basename(full))
+                    if full.endswith(".py") and has_plugins and is_elsewhere and not is_private:
                         self.add_modules([re.sub(r"(/__init__)?\.py$", "", path).replace("/", ".")])
                     elif has_data and not full.endswith((".py", *own_modules.COMPILED)):
                         # A package around the script may also hold its output, so there the code must name the file.
-                        if is_elsewhere or os.path.basename(full).encode() in text:
+                        if not is_elsewhere and os.path.basename(full).encode() not in text:
+                            continue
+                        is_private = is_private or any(re.fullmatch(SECRET_FILE, name) for name in path.split("/")[1:])
+                        if not is_private and not has_secret_content(full):
                             self.add_data(path, full)
+                        elif is_elsewhere:  # the others belong to the caller's folder, which has its own message
+                            withheld.append(path)
+        if withheld:
+            tell(not_sending(withheld))
         self.data_read_at = time.time_ns()
 
     def add_data(self, path, full):

@@ -13,15 +13,14 @@ from importlib.machinery import EXTENSION_SUFFIXES, PathFinder
 from typing import Any, Iterable, Iterator, Sequence
 
 from .._base import stdlib
+from .._base.secret_names import LIKELY_FILE
 from .statements import called, parse_again
 
 PACKAGE_FOLDERS = ("site-packages", "dist-packages")
 PROJECT_FILES = ("pyproject.toml", "setup.py", "setup.cfg")
 CLIENT = os.path.dirname(os.path.dirname(os.path.abspath(__file__)))
 COMPILED = (*EXTENSION_SUFFIXES, ".so", ".pyd", ".dylib", ".dll")
-PRIVATE_FILE = re.compile(
-    r"(?i).*\.(pem|key|p12|pfx|env)|id_(rsa|ed25519|ecdsa).*|.*(secret|credential|password).*|token|stored_tokens"
-)
+PRIVATE_FILE = re.compile(LIKELY_FILE)
 READS_DATA = re.compile(rb"__file__|__path__|resources|pkgutil|PackageLoader")
 IMPORTS_BY_NAME = re.compile(rb"import_module|__import__|iter_modules|walk_packages")
 # The functions that programs use to compute an entry of sys.path.

@@ -85,7 +85,7 @@ class RulesTest(unittest.TestCase):
     def test_a_line_overrides_the_defaults(self):
         own = rules.defaults().extended("", "!/.env\n*.csv")
         got = [own.verdict(path, False) for path in (".env", "a/.env", "a.csv", "a.txt", ".env.example")]
-        self.assertEqual(got, [rules.GOES, rules.SECRET, rules.LISTED, None, rules.GOES])
+        self.assertEqual(got, [rules.GOES, rules.SECRET, rules.LISTED, None, None])
 
 
 if __name__ == "__main__":
