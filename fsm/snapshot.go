@@ -406,6 +406,8 @@ type Export struct {
 	Index  uint64                           // index of the last log entry that the state includes
 	TimeMs int64                            // time of the state, by the members' clocks, in ms since 1970
 	Blobs  map[[record.DigestLen]byte]int64 // sizes of the blobs and pack archives that the state refers to
+
+	Folders map[Stored]bool // the versions that its unfinished tasks need
 }
 
 // Export writes a snapshot of the state to w and returns a description of the same state. bbolt
@@ -419,7 +421,7 @@ func (s *State) Export(w io.Writer) (*Export, error) {
 		return nil, err
 	}
 	defer snap.Release()
-	e := &Export{Blobs: map[[record.DigestLen]byte]int64{}}
+	e := &Export{Blobs: map[[record.DigestLen]byte]int64{}, Folders: folderSet{}}
 	if err := snap.View(e.describe); err != nil {
 		return nil, fmt.Errorf("write snapshot: %w", err)
 	}
@@ -430,6 +432,9 @@ func (s *State) Export(w io.Writer) (*Export, error) {
 func (e *Export) describe(tx store.Tx) error {
 	m := tables.ReadMeta(tx)
 	e.Index, e.TimeMs = m.Applied, m.Now-m.ClockOffset
+	if err := folderSet(e.Folders).addUnfinished(tx); err != nil {
+		return err
+	}
 	err := tx.Bucket(tables.BucketBlobs).Each(func(key, val []byte) error {
 		r, size, err := tables.ParseBlobRef(key, val)
 		e.Blobs[r.Digest] = size

@@ -31,10 +31,11 @@ func (n *Node) openFolders(work string) error {
 		Dir: dir, TreeDir: trees, NodeID: n.dir.ID, Cluster: n.link, Sandbox: n.sandbox,
 		Opened: slices.Concat(n.cfg.TaskRead, n.cfg.TaskWrite), Shared: n.cfg.TaskWrite,
 		PerUser: perUser, Total: total, MaxFile: n.cfg.MaxFile, Spare: n.disk.Spare, Reserve: n.disk.ReserveSpare,
-		Unfinished: n.unfinishedFolders, Logger: n.log,
+		Needed: n.state.Folders, Logger: n.log,
 	})
 	if err == nil {
 		n.onClose(n.folders.Close)
+		n.blobs.Register(n.folders)
 	}
 	return err
 }
@@ -45,26 +46,4 @@ func (n *Node) folderOf(ctx context.Context, t *fsm.Task) (executor.Folder, erro
 		return nil, err // not folder: a nil pointer is not a nil interface
 	}
 	return folder, nil
-}
-
-// unfinishedFolders returns the versions that tasks still need. A node without the log knows none, and need not keep any.
-func (n *Node) unfinishedFolders() (map[folders.Hash]bool, error) {
-	versions := map[folders.Hash]bool{}
-	filter := fsm.Filter{
-		Statuses: []fsm.Status{fsm.Status_SCHEDULED, fsm.Status_PENDING, fsm.Status_STARTED, fsm.Status_RETRY},
-	}
-	for {
-		next, err := n.state.Scan(filter, func(t *fsm.Task) bool {
-			if len(t.Folder) == len(folders.Hash{}) {
-				versions[folders.Hash(t.Folder)] = true
-			}
-			return true
-		})
-		if errors.Is(err, fsm.ErrNoLog) {
-			return versions, nil
-		}
-		if filter.Cursor = next; next == "" || err != nil {
-			return versions, err
-		}
-	}
 }

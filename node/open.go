@@ -516,8 +516,8 @@ func (n *Node) openCluster(ctx context.Context) error {
 	return nil
 }
 
-// fetchBlobs fetches every blob that the state refers to. The leader may ask for that before the link is
-// connected, so fetchBlobs waits for it.
+// fetchBlobs fetches every blob and folder that the state refers to. The leader may ask for that before the link
+// is connected, so fetchBlobs waits for it.
 func (n *Node) fetchBlobs(ctx context.Context) error {
 	select {
 	case <-n.link.ready:
@@ -534,7 +534,7 @@ func (n *Node) fetchBlobs(ctx context.Context) error {
 func (n *Node) openBackups() (err error) {
 	cfg := &n.cfg
 	n.saver = backup.NewSaver(backup.SaverConfig{
-		State: n.state, Blobs: n.blobs, Cluster: n.link, Node: cfg.Name, Release: buildVersion(),
+		State: n.state, Blobs: n.blobs, Folders: n.folders, Cluster: n.link, Node: cfg.Name, Release: buildVersion(),
 		Dir: filepath.Join(cfg.DataDir, "work"), Now: n.host.Now, Logger: n.log,
 	})
 	if cfg.BackupEvery == 0 {

@@ -1,6 +1,6 @@
-// Package backup saves the whole cluster into one file: the state and all blobs that it refers to,
-// as of one log index. Saver writes such a snapshot. Schedule writes one regularly and removes old
-// ones. Package format defines the file; datadir.Restore reads it.
+// Package backup saves the whole cluster into one file: the state and all blobs and folders that it
+// refers to, as of one log index. Saver writes such a snapshot. Schedule writes one regularly and
+// removes old ones. Package format defines the file; datadir.Restore reads it.
 package backup
 
 import (
@@ -34,6 +34,7 @@ const (
 type SaverConfig struct {
 	State   State
 	Blobs   Blobs
+	Folders Folders // nil leaves them out
 	Cluster Cluster
 	Node    string // name of this node
 	Release string // of the program
@@ -115,7 +116,13 @@ func (s *Saver) SaveWhenIdle(ctx context.Context, w io.Writer) (format.Header, e
 }
 
 // SizeEstimate returns about how large a snapshot would be, in bytes.
-func (s *Saver) SizeEstimate() int64 { return s.cfg.State.Size() + s.cfg.Blobs.Bytes() }
+func (s *Saver) SizeEstimate() int64 {
+	size := s.cfg.State.Size() + s.cfg.Blobs.Bytes()
+	if s.cfg.Folders != nil {
+		size += s.cfg.Folders.ArchiveSize()
+	}
+	return size
+}
 
 func (s *Saver) save(ctx context.Context, w io.Writer) (head format.Header, err error) {
 	if !s.running.TryLock() {
@@ -140,11 +147,21 @@ func (s *Saver) save(ctx context.Context, w io.Writer) (head format.Header, err 
 	}
 	// Only a running program can use these, and it would not outlive a restore.
 	maps.DeleteFunc(export.Blobs, func(d [32]byte, _ int64) bool { return blob.Digest(d).IsEphemeral() })
-	unpin := s.cfg.Blobs.Pin(export.Blobs)
+	unpin := s.cfg.Blobs.Pin(maps.Clone(export.Blobs)) // addFolders adds to them
 	defer unpin()
 	missing, err := s.fetchBlobs(ctx, export.Blobs)
 	if err != nil {
 		return head, err
+	}
+	var archive *folderArchive
+	if s.cfg.Folders != nil {
+		defer s.cfg.Folders.Pin(nil)
+		if archive, err = s.addFolders(ctx, export, missing); err != nil {
+			return head, err
+		}
+	}
+	if archive != nil {
+		head.Folders = archive.name.String()
 	}
 	head.Cluster, head.Term = s.cfg.Cluster.ID(), s.cfg.Cluster.Term()
 	head.Node, head.Release, head.Index = s.cfg.Node, s.cfg.Release, export.Index
@@ -155,7 +172,7 @@ func (s *Saver) save(ctx context.Context, w io.Writer) (head format.Header, err 
 			head.BlobBytes += size
 		}
 	}
-	return head, s.write(ctx, w, head, state, export.Blobs, missing)
+	return head, s.write(ctx, w, head, state, export.Blobs, missing, archive)
 }
 
 // exportState writes the state to a temporary file and returns the file, ready to be read.
@@ -212,7 +229,7 @@ func (s *Saver) fetchBlobs(ctx context.Context, blobs map[[32]byte]int64) (missi
 // write writes the file: header, state, and the blobs in the order of their digests.
 func (s *Saver) write(
 	ctx context.Context, w io.Writer, head format.Header, state io.Reader,
-	blobs map[[32]byte]int64, missing map[blob.Digest]bool,
+	blobs map[[32]byte]int64, missing map[blob.Digest]bool, archive *folderArchive,
 ) error {
 	out, err := format.NewWriter(w, head)
 	if err != nil {
@@ -226,9 +243,12 @@ func (s *Saver) write(
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		if missing[d] {
+		switch {
+		case missing[d]:
 			err = out.Missing(d)
-		} else {
+		case archive != nil && d == archive.name:
+			err = archive.read(ctx, func(r io.Reader) error { return out.Blob(d, r) })
+		default:
 			err = s.writeBlob(ctx, out, d, blobs[d])
 		}
 		if err != nil {

@@ -14,6 +14,7 @@ import (
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/node/backup/format"
+	"pytasks/node/internal/folders"
 )
 
 // RestoringFile exists in a data directory until a snapshot is completely restored. A node does not
@@ -120,7 +121,7 @@ type restorer struct {
 
 func (r *restorer) run() (out *Restored, err error) {
 	dirs := map[string]string{}
-	for _, name := range []string{"state", "blobs", "cluster"} {
+	for _, name := range []string{"state", "blobs", "folders", "cluster"} {
 		if dirs[name], err = r.dir.Sub(name); err != nil {
 			return nil, err
 		}
@@ -134,7 +135,7 @@ func (r *restorer) run() (out *Restored, err error) {
 	}
 	defer func() { err = errors.Join(err, closeState()) }()
 	r.state = state
-	if err := r.copyRecords(); err != nil {
+	if err := r.copyRecords(dirs["folders"]); err != nil {
 		return nil, err
 	}
 	out = &Restored{Dir: r.dir.Path, Node: r.dir.ID, Header: r.in.Header()}
@@ -160,8 +161,8 @@ func (r *restorer) run() (out *Restored, err error) {
 	return out, removeDurably(filepath.Join(r.dir.Path, RestoringFile))
 }
 
-// copyRecords copies the state and the blobs into the data directory.
-func (r *restorer) copyRecords() error {
+// copyRecords copies the state, the blobs and the folders into the data directory.
+func (r *restorer) copyRecords(foldersDir string) error {
 	for {
 		record, err := r.in.Next()
 		if errors.Is(err, io.EOF) {
@@ -170,10 +171,12 @@ func (r *restorer) copyRecords() error {
 		if err != nil {
 			return err
 		}
-		switch record.Kind {
-		case format.KindState:
+		switch {
+		case record.Kind == format.KindState:
 			err = r.state.Restore(r.in)
-		case format.KindBlob:
+		case record.Kind == format.KindBlob && blob.Digest(record.Name).String() == r.in.Header().Folders:
+			err = folders.Restore(r.in, foldersDir)
+		case record.Kind == format.KindBlob:
 			_, _, err = r.blobs.Put(r.in, r.in.Header().BlobBytes) // the reader verifies the hash
 		}
 		if err != nil {

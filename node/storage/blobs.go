@@ -79,9 +79,12 @@ type Blobs struct {
 	used       usedValues
 	warnCopy   rate.Sometimes // in an outage, each result tries again every second
 
-	count      atomic.Int64  // on this disk, at the last check
-	fetchedAll atomic.Int64  // when FetchAll was last called, because the node was to vote; in Unix seconds
-	transfers  chan struct{} // has an element for each transfer of FetchAll that is running
+	count      atomic.Int64 // on this disk, at the last check
+	fetchedAll atomic.Int64 // when FetchAll was last called, because the node was to vote; in Unix seconds
+
+	others  []Durable     // see Register
+	mayLack atomic.Bool   // they may lack something that the last repair did not get
+	repair  chan struct{} // capacity 1: wakes runRepairs
 
 	mu      sync.Mutex
 	missing map[blob.Digest]int64      // sizes of blobs that may have to be fetched; guarded by mu
@@ -103,7 +106,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		warnCopy: rate.Sometimes{Interval: 10 * time.Second},
 		cfg:      cfg, store: cfg.Store, log: cfg.Logger.With("component", "blobs"),
 		missing: map[blob.Digest]int64{}, pinned: map[int]map[[32]byte]int64{},
-		wake: make(chan struct{}, 1), reset: make(chan struct{}, 1), transfers: make(chan struct{}, maxTransfers),
+		wake: make(chan struct{}, 1), reset: make(chan struct{}, 1), repair: make(chan struct{}, 1),
 		freed: map[blob.Digest]freedBlob{}, sweep: make(chan struct{}, 1),
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pytasks_blob_failures_total",

@@ -2,14 +2,11 @@ package storage
 
 import (
 	"context"
-	"errors"
 	"maps"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
-	"golang.org/x/sync/errgroup"
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
@@ -25,7 +22,7 @@ const (
 	// all blobs before it gets a vote.
 	checkVoterEvery = 5 * time.Second
 	retryFetch      = 5 * time.Second
-	// maxTransfers is how many blobs FetchAll or fetchMissing fetches at the same time.
+	// maxTransfers is how many items fetchEach fetches at the same time.
 	maxTransfers = 8
 )
 
@@ -36,6 +33,9 @@ func (b *Blobs) Observe(c fsm.Changes) {
 		t := ch.New
 		if ch.Old == nil {
 			b.addMissing(t.ArgsBlob, t.Files)
+		}
+		if t.Folder != nil {
+			b.mayLack.Store(true)
 		}
 		b.addMissing(t.ResultBlob, t.ResultFiles)
 		if ch.Old.GetSaved().GetNumber() != t.Saved.GetNumber() {
@@ -72,16 +72,17 @@ func (b *Blobs) addMissing(ref *fsm.Blob, files []*fsm.File) {
 	loops.Notify(b.wake)
 }
 
-// Run fetches the blobs that a voter needs and removes those that nothing uses, until ctx ends.
+// Run fetches what a voter needs of all stores, and removes the blobs that nothing uses, until ctx ends.
 func (b *Blobs) Run(ctx context.Context) error {
 	check, checkVoter := time.NewTicker(checkBlobsEvery), time.NewTicker(checkVoterEvery)
 	retry := time.NewTimer(checkBlobsEvery)
 	defer check.Stop()
 	defer checkVoter.Stop()
 	defer retry.Stop()
-	var sweeper sync.WaitGroup // a slow fetch must not keep the disk full
-	defer sweeper.Wait()
-	sweeper.Go(func() { b.runSweeps(ctx) })
+	var beside sync.WaitGroup // a slow fetch must not keep the disk full, or hold up those of other stores
+	defer beside.Wait()
+	beside.Go(func() { b.runSweeps(ctx) })
+	beside.Go(func() { b.runRepairs(ctx) })
 	b.RemoveUnused(ctx)
 	voter := false
 	for {
@@ -94,12 +95,17 @@ func (b *Blobs) Run(ctx context.Context) error {
 			b.findMissing()
 		case <-b.reset:
 			b.findMissing()
+			loops.Notify(b.repair)
 		case <-checkVoter.C:
 			before := voter
 			if voter = b.isVoter(); voter && !before {
 				b.findMissing()
+				loops.Notify(b.repair)
 			}
 		case <-check.C:
+			if b.mayLack.Swap(false) { // listing folders reads many tasks
+				loops.Notify(b.repair)
+			}
 			b.used.expire()
 			b.RemoveUnused(ctx)
 		case <-ctx.Done():
@@ -118,26 +124,17 @@ func (b *Blobs) fetchMissing(ctx context.Context) (all bool) {
 	if !b.isVoter() {
 		return true // if it becomes a voter, Run looks for missing blobs
 	}
-	var g errgroup.Group
-	g.SetLimit(maxTransfers)
-	var failed atomic.Int64
+	var items []fsm.Stored
 	for d, size := range missing {
-		if b.store.Has(d) || ctx.Err() != nil {
-			continue
+		if !b.store.Has(d) {
+			items = append(items, fsm.Stored{Name: d, Size: size})
 		}
-		g.Go(func() error {
-			err := b.Fetch(ctx, d, size)
-			if err != nil {
-				failed.Add(1)
-			}
-			return err
-		})
 	}
-	err := g.Wait()
-	if err != nil {
-		b.log.Warn("blobs not fetched, will retry", "blobs", failed.Load(), "in", retryFetch, "err", err)
+	lost, err := fetchEach(ctx, b, items)
+	if all = err == nil && lost == nil; !all && ctx.Err() == nil {
+		b.log.Warn("blobs not fetched, will retry", "on_no_node", len(lost), "in", retryFetch, "err", err)
 	}
-	return err == nil
+	return all
 }
 
 // findMissing makes Run fetch the blobs that the state refers to and that are not on this node. It returns
@@ -165,55 +162,6 @@ func (b *Blobs) findMissing() (referenced, stored map[blob.Digest]int64) {
 		loops.Notify(b.wake)
 	}
 	return referenced, stored
-}
-
-// FetchAll fetches every blob that the state refers to and that this node lacks, even if the node does not
-// vote. It leaves out blobs that no running node has. If ctx ends, running transfers continue, so the next
-// call takes less time.
-func (b *Blobs) FetchAll(ctx context.Context) error {
-	b.fetchedAll.Store(time.Now().Unix())
-	if err := b.cfg.Cluster.CatchUp(ctx); err != nil {
-		return err
-	}
-	referenced, stored := b.findMissing()
-	if stored == nil {
-		return errors.New("cannot find out which blobs this node lacks")
-	}
-	missing := 0
-	results := make(chan error, len(referenced))
-	for d, size := range referenced {
-		if _, ok := stored[d]; ok {
-			continue
-		}
-		select {
-		case b.transfers <- struct{}{}:
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-		missing++
-		go func() { // ends at the latest when Fetch times out
-			defer func() { <-b.transfers }()
-			err := b.Fetch(context.WithoutCancel(ctx), d, size)
-			if d.IsEphemeral() && !errors.Is(err, fsm.ErrDiskFull) { // one that is lost must not hold up the cluster
-				err = nil
-			} else if errors.Is(err, blob.ErrMissing) {
-				b.log.Warn("no running node has this blob", "blob", d, "bytes", size)
-				err = nil
-			}
-			results <- err
-		}()
-	}
-	for range missing {
-		select {
-		case err := <-results:
-			if err != nil {
-				return err
-			}
-		case <-ctx.Done():
-			return context.Cause(ctx)
-		}
-	}
-	return nil
 }
 
 // archives returns the sizes of the archives of all packs, and of their parts.

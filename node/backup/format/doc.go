@@ -13,6 +13,9 @@
 //	         m  a blob that no node had; sorted together with the others; without content
 //	         e  the end: the kind and the SHA-256 of all bytes before it, 33 bytes, without chunks
 //
+// One blob may have the folders of tasks, see Header.Folders. It is a blob so that earlier releases
+// can still save and restore the rest.
+//
 // The checksums of the chunks tell where a file is damaged. The checksum at the end proves that
 // nothing is missing, moved or repeated.
 //
@@ -67,7 +70,10 @@ type Header struct {
 	StateBytes   int64 `json:"state_bytes"`
 	Blobs        int   `json:"blobs"`         // number of blobs
 	BlobBytes    int64 `json:"blob_bytes"`    // their total size
-	MissingBlobs int   `json:"missing_blobs"` // number of blobs that no node had
+	MissingBlobs int   `json:"missing_blobs"` // number of blobs and folders that no node had
+
+	// Folders is the name of the blob with the folders of tasks, in hexadecimal digits; "" means none.
+	Folders string `json:"folders,omitempty"`
 }
 
 // Total returns the size of the state and the blobs, in bytes.

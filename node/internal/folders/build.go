@@ -142,9 +142,12 @@ func (sh *shelf) checkNewest(root string) {
 	}
 }
 
-// checkAll calls check for the files of a version. The caller has taken building.
+// checkAll calls check for the files of a version.
 func (sh *shelf) checkAll(v *version) {
-	for e := range v.entries() {
+	sh.mu.Lock()
+	entries := slices.Collect(v.entries())
+	sh.mu.Unlock()
+	for _, e := range entries {
 		if e.kind == kindFile {
 			sh.check(e)
 		}

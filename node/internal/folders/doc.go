@@ -14,6 +14,7 @@
 //	store.go, shelf.go   what the API and the executor call; the files of one user
 //	build.go, peers.go   completes a version, with blocks from this node and from others
 //	space.go             quotas, and what goes first
+//	durable.go           what new voters, repairs and backups call
 //	use.go               a version in the hands of a task
 //	tree.go, changes.go  the copy of one worker, and what a call has changed in it
 //	saves.go             the same for a submitted program, which may continue on another node

@@ -95,12 +95,7 @@ func (s *Store) read(_ context.Context, r Request) (answer []byte, err error) {
 		return v.text, nil
 	}
 	if isOld {
-		select {
-		case sh.building <- struct{}{}:
-			sh.checkAll(v)
-			<-sh.building
-		default: // that build may be waiting for the caller
-		}
+		sh.checkAll(v)
 	}
 	for _, hash := range r.Blocks {
 		start := len(answer)

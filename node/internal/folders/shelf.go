@@ -28,6 +28,7 @@ type shelf struct {
 	err      error         // of open
 	files    *os.File      // the folder
 	building chan struct{} // has an element while a version is built
+	checking sync.Mutex    // held by check, so that nobody takes a file that is being checked for an empty one
 	used     atomic.Int64  // bytes
 
 	mu       sync.Mutex // guards the following, and is held while unused files are removed
@@ -195,6 +196,8 @@ func (sh *shelf) addPart(s slot, o *object, p part) {
 
 // check finds out which blocks of an entry a file from before the node's start has. Most files are never synced.
 func (sh *shelf) check(e *entry) {
+	sh.checking.Lock()
+	defer sh.checking.Unlock()
 	sh.mu.Lock()
 	_, isOld := sh.unknown[e.slot]
 	if !isOld {

@@ -48,16 +48,16 @@ func asDiskFull(err error) error {
 
 func (v *version) cost() int64 { return int64(len(v.text)) + fileCost }
 
-// slots yields the files that a version needs. The shelf's mu is held.
-func (v *version) slots() iter.Seq[slot] {
-	return func(yield func(slot) bool) {
+// slots yields the files that a version needs, with their sizes. The shelf's mu is held.
+func (v *version) slots() iter.Seq2[slot, int64] {
+	return func(yield func(slot, int64) bool) {
 		for _, ref := range v.head.Pages {
-			if !yield(slot(ref.Hash[:])) {
+			if !yield(slot(ref.Hash[:]), ref.Size) {
 				return
 			}
 		}
 		for e := range v.entries() {
-			if e.kind == kindFile && !yield(e.slot) {
+			if e.kind == kindFile && !yield(e.slot, e.size) {
 				return
 			}
 		}
@@ -86,7 +86,8 @@ func (sh *shelf) reserve(bytes int64) error {
 
 func exceeded(whose string, limit int64, flag string) error {
 	return rpc.NewError(wire.CodeUploadQuota, fmt.Sprintf("On a node, %s in use would exceed the quota of %d MiB (%s). "+
-		"List what tasks do not need in .pytasksignore, or ask for a higher quota.", whose, limit>>20, flag))
+		"Those of unfetched runs count, too. List what tasks do not need in .pytasksignore, or ask for a higher quota.",
+		whose, limit>>20, flag))
 }
 
 // needDisk returns fsm.ErrDiskFull unless the disk has room for some bytes.
@@ -120,12 +121,12 @@ func (s *Store) evict(only *shelf, isEnough func() bool) bool {
 		shelves = s.allShelves()
 		s.removeIdle(func(*tree) bool { return !isEnough() })
 	}
-	unfinished, err := s.cfg.Unfinished()
+	needed, err := s.needed()
 	var times []time.Time
 	for _, sh := range shelves {
 		sh.mu.Lock()
 		for _, v := range sh.versions {
-			if v.users == 0 && !unfinished[v.id] && time.Since(v.usedAt) > keepIfShort && err == nil {
+			if v.users == 0 && !needed[v.id] && time.Since(v.usedAt) > keepIfShort && err == nil {
 				times = append(times, v.usedAt)
 			}
 		}
@@ -135,7 +136,7 @@ func (s *Store) evict(only *shelf, isEnough func() bool) bool {
 	times = slices.Insert(times, 0, time.Time{}) // the first round removes only files that belong to no version
 	for i := 0; !isEnough(); i = min(2*i+1, len(times)-1) {
 		for _, sh := range shelves {
-			sh.sweep(keepIfShort, func(v *version) bool { return !unfinished[v.id] && !v.usedAt.After(times[i]) })
+			sh.sweep(keepIfShort, func(v *version) bool { return !needed[v.id] && !v.usedAt.After(times[i]) })
 		}
 		if i == len(times)-1 {
 			break
@@ -201,8 +202,8 @@ func (s *Store) sweepOld() {
 		if isTidy {
 			continue
 		}
-		if unfinished, err := s.cfg.Unfinished(); err == nil {
-			sh.sweep(keepUnused, func(v *version) bool { return old[v] && !unfinished[v.id] && time.Since(v.usedAt) > keepUnused })
+		if needed, err := s.needed(); err == nil {
+			sh.sweep(keepUnused, func(v *version) bool { return old[v] && !needed[v.id] && time.Since(v.usedAt) > keepUnused })
 		}
 	}
 }

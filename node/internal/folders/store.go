@@ -54,8 +54,8 @@ type Config struct {
 	Spare func() int64
 	// Reserve makes room on the disk for more bytes, or returns fsm.ErrDiskFull. It may call MakeRoom.
 	Reserve func(bytes int64) error
-	// Unfinished returns the versions of the tasks that have not finished, as far as this node knows them.
-	Unfinished func() (map[Hash]bool, error)
+	// Needed is fsm.State.Folders.
+	Needed func() ([]fsm.Stored, error)
 
 	Logger *slog.Logger
 }
@@ -74,6 +74,7 @@ type Store struct {
 	trees           atomic.Int64 // how many there have been
 	noTrap          atomic.Bool
 	sweeping        sync.Mutex
+	pinned          atomic.Pointer[[]fsm.Stored] // see Pin
 
 	mu      sync.Mutex
 	shelves map[string]*shelf // by the names of their folders; guarded by mu

@@ -43,9 +43,9 @@ func run(t *testing.T, count int, test func(t *testing.T, nodes ...*testNode)) {
 			n.open(Config{
 				Dir: t.TempDir(), TreeDir: t.TempDir(), NodeID: string(rune('a' + i)), Cluster: n,
 				PerUser: 3*unit + unit/2, Total: 4*unit + unit/2, MaxFile: 1 << 20, Logger: slog.New(slog.DiscardHandler),
-				Spare:      func() int64 { return n.disk - n.used.Load() },
-				Reserve:    n.reserve,
-				Unfinished: func() (map[Hash]bool, error) { return n.unfinished, nil },
+				Spare:   func() int64 { return n.disk - n.used.Load() },
+				Reserve: n.reserve,
+				Needed:  n.listUnfinished,
 			})
 			nodes[i] = n
 			t.Cleanup(func() { n.Close() })
@@ -65,6 +65,13 @@ func (n *testNode) reserve(bytes int64) error {
 		return fsm.ErrDiskFull
 	}
 	return nil
+}
+
+func (n *testNode) listUnfinished() (items []fsm.Stored, err error) {
+	for id := range n.unfinished {
+		items = append(items, fsm.Stored{Owner: "ann", Name: id})
+	}
+	return items, nil
 }
 
 func (n *testNode) restart() {

@@ -2,6 +2,8 @@ package failures
 
 import (
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -11,9 +13,11 @@ import (
 
 // TestLargeArgumentsAfterRemove: a node has just fetched the log, but not yet the large arguments of
 // the tasks in it. Then one of the two nodes that have them is lost and removed, and the other is lost,
-// too. The arguments must be on the disk that remains, like the tasks.
+// too. The arguments must be on the disk that remains, like the tasks. So must the folder
+// of a waiting program, which then runs in a cluster that is restored from a snapshot.
 func TestLargeArgumentsAfterRemove(t *testing.T) {
 	harness.SkipIfShort(t)
+	harness.NeedPython(t)
 	ps := harness.StartCluster(t, 3, "--cpus", "2")
 	late := ps.Without(ps.Leader())[0]
 	others := ps.Without(late)
@@ -25,6 +29,12 @@ func TestLargeArgumentsAfterRemove(t *testing.T) {
 		bodies = append(bodies, fmt.Sprintf(`{"type":"test.main.echo","args":%s,"delay":3600}`, args[i]))
 	}
 	ids := others.SubmitAll(bodies, 4)
+	t.Setenv("XDG_CACHE_HOME", t.TempDir())
+	t.Chdir(t.TempDir())
+	if err := os.WriteFile("data", []byte("from the folder"), 0o644); err != nil {
+		t.Fatal(err)
+	}
+	others[0].CLI("submit", "-d", "--run", "waiting", "--where", "kind=restored", "--environment", "nodes", "cat data")
 
 	lost := others.Without(others.Leader())[0]
 	last := others.Without(lost)[0]
@@ -51,4 +61,12 @@ func TestLargeArgumentsAfterRemove(t *testing.T) {
 	if missing > 0 {
 		t.Errorf("the arguments of %d of %d tasks are lost", missing, len(ids))
 	}
+
+	snapshot, restored := filepath.Join(t.TempDir(), "snapshot"), harness.NewProcess(t, "restored", "--label", "kind=restored")
+	late.CLI("snapshot", "save", snapshot)
+	late.Kill()
+	harness.Pytasks(t, 0, "snapshot", "restore", snapshot, "--data-dir", restored.DataDir())
+	restored.Start()
+	restored.WaitReady()
+	harness.CheckContains(t, restored.CLI("runs", "attach", "waiting"), "from the folder")
 }

@@ -57,8 +57,10 @@ func (w work) restored(r release) {
 	if w.Invitations != nil {
 		w.Invitations.restored()
 	}
-	if r.level >= fsm.Level5 { // a snapshot has neither folders nor values with one copy
+	if r.level == fsm.Level5 { // its snapshots have no folders
 		w.Folders.isLost, w.Submitted.isLost = true, true
+	}
+	if r.level >= fsm.Level5 { // a snapshot has no values with one copy
 		delete(w.Programs.Waiting, "large")
 	}
 }

@@ -88,7 +88,7 @@ that sign tokens, encrypted with the cluster secret.`,
 // printSaved prints what was saved, unless the snapshot itself went to standard output.
 func (c *CLI) printSaved(file string, head *format.Header, size int64) error {
 	if head.MissingBlobs > 0 {
-		fmt.Fprintf(c.Err, "warning: the snapshot is incomplete: no node sent %s of arguments, results or packs. "+
+		fmt.Fprintf(c.Err, "warning: the snapshot is incomplete: no node sent %s of arguments, results, folders or packs. "+
 			"After a restore, tasks that need them cannot run, and their results cannot be read\n",
 			Plural(head.MissingBlobs, "large file"))
 	}
