@@ -412,6 +412,7 @@ func (a *applier) putTask(old, t *Task) {
 			a.keepError(a.updateLineage(id, t))
 		}
 		a.finished.add(&r, a.workflows)
+		a.countNamed(t, 1)
 		a.fileFinished(&r, Key(t.Key), a.now, a.changes.Index)
 		if t.Step != nil {
 			a.endedSteps = append(a.endedSteps, t)

@@ -30,7 +30,7 @@ func isArchiveKey(key []byte) bool { return len(key) > archivePrefixLen && key[0
 // that its owner has too much.
 func (p *taskPurge) archive(t *Task, from finishedKey, isExcess bool) bool {
 	run := p.runs.Named(t)
-	if run == nil || p.RunsBeforeMs == 0 || from.run != nil || isExcess && run.Fetched {
+	if run == nil || p.RunsBeforeMs == 0 || from.run != nil || isExcess && run.IsFetched() {
 		return false
 	}
 	r := resultOf(t)
@@ -71,15 +71,19 @@ func (p *taskPurge) deleteExpiredRuns() error {
 }
 
 // makeRoom deletes tasks of the users who have most, until the rest is within the limits. Results that nobody has
-// fetched go last. But fresh results may take half of a user's room from them, or old runs would stop new work.
+// fetched stay, and fresh results may take half of a user's room beside them, or old runs would stop all new work.
+// Below Level6, they take that half from them.
 func (p *taskPurge) makeRoom(limits *fairLimits[ownerResults]) error {
 	for _, run := range slices.Concat(p.runs.Archives(limits.isOver)...) {
-		if err := p.deleteArchived(run, never, func() bool { return run.Fetched && takesOver(limits, 0, run) }); err != nil {
+		if err := p.deleteArchived(run, never, func() bool { return run.IsFetched() && takesOver(limits, 0, run) }); err != nil {
 			return err
 		}
 	}
 	if err := p.deleteExcess(limits, p.now-freshMs, nil); err != nil {
 		return err
+	}
+	if p.Level() >= Level6 {
+		return p.deleteExcess(p.besidePromises(limits), never, nil)
 	}
 	crowded := map[string]bool{} // the next purge goes on with their archives, which this one has added to
 	for _, owned := range p.runs.Archives(limits.isOver) {
@@ -92,6 +96,21 @@ func (p *taskPurge) makeRoom(limits *fairLimits[ownerResults]) error {
 		crowded[owned[0].Owner] = takesOver(limits, 50, owned...)
 	}
 	return p.deleteExcess(limits, never, crowded)
+}
+
+// besidePromises returns limits that a user exceeds only if more than half of their room has no promised results.
+func (p *taskPurge) besidePromises(limits *fairLimits[ownerResults]) *fairLimits[ownerResults] {
+	promised := map[*ownerResults]ownerResults{}
+	for name, o := range p.promises.owners {
+		promised[limits.owners[name]] = ownerResults{holdings: holdings{kept: o.holding}}
+	}
+	beside := &fairLimits[ownerResults]{owners: limits.owners}
+	for _, l := range limits.limits {
+		all := l.amount
+		l.amount = func(o *ownerResults) int64 { return min(all(o), 2*(all(o)-all(new(promised[o])))) }
+		beside.limits = append(beside.limits, l)
+	}
+	return beside
 }
 
 // takesOver reports whether the archives of some runs take over a percentage of a limit that their owner exceeds.

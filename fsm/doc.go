@@ -117,7 +117,8 @@
 //
 // A run is the tasks of one owner that have the same Task.run. putTask counts each change of such a task in the
 // run's record, so a run needs no log entry for each task. A task that is submitted into a cancelled run ends at
-// once. Steps of workflows and the tasks of schedules have no run. See runs.go.
+// once. Steps of workflows and the tasks of schedules have no run. See runs.go. No purge deletes the
+// unfetched results of a named run before it expires: see promises.go.
 //
 // # Checkpoints
 //

@@ -193,7 +193,7 @@ func goldenCommands() []*Command {
 		redeem("0a1b2c3d4e", "id1"),
 		credentialRemove("id1", true),
 		{Actor: root, Kind: &Command_RunReport{RunReport: &RunReport{
-			Name: "search", StartId: 0x5eed, AgeMs: 1500, Fetched: true,
+			Name: "search", StartId: 0x5eed, AgeMs: 1500, Fetched: true, ProgramTask: "train",
 			Program: &RunProgram{
 				Total: 200, Reused: 50, Failed: 2, Dropped: 3, PreparingMs: 700, UploadingMs: 300,
 				Correction: &RunCorrection{Done: 1, Failed: -2, Cancelled: -3, Running: -4},
@@ -271,8 +271,11 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"invitation_put": func(c *Command) { c.GetInvitationPut().Invitation.Origin = nil },
 		"requeue":        func(c *Command) { c.GetRequeue().Lost = nil },
-		"run_report":     func(c *Command) { c.GetRunReport().Program.Correction, c.GetRunReport().Fetched = nil, false },
-		"cancel":         func(c *Command) { c.GetCancel().LetFinish = false },
+		"run_report": func(c *Command) {
+			r := c.GetRunReport()
+			r.Program.Correction, r.Fetched, r.ProgramTask = nil, false, ""
+		},
+		"cancel": func(c *Command) { c.GetCancel().LetFinish = false },
 		"submit": func(c *Command) {
 			n := c.GetSubmit().Tasks[0]
 			unlink(n)

@@ -66,6 +66,9 @@ func (a *applier) levelRaise(c *LevelRaise) (*Outcome, error) {
 	if a.Level() >= Level3 {
 		a.index.ready.SeparateOwners()
 	}
+	if a.Level() >= Level6 {
+		a.runs.KeepPromises(a.promises.set)
+	}
 	return &Outcome{}, nil
 }
 

@@ -312,6 +312,7 @@ func (a *applier) forgetTask(t *Task) {
 		a.mem.Names.Put(t.CustomId, nil)
 	}
 	a.finished.remove(t)
+	a.countNamed(t, -1)
 }
 
 // skipDeleted reports whether a purge must skip an entry of tables.BucketFinished, because its task was deleted.
@@ -387,6 +388,8 @@ func (a *applier) replaceFinished(old, t *Task) error {
 	a.mem.Bytes += t.SizeVT()
 	a.finished.add(&r, a.workflows)
 	a.finished.change(&was, a.finished.owners[t.Owner], -1)
+	a.countNamed(t, 1)
+	a.countNamed(old, -1)
 	return nil
 }
 

@@ -334,6 +334,7 @@ type contents struct {
 	finished      finishedStats
 	uploads       *uploads
 	runs          *runs.Runs
+	promises      *promises
 	keyStats      idempotencyStats
 
 	applied     uint64
@@ -363,7 +364,7 @@ func (s *State) load(db *store.DB) (use func(), err error) {
 		}
 		for _, load := range []func(store.Tx) error{
 			mem.LoadResidents, c.loadLimits, c.loadRuns, c.loadTasks, c.loadWorkflows, c.loadFinished, c.loadAwaited,
-			c.loadNodes, c.audit.Load, c.loadEvents, c.loadKeys,
+			c.loadPromises, c.loadNodes, c.audit.Load, c.loadEvents, c.loadKeys,
 		} {
 			if err := load(tx); err != nil {
 				return err

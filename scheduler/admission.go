@@ -1,6 +1,7 @@
 package scheduler
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -29,6 +30,9 @@ func (t *term) checkLimits(a admission, e *entry) *fsm.Outcome {
 		return out
 	}
 	if out := t.checkNeeds(a); out != nil {
+		return out
+	}
+	if out := t.checkPromises(a); out != nil {
 		return out
 	}
 	// A task may be a step that waits for the new workflow. Refusing it would keep the results pinned for ever.
@@ -192,7 +196,7 @@ func (t *term) pinnedTooMuch(owner string) (reason string, newest fsm.Key) {
 	}{
 		{p.Own.Count, p.Total.Count, int64(t.cfg.MaxFinished), "finished tasks", "--max-finished"},
 		{p.Own.Bytes, p.Total.Bytes, t.cfg.MaxFinishedBytes, "bytes of finished tasks", "--max-finished-bytes"},
-		{p.Own.FileBytes, p.Total.FileBytes, t.cfg.MaxFileBytes, "bytes of files", "--max-finished-file-bytes"},
+		{p.Own.FileBytes, p.Total.FileBytes, t.pinnedFileLimit(), "bytes of files", "--max-finished-file-bytes"},
 	} {
 		if l.total > l.limit && l.own > fsm.Share(l.limit, p.Users) {
 			return fmt.Sprintf("unfinished workflows keep %d %s, and all such workflows together may keep %d (%s)",
@@ -200,6 +204,12 @@ func (t *term) pinnedTooMuch(owner string) (reason string, newest fsm.Key) {
 		}
 	}
 	return "", newest
+}
+
+// pinnedFileLimit returns Config.MaxFileBytes, or its default for the files that unfinished workflows keep.
+func (t *term) pinnedFileLimit() int64 {
+	budget, _ := t.workers.smallestBudget()
+	return cmp.Or(t.cfg.MaxFileBytes, max(oldFileLimit, budget.bytes/filesPart))
 }
 
 const (

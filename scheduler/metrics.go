@@ -291,7 +291,8 @@ var (
 			"Above --max-idempotency-bytes, the users who have most lose their oldest."+leaderOnly, nil, nil)
 	fileBytesDesc = prometheus.NewDesc("pytasks_file_bytes",
 		"Size of the files of finished tasks that are kept. "+
-			"Above --max-finished-file-bytes, the users who have most lose their oldest tasks."+leaderOnly, nil, nil)
+			"Above --max-finished-file-bytes, the users who have most lose their oldest tasks, "+
+			"except for unfetched results of named runs."+leaderOnly, nil, nil)
 	workflowsDesc = prometheus.NewDesc("pytasks_workflows",
 		"Workflows that have not finished."+leaderOnly, nil, nil)
 	schedulesDesc = prometheus.NewDesc("pytasks_schedules",

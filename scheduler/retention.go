@@ -26,6 +26,10 @@ const (
 	// keepFresh is how long a result stays whatever the budget is, so that its caller can fetch it. keepFreshIfTight
 	// replaces it if a voter has to make room now.
 	keepFresh, keepFreshIfTight = 5 * time.Minute, 10 * time.Second
+	// oldFileLimit is the default of Config.MaxFileBytes below level 3, where disks limit nothing.
+	oldFileLimit = 16 << 30
+	// purgeAgainAfter is the pause between purges while promised results may keep them from deleting anything.
+	purgeAgainAfter = 5 * time.Second
 )
 
 // keepEnvironments is how long a script that has brought its packages stays after its last task was queued.
@@ -65,6 +69,11 @@ func (t *term) startPurges(ctx context.Context) {
 	if byLimits == nil && byDisk == nil {
 		return
 	}
+	kept := t.portions.Kept()
+	if p, _ := t.promised(""); p.Users > 0 && kept == t.purgedKept && time.Since(t.purgedAt) < purgeAgainAfter {
+		return
+	}
+	t.purgedKept, t.purgedAt = kept, time.Now()
 	t.purging.Store(true)
 	t.wg.Go(func() {
 		defer t.purging.Store(false)
@@ -117,6 +126,9 @@ func (t *term) configuredPurge() *fsm.Purge {
 		p.MaxKeys, p.MaxKeyBytes = uint64(t.cfg.MaxKeys), uint64(t.cfg.MaxKeyBytes)
 		p.MaxFileBytes, p.MaxEventBytes = uint64(t.cfg.MaxFileBytes), uint64(t.cfg.MaxEventBytes)
 	}
+	if t.state.Level() == fsm.Level2 {
+		p.MaxFileBytes = cmp.Or(p.MaxFileBytes, oldFileLimit)
+	}
 	if t.state.Level() >= fsm.Level5 {
 		p.RunsBeforeMs = now - max(t.cfg.KeepRuns, t.cfg.KeepFinished).Milliseconds()
 	}
@@ -160,9 +172,8 @@ func (t *term) nextDiskPurge() *fsm.Purge {
 	}
 	p := t.configuredPurge()
 	p.KeepFromIndex = min(fresh, cmp.Or(p.KeepFromIndex, fresh))
-	p.MaxFileBytes = min(p.MaxFileBytes, uint64(budget.bytes/filesPart+1))
-	// The store never shrinks, but reuses its pages. So a part of it belongs to the budget for records.
-	records := uint64(max(minRecordBytes, (budget.bytes+2*state.Size())/recordsPart))
+	files, records := uint64(budget.bytes/filesPart+1), uint64(t.recordLimit(budget))
+	p.MaxFileBytes = min(cmp.Or(p.MaxFileBytes, files), files)
 	t.floodBytes.Store(int64(records + records/2))
 	for _, limit := range []*uint64{&p.MaxBytes, &p.MaxKeyBytes, &p.MaxEventBytes, &p.MaxAuditBytes} {
 		*limit = min(cmp.Or(*limit, records), records)
@@ -182,10 +193,20 @@ func (t *term) nextDiskPurge() *fsm.Purge {
 	return p
 }
 
+// recordLimit returns how many bytes of each kind of record fit a disk.
+func (t *term) recordLimit(budget diskBudget) int64 {
+	// The store never shrinks, but reuses its pages. So a part of it belongs to the budget for records.
+	if state, ok := t.cfg.State.(storeUsage); ok {
+		budget.bytes += 2 * state.Size()
+	}
+	return max(minRecordBytes, budget.bytes/recordsPart)
+}
+
 // isFlooded reports whether no task may start, because results come faster than they get old enough to be deleted.
 // Unlike files, records cannot wait for space, and the store would keep what they take. Only run may call it.
 func (t *term) isFlooded() bool {
-	if limit := t.floodBytes.Load(); limit == 0 || t.portions.Kept().Bytes <= limit {
+	promised, _ := t.promised("") // a pause does not make room for them
+	if limit := t.floodBytes.Load(); limit == 0 || t.portions.Kept().Bytes-promised.Total.Bytes <= limit {
 		t.floodedSince.Store(nil)
 	} else if t.floodedSince.Load() == nil {
 		t.floodedSince.Store(new(time.Now()))

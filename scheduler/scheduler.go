@@ -64,7 +64,7 @@ type Config struct {
 	// workflows keep. The users who have most lose their oldest. 0 means 1,000,000 tasks and 4 GiB.
 	MaxFinished      int
 	MaxFinishedBytes int64
-	// MaxFileBytes limits the files of finished tasks in the same way. 0 means 16 GiB.
+	// MaxFileBytes limits the files of finished tasks in the same way. 0 means that only the disks limit them.
 	MaxFileBytes int64
 	// MaxKeys and MaxKeyBytes limit the Idempotency-Keys that are kept, in addition to their age.
 	// The users who have most lose their oldest. 0 means 1,000,000 keys and 512 MiB.
@@ -105,7 +105,6 @@ func (c Config) withDefaults() Config {
 	c.Lease = cmp.Or(c.Lease, fsm.MinLease)
 	c.MaxFinished = cmp.Or(c.MaxFinished, 1_000_000)
 	c.MaxFinishedBytes = cmp.Or(c.MaxFinishedBytes, 4<<30)
-	c.MaxFileBytes = cmp.Or(c.MaxFileBytes, 16<<30)
 	c.MaxKeys = cmp.Or(c.MaxKeys, 1_000_000)
 	c.MaxKeyBytes = cmp.Or(c.MaxKeyBytes, 512<<20)
 	c.MaxEventBytes = cmp.Or(c.MaxEventBytes, 64<<20)
@@ -256,6 +255,9 @@ func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 	t := s.term.Load()
 	if t == nil {
 		return nil
+	}
+	if full := t.holdOf(task); full != nil {
+		return &fsm.Explanation{Reason: fsm.HeldBack + t.whyFull(task.Owner, full)}
 	}
 	leader := explanations.Leader{
 		State: s.state, NowMs: max(s.Time(), s.state.Now()), Paused: t.isPaused(),

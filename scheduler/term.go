@@ -35,6 +35,8 @@ type term struct {
 	clock   *clock
 	placer  *placement.Placer
 
+	promises promiseState // nil if the State is none
+
 	reports       chan *request // commands with IsReport
 	newWork       chan *request // all other commands
 	wake          chan struct{} // the state changed; capacity 1
@@ -52,6 +54,8 @@ type term struct {
 	floodBytes   atomic.Int64              // more finished tasks than this do not fit the smallest disk; 0 if unknown
 	floodedSince atomic.Pointer[time.Time] // nil while they fit
 	warnOfDisk   rate.Sometimes
+	purgedAt     time.Time // when startPurges last began to purge; used by run only
+	purgedKept   fsm.Usage // the finished tasks at that time
 
 	purging  atomic.Bool
 	removing atomic.Bool // a removal of a pack is being continued
@@ -77,10 +81,12 @@ func newTerm(s *Scheduler, number uint64) *term {
 	for _, n := range s.state.Nodes() {
 		t.earlierBoots[n.Number] = n.Boot
 	}
+	t.promises, _ = s.cfg.State.(promiseState)
 	t.workers = newWorkers(&s.cfg)
 	t.clock.heardFromMost = t.workers.heardFromMost
 	t.placer = placement.New(placement.Config{
 		State: s.state, IsVoter: s.cfg.Cluster.IsVoter, Self: s.cfg.Self, WarmProcesses: s.cfg.WarmProcesses,
+		IsHeld: t.isHeld,
 	})
 	t.flight = &inFlight{placer: t.placer}
 	t.workflows = workflows.New(workflows.Config{

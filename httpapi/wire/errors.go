@@ -106,7 +106,7 @@ var ErrorCodes = []ErrorCode{
 	{CodeEventsGone, http.StatusGone, false, "Events after this position have been deleted."},
 	{CodeValueLost, http.StatusGone, false, "The only copy of an ephemeral value is lost or damaged."},
 	{CodeTooLarge, http.StatusRequestEntityTooLarge, false,
-		"The request is too large, even if you have nothing queued. Nothing was queued. Split a batch."},
+		"The request is too large, even if you have nothing queued. Nothing was queued. Split a batch, unless the message has other advice."},
 	{CodeUploadQuota, http.StatusRequestEntityTooLarge, false, "The file exceeds the quota for uploads."},
 	{CodeInvalid, http.StatusUnprocessableEntity, false,
 		"The task is invalid, and `errors` lists everything that is wrong with it. Invalid users, labels, " +
@@ -119,7 +119,7 @@ var ErrorCodes = []ErrorCode{
 	{CodeTooMany, http.StatusTooManyRequests, true,
 		"The caller has sent too many requests or login attempts. Nothing was queued."},
 	{CodeQueueFull, http.StatusTooManyRequests, true,
-		"The queue has reached the limit that the message names. Nothing was queued."},
+		"The queue, or the room for unfetched results, has reached the limit that the message names. Nothing was queued."},
 	{CodeInternal, http.StatusInternalServerError, false,
 		"A bug in pytasks. Search the logs of the nodes for the `request_id`."},
 	{CodeNoBlob, http.StatusServiceUnavailable, true,

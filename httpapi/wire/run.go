@@ -35,8 +35,8 @@ type Run struct {
 	Pending   string    `json:"pending_reason,omitempty" doc:"Why nothing runs although calls wait. Lists have it only for stopped runs."`
 	Usage     Usage     `json:"usage" doc:"The sums of its finished tasks; the peaks are the highest."`
 
-	KeptUntil    time.Time `json:"kept_until,omitzero" doc:"Until when a named run and its results stay, if there is room. Each change of the run moves it. Absent for other runs, and below cluster level 5."`
-	Fetched      bool      `json:"fetched,omitempty" doc:"Its user has all results, so they are not the last to go when room is short."`
+	KeptUntil    time.Time `json:"kept_until,omitzero" doc:"Until when a named run and its results stay. Once it is fetched, or below cluster level 6, they stay only if there is room. Each change of the run moves it. Absent for other runs, and below cluster level 5."`
+	Fetched      bool      `json:"fetched,omitempty" doc:"Its user has all results, so they may be deleted before kept_until when room is short."`
 	DeletedEarly int       `json:"deleted_early,omitempty" doc:"How many tasks of a named run were deleted before kept_until, to make room."`
 }
 

@@ -93,7 +93,7 @@ type Config struct {
 	// MaxFinishedBytes is how many bytes of finished tasks to keep. Default: 4 GiB.
 	MaxFinishedBytes int64
 	// MaxFileBytes is how many bytes of files to keep for finished tasks. The users who have most
-	// lose their oldest tasks. Default: 16 GiB.
+	// lose their oldest tasks. Default: 0, which means half of the budget of the smallest voter's disk.
 	MaxFileBytes int64
 	// MaxIdempotencyKeys is how many Idempotency-Keys to keep. The users who have most lose their
 	// oldest, and all are deleted after 24 hours. Default: 1,000,000.
@@ -274,7 +274,6 @@ func Default() Config {
 		KeepFinished:        24 * time.Hour,
 		MaxFinished:         1_000_000,
 		MaxFinishedBytes:    4 << 30,
-		MaxFileBytes:        16 << 30,
 		MaxIdempotencyKeys:  1_000_000,
 		MaxIdempotencyBytes: 512 << 20,
 		MaxQueued:           500_000,

@@ -136,7 +136,6 @@ func (c *Config) checkNumbers() error {
 	}{
 		{"--max-finished", int64(c.MaxFinished), "1000000"},
 		{"--max-finished-bytes", c.MaxFinishedBytes, "4GiB"},
-		{"--max-finished-file-bytes", c.MaxFileBytes, "16GiB"},
 		{"--max-idempotency-keys", int64(c.MaxIdempotencyKeys), "1000000"},
 		{"--max-idempotency-bytes", c.MaxIdempotencyBytes, "512MiB"},
 		{"--max-queued", int64(c.MaxQueued), "500000"},
@@ -161,6 +160,10 @@ func (c *Config) checkNumbers() error {
 	}
 	if size := min(c.MaxEnvironment, c.EnvironmentQuota); size < 0 {
 		return fmt.Errorf("the limit %d for Python packages is negative; use a size such as 10GiB, or 0 for the default", size)
+	}
+	if c.MaxFileBytes < 0 {
+		return fmt.Errorf("--max-finished-file-bytes %d is negative; use a size such as 16GiB, or 0 for the default",
+			c.MaxFileBytes)
 	}
 	if c.MaxCache < 0 {
 		return fmt.Errorf("--max-cache %d is negative; use a size such as 20GiB, or 0 for the default", c.MaxCache)

@@ -2027,7 +2027,9 @@ type RunReport struct {
 	AgeMs   int64                  `protobuf:"varint,3,opt,name=age_ms,json=ageMs,proto3" json:"age_ms,omitempty"`        // how long ago the program began the run
 	Program *RunProgram            `protobuf:"bytes,4,opt,name=program,proto3" json:"program,omitempty"`
 	// The user has all results. It is ignored while the run has unfinished tasks. With it, program is optional.
-	Fetched       bool `protobuf:"varint,5,opt,name=fetched,proto3" json:"fetched,omitempty"`
+	Fetched bool `protobuf:"varint,5,opt,name=fetched,proto3" json:"fetched,omitempty"`
+	// With fetched: the user has only the output and the files of this submitted program. See Run.program_task.
+	ProgramTask   string `protobuf:"bytes,6,opt,name=program_task,json=programTask,proto3" json:"program_task,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2095,6 +2097,13 @@ func (x *RunReport) GetFetched() bool {
 		return x.Fetched
 	}
 	return false
+}
+
+func (x *RunReport) GetProgramTask() string {
+	if x != nil {
+		return x.ProgramTask
+	}
+	return ""
 }
 
 // RunProgram is what a program knows about its run.
@@ -9154,17 +9163,18 @@ func (x *Inputs) GetInputs() []*Input {
 
 // Run is the record of the tasks that have the same owner and the same Task.run.
 type Run struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Owner         string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
-	Name          string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                         // "" for a record that only has what all tasks of the owner have used
-	Starts        uint32                 `protobuf:"varint,3,opt,name=starts,proto3" json:"starts,omitempty"`                    // how many RunReports have started it
-	StartId       uint64                 `protobuf:"fixed64,4,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"`  // of the last of them
-	FirstKey      []byte                 `protobuf:"bytes,5,opt,name=first_key,json=firstKey,proto3" json:"first_key,omitempty"` // the lowest and the highest key of its tasks
-	LastKey       []byte                 `protobuf:"bytes,6,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
-	ChangedMs     int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`                                      // in the cluster's time
-	Types         []string               `protobuf:"bytes,11,rep,name=types,proto3" json:"types,omitempty"`                                                               // the first few
-	ProgramTask   string                 `protobuf:"bytes,30,opt,name=program_task,json=programTask,proto3" json:"program_task,omitempty"`                                // id of its latest task with NewTask.program
-	ProgramStatus Status                 `protobuf:"varint,31,opt,name=program_status,json=programStatus,proto3,enum=pytasks.fsm.Status" json:"program_status,omitempty"` // of that task; 0 if another program has started the run since
+	state            protoimpl.MessageState `protogen:"open.v1"`
+	Owner            string                 `protobuf:"bytes,1,opt,name=owner,proto3" json:"owner,omitempty"`
+	Name             string                 `protobuf:"bytes,2,opt,name=name,proto3" json:"name,omitempty"`                         // "" for a record that only has what all tasks of the owner have used
+	Starts           uint32                 `protobuf:"varint,3,opt,name=starts,proto3" json:"starts,omitempty"`                    // how many RunReports have started it
+	StartId          uint64                 `protobuf:"fixed64,4,opt,name=start_id,json=startId,proto3" json:"start_id,omitempty"`  // of the last of them
+	FirstKey         []byte                 `protobuf:"bytes,5,opt,name=first_key,json=firstKey,proto3" json:"first_key,omitempty"` // the lowest and the highest key of its tasks
+	LastKey          []byte                 `protobuf:"bytes,6,opt,name=last_key,json=lastKey,proto3" json:"last_key,omitempty"`
+	ChangedMs        int64                  `protobuf:"varint,7,opt,name=changed_ms,json=changedMs,proto3" json:"changed_ms,omitempty"`                                      // in the cluster's time
+	Types            []string               `protobuf:"bytes,11,rep,name=types,proto3" json:"types,omitempty"`                                                               // the first few
+	ProgramTask      string                 `protobuf:"bytes,30,opt,name=program_task,json=programTask,proto3" json:"program_task,omitempty"`                                // id of its latest task with NewTask.program
+	ProgramStatus    Status                 `protobuf:"varint,31,opt,name=program_status,json=programStatus,proto3,enum=pytasks.fsm.Status" json:"program_status,omitempty"` // of that task; 0 if another program has started the run since
+	ProgramUnfetched bool                   `protobuf:"varint,32,opt,name=program_unfetched,json=programUnfetched,proto3" json:"program_unfetched,omitempty"`                // another program has started the run before that task was fetched; from level 6 on
 	// The rest is about the latest start.
 	StartedMs    int64       `protobuf:"varint,8,opt,name=started_ms,json=startedMs,proto3" json:"started_ms,omitempty"` // by the members' clocks
 	EndedMs      int64       `protobuf:"varint,9,opt,name=ended_ms,json=endedMs,proto3" json:"ended_ms,omitempty"`       // when it last moved, by the members' clocks
@@ -9282,6 +9292,13 @@ func (x *Run) GetProgramStatus() Status {
 		return x.ProgramStatus
 	}
 	return Status_UNKNOWN
+}
+
+func (x *Run) GetProgramUnfetched() bool {
+	if x != nil {
+		return x.ProgramUnfetched
+	}
+	return false
 }
 
 func (x *Run) GetStartedMs() int64 {
@@ -13013,13 +13030,14 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x0e\n" +
 	"\x02id\x18\x03 \x01(\x04R\x02id\x12\x12\n" +
-	"\x04size\x18\x04 \x01(\x04R\x04size\"\xa4\x01\n" +
+	"\x04size\x18\x04 \x01(\x04R\x04size\"\xcd\x01\n" +
 	"\tRunReport\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x19\n" +
 	"\bstart_id\x18\x02 \x01(\x06R\astartId\x12\x15\n" +
 	"\x06age_ms\x18\x03 \x01(\x03R\x05ageMs\x121\n" +
 	"\aprogram\x18\x04 \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x1e\n" +
-	"\afetched\x18\x05 \x01(\bB\x04\xc0\x8b$\x05R\afetched\"\xf4\x01\n" +
+	"\afetched\x18\x05 \x01(\bB\x04\xc0\x8b$\x05R\afetched\x12'\n" +
+	"\fprogram_task\x18\x06 \x01(\tB\x04\xc0\x8b$\x06R\vprogramTask\"\xf4\x01\n" +
 	"\n" +
 	"RunProgram\x12\x14\n" +
 	"\x05total\x18\x01 \x01(\x03R\x05total\x12\x16\n" +
@@ -13624,7 +13642,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06holder\x18\x06 \x01(\tR\x06holder\x12\x16\n" +
 	"\x06remade\x18\a \x01(\rR\x06remade\"4\n" +
 	"\x06Inputs\x12*\n" +
-	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xf7\x05\n" +
+	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xa4\x06\n" +
 	"\x03Run\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -13636,7 +13654,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"changed_ms\x18\a \x01(\x03R\tchangedMs\x12\x14\n" +
 	"\x05types\x18\v \x03(\tR\x05types\x12!\n" +
 	"\fprogram_task\x18\x1e \x01(\tR\vprogramTask\x12:\n" +
-	"\x0eprogram_status\x18\x1f \x01(\x0e2\x13.pytasks.fsm.StatusR\rprogramStatus\x12\x1d\n" +
+	"\x0eprogram_status\x18\x1f \x01(\x0e2\x13.pytasks.fsm.StatusR\rprogramStatus\x12+\n" +
+	"\x11program_unfetched\x18  \x01(\bR\x10programUnfetched\x12\x1d\n" +
 	"\n" +
 	"started_ms\x18\b \x01(\x03R\tstartedMs\x12\x19\n" +
 	"\bended_ms\x18\t \x01(\x03R\aendedMs\x12\x1c\n" +

@@ -13,6 +13,9 @@ type RunState struct {
 //fsm:export
 type Unfinished struct{ Running, Waiting int }
 
+// IsFetched reports whether the user has the results of the latest start, and those of the latest submitted program.
+func (r *Run) IsFetched() bool { return r.Fetched && !r.ProgramUnfetched }
+
 // Equal reports whether two reports say the same. p may be nil.
 func (p *RunProgram) Equal(other *RunProgram) bool {
 	return p != nil && p.Total == other.Total && p.Reused == other.Reused && p.Failed == other.Failed &&

@@ -22,7 +22,7 @@ import (
 
 const (
 	// MaxIdle limits the runs without unfinished tasks that a user keeps. Those that can be resumed count
-	// separately, so that the others never push them out.
+	// separately, so that the others never push them out. Those with promised results do not count.
 	MaxIdle = 1000
 	// maxName limits the name of a run, in bytes.
 	maxName = 512
@@ -35,6 +35,8 @@ type Runs struct {
 	table *tables.Table[string, *record.Run]
 	byID  map[id]*run                   // the name "" has the usage of all tasks of its owner
 	idle  map[shelf]*btree.BTreeG[*run] // those without unfinished tasks, by the time of their last change
+
+	promise func(owner, name string, isUnfetched bool) (isPromised bool) // see KeepPromises
 }
 
 type id struct{ owner, name string }
@@ -43,6 +45,7 @@ type id struct{ owner, name string }
 type shelf struct {
 	owner     string
 	resumable bool
+	promised  bool
 }
 
 type run struct {
@@ -50,7 +53,10 @@ type run struct {
 	key        string // in the table
 	unfinished int    // tasks
 	isIdle     bool   // Runs.idle has it
+	isPromised bool   // it has results that must stay until it expires
 }
+
+func (r *run) shelf() shelf { return shelf{r.Owner, r.Starts > 0, r.isPromised} }
 
 // Load reads the records from the store. Call Restore for each unfinished task afterwards.
 func Load(tx store.Tx, table *tables.Table[string, *record.Run]) (*Runs, error) {
@@ -118,7 +124,9 @@ func (s *Runs) Delete(r *Entry) bool {
 	if r.ArchivedTasks > 0 {
 		return false
 	}
-	s.unshelve(r)
+	if s.unshelve(r); r.isPromised {
+		s.promise(r.Owner, r.Name, false)
+	}
 	delete(s.byID, id{r.Owner, r.Name})
 	s.table.Put(r.key, nil)
 	return true
@@ -127,17 +135,35 @@ func (s *Runs) Delete(r *Entry) bool {
 // close ends a change of a run. If the run is idle now, and its owner has too many such, close deletes one.
 func (s *Runs) close(r *run) {
 	s.shelve(r)
-	if idle := s.idle[shelf{r.Owner, r.Starts > 0}]; r.isIdle && idle.Len() > MaxIdle {
+	if idle := s.idle[r.shelf()]; r.isIdle && !r.isPromised && idle.Len() > MaxIdle {
 		s.Delete(leastNeeded(idle)) // if it has an archive, a purge does that
 	}
 }
 
-// shelve lets a run without unfinished tasks be deleted.
+// KeepPromises begins the rules of level 6. From now on, promise hears whether each named run is unfetched, and says
+// whether it has results, too. Call Review when the latter changes.
+func (s *Runs) KeepPromises(promise func(owner, name string, isUnfetched bool) (isPromised bool)) {
+	s.promise = promise
+	for at := range s.byID {
+		s.Review(at.owner, at.name)
+	}
+}
+
+// Review checks whether a run is promised, if it exists.
+func (s *Runs) Review(owner, name string) {
+	if r := s.byID[id{owner, name}]; r != nil {
+		s.unshelve(r)
+		s.shelve(r)
+	}
+}
+
+// shelve notes whether a run is promised, and lets it be deleted if it has no unfinished tasks.
 func (s *Runs) shelve(r *run) {
+	r.isPromised = s.promise != nil && r.Starts > 0 && s.promise(r.Owner, r.Name, !r.IsFetched())
 	if r.unfinished > 0 || r.Name == "" {
 		return
 	}
-	at := shelf{r.Owner, r.Starts > 0}
+	at := r.shelf()
 	if s.idle[at] == nil {
 		s.idle[at] = btree.NewG(8, func(a, b *run) bool { return byAge(a, b) < 0 })
 	}
@@ -147,7 +173,7 @@ func (s *Runs) shelve(r *run) {
 
 func (s *Runs) unshelve(r *run) {
 	if r.isIdle {
-		s.idle[shelf{r.Owner, r.Starts > 0}].Delete(r)
+		s.idle[r.shelf()].Delete(r)
 		r.isIdle = false
 	}
 }
@@ -226,12 +252,13 @@ func (s *Runs) followProgram(in subject.Input, r *run, old, t *record.Task) {
 	switch before := r.Run; {
 	case old == nil:
 		s.start(in, r)
-		r.ProgramTask = t.ID()
+		r.ProgramTask, r.ProgramUnfetched = t.ID(), false
 	case r.ProgramTask != t.ID():
 		return
 	case old.Attempt != t.Attempt && t.Attempts() > 1:
 		s.start(in, r)
 		r.Cancelled, r.StartedMs, r.Used = before.Cancelled, before.StartedMs, before.Used
+		r.ProgramUnfetched = false
 	}
 	r.ProgramStatus = t.Status
 }
@@ -240,6 +267,7 @@ func (s *Runs) followProgram(in subject.Input, r *run, old, t *record.Task) {
 func (s *Runs) start(in subject.Input, r *run) {
 	next := newRecord(in, r.Owner, r.Name)
 	next.Starts, next.FirstKey, next.LastKey, next.ProgramTask = r.Starts+1, r.FirstKey, r.LastKey, r.ProgramTask
+	next.ProgramUnfetched = r.ProgramUnfetched || s.promise != nil && r.ProgramStatus != 0 && !r.Fetched
 	next.Types = r.Types // a start may find all of its tasks
 	next.ArchivedTasks, next.ArchivedBytes, next.ArchivedFileBytes = r.ArchivedTasks, r.ArchivedBytes, r.ArchivedFileBytes
 	r.Run = next
@@ -289,7 +317,7 @@ func (s *Runs) Use(in subject.Input, t *record.Task, u *record.Measured) {
 func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) record.Code {
 	p := c.Program
 	if p == nil && c.Fetched {
-		return s.markFetched(s.byID[id{owner, c.Name}])
+		return s.markFetched(s.byID[id{owner, c.Name}], c.ProgramTask)
 	}
 	if !ValidName(c.Name) || p == nil || min(p.Total, p.Reused, p.Failed, p.Dropped, c.AgeMs) < 0 {
 		return record.Code_INVALID
@@ -305,7 +333,7 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 	}
 	r.StartedMs = min(r.StartedMs, in.Clock-c.AgeMs)
 	if c.Fetched {
-		return s.markFetched(r)
+		return s.markFetched(r, c.ProgramTask)
 	}
 	return record.Code_OK
 }
@@ -385,12 +413,19 @@ func (s *Runs) Named(t *record.Task) *Entry {
 	return nil
 }
 
-func (s *Runs) markFetched(r *run) record.Code {
+// markFetched notes that the user has the results of a submitted program, or with "", those of the latest start.
+func (s *Runs) markFetched(r *run, program string) record.Code {
 	if r == nil {
 		return record.Code_NOT_FOUND
 	}
 	s.edit(r)
-	r.Fetched = r.unfinished == 0 && r.Starts > 0
+	if program == r.ProgramTask && r.unfinished == 0 {
+		r.ProgramUnfetched = false
+	}
+	if program == "" || program == r.ProgramTask && r.ProgramStatus != 0 {
+		r.Fetched = r.unfinished == 0 && r.Starts > 0
+	}
+	s.Review(r.Owner, r.Name)
 	return record.Code_OK
 }
 
@@ -435,7 +470,7 @@ func (s *Runs) Archives(match func(owner string) bool) [][]*Entry {
 func (s *Runs) Expired(beforeMs int64) (first *Entry) {
 	for at, idle := range s.idle {
 		r, ok := idle.Min()
-		if !ok || !at.resumable || r.ChangedMs >= beforeMs && idle.Len() <= MaxIdle {
+		if !ok || !at.resumable || r.ChangedMs >= beforeMs && (at.promised || idle.Len() <= MaxIdle) {
 			continue
 		}
 		if r.ChangedMs >= beforeMs {

@@ -143,7 +143,7 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 // show is view with what is kept of a named run.
 func (a *API) show(r *fsm.RunState, now time.Time) wire.Run {
 	v := view(r, now)
-	v.Fetched, v.DeletedEarly = r.Fetched, int(r.DeletedEarly)
+	v.Fetched, v.DeletedEarly = r.IsFetched(), int(r.DeletedEarly)
 	if r.Starts > 0 && a.Keep > 0 && a.Rules.State.Level() >= fsm.Level5 {
 		v.KeptUntil = v.StartedAt.Add(time.Duration(v.Seconds) * time.Second).Add(a.Keep)
 	}

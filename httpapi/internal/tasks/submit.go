@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/http"
 	"slices"
+	"strings"
 	"time"
 
 	"pytasks/fsm"
@@ -237,6 +238,12 @@ func (a *API) commit(c *rest.Call, s *fsm.Submit) (*fsm.Outcome, error) {
 	}
 	a.WarnIfNoNode(c, s.Tasks)
 	a.WarnOfLimits(c, s.Tasks)
+	if i := slices.IndexFunc(s.Tasks, (*fsm.NewTask).GetProgram); i >= 0 && i < len(out.Ids) {
+		t, err := a.Tasks.Task(ctx, out.Ids[i], rest.Default)
+		if err == nil && strings.HasPrefix(t.Explanation.GetReason(), fsm.HeldBack) {
+			c.Warn("the program is " + t.Explanation.Reason)
+		}
+	}
 	return out, nil
 }
 

@@ -14,6 +14,9 @@ import (
 	"pytasks/node/test/harness"
 )
 
+// newDefault is the one setting whose default has changed on purpose: it was 16GiB, and now follows the disk.
+const newDefault = "max-finished-file-bytes"
+
 // TestFlags checks that this program has every command and flag of each release.
 func TestFlags(t *testing.T) {
 	harness.SkipIfShort(t)
@@ -49,7 +52,7 @@ func compareCommand(t *testing.T, before, after, parentHelp string, command ...s
 			continue
 		}
 		for _, fact := range old[flag] {
-			if !slices.Contains(is, fact) {
+			if !slices.Contains(is, fact) && flag+fact != "--"+newDefault+"(default 16GiB)" {
 				t.Errorf("%s %s: got %q, want %q among them", name, flag, is, fact)
 			}
 		}
@@ -128,6 +131,7 @@ func TestSettings(t *testing.T) {
 			for line := range strings.Lines(old) {
 				// Report a changed default once, not for every setting.
 				repeated := len(env)+len(flags) > 0 && strings.Contains("\n"+oldDefaults, "\n"+line)
+				repeated = repeated || line == newDefault+": 16GiB\n"
 				if accepted && !repeated && !strings.Contains("\n"+new, "\n"+line) {
 					t.Errorf("with %s, the configuration lacks %q", slices.Concat(env, flags), line)
 				}
@@ -140,8 +144,12 @@ func TestSettings(t *testing.T) {
 		}
 		file := filepath.Join(t.TempDir(), "pytasks.yaml")
 		must(t, os.WriteFile(file, []byte(oldDefaults), 0o600))
-		if out, ok := try(t, after, nil, append(print, "--config", file)...); !ok || out != newDefaults {
-			t.Errorf("with the configuration file of the release: got\n%s\nwant\n%s", out, newDefaults)
+		want := newDefaults
+		if strings.Contains(oldDefaults, newDefault) {
+			want, _ = try(t, after, nil, append(print, "--"+newDefault, "16GiB")...)
+		}
+		if out, ok := try(t, after, nil, append(print, "--config", file)...); !ok || out != want {
+			t.Errorf("with the configuration file of the release: got\n%s\nwant\n%s", out, want)
 		}
 	})
 }

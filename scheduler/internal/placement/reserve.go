@@ -225,6 +225,9 @@ func (a *assigner) findDeadlock() (blocked []*Worker, ok bool) {
 		}
 	}
 	for queue := range a.pending {
+		if _, ok := a.firstServed(queue, nil); !ok {
+			continue
+		}
 		a.narrowToOwners(queue)
 		blocked = a.ableTo(queue)
 		if len(blocked) == 0 || a.hasRoom(queue, pace{}) {

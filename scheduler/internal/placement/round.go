@@ -34,6 +34,7 @@ type Round struct {
 
 	places     uint64 // the last Place that read gave to a task
 	passedOver int    // tasks that passOver has read and passed over
+	held       int    // held tasks that next has passed over
 }
 
 // Begin begins a round, and takes over the workers. It learns from the Finishes among the requested commands

@@ -282,6 +282,12 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, ok bool) {
 			continue
 		}
 		best.tasks = best.tasks[1:]
+		if r.isHeld(task) {
+			if r.held++; r.held <= maxPassedOver { // a later task with its limit key may start
+				best.passed = append(best.passed, task)
+			}
+			continue
+		}
 		if task.Limited {
 			full, ok := r.takeSlots(r.state.LimitsOf(task.Key))
 			if !ok && full.taskType != "" {

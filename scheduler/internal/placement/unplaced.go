@@ -60,6 +60,9 @@ func (p *Placer) Unplaced(workers []Worker, now time.Time) []Waiting {
 func (p *Placer) startable() (waiting []Waiting) {
 	counts, lines := map[Waiting]int{}, p.state.StartableLines()
 	for line, n := range lines {
+		if p.isLineHeld(line) {
+			continue
+		}
 		var keys []fsm.Key
 		p.state.VisitPending(line, 0, func(t fsm.PendingTask) bool {
 			keys = append(keys, t.Key)

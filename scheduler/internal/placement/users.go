@@ -33,13 +33,15 @@ func (a *assigner) hasRoomForOwner(task fsm.PendingTask) bool {
 }
 
 // firstServed returns the first task of a queue among those whose owner one of the workers serves. Without workers,
-// it returns the first of all.
+// it returns the first of all. It leaves out lines that begin with a held task.
 func (a *assigner) firstServed(queue fsm.QueueKey, workers []*Worker) (first fsm.PendingTask, ok bool) {
-	if len(workers) == 0 || slices.ContainsFunc(workers, func(w *Worker) bool { return len(w.Users) == 0 }) {
-		return a.state.FirstPending(queue)
+	servesAll := len(workers) == 0 || slices.ContainsFunc(workers, func(w *Worker) bool { return len(w.Users) == 0 })
+	if p, found := a.state.FirstPending(queue); !found || servesAll && !a.isHeld(p) {
+		return p, found
 	}
 	for _, head := range a.state.AppendLineHeads(nil, queue) {
-		if !slices.ContainsFunc(workers, func(w *Worker) bool { return w.serves(head.Line.Owner) }) {
+		isServed := servesAll || slices.ContainsFunc(workers, func(w *Worker) bool { return w.serves(head.Line.Owner) })
+		if !isServed || a.isLineHeld(head.Line) {
 			continue
 		}
 		a.state.VisitPending(head.Line, 0, func(p fsm.PendingTask) bool {

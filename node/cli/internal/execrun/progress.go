@@ -55,12 +55,18 @@ func (r *run) startReports(ctx context.Context) (stop func(), err error) {
 		return func() {}, nil
 	}
 	var sent wire.RunReport
+	var ownStart int
+	latestStart := func(ctx context.Context) int { // 0 if it is unknown
+		now, _ := r.API.Run(ctx, "", r.name)
+		return now.Starts
+	}
 	if r.isNamed() {
 		sent.Total = len(r.jobs)
 		start := wire.RunReport{Start: true, Total: sent.Total}
 		if err := patiently(ctx, func() error { return r.API.ReportRun(ctx, r.name, start) }); err != nil {
 			return nil, fmt.Errorf("--run: %w", err)
 		}
+		ownStart = latestStart(ctx)
 		if err := patiently(ctx, func() error { return r.readEarlier(ctx) }); err != nil {
 			return nil, fmt.Errorf("--run: read the earlier starts: %w", err)
 		}
@@ -83,7 +89,8 @@ func (r *run) startReports(ctx context.Context) (stop func(), err error) {
 			send(sending, false)
 		}
 		send(sending, true)
-		if r.isNamed() && ctx.Err() == nil && r.report.delivered == len(r.jobs) {
+		hasAll := ownStart > 0 && ctx.Err() == nil && r.report.delivered == len(r.jobs)
+		if hasAll && latestStart(sending) == ownStart { // the mark is about the latest start
 			// Nodes of earlier releases would refuse the whole report with this field.
 			_ = r.API.ReportRun(sending, r.name, wire.RunReport{Fetched: true})
 		}

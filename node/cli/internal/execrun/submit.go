@@ -288,6 +288,8 @@ func (r *run) queue(ctx context.Context, tasks []client.Submission) (answer *wir
 		answer, err = r.API.SubmitBatch(sending, tasks, key)
 		if refused, ok := errors.AsType[*client.APIError](err); !ok || refused.Status >= http.StatusInternalServerError {
 			r.hasTasks = true
+		} else if refused.Code == wire.CodeQueueFull && strings.Contains(refused.Message, "held back") {
+			r.warn(refused.Message)
 		} else if refused.Code == wire.CodeQueueFull {
 			r.warn("waiting, because the cluster's queue is full")
 		}

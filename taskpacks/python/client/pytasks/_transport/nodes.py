@@ -363,7 +363,7 @@ class Nodes:
             waits_for_room = self.waits_for_room and ends_by_itself(problem, path)
             if not is_endless and (not self.reached or backoff.elapsed >= patience and not waits_for_room):
                 raise problem
-            if waits_for_room and backoff.elapsed > patience and not announced:
+            if waits_for_room and not announced and (backoff.elapsed > patience or "held back" in str(problem)):
                 log.warning("waiting for the cluster: %s To limit the time, pass wait= to pytasks.connect.", problem)
                 announced = True
             backoff.pause()
