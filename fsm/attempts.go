@@ -52,6 +52,8 @@ func (a *applier) requeueTask(old *Task, reason string) *Task {
 		t.GivenBack++
 	}
 	switch {
+	case old.IsStopping():
+		endTask(t, a.clock(), Status_REVOKED, old.Reason)
 	case !mayRunAgain(t, reason):
 		t.Error = notAgain(reason)
 		endTask(t, a.clock(), Status_FAILURE, ReasonWorkerLost)
@@ -80,12 +82,16 @@ func (a *applier) cancel(c *Cancel) (*Outcome, error) {
 	if old.Status.Final() {
 		return &Outcome{Code: Code_FINISHED, Status: old.Status}, nil
 	}
-	if !c.LetFinish || old.Status != Status_STARTED || old.NodeBoot == nil || old.Unconfirmed {
+	// A program runs until its node has saved it once more, and has sent a Requeue.
+	mustSave := !c.LetFinish && old.Program && a.Level() >= Level6
+	if !c.LetFinish && !mustSave || old.Status != Status_STARTED || old.NodeBoot == nil || old.Unconfirmed {
 		return &Outcome{Status: a.revoke(old).Status}, nil
 	}
-	if !old.Cancelled {
+	if !old.Cancelled || mustSave && !old.IsStopping() {
 		t := record.CopyTask(old)
-		t.Cancelled = true
+		if t.Cancelled = true; mustSave {
+			t.Reason = a.cancelReason(old)
+		}
 		a.putTask(old, t)
 	}
 	return &Outcome{Status: old.Status}, nil
@@ -368,6 +374,9 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 		t.Failures++
 	}
 	switch {
+	case old.IsStopping(): // it may have failed because its calls were cancelled
+		t.ResultFiles = c.Files
+		endTask(t, a.clock(), Status_REVOKED, old.Reason)
 	case c.Again != nil:
 		a.runAgain(t, c)
 	case c.Permanent || t.Failures >= a.maxAttempts(t, c):

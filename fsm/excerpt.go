@@ -387,10 +387,11 @@ func (s *State) noteForSubscribers(c *Changes) {
 	}
 	for _, ch := range c.Tasks {
 		from, to := of(ch.Old), of(ch.New)
-		if from == to && (from == nil || ch.Old.Attempt == ch.New.Attempt) {
+		isSameAttempt := from == to && (from == nil || ch.Old.Attempt == ch.New.Attempt)
+		if isSameAttempt && ch.Old.IsStopping() == ch.New.IsStopping() {
 			continue
 		}
-		if from != nil {
+		if from != nil && !isSameAttempt {
 			from.ended = append(from.ended, &Task{
 				Key: ch.Old.Key, Attempt: ch.Old.Attempt, NodeBoot: ch.Old.NodeBoot, Status: Status_STARTED,
 			})

@@ -3,6 +3,7 @@ package taskpacks
 import (
 	"context"
 	"errors"
+	"time"
 )
 
 // ErrOldFile is what FolderCopy.Begin returns if the call needs a new process.
@@ -39,14 +40,24 @@ type FolderCopy interface {
 	Release()
 }
 
-// ErrBeingWritten is what FolderSaver.Save returns if a later moment would be better.
-var ErrBeingWritten = errors.New("a process is in the middle of writing a file")
+// Writes says which files of a program may be half written.
+type Writes struct {
+	// Open has the paths that are open for writing, except for appends and databases. The value is true if SIGINT will
+	// leave the file whole: the first process handles that signal, and only updates a file that it has found.
+	Open map[string]bool
+	// Since, unless it is zero, adds the files that were written from then on. Nobody knows whether they were closed.
+	Since time.Time
+}
 
 // FolderSaver is a FolderCopy for a submitted program, which saves it many times instead of calling End.
 type FolderSaver interface {
+	// Look returns what some processes of the program and their descendants are writing. It may run beside Save. Unless
+	// isAlive, the first process has ended or one is ending, so files are closed that may not be whole.
+	Look(pids []int) (w Writes, isAlive bool)
 	// Save stores all changes so far. The last ones become those of the task. pids are the program's processes, which must
-	// be stopped. With mayWait, the error may be ErrBeingWritten.
-	Save(ctx context.Context, pids []int, mayWait bool) ([]File, error)
+	// be stopped. The files in w keep their last whole versions, and their content gets the paths in aside. That is nil
+	// if nothing has changed since the last Save.
+	Save(ctx context.Context, pids []int, w Writes) (save []File, aside []string, err error)
 	// Restore applies a result of Save before the process starts. It returns the paths that were only appended to.
 	Restore(ctx context.Context, save []File) (appended []string, err error)
 }

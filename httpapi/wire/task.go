@@ -78,7 +78,7 @@ type Task struct {
 
 	Latest       bool     `json:"latest,omitempty" doc:"Each attempt runs the release that is current when it starts."`
 	FilesDeleted bool     `json:"files_deleted,omitempty" doc:"The files in its args and its result were deleted."`
-	Cancelling   bool     `json:"cancelling,omitempty" doc:"The task was cancelled with ?running=finish, so this attempt is its last."`
+	Cancelling   bool     `json:"cancelling,omitempty" doc:"This attempt is the task's last: it was cancelled with ?running=finish, or is a cancelled program that is being saved."`
 	Concurrency  int      `json:"concurrency,omitempty" doc:"How many calls share one process, and the cpu, memory and gpu."`
 	Parent       string   `json:"parent,omitempty" doc:"The task that submitted this one, or whose on_abort it is."`
 	After        []string `json:"after,omitempty" doc:"The first 100 ids of the tasks that must finish before this one starts. Not in lists."`

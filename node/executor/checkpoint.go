@@ -91,11 +91,11 @@ func (s *saver) store(state []byte) (*fsm.Saved, error) {
 	return &fsm.Saved{ValueBlob: b, Files: files}, nil
 }
 
-// commit waits until the cluster has a checkpoint. It gives up saveGrace after ctx has ended.
+// commit waits until the cluster has a checkpoint. It gives up some time after ctx has ended.
 func (s *saver) commit(ctx context.Context, saved *fsm.Saved) error {
 	longer, cancel := context.WithCancel(s.e.base)
 	defer cancel()
-	defer context.AfterFunc(ctx, func() { time.AfterFunc(saveGrace, cancel) })()
+	defer context.AfterFunc(ctx, func() { time.AfterFunc(s.a.unlessProgram(saveGrace, lastSaveTimeout), cancel) })()
 	return s.e.cfg.Checkpoint(longer, &fsm.Checkpoint{Key: s.a.task.Key, Attempt: s.a.task.Attempt, Saved: saved})
 }
 

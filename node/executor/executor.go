@@ -309,6 +309,7 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	k := fsm.Key(t.Key)
 	if a := e.attempts[k]; a != nil {
 		if a.task.Attempt >= t.Attempt {
+			e.stopIfCancelled(a, t)
 			return
 		}
 		e.drop(k, a.task.Attempt)
@@ -325,6 +326,7 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	}
 	e.attempts[k] = a
 	e.addWaiting(a)
+	e.stopIfCancelled(a, t)
 	if !e.checking {
 		e.checking = true
 		loops.Notify(e.wake)

@@ -13,6 +13,10 @@ import (
 // 4 s. That leaves 2 s to commit the requeue.
 const drainGrace = 6 * time.Second
 
+// A program is saved after it has been stopped. lastSaveTimeout limits that, and drainSaveGrace does if its node shuts
+// down, which service managers allow 90 s for.
+const lastSaveTimeout, drainSaveGrace = 10 * time.Minute, 30 * time.Second
+
 // failOverdue fails the attempts whose code does not stop after its timeout. Their tasks are not
 // retried, because the next attempt would run at the same time as this one. The attempts keep their
 // CPUs, memory and GPUs until the code returns. An attempt that shares a process is not overdue before its
@@ -21,13 +25,33 @@ func (e *Executor) failOverdue() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	for _, a := range e.attempts {
-		if e.wantsOutcome(a) && !a.returned && a.startTimer == nil && time.Since(a.held.lastEnd) > stopTimeout {
+		limit := a.unlessProgram(stopTimeout, lastSaveTimeout)
+		if e.wantsOutcome(a) && !a.returned && a.startTimer == nil && time.Since(a.held.lastEnd) > limit {
 			f := a.timedOut()
 			f.Permanent = true
 			f.Error.Message += fmt.Sprintf(", and its code does not stop; the task will not be retried, "+
 				"because the code is still running on node %s", e.cfg.Node)
 			e.reportOutcome(a, f)
 		}
+	}
+}
+
+func (a *attempt) unlessProgram(usual, ofProgram time.Duration) time.Duration {
+	if a.task.Program {
+		return ofProgram
+	}
+	return usual
+}
+
+// stopIfCancelled stops an attempt if the newest record of its task asks for that. mu is held.
+func (e *Executor) stopIfCancelled(a *attempt, t *fsm.Task) {
+	switch {
+	case !t.IsStopping() || t.Attempt != a.task.Attempt:
+	case a.state == attemptWaiting:
+		e.waiting = slices.DeleteFunc(e.waiting, func(other *attempt) bool { return other == a })
+		e.requeueAttempt(a, fsm.ReasonNotStarted)
+	default:
+		e.stopAttempt(a, fsm.ReasonCancelled)
 	}
 }
 
@@ -120,8 +144,8 @@ func (e *Executor) Leave(ctx context.Context) (running []string) {
 }
 
 // Drain requeues the attempts that have not started, and tells the others that they have until ctx ends.
-// Then it stops them and waits for at most drainGrace. It returns the ids of the tasks whose code
-// did not stop.
+// Then it stops them and waits for at most drainGrace, or drainSaveGrace for programs. It returns the ids
+// of the tasks whose code did not stop.
 func (e *Executor) Drain(ctx context.Context) (running []string) {
 	_ = e.cfg.Fault.At("executor.handback.before")
 	e.RequeueWaiting()
@@ -135,10 +159,16 @@ func (e *Executor) Drain(ctx context.Context) (running []string) {
 		return nil
 	case <-ctx.Done():
 	}
-	e.StopRunning(fsm.ReasonDrain)
+	grace := drainGrace
+	e.mu.Lock()
+	for _, a := range e.attempts {
+		e.stopAttempt(a, fsm.ReasonDrain)
+		grace = a.unlessProgram(grace, drainSaveGrace)
+	}
+	e.mu.Unlock()
 	select {
 	case <-idle:
-	case <-time.After(drainGrace):
+	case <-time.After(grace):
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()

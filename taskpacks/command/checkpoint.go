@@ -76,6 +76,7 @@ func (r *resumable) run(ctx context.Context, p process.Program, s process.Stream
 		wg.Go(func() { r.serve(running, requests, func() error { return r.save(saving, hold) }) })
 		if r.submitted != nil {
 			wg.Go(func() { r.submitted.saveRegularly(saving) })
+			wg.Go(func() { r.submitted.writes.run(running) })
 		}
 		call, _ := taskpacks.CallFrom(ctx)
 		select {
@@ -92,9 +93,10 @@ func (r *resumable) run(ctx context.Context, p process.Program, s process.Stream
 		}
 		wg.Wait()
 	}
-	out, err = r.host.RunStreams(ctx, p, s)
-	if r.submitted != nil && r.submitted.freeze != nil {
-		r.submitted.lost = r.submitted.end(ctx, out)
+	if r.submitted != nil {
+		out, err = r.submitted.run(ctx, r.host, p, s)
+	} else {
+		out, err = r.host.RunStreams(ctx, p, s)
 	}
 	if len(r.printed) > 0 {
 		out.Stdout = slices.Concat(r.printed, out.Stdout)

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	"pytasks/taskpacks"
@@ -146,7 +147,6 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		r.submitted = &submitted{call: call, folder: w.Saver(), state: programState{Client: job.Files}}
 		streams.Stdout = io.MultiWriter(printer{call, transcript.Stdout}, textOnly{taskpacks.Log(ctx)})
 		streams.Stderr = printer{call, transcript.Stderr}
-		streams.Started = func(freeze process.Freeze) { r.submitted.freeze = freeze }
 	}
 	out, err := r.run(ctx, p, streams)
 	if _, notPrepared := errors.AsType[*prepareError](err); notPrepared || errors.Is(err, taskpacks.ErrMove) {
@@ -164,6 +164,8 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		if o.Output, o.Client = whole.state.Output, whole.state.Client; whole.lost != nil {
 			err = fileError(whole.lost)
 		}
+	} else if w.Saver() != nil && isSignalStatus(out.Exit) {
+		notes = append(notes, "a signal has killed a process of the command, so its changes to the folder are dropped")
 	} else if lost := w.SaveChanges(ctx, err); lost != nil {
 		return nil, lost
 	}
@@ -253,6 +255,12 @@ func collect(o *Outcome, w *workdir, stdout, stderr *spool, allowText bool) erro
 	o.Stdout, stdoutErr = stdout.stream(allowText)
 	o.Stderr, stderrErr = stderr.stream(allowText && stdoutErr == nil)
 	return errors.Join(err, filesErr, stdoutErr, stderrErr)
+}
+
+// isSignalStatus reports whether bash exits with this status after a signal has killed one of its commands. SIGPIPE
+// does not count, because it is how a pipeline usually ends early.
+func isSignalStatus(exit int) bool {
+	return exit > 128 && exit <= 128+64 && exit != 128+int(syscall.SIGPIPE)
 }
 
 // exitError describes a command that has failed. Unlike in a pack, no status has a special meaning: the

@@ -24,16 +24,18 @@ const (
 	// The first save comes after firstSave. The time between saves then doubles up to saveEvery, or is saveCost times as
 	// long as the last one has taken.
 	firstSave, saveEvery, saveCost = time.Second, 10 * time.Second, 20
-	// awaitWrites is how long a regular save is put off because the program is in the middle of a file.
-	awaitWrites = 20 * time.Second
 	// clientDir is beside checkpointDir. The Python client notes there what must fit the saved folder.
 	clientDir = "client"
 )
+
+// errBeingWritten means that a later moment would be better for a save.
+var errBeingWritten = errors.New("a process is in the middle of writing a file")
 
 // programState is the part of a snapshot that the node saves without being asked.
 type programState struct {
 	Time          time.Time        `json:"time"`
 	Changes       []taskpacks.File `json:"changes,omitempty"` // of the caller's folder
+	Aside         string           `json:"aside,omitempty"`   // a notice about the unfinished files in Changes
 	Client        Tree             `json:"client,omitzero"`
 	Output        []taskpacks.File `json:"output,omitempty"`
 	HasCheckpoint bool             `json:"has_checkpoint,omitempty"` // the program has asked for one
@@ -45,8 +47,8 @@ type submitted struct {
 	call   taskpacks.Call
 	folder taskpacks.FolderSaver // nil if the program has no copy of a folder
 	client *workdir
-	freeze process.Freeze // nil until the program has started
-	lost   error          // the result of end
+	writes writeWatch
+	lost   error // the result of end
 
 	mu           sync.Mutex // held during a whole save; guards the following
 	checkpoint   Tree       // snapshot.Folder
@@ -93,7 +95,30 @@ func (s *submitted) begin(ctx context.Context, own *workdir, saved *snapshot, p 
 		}
 	}
 	s.call.Output.Add(transcript.Restart, []byte(text))
+	s.tell(s.state.Aside)
 	return nil
+}
+
+// tell adds a notice to the transcript, unless it is empty.
+func (s *submitted) tell(text string) {
+	if text != "" {
+		s.call.Output.Add(transcript.Notice, []byte(text))
+	}
+}
+
+// run is Host.RunStreams with a last save. When ctx ends, it notes what the program is writing before that gets a signal.
+func (s *submitted) run(
+	ctx context.Context, host *process.Host, p process.Program, streams process.Streams,
+) (process.Output, error) {
+	running, interrupt := context.WithCancel(context.WithoutCancel(ctx))
+	defer interrupt()
+	defer context.AfterFunc(ctx, func() { s.writes.beforeInterrupt(interrupt) })()
+	s.writes.folder, streams.Started = s.folder, s.writes.start
+	out, err := host.RunStreams(running, p, streams)
+	if s.writes.freeze != nil {
+		s.lost = s.end(ctx, out, err)
+	}
+	return out, err
 }
 
 // printer adds a stream to the transcript. Others may read that, so it hides the program's token.
@@ -113,25 +138,26 @@ func (w printer) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// saveRegularly runs until ctx ends.
+// saveRegularly runs until ctx ends. If the program is in the middle of a file, a save waits for up to another interval.
 func (s *submitted) saveRegularly(ctx context.Context) {
 	hasWarned := false
-	for pause, waited := firstSave, time.Duration(0); ; {
+	for interval, pause, waited := firstSave, firstSave, time.Duration(0); ; {
 		select {
 		case <-time.After(pause):
 		case <-ctx.Done():
 			return
 		}
-		took, err := s.save(ctx, nil, nil, waited < awaitWrites)
-		if errors.Is(err, taskpacks.ErrBeingWritten) {
-			pause = max(firstSave, saveCost*took)
+		took, err := s.save(ctx, nil, nil, waited < interval)
+		if errors.Is(err, errBeingWritten) {
+			pause = max(firstSave/2, saveCost*took)
 			waited += pause
 			continue
 		}
 		if err != nil && ctx.Err() == nil && !hasWarned {
-			s.call.Output.Add(transcript.Notice, []byte("a restart would lose the latest files: "+err.Error()))
+			s.tell("a restart would lose the latest files: " + err.Error())
 		}
-		pause, waited, hasWarned = max(min(2*pause, saveEvery), saveCost*took), 0, err != nil
+		interval = max(min(2*interval, saveEvery), saveCost*took)
+		pause, waited, hasWarned = interval, 0, err != nil
 	}
 }
 
@@ -145,9 +171,13 @@ func (s *submitted) save(
 	next, clientFiles, began := snapshot{Folder: s.checkpoint, Program: s.state}, s.clientFiles, time.Now()
 	state := &next.Program
 	if s.folder != nil {
-		s.freeze(func(pids []int) {
-			if state.Changes, err = s.folder.Save(ctx, pids, mayWait); err == nil {
-				clientFiles, err = s.saveClient(state)
+		s.writes.freeze(func(pids []int) {
+			var writes taskpacks.Writes // with a checkpoint, the program says that its files are whole
+			if checkpoint == nil {
+				writes, err = s.writes.atSave(pids, mayWait)
+			}
+			if err == nil {
+				clientFiles, err = s.saveFolder(ctx, state, pids, writes)
 			}
 		})
 	}
@@ -168,9 +198,6 @@ func (s *submitted) save(
 	if state.Output, failed = s.saveOutput(); failed != nil || reflect.DeepEqual(*state, s.state) {
 		return took, errors.Join(err, failed)
 	}
-	if !slices.Equal(state.Changes, s.state.Changes) {
-		state.Time = began.UTC()
-	}
 	if failed = ctx.Err(); failed == nil {
 		failed = taskpacks.Save(ctx, &next)
 	}
@@ -181,7 +208,18 @@ func (s *submitted) save(
 	return took, errors.Join(err, failed)
 }
 
-func (s *submitted) saveClient(state *programState) (files []Entry, err error) {
+// saveFolder updates state with the caller's folder and that of the client. It returns the files in the latter.
+func (s *submitted) saveFolder(
+	ctx context.Context, state *programState, pids []int, writes taskpacks.Writes,
+) (files []Entry, err error) {
+	began := time.Now()
+	changes, aside, err := s.folder.Save(ctx, pids, writes)
+	if err != nil {
+		return nil, err
+	}
+	if !slices.Equal(changes, state.Changes) {
+		state.Changes, state.Time, state.Aside = changes, began.UTC(), describeAside(aside)
+	}
 	err = s.client.WalkIn(clientDir, func(name string, info fs.FileInfo) error {
 		if info.Mode().IsRegular() {
 			files = append(files, NewEntry(strings.TrimPrefix(name, clientDir+"/"), info))
@@ -210,21 +248,24 @@ func (s *submitted) saveOutput() (files []taskpacks.File, err error) {
 	return files, nil
 }
 
-// end stores the folder and the output of a program that has ended. After an error, those of the last save stay.
-func (s *submitted) end(ctx context.Context, out process.Output) (err error) {
-	if errors.Is(ctx.Err(), context.Canceled) {
-		// Its node has interrupted it. Unless it has handled that, a file may be half written.
-		if taskpacks.Stopping(ctx) && out.Signal == 0 && (out.Exit == 0 || out.Exit == moveStatus) {
-			_, err = s.save(context.WithoutCancel(ctx), nil, nil, false)
-		}
-		return err
-	}
+// end stores the folder and the output of a program that has ended, with the error runErr. After an error, those of the
+// last save stay.
+func (s *submitted) end(ctx context.Context, out process.Output, runErr error) (err error) {
+	// Such an attempt has no result, so its files need a checkpoint.
+	isRequeued := errors.Is(ctx.Err(), context.Canceled) || taskpacks.Stopping(ctx) && out.Exit == moveStatus
+	ctx = context.WithoutCancel(ctx)
 	if s.folder != nil {
-		if _, err = s.folder.Save(ctx, nil, false); err == nil {
-			_, err = s.saveClient(&s.state)
+		state := s.state
+		if _, err = s.saveFolder(ctx, &state, nil, s.writes.atEnd(out, runErr)); err == nil {
+			s.state = state
+		} else if isRequeued {
+			s.tell("the files are those of the last save, because a further one has failed: " + err.Error())
 		}
+		s.tell(s.state.Aside)
 	}
 	var failed error
-	s.state.Output, failed = s.saveOutput()
+	if s.state.Output, failed = s.saveOutput(); isRequeued {
+		failed = errors.Join(failed, taskpacks.Save(ctx, &snapshot{Folder: s.checkpoint, Program: s.state}))
+	}
 	return errors.Join(err, failed)
 }

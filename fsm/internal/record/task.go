@@ -209,6 +209,10 @@ func (t *Task) IsOver(now int64) bool {
 	return ends != 0 && ends <= now
 }
 
+// IsStopping reports whether a running program was cancelled, and its node has yet to stop and save it. Such
+// a task already has the reason for its end, which comes when the node gives the attempt back, or is lost.
+func (t *Task) IsStopping() bool { return t.GetStatus() == Status_STARTED && t.Reason != "" }
+
 // MinLease is the lease of a new attempt without lost_after, and of all attempts below Level3.
 //
 //fsm:export

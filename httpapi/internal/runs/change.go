@@ -127,7 +127,7 @@ func (a *API) cancel(c *rest.Call) (any, error) {
 		if err != nil {
 			return "", err
 		}
-		answer.Cancelled += page.Cancelled
+		answer.Cancelled += page.Cancelled + page.Running
 		return page.NextCursor, nil
 	})
 	return answer, err

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/http"
 	"strings"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/auth"
@@ -117,7 +118,7 @@ func (a *API) cancel(c *rest.Call) (any, error) {
 		return nil, failTask(c, err, id)
 	case err != nil:
 		return nil, problem.OfWrite(err, id)
-	case out.GetStatus() == fsm.Status_STARTED: // with ?running=finish
+	case out.GetStatus() == fsm.Status_STARTED: // with ?running=finish, or a program that is being saved
 		return wire.Revoked{ID: id, Status: wire.Status(out.Status.String())}, nil
 	}
 	if status != fsm.Status_REVOKED {
@@ -130,7 +131,7 @@ func (a *API) cancel(c *rest.Call) (any, error) {
 func (a *API) canceller(c *rest.Call) (func(ctx context.Context, id string) (*fsm.Outcome, error), error) {
 	switch running := c.Query.Get("running"); {
 	case running == "" || running == "stop":
-		return a.Tasks.Cancel, nil
+		return func(ctx context.Context, id string) (*fsm.Outcome, error) { return a.stop(ctx, c, id) }, nil
 	case running != "finish":
 		return nil, problem.BadRequest("running must be stop or finish")
 	case a.Do == nil:
@@ -139,6 +140,24 @@ func (a *API) canceller(c *rest.Call) (func(ctx context.Context, id string) (*fs
 	return func(ctx context.Context, id string) (*fsm.Outcome, error) {
 		return a.Do(ctx, &fsm.Command{Kind: &fsm.Command_Cancel{Cancel: &fsm.Cancel{Id: id, LetFinish: true}}})
 	}, nil
+}
+
+// awaitLastSave is how long a request that cancels a running program waits for its end. Processes are killed after 4 s,
+// and clients give up after 10 s.
+const awaitLastSave = 7 * time.Second
+
+// stop cancels a task. It waits a while for a program, so that the caller can submit the next one.
+func (a *API) stop(ctx context.Context, c *rest.Call, id string) (*fsm.Outcome, error) {
+	out, err := a.Tasks.Cancel(ctx, id)
+	if err != nil || out.GetStatus() != fsm.Status_STARTED {
+		return out, err
+	}
+	waiting, cancel := context.WithTimeout(c.Request.Context(), awaitLastSave)
+	defer cancel()
+	if t, _ := a.Tasks.Wait(waiting, id); t.GetStatus() == fsm.Status_REVOKED {
+		return &fsm.Outcome{Status: t.Status}, nil
+	}
+	return out, nil
 }
 
 // mayCancel returns nil if the caller may cancel a task, otherwise the reason.

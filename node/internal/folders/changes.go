@@ -104,7 +104,8 @@ func (t *tree) end(ctx context.Context, pid int, outcome error) error {
 	}
 	if u.task.Graph.GetRemakes() == nil { // otherwise, the caller has the files of the first time
 		t.serial, w.order = t.serial+1, slices.Sorted(maps.Keys(marks))
-		if u.changes, err = saveParts(call.Files, min(partSize, t.shelf.store.cfg.MaxFile), w.write); err != nil {
+		size := min(partSize, t.shelf.store.cfg.MaxFile)
+		if u.changes, err = saveParts(context.WithoutCancel(ctx), call.Files, size, w.write); err != nil {
 			return err
 		}
 	}
@@ -198,6 +199,7 @@ type changesWriter struct {
 
 	order     []string     // the keys of marks
 	program   *programHead // nil unless it writes a save
+	rest      func() error // writes what follows the paths in order; may be nil
 	isResumed bool
 }
 
@@ -234,6 +236,11 @@ func (w *changesWriter) write(to io.Writer) error {
 			return fmt.Errorf("%s: %w", name, err)
 		}
 	}
+	if w.rest != nil {
+		if err := w.rest(); err != nil {
+			return err
+		}
+	}
 	w.out.WriteByte(endOfAll)
 	return w.out.Flush()
 }
@@ -257,7 +264,7 @@ func (w *changesWriter) writeChange(name string, m mark) (err error) {
 	op := byte(opReplace)
 	switch e.mode, w.entries[name] = fs.FileMode(info.Mode).Perm()|0o700, e; e.kind {
 	case kindFile:
-		return w.writeFile(was, e, m)
+		return w.writeFile(name, was, e, m)
 	case kindLink:
 		e.mode = 0o777
 		e.target, err = w.tree.readLink(w.cursor, name)
@@ -268,9 +275,10 @@ func (w *changesWriter) writeChange(name string, m mark) (err error) {
 	return err
 }
 
-func (w *changesWriter) writeFile(was, e *entry, m mark) error {
+// writeFile writes the content of the file with a name as that of e.
+func (w *changesWriter) writeFile(name string, was, e *entry, m mark) error {
 	var info unix.Stat_t
-	file, err := w.tree.openFile(w.cursor, e.path, &info)
+	file, err := w.tree.openFile(w.cursor, name, &info)
 	if err != nil {
 		return err
 	}
@@ -359,9 +367,12 @@ func (t *tree) keep(file *os.File, e *entry, info *unix.Stat_t) {
 	}
 }
 
-// saveParts stores what write writes, in files of a size.
-func saveParts(store taskpacks.Files, size int64, write func(io.Writer) error) (files []taskpacks.File, err error) {
+// saveParts stores what write writes, in files of a size. It gives up when ctx ends.
+func saveParts(
+	ctx context.Context, store taskpacks.Files, size int64, write func(io.Writer) error,
+) (files []taskpacks.File, err error) {
 	r, w := io.Pipe()
+	defer context.AfterFunc(ctx, func() { w.CloseWithError(ctx.Err()) })()
 	done := make(chan struct{})
 	go func() {
 		defer close(done)

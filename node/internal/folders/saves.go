@@ -30,12 +30,8 @@ import (
 // A save has all that a submitted program has changed so far, in the format of changes.go. Any node must be able to
 // continue from it, and any machine to fetch it weeks later. So each file is whole, and refers to no other.
 
-const (
-	// quietAfter is how long after its last write an open file counts as complete.
-	quietAfter = time.Second
-	// maxListed limits the names in wire.ProgramFilesName.
-	maxListed = 1000
-)
+// maxListed limits the names in wire.ProgramFilesName.
+const maxListed = 1000
 
 // programHead is what a save adds to changesHead.
 type programHead struct {
@@ -44,38 +40,44 @@ type programHead struct {
 }
 
 // Save implements taskpacks.FolderSaver.
-func (t *tree) Save(ctx context.Context, pids []int, mayWait bool) ([]taskpacks.File, error) {
+func (t *tree) Save(ctx context.Context, pids []int, writes taskpacks.Writes) ([]taskpacks.File, []string, error) {
 	u, call := useOf(ctx)
 	marks, err := t.peekMarks()
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	w := &changesWriter{tree: t, cursor: t.cursor(), marks: marks, entries: map[string]*entry{}}
 	w.program = &programHead{Grown: map[string]int64{}}
 	defer w.cursor.close()
-	if isWriting := w.isWriting(pids); isWriting && mayWait {
-		return nil, taskpacks.ErrBeingWritten
-	}
+	w.syncMapped(pids)
 	maps.DeleteFunc(marks, func(name string, m mark) bool {
 		return strings.Contains("/"+name, "/.pytasks-") || t.isUnchanged(w.cursor, name, m)
 	})
-	list, state := w.planSave()
-	switch {
-	case len(marks) == 0:
+	if len(marks) == 0 {
 		u.changes = nil
-	case state != u.savedState || u.changes == nil:
-		files, err := saveParts(call.Files, min(partSize, t.shelf.store.cfg.MaxFile), w.write)
-		if err != nil {
-			return nil, asDiskFull(err)
-		}
-		text, _ := json.Marshal(list) // cannot fail
-		file, err := call.Files.Save(bytes.NewReader(text), wire.ProgramFilesName, "")
-		if err != nil {
-			return nil, err
-		}
-		u.changes, u.savedState = append(files, file), state
+		return nil, nil, nil
 	}
-	return u.changes, nil
+	unsure := w.findUnsure(writes)
+	list, state := w.planSave(unsure)
+	if state == u.savedState && u.changes != nil {
+		return u.changes, nil, nil
+	}
+	var aside []string
+	w.rest = func() (err error) {
+		aside, err = w.writeUnsure(unsure, call.Files, u.changes, list)
+		return err
+	}
+	files, err := saveParts(ctx, call.Files, min(partSize, t.shelf.store.cfg.MaxFile), w.write)
+	if err != nil {
+		return nil, nil, asDiskFull(err)
+	}
+	text, _ := json.Marshal(list) // cannot fail
+	file, err := call.Files.Save(bytes.NewReader(text), wire.ProgramFilesName, "")
+	if err != nil {
+		return nil, nil, err
+	}
+	u.changes, u.savedState = append(files, file), state
+	return u.changes, aside, nil
 }
 
 // peekMarks is takeMarks for a process that goes on: the marks and its hard links stay.
@@ -89,54 +91,54 @@ func (t *tree) peekMarks() (map[string]mark, error) {
 	return t.completeMarks(marks)
 }
 
-// isWriting reports whether one of some processes is in the middle of a file. It also makes their writes through mapped
-// memory change the times of the files from now on.
-func (w *changesWriter) isWriting(pids []int) (found bool) {
+// syncMapped makes the writes of some processes through mapped memory change the times of the files from now on.
+func (w *changesWriter) syncMapped(pids []int) {
 	for _, pid := range pids {
 		handles, _ := w.tree.handles(pid)
 		for _, h := range handles {
-			var info unix.Stat_t
-			if !h.canWrite || h.isUnlinked || w.marks[h.name]&written == 0 {
+			if !h.canWrite || h.info != "" {
 				continue
 			}
-			if file, err := w.tree.openFile(w.cursor, h.name, &info); err == nil {
-				if found = found || time.Since(time.Unix(info.Ctim.Unix())) < quietAfter; h.info == "" {
-					_ = file.Sync()
-				}
+			if file, err := w.tree.openFile(w.cursor, h.name, new(unix.Stat_t)); err == nil {
+				_ = file.Sync()
 				file.Close()
 			}
 		}
 	}
-	return found
 }
 
 // planSave orders the changes, and returns their list for people, and a digest that differs after any further change.
 // Old files come first, so that the first parts of the stream stay the same, and need not be copied again.
-func (w *changesWriter) planSave() (list wire.ProgramFiles, state Hash) {
-	list.Root, list.Dir = w.tree.path, w.tree.version.head.Dir
-	w.order = slices.Sorted(maps.Keys(w.marks))
+func (w *changesWriter) planSave(unsure map[string]doubt) (list *wire.ProgramFiles, state Hash) {
+	list = &wire.ProgramFiles{Root: w.tree.path, Dir: w.tree.version.head.Dir}
 	sum, turns := sha256.New(), map[string]int64{}
-	for _, name := range w.order {
+	for _, name := range slices.Sorted(maps.Keys(w.marks)) {
 		var info unix.Stat_t
 		kind, _ := w.cursor.stat(name, &info) // writing reports the error
-		was := w.tree.lookup(name)
-		switch {
+		fmt.Fprint(sum, w.slotOf(name, &info), unsure[name])
+		if kind == kindFile && time.Since(time.Unix(info.Ctim.Unix())) < racyFor { // the next write may get the same time
+			fmt.Fprint(sum, time.Now())
+		}
+		switch was := w.tree.lookup(name); {
+		case unsure[name] != 0:
+			continue
 		case kind == kindFile:
 			turns[name] = max(1, info.Mtim.Nano())
 			w.noteGrown(name, was)
-			if list.Count, list.Bytes = list.Count+1, list.Bytes+info.Size; list.Count <= maxListed {
-				list.Files = append(list.Files, wire.ProgramFile{Path: name, Size: info.Size})
-			}
-			if time.Since(time.Unix(info.Ctim.Unix())) < racyFor { // the next write may get the same time
-				fmt.Fprint(sum, time.Now())
-			}
+			addToList(list, name, info.Size)
 		case was == nil: // otherwise, it may be in the way of a file
 			turns[name] = math.MaxInt64
 		}
-		fmt.Fprint(sum, w.slotOf(name, &info))
+		w.order = append(w.order, name)
 	}
 	slices.SortStableFunc(w.order, func(a, b string) int { return cmp.Compare(turns[a], turns[b]) })
 	return list, Hash(sum.Sum(nil))
+}
+
+func addToList(list *wire.ProgramFiles, name string, size int64) {
+	if list.Count, list.Bytes = list.Count+1, list.Bytes+size; list.Count <= maxListed {
+		list.Files = append(list.Files, wire.ProgramFile{Path: name, Size: size})
+	}
 }
 
 func (w *changesWriter) noteGrown(name string, was *entry) {
@@ -162,40 +164,55 @@ func (w *changesWriter) slotOf(name string, info *unix.Stat_t) slot {
 // Restore implements taskpacks.FolderSaver.
 func (t *tree) Restore(ctx context.Context, save []taskpacks.File) (grown []string, err error) {
 	u, call := useOf(ctx)
-	var parts []io.Reader
-	for _, f := range save[:len(save)-1] {
-		part, err := call.Files.Open(f)
-		if err != nil {
-			return nil, err
-		}
-		defer part.Close()
-		parts = append(parts, part)
-	}
-	in, c := &saveReader{Reader: bufio.NewReader(io.MultiReader(parts...))}, t.cursor()
+	c := t.cursor()
 	defer c.close()
-	head := changesHead{Program: &programHead{}}
-	if err := json.Unmarshal(in.take(in.number(4)), &head); err != nil || head.Program == nil {
-		return nil, invalid("its save has no head")
-	}
 	t.isBroken = true
-	for in.number(1) != endOfAll {
-		e := in.entry()
-		if err := cmp.Or(in.err, ctx.Err()); err != nil {
-			return nil, err
-		}
-		if err := t.restoreEntry(c, e, in); err != nil {
-			return nil, fmt.Errorf("%s: %w", e.path, asDiskFull(err))
+	err = readSave(call.Files, save, func(head *programHead, e *entry, in *saveReader) error {
+		if err := cmp.Or(t.restoreEntry(c, e, in), ctx.Err()); err != nil {
+			return fmt.Errorf("%s: %w", e.path, asDiskFull(err))
 		}
 		t.noteInode(c, e.path)
-		if _, ok := head.Program.Grown[e.path]; ok { // no process has started, so the marks need no lock
+		if _, ok := head.Grown[e.path]; ok { // no process has started, so the marks need no lock
 			t.marks[e.path], grown = appended, append(grown, e.path)
 		} else {
-			t.marks[e.path] = replaced
+			t.marks[e.path] = written | restored
 		}
+		return nil
+	})
+	if err != nil {
+		return nil, err
 	}
 	waitForForks()
 	t.isBroken, u.changes = false, save
 	return grown, t.resetClock()
+}
+
+// readSave calls visit for each change of a save. visit must read the blocks of a file.
+func readSave(store taskpacks.Files, save []taskpacks.File, visit func(*programHead, *entry, *saveReader) error) error {
+	var parts []io.Reader
+	for _, f := range save[:len(save)-1] {
+		part, err := store.Open(f)
+		if err != nil {
+			return err
+		}
+		defer part.Close()
+		parts = append(parts, part)
+	}
+	in := &saveReader{Reader: bufio.NewReaderSize(io.MultiReader(parts...), 64<<10)}
+	head := changesHead{Program: &programHead{}}
+	if err := json.Unmarshal(in.take(in.number(4)), &head); err != nil || head.Program == nil {
+		return invalid("its save has no head")
+	}
+	for in.operation = byte(in.number(1)); in.operation != endOfAll; in.operation = byte(in.number(1)) {
+		e := in.entry()
+		if in.err != nil {
+			return in.err
+		}
+		if err := visit(head.Program, e, in); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (t *tree) restoreEntry(c *cursor, e *entry, in *saveReader) error {
@@ -223,7 +240,8 @@ func (t *tree) restoreEntry(c *cursor, e *entry, in *saveReader) error {
 // saveReader reads a save, which an invited node may have made. After an error, it returns zeros.
 type saveReader struct {
 	*bufio.Reader
-	err error
+	operation byte // of the current change
+	err       error
 }
 
 func (r *saveReader) take(size int64) []byte {

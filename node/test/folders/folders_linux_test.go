@@ -129,7 +129,9 @@ func TestRestartedProgram(t *testing.T) {
 				harness.LeaveToTestAll(t)
 			}
 			t.Parallel()
-			m.newCluster(t, 1).run(t, nil, "submitted.py", "Restarts")
+			c := m.newCluster(t, 1)
+			c.run(t, nil, "submitted.py", "Restarts")
+			c.run(t, nil, "unfinished.py", "Unfinished")
 		})
 	}
 }

@@ -54,8 +54,8 @@ type study struct {
 
 const cpusOfStudy = 2
 
-// describe prints the files of a study. Calls append in any order.
-const describe = `; tail -n +1 points.csv results.txt models/*; sort -n fits.log; ls -A`
+// describe prints the files of a study. Calls append in any order. A restart sets the open results.txt aside.
+const describe = `; tail -n +1 points.csv results.txt models/*; sort -n fits.log; ls -A -I 'pytasks-unfinished*'`
 
 func newStudy(t *testing.T) *study {
 	harness.LeaveToTestAll(t)
