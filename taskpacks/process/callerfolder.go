@@ -28,6 +28,7 @@ type callerFolder struct {
 	taskpacks.FolderCopy
 	workDir   string // of the first call, on the caller's machine
 	isMounted bool   // the process sees the folder at the caller's path; set when it starts
+	outside   outsideWrites
 }
 
 // newCallerFolder returns the folder for the call of ctx, or nil if it has none.
@@ -109,12 +110,14 @@ func (f *callerFolder) beginCall(ctx context.Context, pid int) (string, error) {
 		return "", nil
 	}
 	call, _ := taskpacks.CallFrom(ctx)
+	f.outside.take() // those of the last call, or of the import
 	return f.pathOf(call.Folder.WorkDir()), f.Begin(ctx, pid)
 }
 
 func (f *callerFolder) release() {
 	if f != nil {
 		f.Release()
+		f.outside.file.Close()
 	}
 }
 

@@ -25,6 +25,8 @@ type Output struct {
 
 	// CutShort means that other processes still ran after Program.Linger, and were killed.
 	CutShort bool
+	// Lost has some of the files that it has written, or tried to write, where they do not come back: see Program.NamesLost.
+	Lost []string
 }
 
 // Streams are the standard input, output and error of a program. If a writer fails, the program is
@@ -95,6 +97,13 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	}
 	defer h.removeFolder(dir)
 	p.Write = append(slices.Clip(p.Write), dir)
+	if p.NamesLost {
+		if p.tmp, err = h.newFolder(h.cfg.Dir, p.User); err != nil {
+			return Output{}, err
+		}
+		defer h.removeFolder(p.tmp)
+		p.Write = append(p.Write, p.tmp)
+	}
 
 	// The child* files are the program's ends of the pipes.
 	var pipes pipeSet
@@ -174,6 +183,9 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 		out.Signal = int(g.status.Signal())
 	}
 	out.FD4, out.Stdout = fd4.kept, printed.kept
+	if p.NamesLost {
+		out.Lost = h.lostFiles(&p, dir)
+	}
 	longest := max(fd4.size, printed.size)
 
 	switch {

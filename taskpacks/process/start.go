@@ -55,10 +55,13 @@ type Program struct {
 	Linger time.Duration
 	// Cache is its ~/.cache, if the Host keeps caches. nil means that nothing in its HOME outlasts it.
 	Cache *Cache
+	// NamesLost gives it a TMPDIR apart from its HOME, and makes RunOnce set Output.Lost.
+	NamesLost bool
 
 	resources  resources     // of the call that it runs for
 	folder     *callerFolder // may be nil
 	cache      *caches.Hold  // may be nil
+	tmp        string        // its TMPDIR and /tmp; "" means its HOME
 	translates bool          // its arguments come from the caller, and may have paths in that folder
 }
 
@@ -98,7 +101,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 		return nil, fmt.Errorf("start %q: the program must be an absolute path", p.Argv)
 	}
 	access := sandbox.Access{
-		Read: append(slices.Clip(p.Read), p.Argv[0]), Write: p.Write, User: p.User, Home: home,
+		Read: append(slices.Clip(p.Read), p.Argv[0]), Write: p.Write, User: p.User, Home: home, Tmp: p.tmp,
 		GPUs: p.resources.gpus != "",
 	}
 	if p.folder != nil {
@@ -116,6 +119,7 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 	defer plan.Close()
 	if p.folder != nil {
 		p.folder.adapt(&p, plan.Shows())
+		p.folder.watchOutside(&access, h.cfg.Sandbox)
 	}
 	defer h.freeGPUs(p.resources)()
 	h.orphanKiller.start(h)
@@ -196,7 +200,8 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 // env returns the environment of a process. If a key is set more than once, the last value counts.
 func (h *Host) env(p Program, dir string) []string {
 	path := cmp.Or(os.Getenv("PATH"), defaultPath)
-	all := slices.Concat([]string{"PATH=" + path, "LANG=C.UTF-8", "HOME=" + dir, "TMPDIR=" + h.shortTmp(dir)},
+	tmp := h.shortTmp(cmp.Or(p.tmp, dir))
+	all := slices.Concat([]string{"PATH=" + path, "LANG=C.UTF-8", "HOME=" + dir, "TMPDIR=" + tmp},
 		threadEnv(cmp.Or(p.resources.threads, p.Threads)), h.gpuEnv(p.resources), h.cfg.Env, p.Env)
 	at := make(map[string]int, len(all))
 	env := all[:0]

@@ -157,6 +157,12 @@ func (h *Host) startWorker(program Program, log io.Writer) (*worker, error) {
 	}
 	program.Write = append(slices.Clip(program.Write), base)
 	home, err := h.newFolder(base, program.User)
+	if err == nil { // apart from HOME, where the runner names the files that calls leave
+		program.tmp, err = h.newFolder(base, program.User)
+	}
+	if err == nil && program.folder != nil {
+		err = program.folder.outside.shareWith(base, program.User, h.cfg.Sandbox)
+	}
 	if err != nil {
 		h.removeFolder(base)
 		return nil, err

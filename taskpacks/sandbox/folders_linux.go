@@ -44,6 +44,17 @@ func (s *Sandbox) openFolders() error {
 	return nil
 }
 
+// Shared returns the operator's files and folders, without links.
+func (s *Sandbox) Shared() (paths []string) {
+	if s == nil {
+		return nil
+	}
+	for _, path := range slices.Concat(s.cfg.Read, s.cfg.Write) {
+		paths = append(paths, s.resolve(path))
+	}
+	return paths
+}
+
 // resolve returns a path without symbolic links, or the path itself if it cannot be followed.
 func (s *Sandbox) resolve(path string) (real string) {
 	if s.account.orAsAccount(func() (err error) { real, err = realPath(path); return err }) != nil {

@@ -50,6 +50,7 @@ type Access struct {
 	User        User
 	GPUs        bool   // the device files of NVIDIA GPUs, and writing to /proc
 	Home        string // the process's own folder; if it has a user of its own, this is also its /tmp
+	Tmp         string // if it is set, this folder of Write is its /tmp instead
 
 	// Show is a folder in Write that the process should also see at ShowAt, if that is possible: see Plan.Shows.
 	// It must be inside of a folder in Read.

@@ -39,6 +39,9 @@ func (s *Sandbox) Gaps() []string {
 	return []string{"tasks can read the files of the node, including the cluster's secret: use Linux to prevent that"}
 }
 
+// Shared returns nothing.
+func (s *Sandbox) Shared() []string { return nil }
+
 // Holds returns false.
 func (s *Sandbox) Holds() bool { return false }
 

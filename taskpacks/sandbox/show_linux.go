@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -115,7 +116,7 @@ func (p *Plan) planView(a *Access) {
 		return // such as the node's own Python, in the same project
 	case p.user != 0:
 		if len(p.mounts) > 0 && p.mounts[0].where == "/tmp" && contains("/tmp", v.At) {
-			err = makeMountPoint(a.Home+strings.TrimPrefix(v.At, "/tmp"), true)
+			err = makeMountPoint(cmp.Or(a.Tmp, a.Home)+strings.TrimPrefix(v.At, "/tmp"), true)
 		}
 		err = errors.Join(err, runOnNewThread(func() error { return p.enterFiles(v) }))
 	case os.Geteuid() == 0 || p.s.noUserNamespaces.Load():

@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"os"
@@ -123,7 +124,7 @@ func (p *Plan) prepareFiles(a *Access) error {
 		return nil
 	}
 	if !p.files().usesTmp() {
-		p.mounts = append(p.mounts, mount{a.Home, "/tmp"})
+		p.mounts = append(p.mounts, mount{cmp.Or(a.Tmp, a.Home), "/tmp"})
 		a.Write = append(a.Write, a.Home)
 	}
 	if !p.hasOwnUser() && p.s.account.named {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"strings"
 	"time"
 	"unicode/utf8"
 
@@ -45,6 +46,20 @@ type Outcome struct {
 
 	Output []taskpacks.File `json:"output,omitempty"` // of a submitted program, in place of Stdout and Stderr
 	Client Tree             `json:"client,omitzero"`  // of such a program; the next one of its run gets this as Job.Files
+}
+
+// LostPrefix begins the note of LostNote. A run shows only the first such note.
+const LostPrefix = "a command wrote, or tried to write, outside of its folder, so these files do not come back: "
+
+// LostNote returns the note about some paths.
+func LostNote(paths []string) Text {
+	const named = 5
+	text := strings.Join(paths[:min(len(paths), named)], ", ")
+	if len(paths) > named {
+		text += " and more"
+	}
+	return Text(LostPrefix + text + "; write to a relative path inside the folder, or to a disk that the nodes share " +
+		"(`pytasks up --shared PATH`), and use $TMPDIR for temporary files")
 }
 
 // Stream is the output of a command: a text if it is short, and otherwise a file.

@@ -278,10 +278,36 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		if a.path, a.isOpenFile, err = p.resolve(dir, string(name), follows); err != nil {
 			return nil, err
 		}
+		if a.mark&(written|appended) != 0 && !a.links && !a.isOpenFile || i == 1 { // 1 is the new name of a file
+			tr.report(p, dir, string(name), a.path)
+		}
 		a.processes = tr.processes
 		accesses = append(accesses, a)
 	}
 	return accesses, nil
+}
+
+// report passes on a file that a call is about to write. real is its path without links, or "" if a folder is missing.
+func (tr *trap) report(p process, dir int, name, real string) {
+	// The node would find its own files behind names such as /dev/stdout.
+	if tr.tree.report == nil || strings.HasPrefix(name, "/dev/") || strings.HasPrefix(name, "/proc/") {
+		return
+	}
+	if real != "" {
+		tr.tree.report(real, true)
+		return
+	}
+	if !path.IsAbs(name) {
+		start, _, _ := p.resolve(dir, "", false)
+		name = path.Join(start, name)
+	}
+	for missing := ""; path.IsAbs(name) && name != "/"; name = path.Dir(name) {
+		if real, _, _ := p.resolve(dir, name, true); real != "" {
+			tr.tree.report(path.Join(real, missing), false)
+			return
+		}
+		missing = path.Join(path.Base(name), missing)
+	}
 }
 
 // processes returns the worker and its descendants.

@@ -45,6 +45,7 @@ type tree struct {
 	isBroken bool
 	stopTrap func()
 	reads    reads
+	report   func(path string, hasParent bool) // see ReportWrites; may be nil
 
 	startedAt, idleAt time.Time
 
@@ -176,7 +177,7 @@ func (t *tree) Release() {
 		t.stopTrap()
 	}
 	s := t.shelf.store
-	t.open, t.stopTrap, t.idleAt = nil, nil, time.Now()
+	t.open, t.stopTrap, t.report, t.idleAt = nil, nil, nil, time.Now()
 	if t.isBroken || t.undo(s.base, true) != nil {
 		t.remove()
 		return

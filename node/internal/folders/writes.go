@@ -50,6 +50,9 @@ func (t *tree) Watch() {
 	}
 }
 
+// ReportWrites makes the trap report each file that a process is about to write, wherever it is. Package process needs that.
+func (t *tree) ReportWrites(report func(path string, hasParent bool)) { t.report = report }
+
 func (t *tree) blind() bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -18,7 +18,7 @@ import (
 //	modules    of the runner and the client, which a new worker imports for its first call
 func TestCostInRunner(t *testing.T) {
 	checkCounts(t, "testdata/runner", map[string]map[string]int{
-		"@task":    {"functions": 53, "os": 12, "frames": 2, "modules": 49},
+		"@task":    {"functions": 56, "os": 13, "frames": 2, "modules": 49},
 		"Executor": {"functions": 125, "os": 8, "frames": 2, "modules": 72},
 	})
 }

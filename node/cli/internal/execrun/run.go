@@ -389,10 +389,14 @@ func (r *run) runAll(ctx context.Context) error {
 
 // warn prints a warning, unless it has done so.
 func (r *run) warn(text string) {
+	key := text
+	if strings.HasPrefix(text, shelljob.LostPrefix) { // each command may name other files
+		key = shelljob.LostPrefix
+	}
 	r.mu.Lock()
-	isNew, count := !r.warned[text], len(r.warned)
+	isNew, count := !r.warned[key], len(r.warned)
 	if count <= maxWarnings {
-		r.warned[text] = true
+		r.warned[key] = true
 	}
 	r.mu.Unlock()
 	switch {

@@ -368,7 +368,7 @@ def initialize(function: Any, *args: Any) -> None:
     """Runs an initializer. The temporary folder of a call is emptied after it, but these files must last."""
     import tempfile
 
-    usual, tempfile.tempdir = tempfile.tempdir, tempfile.mkdtemp(dir=os.environ.get("HOME"))
+    usual, tempfile.tempdir = tempfile.tempdir, tempfile.mkdtemp(prefix=".tmp", dir=os.environ.get("HOME"))
     try:
         function(*args)
     finally:

@@ -195,8 +195,9 @@ class ProcessState:
         flush({sys.stdout, sys.stderr, *self.streams[1:]})
         if not self.keeps_changes:
             sys.stdin, sys.stdout, sys.stderr = self.streams
-        if self.watcher:
-            self.watcher.request = None
+        if self.watcher and self.watcher.request is not None:  # it has no result, so only its log can tell
+            request, self.watcher.request = self.watcher.request, None
+            self.watcher.outside.take(request)
         self.written.log(self.files[2], self.lost_files)
         if self.project:
             self.project.log(self.files[2], self.written.returned_paths)

@@ -14,6 +14,7 @@ import sys
 from pytasks._base.on_import import after_import
 
 from ..base.reads import opens_to_write, reads
+from .outside import OutsideWrites
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -68,6 +69,7 @@ class Watcher(DenialWatcher):
         self.request: Optional[Dict[str, Any]] = None  # of the running call
         self.lookups: Optional[Lookups] = None  # None until the call has done something worth a note
         self.missed: Optional[Missed] = None  # the same for environment variables
+        self.outside: Optional[OutsideWrites] = None  # None until the first call
         super().__init__(pack)
         after_import("subprocess", self.adapt_subprocess)
         variables = Variables(getattr(os.environ, "_data"))
@@ -78,6 +80,7 @@ class Watcher(DenialWatcher):
             after_import(name, self.adapt_settings)
 
     def start(self, request: Dict[str, Any]) -> None:
+        self.outside = self.outside or OutsideWrites(request, bool(self.pack.workdir))
         self.request, self.lookups, self.missed = request, None, None
         if self.pack.laptop:
             self.pack.laptop.notes = set()
@@ -86,6 +89,9 @@ class Watcher(DenialWatcher):
         """Returns the new notes for pytasks._checks.missed. Unless the call continues, it stops watching."""
         request, lookups, self.request, self.lookups = self.request, self.lookups, None, None
         notes = lookups.notes() if lookups else {}
+        outside = self.outside.take(request) if self.outside and request else None
+        if outside:
+            notes["outside"] = outside
         missed, self.missed = self.missed, None
         if missed and missed.found:
             notes["environment"] = missed.found

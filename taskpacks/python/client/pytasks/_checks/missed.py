@@ -11,7 +11,7 @@ call from an absolute path, and "advice" says what to do. The value is "sandbox"
 rights, or "unknown" if the sandbox also hides whether the path exists.
 
 The note "changed" is from runner/checks/changed_arguments.py, "gpu" from runner/checks/cuda.py, "packages" from
-runner/base/left_out.py, and "laptop" from _program/laptop.py."""
+runner/base/left_out.py, "outside" from runner/checks/outside.py, and "laptop" from _program/laptop.py."""
 
 from __future__ import annotations
 
@@ -40,6 +40,11 @@ TEXTS = {
     "refused": "%s tried to write %s, but tasks run in a sandbox, in which it is read-only: ",
     "denied": "%s was denied access to %s on a node: ",
 }
+OUTSIDE = (
+    "%s wrote, or tried to write, outside of its folder, so these files do not come back: %s. Write to a relative path"
+    " inside the folder that you pass as folder=, or to a disk that the nodes share (`pytasks up --shared PATH`), and"
+    " use tempfile for temporary files"
+)
 
 
 class Differences:
@@ -60,6 +65,9 @@ class Differences:
             tell(text)
         if notes.get("written") and self.is_new(name, "written"):
             messages.append(written_files.message(notes["written"], name))
+        outside = unexplained(notes) if "outside" in notes else []
+        if outside and self.is_new(name, "outside"):
+            messages.append(OUTSIDE % (name, written_files.listing(outside)))
         for (kind, remedy), names in found.items():
             new = [path for path in names if self.is_new(name, kind, remedy if kind == "denied" else path)]
             if new and self.has_room(name, kind):
@@ -108,6 +116,13 @@ class Differences:
         known = key in self.told
         self.told.add(key)
         return not known
+
+
+def unexplained(notes: Dict[str, Any]) -> List[str]:
+    """Returns the paths under "outside", except those for which Python code got an error: they have their own notes."""
+    known = {note.get("absolute") for kind in ("folders", "refused") for note in notes.get(kind, ())}
+    paths = (path for path in notes["outside"] if known.isdisjoint((path, path.rpartition("/")[0])))
+    return [path if path.startswith("~") else shown(native(path)) for path in paths]
 
 
 def remedy_for(path: str, place: str, root: str) -> str:

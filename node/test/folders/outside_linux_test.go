@@ -1,0 +1,19 @@
+package folders
+
+import (
+	"testing"
+
+	"pytasks/node/test/harness"
+)
+
+func TestWritesOutside(t *testing.T) {
+	for _, m := range []machine{root, user, translated, blindUser} {
+		t.Run(m.name, func(t *testing.T) {
+			if harness.SkipIfShort(t); m != root && m != translated {
+				harness.LeaveToTestAll(t)
+			}
+			t.Parallel()
+			m.newCluster(t, 1).run(t, nil, "outside.py", "Calls")
+		})
+	}
+}
