@@ -90,6 +90,7 @@ type RunReport struct {
 
 	Correction *RunCorrection `json:"correction,omitempty" doc:"Needs cluster level 5."`
 	Fetched    bool           `json:"fetched,omitempty" doc:"The user has all results of this named run. Without other fields, the last report stays. Ignored while the run has unfinished tasks, and below cluster level 5. A new start or task takes it back."`
+	Program    string         `json:"program,omitempty" doc:"With fetched: the id of the submitted program whose output and files the user has. Other programs and later starts stay unfetched. Ignored below cluster level 6."`
 }
 
 // RunCorrection is what to add to the counts of the calls, after the program has taken some out of their tasks.

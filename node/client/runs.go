@@ -2,6 +2,7 @@ package client
 
 import (
 	"context"
+	"errors"
 	"encoding/json"
 	"net/http"
 	"net/url"
@@ -28,6 +29,15 @@ func (c *Client) Timeline(ctx context.Context, name string, query url.Values) (*
 // log, so send at most one a second.
 func (c *Client) ReportRun(ctx context.Context, name string, report wire.RunReport) error {
 	return c.exec(ctx, request{method: http.MethodPut, path: runPath(name), json: report, idempotent: true})
+}
+
+// ReportFetched tells the cluster that the user has the output and the files of a run's program, given by its task.
+func (c *Client) ReportFetched(ctx context.Context, name, program string) error {
+	err := c.ReportRun(ctx, name, wire.RunReport{Fetched: true, Program: program})
+	if refused, ok := errors.AsType[*APIError](err); ok && refused.Status == http.StatusBadRequest {
+		return c.ReportRun(ctx, name, wire.RunReport{Fetched: true}) // nodes of 0.5.0 refuse the field
+	}
+	return err
 }
 
 // ResumableTasks returns the caller's tasks in a run that have the option resume_keys, newest first.

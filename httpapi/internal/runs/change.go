@@ -67,7 +67,10 @@ func (a *API) report(c *rest.Call) (any, error) {
 		}
 	}
 	cmd.Fetched = body.Fetched && a.Rules.State.Level() >= fsm.Level5
-	if body == (wire.RunReport{Fetched: true}) {
+	if a.Rules.State.Level() >= fsm.Level6 {
+		cmd.ProgramTask = body.Program
+	}
+	if body == (wire.RunReport{Fetched: true, Program: body.Program}) {
 		if v, err := a.get(c); err != nil || !cmd.Fetched {
 			return v, err
 		}
