@@ -173,6 +173,9 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 		notes = append(notes, Text(fmt.Sprintf("processes in the background were killed %v after their command had "+
 			"ended, so their output may be incomplete; end the command with wait, or stop them", linger)))
 	}
+	if len(out.Lost) > 0 {
+		notes = append(notes, shelljob.LostNote(out.Lost))
+	}
 	if hint := s.host.Sandbox().Hint(string(out.Stderr)); hint != "" { // a pipeline can hide the error in a status of 0
 		notes = append(notes, Text(strings.ToLower(hint[:1])+hint[1:]))
 	}
@@ -198,7 +201,7 @@ func (s *shell) program(ctx context.Context, job *Job) (p process.Program, notes
 	}
 	p.Argv = []string{s.bash, "--norc", "-c", "--", script, "bash"}
 	p.Linger, p.Env, p.Read = linger, slices.Clip(s.base.Env), slices.Clip(s.base.Read)
-	p.Cache = s.base.Cache
+	p.Cache, p.NamesLost = s.base.Cache, true
 	call, _ := taskpacks.CallFrom(ctx)
 	for _, v := range job.Locale {
 		if _, name, _ := strings.Cut(string(v), "="); s.hasLocale(ctx, name) {

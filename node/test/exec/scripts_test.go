@@ -28,7 +28,7 @@ func TestUnnamedInputs(t *testing.T) {
 
 	t.Run("a script reads", func(t *testing.T) {
 		u := newUser(t, nodes, token, map[string]string{
-			"job": "#!/bin/bash\n[ -f settings.env ] && . settings.env\necho $DT ${N:-0}", "settings.env": "DT=0.5",
+			"job": "#!/bin/bash\n[ -f settings.sh ] && . settings.sh\necho $DT ${N:-0}", "settings.sh": "DT=0.5",
 		})
 		u.env = append(u.env, "N=9")
 		u.want(result{0, "0.5 0\n", "add --env N"}, "./job")

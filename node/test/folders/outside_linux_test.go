@@ -13,7 +13,7 @@ func TestWritesOutside(t *testing.T) {
 				harness.LeaveToTestAll(t)
 			}
 			t.Parallel()
-			m.newCluster(t, 1).run(t, nil, "outside.py", "Calls")
+			m.newCluster(t, 1).run(t, nil, "outside.py", "Calls", "Commands")
 		})
 	}
 }

@@ -58,5 +58,25 @@ class Calls(Submitting):
         self.assertRegex(self.errors, "with_error (tried to write|was denied)")
 
 
+class Commands(Submitting):
+    def notes(self, *args):
+        self.end(self.begin(*args))
+        return re.findall(r"a command wrote, or tried to write, .* come back: (.*); write", self.errors)
+
+    def test_a_program(self):
+        script = "mkdir ~/out; touch ~/out/model ~/.rc $TMPDIR/a inside ../beside; echo >/dev/stderr"
+        want = "~/out/model" if IS_BLIND else "%s/beside, ~/out/model" % self.top
+        self.assertEqual(self.notes("submit", "--environment", "nodes", "sh", "-c", script), [want])
+
+    def test_many_commands_give_one_warning(self):
+        (note,) = self.notes("exec", "--folder", ".", "--environment", "nodes", "touch ~/{}", ":::", "a", "b")
+        self.assertIn(note, ("~/a", "~/b"))
+
+    def test_the_advice_works(self):
+        notes = self.notes("exec", "--folder", ".", "--environment", "nodes", "--once", "touch a $TMPDIR/b")
+        self.assertEqual(notes, [])
+        self.assertEqual(self.files(), {"a": ""})
+
+
 if __name__ == "__main__":
     unittest.main()
