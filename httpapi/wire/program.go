@@ -35,10 +35,14 @@ type ProgramFiles struct {
 	Count int           `json:"count"`
 	Bytes int64         `json:"bytes"`
 	Files []ProgramFile `json:"files,omitempty"` // the first 1,000
+	// Sample has some files of the submitted folder, by which a copy of that can be recognized. Size and SHA256 are those
+	// of each file's first block.
+	Sample []ProgramFile `json:"sample,omitempty"`
 }
 
 // ProgramFile is one of ProgramFiles.
 type ProgramFile struct {
-	Path string `json:"path"`
-	Size int64  `json:"size"`
+	Path   string `json:"path"`
+	Size   int64  `json:"size"`
+	SHA256 string `json:"sha256,omitempty"`
 }

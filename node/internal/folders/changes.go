@@ -102,8 +102,16 @@ func (t *tree) end(ctx context.Context, pid int, outcome error) error {
 		noteReads(&changesWriter{})
 		return nil
 	}
+	for name := range marks { // the caller must notice if a journal is for another database than theirs
+		var info unix.Stat_t
+		if main := mainFile(name); main != name && !strings.HasSuffix(name, "-shm") && t.isDatabase(w.cursor, main) {
+			if kind, _ := w.cursor.stat(name, &info); kind == kindFile && info.Size > 0 {
+				marks[main] |= written
+			}
+		}
+	}
 	if u.task.Graph.GetRemakes() == nil { // otherwise, the caller has the files of the first time
-		t.serial, w.order = t.serial+1, slices.Sorted(maps.Keys(marks))
+		t.serial, w.order, w.isKept = t.serial+1, slices.Sorted(maps.Keys(marks)), u.task.Resume != nil
 		size := min(partSize, t.shelf.store.cfg.MaxFile)
 		if u.changes, err = saveParts(context.WithoutCancel(ctx), call.Files, size, w.write); err != nil {
 			return err
@@ -201,6 +209,7 @@ type changesWriter struct {
 	program   *programHead // nil unless it writes a save
 	rest      func() error // writes what follows the paths in order; may be nil
 	isResumed bool
+	isKept    bool // a named run may need the changes weeks later, so they refer to nothing that only this node has
 }
 
 type source struct {
@@ -222,7 +231,8 @@ func (w *changesWriter) write(to io.Writer) error {
 		if own := t.own[name]; own != nil && own.serial > t.version.head.Applied[t.id] {
 			head.After[own.serial] = own.task
 		}
-		if was := t.version.lookup(name); was != nil && hasSameContent(was, t.lookup(name)) || t.own[name].isStored(t) {
+		was := t.version.lookup(name)
+		if was != nil && hasSameContent(was, t.lookup(name)) || !w.isKept && t.own[name].isStored(t) {
 			for _, p := range t.lookup(name).parts() {
 				w.sources[p.hash] = source{name, p.offset}
 			}

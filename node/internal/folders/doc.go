@@ -19,6 +19,7 @@
 //	tree.go, changes.go  the copy of one worker, and what a call has changed in it
 //	saves.go             the same for a submitted program, which may continue on another node
 //	unfinished.go        the files that a save finds half written
+//	sample.go            by which files a copy of its folder can be recognized
 //	reads.go             what the calls of a named run have read
 //	writes.go, trap_*.go what happens before a process changes a file
 //	handles.go           the files that processes keep open

@@ -110,7 +110,7 @@ func (w *changesWriter) syncMapped(pids []int) {
 // planSave orders the changes, and returns their list for people, and a digest that differs after any further change.
 // Old files come first, so that the first parts of the stream stay the same, and need not be copied again.
 func (w *changesWriter) planSave(unsure map[string]doubt) (list *wire.ProgramFiles, state Hash) {
-	list = &wire.ProgramFiles{Root: w.tree.path, Dir: w.tree.version.head.Dir}
+	list = &wire.ProgramFiles{Root: w.tree.path, Dir: w.tree.version.head.Dir, Sample: w.tree.version.sample()}
 	sum, turns := sha256.New(), map[string]int64{}
 	for _, name := range slices.Sorted(maps.Keys(w.marks)) {
 		var info unix.Stat_t

@@ -53,7 +53,7 @@ func TestOneNode(t *testing.T) {
 		resume := append([]string{"--resume-failed"}, args...)
 		u.want(result{1, "1\n2\n3\n", "add --resume-failed"}, args...)
 		u.write("2", "ok now")
-		u.want(result{0, "2\n", ""}, resume...)
+		u.want(result{0, "2\n", "out2 is replaced; the old one is pytasks-kept-"}, resume...)
 		if got := u.read("out2"); got != "ok now" {
 			t.Errorf("got %q, want the file of the second run", got)
 		}

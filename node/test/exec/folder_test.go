@@ -22,7 +22,8 @@ func testFolder(t *testing.T, nodes harness.Cluster, token string) {
 		}
 	}
 
-	u.want(result{3, "", ""}, "cd ..; tar cf data.tar data && sed -i s/a/b/ data/a && rm data/old && exit 3")
+	u.want(result{3, "", "1 new, 1 replaced, 1 deleted"},
+		"cd ..; tar cf data.tar data && sed -i s/a/b/ data/a && rm data/old && exit 3")
 	wantFile("../data/a", "b\n")
 	if _, err := os.Stat(filepath.Join(u.dir, "../data/old")); err == nil {
 		t.Error("got data/old, want it deleted")
@@ -43,7 +44,7 @@ func testFolder(t *testing.T, nodes harness.Cluster, token string) {
 		t.Errorf("after a change: got %v, want new tasks", got)
 	}
 
-	u.want(result{}, "-j1", "sed -i s/^/{}/ ../data/a", ":::", "1", "2")
+	u.want(result{0, "", "0 new, 1 replaced, 0 deleted"}, "-j1", "sed -i s/^/{}/ ../data/a", ":::", "1", "2")
 	wantFile("../data/a", "21c\n")
 
 	u.want(result{}, "--folder=", "--only-inputs", "test ! -e log")

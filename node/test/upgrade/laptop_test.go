@@ -139,8 +139,8 @@ func killedRun(l *laptop, r release) func() {
 	}
 }
 
-// unnamedRuns sends a folder again. The command sees all edits. Of two files that stay on the laptop, it replaces the
-// one that is still as the release's command has written it.
+// unnamedRuns sends a folder again. The command sees all edits. It replaces no file that stays on the laptop, even
+// if that is still as the release's command has written it.
 func unnamedRuns(l *laptop, r release) func() {
 	const command = `pytasks exec --folder . 'cat *.in | tee kept.out edited.out'`
 	l.check(r, `echo '*.out' >.pytasksignore; for n in 1 2 3; do echo $n >$n.in; done; touch -t 202001010000 *.in
@@ -148,7 +148,8 @@ func unnamedRuns(l *laptop, r release) func() {
 	return func() {
 		l.check(current, `echo 7 >2.in; touch -r 1.in 2.in; rm 3.in; echo mine >edited.out; `+command, "1\n7\n")
 		l.checkFiles(files{
-			"1.in": "1\n", "2.in": "7\n", "kept.out": "1\n7\n", "edited.out": "mine\n", "edited.out.conflict-1": "1\n7\n",
+			"1.in": "1\n", "2.in": "7\n", "kept.out": "1\n2\n3\n", "kept.out.conflict-1": "1\n7\n",
+			"edited.out": "mine\n", "edited.out.conflict-1": "1\n7\n",
 		})
 	}
 }
@@ -183,6 +184,7 @@ func failedExec(l *laptop, r release) func() {
 		"good a\n1 failed\nbad\n")
 	return func() {
 		l.check(current, `echo good b >b; pytasks exec --resume-failed`+command, "good b\n")
+		l.check(current, `cat pytasks-kept-*/2/b.out; rm -r pytasks-kept-*`, "bad\n")
 		l.checkFiles(files{"a": "good a\n", "a.out": "good a\n", "b": "good b\n", "b.out": "good b\n"})
 	}
 }
@@ -193,10 +195,8 @@ func runningProgram(l *laptop, r release) func() {
 	submitSurvey(l, r)
 	return func() {
 		l.open("running")
-		checkResultsReused(l.T, l.sh(current, `echo mine >>log; echo mine >latest; cd; pytasks runs attach running`))
-		l.checkFiles(surveyed(files{
-			"input": "x\n", "log": "old\nmine\n" + surveyLog, "latest": "mine\n", "latest.conflict-1": "4\n",
-		}))
+		checkResultsReused(l.T, l.sh(current, `echo mine >>log; cd; pytasks runs attach running`))
+		l.checkFiles(surveyed(files{"input": "x\n", "log": "old\nmine\n" + surveyLog}))
 	}
 }
 

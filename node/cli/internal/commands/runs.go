@@ -23,7 +23,7 @@ import (
 const maxCauses = 5
 
 func (c *CLI) runsCommand() *cobra.Command {
-	cmd := c.runsListCommand("runs", "List, show, attach to, cancel and retry runs")
+	cmd := c.runsListCommand("runs", "List, show, attach to, cancel, retry and undo runs")
 	cmd.Long = `A run is the tasks that one program sends, such as a map in Python or "pytasks exec". Without a
 command, this lists the runs.`
 	cmd.Args = func(cmd *cobra.Command, args []string) error {
@@ -34,7 +34,7 @@ command, this lists the runs.`
 			cmp.Or(suggestCommand(cmd, args[0]), "; to see a run, use `pytasks runs show NAME`"))
 	}
 	cmd.AddCommand(c.runsListCommand("ls", "List runs, newest first"), c.runsShowCommand(), c.runsCancelCommand(),
-		c.runsRetryCommand(), c.runsAttachCommand())
+		c.runsRetryCommand(), c.runsAttachCommand(), c.runsUndoCommand())
 	return cmd
 }
 
@@ -159,7 +159,8 @@ func (c *CLI) showRunDetails(ctx context.Context, api *client.Client, r *wire.Ru
 		{"bottleneck", cmp.Or(timeline.Bottleneck, &wire.Bottleneck{}).Text},
 	})
 	if !r.KeptUntil.IsZero() {
-		table.Row("kept until", r.KeptUntil.Local().Format(time.DateTime)+map[bool]string{false: ", not fetched yet"}[r.Fetched])
+		how := map[bool]string{false: ", not fetched yet", true: ", if there is room"}[r.Fetched]
+		table.Row("kept until", r.KeptUntil.Local().Format(time.DateTime)+how)
 	}
 	if r.DeletedEarly > 0 {
 		table.Row("deleted early", Plural(r.DeletedEarly, "task")+", to make room")

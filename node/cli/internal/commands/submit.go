@@ -97,7 +97,10 @@ func (c *CLI) runsAttachCommand() *cobra.Command {
 		Use: "attach NAME", Short: "Get the output and the files of a submitted program",
 		Long: `Print what the program of "pytasks submit" has printed so far, and follow it. When it has ended, bring back
 the files that it has written, and exit with its status, or with 255 if pytasks fails. Ctrl-C leaves the
-program running. You can attach from any machine, and as often as you like, but only to your own runs.`,
+program running. You can attach from any machine, and as often as you like, but only to your own runs.
+
+A folder gets the files once. If they conflict with it, or if it belongs to another project, they all go
+into a new folder with the name of the run.`,
 		Example: `  pytasks runs attach study`,
 	})
 	cfg := execrun.Config{WriteClient: WriteClient, Getenv: c.Getenv}

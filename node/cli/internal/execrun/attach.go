@@ -75,7 +75,7 @@ func (r *run) attach(ctx context.Context, j *job) (status int, err error) {
 	status, why := j.status()
 	switch {
 	case j.task.Status == "REVOKED" && j.task.Reason != "expired":
-		v.say(r.name + " was cancelled; its output and files are those of its last save")
+		v.say(r.name + " was cancelled")
 	case strings.Contains(why, "must not run again"):
 		v.say(r.name + " has ended, because its node was lost or stopped, and it has --no-restart")
 	case why != "" && why != exitText(status):
@@ -150,13 +150,12 @@ func (r *run) bringFiles(ctx context.Context, j *job) error {
 			return err
 		}
 	}
-	when := map[bool]string{false: localfolder.FirstTime, true: localfolder.Again}[r.wasFetched]
-	if err := r.folder.ReceiveProgram(ctx, j.task, when); err != nil {
+	if _, err := r.folder.ReceiveProgram(ctx, j.task, localfolder.Attach, r.wasFetched); err != nil {
 		return err
 	}
 	marking, stop := context.WithTimeout(ctx, reportTime)
 	defer stop()
-	_ = r.API.ReportRun(marking, r.name, wire.RunReport{Fetched: true}) // without it, the results only stay longer
+	_ = r.API.ReportFetched(marking, r.name, j.id) // without it, the results only stay longer
 	return nil
 }
 

@@ -179,7 +179,7 @@ func (r *run) hint(ctx context.Context, j *job, errorOutput string) {
 
 // saveFiles stores the files of a job, and returns the digests of those that have their paths.
 func (r *run) saveFiles(ctx context.Context, j *job) (digests map[string]string, err error) {
-	digests, r.target.isBlind = map[string]string{}, j.appendsBlindly()
+	digests, r.target.isBlind, r.target.isReused = map[string]string{}, j.appendsBlindly(), j.wasDone
 	has := sync.OnceValue(j.sent)
 	r.target.names.WasSent = func(name string) bool { _, ok := has()[name]; return ok }
 	if r.createdList != "" {

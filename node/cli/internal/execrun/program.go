@@ -116,10 +116,9 @@ func (r *run) takeOver(ctx context.Context, earlier *client.Task) error {
 	if r.wasFetched = false; earlier == nil {
 		return nil
 	}
-	if !wasFetched {
-		if err := r.folder.ReceiveProgram(ctx, earlier, localfolder.BeforeNext); err != nil {
-			return err
-		}
+	isAside, err := r.folder.ReceiveProgram(ctx, earlier, localfolder.BeforeNext, wasFetched)
+	if err != nil || isAside { // then the folder lacks what the journal describes
+		return err
 	}
 	files, _, err := r.API.Files(ctx, earlier.ID)
 	for _, f := range files {

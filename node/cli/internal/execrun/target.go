@@ -29,6 +29,8 @@ type target struct {
 	leftovers map[string]string // SHA-256 by path: files of commands that failed in an earlier run, which may be replaced
 	// isBlind reports whether the current command may have appended to a file that it did not get. It may be nil.
 	isBlind func(name string) bool
+	// isReused says that the result of the current command is from an earlier start.
+	isReused bool
 	// onCreate is called before a file or folder gets a path that was free. For a folder, digest is "". It may be nil.
 	onCreate func(name, digest string)
 	created  map[string]string // like leftovers: files from earlier starts of a named run, whose paths count as free
@@ -174,8 +176,13 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 			return "exists, and is another kind of file", ""
 		case !isLeftover && old.Size() > 0 && t.isBlind != nil && t.isBlind(name):
 			return "exists, and the command may append to it but did not get it (send it with --input, or delete it)", ""
-		case t.overwrite || isLeftover:
+		case t.overwrite || isLeftover && isSame:
 			err = t.root.Rename(temp, name)
+		case isLeftover && t.isReused:
+			return "has been written since this reused command ran", ""
+		case isLeftover: // the command has not seen it
+			note = fmt.Sprintf("%s is replaced; the old one is %s", name, t.keep(number, name, name))
+			err = t.moveToNew(temp, name)
 		case isSame:
 			t.same++
 			err = t.remove(temp)
@@ -187,7 +194,7 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 		return "cannot be created: " + cause(err), ""
 	}
 	t.written[t.idOf(name)] = number
-	return "", ""
+	return "", note
 }
 
 // remove deletes a temporary file. Wine lacks the system call that os.Root uses for that.

@@ -101,3 +101,18 @@ func TestExistingFiles(t *testing.T) {
 	}
 	wantFile(target, "first")
 }
+
+func TestFilesOfEarlierStartsAreKept(t *testing.T) {
+	target, _ := newTarget(t, false)
+	target.created = map[string]string{"out": target.saveText(t, 1, "out", "monday").digest}
+	clear(target.written)
+	target.isReused = true
+	wantKept(t, target, target.saveText(t, 1, "out", "sunday"), "sunday")
+	target.isReused = false
+	s := target.saveText(t, 2, "out", "tuesday")
+	for name, want := range map[string]string{"out": "tuesday", "kept/2/out": "monday"} {
+		if got, err := target.root.ReadFile(name); string(got) != want || !strings.Contains(s.note, "kept/2/out") {
+			t.Errorf("%s: got %q, %v and the note %q, want %q", name, got, err, s.note, want)
+		}
+	}
+}

@@ -64,7 +64,7 @@ type Folder struct {
 const program = "import sys; sys.path.insert(0, sys.argv.pop()); from pytasks._folder.command import main; main(*sys.argv[1:])"
 
 // Open checks the folder, but sends nothing yet. It sets cfg.Args. The caller must call Close. Without a path,
-// it can only receive the files of a submitted program, and chooses a folder for them.
+// it can only undo a run, or receive the files of a submitted program, and chooses the folder itself.
 func Open(ctx context.Context, o Option, cfg userpython.Config) (*Folder, error) {
 	cfg.Args = []string{"-I", "-B", "-c", program, o.Path, filepath.Dir(o.File), o.File}
 	python, err := userpython.Start(cfg)
@@ -87,9 +87,10 @@ func Open(ctx context.Context, o Option, cfg userpython.Config) (*Folder, error)
 type answer struct {
 	Root              []byte
 	Version, Key, Why string
+	IsAside           bool `json:"is_aside"`
 }
 
-// ask sends a request to Python. If ctx ends, Python stops, but first finishes a task whose files it has begun to write.
+// ask sends a request to Python. If ctx ends, Python stops, and leaves all files of a task or none.
 func (f *Folder) ask(ctx context.Context, request map[string]any) (a answer, err error) {
 	err = f.python.Ask(ctx, request, &a)
 	return a, err
@@ -123,27 +124,37 @@ func (f *Folder) Snapshot(ctx context.Context, r Run) (version, key string, err 
 
 // Receive puts what a finished task has changed into the folder. fetched may have some of its files, by SHA-256.
 func (f *Folder) Receive(ctx context.Context, t *client.Task, fetched map[string][]byte) error {
-	return f.receive(ctx, t, map[string]any{"operation": "receive", "fetched": fetched})
+	_, err := f.receive(ctx, t, map[string]any{"operation": "receive", "fetched": fetched})
+	return err
 }
+
+// Occasion says why a program's files are wanted.
+type Occasion string
 
 // The occasions for ReceiveProgram.
 const (
-	FirstTime  = "first"
-	Again      = "again"       // the folder may have the files from another machine
-	BeforeNext = "before next" // the user submits to the same run, and has not asked for them
+	Attach     Occasion = "attach"
+	BeforeNext Occasion = "before next" // the user submits to the same run, and has not asked for them
 )
 
-// ReceiveProgram is Receive for a submitted program.
-func (f *Folder) ReceiveProgram(ctx context.Context, t *client.Task, when string) error {
-	return f.receive(ctx, t, map[string]any{"operation": "receive_program", "when": when})
+// ReceiveProgram is Receive for a submitted program. isFetched says that some folder has got its files before. isAside
+// means that they are in a folder of their own, instead of their places.
+func (f *Folder) ReceiveProgram(ctx context.Context, t *client.Task, when Occasion, isFetched bool) (isAside bool, err error) {
+	a, err := f.receive(ctx, t, map[string]any{"operation": "receive_program", "when": when, "is_fetched": isFetched})
+	return a.IsAside, err
 }
 
-func (f *Folder) receive(ctx context.Context, t *client.Task, request map[string]any) error {
+func (f *Folder) receive(ctx context.Context, t *client.Task, request map[string]any) (answer, error) {
 	if len(t.Changes) == 0 {
-		return nil
+		return answer{}, nil
 	}
 	request["task"] = map[string]any{"id": t.ID, "type": t.Type, "run": t.Run, "folder": t.Folder, "changes": t.Changes}
-	_, err := f.ask(ctx, request)
+	return f.ask(ctx, request)
+}
+
+// Undo takes back what the last start of a run has done to a folder of this machine. It needs no cluster.
+func (f *Folder) Undo(ctx context.Context, run string) error {
+	_, err := f.ask(ctx, map[string]any{"operation": "undo", "run": run})
 	return err
 }
 
@@ -153,5 +164,5 @@ func (f *Folder) WhyMissing(ctx context.Context, path string) string {
 	return a.Why
 }
 
-// Close ends Python, which saves what it knows about the folder.
+// Close ends Python, which saves what it knows about the folder, and says what it has replaced.
 func (f *Folder) Close() { f.python.Close() }

@@ -135,7 +135,12 @@ func (p *Process) Close() {
 	p.proxy.Close()
 	if p.python != nil {
 		p.in.Close()
-		_, _ = io.Copy(io.Discard, p.out)
+		rest, _ := io.ReadAll(p.out)
+		for line := range bytes.Lines(rest) {
+			if bytes.HasPrefix(line, []byte("pytasks: ")) { // anything else is the trace of an interrupt
+				p.cfg.Say(string(bytes.TrimSpace(line)))
+			}
+		}
 		_ = p.python.Wait() // Ask has reported any failure that matters
 	}
 	os.RemoveAll(p.Dir)

@@ -338,7 +338,26 @@ class Safety(Case):
             """ % (mode, keeps))
             with contextlib.closing(sqlite3.connect(self.folder / "db")) as db:
                 self.assertEqual((got, len(db.execute("select * from t").fetchall())), (["1", "2", "3"], 3), mode)
-            self.assertRegex(self.errors, r"\A\Z" if mode == "ro" else r"has locked.*\?mode=ro")
+            self.assertRegex(self.errors, r"\A\Z" if mode == "ro" else r"is open in a program.*\?mode=ro")
+
+    def test_a_journal_stays_away_from_a_newer_database(self):
+        def insert(text):
+            with contextlib.closing(sqlite3.connect(self.folder / "db")) as db:
+                db.executescript("pragma journal_mode = wal; create table if not exists t (who); " + text)
+
+        insert("")
+        self.witness.actions["edit"] = lambda: insert("insert into t values ('user')")
+        self.story("""
+            import sqlite3
+
+            def work():
+                sys.db = sqlite3.connect("db", isolation_level=None)
+                sys.db.execute("insert into t values ('call')")
+                meet("edit")
+        """, "pool.submit(work).result()")
+        for name, who in ("db", "user"), ("db.conflict-1", "call"):
+            with contextlib.closing(sqlite3.connect(self.folder / name)) as db:
+                self.assertEqual(db.execute("select * from t").fetchall(), [(who,)])
 
     def test_the_program_keeps_its_locks(self):
         got = self.story("import fcntl", """
@@ -406,7 +425,7 @@ class KilledProgram(Case):
                     self.witness.actions = {some_call(want, choices.random()): program.kill}  # whichever comes first
                     out, errors = program.communicate(timeout=PATIENCE)
                     self.assertIn(program.returncode, [-signal.SIGKILL] + [0] * (not is_first), errors)
-                    self.assertNotRegex(errors, "are kept|but it stays|has changed")
+                    self.assertNotRegex(errors, "are kept|but it stays|has changed|nothing was")
                     for name in (line.split()[0] for line in out.splitlines()):
                         finished.setdefault(name, self.witness.runs[name])
                 self.witness.actions = {}
@@ -420,7 +439,7 @@ class KilledProgram(Case):
                 append("log", "%d\\n" % meet("note"))
 
             def look(event, args):
-                if event == "open" and os.path.exists("log") and "dies" in sys.argv:
+                if event in ("open", "os.remove") and os.path.exists("log") and "dies" in sys.argv:
                     os._exit(0)
         """
         main = """
@@ -430,7 +449,7 @@ class KilledProgram(Case):
         """
         run = "run-" + os.urandom(4).hex()
         self.story(functions, main, run, "dies")
-        self.assertEqual(self.files(), {"log": ""})
+        self.assertEqual(self.files(), {"log": "1\n"})
         self.story(functions, main, run)
         self.assertEqual(self.files(), {"log": "1\n"}, self.errors)
 
@@ -449,6 +468,28 @@ class KilledProgram(Case):
             pool.submit(renew).result()
         """)
         self.assertEqual(self.files(), {"table": "new", "table.old": "old"})
+
+    def test_a_reused_call_leaves_a_newer_file(self):
+        """Its changes name blocks that the folder no longer has. They come from the cluster if the file is gone."""
+        self.write({"large": "0" * (4 << 20) + "0"})
+        run = "run-" + os.urandom(4).hex()
+
+        def start(*offsets):
+            self.story("""
+                def mark(offset):
+                    with open("large", "r+") as file:
+                        file.seek(offset)
+                        file.write(str(meet("call")))
+            """, """
+                with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
+                    [named.submit(mark, int(offset)).result() for offset in sys.argv[2:]]
+            """, run, *offsets, PYTASKS_REUSE="any")
+            return self.files()["large"][::4 << 20]
+
+        self.assertEqual([start(4 << 20, 0), start(4 << 20)], ["21", "21"])
+        self.assertIn("large keeps what later calls have written", self.errors)
+        (self.folder / "large").unlink()
+        self.assertEqual(start(4 << 20), "01")
 
     def test_a_second_version_is_kept_once(self):
         run = "run-" + os.urandom(4).hex()

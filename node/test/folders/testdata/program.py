@@ -93,8 +93,8 @@ def die_at(number):
     steps = itertools.count()
 
     def hook(event, args):
-        if event in ("os.rename", "os.remove", "os.rmdir", "os.mkdir", "os.utime", "os.chmod", "os.symlink", "open"):
-            if sys._getframe(1).f_globals["__name__"] == "pytasks._folder.changes" and next(steps) == number:
+        if event.startswith("os.") or event == "open":
+            if sys._getframe(1).f_globals["__name__"] == "pytasks._folder.merging.apply" and next(steps) == number:
                 os.kill(os.getpid(), signal.SIGKILL)
 
     sys.addaudithook(hook)

@@ -30,8 +30,7 @@ class Submitting(Case):
         self.name = "run-" + os.urandom(4).hex()
 
     def begin(self, *args, **env):
-        env = {**os.environ, "XDG_CACHE_HOME": str(self.cache), "VIRTUAL_ENV": ENVIRONMENT.name, "PYTHONPATH": "",
-               **env}
+        env = {**os.environ, **self.homes(), "VIRTUAL_ENV": ENVIRONMENT.name, "PYTHONPATH": "", **env}
         command = subprocess.Popen([os.environ["PROGRAM"], *args], cwd=self.folder, env=env, text=True,
                                    stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self.addCleanup(command.__exit__, None, None, None)
@@ -108,12 +107,30 @@ class Programs(Submitting):
             self.assertEqual(self.attach(7), "first\n")
             self.assertIn("to ***\n", self.errors)
             self.assertEqual(self.files(), {
-                "log": "old\nuser\nprogram\n", "mine": "user", "mine.conflict-1": "program",
+                "log": "old\nuser\n", "mine": "user", "gone": "",
+                self.name + "/log": "old\nprogram\n", self.name + "/mine": "program",
             })
+        shutil.rmtree(self.folder / self.name)
+        (self.folder / "mine").unlink()
+        self.end(self.begin("runs", "attach", self.name, "--folder", "."), 7)
+        self.assertEqual(self.files(), {"log": "old\nuser\nprogram\n", "mine": "program"})
+        self.end(self.begin("runs", "undo", self.name))
+        self.assertEqual(self.files(), {"log": "old\nuser\n", "gone": ""})
         self.second_laptop()
         self.attach(7)
         self.assertEqual(self.files(), {"log": "old\nprogram\n", "mine": "program"})
         self.assertEqual((self.witness.runs["program"], self.describe()["status"]), (1, "FAILURE"))
+
+    def test_a_copy_and_another_project(self):
+        self.write({"table": "a\n", "code": "text", "../other/table": "b\n"})
+        shutil.copytree(self.folder, self.top / "copy")
+        self.end(self.submit("echo row >> table"))
+        for name, want in ("copy", {"table": "a\nrow\n", "code": "text"}), (
+            "other", {"table": "b\n", self.name + "/table": "a\nrow\n"},
+        ):
+            self.folder = self.top / name
+            self.attach()
+            self.assertEqual(self.files(), want, self.errors)
 
     def test_a_typo_after_the_calls(self):
         self.write({"input": "text"})

@@ -7,6 +7,7 @@ import hashlib
 import json
 import os
 import pathlib
+import re
 import shutil
 import socketserver
 import subprocess
@@ -23,6 +24,7 @@ HERE = pathlib.Path(__file__).resolve().parent
 SEEDS = range(int(os.environ["FIRST_SEED"]), int(os.environ["FIRST_SEED"]) + int(os.environ["SEEDS"]))
 DATA_DIRS = os.environ["DATA_DIRS"].split(",")
 PATIENCE = 120  # seconds
+SUMMARY = re.compile(r"pytasks: files of \S+ in .*: (.*)\. To take that back: pytasks runs undo (.*)\n")
 checked = set()  # the heads and pages that spoiled_files has seen
 
 # The beginning of each story.
@@ -120,8 +122,11 @@ class Case(unittest.TestCase):
         self.addCleanup(self.witness.server_close)
         self.addCleanup(self.witness.shutdown)
 
+    def homes(self):
+        return {"XDG_CACHE_HOME": str(self.cache), "XDG_STATE_HOME": str(self.cache / "state")}
+
     def start(self, *args, **env):
-        env = {**os.environ, "XDG_CACHE_HOME": self.cache, "WITNESS": self.witness.server_address[1], **env}
+        env = {**os.environ, **self.homes(), "WITNESS": self.witness.server_address[1], **env}
         program = subprocess.Popen(
             [sys.executable, "-B", *map(str, args)], cwd=self.folder, text=True, stdin=subprocess.DEVNULL,
             env={name: str(value) for name, value in env.items()}, stdout=subprocess.PIPE, stderr=subprocess.PIPE,
@@ -134,6 +139,7 @@ class Case(unittest.TestCase):
         program = self.start(*args, **env)
         out, self.errors = program.communicate(timeout=PATIENCE)
         self.assertEqual(program.returncode, 0, self.errors)
+        self.summaries, self.errors = SUMMARY.findall(self.errors), SUMMARY.sub("", self.errors)
         return out.splitlines()
 
     def together(self, *names):

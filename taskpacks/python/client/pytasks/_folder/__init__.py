@@ -12,5 +12,5 @@ the folder, with slashes, unless a name says otherwise.
     blocks.py, format.py        in which form it travels
     link.py, sender.py          the versions in a cluster
     receiver.py, staging.py     what calls have written, on its way here
-    changes.py, journal.py      how it enters the folder, also in a run that starts again
+    merging/, journal.py        how it enters the folder, also in a run that starts again
     reuse.py, timeline.py       whether the result of an earlier start fits the files"""

@@ -6,13 +6,17 @@ import base64
 import os
 import shlex
 import signal
-from typing import Any, Dict, Optional
+from typing import Any, Dict, Optional, Tuple
 
 from .._base.conventions import is_inside, native, relative
 from .._base.notices import tell
+from .._environment.progress import megabytes
 from .._transport.command_line import Proxy, serve
-from .folder import Folder, folder_at
+from .folder import LARGE, Folder, folder_at
 from .index import Index
+from .journal import Journal, file_of
+from .merging.programs import ProgramMerge, is_copy, is_empty
+from .merging.undo import Undo, last_log
 from .option import check
 from .rules import ENVIRONMENT
 from .scan import lstat
@@ -21,7 +25,7 @@ from .scan import lstat
 def main(path: str, base: str, where: str) -> None:
     """Takes the arguments of option.check."""
     operations = {"root": root, "snapshot": snapshot, "receive": receive, "explain": explain}
-    operations["receive_program"] = receive_program
+    operations.update(receive_program=receive_program, undo=undo)
     serve(operations, lambda: folder_at(check(path, base, where) or "") if path else None)
 
 
@@ -56,35 +60,60 @@ def receive(folder: Folder, nodes: Proxy, task: Dict[str, Any], fetched: Dict[st
     return {}
 
 
-def receive_program(folder: Optional[Folder], nodes: Proxy, task: Dict[str, Any], when: str) -> Dict[str, str]:
+def receive_program(
+    folder: Optional[Folder], nodes: Proxy, task: Dict[str, Any], when: str, is_fetched: bool
+) -> Dict[str, bool]:
+    """Says whether the files are in a folder of their own. For when, see localfolder.Occasion."""
     written = nodes.request("GET", "/task/%s/files/pytasks-files.json" % task["id"])
-    written["root"] = native(written["root"])
-    folder = folder or folder_at(folder_for(written["root"], native(written["dir"])))
-    name = "%s (%s)" % (task["run"], task["id"])  # the second time makes no further copies of files with two versions
-    folder.begin_run(name, 2)
-    journal = folder.receiver.journals[task["run"]] = folder.receiver.journals[name]
-    files = "%s file%s" % (format(written["count"], ","), "s" * (written["count"] != 1))
+    written["root"], is_named, is_foreign = native(written["root"]), folder is not None and when == "attach", False
+    if folder is None:
+        root, is_foreign = folder_for(written)
+        folder = folder_at(root)
+    # 0.5.0 has kept a journal of each program's arrival.
+    name = "%s (%s)" % (task["run"], task["id"])
+    old = Journal(folder.index, name, 2) if os.path.exists(file_of(folder.index, name)) else None
+    merge = ProgramMerge(folder.receiver.target, task, is_named, is_foreign, is_fetched or old is not None)
+    folder.receiver.target.recover()
+    if old and old.is_confirmed and not is_empty(folder.root):
+        return {}
     if when == "before next":
-        if journal.is_confirmed:
-            return {}
+        if is_fetched or merge.place():
+            return {"is_aside": merge.place() not in (None, ".")}
         if written["root"] != folder.root:
-            raise ValueError("the last program of this run has written %s in %s; get them first with `pytasks runs"
-                             " attach %s`, or use another name" % (files, written["root"], shlex.quote(task["run"])))
-        files += " of the last program"
-    tell("bringing %s into %s" % (files, folder.root))
-    return receive(folder, nodes, {**task, "is_repeated": when == "again" or bool(journal.paths)}, {})
+            raise ValueError("the last program of this run has written files in %s; get them first with `pytasks runs"
+                             " attach %s`, or use another name" % (written["root"], shlex.quote(task["run"])))
+    if not merge.is_done():
+        if written["bytes"] >= LARGE:
+            tell("bringing %s into %s" % (megabytes(written["bytes"]), folder.root))
+        with folder.receiver.staging_of(nodes, task) as staging, folder.receiver.naming(task):
+            staging.read_head()
+            merge.grown = staging.head["program"]["grown"]
+            merge.bring(list(staging.read_changes()))
+    return {"is_aside": merge.place() not in (None, ".")}
 
 
-def folder_for(root: str, directory: str) -> str:
-    """Returns where the files of a program belong on this machine. It was submitted in a directory, with a root."""
-    here, inside = os.getcwd(), os.sep + relative(directory, root).replace("/", os.sep)
+def folder_for(written: Dict[str, Any]) -> Tuple[str, bool]:
+    """Returns where the files of a program belong on this machine, and whether that is some other project."""
+    here, root, directory = os.getcwd(), written["root"], native(written["dir"])
     is_home = is_inside(os.path.realpath(os.path.expanduser("~")), here) or here == os.path.dirname(here)
     was_sent_from_here = os.path.isdir(root) and os.path.exists(Index(root).file)
-    if was_sent_from_here and (is_home or here == directory or is_inside(here, root)):
-        return check(root) or ""
+    if is_inside(here, root) or was_sent_from_here and (is_home or here == directory):
+        return check(root) or "", False
     if is_home:
         raise ValueError("the program's files need a folder of their own: go into one, or name it with --folder")
-    return check(here[:-len(inside)] if here.endswith(inside) else here) or ""
+    inside = os.sep + relative(directory, root).replace("/", os.sep)
+    for top in here[:-len(inside)] if here.endswith(inside) else here, here:
+        if is_copy(top, written.get("sample", [])):
+            return check(top) or "", False
+    return check(here) or "", not is_empty(here)
+
+
+def undo(_: None, nodes: Proxy, run: str) -> Dict[str, str]:
+    log, root = last_log(run)
+    receiver = folder_at(check(root) or "").receiver
+    with receiver.staging_of(nodes, {}) as staging:
+        Undo(receiver.target, run, log, staging).bring([])
+    return {}
 
 
 def explain(folder: Folder, nodes: Proxy, path: str) -> Dict[str, str]:

@@ -18,7 +18,7 @@ from .._base import runtime, submitted
 from .._base.conventions import is_inside, relative
 from .._base.interruptible import holding
 from .._base.notices import tell
-from .._display.screens import upload_of
+from .._display.screens import shell, upload_of
 from .._environment.progress import largest_of, megabytes
 from . import locks, rules
 from .format import OWN_PREFIX, Entry
@@ -77,6 +77,7 @@ class Folder:
         with holding(self.lock):
             journal = self.receiver.journals.get(run)
             if journal is None or journal.start != start:
+                self.receiver.target.recover()
                 self.receiver.journals[run] = Journal(self.index, run, start)
                 self.inputs.pop(run, None)
                 self.reuses.pop(run, None)
@@ -112,6 +113,7 @@ class Folder:
     def refresh(self, nodes: Any, link: Link, is_committing: bool = False) -> None:
         """Brings the index up to date. Before that, versions without an id get theirs."""
         locks.close_unlocked()
+        self.receiver.target.recover()
         found, gone = self.scanner.scan()
         if found or gone:
             self.check_limits(link, found, gone)
@@ -228,6 +230,7 @@ class Folder:
         if self.lock.acquire(timeout=1):  # a thread may be in the middle of a change
             try:
                 self.index.save()
+                self.receiver.target.report()
             finally:
                 self.lock.release()
 
@@ -248,12 +251,20 @@ def folder_at(root: str) -> Folder:
     with opening[0]:
         if root not in folders:
             folders[root] = Folder(root)
+            if shell() is not None and len(folders) == 1:
+                shell().events.register("post_run_cell", report_all)
         return folders[root]
 
 
 def save_all() -> None:
     for folder in list(folders.values()):
         folder.save()
+
+
+def report_all(*_: object) -> None:
+    for folder in list(folders.values()):
+        with holding(folder.lock):
+            folder.receiver.target.report()
 
 
 def start_again() -> None:

@@ -63,7 +63,7 @@ class Index:
         self.signatures: Dict[str, int] = {}
         self.marks: Dict[str, List[bytes]] = {}  # for blocks.cut, of each large file
         self.ignores: Dict[str, str] = {}  # the rules that it has followed, by prefix
-        self.outputs: Dict[str, int] = {}  # the signatures of files that stay, as calls have left them
+        self.outputs: Dict[str, int] = {}  # unused; it keeps its place in the file, which 0.5.0 also reads
         self.names: Dict[str, Dict[str, str]] = {}  # by prefix: the disk's names, where those of the nodes differ
         self.terms = self.size = 0  # the sums for all entries
         self.unread: Set[str] = set()  # the files to which calls have appended; only their signatures are current

@@ -1,9 +1,10 @@
 """Remembers what the calls of a named run have written, for its next start.
 
 That start finds their files in the folder, and gets their changes once more with their results. The files must not look
-like new input, or no result could be used again. And no line must be appended twice. Each record is written before its
-change, so a program that is killed leaves at most one record too many. The record null takes back the one before it,
-and any other one confirms it."""
+like new input, or no result could be used again. And no line must be appended twice.
+
+Each line is a record. An object names a change, a list has one of its paths, and true ends it. Up to 0.5.0, there were
+no objects, and each list was written before its change. So null takes back the list before it."""
 
 from __future__ import annotations
 
@@ -11,27 +12,16 @@ import contextlib
 import hashlib
 import json
 import os
-import stat
-from typing import Any, Dict, Iterable, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
 
 from .._base import submitted
 from .._base.notices import tell
 from .format import digest_of
 from .index import Index
+from .merging.history import ABSENT, State, state_of
 from .rules import IGNORE, listing
 from .scan import lstat
 from .timeline import Timeline
-
-State = Tuple[int, int]  # of a path: the size and the time of a file, or one of these
-ABSENT, IS_FOLDER, IS_LINK = (-1, 0), (-2, 0), (-3, 0)
-APPEND_TIME = 1_000_000_000  # the longest that an append takes, in nanoseconds
-PAGE = 4096  # a write that is killed ends at a multiple of so many bytes
-
-
-def state_of(info: Optional[os.stat_result]) -> State:
-    if info is None or not stat.S_ISREG(info.st_mode):
-        return ABSENT if info is None else IS_FOLDER if stat.S_ISDIR(info.st_mode) else IS_LINK
-    return info.st_size, info.st_mtime_ns
 
 
 class Written(NamedTuple):
@@ -40,62 +30,87 @@ class Written(NamedTuple):
     original: int  # the Entry.term, or 0
     state: State  # as the last call has left it
     appended: Set[str]  # the changes that have added to it since it was last replaced
+    covered: Set[str]  # those that have added to it in the start that has last replaced it
     is_earlier: bool  # an earlier start has done that
+
+
+def file_of(index: Index, run: str) -> str:
+    if submitted.RUN:  # the next attempt may have the folder at another path
+        inside = os.path.relpath(index.root, submitted.folder())
+        return "%s/journal-%s" % (submitted.NOTES, hashlib.sha256(os.fsencode(inside)).hexdigest()[:16])
+    return "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
 
 
 class Journal:
     def __init__(self, index: Index, run: str, start: int) -> None:
         """start counts those of the run, from 1."""
-        self.index, self.run, self.start = index, run, start
-        self.file = "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
-        if submitted.RUN:  # the next attempt may have the folder at another path
-            inside = os.path.relpath(index.root, submitted.folder())
-            self.file = "%s/journal-%s" % (submitted.NOTES, hashlib.sha256(os.fsencode(inside)).hexdigest()[:16])
+        self.index, self.run, self.start, self.file = index, run, start, file_of(index, run)
         is_first = start == 1 and not submitted.RUN  # other processes of the program may have begun
         self.paths: Dict[str, Written] = {}
+        self.applied: Dict[str, str] = {}  # for each change, the task of the submitted program that first had it, or ""
+        self.appends: Dict[Tuple[str, str], Set[str]] = {}  # the changes that each start has had for each path
         self.timeline: Optional[Timeline] = None  # only if this start may use earlier results
         self.inputs: Set[str] = set()  # the first results of inputs_key in earlier starts
-        self.has_begun = self.is_confirmed = False  # the second says that an earlier start has ended with confirm
-        self.fd = -1
+        self.has_begun = self.is_confirmed = False  # the second says that the last change has ended
+        self.token, self.fd, self.size = os.urandom(4).hex(), -1, 0  # the token stands for this start
         with contextlib.suppress(OSError):
             os.makedirs(os.path.dirname(self.file), 0o700, exist_ok=True)
             flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_TRUNC * is_first | getattr(os, "O_BINARY", 0)
             self.fd = os.open(self.file, flags, 0o600)
-            with open(self.fd, "rb", closefd=False) as file:
-                self.load(file)
+            self.catch_up()
 
-    def load(self, lines: Iterable[bytes]) -> None:
-        last: List[Any] = []  # the record whose change may not have happened
-        for line in lines:
-            with contextlib.suppress(ValueError):  # the disk was full
-                record = json.loads(line)
-                self.is_confirmed = record is True
-                if last and record is not None:
-                    self.add(last[0], last[1], last[2], last[3], last[4], is_earlier=True)
-                last = [*record[:3], *map(tuple, record[3:])] if isinstance(record, list) else []
-                if isinstance(record, str):
-                    self.inputs.add(record)
-        if last:
-            self.write(None)
-            self.recover(*last)
+    def catch_up(self) -> None:
+        """Reads what other processes have added."""
+        if self.fd < 0 or os.fstat(self.fd).st_size <= self.size:
+            return
+        records = []
+        with open(self.fd, "rb", closefd=False) as file:
+            file.seek(self.size)
+            for line in file:
+                with contextlib.suppress(ValueError):  # the disk was full
+                    records.append(json.loads(line))
+            self.size = file.tell()
+        if records and isinstance(records[-1], list):  # 0.5.0 was killed there
+            path, appender, original, before, after = records[-1]
+            state = state_of(lstat(self.index.full(path)))
+            has_happened = list(state) == after or appender and state[0] == after[0] != before[0]
+            end = [None, [path, appender, original, before, state], True] if has_happened else [None]
+            self.write(*end)
+            records += end
+        self.load(records, is_earlier=True)
 
-    def recover(self, path: str, appender: str, original: int, before: State, after: State) -> None:
-        """Finds out whether the last change has happened. An append has several steps, and a part of one is undone."""
-        full = self.index.full(path)
-        state = state_of(lstat(full))
-        has_begun = appender and state != before and abs(state[1] - after[1]) < APPEND_TIME
-        is_cut = max(before[0], 0) <= state[0] < after[0] and 0 in (state[0] % PAGE, (state[0] - before[0]) % PAGE)
-        if state == after or has_begun and state[0] == after[0]:
-            self.write((path, appender, original, before, state))
-            self.add(path, appender, original, before, state, is_earlier=True)
-        elif has_begun and is_cut:
-            with contextlib.suppress(OSError):
-                os.remove(full) if before == ABSENT else os.truncate(full, before[0])
-                os.utime(full, ns=(before[1], before[1]))
+    def load(self, records: List[Any], is_earlier: bool) -> None:
+        token = ""
+        for record, following in zip(records, [*records[1:], True]):
+            self.is_confirmed = record is True
+            if isinstance(record, str):
+                self.inputs.add(record)
+            elif isinstance(record, dict):
+                token = record["start"]
+                self.applied.setdefault(record["change"], record["program"])
+                for path in record["appends"]:
+                    self.appends.setdefault((token, path), set()).add(record["change"])
+            elif isinstance(record, list) and following is not None:
+                self.add(token, is_earlier, record)
 
-    def write(self, record: object) -> None:
+    def add(self, token: str, is_earlier: bool, record: List[Any]) -> None:
+        path, appender, original = record[:3]
+        before, after = (record[3][0], record[3][1]), (record[4][0], record[4][1])
+        written = self.find(path, before) or Written(original, before, self.appended_to(path, before), set(), False)
+        if appender:
+            self.applied.setdefault(appender, "")
+            written.appended.add(appender)
+            is_earlier = is_earlier or written.is_earlier and before != ABSENT
+            self.paths[path] = written._replace(state=after, is_earlier=is_earlier)
+        else:
+            covered = self.appends.setdefault((token, path), set()) if token else written.appended | written.covered
+            self.paths[path] = Written(written.original, after, set(), covered, is_earlier)
+
+    def write(self, *records: object) -> None:
         if self.fd >= 0:
-            os.write(self.fd, b"\n" + json.dumps(record).encode())
+            with open(self.fd, "ab", closefd=False) as file:
+                file.write("".join("\n" + json.dumps(record) for record in records).encode())
+            self.size = os.fstat(self.fd).st_size
 
     def find(self, path: str, state: State) -> Optional[Written]:
         written = self.paths.get(path)
@@ -106,33 +121,16 @@ class Journal:
         written = self.paths.get(path)
         return written.appended if written is not None and written.state[0] <= state[0] else set()
 
-    def add(self, path: str, appender: str, original: int, before: State, after: State, is_earlier: bool) -> None:
-        written = self.find(path, before) or Written(original, before, self.appended_to(path, before), False)
-        if appender:
-            written.appended.add(appender)
-        is_earlier = is_earlier or bool(appender) and written.is_earlier
-        self.paths[path] = Written(written.original, after, written.appended if appender else set(), is_earlier)
-
-    def note(self, path: str, appender: str, before: State, after: State) -> None:
-        """Takes a change that is about to happen. appender names it if it appends."""
-        entry = self.index.get(path)
-        record = path, appender, entry.term() if entry else 0, before, after
-        self.write(record)
-        self.undo = path, self.paths.get(path), appender
-        self.add(*record, is_earlier=False)
-
-    def take_back(self) -> None:
-        """Notes that the last change has failed."""
-        path, written, appender = self.undo
-        self.paths.pop(path).appended.discard(appender)
-        self.paths.update({path: written} if written else {})
-        with contextlib.suppress(OSError):
-            self.write(None)
-
-    def confirm(self) -> None:
-        """Notes that all changes so far have happened."""
-        with contextlib.suppress(OSError):
-            self.write(True)
+    def note(self, name: str, appends: List[str], paths: List[Tuple[str, bool, State, State]]) -> None:
+        """Takes a change that has happened, before the index knows of it. appends has the files that have its lines.
+        Each of paths says whether it has been appended to now, and has the states before and after."""
+        program = os.environ.get("PYTASKS_TASK_ID", "") if submitted.RUN else ""
+        records: List[Any] = [{"change": name, "start": self.token, "program": program, "appends": appends}]
+        for path, is_append, before, after in paths:
+            entry = self.index.get(path)
+            records.append([path, name if is_append else "", entry.term() if entry else 0, before, after])
+        self.write(*records, True)
+        self.load(records, is_earlier=False)
 
     def originals(self) -> Dict[str, int]:
         """Returns the Entry.term that each path had before the calls, if it is still as they have left it."""
@@ -157,5 +155,6 @@ class Journal:
                     " such a file, list it in %s" % (" (%s)" % listing(names) if names else "", self.run, IGNORE)
                 )
             with contextlib.suppress(OSError):
+                self.catch_up()
                 self.write(key)
         return key

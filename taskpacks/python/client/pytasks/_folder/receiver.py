@@ -5,13 +5,14 @@ from __future__ import annotations
 import contextlib
 import os
 import threading
-from typing import Any, Dict, List, Set
+from typing import Any, Dict, Iterator, List, Set
 from urllib.parse import quote
 
 from .._base.notices import tell
 from .._values.failures import ClusterError
-from .changes import TWICE, Conflicts, Merge
 from .journal import Journal
+from .merging.calls import CallMerge
+from .merging.merge import Target
 from .scan import Scanner
 from .staging import Staging, remove_litter
 
@@ -37,7 +38,7 @@ class Receiver:
 
     def __init__(self, scanner: Scanner, lock: Any) -> None:
         """lock guards the folder, and the fields here."""
-        self.scanner, self.root, self.lock, self.conflicts = scanner, scanner.root, lock, Conflicts()
+        self.scanner, self.root, self.lock, self.target = scanner, scanner.root, lock, Target(scanner)
         self.trees: Dict[str, Tree] = {}
         self.applied: Dict[str, int] = {}  # the highest serial number of each tree; the least recent comes first
         self.count = 0  # of the tasks whose changes are in the folder
@@ -48,7 +49,7 @@ class Receiver:
     def receive(self, nodes: Any, task: Dict[str, Any]) -> None:
         """Takes a finished task that has changes, as the API describes it."""
         try:
-            with self.staging_of(nodes, task) as staging:
+            with self.staging_of(nodes, task) as staging, self.naming(task):
                 staging.read_head()
                 tree = self.trees.setdefault(staging.head["tree"], Tree())
                 with tree.lock:
@@ -57,11 +58,17 @@ class Receiver:
                         tree.settled.discard(staging.head["serial"])
                         staging.head["after"] = {}
                     self.merge_in_order(nodes, staging, tree)
-        except Exception as err:
+        except Exception:
             with self.lock:
                 self.count, self.failures = self.count + 1, self.failures + 1
-            if not isinstance(err, OSError):
-                raise
+            raise
+
+    @contextlib.contextmanager
+    def naming(self, task: Dict[str, Any]) -> Iterator[None]:
+        """Says what an error of the disk means."""
+        try:
+            yield
+        except OSError as err:
             raise OSError(err.errno, "%s: task %s has finished, but its files cannot be written to %s" % (
                 err.strerror, task["id"], self.root,
             )) from None
@@ -92,7 +99,7 @@ class Receiver:
                         self.merge(staging, tree)
                     continue
                 task = nodes.request("GET", "/task/%s?wait=%d" % (quote(after[serial]), WAIT), wait=WAIT)
-                earlier = opened.enter_context(self.staging_of(nodes, {"changes": (), **task}))
+                earlier = opened.enter_context(self.staging_of(nodes, task))
                 with contextlib.suppress(ClusterError):  # it has none, or they have been deleted
                     earlier.read_head()
                 if (earlier.head.get("tree"), earlier.head.get("serial")) == (head["tree"], serial):
@@ -104,7 +111,9 @@ class Receiver:
         id, serial = staging.head["tree"], staging.head["serial"]
         if serial in tree.settled:
             return
-        changes, name = list(staging.read_changes()), "%s-%d" % (id, serial)
+        name, journal = "%s-%d" % (id, serial), self.journals.get(staging.task.get("run", ""))
+        staging.is_lazy = journal is not None and name in journal.applied
+        changes = list(staging.read_changes())
         if staging.head.get("resumed"):
             tell(
                 "%s has continued from a checkpoint on another worker, which lacks the files that it had written"
@@ -112,17 +121,10 @@ class Receiver:
             )
         with self.lock:
             if staging.head.get("missed"):
-                self.conflicts.tell_first(MISSED, sorted(staging.head["missed"]))
-            journal = self.journals.get(staging.task.get("run", ""))
+                self.target.tell_first(MISSED, sorted(staging.head["missed"]))
             self.count += 1
             tree.settled.add(serial)  # a second try would append lines twice
-            merge = Merge(self.scanner, self.conflicts, journal, name, staging.task)
-            if "program" in staging.head:
-                self.conflicts.told.add(TWICE)  # it may have been fetched before
-                changes = list(merge.with_appends(changes, staging.head["program"]["grown"]))
-            merge.apply(changes)
+            CallMerge(self.target, journal, name, staging.task).bring(changes)
             self.applied[id] = max(serial, self.applied.pop(id, 0))
             if len(self.applied) > MAX_TREES:
                 del self.applied[next(iter(self.applied))]
-            if journal is not None:
-                journal.confirm()

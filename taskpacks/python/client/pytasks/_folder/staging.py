@@ -4,6 +4,7 @@ program does not see them yet."""
 from __future__ import annotations
 
 import contextlib
+import functools
 import hashlib
 import io
 import json
@@ -14,11 +15,11 @@ import struct
 import sys
 import time
 import zlib
-from typing import Any, BinaryIO, Dict, Iterator, List, NamedTuple
+from typing import Any, BinaryIO, Callable, Dict, Iterator, List, NamedTuple, Optional, Tuple
 
 from .._values.failures import ClusterError
 from . import locks
-from .format import BLOCK, ENCODING, ENTRY, FILE, MAX_BLOCK, NOTHING, OWN_PREFIX, Entry
+from .format import BLOCK, ENCODING, ENTRY, FILE, MAX_BLOCK, NOTHING, OWN_PREFIX, Block, Entry
 from .index import Index
 
 REPLACE, WRITE, APPEND, DELETE, END = b"r", b"w", b"a", b"x", b"."
@@ -34,6 +35,11 @@ class Change(NamedTuple):
     entry: Entry
     staged: str = ""  # the path of a file with the content, or with the new end
     has_node_paths: bool = False
+    offset: int = 0  # where the new end of an append begins in the staged file
+    gaps: Tuple[Callable[[], None], ...] = ()  # each fills in a block that the staged file still lacks
+
+    def at(self, path: str) -> Change:
+        return self._replace(entry=self.entry._replace(path=path))
 
 
 def own_name() -> str:
@@ -59,10 +65,11 @@ class Staging:
     def __init__(self, nodes: Any, task: Dict[str, Any], index: Index, place: str) -> None:
         """task is as the API describes it. place is a folder on the same disk as that of the index."""
         self.nodes, self.task, self.index, self.place = nodes, task, index, place
-        self.parts = list(task["changes"])
+        self.parts = list(task.get("changes", ()))
         self.part: BinaryIO = io.BytesIO()
         self.folder, self.count = "", 0
         self.head: Dict[str, Any] = {}
+        self.is_lazy = False  # most files will not be needed, so the cluster is not asked for blocks until one is
 
     def __enter__(self) -> Staging:
         return self
@@ -124,7 +131,7 @@ class Staging:
     def read_file(self, change: Change) -> Change:
         staged, top, entry = self.new_path(), os.fsencode(self.head["top"] + "/"), change.entry
         content: List[bytes] = []
-        has_node_paths = False
+        has_node_paths, gaps = False, []
         with open(staged, "xb") as file:
             while (source := self.take(1)) != END:
                 content.append(self.take(BLOCK.size))
@@ -132,22 +139,40 @@ class Staging:
                 if size > MAX_BLOCK:
                     raise self.damaged("a block is too large")
                 data = self.find(hash, size, entry.path, file.tell()) if source == FROM_FILE else self.take(size)
+                if data is None and self.is_lazy:
+                    gaps.append(functools.partial(self.fill, staged, Block(hash, file.tell(), size), entry))
+                    file.seek(size, os.SEEK_CUR)
+                    file.truncate()
+                    continue
+                data = self.fetch(hash, entry.path) if data is None else data
                 has_node_paths = has_node_paths or top in data
                 file.write(data)
         os.chmod(staged, 0o600 if os.name == "nt" else entry.mode | 0o400)  # Windows cannot replace a read-only file
         os.utime(staged, ns=(time.time_ns(), entry.mtime))
         entry = entry._replace(content=b"".join(content), size=os.path.getsize(staged))  # an append has only the end
-        return Change(change.operation, change.base, entry, staged, has_node_paths)
+        return Change(change.operation, change.base, entry, staged, has_node_paths, gaps=tuple(gaps))
 
-    def find(self, hash: bytes, size: int, new_path: str, new_offset: int) -> bytes:
-        """Returns a block that the folder has had when the call was sent. An earlier start may have moved it."""
+    def find(self, hash: bytes, size: int, new_path: str, new_offset: int) -> Optional[bytes]:
+        """Returns a block that the folder has had when the call was sent, if it still has that."""
         old_offset, length = SOURCE.unpack(self.take(SOURCE.size))
         for path, offset in (self.checked(self.take(length).decode(*ENCODING)), old_offset), (new_path, new_offset):
             with contextlib.suppress(OSError), locks.opened(self.index.full(path)) as fd:
                 data = locks.read_at(fd, size, offset)
                 if hashlib.sha256(data).digest() == hash:
                     return data
-        data = self.nodes.read("GET", "/folders/%s/%s" % (self.task["folder"], hash.hex()), wait=60)
+        return None
+
+    def fill(self, staged: str, block: Block, entry: Entry) -> None:
+        mode = os.stat(staged).st_mode
+        os.chmod(staged, 0o600)
+        with open(staged, "r+b") as file:
+            file.seek(block.offset)
+            file.write(self.fetch(block.hash, entry.path))
+        os.chmod(staged, mode)
+        os.utime(staged, ns=(time.time_ns(), entry.mtime))
+
+    def fetch(self, hash: bytes, path: str) -> bytes:
+        data: bytes = self.nodes.read("GET", "/folders/%s/%s" % (self.task["folder"], hash.hex()), wait=60)
         if hashlib.sha256(data).digest() != hash:
-            raise self.damaged("a block of %s has another content" % new_path)
+            raise self.damaged("a block of %s has another content" % path)
         return data

@@ -30,6 +30,8 @@ class Timeline:
         self.now, self.steps = 0, {}  # type: (int, Dict[str, List[Step]])
         self.unsure: Set[str] = set()  # calls have appended to these in an order that only the disk knows
         self.moments: Dict[str, int] = {}  # when this start has made the calls of an earlier task, by its id
+        # The tasks that would read the same if they ran now, each with a file that it has to write again, or "".
+        self.harmless: Dict[str, str] = {}
         self.sums: Dict[Tuple[str, int, int], List[bytes]] = {}
 
     def add(self, path: str, entry: Optional[Entry], is_from_call: bool, term: int = 0) -> None:
@@ -74,6 +76,12 @@ class Timeline:
         is_own_output = last is None and term == int(read.get("left", "-1"), 16)
         terms = [term, *(step.term for step in later if step.is_from_call)]  # other calls may be faster
         return is_own_output or any(was == part_of(path, one, how) for one in terms)
+
+    def is_as_read(self, read: Dict[str, Any]) -> bool:
+        """Reports whether the disk itself has what a call has read. For the names in a folder, fits is enough."""
+        entry, how = self.index.get(read["path"]), read["how"]
+        term = part_of(read["path"], entry.term() if entry else 0, how)
+        return how == LIST or how != ALL and term == int(read.get("was", "0"), 16)
 
     def sums_of(self, folder: str, how: int, moment: int) -> List[bytes]:
         """Returns the digests of a folder without and with what earlier starts have left."""
