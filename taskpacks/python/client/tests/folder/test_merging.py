@@ -120,7 +120,8 @@ class Plan(unittest.TestCase):
             base, found = (entry_of("p", text).identity() if text else NOTHING for text in (saw, now))
             change = Change(WRITE, base, entry_of("p", left)) if left else Change(DELETE, base, Entry("p", b"-", 0))
             verdict = plan.plan([change], {"p": plan.Found(found)})["p"]
-            want = plan.APPLY if now == saw and (saw or left) or now is None and left else plan.SAME if now == left else plan.CHANGED
+            is_free = now == saw and (saw or left) or now is None and left
+            want = plan.APPLY if is_free else plan.SAME if now == left else plan.CHANGED
             self.assertEqual(verdict, want, (saw, left, now))
 
 
