@@ -40,6 +40,9 @@ type FolderCopy interface {
 	Release()
 }
 
+// ErrBeingWritten means that a later moment would be better for a save.
+var ErrBeingWritten = errors.New("a process is in the middle of writing a file")
+
 // Writes says which files of a program may be half written.
 type Writes struct {
 	// Open has the paths that are open for writing, except for appends and databases. The value is true if SIGINT will
@@ -51,15 +54,22 @@ type Writes struct {
 
 // FolderSaver is a FolderCopy for a submitted program, which saves it many times instead of calling End.
 type FolderSaver interface {
-	// Look returns what some processes of the program and their descendants are writing. It may run beside Save. Unless
-	// isAlive, the first process has ended or one is ending, so files are closed that may not be whole.
-	Look(pids []int) (w Writes, isAlive bool)
 	// Save stores all changes so far. The last ones become those of the task. pids are the program's processes, which must
-	// be stopped. The files in w keep their last whole versions, and their content gets the paths in aside. That is nil
-	// if nothing has changed since the last Save.
-	Save(ctx context.Context, pids []int, w Writes) (save []File, aside []string, err error)
+	// be stopped. With mayWait, the error may be ErrBeingWritten.
+	Save(ctx context.Context, pids []int, mayWait bool) ([]File, error)
 	// Restore applies a result of Save before the process starts. It returns the paths that were only appended to.
 	Restore(ctx context.Context, save []File) (appended []string, err error)
+}
+
+// WholeSaver is a FolderSaver that can also leave out the files that a process had open when it was killed.
+type WholeSaver interface {
+	FolderSaver
+	// Look returns what some processes of the program and their descendants are writing. It may run beside a save. Unless
+	// isAlive, the first process has ended or one is ending, so files are closed that may not be whole.
+	Look(pids []int) (w Writes, isAlive bool)
+	// SaveWhole is Save. The files in w keep their last whole versions, and their content gets the paths in aside. That is
+	// nil if nothing has changed since the last save.
+	SaveWhole(ctx context.Context, pids []int, w Writes) (save []File, aside []string, err error)
 }
 
 // FolderPlace says where a FolderCopy is.

@@ -144,7 +144,8 @@ func (s *shell) run(ctx context.Context, args json.RawMessage) (json.RawMessage,
 	}
 	r := &resumable{host: s.host, work: w, returnsFiles: true, stdout: stdout, stderr: stderr}
 	if call.Output != nil {
-		r.submitted = &submitted{call: call, folder: w.Saver(), state: programState{Client: job.Files}}
+		saver, _ := w.Saver().(taskpacks.WholeSaver)
+		r.submitted = &submitted{call: call, folder: saver, state: programState{Client: job.Files}}
 		streams.Stdout = io.MultiWriter(printer{call, transcript.Stdout}, textOnly{taskpacks.Log(ctx)})
 		streams.Stderr = printer{call, transcript.Stderr}
 	}

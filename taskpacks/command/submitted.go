@@ -28,9 +28,6 @@ const (
 	clientDir = "client"
 )
 
-// errBeingWritten means that a later moment would be better for a save.
-var errBeingWritten = errors.New("a process is in the middle of writing a file")
-
 // programState is the part of a snapshot that the node saves without being asked.
 type programState struct {
 	Time          time.Time        `json:"time"`
@@ -45,7 +42,7 @@ type programState struct {
 // submitted is one attempt of a program.
 type submitted struct {
 	call   taskpacks.Call
-	folder taskpacks.FolderSaver // nil if the program has no copy of a folder
+	folder taskpacks.WholeSaver // nil if the program has no copy of a folder
 	client *workdir
 	writes writeWatch
 	lost   error // the result of end
@@ -148,7 +145,7 @@ func (s *submitted) saveRegularly(ctx context.Context) {
 			return
 		}
 		took, err := s.save(ctx, nil, nil, waited < interval)
-		if errors.Is(err, errBeingWritten) {
+		if errors.Is(err, taskpacks.ErrBeingWritten) {
 			pause = max(firstSave/2, saveCost*took)
 			waited += pause
 			continue
@@ -213,7 +210,7 @@ func (s *submitted) saveFolder(
 	ctx context.Context, state *programState, pids []int, writes taskpacks.Writes,
 ) (files []Entry, err error) {
 	began := time.Now()
-	changes, aside, err := s.folder.Save(ctx, pids, writes)
+	changes, aside, err := s.folder.SaveWhole(ctx, pids, writes)
 	if err != nil {
 		return nil, err
 	}

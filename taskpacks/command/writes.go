@@ -27,7 +27,7 @@ const (
 
 // writeWatch follows the files that a program has open.
 type writeWatch struct {
-	folder taskpacks.FolderSaver // nil if the program has no copy of a folder
+	folder taskpacks.WholeSaver // nil if the program has no copy of a folder
 
 	mu        sync.Mutex        // guards the following
 	freeze    process.Freeze    // nil until the program has started, and constant from then on
@@ -81,13 +81,13 @@ func (w *writeWatch) look(pids []int) (now taskpacks.Writes, isAlive bool) {
 	return now, true
 }
 
-// atSave is look for a regular save. With mayWait, it returns errBeingWritten if a file may soon be closed.
+// atSave is look for a regular save. With mayWait, it returns taskpacks.ErrBeingWritten if a file may soon be closed.
 func (w *writeWatch) atSave(pids []int, mayWait bool) (taskpacks.Writes, error) {
 	now, _ := w.look(pids)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if mayWait && len(now.Open) > len(w.steady) {
-		return now, errBeingWritten
+		return now, taskpacks.ErrBeingWritten
 	}
 	w.steady = maps.Clone(now.Open)
 	return now, nil

@@ -40,7 +40,17 @@ type programHead struct {
 }
 
 // Save implements taskpacks.FolderSaver.
-func (t *tree) Save(ctx context.Context, pids []int, writes taskpacks.Writes) ([]taskpacks.File, []string, error) {
+func (t *tree) Save(ctx context.Context, pids []int, mayWait bool) ([]taskpacks.File, error) {
+	writes, _ := t.Look(pids)
+	if mayWait && len(writes.Open) > 0 {
+		return nil, taskpacks.ErrBeingWritten
+	}
+	files, _, err := t.SaveWhole(ctx, pids, writes)
+	return files, err
+}
+
+// SaveWhole implements taskpacks.WholeSaver.
+func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Writes) ([]taskpacks.File, []string, error) {
 	u, call := useOf(ctx)
 	marks, err := t.peekMarks()
 	if err != nil {

@@ -311,19 +311,8 @@ func (tr *trap) report(p process, dir int, name, real string) {
 }
 
 // processes returns the worker and its descendants.
-func (tr *trap) processes() (pids []int) {
-	for lists := []string{fmt.Sprintf("/proc/self/task/%d/children", tr.thread)}; len(lists) > 0; lists = lists[1:] {
-		text, _ := os.ReadFile(lists[0])
-		for child := range strings.FieldsSeq(string(text)) {
-			pid, _ := strconv.Atoi(child)
-			threads, _ := os.ReadDir("/proc/" + child + "/task")
-			for _, thread := range threads {
-				lists = append(lists, "/proc/"+child+"/task/"+thread.Name()+"/children")
-			}
-			pids = append(pids, pid)
-		}
-	}
-	return pids
+func (tr *trap) processes() []int {
+	return withDescendants(childrenOf(fmt.Sprintf("/proc/self/task/%d", tr.thread)))
 }
 
 // accessOf returns what a call does to its path at a position, and whether it follows a link there.

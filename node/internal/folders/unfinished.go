@@ -10,7 +10,6 @@ import (
 	"maps"
 	"os"
 	"path"
-	"path/filepath"
 	"runtime"
 	"slices"
 	"strconv"
@@ -51,7 +50,7 @@ func (t *tree) noteEmptied(name string, a access) {
 	}
 }
 
-// Look implements taskpacks.FolderSaver.
+// Look implements taskpacks.WholeSaver.
 func (t *tree) Look(pids []int) (w taskpacks.Writes, isAlive bool) {
 	if len(pids) == 0 {
 		return w, false
@@ -236,15 +235,24 @@ func (r *saveReader) copyBlocks(to io.Writer, e *entry) error {
 func withDescendants(pids []int) []int {
 	pids = slices.Clone(pids)
 	for i := 0; i < len(pids); i++ {
-		lists, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/children", pids[i]))
-		for _, list := range lists {
-			text, _ := os.ReadFile(list)
-			for child := range strings.FieldsSeq(string(text)) {
-				if pid, _ := strconv.Atoi(child); !slices.Contains(pids, pid) {
-					pids = append(pids, pid)
+		threads, _ := os.ReadDir(fmt.Sprintf("/proc/%d/task", pids[i]))
+		for _, thread := range threads {
+			for _, child := range childrenOf(fmt.Sprintf("/proc/%d/task/%s", pids[i], thread.Name())) {
+				if !slices.Contains(pids, child) {
+					pids = append(pids, child)
 				}
 			}
 		}
+	}
+	return pids
+}
+
+// childrenOf takes the folder of a thread.
+func childrenOf(thread string) (pids []int) {
+	text, _ := os.ReadFile(thread + "/children")
+	for child := range strings.FieldsSeq(string(text)) {
+		pid, _ := strconv.Atoi(child)
+		pids = append(pids, pid)
 	}
 	return pids
 }
