@@ -30,7 +30,7 @@ func submit(t *testing.T, nodes harness.Cluster) {
 	l.write("out-0.txt", "the user's own") // the program has not seen it, and writes the same path
 	harness.CheckContains(t, l.run("sh", "-c", `"$0" runs attach study; echo "exit: $?"`, harness.Program(t)),
 		"results: [100, 104, 108, 112, 116, 120]", "raised: TypeError", "on the laptop: False", "exit: 3\n")
-	l.checkFiles(map[string]string{"out-5.txt": "120", "sum.txt": "660", "out-0.txt": "the user's own"})
+	l.checkFiles(map[string]string{"study/out-5.txt": "120", "study/sum.txt": "660", "out-0.txt": "the user's own"})
 }
 
 // laptop is a user with a home, an active virtual environment, and a copy of testdata/study.

@@ -30,7 +30,8 @@
 //
 // A submitted program keeps its journal in the cluster: see runningProgram and nextProgram. TestUp covers remembered
 // clusters, and TestClients the tokens of local nodes. Losing parts, linux, envs or askpass in the cache only costs
-// time. No test covers the part of an index that lists the files which Windows or macOS had to rename.
+// time. What `pytasks runs undo` needs is in pytasks/undo of the user's state folder; no release has written that yet.
+// No test covers the part of an index that lists the files which Windows or macOS had to rename.
 //
 // # Which releases are tested
 //

@@ -27,6 +27,7 @@ var shortHelp = map[string]string{
 	"pytasks dev":           "http cpus memory gpus python anonymous isolation task-read task-write",
 	"pytasks up":            "name cpus memory shared set ssh-option yes",
 	"pytasks submit":        "run detach cpu memory gpu where timeout env folder environment addr",
+	"pytasks runs":          "attach cancel ls retry show undo limit owner status watch addr json",
 	"pytasks exec":          "array jobs dry-run run folder environment input env cpu memory gpu timeout retries addr",
 	"pytasks call":          "wait logs cpu memory gpu where timeout max-attempts delay tag addr json",
 	"pytasks pack install":  "name environment celery django requirements addr json",

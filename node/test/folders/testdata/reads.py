@@ -101,6 +101,15 @@ class Reads(Case):
             """, self.run_name, second)
             self.assertEqual(got, ["a", second, answer, answer, answer], self.errors)
 
+    def test_a_file_that_another_run_has_replaced(self):
+        for run, text in ("a", "5"), ("b", "7"), ("a", "5"):
+            got = self.story("", """
+                with pytasks.run(sys.argv[1]):
+                    pool.submit(write, "between", sys.argv[2]).result()
+                    print(pool.submit(read, "between").result())
+            """, self.run_name + run, text)
+            self.assertEqual((got, self.files()), ([text], {"between": text}), self.errors)
+
     def test_files_between_stages(self):
         """Equal calls find other files, which the program and other calls have written."""
         for texts in "ab", "ab", "ac", "ab":

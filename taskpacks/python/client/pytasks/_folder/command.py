@@ -77,6 +77,7 @@ def receive_program(
     if old and old.is_confirmed and not is_empty(folder.root):
         return {}
     if when == "before next":
+        merge.is_latest = False
         if is_fetched or merge.place():
             return {"is_aside": merge.place() not in (None, ".")}
         if written["root"] != folder.root:
@@ -89,7 +90,7 @@ def receive_program(
             staging.read_head()
             merge.grown = staging.head["program"]["grown"]
             merge.bring(list(staging.read_changes()))
-    return {"is_aside": merge.place() not in (None, ".")}
+    return {"is_aside": merge.place() != "."}
 
 
 def folder_for(written: Dict[str, Any]) -> Tuple[str, bool]:

@@ -9,10 +9,11 @@ no objects, and each list was written before its change. So null takes back the 
 from __future__ import annotations
 
 import contextlib
+import glob
 import hashlib
 import json
 import os
-from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, Dict, Iterable, List, NamedTuple, Optional, Set, Tuple
 
 from .._base import submitted
 from .._base.notices import tell
@@ -41,6 +42,14 @@ def file_of(index: Index, run: str) -> str:
     return "%s.%s" % (index.file, hashlib.sha256(run.encode()).hexdigest()[:16])
 
 
+def records_in(lines: Iterable[bytes]) -> List[Any]:
+    records = []
+    for line in lines:
+        with contextlib.suppress(ValueError):  # the disk was full
+            records.append(json.loads(line))
+    return records
+
+
 class Journal:
     def __init__(self, index: Index, run: str, start: int) -> None:
         """start counts those of the run, from 1."""
@@ -52,23 +61,35 @@ class Journal:
         self.timeline: Optional[Timeline] = None  # only if this start may use earlier results
         self.inputs: Set[str] = set()  # the first results of inputs_key in earlier starts
         self.has_begun = self.is_confirmed = False  # the second says that the last change has ended
+        self.is_unknown = False  # the earlier starts were in another folder, or on another machine
         self.token, self.fd, self.size = os.urandom(4).hex(), -1, 0  # the token stands for this start
         with contextlib.suppress(OSError):
             os.makedirs(os.path.dirname(self.file), 0o700, exist_ok=True)
             flags = os.O_RDWR | os.O_CREAT | os.O_APPEND | os.O_TRUNC * is_first | getattr(os, "O_BINARY", 0)
             self.fd = os.open(self.file, flags, 0o600)
+            self.is_unknown = start > 1 and not submitted.RUN and not os.fstat(self.fd).st_size and not self.adopt()
             self.catch_up()
+
+    def adopt(self) -> bool:
+        """Takes over the run's journal of a folder that has been moved or copied here, and reports whether one has."""
+        others = glob.glob("%s/*%s" % (glob.escape(os.path.dirname(self.file)), os.path.splitext(self.file)[1]))
+        for other in sorted(others, key=os.path.getmtime, reverse=True):
+            with open(other, "rb") as file:
+                records = records_in(file)
+            steps = [record for record in records if isinstance(record, list) and record[4][0] >= 0]
+            if any(list(state_of(lstat(self.index.full(step[0])))) == step[4] for step in reversed(steps)):
+                self.write(*records)
+                self.size = 0
+                return True
+        return False
 
     def catch_up(self) -> None:
         """Reads what other processes have added."""
         if self.fd < 0 or os.fstat(self.fd).st_size <= self.size:
             return
-        records = []
         with open(self.fd, "rb", closefd=False) as file:
             file.seek(self.size)
-            for line in file:
-                with contextlib.suppress(ValueError):  # the disk was full
-                    records.append(json.loads(line))
+            records = records_in(file)
             self.size = file.tell()
         if records and isinstance(records[-1], list):  # 0.5.0 was killed there
             path, appender, original, before, after = records[-1]

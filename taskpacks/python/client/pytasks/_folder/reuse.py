@@ -58,16 +58,11 @@ class Reuse:
                 if "paths" in reads or "changes" in one:
                     changed = self.verdicts.setdefault((reads["tree"], reads["serial"]), changed)
                 if not changed and "changes" in one and one["id"] in moments:  # the next one may have read these
-                    self.receive(nodes, one, reads)
-        return changed or self.timeline.harmless.pop(task["id"], "")
-
-    def receive(self, nodes: Any, task: Dict[str, Any], reads: Dict[str, Any]) -> None:
-        """A reused call never replaces a newer file, although the program may need its version next. So it runs again
-        if that does no harm: it would find the same, and add nothing twice."""
-        with self.receiver.lock:
-            if all(map(self.timeline.is_as_read, reads.get("paths", ()))):
-                self.timeline.harmless.setdefault(task["id"], "")
-        self.receiver.receive(nodes, task)
+                    with self.receiver.lock:
+                        is_same = all(map(self.timeline.is_as_read, reads.get("paths", ())))
+                        self.timeline.is_harmless[one["id"]] = is_same
+                    self.receiver.receive(nodes, one)
+        return changed or self.timeline.outdated.get(task["id"], "")
 
     def chain_to(self, nodes: Any, task: Dict[str, Any]) -> Tuple[List[Tuple[Any, Any]], str]:
         """Returns the tasks of a worker that have no verdict yet, from the last, and the verdict before them."""

@@ -30,8 +30,8 @@ class Timeline:
         self.now, self.steps = 0, {}  # type: (int, Dict[str, List[Step]])
         self.unsure: Set[str] = set()  # calls have appended to these in an order that only the disk knows
         self.moments: Dict[str, int] = {}  # when this start has made the calls of an earlier task, by its id
-        # The tasks that would read the same if they ran now, each with a file that it has to write again, or "".
-        self.harmless: Dict[str, str] = {}
+        self.is_harmless: Dict[str, bool] = {}  # for the tasks that can run again: whether they would read the same
+        self.outdated: Dict[str, str] = {}  # those that must, each with a file that it has to write again
         self.sums: Dict[Tuple[str, int, int], List[bytes]] = {}
 
     def add(self, path: str, entry: Optional[Entry], is_from_call: bool, term: int = 0) -> None:

@@ -56,6 +56,7 @@ class Case(unittest.TestCase):
         stack = contextlib.ExitStack()
         self.addCleanup(stack.close)
         stack.enter_context(mock.patch.dict(os.environ, XDG_CACHE_HOME=str(self.top), XDG_STATE_HOME=str(self.top)))
+        stack.enter_context(mock.patch("os.getcwd", lambda: str(self.root)))
         stack.enter_context(mock.patch.object(notices, "_told", set()))
         stack.enter_context(contextlib.redirect_stderr(self.errors))
 
@@ -200,6 +201,19 @@ class Steps(Case):
         self.undo("other")
         self.assertEqual(self.state(), {**want, **self.aside({"model": "monday"}, "other.before")})
 
+    def test_undo_in_another_folder(self):
+        self.call({}, {"new": "text"})
+        self.root = shutil.copytree(self.root, self.top / "copy")
+        self.assertRaisesRegex(ValueError, "has changed .*project; go there", self.undo)
+
+    def test_undo_of_a_mode(self):
+        self.write({"key": "text"})
+        os.chmod(self.root / "key", 0o600)
+        change, = self.changes({}, {"key": "text"})
+        CallMerge(self.start(), None, "", {"run": "study"}).bring([change._replace(base=change.entry.identity())])
+        self.undo()
+        self.assertEqual((self.state(), os.stat(self.root / "key").st_mode & 0o777), ({"key": "text"}, 0o600))
+
     def test_each_undo_takes_back_one_start(self):
         self.write({"f": "0"})
         for number in range(2):
@@ -307,6 +321,15 @@ class Databases(Case):
         self.attach({}, {"db-wal": "rows"})
         self.assertNotIn("db-wal", self.state())
 
+    def test_a_database_is_kept_when_its_journal_arrives(self):
+        self.write({"db": "old"})
+        db, journal = self.changes({}, {"db": "old", "db-wal": "deletes all rows"})
+        CallMerge(self.start(), None, "", {"run": "study"}).bring([db._replace(base=db.entry.identity()), journal])
+        os.remove(self.root / "db-wal")
+        self.write({"db": "no rows"})
+        self.undo()
+        self.assertEqual(self.state()["study.before/db"], "old")
+
     def test_a_database_with_rows_in_its_journal(self):
         saw = {"db": "SQLite format 3\0", "notes": "text"}
         self.write({**saw, "db-wal": "rows", "notes-journal": "text"})
@@ -335,6 +358,11 @@ class Starts(Case):
         self.repeat(1, *calls[:2])
         for start in 2, 3, 4:
             self.assertEqual(self.repeat(start, *calls), {"log": "a\nb\n"})
+
+    def test_a_folder_that_has_moved(self):
+        self.repeat(1, ("a", {}, {"log": "a"}))
+        self.root = self.root.rename(self.top / "moved")
+        self.assertEqual(self.repeat(2, ("a", {}, {"log": "a"})), {"log": "a"})
 
     def test_lines_come_again_after_the_user_has_deleted_them(self):
         calls = [(name, {}, {"log": name}) for name in "abc"]

@@ -22,12 +22,16 @@ from ..staging import APPEND, DELETE, Change
 from .disk import ANY_MODE, Disk
 from .history import IS_FOLDER, state_of
 from .merge import Merge, Target
-from .plan import APPLY, INSIDE, SAME, is_conflict, main_of
+from .plan import APPLY, CHANGED, INSIDE, SAME, is_conflict, main_of
 
 MAX_HEADER = 4096  # bytes
 TWICE = (
     "%s has got the same change twice, because calls that run at the same time share neither files nor locks. If they"
     " count or add something up in it, return their parts instead, or append them"
+)
+AGAIN = (
+    "%s gets the lines of a reused call. It may have them already, because this folder has no record of the run's"
+    " earlier starts"
 )
 NEWER = (
     "%s keeps what later calls have written, and not the older content from a reused call. If the program needs that,"
@@ -55,17 +59,31 @@ class CallMerge(Merge):
             disk.changes = [self.as_seen(disk, change) for change in disk.changes if not self.has_end(disk, change)]
         conflicts = self.plan(disk)
         older = self.older_ones(disk, conflicts) if self.is_repeated else {}
+        conflicts = [change for change in conflicts if change.entry.path not in older]
+        files = [path for path, change in older.items() if change.operation != DELETE and change.entry.kind != FOLDER]
+        if self.is_repeated and self.timeline and self.task["id"] in self.timeline.is_harmless:
+            # A reused call never replaces a newer file, although the next call may need its version. So it runs again,
+            # as it does for another input. But the run's own later files must not make it add anything twice.
+            is_harmless = self.timeline.is_harmless[self.task["id"]] and not appends
+            outdated = [one.entry.path for one in conflicts if self.is_outdated(disk, one)] + files * is_harmless
+            if outdated:
+                self.timeline.outdated[self.task["id"]] = outdated[0]
+                return
         for change in disk.changes:
             self.check(disk, change)
         noted = [change for change in disk.changes if self.is_own(disk, change)]
         records = {self.journal.file: lambda: self.note(disk, noted, appends)} if self.journal else {}
-        self.keep_both(disk, [change for change in conflicts if change.entry.path not in older], records)
+        self.keep_both(disk, conflicts, records)
         self.note_steps(disk, appends, older)
-        files = [path for path, change in older.items() if change.operation != DELETE and change.entry.kind != FOLDER]
-        if files and self.timeline and not appends and self.task["id"] in self.timeline.harmless:
-            self.timeline.harmless[self.task["id"]] = files[0]
-        elif files:
+        if files:
             self.target.tell_first(NEWER, files)
+
+    def is_outdated(self, disk: Disk, change: Change) -> bool:
+        """Reports whether a call that ran now would replace a file that conflicts with its earlier version."""
+        path = change.entry.path
+        if disk.verdicts[path] != CHANGED or change.operation in (APPEND, DELETE) or change.entry.kind != FILE:
+            return False
+        return not (self.is_derived(path) or self.scanner.why_stays(path, False)[1] or self.has_second(change))
 
     def is_ahead(self, disk: Disk, path: str) -> bool:
         """Reports whether the calls of an earlier start have left a path as it is."""
@@ -114,7 +132,9 @@ class CallMerge(Merge):
             if change.base != disk.found[path].identity and not self.is_derived(path):
                 self.target.tell_first(TWICE, [path])
         elif verdict == APPLY and change.operation == APPEND and state_of(disk.infos[path])[0] > 0:
-            if change.base in (NOTHING, Entry(path, FILE, 0).identity()):
+            if self.journal and self.journal.is_unknown and self.timeline and self.task["id"] in self.timeline.moments:
+                self.target.tell_first(AGAIN, [path])
+            elif change.base in (NOTHING, Entry(path, FILE, 0).identity()):
                 check_header(self.index.full(path), change.staged, path)
 
     def is_own(self, disk: Disk, change: Change) -> bool:

@@ -16,7 +16,7 @@ from ..index import signature_of
 from ..reader import Reader
 from ..scan import Scanner, lstat, split
 from ..staging import APPEND, DELETE, WRITE, Change
-from .plan import IN_USE, JOURNALS, TOGETHER, Found, left_by
+from .plan import IN_USE, JOURNALS, TOGETHER, Found
 from .writers import Writers
 
 ANY_MODE = 0o1777  # of a folder that a call has not changed, but needs
@@ -120,7 +120,7 @@ class Disk:
             found = Found(FILE if is_file else b"", obstacle=IN_USE if is_open else "")
         else:
             found = Found(self.identity_of(path, info))
-            if stat.S_ISREG(info.st_mode) and found.identity != left_by(change):
+            if stat.S_ISREG(info.st_mode):
                 obstacle = IN_USE if self.is_in_use(change, info) else TOGETHER if self.has_journal(path) else ""
                 found = found._replace(obstacle=obstacle)
         self.found[path] = found

@@ -168,6 +168,10 @@ class History:
         name = path.rpartition("/")[2][-40:]  # for people who look for it
         return "%020d-%s-%s" % (self.last_time, BETWEEN if is_own else ORIGINAL, name) if self.keeps else ""
 
+    def start_again(self) -> None:
+        """Makes what follows a start of its own, for messages and for an undo."""
+        self.began, self.paths = max(time.time_ns(), self.last_time + 1), {}
+
     def counts(self, run: str) -> Dict[str, int]:
         """Returns what a run has done to how many files in this start."""
         counts = dict.fromkeys(("new", "replaced", "deleted", "appended to"), 0)

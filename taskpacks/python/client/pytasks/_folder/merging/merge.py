@@ -21,7 +21,7 @@ from ..staging import APPEND, DELETE, REPLACE, WRITE, Change
 from .apply import Action, Moved, apply, locked
 from .disk import Disk, Names
 from .history import IS_FOLDER, History, state_of
-from .plan import APPLY, CHANGED, IN_USE, INSIDE, NO_ROOM, READERS, Found, is_conflict, left_by, main_of, plan
+from .plan import APPLY, CHANGED, IN_USE, INSIDE, JOURNALS, NO_ROOM, READERS, Found, is_conflict, left_by, main_of, plan
 
 TRIES = 10  # while the folder changes between the plan and its steps
 MAX_TOLD = 10  # files with two versions, or runs, that get a line each
@@ -57,12 +57,10 @@ class Target:
 
     def summary(self, run: str) -> str:
         counts = self.history.counts(run)
-        return "files of %s in %s: %s. To take that back: pytasks runs undo %s" % (
-            run, self.history.root,
-            ", ".join("%s %s" % (format(count, ","), word) for word, count in counts.items()
-                      if count or word != "appended to"),
-            shlex.quote(run),
-        )
+        text = ", ".join("%s %s" % (format(count, ","), word) for word, count in counts.items()
+                         if count or word != "appended to")
+        how = ". To take that back: pytasks runs undo " + shlex.quote(run) if any(counts.values()) else ""
+        return "files of %s in %s: %s%s" % (run, self.history.root, text, how)
 
     def report(self) -> None:
         """Says which runs have replaced or deleted files that were there before them."""
@@ -256,11 +254,18 @@ class Merge:
         return change.entry.kind != FOLDER and left_by(change) in self.seconds_of(change.entry.path)[1]
 
     def free_name(self, name: str) -> str:
-        """Returns a name for a new folder at the top."""
+        """Returns a name for a new folder at the top, where the user will see it."""
+        name = file_names.legal(name.lstrip(".-") or "run")
         names = (name + "-%d" % number if number > 1 else name for number in range(1, 1 << 30))
         return next(one for one in names if lstat(self.index.full(one)) is None)
 
 
 def is_touch(disk: Disk, change: Change) -> bool:
-    """Reports whether the disk has the content of a change."""
-    return change.operation != APPEND and disk.found[change.entry.path].identity == left_by(change)
+    """Reports whether a change leaves nothing to keep. A journal changes its database when somebody opens that."""
+    path, info = change.entry.path, disk.infos[change.entry.path]
+    if change.operation == APPEND or disk.found[path].identity != left_by(change):
+        return False
+    if info is None or change.entry.kind != FILE:
+        return True
+    has_mode = os.name == "nt" or info.st_mode & 0o777 == change.entry.mode
+    return has_mode and not any(path + suffix in disk.paths for suffix in JOURNALS)

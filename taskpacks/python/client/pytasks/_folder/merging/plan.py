@@ -12,6 +12,7 @@ from ..staging import APPEND, DELETE, Change
 # The verdicts. All but the first two are conflicts, and each of those continues a sentence that begins with a path.
 APPLY, SAME = "apply", "same"
 CHANGED = "has changed since the folder was sent"
+NOT_EMPTY = "has files that were not sent, or have changed"
 IN_USE = "is open in a program on this machine"
 NO_ROOM = "is too large to keep for an undo"
 TOGETHER = "belongs to a database that has changed, or is open"
@@ -57,10 +58,12 @@ def decide(change: Change, found: Found, gone: Set[str]) -> str:
         is_free = found.identity == NOTHING and gone.issuperset(found.inside)
         return found.obstacle or (APPLY if is_free or found.identity[:1] == FILE else CHANGED)
     if found.identity == left_by(change):  # at most the mode or the time differ
-        return APPLY if found.identity == change.base != NOTHING else SAME
+        return APPLY if found.identity == change.base != NOTHING and not found.obstacle else SAME
     if found.obstacle:
         return found.obstacle
-    return APPLY if found.identity in (change.base, NOTHING) and gone.issuperset(found.inside) else CHANGED
+    if found.identity not in (change.base, NOTHING):
+        return CHANGED
+    return APPLY if gone.issuperset(found.inside) else NOT_EMPTY
 
 
 def left_by(change: Change) -> bytes:

@@ -34,6 +34,7 @@ class ProgramMerge(Merge):
         """is_named says that the user has chosen the folder, and is_again that some folder has got the files."""
         super().__init__(target, task["run"], task.get("folder", ""))
         self.is_named, self.is_foreign, self.is_again = is_named, is_foreign, is_again
+        self.is_latest = True  # attach will still find this program
         self.grown: Dict[str, int] = {}  # the old sizes of the files to which it has only appended
         key = digest(" ".join(file.sha256 for file in task["changes"]))  # a retry has the same id
         self.record_file = os.path.join(self.history.home, key + ".arrived")
@@ -56,6 +57,10 @@ class ProgramMerge(Merge):
         elif place and not self.is_named:
             tell("the files of %s are in %s" % (self.run, os.path.normpath(self.index.full(place))))
         return place == "." or bool(place) and not self.is_named
+
+    def bring(self, changes: Sequence[Change]) -> None:
+        super().bring(changes)
+        self.history.start_again()  # submit may bring the next program, too
 
     def attempt(self, changes: Sequence[Change]) -> None:
         if self.is_done():  # another attach was faster
@@ -83,7 +88,6 @@ class ProgramMerge(Merge):
         if self.is_again and has_some and not self.is_named and any(self.alters(disk, one) for one in disk.changes):
             return self.put_aside(changes, ARRIVED, "To bring them into this folder")
         self.keep_both(disk, conflicts, self.records("."))
-        self.target.reported.add(self.target.summary(self.run))
         tell(self.target.summary(self.run))
 
     def joined(self, disk: Disk, change: Change) -> Optional[Change]:
@@ -137,16 +141,19 @@ class ProgramMerge(Merge):
     def put_aside(self, changes: Sequence[Change], why: str, how: str) -> None:
         place = self.place()
         if place is None:
-            place = self.free_name(file_names.legal(self.run))
+            place = self.free_name(self.run)
             written = [change.at(place + "/" + change.entry.path) for change in changes if change.operation != DELETE]
             self.commit(self.look([]), written, self.records(place))
         deleted = [change.entry.path for change in changes if change.operation == DELETE]
-        tell("nothing was replaced or deleted, because %s. All files of %s are in %s%s. %s: pytasks runs attach %s"
-             " --folder %s" % (
-                 why, self.run, os.path.normpath(self.index.full(place)),
-                 "; it has also deleted " + rules.listing(deleted) if deleted else "", how, shlex.quote(self.run),
-                 "." if os.getcwd() == self.index.root else shlex.quote(self.index.root),
-             ))
+        text = "nothing was replaced or deleted, because %s" % why
+        if len(deleted) < len(changes):
+            text += ". All files of %s are in %s" % (self.run, os.path.normpath(self.index.full(place)))
+        if deleted:
+            text += ". The program had deleted its copy of " + rules.listing(deleted)
+        if self.is_latest:
+            folder = "." if os.getcwd() == self.index.root else shlex.quote(self.index.root)
+            text += ". %s: pytasks runs attach %s --folder %s" % (how, shlex.quote(self.run), folder)
+        tell(text)
 
     def records(self, place: str) -> Records:
         def add() -> None:

@@ -11,7 +11,6 @@ import os
 import shlex
 from typing import Dict, List, Optional, Sequence, Tuple
 
-from ..._base import file_names
 from ..._base.conventions import is_inside, portable
 from ..._base.notices import tell
 from .. import locks, rules
@@ -29,8 +28,8 @@ UNDONE = "undone\n"  # the last line of a log
 
 
 def last_log(run: str) -> Tuple[str, str]:
-    """Returns the log of the latest start that is not undone, and its folder. One around the working directory comes
-    first. If the folder has moved, the working directory stands for it."""
+    """Returns the log of the latest start that is not undone, and its folder. That is around the working directory,
+    or else in it. If the folder has moved, the working directory stands for it."""
     here, found = os.path.realpath(os.getcwd()), []
     for home in glob.escape(homes()) + "/*", glob.escape(os.path.join(here, INSIDE)):
         for log in glob.glob("%s/%s-*.log" % (home, digest(run))):
@@ -40,14 +39,15 @@ def last_log(run: str) -> Tuple[str, str]:
                 found.append((os.path.basename(log), log, json.loads(lines[0])))
     if not found:
         raise ValueError(
-            "there is nothing to undo: in the last %d days, the run %s has changed no files on this machine, or its"
-            " changes are undone" % (KEPT // DAY, run)
+            "there is nothing to undo: in the last %d days, the run %s has changed no files on this machine, or you"
+            " have already asked to undo each of its starts" % (KEPT // DAY, run)
         )
-    found = [one for one in found if is_inside(here, one[2])] or found
-    roots = sorted({root for _, _, root in found})
-    if len(roots) > 1 and not is_inside(here, roots[0]):
-        raise ValueError("the run %s has changed %s; go into the folder that you mean" % (run, " and ".join(roots)))
-    _, log, root = max(found)
+    near = [one for one in found if is_inside(here, one[2])] or [one for one in found if is_inside(one[2], here)]
+    near = near or [one for one in found if not os.path.isdir(one[2])]
+    if len({root for _, _, root in near}) != 1:
+        roots = " and ".join(sorted({root for _, _, root in found}))
+        raise ValueError("the run %s has changed %s; go there, and undo it again" % (run, roots))
+    _, log, root = max(near)
     return log, root if os.path.isdir(root) else here
 
 
@@ -78,7 +78,7 @@ class Undo(Merge):
             raise ValueError("nothing was undone, because %s %s; close it first" % (rules.listing(busy[:1]), IN_USE))
         records = {self.log: self.mark_undone}
         if blocking:
-            place = self.free_name(file_names.legal(self.undone + ".before"))
+            place = self.free_name(self.undone + ".before")
             old = [one.at(place + "/" + one.entry.path) for one in disk.changes if one.operation != DELETE]
             self.commit(empty, old, records)
             tell("nothing was replaced or deleted, because %s %s. The files from before %s are in %s" % (
@@ -92,7 +92,7 @@ class Undo(Merge):
             if staying:
                 tell("these files of the run stay, because they have changed since, or are too large to keep: %s"
                      % rules.listing(staying))
-        self.target.reported.add(self.target.summary(self.run))
+        self.history.start_again()
         self.tell_rest(steps)
         for path in filter(os.path.exists, self.spent):
             os.remove(path)
