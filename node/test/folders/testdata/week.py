@@ -19,6 +19,7 @@ import venv
 import zipfile
 
 import h5py
+import pytasks
 import work
 from support import HERE, PATIENCE, SEEDS, Case
 
@@ -49,7 +50,8 @@ def setUpModule():
     venv.create(ENVIRONMENT.name, system_site_packages=True, symlinks=True)
     packages = next(pathlib.Path(ENVIRONMENT.name).glob("lib/*/site-packages"))
     (packages / "killer.py").write_text(KILLER)
-    (packages / "killer.pth").write_text("import killer")
+    client = pathlib.Path(pytasks.__file__).parent.parent  # the command line makes Python ignore PYTHONPATH
+    (packages / "killer.pth").write_text("%s\nimport killer" % client)
 
 
 def words_in(path):
@@ -260,6 +262,7 @@ class Week(Case):
         ]
         results = [(*one.communicate(timeout=PATIENCE), one.returncode) for one in started]
         for command, (_, errors, status) in zip(commands, results):
+            self.assertNotIn("killer.pth", errors)
             self.diary.append("%s: %s %d\n    %s" % (
                 " ".join(command[1:]), "killed pool" * (status == -9), status, errors[-900:].replace("\n", "\n    "),
             ))
