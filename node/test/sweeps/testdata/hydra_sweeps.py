@@ -75,6 +75,12 @@ def test_jobs_write_the_same_file():
     assert "has also written" in done.stderr
 
 
+def test_a_job_replaces_only_what_it_has_seen():
+    for _ in range(2):
+        sweep("rate=1,2", "hydra.sweep.dir=../elsewhere", "hydra.sweep.subdir=same")
+    assert len(list(Path("../elsewhere/same").glob("best.pt*"))) == 3
+
+
 def test_earlier_outputs_stay_behind():
     Path(".pytasksignore").write_text("runs/\n")
     sweep("hydra.sweep.dir=runs/first")

@@ -5,6 +5,7 @@ from __future__ import annotations
 
 import copy
 import functools
+import itertools
 import logging
 import os
 import re
@@ -26,6 +27,7 @@ from ._base.secret_names import looks_secret
 from ._executor.pickling import find_cloudpickle
 from ._executor.session import Session
 from ._folder import option as folder_option
+from ._folder.index import signature_of
 from ._program.origins import MACHINE_VARIABLE
 
 log = logging.getLogger("hydra_plugins.pytasks_launcher")
@@ -135,10 +137,12 @@ class Job:
         with read_write(self.done.hydra_cfg.hydra) as own:
             own.runtime.output_dir = self.done.working_dir = str(self.sweep / self.subdir)
         self.stage = Path(root, ".hydra-job-" + os.urandom(8).hex())
+        self.seen: Dict[Path, Any] = {}  # the signatures of the files that the job gets
         if Path(root) not in (self.sweep, *self.sweep.parents):
             with read_write(hydra):
                 hydra.sweep.dir = str(self.stage)
             if (self.sweep / self.subdir).is_dir():  # the job may continue from what an earlier one has left
+                self.seen = {path: signature_of(path.lstat()) for path in (self.sweep / self.subdir).rglob("*")}
                 shutil.copytree(self.sweep / self.subdir, self.stage / self.subdir, symlinks=True)
 
     def finish(self, future: Any) -> Any:
@@ -166,10 +170,10 @@ class Job:
             if path.is_dir() and not path.is_symlink():
                 target.mkdir(parents=True, exist_ok=True)
                 continue
-            if target.exists() and self.stage / self.subdir not in path.parents:  # the job has not seen that file
-                tell("job %d has also written %s, so its version ends with .conflict-%d" % (
-                    self.number, target, self.number))
-                target = Path("%s.conflict-%d" % (target, self.number))
+            if os.path.lexists(target) and self.seen.get(target) != signature_of(target.lstat()):
+                seconds = (Path("%s.conflict-%d" % (target, number)) for number in itertools.count(self.number))
+                first, target = target, next(one for one in seconds if not os.path.lexists(one))
+                tell("job %d has also written %s, so its version ends with %s" % (self.number, first, target.suffix))
             if path.name == "hydra.yaml":
                 rewrite(path, lambda text: text.replace(bytes(self.stage), bytes(self.sweep)))
             shutil.move(str(path), str(target))
