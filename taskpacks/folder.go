@@ -48,8 +48,10 @@ type Writes struct {
 	// Open has the paths that are open for writing, except for appends and databases. The value is true if SIGINT will
 	// leave the file whole: the first process handles that signal, and only updates a file that it has found.
 	Open map[string]bool
-	// Since, unless it is zero, adds the files that were written from then on. Nobody knows whether they were closed.
+	// Since, unless it is zero, adds the files that were written from then on, if nobody knows whether they were closed.
 	Since time.Time
+	// ForRestart makes a save fail with ErrBeingWritten if the other files would not fit the old versions of these.
+	ForRestart bool
 }
 
 // FolderSaver is a FolderCopy for a submitted program, which saves it many times instead of calling End.

@@ -37,6 +37,9 @@ type programState struct {
 	Output        []taskpacks.File `json:"output,omitempty"`
 	HasCheckpoint bool             `json:"has_checkpoint,omitempty"` // the program has asked for one
 	RepeatedFrom  int64            `json:"repeated_from,omitempty"`  // the position of that in the output
+
+	// Earlier, unless it is nil, has the folders for a restart, because the files in Changes do not fit each other.
+	Earlier *programState `json:"earlier,omitempty"`
 }
 
 // submitted is one attempt of a program.
@@ -59,6 +62,9 @@ type submitted struct {
 func (s *submitted) begin(ctx context.Context, own *workdir, saved *snapshot, p *process.Program) error {
 	if len(s.call.Saved) > 0 {
 		s.checkpoint, s.state = saved.Folder, saved.Program
+	}
+	if e := s.state.Earlier; e != nil {
+		s.state.Time, s.state.Changes, s.state.Aside, s.state.Client, s.state.Earlier = e.Time, e.Changes, e.Aside, e.Client, nil
 	}
 	s.client = &workdir{Folder: own.Folder, store: own.store, dir: clientDir}
 	if err := errors.Join(own.Root.Mkdir(clientDir, 0o755), s.client.fill(ctx, &s.state.Client)); err != nil {
@@ -146,6 +152,11 @@ func (s *submitted) saveRegularly(ctx context.Context) {
 		}
 		took, err := s.save(ctx, nil, nil, waited < interval)
 		if errors.Is(err, taskpacks.ErrBeingWritten) {
+			if waited >= max(interval, saveEvery) && !hasWarned {
+				s.tell("a restart would lose the latest files: " + err.Error() + ". Open logs for appending. Close other " +
+					"files now and then, or flush them and run $PYTASKS_SAVE")
+				hasWarned = true
+			}
 			pause = max(firstSave/2, saveCost*took)
 			waited += pause
 			continue
@@ -252,8 +263,13 @@ func (s *submitted) end(ctx context.Context, out process.Output, runErr error) (
 	isRequeued := errors.Is(ctx.Err(), context.Canceled) || taskpacks.Stopping(ctx) && out.Exit == moveStatus
 	ctx = context.WithoutCancel(ctx)
 	if s.folder != nil {
-		state := s.state
-		if _, err = s.saveFolder(ctx, &state, nil, s.writes.atEnd(out, runErr)); err == nil {
+		state, writes := s.state, s.writes.atEnd(out, runErr)
+		writes.ForRestart = isRequeued
+		if _, err = s.saveFolder(ctx, &state, nil, writes); errors.Is(err, taskpacks.ErrBeingWritten) {
+			state.Earlier, writes.ForRestart = new(s.state), false
+			_, err = s.saveFolder(ctx, &state, nil, writes)
+		}
+		if err == nil {
 			s.state = state
 		} else if isRequeued {
 			s.tell("the files are those of the last save, because a further one has failed: " + err.Error())

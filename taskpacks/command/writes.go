@@ -89,7 +89,7 @@ func (w *writeWatch) atSave(pids []int, mayWait bool) (taskpacks.Writes, error) 
 	if mayWait && len(now.Open) > len(w.steady) {
 		return now, taskpacks.ErrBeingWritten
 	}
-	w.steady = maps.Clone(now.Open)
+	w.steady, now.ForRestart = maps.Clone(now.Open), true
 	return now, nil
 }
 

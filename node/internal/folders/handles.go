@@ -120,7 +120,6 @@ func (t *tree) holdsOld(pid int, swaps map[string]swap) bool {
 // write it anew before they close it, as numpy.load does with mmap_mode. A reader that has begun has old content in its
 // buffer on any machine, so it can only count on a new end.
 func (t *tree) checkReaders(name string, a access) {
-	t.noteEmptied(name, a)
 	if a.mark&(written|appended) == 0 || t.swapOf(name) != unwritten {
 		return
 	}

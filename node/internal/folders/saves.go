@@ -37,6 +37,8 @@ const maxListed = 1000
 type programHead struct {
 	// Grown has the sizes that files had before the program, if it has only appended to them.
 	Grown map[string]int64 `json:"grown"`
+	// Logs has the real names of the unfinished files that a restart continues.
+	Logs map[string]string `json:"logs,omitempty"`
 }
 
 // Save implements taskpacks.FolderSaver.
@@ -57,7 +59,7 @@ func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Write
 		return nil, nil, err
 	}
 	w := &changesWriter{tree: t, cursor: t.cursor(), marks: marks, entries: map[string]*entry{}}
-	w.program = &programHead{Grown: map[string]int64{}}
+	w.program = &programHead{Grown: map[string]int64{}, Logs: map[string]string{}}
 	defer w.cursor.close()
 	w.syncMapped(pids)
 	maps.DeleteFunc(marks, func(name string, m mark) bool {
@@ -68,6 +70,11 @@ func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Write
 		return nil, nil, nil
 	}
 	unsure := w.findUnsure(writes)
+	if writes.ForRestart {
+		if err := w.planRestart(unsure); err != nil {
+			return nil, nil, err
+		}
+	}
 	list, state := w.planSave(unsure)
 	if state == u.savedState && u.changes != nil {
 		return u.changes, nil, nil
@@ -125,7 +132,7 @@ func (w *changesWriter) planSave(unsure map[string]doubt) (list *wire.ProgramFil
 	for _, name := range slices.Sorted(maps.Keys(w.marks)) {
 		var info unix.Stat_t
 		kind, _ := w.cursor.stat(name, &info) // writing reports the error
-		fmt.Fprint(sum, w.slotOf(name, &info), unsure[name])
+		fmt.Fprint(sum, w.slotOf(name, &info), unsure[name], len(w.program.Logs))
 		if kind == kindFile && time.Since(time.Unix(info.Ctim.Unix())) < racyFor { // the next write may get the same time
 			fmt.Fprint(sum, time.Now())
 		}
@@ -180,6 +187,11 @@ func (t *tree) Restore(ctx context.Context, save []taskpacks.File) (grown []stri
 	err = readSave(call.Files, save, func(head *programHead, e *entry, in *saveReader) error {
 		if err := cmp.Or(t.restoreEntry(c, e, in), ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", e.path, asDiskFull(err))
+		}
+		if name := head.Logs[e.path]; name != "" && e.kind == kindFile && strings.HasSuffix(e.path, "/"+name) {
+			if err := t.restoreLog(c, e, name); err != nil {
+				return fmt.Errorf("%s: %w", name, asDiskFull(err))
+			}
 		}
 		t.noteInode(c, e.path)
 		if _, ok := head.Grown[e.path]; ok { // no process has started, so the marks need no lock
@@ -245,6 +257,21 @@ func (t *tree) restoreEntry(c *cursor, e *entry, in *saveReader) error {
 		_, err = io.CopyN(file, in, in.number(4))
 	}
 	return errors.Join(err, in.err, t.give(file, e.mode), file.Close(), setTime(dir, base, e.mtime))
+}
+
+// restoreLog copies an unfinished file to its real name.
+func (t *tree) restoreLog(c *cursor, e *entry, name string) error {
+	source, err := t.openFile(c, e.path, new(unix.Stat_t))
+	if err != nil {
+		return err
+	}
+	defer source.Close()
+	dir, base, err := c.at(name, true)
+	if err != nil {
+		return err
+	}
+	t.marks[name] = written | emptied
+	return cmp.Or(t.unlink(dir, base, name), t.copyTo(dir, base, source, e))
 }
 
 // saveReader reads a save, which an invited node may have made. After an error, it returns zeros.

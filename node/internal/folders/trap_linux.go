@@ -39,6 +39,8 @@ const (
 	alters
 	asks  // whether it may write, which a worker with a user of its own may not before it has a copy
 	looks // it asks about a file, and does not open it
+	exits
+	signals
 )
 
 // trapped describes a system call by the positions of its arguments.
@@ -116,8 +118,8 @@ func filter(all map[uint32]trapped, waitsAlways bool) []unix.SockFilter {
 		if c := all[number]; c.effect == looks && c.flags != none { // fstat needs no wait
 			program = append(program,
 				jump(unix.BPF_JEQ, number, 0, 4), load(16+8*c.flags), jump(unix.BPF_JSET, unix.AT_EMPTY_PATH, 1, 0), wait, allow)
-		} else if number == unix.SYS_EXECVE || number == unix.SYS_CHDIR {
-			// Go makes these two between fork and exec, when the node may be unable to answer. So they pass if their address is
+		} else if number == unix.SYS_EXECVE || number == unix.SYS_CHDIR || number == unix.SYS_KILL {
+			// Go makes these when the node may be unable to answer, as between fork and exec. So they pass if their address is
 			// near the node's code. Other programs call them in the C library, which is far away.
 			here, _, _, _ := runtime.Caller(0)
 			program = append(program,
@@ -143,6 +145,9 @@ type trap struct {
 func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
 	tr := &trap{tree: t, calls: maps.Clone(calls), thread: unix.Gettid()}
 	maps.Copy(tr.calls, oldCalls)
+	if t.openings.all != nil {
+		tr.calls[unix.SYS_EXIT_GROUP], tr.calls[unix.SYS_KILL] = trapped{effect: exits}, trapped{effect: signals}
+	}
 	if t.reads.isWatched {
 		maps.Copy(tr.calls, readingCalls)
 	} else {
@@ -242,6 +247,10 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		return nil, nil
 	case !isKnown || n.arch != nativeArch:
 		return nil, errors.ErrUnsupported
+	case c.effect == exits:
+		tr.tree.noteExit(int(n.pid))
+	case c.effect == signals && int32(n.args[1]) != 0: // as when a pool ends its workers, which have just closed files
+		tr.tree.reviewOpenings()
 	}
 	p, flags := process(n.pid), uint64(0)
 	if c.flags != none {
@@ -281,7 +290,7 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		if a.mark&(written|appended) != 0 && !a.links && !a.isOpenFile || i == 1 { // 1 is the new name of a file
 			tr.report(p, dir, string(name), a.path)
 		}
-		a.processes = tr.processes
+		a.thread, a.processes = int(n.pid), tr.processes
 		accesses = append(accesses, a)
 	}
 	return accesses, nil
@@ -338,6 +347,7 @@ func accessOf(e effect, position int, flags uint64) (a access, follows bool) {
 		return access{needsCopy: isReplacer, archives: isReplacer}, false
 	}
 	a = access{mark: written, needsCopy: flags&exclusive != exclusive, truncates: flags&unix.O_TRUNC != 0}
+	a.onlyWrites = flags&unix.O_ACCMODE == unix.O_WRONLY
 	if flags&unix.O_APPEND != 0 && !a.truncates {
 		a.mark = appended
 	}

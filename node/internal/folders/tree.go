@@ -45,6 +45,7 @@ type tree struct {
 	isBroken bool
 	stopTrap func()
 	reads    reads
+	openings openings
 	report   func(path string, hasParent bool) // see ReportWrites; may be nil
 
 	startedAt, idleAt time.Time

@@ -42,14 +42,6 @@ const (
 // companions are the endings of the files that mean nothing without the file whose name they continue.
 var companions = []string{"-journal", "-wal", "-shm", ".wal"}
 
-func (t *tree) noteEmptied(name string, a access) {
-	if a.truncates {
-		t.mu.Lock()
-		defer t.mu.Unlock()
-		t.marks[name] |= emptied
-	}
-}
-
 // Look implements taskpacks.WholeSaver.
 func (t *tree) Look(pids []int) (w taskpacks.Writes, isAlive bool) {
 	if len(pids) == 0 {
@@ -57,6 +49,7 @@ func (t *tree) Look(pids []int) (w taskpacks.Writes, isAlive bool) {
 	}
 	c, isHidden := t.cursor(), runtime.GOOS != "linux"
 	defer c.close()
+	t.reviewOpenings()
 	first, _ := unix.Getpgid(pids[0])
 	w.Open, pids = map[string]bool{}, withDescendants(pids)
 	for _, pid := range pids {
@@ -123,20 +116,22 @@ func (t *tree) isUpdated(name string) bool {
 type doubt uint8
 
 const (
-	maybeOpen doubt = iota + 1 // it was written after the last look
+	maybeOpen doubt = iota + 1 // its process was killed, or the node cannot tell
 	seenOpen
 )
 
 // findUnsure returns the paths that may be half written, and makes the marks have all files that belong together.
 func (w *changesWriter) findUnsure(writes taskpacks.Writes) map[string]doubt {
 	unsure := map[string]doubt{}
+	w.tree.reviewOpenings()
 	for name, m := range maps.Clone(w.marks) {
 		var info unix.Stat_t
 		if kind, _ := w.cursor.stat(name, &info); kind != kindFile {
 			continue
 		}
 		main, mayBeCopy := mainFile(name), m&(emptied|replaced) != 0
-		isNew := !writes.Since.IsZero() && info.Mtim.Nano() >= writes.Since.UnixNano() && m&^altered != appended
+		isNew := w.tree.blind() && !writes.Since.IsZero() && info.Mtim.Nano() >= writes.Since.UnixNano()
+		isNew = (isNew || w.tree.openingOf(name).isCut) && m&^altered != appended
 		if _, isOpen := writes.Open[name]; isOpen {
 			unsure[name] = seenOpen
 		} else if (main != name || isNew && !mayBeCopy) && w.tree.isDatabase(w.cursor, main) {
@@ -151,6 +146,30 @@ func (w *changesWriter) findUnsure(writes taskpacks.Writes) map[string]doubt {
 		}
 	}
 	return unsure
+}
+
+// planRestart checks that a restart would find a state that the program has had. Otherwise, it could read in one file
+// that some work is done, and miss that work in another. So it gets each log as it is. Any other unsure file is as before
+// its opening, which is right only if the process has done nothing else since.
+func (w *changesWriter) planRestart(unsure map[string]doubt) error {
+	lastWrite := map[int]int64{} // to a whole file, by process
+	for name := range w.marks {
+		var info unix.Stat_t
+		if process := w.tree.openingOf(name).process; len(unsure) > 0 && unsure[name] == 0 {
+			_, _ = w.cursor.stat(name, &info)
+			lastWrite[process] = max(lastWrite[process], info.Mtim.Nano())
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(unsure)) {
+		switch o := w.tree.openingOf(name); {
+		case w.marks[name] == 0:
+		case o.isLog:
+			w.program.Logs[w.freeName(asideFolder)+"/"+name] = name
+		case !o.isStream || o.isAgain || lastWrite[o.process] > o.at.UnixNano():
+			return fmt.Errorf("%w: %.200q", taskpacks.ErrBeingWritten, name)
+		}
+	}
+	return nil
 }
 
 // writeUnsure ends a save with the unsure paths, adds them to list, and returns the paths that their content has got.
@@ -182,7 +201,7 @@ func (w *changesWriter) writeUnsure(
 			continue
 		case unsure[name] == maybeOpen && old == nil && was == nil && whole[main] == nil && w.tree.lookup(main) == nil:
 			// It is most likely whole, and replaces nothing.
-		case info.Size == 0:
+		case info.Size == 0 && !w.tree.openingOf(name).isLog:
 			continue
 		default:
 			e.path = top + "/" + name

@@ -115,6 +115,9 @@ func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
 		}
 	}
 	t.reads = reads{isWatched: u.task.Resume != nil, paths: map[string]reading{}, ever: map[string]reading{}}
+	if t.openings = (openings{}); u.task.Program {
+		t.openings = newOpenings()
+	}
 	if err := t.start(ctx, u.version); err != nil {
 		t.remove()
 		return nil, notCopied(err)

@@ -29,10 +29,12 @@ type access struct {
 	mark       mark
 	needsCopy  bool // it would change a file of the shelf, or notice that the file has other names
 	truncates  bool
+	onlyWrites bool
 	links      bool // it gives the file another name
 	archives   bool // if it opens a folder, it will do the same to the files in there, as tar does
 	isOpenFile bool // it names a descriptor, so a copy would not help
 
+	thread    int          // the id of the caller
 	processes func() []int // returns the ids of the worker and its descendants
 }
 
@@ -89,8 +91,12 @@ func (t *tree) before(a access) error {
 		return t.unshareAll(c, name)
 	}
 	t.mu.Lock()
-	t.marks[name] |= a.mark
+	old := t.marks[name]
+	if t.marks[name] |= a.mark; a.truncates {
+		t.marks[name] |= emptied
+	}
 	t.mu.Unlock()
+	t.noteOpening(name, a, old, &info)
 	switch {
 	case kind != kindFile || !a.needsCopy:
 		return nil

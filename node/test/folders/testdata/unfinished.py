@@ -5,11 +5,13 @@ import os
 import sqlite3
 import unittest
 import zipfile
+from typing import Callable, List
 
 from submitted import SAVE, Submitting, setUpModule  # noqa: F401
 from support import ask
 
 ASIDE = "pytasks-unfinished/"
+IS_BLIND = "blind" in os.environ["MACHINE"]
 WORK = """
     import contextlib, mmap, pickle, sqlite3, zipfile
 
@@ -44,6 +46,9 @@ class Unfinished(Submitting):
             with contextlib.closing(sqlite3.connect(self.folder / (name + ".db"))) as database:
                 database.executescript("PRAGMA journal_mode=%s; CREATE TABLE rows (text)" % name)
 
+    def texts(self, *names: str) -> List[str]:
+        return [(self.folder / name).read_text() for name in names]
+
     def check(self, archive: list, **texts: str) -> None:
         self.assertEqual(zipfile.ZipFile(self.folder / "results.zip").namelist(), archive)
         for name in "wal.db", "delete.db":
@@ -67,46 +72,83 @@ class Unfinished(Submitting):
         reached()
         self.end(self.begin("runs", "cancel", self.name, "--yes"))
         self.assertEqual(self.end(command, 255), "cleaned up\n")
-        if "blind" in os.environ["MACHINE"]:  # the node cannot tell an update from a rewrite
+        if IS_BLIND:  # the node cannot tell an update from a rewrite
             self.check(["last week"], model="submitted", final="new", table="old")
         else:
             self.check(["last week", "today"], model="submitted", final="new", table="Nld")
 
     def test_a_kill(self) -> None:
-        reached, release = self.hold("halfway")
         command = self.program(WORK, """
             write("model", "saved")
             flushed = open("flushed", "w", buffering=1)
             flushed.write("all\\n")
             %s
             with halfway():
-                meet("halfway")
-                open("final", "w").write("half")
+                time.sleep(1)  # without a trap, the node knows only what it has seen at a look
+                write("final", "new")
                 os.kill(os.getpid(), signal.SIGTERM)
         """ % SAVE)
-        reached()
-        self.await_save(ASIDE + "logs/train")
-        release()
         self.end(command, 143)
-        self.check(["last week"], model="saved", table="old", final="old", flushed="all\n", **{ASIDE + "final": "half"})
+        final = {"final": "old", ASIDE + "final": "new"} if IS_BLIND else {"final": "new"}
+        self.check(["last week"], model="saved", table="old", flushed="all\n", **final)
         self.assertNotIn("flushed", self.errors)
 
-    def test_a_lost_node(self) -> None:
+    @unittest.skipIf(IS_BLIND, "only the trap sees how a child ends")
+    def test_a_crash_that_a_pipeline_hides(self) -> None:
+        self.write({"train.py": "import ctypes; f = open('model', 'w'); f.write('half'); f.flush(); ctypes.string_at(0)"})
+        self.end(self.submit("python train.py | tee final; echo new > table"))
+        self.assertEqual(self.texts("model", ASIDE + "model", "final", "table"), ["submitted", "half", "", "new\n"])
+
+    def test_a_pool_that_ends_its_workers(self) -> None:
+        self.end(self.program("import multiprocessing", """
+            with multiprocessing.Pool(2) as pool:
+                pool.starmap(write, [("model", "new"), ("final", "new")])
+                pool.map_async(time.sleep, [100, 100])
+        """))
+        self.assertEqual(self.texts("model", "final"), ["new", "new"], self.errors)
+
+    def restarted(self, first: str, stop: Callable[[], None]) -> List[str]:
+        """Returns what a restart finds. Before it, first has noted the progress in final, and has a file open."""
         reached, _ = self.hold("halfway")
         command = self.program(WORK, """
             if meet("start") == 1:
                 write("model", "saved")
                 %s
-                with halfway():
-                    meet("halfway")
-            print(read("model"))
-        """ % SAVE)
+                %s
+                meet("halfway")
+            print(*map(read, ["model", "table", "final"]))
+        """ % (SAVE, first))
         reached()
-        self.await_save(ASIDE + "logs/train")
+        stop()
+        return self.end(command).split()
+
+    def kill(self) -> None:
         ask("kill 0")
         ask("start")
-        self.assertEqual(self.end(command), "saved\n")
-        self.check(["last week"], model="saved", table="old")
+
+    def drain(self) -> None:
+        self.end(self.begin("node", "drain", "n1", "--timeout", "1s", "--force"))
+        self.end(self.begin("node", "resume", "n1"))
+
+    def test_a_restart_does_not_find_progress_without_its_data(self) -> None:
+        def await_notice() -> None:
+            command = self.begin("runs", "attach", self.name)
+            self.assertTrue(any('middle of writing a file: "table"' in line for line in command.stderr))
+            command.kill()
+            self.kill()
+
+        first = 'f = open("table", "r+b"); m = mmap.mmap(f.fileno(), 0); m[:] = b"new"; write("final", "done")'
+        self.assertEqual(self.restarted(first, await_notice), ["saved", "old", "old"])
+
+    def test_nor_does_it_find_a_half_written_checkpoint_after_a_drain(self) -> None:
+        first = 'write("final", "done"); write("model", "whole"); f = open("model", "w"); f.write("half"); f.flush()'
+        self.assertEqual(self.restarted(first, self.drain), ["saved", "old", "old"])
+
+    @unittest.skipIf(IS_BLIND, "only the trap can tell a log from a checkpoint")
+    def test_a_restart_continues_a_log(self) -> None:
+        first = 'f = open("table", "w"); f.write("rows"); f.flush(); write("final", "done")'
+        got = self.restarted(first, lambda: (self.await_save(ASIDE + "table"), self.kill()))
+        self.assertEqual(got, ["saved", "rows", "done"])
 
     def test_a_command_whose_child_is_killed(self) -> None:
         self.end(self.begin("exec", "--folder", ".", "--once", "sh -c 'echo half > model; kill -9 $$' || exit"), 137)

@@ -290,6 +290,17 @@ class Programs(Case):
         second = self.aside({"out": "/", "out/part-2": "2"}, "2")
         self.assertEqual(self.state(), {"out": "/", "out/part-1": "1", **second})
 
+    def test_new_parts_beside_the_old_version_of_an_unfinished_one(self):
+        saw = {"out": "/", "out/settings": "old", "out/model": "old"}
+        unfinished = {"pytasks-unfinished": "/", "pytasks-unfinished/out": "/", "pytasks-unfinished/out/model": "half"}
+        self.write(saw)
+        self.attach(saw, {**saw, "out/settings": "new", **unfinished})
+        self.assertEqual(self.state(), {**saw, **self.aside({"out": "/", "out/settings": "new", **unfinished})})
+        self.assertIn("may belong to out/model", self.errors.getvalue())
+        os.remove(self.root / "out/model")
+        self.attach(saw, {**saw, "out/settings": "new", **unfinished}, is_named=True)
+        self.assertEqual(self.state()["out/settings"], "new")
+
     def test_an_environment_does_not_hold_results_back(self):
         self.write({".venv": "/", ".venv/a": "mine"})
         self.attach({}, {".venv": "/", ".venv/b": "node", "result": "1"})

@@ -110,9 +110,18 @@ class ProgramMerge(Merge):
             split(one.entry.path)[0] for one in disk.changes
             if one.operation == DELETE and one.base[:1] == FILE and disk.infos[one.entry.path] is None
         }
+        begun = [path.partition("/")[2] for path in disk.paths if path.startswith(UNFINISHED)]
+        halves = {  # the folders that keep another writer's file in the place of an unfinished one
+            split(path)[0]: path for path in begun
+            if "/" in path and path not in disk.paths and os.path.isfile(self.index.full(path))
+        }
         others: Dict[str, bool] = {"": False}  # whether each prefix has entries that the program has not written
         for change in disk.changes:
             path, prefix = change.entry.path, split(change.entry.path)[0]
+            if prefix in halves and change.operation != APPEND and change.base[:1] == FILE:
+                disk.found[path] = Found(b"", obstacle="may belong to %s, which the program has not finished" % (
+                    rules.listing([halves[prefix]])
+                ))
             if change.operation == DELETE or change.base != NOTHING and not path.endswith(JOURNALS):
                 continue
             if path.endswith(JOURNALS) and change.entry.size and main_of(path) not in disk.found:
