@@ -99,11 +99,12 @@ class Week(Case):
                     self.doCleanups()
 
     def live(self, seed):
-        self.random, self.diary, self.count = random.Random(seed), [], 0
+        self.random, self.diary, self.count, self.checked = random.Random(seed), [], 0, 0
         self.prefix = "week-%d-%s-" % (seed, os.urandom(2).hex())
         self.programs, self.pools, self.runs = [], {}, []  # the steps of named pools; the names that can be undone
         self.owed, self.mine, self.present = set(), set(), set()  # the user's words are among those that are owed
         self.is_cut = False  # a killed process may have left half of a change, until the next command
+        self.halfway = set()  # the words of such a half, which that command takes back
         self.addCleanup(self.cancel_all)
         self.write({".pytasksignore": "ignored/\n", "work.py": (HERE / "work.py").read_text()})
         with contextlib.closing(sqlite3.connect(self.folder / "results.db")) as db:
@@ -295,10 +296,12 @@ class Week(Case):
         present = {word for words in found.values() for word in words}
         if self.owed - present - self.kept():
             self.fail("lost: %s" % sorted(self.owed - present - self.kept()))
-        left = (self.present & self.owed) - present - may_leave
+        left = (self.present & self.owed) - present - may_leave - self.halfway
         if left:
             self.fail("removed by somebody who had not seen it: %s" % sorted(left))
-        self.present = present
+        is_killed = re.search("killed pool|has ended early", "".join(self.diary[self.checked:]))
+        self.halfway = (self.halfway - (self.present - present)) | (present - self.present if is_killed else set())
+        self.present, self.checked = present, len(self.diary)
         twice = collections.Counter(found.get(self.folder / "table.csv", ()))
         twice = {word for word in twice if twice[word] > 1} - self.words_of(sum(self.pools.values(), []))
         if twice:
