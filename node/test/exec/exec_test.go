@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -53,7 +54,7 @@ func TestOneNode(t *testing.T) {
 		resume := append([]string{"--resume-failed"}, args...)
 		u.want(result{1, "1\n2\n3\n", "add --resume-failed"}, args...)
 		u.write("2", "ok now")
-		u.want(result{0, "2\n", "out2 is replaced; the old one is pytasks-kept-"}, resume...)
+		u.want(result{0, "2\n", "files replaced: 1."}, resume...)
 		if got := u.read("out2"); got != "ok now" {
 			t.Errorf("got %q, want the file of the second run", got)
 		}
@@ -82,6 +83,19 @@ func TestOneNode(t *testing.T) {
 		u.want(result{0, "", ""}, "--output-dir", "results", "echo new >>a")
 		if _, err := os.Stat(u.dir + "/../c"); err == nil || u.read("a")+u.read("b")+u.read("d")+u.read("results/a") != "oldold1\noldnew\n" {
 			t.Errorf("got %v", listing(t, u.dir+"/.."))
+		}
+	})
+
+	t.Run("an undo brings back what was overwritten", func(t *testing.T) {
+		u := newUser(t, nodes, token, map[string]string{"a": "old", ".git/HEAD": "old", "sub/\xff": "old"})
+		u.dir = filepath.Dir(u.dir) // the home folder
+		read := func() string { return u.read("work/a") + u.read("work/.git/HEAD") + u.read("work/sub/\xff") }
+		u.want(result{0, "", "files replaced: 3. To bring the old ones back: pytasks runs undo over\n"}, "--run", "over",
+			"--overwrite", "--only-inputs", `mkdir -p work/{.git,sub}; printf new | tee work/{a,.git/HEAD,sub/$'\xff'} >/dev/null`)
+		replaced := read()
+		u.start = []string{u.start[0], "runs", "undo"}
+		if u.want(result{0, "", "over is undone"}, "over"); replaced+read() != "newnewnewoldoldold" {
+			t.Errorf("got %q and then %q, want the new files and then the old ones", replaced, read())
 		}
 	})
 

@@ -39,8 +39,9 @@ func testLinksAndModes(t *testing.T, nodes harness.Cluster, token string) {
 		withUmask := []string{"bash", "-c", "umask " + test.umask + `; exec "$@"`, "bash"}
 		ours.start = slices.Concat(withUmask, ours.start, []string{"--overwrite"})
 		theirs.start = slices.Concat(withUmask, []string{"bash", "-c"})
-		if got, want := ours.run("", test.command), theirs.run("", test.command); got != want {
-			t.Errorf("%s:\ngot  %v\nwant %v", test.command, got, want)
+		ran, local := ours.run("", test.command), theirs.run("", test.command)
+		if ran.stderr = advice.ReplaceAllString(ran.stderr, ""); ran != local {
+			t.Errorf("%s:\ngot  %v\nwant %v", test.command, ran, local)
 		}
 		got, want := listing(t, ours.dir), listing(t, theirs.dir)
 		for _, name := range []string{"/absolute", "/mounted"} { // their targets differ

@@ -24,7 +24,8 @@ var names = []string{
 }
 
 // advice matches the warnings about arguments that are probably mistakes: blank lines, spaces, and the folder ".".
-var advice = regexp.MustCompile(`(?m)^warning: (line \d+ of |input source \d is empty|on the node, the folder \. ).*\n`)
+var advice = regexp.MustCompile(`(?m)^(warning: (line \d+ of |input source \d is empty|on the node, the folder \. )|` +
+	`pytasks: files replaced: ).*\n`)
 
 // listing describes all files in a folder, without their times.
 func listing(t *testing.T, dir string) map[string]string {

@@ -16,11 +16,11 @@ func TestUnnamedInputs(t *testing.T) {
 			"job": "#!/bin/sh\necho $1 >>results.csv", "computed": "#!/bin/sh\necho $1 >>$(echo results).csv",
 			"results.csv": "header\n",
 		})
-		u.want(result{}, "--overwrite", "./job", ":::", "1")
+		u.want(result{0, "", "files replaced: 1."}, "--overwrite", "./job", ":::", "1")
 		u.want(result{1, "", "also written by command 1"}, "--overwrite", "./job", ":::", "2", "3")
 		u.want(result{1, "", "did not get it"}, "--overwrite", "./computed", ":::", "4")
 		u.want(result{255, "", "did not get it"}, "--overwrite", "--only-inputs", "echo 5 >>results.csv")
-		u.want(result{}, "--overwrite", "--input", "results.csv", "./computed", ":::", "6")
+		u.want(result{0, "", "files replaced: 1."}, "--overwrite", "--input", "results.csv", "./computed", ":::", "6")
 		if got, want := u.read("results.csv"), "header\n1\n2\n6\n"; got != want {
 			t.Errorf("got %q, want %q", got, want)
 		}

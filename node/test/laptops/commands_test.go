@@ -45,7 +45,9 @@ func TestExecFromWindows(t *testing.T) {
 	want("", `.\tool {} >out\{/.}.txt 2>NUL`, ":::", `data\*.csv`)
 	wantFiles(laptop, map[string]string{"out/a.txt": "1\n2\n", "out/B.txt": "3\n4\n"})
 	want("aux 644 755\n", `echo aux $(stat -c %a data\a*.csv tool)`)
-	want("", "--overwrite", `echo new >>DATA\A.csv`)
+	if out := laptop.Run("pytasks", "exec", "--overwrite", `echo new >>DATA\A.csv`); !strings.Contains(out, "runs undo") {
+		t.Errorf("got %q, want the command for an undo", out)
+	}
 	wantFiles(laptop, map[string]string{"data/a.csv": "2\n1\nnew\n"})
 
 	out := laptop.Run("pytasks", "exec", "--output-dir", `odd\names`,

@@ -261,6 +261,10 @@ func (r *run) summarize(stopped bool) {
 	if r.target.same > 0 {
 		r.Say(fmt.Sprintf("pytasks: files that existed with the same content were left alone: %d", r.target.same))
 	}
+	if r.replacer.count > 0 {
+		r.Say(fmt.Sprintf("pytasks: files replaced: %d. To bring the old ones back: pytasks runs undo %s",
+			r.replacer.count, cmdline.Quote(r.replacer.run)))
+	}
 	section("pytasks: commands have deleted these files on the nodes, but yours are still here:", r.report.deleted)
 	section("pytasks: this machine cannot store these names, or takes them for those of other files:", r.report.renamed)
 	section("pytasks: these files could not get their names:", r.report.misplaced)

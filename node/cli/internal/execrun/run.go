@@ -125,6 +125,7 @@ type run struct {
 	uploader *uploader
 	hasTasks bool // the cluster may have some
 	target   *target
+	replacer replacer
 	log      *jobLog
 	report   report
 	meter    *runview.Meter
@@ -186,6 +187,7 @@ func Run(ctx context.Context, cfg Config) (status int, err error) {
 		return 0, err
 	}
 	defer r.target.root.Close()
+	defer r.replacer.close()
 	stopReports, err := r.startReports(ctx)
 	if err != nil {
 		r.log.close(false)
@@ -337,6 +339,7 @@ func (r *run) prepare(ctx context.Context) error {
 		written: map[localfile.ID]int{}, created: map[string]string{},
 		names: localfile.Names{Dir: r.Target, Changed: func(remote, local string) { r.report.renamed.add("%q is %s", remote, local) }},
 	}
+	r.target.replace = func(name, from string) (string, error) { return r.replace(context.WithoutCancel(ctx), name, from) }
 	if r.Resume {
 		r.target.leftovers = r.log.readLeftovers()
 	}

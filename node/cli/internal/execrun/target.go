@@ -1,6 +1,8 @@
 package execrun
 
 import (
+	"cmp"
+	"context"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
@@ -15,6 +17,8 @@ import (
 	"strings"
 	"time"
 
+	"pytasks/node/cli/internal/localfolder"
+	"pytasks/node/cli/internal/userpython"
 	"pytasks/node/internal/localfile"
 	"pytasks/taskpacks/shelljob"
 )
@@ -34,6 +38,8 @@ type target struct {
 	// onCreate is called before a file or folder gets a path that was free. For a folder, digest is "". It may be nil.
 	onCreate func(name, digest string)
 	created  map[string]string // like leftovers: files from earlier starts of a named run, whose paths count as free
+	// replace is localfolder.Folder.Replace. It returns errNoUndo if this machine cannot do that.
+	replace func(name, from string) (why string, err error)
 
 	written map[localfile.ID]int // the number of the command that has written each file
 	same    int                  // how many files existed already with the same content
@@ -49,6 +55,8 @@ type saved struct {
 }
 
 const outside = "is outside the target folder"
+
+var errNoUndo = errors.New("an undo needs Python")
 
 // save stores an entry of the command with this number. An error means that the content is not on this machine.
 func (t *target) save(number int, e shelljob.Entry, content io.Reader) (s saved, err error) {
@@ -176,13 +184,19 @@ func (t *target) place(number int, temp, name, digest string) (why, note string)
 			return "exists, and is another kind of file", ""
 		case !isLeftover && old.Size() > 0 && t.isBlind != nil && t.isBlind(name):
 			return "exists, and the command may append to it but did not get it (send it with --input, or delete it)", ""
-		case t.overwrite || isLeftover && isSame:
+		case (t.overwrite || isLeftover) && isSame:
 			err = t.root.Rename(temp, name)
-		case isLeftover && t.isReused:
+		case isLeftover && t.isReused && !t.overwrite:
 			return "has been written since this reused command ran", ""
-		case isLeftover: // the command has not seen it
-			note = fmt.Sprintf("%s is replaced; the old one is %s", name, t.keep(number, name, name))
-			err = t.moveToNew(temp, name)
+		case t.overwrite || isLeftover:
+			if why, err = t.replace(name, temp); why != "" {
+				return why, ""
+			} else if errors.Is(err, errNoUndo) {
+				note = fmt.Sprintf("%s is replaced; the old one is %s", name, t.keep(number, name, name))
+				err = t.moveToNew(temp, name)
+			} else if err == nil {
+				_ = t.remove(temp) // only a link is still there
+			}
 		case isSame:
 			t.same++
 			err = t.remove(temp)
@@ -254,4 +268,35 @@ func cause(err error) string {
 		err = errors.Unwrap(err)
 	}
 	return strings.Replace(err.Error(), "path escapes from parent", "a link leads out of the target folder", 1)
+}
+
+// replacer has the Python client replace files, so that `runs undo` can bring them back. It starts at the first one.
+type replacer struct {
+	python *localfolder.Folder // nil if it has not started, or cannot
+	run    string              // "" until the first file
+	count  int
+}
+
+func (p *replacer) close() {
+	if p.python != nil {
+		p.python.Close()
+	}
+}
+
+// replace implements target.replace.
+func (r *run) replace(ctx context.Context, name, from string) (why string, err error) {
+	p := &r.replacer
+	if p.run == "" {
+		p.run = cmp.Or(r.name, r.tag)
+		p.python, _ = localfolder.Open(ctx, localfolder.Option{}, userpython.Config{
+			Python: r.findPython(), WriteClient: r.WriteClient, Say: r.Say,
+		})
+	}
+	if p.python == nil {
+		return "", errNoUndo
+	}
+	if why, err = p.python.Replace(ctx, p.run, r.Target, name, from); why == "" && err == nil {
+		p.count++
+	}
+	return why, err
 }

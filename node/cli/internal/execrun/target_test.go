@@ -32,7 +32,10 @@ func newTarget(t *testing.T, overwrite bool) (_ *target, around string) {
 	root, err := os.OpenRoot(dir)
 	check(t, err)
 	t.Cleanup(func() { root.Close() })
-	return &target{root: root, names: localfile.Names{Dir: dir}, overwrite: overwrite, keptDir: "kept", written: map[localfile.ID]int{}}, around
+	return &target{
+		root: root, names: localfile.Names{Dir: dir}, overwrite: overwrite, keptDir: "kept", written: map[localfile.ID]int{},
+		replace: func(string, string) (string, error) { return "", errNoUndo },
+	}, around
 }
 
 func (t *target) saveText(test *testing.T, number int, name, text string) saved {

@@ -64,7 +64,7 @@ type Folder struct {
 const program = "import sys; sys.path.insert(0, sys.argv.pop()); from pytasks._folder.command import main; main(*sys.argv[1:])"
 
 // Open checks the folder, but sends nothing yet. It sets cfg.Args. The caller must call Close. Without a path,
-// it can only undo a run, or receive the files of a submitted program, and chooses the folder itself.
+// it can only undo a run, replace a file, or receive the files of a submitted program.
 func Open(ctx context.Context, o Option, cfg userpython.Config) (*Folder, error) {
 	cfg.Args = []string{"-I", "-B", "-c", program, o.Path, filepath.Dir(o.File), o.File}
 	python, err := userpython.Start(cfg)
@@ -156,6 +156,14 @@ func (f *Folder) receive(ctx context.Context, t *client.Task, request map[string
 func (f *Folder) Undo(ctx context.Context, run string) error {
 	_, err := f.ask(ctx, map[string]any{"operation": "undo", "run": run})
 	return err
+}
+
+// Replace moves a file or link to another name beside it, and keeps the old one for Undo. Both are relative to root.
+// why continues a sentence that begins with the name, and is "" after success.
+func (f *Folder) Replace(ctx context.Context, run, root, name, from string) (why string, err error) {
+	paths := [][]byte{[]byte(root), []byte(name), []byte(from)} // they need not be UTF-8
+	a, err := f.ask(ctx, map[string]any{"operation": "replace", "run": run, "paths": paths})
+	return a.Why, err
 }
 
 // WhyMissing returns why a file does not go along and what to do about it, or "" if it does.

@@ -3,10 +3,11 @@
 from __future__ import annotations
 
 import base64
+import functools
 import os
 import shlex
 import signal
-from typing import Any, Dict, Optional, Tuple
+from typing import Any, Dict, List, Optional, Tuple
 
 from .._base.conventions import is_inside, native, relative
 from .._base.notices import tell
@@ -15,17 +16,21 @@ from .._transport.command_line import Proxy, serve
 from .folder import LARGE, Folder, folder_at
 from .index import Index
 from .journal import Journal, file_of
+from .merging.merge import Target
+from .merging.overwrite import Overwrite
 from .merging.programs import ProgramMerge, is_copy, is_empty
 from .merging.undo import Undo, last_log
 from .option import check
+from .reader import Reader
 from .rules import ENVIRONMENT
-from .scan import lstat
+from .scan import Scanner, lstat
+from .staging import REPLACE, Change
 
 
 def main(path: str, base: str, where: str) -> None:
     """Takes the arguments of option.check."""
     operations = {"root": root, "snapshot": snapshot, "receive": receive, "explain": explain}
-    operations.update(receive_program=receive_program, undo=undo)
+    operations.update(receive_program=receive_program, undo=undo, replace=replace)
     serve(operations, lambda: folder_at(check(path, base, where) or "") if path else None)
 
 
@@ -111,10 +116,26 @@ def folder_for(written: Dict[str, Any]) -> Tuple[str, bool]:
 
 def undo(_: None, nodes: Proxy, run: str) -> Dict[str, str]:
     log, root = last_log(run)
-    receiver = folder_at(check(root) or "").receiver
+    receiver = folder_at(root).receiver
     with receiver.staging_of(nodes, {}) as staging:
         Undo(receiver.target, run, log, staging).bring([])
     return {}
+
+
+@functools.lru_cache(maxsize=None)
+def target_at(root: str) -> Target:
+    return Target(Scanner(root, Index(root)))
+
+
+def replace(_: None, nodes: Proxy, run: str, paths: List[str]) -> Dict[str, str]:
+    """paths has a folder, a file or link in it, and the new one beside that, in Base64."""
+    root, old, new = (os.fsdecode(base64.b64decode(path)) for path in paths)
+    target, parent = target_at(os.path.realpath(root)), os.path.realpath(os.path.dirname(os.path.join(root, old)))
+    old, new = (relative(os.path.join(parent, os.path.basename(path)), target.history.root) for path in (old, new))
+    merge, staged = Overwrite(target, run), target.scanner.index.full(new)
+    entry = Reader(merge.index).read(new, os.lstat(staged))[0]._replace(path=old)
+    merge.bring([Change(REPLACE, b"", entry, staged)])
+    return {"why": merge.why}
 
 
 def explain(folder: Folder, nodes: Proxy, path: str) -> Dict[str, str]:

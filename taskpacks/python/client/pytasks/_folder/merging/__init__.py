@@ -5,4 +5,5 @@
     apply.py                the only code that changes the folder
     history.py, undo.py     what it has replaced, and how that comes back
     merge.py                joins those, and keeps both versions after a conflict
-    calls.py, programs.py   what is special about a call of a named run, and about a submitted program"""
+    calls.py, programs.py   what is special about a call of a named run, and about a submitted program
+    overwrite.py            and about `exec --overwrite`"""

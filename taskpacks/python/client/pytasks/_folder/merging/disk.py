@@ -31,6 +31,11 @@ class Names:
         self.written: Set[str] = set()  # the paths that calls have written under their own names
         self.made: Set[str] = set()  # the folders that calls have made
 
+    def adopt(self, path: str) -> None:
+        """Lets changes into the folders around a path, even if one is an environment, or that of version control."""
+        while path := path.rpartition("/")[0]:
+            self.made.add(path)
+
 
 class Disk:
     """The folder at one moment."""

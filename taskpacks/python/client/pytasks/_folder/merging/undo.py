@@ -69,6 +69,7 @@ class Undo(Merge):
         steps: Dict[str, List[Step]] = {}
         for step in (step for line in lines for step in steps_of(json.loads(line))):
             steps.setdefault(step.path, []).append(step)
+            self.target.names.adopt(step.path)
         self.lost, self.spent, empty = [], [], self.look([])
         disk = self.look([change for change in (self.inverse(empty, some) for some in steps.values()) if change])
         conflicts = self.plan(disk)
