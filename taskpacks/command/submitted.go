@@ -15,6 +15,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
+	"pytasks/taskpacks/shelljob"
 	"pytasks/taskpacks/transcript"
 )
 
@@ -275,6 +276,9 @@ func (s *submitted) end(ctx context.Context, out process.Output, runErr error) (
 			s.tell("the files are those of the last save, because a further one has failed: " + err.Error())
 		}
 		s.tell(s.state.Aside)
+	}
+	if isRequeued && len(out.Lost) > 0 { // otherwise, the result says this
+		s.tell(string(shelljob.LostNote(out.Lost)))
 	}
 	var failed error
 	if s.state.Output, failed = s.saveOutput(); isRequeued {

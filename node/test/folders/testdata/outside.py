@@ -68,6 +68,14 @@ class Commands(Submitting):
         want = "~/out/model" if IS_BLIND else "%s/beside, ~/out/model" % self.top
         self.assertEqual(self.notes("submit", "--environment", "nodes", "sh", "-c", script), [want])
 
+    def test_a_cancelled_program(self):
+        reached, _ = self.hold("program")
+        command = self.program("", "write(Path.home() / 'model', 'a'); meet('program')", "--environment", "nodes")
+        reached()
+        self.end(self.begin("runs", "cancel", self.name, "--yes"))
+        self.end(command, 255)
+        self.assertIn("come back: ~/model;", self.errors)
+
     def test_many_commands_give_one_warning(self):
         (note,) = self.notes("exec", "--folder", ".", "--environment", "nodes", "touch ~/{}", ":::", "a", "b")
         self.assertIn(note, ("~/a", "~/b"))
