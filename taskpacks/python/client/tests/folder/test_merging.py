@@ -364,6 +364,12 @@ class Starts(Case):
         self.assertEqual(self.repeat(2, first), {"model": "500", "plot": "10"})
         self.assertIn("model keeps what later calls have written", self.errors.getvalue())
 
+    def test_nor_does_it_put_a_deleted_part_beside_them(self):
+        old, new = ({"out": "/", "out/settings": word, "out/part-" + word: word} for word in ("a", "b"))
+        self.repeat(1, ("first", {}, old), ("second", old, new))
+        self.assertEqual(self.repeat(2, ("first", {}, old)), new)
+        self.assertEqual(self.repeat(3, ("first", {}, old), ("second", old, new)), new)
+
     def test_lines_that_a_later_call_has_sorted(self):
         calls = [("b", {}, {"log": "b\n"}), ("a", {}, {"log": "a\n"}), ("sort", {"log": "b\na\n"}, {"log": "a\nb\n"})]
         self.repeat(1, *calls[:2])

@@ -17,7 +17,7 @@ from .. import locks, rules
 from ..format import FILE, FOLDER, NOTHING, Entry
 from ..index import UNSURE, signature_of
 from ..journal import Journal
-from ..scan import lstat
+from ..scan import lstat, split
 from ..staging import APPEND, DELETE, Change
 from .disk import ANY_MODE, Disk
 from .history import IS_FOLDER, state_of
@@ -123,6 +123,12 @@ class CallMerge(Merge):
             else:
                 is_older = main_of(path) in ahead and (change.operation == DELETE or not self.has_second(change))
             older.update({path: change} if is_older else {})
+        folders = {split(path)[0] for path in older} - {""}
+        for change in disk.changes:  # a part that the run has deleted would now lie beside its newer ones
+            path = change.entry.path
+            if split(path)[0] in folders and change.operation not in (APPEND, DELETE) and change.entry.kind == FILE:
+                if disk.infos[path] is None and self.is_ahead(disk, path):
+                    older[path], disk.verdicts[path] = change, CHANGED
         return older
 
     def check(self, disk: Disk, change: Change) -> None:
