@@ -50,7 +50,9 @@ type Writes struct {
 	Open map[string]bool
 	// Since, unless it is zero, adds the files that were written from then on, if nobody knows whether they were closed.
 	Since time.Time
-	// ForRestart makes a save fail with ErrBeingWritten if the other files would not fit the old versions of these.
+	// WasStopped says that the program did not end by itself.
+	WasStopped bool
+	// ForRestart makes a save fail with ErrBeingWritten if any of these is not a log.
 	ForRestart bool
 }
 

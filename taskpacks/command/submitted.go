@@ -99,7 +99,6 @@ func (s *submitted) begin(ctx context.Context, own *workdir, saved *snapshot, p 
 		}
 	}
 	s.call.Output.Add(transcript.Restart, []byte(text))
-	s.tell(s.state.Aside)
 	return nil
 }
 
@@ -153,9 +152,9 @@ func (s *submitted) saveRegularly(ctx context.Context) {
 		}
 		took, err := s.save(ctx, nil, nil, waited < interval)
 		if errors.Is(err, taskpacks.ErrBeingWritten) {
-			if waited >= max(interval, saveEvery) && !hasWarned {
-				s.tell("a restart would lose the latest files: " + err.Error() + ". Open logs for appending. Close other " +
-					"files now and then, or flush them and run $PYTASKS_SAVE")
+			if waited >= max(interval, saveEvery) && !hasWarned && !s.hasCheckpoint() {
+				s.tell("a restart would lose the latest files: " + err.Error() + ". If it only grows, append to it " +
+					"(mode \"a\", >> or tee -a). Otherwise, run $PYTASKS_SAVE at moments when your files are whole")
 				hasWarned = true
 			}
 			pause = max(firstSave/2, saveCost*took)
@@ -168,6 +167,12 @@ func (s *submitted) saveRegularly(ctx context.Context) {
 		interval = max(min(2*interval, saveEvery), saveCost*took)
 		pause, waited, hasWarned = interval, 0, err != nil
 	}
+}
+
+func (s *submitted) hasCheckpoint() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.state.HasCheckpoint
 }
 
 // save stores what has changed since the last time, and returns how long it has stopped the program. checkpoint and hold

@@ -119,7 +119,7 @@ func (w *writeWatch) atEnd(out process.Output, err error) taskpacks.Writes {
 	defer w.mu.Unlock()
 	all := taskpacks.Writes{Open: map[string]bool{}}
 	isKilled := out.Signal != 0 || isSignalStatus(out.Exit)
-	if w.interrupt != nil {
+	if all.WasStopped = isKilled || err != nil || w.interrupt != nil; w.interrupt != nil {
 		maps.Copy(all.Open, w.interrupt.Open)
 		all.Since = w.interrupt.Since
 		// Python sends itself this signal again when it has cleaned up.
@@ -141,5 +141,6 @@ func describeAside(paths []string) string {
 		return ""
 	}
 	return fmt.Sprintf("the program may have been in the middle of writing some files, so they keep their last whole "+
-		"versions, if they have any. The newest content is in %.500s", strings.Join(paths, ", "))
+		"versions, if they have any. The newest content is in %.500s. If a program resumes from its other files, "+
+		"check first that they fit", strings.Join(paths, ", "))
 }

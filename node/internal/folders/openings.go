@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"os"
+	"slices"
 	"strconv"
 	"time"
 
@@ -15,30 +16,34 @@ import (
 
 // opening is the last time that a program has opened a file for writing, or has renamed it.
 type opening struct {
-	thread, process int
+	thread, process int // 0 for an earlier attempt
 	at              time.Time
 	ctime           unix.Timespec // of the file before that
-	isStream        bool          // the process cannot read it
-	isAgain         bool          // the program had already changed it
-	isLog           bool          // its thread has left it open, and has meanwhile opened and closed other files
+	mayBeLog        bool          // the process cannot read it, and the program had not changed it before
+	isLog           bool          // its thread has also left it open, and has meanwhile opened and closed two files
 	isCut           bool          // its process was killed, and may not have closed it
 }
 
 // openings follows the files of a program, by their names. The mutex of the tree guards it.
 type openings struct {
-	all        map[string]*opening // nil unless the tree is that of a submitted program
-	unclosed   map[string]*opening // those that a living process may still have
-	lastClosed map[int]time.Time   // for each thread, the latest opening that is closed
+	all        map[string]*opening  // nil unless the tree is that of a submitted program
+	unclosed   map[string]*opening  // those that a living process may still have
+	lastClosed map[int][2]time.Time // for each thread, when it made its last two openings that are closed, in order
+	hasNoLogs  bool                 // it has closed what looked like a log, so its other ones may be results, too
 }
 
 func newOpenings() openings {
-	return openings{map[string]*opening{}, map[string]*opening{}, map[int]time.Time{}}
+	return openings{all: map[string]*opening{}, unclosed: map[string]*opening{}, lastClosed: map[int][2]time.Time{}}
 }
 
 func (s *openings) close(name string, o *opening) {
-	if delete(s.unclosed, name); o.at.After(s.lastClosed[o.thread]) {
-		s.lastClosed[o.thread] = o.at
+	if s.unclosed[name] != o {
+		return
 	}
+	delete(s.unclosed, name)
+	last := s.lastClosed[o.thread]
+	times := slices.SortedFunc(slices.Values([]time.Time{last[0], last[1], o.at}), time.Time.Compare)
+	s.lastClosed[o.thread], s.hasNoLogs = [2]time.Time(times[1:]), s.hasNoLogs || o.isLog
 }
 
 // noteOpening runs before a system call uses a path. old is the mark that this had, and info describes it.
@@ -46,11 +51,11 @@ func (t *tree) noteOpening(name string, a access, old mark, info *unix.Stat_t) {
 	if t.openings.all == nil || a.mark&(written|appended|renamed) == 0 || a.isOpenFile || a.links {
 		return
 	}
-	o := &opening{thread: a.thread, process: processOf(a.thread), at: time.Now(), ctime: info.Ctim, isStream: a.onlyWrites}
+	o := &opening{thread: a.thread, process: processOf(a.thread), at: time.Now(), ctime: info.Ctim}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	last := t.openings.all[name]
-	o.isAgain = old&(replaced|renamed) != 0 || last != nil && (last.isAgain || info.Size > 0)
+	o.mayBeLog = a.onlyWrites && old&(replaced|renamed) == 0 && (last == nil || last.thread == 0)
 	if last != nil { // a loop may open it again before any look has found it closed
 		t.openings.close(name, last)
 	}
@@ -109,7 +114,7 @@ func (t *tree) reviewOpenings() {
 		}
 	}
 	for _, o := range t.openings.unclosed {
-		o.isLog = o.isStream && t.openings.lastClosed[o.thread].After(o.at)
+		o.isLog = o.mayBeLog && !t.openings.hasNoLogs && t.openings.lastClosed[o.thread][0].After(o.at)
 	}
 }
 

@@ -37,8 +37,8 @@ const maxListed = 1000
 type programHead struct {
 	// Grown has the sizes that files had before the program, if it has only appended to them.
 	Grown map[string]int64 `json:"grown"`
-	// Logs has the real names of the unfinished files that a restart continues.
-	Logs map[string]string `json:"logs,omitempty"`
+	// Aside is the folder for unfinished files. A restart gets them under their real names.
+	Aside string `json:"aside,omitempty"`
 }
 
 // Save implements taskpacks.FolderSaver.
@@ -59,7 +59,7 @@ func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Write
 		return nil, nil, err
 	}
 	w := &changesWriter{tree: t, cursor: t.cursor(), marks: marks, entries: map[string]*entry{}}
-	w.program = &programHead{Grown: map[string]int64{}, Logs: map[string]string{}}
+	w.program = &programHead{Grown: map[string]int64{}}
 	defer w.cursor.close()
 	w.syncMapped(pids)
 	maps.DeleteFunc(marks, func(name string, m mark) bool {
@@ -71,9 +71,12 @@ func (t *tree) SaveWhole(ctx context.Context, pids []int, writes taskpacks.Write
 	}
 	unsure := w.findUnsure(writes)
 	if writes.ForRestart {
-		if err := w.planRestart(unsure); err != nil {
+		if err := w.checkRestart(unsure, len(pids) > 0); err != nil {
 			return nil, nil, err
 		}
+	}
+	if len(unsure) > 0 {
+		w.program.Aside = w.freeName(asideFolder)
 	}
 	list, state := w.planSave(unsure)
 	if state == u.savedState && u.changes != nil {
@@ -132,7 +135,7 @@ func (w *changesWriter) planSave(unsure map[string]doubt) (list *wire.ProgramFil
 	for _, name := range slices.Sorted(maps.Keys(w.marks)) {
 		var info unix.Stat_t
 		kind, _ := w.cursor.stat(name, &info) // writing reports the error
-		fmt.Fprint(sum, w.slotOf(name, &info), unsure[name], len(w.program.Logs))
+		fmt.Fprint(sum, w.slotOf(name, &info), unsure[name])
 		if kind == kindFile && time.Since(time.Unix(info.Ctim.Unix())) < racyFor { // the next write may get the same time
 			fmt.Fprint(sum, time.Now())
 		}
@@ -185,16 +188,18 @@ func (t *tree) Restore(ctx context.Context, save []taskpacks.File) (grown []stri
 	defer c.close()
 	t.isBroken = true
 	err = readSave(call.Files, save, func(head *programHead, e *entry, in *saveReader) error {
+		name, isAside := strings.CutPrefix(e.path, head.Aside+"/")
+		if e.kind != kindFile && (isAside || e.path == head.Aside) {
+			return nil
+		}
+		if e.path = name; isAside && !t.blind() { // it stays unfinished, unless the program opens it again
+			t.openings.all[name] = &opening{isCut: true, isLog: true}
+		}
 		if err := cmp.Or(t.restoreEntry(c, e, in), ctx.Err()); err != nil {
 			return fmt.Errorf("%s: %w", e.path, asDiskFull(err))
 		}
-		if name := head.Logs[e.path]; name != "" && e.kind == kindFile && strings.HasSuffix(e.path, "/"+name) {
-			if err := t.restoreLog(c, e, name); err != nil {
-				return fmt.Errorf("%s: %w", name, asDiskFull(err))
-			}
-		}
 		t.noteInode(c, e.path)
-		if _, ok := head.Grown[e.path]; ok { // no process has started, so the marks need no lock
+		if _, ok := head.Grown[e.path]; ok && !isAside { // no process has started, so the marks need no lock
 			t.marks[e.path], grown = appended, append(grown, e.path)
 		} else {
 			t.marks[e.path] = written | restored
@@ -257,21 +262,6 @@ func (t *tree) restoreEntry(c *cursor, e *entry, in *saveReader) error {
 		_, err = io.CopyN(file, in, in.number(4))
 	}
 	return errors.Join(err, in.err, t.give(file, e.mode), file.Close(), setTime(dir, base, e.mtime))
-}
-
-// restoreLog copies an unfinished file to its real name.
-func (t *tree) restoreLog(c *cursor, e *entry, name string) error {
-	source, err := t.openFile(c, e.path, new(unix.Stat_t))
-	if err != nil {
-		return err
-	}
-	defer source.Close()
-	dir, base, err := c.at(name, true)
-	if err != nil {
-		return err
-	}
-	t.marks[name] = written | emptied
-	return cmp.Or(t.unlink(dir, base, name), t.copyTo(dir, base, source, e))
 }
 
 // saveReader reads a save, which an invited node may have made. After an error, it returns zeros.

@@ -116,7 +116,7 @@ func (t *tree) isUpdated(name string) bool {
 type doubt uint8
 
 const (
-	maybeOpen doubt = iota + 1 // its process was killed, or the node cannot tell
+	maybeOpen doubt = iota + 1 // the program has gone on after its process was killed, or the node cannot tell
 	seenOpen
 )
 
@@ -136,6 +136,8 @@ func (w *changesWriter) findUnsure(writes taskpacks.Writes) map[string]doubt {
 			unsure[name] = seenOpen
 		} else if (main != name || isNew && !mayBeCopy) && w.tree.isDatabase(w.cursor, main) {
 			w.marks[main] |= written // the caller must notice if the log is for another database than theirs
+		} else if o := w.tree.openingOf(name); isNew && o.isCut && (writes.WasStopped || o.thread == 0) {
+			unsure[name] = seenOpen
 		} else if isNew {
 			unsure[name] = maybeOpen
 		}
@@ -148,24 +150,11 @@ func (w *changesWriter) findUnsure(writes taskpacks.Writes) map[string]doubt {
 	return unsure
 }
 
-// planRestart checks that a restart would find a state that the program has had. Otherwise, it could read in one file
-// that some work is done, and miss that work in another. So it gets each log as it is. Any other unsure file is as before
-// its opening, which is right only if the process has done nothing else since.
-func (w *changesWriter) planRestart(unsure map[string]doubt) error {
-	lastWrite := map[int]int64{} // to a whole file, by process
-	for name := range w.marks {
-		var info unix.Stat_t
-		if process := w.tree.openingOf(name).process; len(unsure) > 0 && unsure[name] == 0 {
-			_, _ = w.cursor.stat(name, &info)
-			lastWrite[process] = max(lastWrite[process], info.Mtim.Nano())
-		}
-	}
+// checkRestart says whether a restart may get the unsure files as they are. Their old versions would not fit the other
+// files: one could say that some work is done, and another lack it. isRunning means that the program goes on.
+func (w *changesWriter) checkRestart(unsure map[string]doubt, isRunning bool) error {
 	for _, name := range slices.Sorted(maps.Keys(unsure)) {
-		switch o := w.tree.openingOf(name); {
-		case w.marks[name] == 0:
-		case o.isLog:
-			w.program.Logs[w.freeName(asideFolder)+"/"+name] = name
-		case !o.isStream || o.isAgain || lastWrite[o.process] > o.at.UnixNano():
+		if o := w.tree.openingOf(name); w.marks[name] != 0 && !o.isLog && !(o.isCut && isRunning) {
 			return fmt.Errorf("%w: %.200q", taskpacks.ErrBeingWritten, name)
 		}
 	}
@@ -189,7 +178,6 @@ func (w *changesWriter) writeUnsure(
 			return in.copyBlocks(w.out, e)
 		})
 	}
-	top := w.freeName(asideFolder)
 	for _, name := range slices.Sorted(maps.Keys(unsure)) {
 		var info unix.Stat_t
 		kind, _ := w.cursor.stat(name, &info)
@@ -204,7 +192,7 @@ func (w *changesWriter) writeUnsure(
 		case info.Size == 0 && !w.tree.openingOf(name).isLog:
 			continue
 		default:
-			e.path = top + "/" + name
+			e.path = w.program.Aside + "/" + name
 			w.writeFolders(path.Dir(e.path))
 			aside = append(aside, e.path)
 		}

@@ -70,7 +70,7 @@ class Commands(Submitting):
 
     def test_a_cancelled_program(self):
         reached, _ = self.hold("program")
-        command = self.program("", "write(Path.home() / 'model', 'a'); meet('program')", "--environment", "nodes")
+        command = self.program("", "write(Path.home() / 'model', 'a'); meet('program')")
         reached()
         self.end(self.begin("runs", "cancel", self.name, "--yes"))
         self.end(command, 255)

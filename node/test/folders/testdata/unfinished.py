@@ -95,9 +95,9 @@ class Unfinished(Submitting):
 
     @unittest.skipIf(IS_BLIND, "only the trap sees how a child ends")
     def test_a_crash_that_a_pipeline_hides(self) -> None:
-        self.write({"train.py": "import ctypes; f = open('model', 'w'); f.write('half'); f.flush(); ctypes.string_at(0)"})
+        self.write({"train.py": "import ctypes; f = open('model', 'w', 1); f.write('half\\n'); ctypes.string_at(0)"})
         self.end(self.submit("python train.py | tee final; echo new > table"))
-        self.assertEqual(self.texts("model", ASIDE + "model", "final", "table"), ["submitted", "half", "", "new\n"])
+        self.assertEqual(self.texts("model", ASIDE + "model", "final", "table"), ["submitted", "half\n", "", "new\n"])
 
     def test_a_pool_that_ends_its_workers(self) -> None:
         self.end(self.program("import multiprocessing", """
@@ -107,7 +107,7 @@ class Unfinished(Submitting):
         """))
         self.assertEqual(self.texts("model", "final"), ["new", "new"], self.errors)
 
-    def restarted(self, first: str, stop: Callable[[], None]) -> List[str]:
+    def restarted(self, first: str, stop: Callable[[], None], then: str = "") -> List[str]:
         """Returns what a restart finds. Before it, first has noted the progress in final, and has a file open."""
         reached, _ = self.hold("halfway")
         command = self.program(WORK, """
@@ -117,7 +117,8 @@ class Unfinished(Submitting):
                 %s
                 meet("halfway")
             print(*map(read, ["model", "table", "final"]))
-        """ % (SAVE, first))
+            %s
+        """ % (SAVE, first, then))
         reached()
         stop()
         return self.end(command).split()
@@ -144,11 +145,42 @@ class Unfinished(Submitting):
         first = 'write("final", "done"); write("model", "whole"); f = open("model", "w"); f.write("half"); f.flush()'
         self.assertEqual(self.restarted(first, self.drain), ["saved", "old", "old"])
 
+    def test_nor_the_progress_of_a_child_without_the_rows_of_its_parent(self) -> None:
+        first = 'f = open("table", "w"); f.write("rows"); f.flush(); os.system("echo done > final")'
+        self.assertEqual(self.restarted(first, self.drain), ["saved", "old", "old"])
+
+    def logged(self, then: str) -> List[str]:
+        first = 'f = open("table", "w"); f.write("rows"); f.flush(); write("final", "half"); write("final", "done")'
+        return self.restarted(first, lambda: (self.await_save(ASIDE + "table"), self.kill()), then)
+
     @unittest.skipIf(IS_BLIND, "only the trap can tell a log from a checkpoint")
     def test_a_restart_continues_a_log(self) -> None:
-        first = 'f = open("table", "w"); f.write("rows"); f.flush(); write("final", "done")'
-        got = self.restarted(first, lambda: (self.await_save(ASIDE + "table"), self.kill()))
-        self.assertEqual(got, ["saved", "rows", "done"])
+        self.assertEqual(self.logged('append("table", " and more")'), ["saved", "rows", "done"])
+        self.assertEqual(self.texts("table"), ["rows and more"])
+        self.assertFalse((self.folder / ASIDE).exists())
+
+    @unittest.skipIf(IS_BLIND, "only the trap can tell a log from a checkpoint")
+    def test_a_log_that_it_leaves_stays_unfinished(self) -> None:
+        self.logged("")
+        self.assertEqual(self.texts("table", ASIDE + "table"), ["old", "rows"])
+        self.end(self.submit("true"))
+        self.assertIn("has files that a program did not finish", self.errors)
+
+    @unittest.skipIf(IS_BLIND, "only the trap sees how a child ends")
+    def test_a_new_file_that_is_opened_after_the_interrupt(self) -> None:
+        reached, _ = self.hold("program")
+        command = self.program("", """
+            try:
+                meet("program")
+            finally:
+                file = open("new", "w", 1)
+                file.write("half\\n")
+                time.sleep(100)
+        """)
+        reached()
+        self.end(self.begin("runs", "cancel", self.name, "--yes"))
+        self.end(command, 255)
+        self.assertEqual((self.texts(ASIDE + "new"), (self.folder / "new").exists()), (["half\n"], False))
 
     def test_a_command_whose_child_is_killed(self) -> None:
         self.end(self.begin("exec", "--folder", ".", "--once", "sh -c 'echo half > model; kill -9 $$' || exit"), 137)

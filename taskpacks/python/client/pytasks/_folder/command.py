@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import base64
 import functools
+import glob
 import os
 import shlex
 import signal
@@ -18,7 +19,7 @@ from .index import Index
 from .journal import Journal, file_of
 from .merging.merge import Target
 from .merging.overwrite import Overwrite
-from .merging.programs import ProgramMerge, is_copy, is_empty
+from .merging.programs import UNFINISHED, ProgramMerge, is_copy, is_empty
 from .merging.undo import Undo, last_log
 from .option import check
 from .reader import Reader
@@ -47,6 +48,9 @@ def snapshot(
         folder.scanner.streams.add((info.st_dev, info.st_ino or -1) if info else (output[0], output[1]))
     if has_environment:  # "not sending .venv" would mislead
         folder.quiet.add(ENVIRONMENT)
+    for name in glob.glob(glob.escape(os.path.join(folder.root, UNFINISHED)) + "*")[:1]:
+        tell("%s has files that a program did not finish. If this command resumes its work, it will miss them: move them"
+             " to their places, or delete that folder and start the work anew" % name)
     # The commands of one start do not depend on each other's files. Those of another command line are input, even if
     # it has used the same name.
     name = "%s (%s)" % (run, command)
