@@ -3,12 +3,13 @@
 import contextlib
 import os
 import sqlite3
+import threading
 import unittest
 import zipfile
 from typing import Callable, List
 
 from submitted import SAVE, Submitting, setUpModule  # noqa: F401
-from support import ask
+from support import PATIENCE, ask
 
 ASIDE = "pytasks-unfinished/"
 IS_BLIND = "blind" in os.environ["MACHINE"]
@@ -107,7 +108,7 @@ class Unfinished(Submitting):
         """))
         self.assertEqual(self.texts("model", "final"), ["new", "new"], self.errors)
 
-    def restarted(self, first: str, stop: Callable[[], None], then: str = "") -> List[str]:
+    def restarted(self, first: str, stop: Callable[[], None], then: str = "", save: str = SAVE) -> List[str]:
         """Returns what a restart finds. Before it, first has noted the progress in final, and has a file open."""
         reached, _ = self.hold("halfway")
         command = self.program(WORK, """
@@ -118,7 +119,7 @@ class Unfinished(Submitting):
                 meet("halfway")
             print(*map(read, ["model", "table", "final"]))
             %s
-        """ % (SAVE, first, then))
+        """ % (save, first, then))
         reached()
         stop()
         return self.end(command).split()
@@ -134,12 +135,16 @@ class Unfinished(Submitting):
     def test_a_restart_does_not_find_progress_without_its_data(self) -> None:
         def await_notice() -> None:
             command = self.begin("runs", "attach", self.name)
+            timeout = threading.Timer(PATIENCE, command.kill)
+            timeout.start()
+            self.addCleanup(timeout.cancel)
             self.assertTrue(any('middle of writing a file: "table"' in line for line in command.stderr))
             command.kill()
             self.kill()
 
         first = 'f = open("table", "r+b"); m = mmap.mmap(f.fileno(), 0); m[:] = b"new"; write("final", "done")'
-        self.assertEqual(self.restarted(first, await_notice), ["saved", "old", "old"])
+        self.witness.actions["saved"] = lambda: self.await_save("model")  # a program that asks for saves gets no notice
+        self.assertEqual(self.restarted(first, await_notice, save='meet("saved")'), ["saved", "old", "old"])
 
     def test_nor_does_it_find_a_half_written_checkpoint_after_a_drain(self) -> None:
         first = 'write("final", "done"); write("model", "whole"); f = open("model", "w"); f.write("half"); f.flush()'
