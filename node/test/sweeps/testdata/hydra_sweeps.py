@@ -61,12 +61,14 @@ def test_directories(folder, chdir):
     """The second sweep finds the files of the first."""
     for is_resumed in False, True:
         done = sweep("rate=1,2", "hydra.sweep.dir=" + folder, "hydra.job.chdir=%s" % chdir)
-        assert files(folder) == job_files(0, 1) and done.stderr == ""
+        assert files(folder) == job_files(0, 1) and len(done.stderr.splitlines()) == is_resumed
         found = best(folder + "/1")
         assert (found["is_in_output"], found["is_resumed"], found["data"]) == (chdir, is_resumed, "samples")
     assert Path(folder, "1/train.log").read_text().count("training with") == 2
     assert "output_dir: %s\n" % Path(folder, "1").resolve() in Path(folder, "1/.hydra/hydra.yaml").read_text()
     assert set(os.listdir()) - {"runs"} == {"train.py", "data.txt"}
+    subprocess.run([os.environ["PROGRAM"], "runs", "undo", done.stderr.split()[-1]], check=True)
+    assert [best(path.parent)["is_resumed"] for path in Path().rglob("best.pt")] == [False, False]
 
 
 def test_jobs_write_the_same_file():
@@ -135,7 +137,7 @@ def test_secret():
     assert best("runs/0")["color"] == "none" and "hydra.launcher.secrets=[API_TOKEN]" in done.stderr
     subprocess.run([os.environ["PROGRAM"], "env", "set", "API_TOKEN", "--pack", "train"], input=b"stored", check=True)
     done = sweep(*overrides, "hydra.launcher.secrets=[API_TOKEN]", API_TOKEN=token)
-    assert best("runs/0")["color"] == "stored" and done.stderr == ""
+    assert best("runs/0")["color"] == "stored" and "API_TOKEN" not in done.stderr
 
 
 def test_without_cloudpickle():

@@ -137,13 +137,14 @@ class Job:
         with read_write(self.done.hydra_cfg.hydra) as own:
             own.runtime.output_dir = self.done.working_dir = str(self.sweep / self.subdir)
         self.stage = Path(root, ".hydra-job-" + os.urandom(8).hex())
-        self.seen: Dict[Path, Any] = {}  # the signatures of the files that the job gets
+        self.seen: Dict[Path, Any] = {}  # the signatures of the files that the job gets, and of their copies
         if Path(root) not in (self.sweep, *self.sweep.parents):
             with read_write(hydra):
                 hydra.sweep.dir = str(self.stage)
             if (self.sweep / self.subdir).is_dir():  # the job may continue from what an earlier one has left
                 self.seen = {path: signature_of(path.lstat()) for path in (self.sweep / self.subdir).rglob("*")}
                 shutil.copytree(self.sweep / self.subdir, self.stage / self.subdir, symlinks=True)
+                self.seen.update((path, signature_of(path.lstat())) for path in self.stage.rglob("*"))
 
     def finish(self, future: Any) -> Any:
         """Returns the JobReturn, when the job's files are in their place."""
@@ -169,6 +170,8 @@ class Job:
             target = self.sweep / path.relative_to(self.stage)
             if path.is_dir() and not path.is_symlink():
                 target.mkdir(parents=True, exist_ok=True)
+                continue
+            if self.seen.get(path) == signature_of(path.lstat()):  # the job has not written it
                 continue
             if os.path.lexists(target) and self.seen.get(target) != signature_of(target.lstat()):
                 seconds = (Path("%s.conflict-%d" % (target, number)) for number in itertools.count(self.number))
