@@ -110,6 +110,24 @@ class Reads(Case):
             """, self.run_name + run, text)
             self.assertEqual((got, self.files()), ([text], {"between": text}), self.errors)
 
+    @unittest.skipIf(IS_BLIND, "the first stage may have read its own file")
+    def test_a_new_second_stage_after_a_first_one_that_reads_much(self):
+        self.write({"many/%d" % n: "" for n in range(600)})
+        for end in "12":
+            got = self.story("""
+                def first(text):
+                    write("between", text + "".join(read("many/%d" % n) for n in range(600)))
+
+                def second(end):
+                    return read("between") + end
+            """, """
+                with pytasks.Executor(folder=".", run=sys.argv[1], max_tasks_per_child=1) as named:
+                    for text in "ab":
+                        named.submit(first, text).result()
+                        print(named.submit(second, sys.argv[2]).result())
+            """, self.run_name, end)
+            self.assertEqual(got, ["a" + end, "b" + end], self.errors)
+
     def test_files_between_stages(self):
         """Equal calls find other files, which the program and other calls have written."""
         for texts in "ab", "ab", "ac", "ab":

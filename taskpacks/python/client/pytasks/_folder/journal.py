@@ -58,6 +58,8 @@ class Journal:
         self.paths: Dict[str, Written] = {}
         self.applied: Dict[str, str] = {}  # for each change, the task of the submitted program that first had it, or ""
         self.appends: Dict[Tuple[str, str], Set[str]] = {}  # the changes that each start has had for each path
+        self.changes: Set[Tuple[str, str]] = set()  # each start, with each change that it has had
+        self.writers: Dict[str, str] = {}  # the start that has last changed each path
         self.timeline: Optional[Timeline] = None  # only if this start may use earlier results
         self.inputs: Set[str] = set()  # the first results of inputs_key in earlier starts
         self.has_begun = self.is_confirmed = False  # the second says that the last change has ended
@@ -109,6 +111,7 @@ class Journal:
             elif isinstance(record, dict):
                 token = record["start"]
                 self.applied.setdefault(record["change"], record["program"])
+                self.changes.add((token, record["change"]))
                 for path in record["appends"]:
                     self.appends.setdefault((token, path), set()).add(record["change"])
             elif isinstance(record, list) and following is not None:
@@ -118,6 +121,7 @@ class Journal:
         path, appender, original = record[:3]
         before, after = (record[3][0], record[3][1]), (record[4][0], record[4][1])
         written = self.find(path, before) or Written(original, before, self.appended_to(path, before), set(), False)
+        self.writers[path] = token
         if appender:
             self.applied.setdefault(appender, "")
             written.appended.add(appender)
@@ -141,6 +145,11 @@ class Journal:
         """Returns the changes whose lines a file has. The program may have added its own."""
         written = self.paths.get(path)
         return written.appended if written is not None and written.state[0] <= state[0] else set()
+
+    def follows(self, path: str, change: str) -> bool:
+        """Reports whether the start that has last changed a path has also had a change. 0.5.0 has not noted that."""
+        token = self.writers.get(path)
+        return not token or (token, change) in self.changes
 
     def note(self, name: str, appends: List[str], paths: List[Tuple[str, bool, State, State]]) -> None:
         """Takes a change that has happened, before the index knows of it. appends has the files that have its lines.

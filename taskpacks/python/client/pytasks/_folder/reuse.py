@@ -59,8 +59,7 @@ class Reuse:
                     changed = self.verdicts.setdefault((reads["tree"], reads["serial"]), changed)
                 if not changed and "changes" in one and one["id"] in moments:  # the next one may have read these
                     with self.receiver.lock:
-                        is_same = all(map(self.timeline.is_as_read, reads.get("paths", ())))
-                        self.timeline.is_harmless[one["id"]] = is_same
+                        self.timeline.is_harmless[one["id"]] = self.timeline.reads_the_same(reads.get("paths", ()))
                     self.receiver.receive(nodes, one)
         return changed or self.timeline.outdated.get(task["id"], "")
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import bisect
 import os
-from typing import Any, Dict, List, NamedTuple, Optional, Set, Tuple
+from typing import Any, Dict, Iterable, List, NamedTuple, Optional, Set, Tuple
 
 from .format import ENCODING, Entry, digest_of, page_of, term_of
 from .index import Index, Pages
@@ -30,9 +30,10 @@ class Timeline:
         self.now, self.steps = 0, {}  # type: (int, Dict[str, List[Step]])
         self.unsure: Set[str] = set()  # calls have appended to these in an order that only the disk knows
         self.moments: Dict[str, int] = {}  # when this start has made the calls of an earlier task, by its id
-        self.is_harmless: Dict[str, bool] = {}  # for the tasks that can run again: whether they would read the same
+        self.is_harmless: Dict[str, Optional[bool]] = {}  # for the tasks that can run again: see reads_the_same
         self.outdated: Dict[str, str] = {}  # those that must, each with a file that it has to write again
         self.sums: Dict[Tuple[str, int, int], List[bytes]] = {}
+        self.has_outputs = {".": True}  # for folders: whether originals may have a path inside
 
     def add(self, path: str, entry: Optional[Entry], is_from_call: bool, term: int = 0) -> None:
         self.steps.setdefault(path, []).append(Step(self.now, entry.term() if entry else term, is_from_call))
@@ -77,11 +78,19 @@ class Timeline:
         terms = [term, *(step.term for step in later if step.is_from_call)]  # other calls may be faster
         return is_own_output or any(was == part_of(path, one, how) for one in terms)
 
-    def is_as_read(self, read: Dict[str, Any]) -> bool:
-        """Reports whether the disk itself has what a call has read. For the names in a folder, fits is enough."""
-        entry, how = self.index.get(read["path"]), read["how"]
-        term = part_of(read["path"], entry.term() if entry else 0, how)
-        return how == LIST or how != ALL and term == int(read.get("was", "0"), 16)
+    def reads_the_same(self, reads: Iterable[Dict[str, Any]]) -> Optional[bool]:
+        """Reports whether the disk itself has what a call has read, given that this fits. None means that the node has
+        noted only a folder, and that earlier starts have written to it."""
+        is_same: Optional[bool] = True
+        for read in reads:
+            path, how, entry = read["path"], read["how"], self.index.get(read["path"])
+            if how == ALL:
+                if path not in self.has_outputs:
+                    self.has_outputs[path] = any((one + "/").startswith(path + "/") for one in self.originals)
+                is_same = None if self.has_outputs[path] else is_same
+            elif how != LIST and part_of(path, entry.term() if entry else 0, how) != int(read.get("was", "0"), 16):
+                return False
+        return is_same
 
     def sums_of(self, folder: str, how: int, moment: int) -> List[bytes]:
         """Returns the digests of a folder without and with what earlier starts have left."""

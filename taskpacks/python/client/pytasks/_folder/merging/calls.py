@@ -64,8 +64,11 @@ class CallMerge(Merge):
         if self.is_repeated and self.timeline and self.task["id"] in self.timeline.is_harmless:
             # A reused call never replaces a newer file, although the next call may need its version. So it runs again,
             # as it does for another input. But the run's own later files must not make it add anything twice.
-            is_harmless = self.timeline.is_harmless[self.task["id"]] and not appends
-            outdated = [one.entry.path for one in conflicts if self.is_outdated(disk, one)] + files * is_harmless
+            is_harmless = self.timeline.is_harmless[self.task["id"]]
+            if is_harmless is None and self.journal:  # then a start without this call counts as another run
+                is_harmless = not all(self.journal.follows(path, self.name) for path in files)
+            outdated = [one.entry.path for one in conflicts if self.is_outdated(disk, one)]
+            outdated += files if is_harmless and not appends else []
             if outdated:
                 self.timeline.outdated[self.task["id"]] = outdated[0]
                 return
