@@ -49,8 +49,8 @@ def snapshot(
     if has_environment:  # "not sending .venv" would mislead
         folder.quiet.add(ENVIRONMENT)
     for name in glob.glob(glob.escape(os.path.join(folder.root, UNFINISHED)) + "*")[:1]:
-        tell("%s has files that a program did not finish. If this command resumes its work, it will miss them: move them"
-             " to their places, or delete that folder and start the work anew" % name)
+        tell("%s has files that a program did not finish. If this command resumes its work, it will miss them: move"
+             " them to their places, or delete that folder and start the work anew" % name)
     # The commands of one start do not depend on each other's files. Those of another command line are input, even if
     # it has used the same name.
     name = "%s (%s)" % (run, command)
