@@ -84,6 +84,7 @@ class Program:
         self.name, self.steps, self.may_remove = name, steps, may_remove
         self.end = steps[-1][2]
         self.is_running, self.has_arrived = self.end == "hang", False
+        self.is_aside = False  # its files are in a folder of their own; if an undo removes that, they come again
 
 
 class Week(Case):
@@ -189,7 +190,9 @@ class Week(Case):
             return set()
         before = self.contents()
         with contextlib.nullcontext({}) if programs else self.trouble() as env:
-            is_quiet = not self.is_cut and all(program.has_arrived for program in chosen)
+            is_quiet = not self.is_cut and all(
+                one.has_arrived and one.is_aside == (self.folder / one.name).exists() for one in chosen
+            )
             results = self.run_all([[os.environ["PROGRAM"], "runs", "attach", one.name] for one in chosen], env)
         if is_quiet and self.contents() != before:
             self.fail("a second attach has changed the folder")
@@ -202,7 +205,7 @@ class Week(Case):
                         if not step[2] and not (kinds[at] and kinds[at] in kinds[at + 1:])
                     )
                     self.runs.append(program.name)
-                program.has_arrived = True
+                program.has_arrived, program.is_aside = True, (self.folder / program.name).exists()
             elif programs:
                 self.fail("the files of %s do not arrive" % program.name)
         return set().union(*(program.may_remove for program in chosen))
