@@ -183,9 +183,9 @@ func failedExec(l *laptop, r release) func() {
 	l.check(r, `echo good a >a; echo bad >b; pytasks exec`+command+` || echo $? failed; cat b.out`,
 		"good a\n1 failed\nbad\n")
 	return func() {
-		l.check(current, `echo good b >b; pytasks exec --resume-failed`+command, "good b\n")
-		l.check(current, `cat pytasks-kept-*/2/b.out; rm -r pytasks-kept-*`, "bad\n")
+		l.check(current, `echo good b >b; pytasks exec --resume-failed`+command+` 2>../errors`, "good b\n")
 		l.checkFiles(files{"a": "good a\n", "a.out": "good a\n", "b": "good b\n", "b.out": "good b\n"})
+		l.check(current, `$(grep -o 'pytasks runs undo .*' ../errors) >&2; cat b.out`, "bad\n")
 	}
 }
 
