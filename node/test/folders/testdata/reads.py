@@ -128,6 +128,27 @@ class Reads(Case):
             """, self.run_name, end)
             self.assertEqual(got, ["a" + end, "b" + end], self.errors)
 
+    def test_the_advice_for_a_file_that_is_ahead(self):
+        def start(end):
+            return self.story("""
+                def add(text):
+                    write("state", (read("state") if os.path.exists("state") else "") + text)
+
+                def look(end):
+                    return read("state") + end
+            """, """
+                with pytasks.Executor(folder=".", run=sys.argv[1], max_tasks_per_child=1) as named:
+                    for text in "ab":
+                        named.submit(add, text).result()
+                        print(named.submit(look, sys.argv[2]).result())
+            """, self.run_name, end)
+
+        start("1")
+        start("2")
+        self.assertIn("move this file away, and start again", self.errors)
+        (self.folder / "state").rename(self.top / "state")
+        self.assertEqual(start("2"), ["a2", "ab2"], self.errors)
+
     def test_files_between_stages(self):
         """Equal calls find other files, which the program and other calls have written."""
         for texts in "ab", "ab", "ac", "ab":

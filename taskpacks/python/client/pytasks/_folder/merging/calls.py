@@ -35,7 +35,7 @@ AGAIN = (
 )
 NEWER = (
     "%s keeps what later calls have written, and not the older content from a reused call. If the program needs that,"
-    " give the run another name"
+    " move this file away, and start again"
 )
 
 
