@@ -18,7 +18,11 @@ import (
 type opening struct {
 	thread, process int // 0 for an earlier attempt
 	at              time.Time
-	ctime           unix.Timespec // of the file before that
+	continuedAt     time.Time     // zero while the node holds the call, which may take as long as a copy of the file
+	seenClosedAt    time.Time     // zero unless a review has found the file closed
+	mtime           unix.Timespec // of the file before the call; the node's copy has it, too
+	ctime           unix.Timespec // of the file when the call continued
+	truncates       bool          // the call has O_TRUNC
 	mayBeLog        bool          // the process cannot read it, and the program had not changed it before
 	isLog           bool          // its thread has also left it open, and has meanwhile opened and closed two files
 	isCut           bool          // its process was killed, and may not have closed it
@@ -46,12 +50,15 @@ func (s *openings) close(name string, o *opening) {
 	s.lastClosed[o.thread], s.hasNoLogs = [2]time.Time(times[1:]), s.hasNoLogs || o.isLog
 }
 
-// noteOpening runs before a system call uses a path. old is the mark that this had, and info describes it.
-func (t *tree) noteOpening(name string, a access, old mark, info *unix.Stat_t) {
+// noteOpening runs before a system call uses a path. old is the mark that this had, and info describes it. Call
+// continued when the node has prepared the file, and has updated info.
+func (t *tree) noteOpening(name string, a access, old mark, info *unix.Stat_t) (continued func()) {
 	if t.openings.all == nil || a.mark&(written|appended|renamed) == 0 || a.isOpenFile || a.links {
-		return
+		return func() {}
 	}
-	o := &opening{thread: a.thread, process: processOf(a.thread), at: time.Now(), ctime: info.Ctim}
+	o := &opening{
+		thread: a.thread, process: processOf(a.thread), at: time.Now(), mtime: info.Mtim, truncates: a.truncates,
+	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	last := t.openings.all[name]
@@ -62,6 +69,35 @@ func (t *tree) noteOpening(name string, a access, old mark, info *unix.Stat_t) {
 	if t.openings.all[name], t.openings.unclosed[name] = o, o; a.mark == renamed {
 		t.openings.close(name, o)
 	}
+	return func() {
+		t.mu.Lock()
+		defer t.mu.Unlock()
+		o.continuedAt, o.ctime = time.Now(), info.Ctim
+	}
+}
+
+// noteOpen says that a process had a file open after some time. A review before that time was wrong to find it closed:
+// the kernel creates or empties a file before the process gets its descriptor.
+func (t *tree) noteOpen(name string, process int, after time.Time) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	o := t.openings.all[name]
+	if o != nil && o.process == process && !o.seenClosedAt.IsZero() && o.seenClosedAt.Before(after) {
+		t.openings.unclosed[name], o.seenClosedAt = o, time.Time{}
+	}
+}
+
+// beingEmptied returns the files that the node may have emptied for a call that has yet to open them.
+func (t *tree) beingEmptied() map[string]bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	names := map[string]bool{}
+	for name, o := range t.openings.unclosed {
+		if o.truncates && o.continuedAt.IsZero() {
+			names[name] = false
+		}
+	}
+	return names
 }
 
 // noteExit runs before a process ends by itself.
@@ -87,9 +123,7 @@ func (t *tree) reviewOpenings() {
 		if closed[o.process] == nil {
 			closed[o.process] = map[string]bool{}
 		}
-		var info unix.Stat_t
-		_, _ = c.stat(name, &info)
-		closed[o.process][name] = info.Ctim != o.ctime || time.Since(o.at) > quietAfter // or the call is still under way
+		closed[o.process][name] = t.hasReturned(c, name) // before that, it has no descriptor either
 	}
 	isGone := map[int]bool{}
 	for process, names := range closed {
@@ -110,12 +144,22 @@ func (t *tree) reviewOpenings() {
 		if o.isCut = isGone[o.process]; o.isCut {
 			delete(t.openings.unclosed, name)
 		} else if closed[o.process][name] {
+			o.seenClosedAt = time.Now()
 			t.openings.close(name, o)
 		}
 	}
 	for _, o := range t.openings.unclosed {
 		o.isLog = o.mayBeLog && !t.openings.hasNoLogs && t.openings.lastClosed[o.thread][0].After(o.at)
 	}
+}
+
+// hasReturned reports whether the call that has last opened a file seems to be over.
+func (t *tree) hasReturned(c *cursor, name string) bool {
+	var info unix.Stat_t
+	o := t.openingOf(name)
+	_, _ = c.stat(name, &info)
+	hasChanged := info.Mtim != o.mtime || info.Ctim != o.ctime
+	return !o.continuedAt.IsZero() && (hasChanged || time.Since(o.continuedAt) > quietAfter)
 }
 
 // openingOf returns the zero value if the trap has seen none.

@@ -51,11 +51,15 @@ func (t *tree) Look(pids []int) (w taskpacks.Writes, isAlive bool) {
 	defer c.close()
 	t.reviewOpenings()
 	first, _ := unix.Getpgid(pids[0])
-	w.Open, pids = map[string]bool{}, withDescendants(pids)
+	w.Open, pids = t.beingEmptied(), withDescendants(pids)
+	began := time.Now()
 	for _, pid := range pids {
 		handles, err := t.handles(pid)
 		for _, h := range handles {
-			if h.canWrite && !h.isUnlinked && !t.isAlwaysWhole(c, h) {
+			if !h.canWrite || h.isUnlinked {
+				continue
+			}
+			if t.noteOpen(h.name, pid, began); !t.isAlwaysWhole(c, h) {
 				staysWhole := pid == first && !h.onlyWrites && t.isUpdated(h.name) && handlesInterrupt(pid)
 				w.Open[h.name] = w.Open[h.name] || staysWhole
 			}

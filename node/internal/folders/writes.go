@@ -96,7 +96,8 @@ func (t *tree) before(a access) error {
 		t.marks[name] |= emptied
 	}
 	t.mu.Unlock()
-	t.noteOpening(name, a, old, &info)
+	continued := t.noteOpening(name, a, old, &info)
+	defer continued()
 	switch {
 	case kind != kindFile || !a.needsCopy:
 		return nil
