@@ -113,11 +113,10 @@ func (s *submitted) tell(text string) {
 func (s *submitted) run(
 	ctx context.Context, host *process.Host, p process.Program, streams process.Streams,
 ) (process.Output, error) {
-	running, interrupt := context.WithCancel(context.WithoutCancel(ctx))
-	defer interrupt()
-	defer context.AfterFunc(ctx, func() { s.writes.beforeInterrupt(interrupt) })()
-	s.writes.folder, streams.Started = s.folder, s.writes.start
-	out, err := host.RunStreams(running, p, streams)
+	if s.writes.folder, streams.Started = s.folder, s.writes.start; s.folder != nil {
+		streams.BeforeInterrupt = s.writes.beforeInterrupt
+	}
+	out, err := host.RunStreams(ctx, p, streams)
 	if s.writes.freeze != nil {
 		s.lost = s.end(ctx, out, err)
 	}

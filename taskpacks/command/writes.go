@@ -93,24 +93,14 @@ func (w *writeWatch) atSave(pids []int, mayWait bool) (taskpacks.Writes, error) 
 	return now, nil
 }
 
-// beforeInterrupt notes the open files, and then calls interrupt. Python closes a file on SIGINT, even in its middle.
-func (w *writeWatch) beforeInterrupt(interrupt func()) {
+// beforeInterrupt notes the open files. Python closes a file on SIGINT, even in its middle.
+func (w *writeWatch) beforeInterrupt(pids []int) {
+	now, isAlive := w.look(pids)
+	now.Open = maps.Clone(now.Open)
+	maps.DeleteFunc(now.Open, func(_ string, staysWhole bool) bool { return staysWhole && isAlive })
 	w.mu.Lock()
-	freeze := w.freeze
-	w.mu.Unlock()
-	if freeze == nil || w.folder == nil {
-		interrupt()
-		return
-	}
-	freeze(func(pids []int) {
-		now, isAlive := w.look(pids)
-		now.Open = maps.Clone(now.Open)
-		maps.DeleteFunc(now.Open, func(_ string, staysWhole bool) bool { return staysWhole && isAlive })
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		w.interrupt = &now
-		interrupt()
-	})
+	defer w.mu.Unlock()
+	w.interrupt = &now
 }
 
 // atEnd returns what may be half written after the program has ended like this.

@@ -45,6 +45,8 @@ type group struct {
 	stopping atomic.Int32 // calls of stop in progress; a guest does not pause the group while it cleans up
 	pausing  sync.Mutex   // held from a SIGSTOP until its SIGCONT
 
+	beforeInterrupt func(pids []int) // see Streams.BeforeInterrupt; set before stopWith
+
 	mu    sync.Mutex
 	ended bool // the process is gone, and another one may get its id, so it must not be signalled; guarded by mu
 }
@@ -158,21 +160,46 @@ func (g *group) has(pid int) bool {
 	return err == nil && of == g.pid
 }
 
-// freeze implements Freeze. A process stops only after its system call, so freeze waits a while for that.
+// freeze implements Freeze.
 func (g *group) freeze(f func(pids []int)) {
 	g.pausing.Lock()
 	defer g.pausing.Unlock()
+	g.whileStopped(f)
+}
+
+// whileStopped is freeze for a caller that holds pausing. A process stops only after its system call, so it waits a
+// while for that.
+func (g *group) whileStopped(f func(pids []int)) {
 	g.signal(-g.pid, syscall.SIGSTOP)
 	defer g.signal(-g.pid, syscall.SIGCONT)
 	pids := members(g.pid)
-	for end := time.Now().Add(time.Second); slices.ContainsFunc(pids, procfs.IsBusy) && time.Now().Before(end); {
-		time.Sleep(time.Millisecond)
-	}
+	awaitIdle(time.Second, pids...)
 	f(pids)
 }
 
+func awaitIdle(limit time.Duration, pids ...int) {
+	for end := time.Now().Add(limit); slices.ContainsFunc(pids, procfs.IsBusy) && time.Now().Before(end); {
+		time.Sleep(time.Millisecond)
+	}
+}
+
 // interrupt asks the process to stop.
-func (g *group) interrupt() { g.signal(g.pid, syscall.SIGINT) }
+//
+// A process that continues after a stop repeats its system call. If the signal comes just before that, Python notes it,
+// and goes on waiting. So the signal must come during a stop, and that must not follow right after another one.
+func (g *group) interrupt() {
+	if g.beforeInterrupt == nil {
+		g.signal(g.pid, syscall.SIGINT)
+		return
+	}
+	g.pausing.Lock()
+	defer g.pausing.Unlock()
+	awaitIdle(50*time.Millisecond, g.pid)
+	g.whileStopped(func(pids []int) {
+		g.beforeInterrupt(pids)
+		g.whileRunning(func() { interruptStopped(g.pid) })
+	})
+}
 
 // terminate asks the whole group to exit.
 func (g *group) terminate() { g.signal(-g.pid, syscall.SIGTERM) }

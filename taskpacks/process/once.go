@@ -39,6 +39,8 @@ type Streams struct {
 	During func(ctx context.Context, hold HoldOutput)
 	// Started is called before During. It may be nil.
 	Started func(Freeze)
+	// BeforeInterrupt is called while the program is frozen. It gets its SIGINT before it continues. It may be nil.
+	BeforeInterrupt func(pids []int)
 }
 
 // Freeze calls f while the processes of a program are stopped.
@@ -166,6 +168,7 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 		})
 	}
 
+	g.beforeInterrupt = s.BeforeInterrupt
 	release := g.stopWith(ctx, 1)
 	<-g.done
 	ended()

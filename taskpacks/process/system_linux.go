@@ -37,6 +37,14 @@ func sysProcAttr() *syscall.SysProcAttr {
 	return &syscall.SysProcAttr{Setsid: true, Pdeathsig: syscall.SIGKILL}
 }
 
+// interruptStopped sends SIGINT to the thread that would get it if the process were running. The kernel would give it
+// to the first thread that wakes up, but Python needs it in its main thread.
+func interruptStopped(pid int) {
+	if procfs.IsZombie(pid) || procfs.Blocks(pid, syscall.SIGINT) || unix.Tgkill(pid, pid, syscall.SIGINT) != nil {
+		syscall.Kill(pid, syscall.SIGINT)
+	}
+}
+
 // killOnExit makes the kernel kill a process group when the node's process ends, even after a SIGKILL. It holds
 // both ends of a pipe, which the kernel closes at that moment. The zero value does nothing.
 //

@@ -30,6 +30,8 @@ func (killOnExit) close() {}
 
 func setIdlePolicy(int) {}
 
+func interruptStopped(pid int) { syscall.Kill(pid, syscall.SIGINT) }
+
 func ownNice() int {
 	nice, _ := syscall.Getpriority(syscall.PRIO_PROCESS, 0)
 	return nice

@@ -5,11 +5,13 @@ package procfs
 import (
 	"bytes"
 	"errors"
+	"fmt"
 	"io"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
+	"syscall"
 	"time"
 )
 
@@ -134,6 +136,14 @@ func IsBusy(pid int) bool {
 		fields := statFields(folder, id)
 		return len(fields) > 0 && (fields[0][0] == 'R' || fields[0][0] == 'D')
 	})
+}
+
+// Blocks reports whether the main thread of a process blocks a signal.
+func Blocks(pid int, s syscall.Signal) bool {
+	var mask uint64
+	_, rest, _ := bytes.Cut(Read(pid, "status"), []byte("\nSigBlk:"))
+	_, _ = fmt.Sscanf(string(rest), "%x", &mask)
+	return mask&(1<<(s-1)) != 0
 }
 
 // ThreadTicks returns the CPU time of each thread of a process, in ticks of 10 ms.
