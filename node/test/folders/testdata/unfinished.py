@@ -86,7 +86,8 @@ class Unfinished(Submitting):
             %s
             with halfway():
                 time.sleep(1)  # without a trap, the node knows only what it has seen at a look
-                write("final", "new")
+                write("logs/next", "new")  # a file that the last look has found open would count as unfinished
+                os.replace("logs/next", "final")
                 os.kill(os.getpid(), signal.SIGTERM)
         """ % SAVE)
         self.end(command, 143)
