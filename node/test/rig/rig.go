@@ -209,7 +209,7 @@ func (l *Laptop) Command(name string, args ...string) *exec.Cmd {
 	}
 	if l.System == Windows {
 		l.booted.Do(l.boot)
-		name, args = wine, append([]string{name}, args...)
+		return l.prepared(underWine(l.T.Context(), name, args...))
 	}
 	return l.prepared(exec.CommandContext(l.T.Context(), name, args...))
 }

@@ -1,10 +1,12 @@
 package rig
 
 import (
+	"context"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 	"sync"
 
@@ -23,6 +25,20 @@ const WindowsPath = `C:\users\ann\venv\Scripts;C:\users\ann\bin;C:\Python312`
 var runtimeLibraries = []string{"ucrtbase", "msvcp140", "vcruntime140", "vcruntime140_1"}
 
 var windowsProgram = sync.OnceValues(func() ([]byte, error) { return Build("pytasks", "windows/amd64") })
+
+// wineCommand turns off random addresses, where the system allows that. Debian's Wine reserves no addresses before it
+// starts. In about one of 4,000 starts, its heap lies where Windows has a fixed page, and it exits without a word.
+var wineCommand = sync.OnceValue(func() []string {
+	if exec.Command("setarch", "-R", "true").Run() != nil {
+		return []string{wine}
+	}
+	return []string{"setarch", "-R", wine}
+})
+
+func underWine(ctx context.Context, name string, args ...string) *exec.Cmd {
+	line := slices.Concat(wineCommand(), []string{name}, args)
+	return exec.CommandContext(ctx, line[0], line[1:]...)
+}
 
 // copyPrefix copies a prefix of Wine from $1 to $2. Laptops share the system's files, which are 700 MB.
 const copyPrefix = `
@@ -73,5 +89,5 @@ func (l *Laptop) boot() {
 	})
 	// If the test is killed, the server ends after five idle minutes.
 	l.must(l.prepared(exec.Command(wineServer, "-p300")).Run())
-	l.must(l.prepared(exec.Command(wine, "cmd", "/c", "exit")).Run())
+	l.must(l.prepared(underWine(l.T.Context(), "cmd", "/c", "exit")).Run())
 }
