@@ -164,6 +164,7 @@ func (s *shop) killFrozenNode() {
 	started := calls[len(calls)-1]
 
 	victim.Signal(syscall.SIGSTOP) // the leader still gives it a task; the web server may be stuck with it
+	s.waitFrozen(victim)
 	for len(calls) < len(s.nodes)*cpusOfNode {
 		calls = append(calls, leader.Submit(`{"type": "shop.orders.tasks.call_courier", "args": {}}`))
 	}
@@ -178,6 +179,20 @@ func (s *shop) killFrozenNode() {
 		}
 	}
 	s.waitForList("notes/courier", slices.Repeat([]string{"called"}, len(calls)))
+}
+
+// waitFrozen waits until all threads of a node have stopped. On a busy machine, some go on for a while after SIGSTOP,
+// and could start another task.
+func (s *shop) waitFrozen(p *harness.Process) {
+	harness.Eventually(s.t, patience, p.Name+" has stopped", func() error {
+		threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", p.Cmd.Process.Pid))
+		for _, file := range threads {
+			if text, err := os.ReadFile(file); err == nil && !bytes.Contains(text, []byte("\nState:\tT")) {
+				return fmt.Errorf("%s is not that of a stopped thread", file)
+			}
+		}
+		return nil
+	})
 }
 
 // install installs the project, and returns what the command has printed.
