@@ -2,6 +2,7 @@ package folders
 
 import (
 	"bufio"
+	"errors"
 	"fmt"
 	"log/slog"
 	"os"
@@ -9,6 +10,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // newProgramTree returns the tree of a submitted program. It has the file "model", which is a link to the shelf.
@@ -29,7 +32,11 @@ func newProgramTree(t *testing.T) *tree {
 	must(t, os.WriteFile(shelved, []byte("old"), 0o644))
 	must(t, os.Chtimes(shelved, time.Time{}, time.Unix(1, 0)))
 	must(t, os.Link(shelved, tr.top+"/project/model"))
-	time.Sleep(20 * time.Millisecond) // one tick of the clock for files, so that a copy gets another change time
+	var linked, now unix.Stat_t
+	must(t, unix.Stat(shelved, &linked))
+	for other := t.TempDir(); now.Ctim.Nano() <= linked.Ctim.Nano(); { // until a copy would get another change time
+		must(t, errors.Join(os.Chmod(other, 0o700), unix.Stat(other, &now)))
+	}
 	return tr
 }
 
