@@ -13,6 +13,7 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"pytasks/cluster/rpc"
 )
@@ -190,6 +191,44 @@ func TestSpreading(t *testing.T) {
 					}
 				}
 			})
+		})
+	}
+}
+
+// TestFetchYieldsToEarlyCopy: the log tells c the name of a blob before its early copy learns it. The fetch stops, and
+// goes on only if the early copy fails.
+func TestFetchYieldsToEarlyCopy(t *testing.T) {
+	for _, fails := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			n, content := newNetwork(t, "a", "c"), randomBytes(6*chunk+3)
+			a, c, d := n.replicators["a"], n.replicators["c"], Digest(sha256.Sum256(content))
+			early, fetch, call := make(chan struct{}), make(chan struct{}), c.Call
+			c.Call = func(ctx context.Context, to, method string, body []byte) ([]byte, error) {
+				name, offset, _ := decodeRequest(body)
+				line := map[bool]chan struct{}{false: early, true: fetch}[name == d]
+				select {
+				case <-line:
+				case <-ctx.Done():
+					return nil, ctx.Err()
+				}
+				if fails && name != d && offset != trailerOffset {
+					time.Sleep(time.Second) // the trailer arrives first
+					return nil, errors.New("broken")
+				}
+				return call(ctx, to, method, body)
+			}
+			if _, _, err := a.Spreading([]string{"c"}, false).Put(bytes.NewReader(content), 1<<30); err != nil {
+				t.Fatal(err)
+			}
+			fetched := make(chan error)
+			go func() { fetched <- c.Fetch(t.Context(), d, int64(len(content))) }()
+			for _, line := range []chan struct{}{early, fetch} {
+				synctest.Wait()
+				close(line)
+			}
+			if err := <-fetched; err != nil || !bytes.Equal(n.read("c", d), content) || a.Sent() != int64(len(content)) {
+				t.Errorf("early copy fails: %v: got %v after %d bytes, want one copy of %d", fails, err, a.Sent(), len(content))
+			}
 		})
 	}
 }

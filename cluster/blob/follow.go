@@ -198,7 +198,7 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 	go func() {
 		defer close(named)
 		if t = readTrailer(ctx, read); t != nil {
-			_, release = r.claim(t.name)
+			_, release = r.claim(t.name, nil)
 		}
 	}()
 	defer func() { cancel(); <-named; release() }()

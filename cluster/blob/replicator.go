@@ -76,7 +76,13 @@ type Replicator struct {
 	growing  sync.Map // of *growing, by the name under which other nodes read it
 
 	mu       sync.Mutex
-	fetching map[Digest]chan struct{} // closed when the transfer has ended; guarded by mu
+	fetching map[Digest]*transfer // guarded by mu
+}
+
+// transfer brings a blob to this node.
+type transfer struct {
+	ended chan struct{}      // closed when it has ended
+	yield context.CancelFunc // stops it in favor of an early copy; nil if it is one
 }
 
 // source says where a transfer gets a blob, and how.
@@ -112,43 +118,61 @@ func (r *Replicator) Sent() int64 { return r.sent.Load() }
 
 func (r *Replicator) fetch(ctx context.Context, d Digest, size int64, from source) error {
 	for !r.Store.Has(d) {
-		running, release := r.claim(d)
-		if running == nil {
-			defer release()
-			if r.Store.Has(d) { // another fetch has just ended
-				return nil
-			}
-			return r.fetchFromAny(ctx, d, size, from)
-		}
-		select {
-		// After another caller's fetch, check again: it may have failed for reasons that do not
-		// apply here.
-		case <-running:
-		case <-ctx.Done():
-			return fmt.Errorf("fetch blob %s: %w", d, context.Cause(ctx))
+		// After another transfer, check again: it may have failed for reasons that do not apply here.
+		if again, err := r.fetchOrWait(ctx, d, size, from); !again {
+			return err
 		}
 	}
 	return nil
 }
 
-// claim notes that a blob is on its way to this node, until release is called. If it was already, running is closed when
-// that transfer has ended.
-func (r *Replicator) claim(d Digest) (running <-chan struct{}, release func()) {
+// fetchOrWait fetches a blob. again says that it has left the work to another transfer.
+func (r *Replicator) fetchOrWait(ctx context.Context, d Digest, size int64, from source) (again bool, err error) {
+	own, yield := context.WithCancel(ctx)
+	defer yield()
+	running, release := r.claim(d, yield)
+	defer release()
+	if running != nil {
+		select {
+		case <-running:
+			return true, nil
+		case <-ctx.Done():
+			return false, fmt.Errorf("fetch blob %s: %w", d, context.Cause(ctx))
+		}
+	}
+	if r.Store.Has(d) { // another transfer has just ended
+		return false, nil
+	}
+	err = r.fetchFromAny(own, d, size, from)
+	return err != nil && own.Err() != nil && ctx.Err() == nil, err
+}
+
+// claim notes that a blob is on its way to this node, until release is called. If it was already, running is closed
+// when that transfer has ended.
+//
+// An early copy passes nil for yield, and replaces a fetch. It has a head start, but the log may bring this node the
+// blob's name before the trailer does.
+func (r *Replicator) claim(d Digest, yield context.CancelFunc) (running <-chan struct{}, release func()) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if running := r.fetching[d]; running != nil {
-		return running, func() {}
+	if other := r.fetching[d]; other != nil {
+		if yield != nil || other.yield == nil {
+			return other.ended, func() {}
+		}
+		other.yield()
 	}
 	if r.fetching == nil {
-		r.fetching = map[Digest]chan struct{}{}
+		r.fetching = map[Digest]*transfer{}
 	}
-	done := make(chan struct{})
-	r.fetching[d] = done
+	own := &transfer{ended: make(chan struct{}), yield: yield}
+	r.fetching[d] = own
 	return nil, func() {
 		r.mu.Lock()
 		defer r.mu.Unlock()
-		delete(r.fetching, d)
-		close(done)
+		if r.fetching[d] == own {
+			delete(r.fetching, d)
+		}
+		close(own.ended)
 	}
 }
 
