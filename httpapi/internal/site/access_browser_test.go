@@ -2,7 +2,6 @@ package site_test
 
 import (
 	"fmt"
-	"net/http/httptest"
 	"strings"
 	"testing"
 	"time"
@@ -11,7 +10,6 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/test/apitest"
-	"pytasks/node/test/browser"
 )
 
 // TestWhoChangedWhat checks that the dashboard shows old changes even after thousands of submitted
@@ -31,12 +29,8 @@ func TestWhoChangedWhat(t *testing.T) {
 	for range 2000 {
 		record(&fsm.Audit{Action: 1, Count: 1})
 	}
-	server := httptest.NewServer(s)
-	defer server.Close()
 
-	p := browser.Open(t)
-	p.Goto(server.URL)
-	p.Eval(`localStorage.setItem("pytasks.token", "` + token + `")`)
+	p, server := openWithToken(t, s, token)
 	p.Goto(server.URL + "/?signed-in#access")
 	sees := func(text string) {
 		t.Helper()

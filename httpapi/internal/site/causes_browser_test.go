@@ -1,7 +1,6 @@
 package site_test
 
 import (
-	"net/http/httptest"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -11,7 +10,6 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/test/apitest"
-	"pytasks/node/test/browser"
 )
 
 // TestRetryCause: the dashboard groups failed tasks by cause. The retry button of a group retries only
@@ -38,12 +36,8 @@ func TestRetryCause(t *testing.T) {
 		{Cause: "3f2a9c81d4e7", Type: "shop.main.pay", Error: "Refused", Message: "order … was refused by '…'", Count: 1203, LastMs: now, Newest: "a"},
 		{Cause: "000000000001", Type: "shop.main.load", Error: "Timeout", Message: "the attempt took longer than its timeout of …", Count: 12, LastMs: now - 3_600_000},
 	}}
-	server := httptest.NewServer(s)
-	defer server.Close()
 
-	p := browser.Open(t)
-	p.Goto(server.URL + "/")
-	p.Eval(`localStorage.setItem("pytasks.token", "` + token + `")`)
+	p, server := openWithToken(t, s, token)
 	p.Goto(server.URL + "/?signed-in#tasks?status=FAILURE&type=shop.*")
 	p.Until(`document.querySelector(".causes")?.innerText.includes("order … was refused")`)
 	p.ClickNamed("button", "Retry all 1203 tasks with this cause")

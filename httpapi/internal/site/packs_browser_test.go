@@ -5,7 +5,6 @@ import (
 	"io"
 	"io/fs"
 	"maps"
-	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
@@ -16,7 +15,6 @@ import (
 	"pytasks/httpapi/internal/packs"
 	"pytasks/httpapi/internal/test/apitest"
 	"pytasks/httpapi/wire"
-	"pytasks/node/test/browser"
 	"pytasks/taskpacks/archive"
 )
 
@@ -43,8 +41,6 @@ func TestDropPack(t *testing.T) {
 		o.Packs, o.Env, o.MaxPack, o.LoopbackOnly = packs, &apitest.FakeEnv{}, 1<<20, true
 	})
 	token := strings.TrimPrefix(s.Accounts.Add(t, "ann", []string{auth.PacksWrite, auth.TasksRead}, nil), "Bearer ")
-	server := httptest.NewServer(s)
-	defer server.Close()
 
 	longPath := "hello/" + strings.Repeat("größe/", 15) + strings.Repeat("x", 90) + ".txt"
 	script := "# /// script\n# dependencies = [\n#   \"numpy[extra]>=2\", 'six',\n# ]\n# ///\nimport six\n"
@@ -61,9 +57,7 @@ func TestDropPack(t *testing.T) {
 		}
 	}
 
-	p := browser.Open(t)
-	p.Goto(server.URL + "/#tasks")
-	p.Eval(`localStorage.setItem("pytasks.token", "` + token + `")`)
+	p, server := openWithToken(t, s, token)
 	p.Goto(server.URL + "/?signed-in#packs")
 	p.Until(`document.querySelector("h1")?.innerText === "Packs"`)
 	// When the element below the dragged files changes, the browser asks again whether the page accepts

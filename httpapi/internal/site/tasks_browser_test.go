@@ -2,7 +2,6 @@ package site_test
 
 import (
 	"context"
-	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
@@ -11,7 +10,6 @@ import (
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
 	"pytasks/httpapi/internal/test/apitest"
-	"pytasks/node/test/browser"
 )
 
 // TestCancelWhatIsShown: "Cancel all" uses the filters that are set when the user clicks, even if the
@@ -44,12 +42,8 @@ func TestCancelWhatIsShown(t *testing.T) {
 		cancelled = append(cancelled, id)
 		return &fsm.Outcome{Status: fsm.Status_REVOKED}, nil
 	}
-	server := httptest.NewServer(s)
-	defer server.Close()
 
-	p := browser.Open(t)
-	p.Goto(server.URL + "/")
-	p.Eval(`localStorage.setItem("pytasks.token", "` + token + `")`)
+	p, server := openWithToken(t, s, token)
 	p.Goto(server.URL + "/?signed-in#tasks?status=STARTED")
 	p.Until(`document.querySelectorAll("main tbody tr").length === 2`)
 	p.Fill("input[name=type]", "train")
