@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import json
 import sys
+import time
 from typing import Callable
 
 import counter
 import pytasks
+from pytasks._checks.written_files import FINE_TIMESTAMP_SLACK_NS
 
 
 def read(name: str) -> int:
@@ -24,6 +26,7 @@ def read_in_task(name: str) -> int:
 def measure(call: Callable[[str], int]) -> dict[str, int]:
     """A call that waits for a CPU also reports its times, and the first ones prepare something. So the least counts."""
     costs = {"modules": call("modules")}
+    time.sleep(FINE_TIMESTAMP_SLACK_NS / 1e9)  # for that long after its first call, a worker lists its folder each time
     for name in "functions", "os", "frames":
         totals = [call(name) for _ in range(40)]
         costs[name] = min(after - before for before, after in zip(totals, totals[1:]))
