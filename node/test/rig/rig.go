@@ -16,6 +16,7 @@ package rig
 import (
 	"archive/zip"
 	"bytes"
+	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -51,8 +52,9 @@ type Laptop struct {
 	// Prepare changes how each process starts, for example in which network. Set it before the first command.
 	Prepare func(*exec.Cmd)
 
-	prefix string // of Wine
-	booted sync.Once
+	prefix  string // of Wine
+	booting sync.Mutex
+	server  context.Context // ends with the server of Wine; guarded by booting
 }
 
 // New returns a laptop with the Python client of this source tree, and these packages of .ci/laptops.in with their
@@ -208,8 +210,7 @@ func (l *Laptop) Command(name string, args ...string) *exec.Cmd {
 		name = l.Path(file)
 	}
 	if l.System == Windows {
-		l.booted.Do(l.boot)
-		return l.prepared(underWine(l.T.Context(), name, args...))
+		return l.prepared(underWine(l.wineContext(), name, args...))
 	}
 	return l.prepared(exec.CommandContext(l.T.Context(), name, args...))
 }

@@ -2,6 +2,8 @@ package rig
 
 import (
 	"context"
+	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -77,10 +79,22 @@ func (l *Laptop) setUpWindows(packages []string) {
 }
 
 // boot starts the laptop's own server of Wine, and its services. If a command started them, they would keep its
-// output open.
-func (l *Laptop) boot() {
+// output open. The context ends with the server, because programs of Wine wait forever for one that has crashed.
+func (l *Laptop) boot() context.Context {
 	l.T.Helper()
+	running, stop := context.WithCancelCause(l.T.Context())
+	output, stderr, err := os.Pipe()
+	l.must(err)
+	defer stderr.Close()
+	go func() { // ends with the server
+		text, _ := io.ReadAll(output)
+		output.Close()
+		stop(fmt.Errorf("the server of Wine has ended, and said %q", text))
+	}()
 	l.T.Cleanup(func() {
+		if cause := context.Cause(running); cause != context.Canceled {
+			l.T.Log(cause)
+		}
 		for _, flag := range []string{"--kill", "--wait"} {
 			cmd := exec.Command(wineServer, flag)
 			cmd.Env = []string{"WINEPREFIX=" + l.prefix}
@@ -88,6 +102,20 @@ func (l *Laptop) boot() {
 		}
 	})
 	// If the test is killed, the server ends after five idle minutes.
-	l.must(l.prepared(exec.Command(wineServer, "-p300")).Run())
-	l.must(l.prepared(underWine(l.T.Context(), "cmd", "/c", "exit")).Run())
+	server := l.prepared(exec.Command(wineServer, "-p300"))
+	server.Stderr = stderr
+	l.must(server.Run())
+	l.must(l.prepared(underWine(running, "cmd", "/c", "exit")).Run())
+	return running
+}
+
+// wineContext returns the context of a running server of Wine.
+func (l *Laptop) wineContext() context.Context {
+	l.T.Helper()
+	l.booting.Lock()
+	defer l.booting.Unlock()
+	if l.server == nil || l.server.Err() != nil && l.T.Context().Err() == nil {
+		l.server = l.boot()
+	}
+	return l.server
 }
