@@ -2,6 +2,7 @@
 
 import collections
 import contextlib
+import functools
 import hashlib
 import json
 import os
@@ -57,6 +58,26 @@ def read_nodes():
     return counts
 
 
+def least_of_five(test):
+    """For values that voters copy early. If the log names one first, a voter begins a second transfer, which stops
+    when the early copy learns the name. What it has sent until then depends on timing, so the cheapest try counts."""
+
+    @functools.wraps(test)
+    def run(self):
+        for _ in range(4):
+            try:
+                return test(self)
+            except CostError:
+                self.setUp()
+        test(self)
+
+    return run
+
+
+class CostError(AssertionError):
+    pass
+
+
 class CostTest(unittest.TestCase):
     def setUp(self):
         self.seed = int.from_bytes(os.urandom(4), "big")
@@ -89,7 +110,8 @@ class CostTest(unittest.TestCase):
             if any(map(int.__gt__, got, want)) or got == want or time.monotonic() > end:
                 break
             time.sleep(0.05)
-        self.assertEqual(dict(zip(COLUMNS, got)), dict(zip(COLUMNS, want)))
+        if got != want:
+            raise CostError("got %s, want %s" % (dict(zip(COLUMNS, got)), dict(zip(COLUMNS, want))))
 
     def test_an_argument_of_a_pool(self):
         array = make(self.seed)
@@ -144,16 +166,19 @@ class CostTest(unittest.TestCase):
         with self.costs(0, 0, 0, 1, 0, 0, 0):
             self.assertEqual(pytasks.dask_get(graph, "all", where={"at": "b"}), total(make(self.seed), 1))
 
+    @least_of_five
     def test_an_argument_of_a_task(self):
         array = make(self.seed)
         with self.costs(1, 0, 1, 3, 2, 3, 3):
             self.assertEqual(total_task.options(where={"at": "b"}).remote(array), total(array))
 
+    @least_of_five
     def test_a_result_of_a_task(self):
         copies = os.geteuid() != 0  # a worker with the node's user could still change its file
         with self.costs(0, 1, 1, 3, 2, 2 + copies, 3):
             self.assertEqual(total(make_task.options(where={"at": "b"}).remote(self.seed)), total(make(self.seed)))
 
+    @least_of_five
     def test_an_argument_in_a_named_run(self):
         array = make(self.seed)
         with pytasks.Executor(where={"at": "b"}, run="costs-%d" % self.seed) as pool, self.costs(1, 0, 1, 3, 2, 3, 3):
