@@ -13,7 +13,6 @@ import (
 	"slices"
 	"testing"
 	"testing/synctest"
-	"time"
 
 	"pytasks/cluster/rpc"
 )
@@ -212,7 +211,7 @@ func TestFetchYieldsToEarlyCopy(t *testing.T) {
 					return nil, ctx.Err()
 				}
 				if fails && name != d && offset != trailerOffset {
-					time.Sleep(time.Second) // the trailer arrives first
+					<-fetch // by then, the trailer has arrived
 					return nil, errors.New("broken")
 				}
 				return call(ctx, to, method, body)
