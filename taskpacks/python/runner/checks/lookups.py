@@ -8,7 +8,7 @@ import os
 TYPE_CHECKING = False
 if TYPE_CHECKING:
     from types import FrameType
-    from typing import Any, List, Optional
+    from typing import Any, Dict, List, Optional
 
 MAX_PATH = 500
 RUNNER = __name__.partition(".")[0]
@@ -38,3 +38,8 @@ def module_of(frame: FrameType) -> str:
 
 def is_in(path: str, folder: str) -> bool:
     return (path + os.sep).startswith(folder + os.sep)
+
+
+def opens_to_write(args: Any, kwargs: Dict[str, Any]) -> bool:
+    mode = args[1] if len(args) > 1 else kwargs.get("mode", kwargs.get("flags"))
+    return bool(mode & os.O_CREAT if isinstance(mode, int) else isinstance(mode, str) and set(mode) & set("wax"))

@@ -8,8 +8,9 @@ from posix import access, scandir  # the originals, which nobody watches
 
 from pytasks._base.errors import SEND_FOLDER
 
-from ..base.reads import opens_to_write
-from .lookups import MACHINE, MAX_PATH, PLAIN, REFUSED, RUNNER, UNRELATED, is_in, library_frames, module_of
+from .lookups import (
+    MACHINE, MAX_PATH, PLAIN, REFUSED, RUNNER, UNRELATED, is_in, library_frames, module_of, opens_to_write,
+)
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:

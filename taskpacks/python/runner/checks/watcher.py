@@ -13,7 +13,6 @@ import sys
 
 from pytasks._base.on_import import after_import
 
-from ..base.reads import opens_to_write, reads
 from .outside import OutsideWrites
 
 TYPE_CHECKING = False
@@ -47,7 +46,6 @@ class DenialWatcher:
         for module in builtins, io:
             Watched(self, module, "open", "open")
         after_import("pathlib", adapt_pathlib)
-        reads.install()
 
     def note(self, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError] = None) -> None:
         if error is None and action != "test":
@@ -224,12 +222,6 @@ class Watched:
         action, watcher = self.action, self.watcher
         if action == "run":
             watcher.note(action, args, kwargs)
-        elif "dir_fd" not in kwargs:
-            path = args[0] if args else kwargs.get("path", kwargs.get("file", "."))
-            if action == "remove" or action == "open" and opens_to_write(args, kwargs):
-                reads.note_write(path)
-            else:  # after mkdir, it only matters that the folder is there
-                reads.note(path, action == "list")
         try:
             result = self.__wrapped__(*args, **kwargs)
         except OSError as err:

@@ -14,7 +14,6 @@ from pytasks._base import runtime
 from pytasks._program import hooks
 from pytasks._values.plain import to_json
 
-from ..base.reads import reads
 from ..calls import protocol
 from ..calls.process import exit_process
 from ..values.params import is_exact
@@ -156,8 +155,6 @@ class SharedCall(runtime.Scope):
         self.answer(frame)
 
     def answer(self, frame: str) -> None:
-        if reads.is_news:
-            self.send(reads.report())
         self.has_ended = True
         self.worker.calls.pop(self.number, None)
         self.worker.send(self.number, END, frame.encode(errors="replace"))
