@@ -12,7 +12,8 @@ import unittest.mock
 import numpy
 
 import pytasks
-from pytasks._executor import pickling, uploads
+from pytasks._executor import uploads
+from pytasks._program import pickling
 
 shared = numpy.zeros(0)
 

@@ -24,11 +24,11 @@ from omegaconf.basecontainer import BaseContainer  # type: ignore[import]
 from ._base import runtime
 from ._base.notices import tell
 from ._base.secret_names import looks_secret
-from ._executor.pickling import find_cloudpickle
 from ._executor.session import Session
 from ._folder import option as folder_option
 from ._folder.index import signature_of
 from ._program.origins import MACHINE_VARIABLE
+from ._program.pickling import find_cloudpickle
 
 log = logging.getLogger("hydra_plugins.pytasks_launcher")
 BUILT_IN = re.compile(r"oc\.|(now|hydra|python_version)$")  # the resolvers that each worker has

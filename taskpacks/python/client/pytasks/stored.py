@@ -19,14 +19,14 @@ OPTIONS = {OLD: "pytasks._program.options", STABLE: "<libraries>"}  # the module
 # newer than 0.3.0 are listed under their first module, and only work from STABLE_LEVEL on.
 NAMES = {
     "_dask.steps": ("_dask.steps", "run_steps"),
-    "_executor.by_value": ("_executor.pickling", "new_function set_state"),
+    "_executor.by_value": ("_program.pickling", "new_function set_state"),
     "_executor.envelope": ("_executor.envelope", "Answer Failure Part Request Setup"),
     "_executor.joblib_backend": ("_executor.joblib_backend", "SharedArrayError Unset new_backend"),
     "_executor.joblib_worker": ("_executor.joblib_worker", "Caught Outcome Settings run_batch"),
-    "_executor.pickling": ("_executor.pickling", "Incompatible Parcel file_at import_module input_at new_exception"),
+    "_executor.pickling": ("_program.pickling", "Incompatible Parcel file_at import_module input_at new_exception"),
     "_executor.pool": ("_executor.pool", "run_chunk"),
     "_executor.records": ("_executor.envelope", "Logger"),
-    "_executor.shared_memory": ("_executor.pickling", "protect"),
+    "_executor.shared_memory": ("_program.pickling", "protect"),
     "_failures": ("_values.failures", "RemoteTraceback failure_of"),
     "_json": ("_base.json_text", "JSONError"),
     "_options": ("_calls.options", "InvalidOption"),

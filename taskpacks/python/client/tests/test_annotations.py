@@ -9,8 +9,7 @@ from pathlib import Path
 from with_node import TestWithNode
 
 from pytasks import _adapter
-from pytasks._executor import pickling
-from pytasks._program import hooks, script
+from pytasks._program import hooks, pickling, script
 
 # Python 3.14 needs no import for that.
 FUTURE = "from __future__ import annotations\n" if sys.version_info < (3, 14) else ""

@@ -11,8 +11,9 @@ from unittest import mock
 
 import pytasks
 from pytasks import stored
-from pytasks._executor import capacity, pickling
+from pytasks._executor import capacity
 from pytasks._executor.envelope import Answer, inputs_in, seal, unseal
+from pytasks._program import pickling
 from pytasks._program.extraction import task_statement
 
 # pickle.dumps(pytasks.TaskFailed({"id": "a", "reason": "timeout"}), 0) in release 0.3.0, without its memo
@@ -54,7 +55,7 @@ class NamesTest(unittest.TestCase):
     def test_old_names_load_without_their_modules(self):
         in_new_process("""if True:
             from pytasks import stored
-            from pytasks._executor.pickling import Parcel, load
+            from pytasks._program.pickling import Parcel, load
             for name, (old, _) in stored.HOMES.items():
                 data = b"(c%s\\n%s\\nl." % (old.encode(), name.encode())
                 assert load(Parcel([data], [], [], {}), True) == [stored.find(name)] or name == "file_at", name

@@ -18,11 +18,12 @@ from pytasks import Permanent, TaskStopped, stored
 from pytasks._base import runtime
 from pytasks._base.module_names import module_for
 from pytasks._base.on_import import after_import
-from pytasks._executor import display, pickling
+from pytasks._executor import display
 from pytasks._executor.envelope import (
     MAX_INLINE, RECORD, REPORT, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
 )
-from pytasks._executor.pickling import PROTOCOL, Incompatible, Inputs, Parcel, differences, is_atom, load, new_exception
+from pytasks._program import pickling
+from pytasks._program.pickling import PROTOCOL, Incompatible, Inputs, Parcel, differences, is_atom, load, new_exception
 from pytasks._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 from pytasks._values.plain import encode
 

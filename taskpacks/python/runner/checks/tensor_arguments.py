@@ -7,7 +7,7 @@ from itertools import chain, islice
 from typing import Any, Iterator, List, Optional, Tuple
 
 from pytasks._base.notices import tell
-from pytasks._executor.pickling import LOST_WRITE
+from pytasks._program.pickling import LOST_WRITE
 from pytasks._program.weights import is_model_class
 from pytasks._values.tensors import is_dense
 

@@ -10,10 +10,14 @@ import sys
 from pytasks import cluster
 from pytasks._executor.answers import answer_in
 from pytasks._executor.envelope import Failure, unseal
-from pytasks._executor.pickling import Parcel, load
 
 from shop import Order, SoldOut, app
 from work import Account, Overdrawn, Pair
+
+try:
+    from pytasks._program.pickling import Parcel, load
+except ImportError:
+    from pytasks._executor.pickling import Parcel, load
 
 
 def value_of(item):

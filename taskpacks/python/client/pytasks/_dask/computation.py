@@ -24,9 +24,9 @@ from .._executor.capacity import format_of
 from .._executor.dispatch import Dispatcher
 from .._executor.envelope import Answer
 from .._executor.jobs import Calls
-from .._executor.pickling import Input, is_atom
 from .._executor.session import RunChoice, Session
 from .._executor.store import Unchanged
+from .._program.pickling import Input, is_atom
 from .._transport.features import UPGRADE, has_nodes_below
 from .._values.failures import ClusterError, TaskFailed
 from .graph import HAS_NODES, Chain, Graph, utils

@@ -18,9 +18,9 @@ from .._base.unread_calls import log
 from .._checks.missed import Differences
 from .._checks.process_state import check_assigned, check_draw
 from .._environment.versions import SEND_YOURS, explain_import
+from .._program.pickling import Incompatible, Parcel, differences, load
 from .._values.failures import TaskFailed, failure_of, is_usable
 from .envelope import RECORD, Answer, Failure, handle_record, unseal
-from .pickling import Incompatible, Parcel, differences, load
 
 # Gets an error of pickle, "arguments" or "result", and a preview of the value. Returns the error for the caller.
 Wrap = Callable[[BaseException, str, str], BaseException]

@@ -23,6 +23,7 @@ from .._engine.calls import Call, Task, key_of
 from .._engine.engine import TICK, Adapter, Engine
 from .._engine.future import Future
 from .._engine.window import MOST_AHEAD, MOST_AHEAD_BYTES, RAMP
+from .._program.pickling import Parcel, is_atom
 from .._runs.calls import oldest
 from .._runs.run import Run
 from .._transport.features import UPGRADE, refusal
@@ -33,7 +34,6 @@ from .cleanup import Cleaner
 from .envelope import Answer, Failure, Request, blobs_of, configured_loggers, seal, unseal
 from .jobs import Calls, weight_of
 from .live import Overruns, Printer, is_output_seen
-from .pickling import Parcel, is_atom
 from .program import CodeTracker
 from .uploads import Upload, make_durable
 

@@ -30,8 +30,8 @@ from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
 
 from .. import stored
 from .._base.umask import current_umask
+from .._program.pickling import PROTOCOL, Incompatible, Inputs, Parcel, Unpickler, file_at
 from .._values.files import File
-from .pickling import PROTOCOL, Incompatible, Inputs, Parcel, Unpickler, file_at
 
 MAX_INLINE = 256 << 10  # a larger blob is a file, in bytes
 STABLE = "stable:"  # before a module in Setup.digests: a second digest, with which a worker recognises another start

@@ -9,10 +9,10 @@ from .._calls.future import TaskFuture
 from .._engine.calls import Call
 from .._engine.engine import value_of
 from .._engine.future import Future, Remote, blocking
+from .._program.pickling import Input, Parcel, Pickled
 from .._values.failures import ClusterError
 from .._values.plain import writing
 from .envelope import Answer, weigh
-from .pickling import Input, Parcel, Pickled
 
 FUTURES = frozenset([Future, TaskFuture])
 

@@ -14,7 +14,7 @@ import warnings
 from typing import Any, Dict, Iterator, List, NamedTuple, Optional, Sequence, Tuple
 
 from .._base.module_names import module_for
-from . import pickling
+from .._program import pickling
 from .display import note_failed
 
 MAX_WARNINGS = 100  # of one batch

@@ -9,10 +9,10 @@ from .._base.unread_calls import log
 from .._engine.calls import Call, Job
 from .._engine.engine import settle
 from .._engine.future import Remote
+from .._program.pickling import Parcel
 from .._runs.run import Run
 from .display import type_name
 from .envelope import Setup
-from .pickling import Parcel
 
 Deliver = Callable[[int, List[Any], Dict[int, BaseException]], None]
 

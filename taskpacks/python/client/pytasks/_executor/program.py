@@ -28,21 +28,21 @@ from .._checks.hashes import check_calls
 from .._checks.process_state import Setters, check_process, sends_command_line
 from .._environment.model_names import cached as cached_models
 from .._folder import option as folder_option
-from .._program import script, state, views
+from .._program import pickling, script, state, views
 from .._program.classifier import LARGE, Kind, classify, is_in_callers_home, is_stale
 from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
+from .._program.pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, sources_of
 from .._program.values import fingerprint, is_immutable, is_per_process, parts_of, secret_in
 from .._runs.summary import summarize
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
-from . import pickling, resume
+from . import resume
 from .envelope import STABLE, Inherited, Setup
 from .jobs import Code
-from .pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
 from .store import Store, size_of
 
 MAX_PROGRAMS = 64  # how many are kept for the next call

@@ -11,6 +11,7 @@ from typing import Any, Dict, List, Optional, Sequence
 
 from .. import stored
 from .._engine.calls import Call
+from .._program.pickling import PROTOCOL, Parcel, Pickled, find_cloudpickle, is_atom
 from .._program.script import _scripts
 from .._program.values import is_namespace
 from .._runs.earlier import Earlier
@@ -19,7 +20,6 @@ from .envelope import Answer, Failure, Part, Setup
 from .joblib_worker import run_batch
 from .jobs import Calls, weight_of
 from .live import cut
-from .pickling import PROTOCOL, Parcel, Pickled, find_cloudpickle, is_atom
 
 
 def digest_of(parcel: Optional[Parcel]) -> bytes:

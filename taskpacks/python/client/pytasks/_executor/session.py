@@ -22,6 +22,7 @@ from .._engine.future import Future, HasFuture
 from .._environment import setting
 from .._environment.model_names import MAX_CALLS, cached as cached_models
 from .._folder import option as folder_option
+from .._program.pickling import Inspect, Parcel, Pickled, is_atom
 from .._runs import names
 from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
@@ -32,7 +33,6 @@ from .dispatch import REFUSES_ALL, Dispatcher
 from .envelope import Part, blobs_of, weigh
 from .inputs import FUTURES, collect
 from .jobs import Calls, Code, Deliver, Mapped, weight_of
-from .pickling import Inspect, Parcel, Pickled, is_atom
 from .program import CodeTracker
 from .store import Store, Unchanged, shared_by
 from .uploads import Upload

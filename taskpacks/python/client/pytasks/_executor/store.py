@@ -14,11 +14,11 @@ import types
 from typing import Any, Callable, Dict, Iterable, Iterator, List, Optional, Sequence, Tuple
 
 from .. import stored
+from .._program import pickling
+from .._program.pickling import ATOMS, MAX_APART, Inspect, Parcel, Pickled, cells_of, is_atom
 from .._transport.outbox import MAX_VALUE
 from .._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
-from . import pickling
 from .envelope import MAX_INLINE
-from .pickling import ATOMS, MAX_APART, Inspect, Parcel, Pickled, cells_of, is_atom
 from .uploads import Upload
 
 SMALL = 8 << 10  # such a blob is sent with every call that has it, in bytes

@@ -12,8 +12,7 @@ import unittest
 from unittest import mock
 
 from pytasks._base import conventions, file_names
-from pytasks._executor import pickling
-from pytasks._program import options
+from pytasks._program import options, pickling
 from pytasks._values import exact
 
 WINDOWS, MAC = "windows,case,encoding=cp1252", "case,forms"

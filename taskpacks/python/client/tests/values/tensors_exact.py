@@ -21,8 +21,7 @@ from travel import WAYS, digests, parcel_of, pickled, sizes  # noqa: E402
 
 from pytasks._base import notices  # noqa: E402
 from pytasks._base.json_text import JSONError  # noqa: E402
-from pytasks._executor import pickling  # noqa: E402
-from pytasks._program import options, views  # noqa: E402
+from pytasks._program import options, pickling, views  # noqa: E402
 from pytasks._values import plain as conversions  # noqa: E402
 from pytasks._values.exact import DecodeError, decode, encode, plain  # noqa: E402
 

@@ -2,7 +2,7 @@
 
 from exact_values import trip
 
-from pytasks._executor import pickling
+from pytasks._program import pickling
 from pytasks._program.values import fingerprint
 from pytasks._runs.summary import summarize
 from pytasks._values.exact import encode, plain

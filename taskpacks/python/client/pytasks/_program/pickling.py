@@ -25,12 +25,12 @@ from .._base.notices import tell
 from .._base.signature import sendable_annotations
 from .._base.stdlib import is_library_file
 from .._environment.versions import SEND_YOURS
-from .._program.state import marker
-from .._program.views import address_of, bounds_of, is_array, owner_of, view_of
 from .._values import reductions
 from .._values.buffers import Segments
 from .._values.files import File
 from .._values.tensors import bytes_at, device_for, is_dense
+from .state import marker
+from .views import address_of, bounds_of, is_array, owner_of, view_of
 
 PROTOCOL = 5
 LARGE_BUFFER = 64 << 10  # smaller ones stay in the pickle, in bytes
