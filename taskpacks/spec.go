@@ -73,6 +73,9 @@ type Spec struct {
 	// call has its own.
 	Concurrency int `json:"concurrency,omitempty"`
 
+	// KeepWorkers means that its Python workers stay while they are idle, and serve later starts of a script.
+	KeepWorkers bool `json:"keep_workers,omitempty"`
+
 	Release  string `json:"release,omitempty"`  // LatestRelease, or "" for the one that was current at submission
 	OnAbort  string `json:"on_abort,omitempty"` // a type of the same pack that runs if a task ends without an answer
 	Limit    *Limit `json:"limit,omitempty"`    // nil means none

@@ -35,7 +35,10 @@ def with_pool(system: str, workers: int, paths: list[Path]) -> Iterator[Any]:
     else:
         import pytasks
 
-        pool = pytasks.Executor(workers, initializer=load, folder=".")
+        try:
+            pool = pytasks.Executor(workers, initializer=load, folder=".", keep_workers=True)
+        except TypeError:  # release 0.5.0 keeps them without the option
+            pool = pytasks.Executor(workers, initializer=load, folder=".")
     with pool:
         yield from pool.map(embed, paths)
 

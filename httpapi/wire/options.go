@@ -293,6 +293,7 @@ const (
 	OptionReaders
 	OptionFolder
 	OptionProgram
+	OptionKeepWorkers
 )
 
 // OptionTable declares every option of a task. Nodes and the command line read it when they run. The
@@ -566,6 +567,14 @@ var OptionTable = []Option{
 		Doc: "With `run`: the task is the run's program, as `pytasks submit` sends it. It starts the run, and its token " +
 			"can send scripts.",
 		Without: "an ordinary task",
+	},
+
+	// This one is for the author of a task again.
+	OptionKeepWorkers: {
+		Name: "keep_workers", Kind: KindBool, In: InDecorator, Example: `true`,
+		Doc: "The next start of the program takes over the idle workers of the last one, with everything that they have " +
+			"in memory. Other code, packages, secrets or global variables get new workers, but a changed data file does not.",
+		Without: "each start has new workers",
 	},
 }
 

@@ -47,6 +47,7 @@ type PackTask struct {
 
 	Priority    *int   `json:"priority,omitempty" doc:"The default of the option priority."`
 	Concurrency int    `json:"concurrency,omitempty" doc:"How many calls share one process."`
+	KeepWorkers bool   `json:"keep_workers,omitempty" doc:"Its idle workers stay, also for the next start of a script."`
 	Release     string `json:"release,omitempty" doc:"latest, if that is the default of the option release."`
 	OnAbort     string `json:"on_abort,omitempty" doc:"The default of the option on_abort."`
 

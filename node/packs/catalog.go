@@ -408,6 +408,7 @@ func taskViews(specs []*taskpacks.Spec) []httpapi.PackTask {
 			Secrets: s.Secrets, Schema: s.Schema(), Code: s.Code,
 		}
 		task.Exact, task.Concurrency, task.Release, task.OnAbort = s.Exact, s.Concurrency, s.Release, s.OnAbort
+		task.KeepWorkers = s.KeepWorkers
 		task.LostAfter = s.LostAfter.Seconds()
 		task.Priority = s.Priority
 		for i := range s.Params {

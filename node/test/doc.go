@@ -29,7 +29,7 @@
 //	laptops    callers on Windows and on a Mac, with package rig, and nodes on ARM64
 //	ondemand   pools of machines
 //	gpus       shares of GPUs, cards that other people use, and libraries that look for CUDA
-//	warm       workers that keep a model for the next start, and the guide to models
+//	warm       workers that are kept for the next start, and the guide to models
 //	sweeps     Optuna and Hydra, also with their own tests
 //	checkpoints  tasks that continue after kills, drains and restarts
 //	failures   killed nodes, lost majorities, full disks, snapshots, recovery

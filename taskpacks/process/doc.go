@@ -31,10 +31,6 @@
 //
 // It may also send {"usage": {...}}, with what only it can know about the call: see the type workerUsage.
 //
-// A worker that has loaded a model sends {"model": true} before an answer. It may then get the request of another
-// Request.Start with "hand_over": "ask", which it answers with {"ready": true} or {"declined": "why"}, and does not run.
-// If it is ready, the same request follows with "take", and the caller's folder is in place. It may still decline that.
-//
 // A request has "saved": true if the task has a checkpoint. During a call, the worker may send {"checkpoint": {...}}
 // to read or replace that, and gets one reply for each: see the type question. After {"move": true}, the task continues
 // on another node, whatever the answer is.
@@ -78,7 +74,7 @@
 //
 //	pool.go, worker.go    which worker gets a call, how it runs it, and when it is replaced
 //	mux.go, mux_call.go   a worker that runs many calls at once, and one of those calls
-//	warm.go, models.go    the idle workers that stay: for an application, or because of their model
+//	warm.go, kept.go      the idle workers that stay: for an application, or for the next start of a program
 //	frame.go              what a worker and the node send each other
 //	once.go               programs
 //	start.go, group.go    how processes start and end, and their pipes; see also system_linux.go

@@ -53,13 +53,11 @@ type Request struct {
 	// StartEnv are environment variables, "KEY=value", that the worker has from its start. Only
 	// calls with the same ones get that worker.
 	StartEnv []string
-	// Start names the start of the program, or the pool, that has sent the call. A worker serves one start after the
-	// other only if it has loaded a model, and agrees.
-	Start string
+	// Keep makes the worker stay past Config.Idle, for later calls with the same owner and Env. Those may bring the
+	// folder of another start of the program.
+	Keep bool
 
-	kind     kind   // of the worker that it needs
-	handOver string // "ask" or "take" if the worker has served another start so far
-	workDir  string // in the caller's folder; "" without one
+	workDir string // in the caller's folder; "" without one
 }
 
 // frame encodes the request. dir is the call's working directory, and tmp its folder for temporary
@@ -80,9 +78,6 @@ func (r *Request) frame(dir, tmp string, files []string) []byte {
 	b = appendString(append(b, `,"tmp":`...), tmp)
 	if r.workDir != "" {
 		b = appendString(append(b, `,"cwd":`...), r.workDir)
-	}
-	if r.handOver != "" {
-		b = appendString(append(b, `,"hand_over":`...), r.handOver)
 	}
 	if r.Parent != "" {
 		b = appendString(append(b, `,"parent":`...), r.Parent)
@@ -160,9 +155,7 @@ type answer struct {
 
 	Usage *workerUsage `json:"usage"`
 
-	Helper   *int   `json:"helper"`   // the id of a child process that outlasts calls
-	Model    *bool  `json:"model"`    // whether the worker has a model that is worth keeping
-	Declined string `json:"declined"` // why it cannot serve another start
+	Helper *int `json:"helper"` // the id of a child process that outlasts calls
 
 	// Only shared workers send these.
 	Started    int     `json:"started"` // the id of the thread that runs the code

@@ -74,7 +74,6 @@ func work(first string) {
 			ID, Node, Task, Dir, Tmp string
 			Attempt                  int
 			Args                     json.RawMessage
-			HandOver                 string `json:"hand_over"`
 		}
 		if err := json.Unmarshal(text, &req); err != nil {
 			send(fmt.Sprintf(`{"error":{"type":"BadRequest","message":%q}}`, err))
@@ -92,16 +91,6 @@ func work(first string) {
 			send(`{"result":` + string(text) + `}`)
 		case "pid":
 			send(fmt.Sprintf(`{"result":%d}`, os.Getpid()))
-		case "model": // declines at the step that its argument names
-			switch {
-			case req.HandOver != "" && req.HandOver == arg.Text:
-				send(`{"declined":"it says so"}`)
-			case req.HandOver == "ask":
-				send(`{"ready":true}`)
-			default:
-				send(`{"model":true}`)
-				send(fmt.Sprintf(`{"result":%d}`, os.Getpid()))
-			}
 		case "spent":
 			send(`{"spent":"why"}`)
 			send(fmt.Sprintf(`{"result":%d}`, os.Getpid()))

@@ -144,8 +144,6 @@ func (c *sharedCall) handle(ctx context.Context, r *received) error {
 	case r.Stopping:
 		c.set(func() { c.stopping = true })
 		c.heldUp = c.heldUp || r.HeldUp
-	case r.Model != nil:
-		c.mux.w.noteModel(*r.Model)
 	case r.KeepsFiles:
 		c.keepsFiles = true
 	case r.isOutput():

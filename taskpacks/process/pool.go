@@ -1,7 +1,6 @@
 package process
 
 import (
-	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -11,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"pytasks/taskpacks"
@@ -32,7 +30,6 @@ const spareAfter = 50 * time.Millisecond
 type Pool struct {
 	host    *Host
 	program Program
-	models  atomic.Int64 // see Models
 
 	mu     sync.Mutex
 	idle   []*worker    // sorted by last use; the last one is used next; guarded by mu
@@ -82,7 +79,6 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 	}
 	kind := kindOf(ctx, owner, &req)
 	kind.account = p.program.Cache.AccountOf(ctx, req.RunsCode)
-	req.kind = kind
 	if req.Concurrency > 1 && kind.folder != "" {
 		return nil, errSharedFolder
 	}
@@ -106,7 +102,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 		p.put(w)
 		switch {
 		case errors.Is(err, taskpacks.ErrOldFile) && !isNew: // no code has run, and the worker is gone
-		case errors.Is(err, errDeclined) && !isNew:
+			kind.explainOldFile(log)
 		case !errors.Is(err, errUnread):
 			return result, err
 		case isNew:
@@ -118,17 +114,21 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 // kind is what a worker was started for. It runs only calls of the same kind.
 type kind struct {
 	resources
-	startKey
 	owner       string // see Pool.CallFor
 	account     string // whose ~/.cache it has; "" unless each user has their own
 	startEnv    string // Request.StartEnv, each followed by a zero byte
 	concurrency int    // 0 if it runs one call at a time
+	folder      string // taskpacks.Folder.Group; "" without one
 	family      string // taskpacks.Folder.Family; "" without one
-	callEnv     string // what all Request.Env of a shared worker have in common
+	callEnv     string // what all Request.Env of a shared or kept worker have in common
+	isKept      bool   // Request.Keep
 }
 
 func kindOf(ctx context.Context, owner string, req *Request) kind {
-	k := kind{resources: resourcesOf(ctx), startKey: startKey{start: req.Start}, owner: owner}
+	k := kind{resources: resourcesOf(ctx), owner: owner, isKept: req.Keep}
+	if req.Keep { // it may have loaded something with a secret
+		k.callEnv = commonEnv(req)
+	}
 	if call, _ := taskpacks.CallFrom(ctx); call.Folder != nil {
 		k.folder, k.family = call.Folder.Group(), call.Folder.Family()
 	}
@@ -145,7 +145,7 @@ func (k kind) env() []string {
 
 // replaces reports whether k has the same variables as old, but with other values.
 func (k kind) replaces(old kind) bool {
-	return k.startEnv != old.startEnv && k.owner == old.owner && k.start == old.start && slices.EqualFunc(k.env(), old.env(), func(a, b string) bool {
+	return k.startEnv != old.startEnv && k.owner == old.owner && slices.EqualFunc(k.env(), old.env(), func(a, b string) bool {
 		name, _, _ := strings.Cut(a, "=")
 		return strings.HasPrefix(b, name+"=")
 	})
@@ -175,6 +175,9 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 	}
 	p.host.freeFolder(ctx)
 	p.host.makeRoom(k.memory)
+	if k.isKept {
+		p.host.checkSoon()
+	}
 	return p.newWorker(ctx, log, turn, k)
 }
 
@@ -213,6 +216,9 @@ func (p *Pool) take(k kind) (*worker, error) {
 		if p.warm != nil && p.warm.startsLike(k) {
 			p.warm.pause, p.warm.notBefore = 0, time.Time{}
 		}
+		if w.kind != k {
+			w.moveTo(k)
+		}
 		if w.version == p.host.cfg.Sandbox.Version() {
 			return w, nil
 		}
@@ -226,27 +232,25 @@ func (p *Pool) take(k kind) (*worker, error) {
 	return nil, nil
 }
 
-// findIdle returns the index of the last idle worker of this kind, or else of one that has the model of an earlier
-// start, or -1. Among those of this kind, it prefers one with a model. mu is held.
+// findIdle returns the index of the last idle worker of this kind, or else of one that is kept from an earlier start,
+// or -1. mu is held.
 func (p *Pool) findIdle(k kind) int {
-	var own, other *worker
+	var other *worker
 	for n := len(p.idle) - 1; n >= 0; n-- {
 		w := p.idle[n]
-		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder && own == nil {
+		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder {
 			w.kind = k
 		}
 		switch {
-		case w.kind == k && (w.hasModel.Load() || p.models.Load() == 0):
-			return n
 		case w.kind == k:
-			own = cmp.Or(own, w)
+			return n
 		case k.replaces(w.kind):
 			p.removeIdle(n)
-		case other == nil && w.mayServe(k):
+		case other == nil && w.mayMoveTo(k):
 			other = w
 		}
 	}
-	return slices.Index(p.idle, cmp.Or(own, other))
+	return slices.Index(p.idle, other)
 }
 
 // removeIdle retires an idle worker. mu is held.
@@ -340,7 +344,7 @@ func (p *Pool) expire(w *worker) {
 }
 
 const (
-	// tokenVariable is the only entry of Request.Env that may differ between the calls of a shared worker.
+	// tokenVariable is the only entry of Request.Env that may differ between the calls of a shared or kept worker.
 	tokenVariable = "PYTASKS_TOKEN="
 	// maxUnread is how many workers may die before they begin a call, until the call fails.
 	maxUnread = 3
@@ -363,10 +367,15 @@ type lease struct {
 
 // sharedKind returns the kind of a worker that many calls share. They also share its environment.
 func sharedKind(k kind, req *Request) kind {
+	k.concurrency, k.callEnv = req.Concurrency, commonEnv(req)
+	return k
+}
+
+// commonEnv returns the entries of Request.Env that do not differ for each call.
+func commonEnv(req *Request) string {
 	env := slices.DeleteFunc(slices.Clone(req.Env), func(v string) bool { return strings.HasPrefix(v, tokenVariable) })
 	slices.Sort(env)
-	k.concurrency, k.callEnv = req.Concurrency, strings.Join(env, "\x00")
-	return k
+	return strings.Join(env, "\x00")
 }
 
 // sharedEnv returns the variables that a worker needs to run many calls at once.

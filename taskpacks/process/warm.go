@@ -91,7 +91,7 @@ func (k kind) startsLike(other kind) bool {
 
 // covers reports whether a worker of a kind counts as the warm one. m may be nil.
 func (m *warmth) covers(k kind) bool {
-	return m != nil && k.owner == "" && k.start == "" && m.startsLike(k)
+	return m != nil && k.owner == "" && m.startsLike(k)
 }
 
 // isUnused reports whether an idle worker has never had a call.
@@ -119,7 +119,7 @@ func (p *Pool) isUnwanted(w *worker) bool {
 }
 
 // keeps reports whether an idle worker stays past Config.Idle. mu is held.
-func (p *Pool) keeps(w *worker) bool { return w.hasModel.Load() || w == p.warmWorker() }
+func (p *Pool) keeps(w *worker) bool { return w.isKept || w == p.warmWorker() }
 
 // removeUnwanted retires the idle workers that should end. mu is held.
 func (p *Pool) removeUnwanted() {
@@ -151,7 +151,7 @@ func (p *Pool) awaitWarm(ctx context.Context, k kind) bool {
 	return true
 }
 
-// keepWarm looks after the warm workers of all pools, and those with a model, until the Host is closed. It sleeps while
+// keepWarm looks after the warm workers of all pools, and the kept ones, until the Host is closed. It sleeps while
 // there are none.
 func (h *Host) keepWarm(proc string) {
 	var tick <-chan time.Time
@@ -162,11 +162,11 @@ func (h *Host) keepWarm(proc string) {
 		case <-h.warmChanged:
 		case <-tick:
 		}
-		pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return !p.wantsWarm() && p.Models() == 0 })
+		pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return !p.wantsWarm() && p.Kept() == 0 })
 		if tick = nil; len(pools) == 0 {
 			continue
 		}
-		room := h.trimModels(pools, h.cfg.Idle, h.spareMemory(proc))
+		room := h.trimKept(pools, h.cfg.Idle, h.spareMemory(proc))
 		for _, p := range pools {
 			room -= p.checkWarm(room)
 		}

@@ -12,7 +12,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -57,9 +56,7 @@ type worker struct {
 	folder *callerFolder // nil unless its calls have one
 	cache  *caches.Hold  // nil unless its program has one
 
-	pool     *Pool
-	hasModel atomic.Bool
-	offered  []startKey // the latest starts that it has served or declined
+	earlier []string // the folders of the latest starts that it has left; see kind.folder
 
 	base    string       // contains all of its folders
 	user    sandbox.User // owns them
@@ -106,7 +103,7 @@ func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind)
 		program.cache.Release()
 		return nil, err
 	}
-	w.kind, w.pool = k, p
+	w.kind = k
 	if k.concurrency > 0 {
 		w.cgroup.AllowThreads(k.concurrency)
 		if err := w.makeFolders(); err != nil {
@@ -210,15 +207,8 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	if err == nil {
 		req.Args, err = w.files.provide(req.Args)
 	}
-	if err == nil && w.kind != req.kind {
-		if err = w.changeStart(ctx, log, req); errors.Is(err, errDeclined) {
-			w.log.finishCall()
-			return nil, err
-		}
-	}
 	if err == nil {
 		req.workDir, err = w.folder.beginCall(ctx, w.pid)
-		err = w.explainOldFile(log, err)
 	}
 	if err != nil {
 		w.reusable = false
@@ -232,11 +222,6 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	frame := req.frame(w.dir.path, w.host.shortTmp(w.tmp.path), w.files.paths())
 	began := time.Now()
 	a, err := w.exchange(ctx, frame)
-	if err == nil && a.Declined != "" { // files have changed, so its own start has no use for it either
-		w.reusable = false
-		w.shutDown(nil)
-		return nil, declined(log, a.Declined)
-	}
 	w.meter.addReport(used, a.Usage, time.Since(began))
 	if err != io.EOF {
 		w.measure(used)
@@ -339,8 +324,6 @@ func (w *worker) exchange(ctx context.Context, frame []byte) (a answer, err erro
 			moves = true
 		case a.Helper != nil:
 			w.helper = *a.Helper
-		case a.Model != nil:
-			w.noteModel(*a.Model)
 		case a.Usage != nil:
 			used = a.Usage
 		case a.Spent != "":
@@ -452,7 +435,6 @@ func (w *worker) retire() { close(w.retired) }
 func (w *worker) cleanUp() {
 	defer close(w.cleanedUp)
 	<-w.retired
-	defer w.noteModel(false)
 	w.requests.Close()
 	select {
 	case <-w.done:

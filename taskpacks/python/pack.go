@@ -269,8 +269,8 @@ func (p *Pack) Close() error {
 // Workers returns the number of idle processes and of processes that run a call.
 func (p *Pack) Workers() (idle, busy int) { return p.pool.Workers() }
 
-// Models returns the number of its processes that have loaded a model.
-func (p *Pack) Models() int { return p.pool.Models() }
+// Models returns the number of its processes that are kept, usually because they have loaded a model.
+func (p *Pack) Models() int { return p.pool.Kept() }
 
 // KeepWarm keeps a worker ready for calls like those of spec, or none if spec is nil; see process.Pool.KeepWarm. Call it
 // again when the variables of an application may have changed.
@@ -419,14 +419,11 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 		if spec.RunsCode && len(spec.Secrets) > 0 { // its workers serve only this pool, so their import may have them
 			startEnv = slices.DeleteFunc(slices.Clone(call.Env), func(v string) bool { return strings.HasPrefix(v, "PYTASKS_") })
 		}
-		group, start := workerGroup(spec, &call, args)
-		if spec.Settings {
-			group += settingsGroup(args, call.Concurrency > 1)
-		}
+		group, keep := workerGroup(spec, &call, args)
 		result, err := p.pool.CallFor(ctx, group, process.Request{
 			ID: call.ID, Attempt: max(1, call.Attempt), Node: call.Node, Task: cmp.Or(call.Type, spec.Name),
 			Args: args, Env: call.Env, Tags: call.Tagged, Step: call.PassedOn, RunsCode: spec.RunsCode,
-			MaxResult: call.MaxResult, StartEnv: startEnv, Saved: len(call.Saved) > 0, Start: start,
+			MaxResult: call.MaxResult, StartEnv: startEnv, Saved: len(call.Saved) > 0, Keep: keep,
 			Concurrency: call.Concurrency, Parent: call.Parent, Traceparent: call.Traceparent,
 		})
 		// An import at the top of a script may fail, and raise a RuntimeError once a call needs it.
@@ -441,38 +438,45 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 	}
 }
 
-// workerGroup returns which calls may share workers with this one, and its process.Request.Start. Code that a caller
-// sends can change its worker, so only the same user gets that worker again. A pool names itself in the first argument
-// "workers", and adds a dash and a number if its workers must keep their numbers.
-func workerGroup(spec *taskpacks.Spec, call *taskpacks.Call, args json.RawMessage) (group, start string) {
-	const maxName = 64 // bytes
-	if !spec.RunsCode {
-		if call.ProgramStart == 0 {
-			return "", ""
-		}
-		return call.Owner, strconv.FormatUint(call.ProgramStart, 16)
+// workerGroup returns which calls may share workers with this one, and whether those are kept for the next start of the
+// program. Code that a caller sends can change its worker, so only the same user gets that worker again.
+func workerGroup(spec *taskpacks.Spec, call *taskpacks.Call, args json.RawMessage) (group string, keep bool) {
+	switch {
+	case spec.RunsCode:
+		name := poolName(args)
+		return call.Owner + " pool " + name, strings.HasPrefix(name, `"kept-`)
+	case !spec.Settings: // of an installed pack
+		return "", spec.KeepWorkers
+	case spec.KeepWorkers:
+		return call.Owner + " kept" + settingsGroup(args, true), true
+	case call.ProgramStart != 0:
+		group = call.Owner + " start " + strconv.FormatUint(call.ProgramStart, 16)
 	}
-	var name []byte
+	return group + settingsGroup(args, call.Concurrency > 1), false
+}
+
+// poolName returns the first argument of a pool's call, "workers", as JSON: see workers.py in the client's _executor.
+func poolName(args json.RawMessage) string {
+	const maxName = 64 // bytes
 	for key, value := range rawjson.Members(args) {
 		if string(key) == "workers" {
-			name = value[:min(len(value), maxName)]
+			return string(value[:min(len(value), maxName)])
 		}
 		break
 	}
-	start, number, _ := strings.Cut(string(name), "-")
-	return call.Owner + " pool " + number, start
+	return ""
 }
 
 // settingsGroup returns a text that differs if calls of a script cannot use the same worker: their imports must read
-// other data. Calls that share a process also need the same global variables.
-func settingsGroup(args json.RawMessage, isShared bool) string {
+// other data. With needsAll, they also need the same global variables.
+func settingsGroup(args json.RawMessage, needsAll bool) string {
 	var parts []byte
 	for key, settings := range rawjson.Members(args) {
 		if string(key) != taskpacks.SettingsKey {
 			continue
 		}
 		for name, value := range rawjson.Members(settings) {
-			if isShared || string(name) == "tables" {
+			if needsAll || string(name) == "tables" {
 				parts = append(append(parts, name...), value...)
 			}
 		}

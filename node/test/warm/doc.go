@@ -1,3 +1,3 @@
-// Package warm tests that workers with a model stay, and that the next start of a program gets the local answers from
-// them. It also runs the guide to models.
+// Package warm tests the option keep_workers, and that each start of a program has new workers without it. It also runs
+// the guide to models.
 package warm

@@ -60,7 +60,7 @@ func TestModelsPage(t *testing.T) {
 	}
 	for _, task := range list.Items {
 		if log := node.CLI("task", "logs", task.ID); strings.Contains(log, "cannot take this call") {
-			t.Errorf("a worker with the model has declined a call:\n%s", log)
+			t.Errorf("a kept worker could not take a call:\n%s", log)
 		}
 	}
 }

@@ -16,9 +16,9 @@ import (
 
 func TestMain(m *testing.M) { harness.Main(m) }
 
-// runStarts runs some classes of starts.py. Other workers end at once, so only those with a model can stay.
+// runStarts runs some classes of starts.py.
 func runStarts(t *testing.T, python string, flags []string, classes ...string) {
-	node := harness.StartCluster(t, 1, append(flags, "--python", python, "--worker-idle", "1ms")...)[0]
+	node := harness.StartCluster(t, 1, append(flags, "--python", python)...)[0]
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B", "testdata/starts.py"}, classes...)...)
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+node.URL,
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
@@ -30,25 +30,14 @@ func runStarts(t *testing.T, python string, flags []string, classes ...string) {
 func TestSecondStart(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	runStarts(t, libraries.Python(), nil, "Stays", "Goes", "NativeReads")
+	runStarts(t, libraries.Python(), nil, "Kept", "Adapters", "NotKept")
 }
 
 // Without a sandbox, the folder is at another path, and the worker tells the node what it writes.
 func TestSecondStartWithoutSandbox(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	runStarts(t, libraries.Python(), []string{"--isolation", "off"},
-		"Stays.test_initializer_with_new_data", "NativeReads.test_computed_path", "Unsandboxed")
-}
-
-func TestSecondStartWithONNX(t *testing.T) {
-	harness.LeaveToTestAll(t)
-	runStarts(t, libraries.Python(), nil, "ONNX")
-}
-
-func TestSecondStartWithTorch(t *testing.T) {
-	harness.LeaveToTestAll(t)
-	runStarts(t, libraries.Program("pytorch", "python3"), nil, "Torch")
+	runStarts(t, libraries.Python(), []string{"--isolation", "off"}, "Kept.test_memory_stays_and_the_folder_is_new")
 }
 
 func TestWorkersOfAPackStay(t *testing.T) {
@@ -58,7 +47,7 @@ func TestWorkersOfAPackStay(t *testing.T) {
 	nodes[0].CLI("pack", "install", "testdata/served")
 	worker := func(name string) string { return string(nodes[0].RunTask("served.main."+name, "{}").Result) }
 	alone, shared, plain := worker("alone"), worker("shared"), worker("plain")
-	harness.Eventually(t, time.Minute, "the worker without a model has ended", func() error {
+	harness.Eventually(t, time.Minute, "the worker without the option has ended", func() error {
 		if pid, err := strconv.Atoi(plain); err != nil || syscall.Kill(pid, 0) == nil {
 			return fmt.Errorf("got the worker %q", plain)
 		}

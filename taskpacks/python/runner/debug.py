@@ -35,7 +35,7 @@ class DebugWorker(Worker):
     def __init__(self, pack: Any, advice: str) -> None:
         """advice says what to do if this Python lacks a package."""
         super().__init__(pack)
-        self.advice, self.may_keep = advice, False
+        self.advice = advice
         self.values: List[Any] = []  # what the call has returned or yielded
 
     def serve(self) -> Any:

@@ -5,6 +5,7 @@ import contextvars
 import os
 import sys
 import threading
+import time
 import types
 
 from pytasks import TaskStopped
@@ -16,10 +17,10 @@ from pytasks._values.plain import SIMPLIFIERS, to_json
 from .base import logs
 from .base.channel import Channel, start_stack_thread
 from .base.errors import ArgumentError, PackError, describe_error
-from .base.reads import mentions_model, reads
 from .base.timing import timing
 from .calls import protocol
 from .calls.process import ProcessState
+from .checks import slow_start
 from .packs.pack import Task
 from .values.params import is_exact
 from .values.results import Results
@@ -49,8 +50,7 @@ class Worker(runtime.Runtime):
         self.writing = False  # True while the main thread writes a frame, which stop must not interrupt
         self.stop_pending = False  # stop was called while writing was True
         self.helper = 0  # the child process that the node lets stay
-        self.keeper = None  # a models.keeper.Keeper, if the script may load a model
-        self.may_keep = bool(pack.script)  # False as soon as it is known that there will be no keeper
+        self.import_seconds = None  # of the pack; None once the first call has ended
 
         self.loop = None  # the event loop for all async functions; None before the first one
         self.asyncio_task = None  # the asyncio task of the running call
@@ -165,11 +165,7 @@ class Worker(runtime.Runtime):
         process = ProcessState(self)
         logs.show_info()
         copy = self.pack.folder_copy
-        if copy and mentions_model(path for path in copy.places if path.endswith(".py") and os.path.isfile(path)):
-            from .models.opened import Opened
-
-            reads.opened = Opened(copy.root)
-        reads.begin(self.may_keep)
+        began = time.monotonic()
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
             self.pack.load()
@@ -177,12 +173,10 @@ class Worker(runtime.Runtime):
         except BaseException as err:
             self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))
             return 1
-        self.importing = False
+        self.importing, self.import_seconds = False, time.monotonic() - began
         _signal.signal(_signal.SIGINT, self.stop)  # again, because the pack may have changed it
         process.save()
         timing.watch_imports()
-        if reads.opened:
-            reads.opened.read()
         self.channel.write('{"ready":true}')
         while True:
             frame = self.next_request()
@@ -199,19 +193,15 @@ class Worker(runtime.Runtime):
                 continue
             if "resumed" in request:
                 continue  # the last task was stopped in Waiting.__exit__, before it could read this
-            if reads.opened:
-                reads.opened.read(keeps=False)
             if copy and copy.inward and "runs_code" not in request:
                 request["args"] = copy.inward.of_value(request["args"])
-            if "hand_over" in request and self.answer_hand_over(request):
-                continue
             process.start_call(request, self.pack.workdir)
             answer = contextvars.copy_context().run(self.run_request, request, b'"$pytasks"' in frame)
             if self.forked:  # the task forked, and this is the child, which returned from the task as well
                 return 0
             if copy and copy.outward:
                 answer = copy.outward.of_value(answer)
-            usage = timing.frame()
+            usage, self.import_seconds = timing.frame(), None
             why_spent = process.finish_call()
             helper = self.find_helper() if "multiprocessing.util" in sys.modules else self.helper
             with self.lock:
@@ -220,13 +210,9 @@ class Worker(runtime.Runtime):
                     self.channel.write('{"helper":%d}' % helper)
                 if usage:
                     self.channel.write(usage)
-                if reads.is_news:
-                    self.channel.write(reads.report())
                 if why_spent:
                     self.channel.write(to_json({"spent": why_spent}))
                 self.channel.write(answer)
-            if reads.opened:  # a user can have only 128 of these
-                reads.opened = reads.opened.close()
             try:
                 process.restore()  # after sending the result, so that it is not lost if this fails
             except PermissionError:  # only root can undo a lower priority
@@ -236,35 +222,6 @@ class Worker(runtime.Runtime):
         from .calls.helpers import settle
 
         return settle()
-
-    def answer_hand_over(self, request):
-        """Takes the request of another start of the program. Returns False if the call is to run now."""
-        keeper, is_question = self.keeper, request["hand_over"] == "ask"
-        if keeper is None:
-            why = "it has not watched its calls; import the model's library at the top of the script"
-        else:
-            why = keeper.ask(request) if is_question else keeper.take()
-        if why and (keeper is None or keeper.why):  # no other start can have it either
-            self.channel.write('{"model":false}')
-        if why or is_question:
-            self.channel.write(to_json({"declined": why} if why else {"ready": True}))
-            return True
-        os.write(2, b"pytasks: this worker is from an earlier start: its import and initializer do not run again\n")
-        if hasattr(self, "calls"):
-            self.calls.tasks = 0  # for its new pool, it has just started
-        return False
-
-    def watch_state(self, setup=None, initializer=""):
-        """Runs before the code of a call, when the caller's variables are in place. The arguments are for a pool."""
-        if self.keeper is not None:
-            self.keeper.begin_call(self.request, setup)
-        elif reads.expects_model(self.pack):
-            from .models.keeper import Keeper
-
-            self.keeper = Keeper(self.pack, self.request, setup, initializer)
-        else:
-            self.may_keep = False
-            reads.begin(False)
 
     def next_request(self):
         """Waits for the next request. While it waits, it runs the event loop, which keeps the
@@ -302,8 +259,6 @@ class Worker(runtime.Runtime):
                 self.running = True
                 values = request["args"] or {}
                 self.pack.prepare(values.get("$settings"), task)
-                if self.may_keep and "runs_code" not in request:
-                    self.watch_state()
                 values.pop("$settings", None)
                 around = hooks.around(self.call, protocol.is_adapter(task) or "runs_code" in request)
                 with around:
@@ -342,7 +297,15 @@ class Worker(runtime.Runtime):
             self.running = False
             _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
         timing.stop_computing()
+        if self.had_slow_start() and not {"keep_workers", "runs_code"} & task.options().keys():
+            self.results.messages.append({"task": self.request["task"], "slow_start": True})
         return protocol.result_frame(task, result, self.encode_result)
+
+    def had_slow_start(self):
+        """Reports whether the running call is the first one, and its program should hear of the option keep_workers."""
+        if self.import_seconds is None or not self.pack.script or "parent" in self.request:
+            return False
+        return slow_start.is_slow(self.import_seconds + timing.imports)
 
     def encode_result(self, result, continues=False):
         """Returns a result as JSON. continues is True if the task is still running, and this is one of the

@@ -144,6 +144,7 @@ def task(
     on_abort: str = ...,
     lost_after: Time = ...,
     concurrency: int = ...,
+    keep_workers: bool = ...,
 ) -> Decorator:
     """Makes a function a task. You can still call it as before, and f.remote(...) runs it on the cluster.
 
@@ -198,4 +199,7 @@ def task(
     concurrency: Up to this many calls, at most 10,000, share one process and one reservation of
         CPUs, memory and GPUs. They run in threads, or on one event loop if the function is async.
         Example: 200.
+    keep_workers: The next start of the program takes over the idle workers of the last one,
+        with everything that they have in memory. Other code, packages, secrets or global variables
+        get new workers, but a changed data file does not. Example: True.
     """

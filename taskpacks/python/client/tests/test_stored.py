@@ -95,7 +95,7 @@ class NotebookTest(unittest.TestCase):
         timeout="1m30s", max_attempts=4, protected=True, name="other", secrets=["KEY"], cpu="500m", memory="1GB", gpu=1,
         where={"zone": "eu"}, retry_on=[OSError, "crash", __import__("zlib").error], expires=0.001, deadline="300d",
         schedule={"cron": "0 3 * * *"}, cache="7d", version=2, exact=False, priority=0, limit={"key": "a"},
-        release="latest", on_abort="notebook.main.clean", lost_after="5m", concurrency=3,
+        release="latest", on_abort="notebook.main.clean", lost_after="5m", concurrency=3, keep_workers=True,
     )
 
     def define(self, statement, **variables):

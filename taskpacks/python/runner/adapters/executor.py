@@ -300,7 +300,6 @@ class Process:
         self.tasks += 1
         if setup.max_tasks is not None and self.tasks >= setup.max_tasks:
             self.worker.process.retire("it has run max_tasks_per_child tasks")
-        initializer = None
         if self.tasks == 1:
             notes["started"] = [str(os.getpid())]
             sys.setrecursionlimit(max(sys.getrecursionlimit(), setup.settings["recursion_limit"]))
@@ -318,8 +317,6 @@ class Process:
                 timing.imports = imports + time.monotonic() - began  # it is a part of the worker's start
                 self.own = self.assigned()
             self.is_initialized = True
-        if self.worker.may_keep:
-            self.worker.watch_state(setup, name_of(initializer[0]) if initializer else "")
 
     def scopes(self) -> List[Any]:
         """Returns the environment, and the variables of each module of the program."""
@@ -357,12 +354,6 @@ def tensors_among(function: Any, arguments: Any) -> Optional[Callable[[Any], Non
     given = [getattr(function, "__self__", function), *arguments]
     versions = None if getattr(function, "__module__", "") in BATCHES[1:] else versions_in(given)
     return functools.partial(check, versions) if versions else None
-
-
-def name_of(function: Any) -> str:
-    """Returns the name of the definition that calling an object runs."""
-    function = function.func if isinstance(function, functools.partial) else function
-    return getattr(function, "__name__", type(function).__name__)
 
 
 def initialize(function: Any, *args: Any) -> None:
@@ -433,6 +424,7 @@ class Batch:
             self.values = self.outward.of_value(self.values)  # only the atoms are left
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
         self.notes.update(attempt=is_live and self.worker.call.attempt, printed=self.printed)
+        self.notes["slow_start"] = self.request.setup.max_tasks is None and self.worker.had_slow_start()
         if self.error is not None or len(self.values) < len(self.request.calls):
             self.count_calls()
         answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})

@@ -18,48 +18,12 @@ SENT = os.environ.get("_PYTASKS_MODELS", "").split()
 CONNECT_TIMEOUT = 3.0  # for a request that the cache can answer, in seconds
 TRY_AGAIN = 60  # how long a hub that has not answered counts as absent, in seconds
 MAX_FAILURES = 3  # of other requests to a hub that has never answered; the library would go on for half a minute
-MAX_VERSIONS = 16  # each costs a request before a worker serves another start
 MISSING = ("LocalEntryNotFoundError", "RepositoryNotFoundError", "GatedRepoError")
 NAME_IT = 'If your machine has it in its cache, write "%s" in the code of your program, and it goes along.'
 USE_TOKEN = (
     'If a node must download it with a token, add secrets=["HF_TOKEN"] to @task or to the pool, and run'
     " `pytasks var set HF_TOKEN --pack %s`."
 )
-
-
-class Versions:
-    """The commits that the hub has named for branches and tags. A worker that keeps its model asks for them again."""
-
-    def __init__(self) -> None:
-        self.known: dict[tuple[str, str], tuple[str, Callable[[], Any]]] = {}  # by the model's address and revision
-
-    def add(self, path: str, commit: str, ask_again: Callable[[], Any]) -> None:
-        model, _, rest = path.rstrip("/").replace("/revision/", "/resolve/").partition("/resolve/")
-        if commit and commit not in path and len(self.known) <= MAX_VERSIONS:
-            self.known.setdefault((model, rest.partition("/")[0]), (commit, ask_again))
-
-    def outdated(self) -> str:
-        """Returns why a new process may get other models, or ""."""
-        if len(self.known) > MAX_VERSIONS:
-            return "it has asked the hub about more than %d models" % MAX_VERSIONS
-        for (model, _), (commit, ask_again) in list(self.known.items()):
-            try:
-                now = commit_in(ask_again())
-            except Exception:
-                break  # without a hub, a new process would use the cache, too
-            if now not in ("", commit):
-                return "the hub has another version of " + "/".join(model.split("/")[-2:])
-        return ""
-
-
-def commit_in(response: Any) -> str:
-    try:
-        return str(response.headers.get("X-Repo-Commit") or response.json()["sha"])
-    except Exception:
-        return ""
-
-
-versions = Versions()
 
 
 class Hub:
@@ -110,8 +74,6 @@ class Hub:
         if is_sent and response.status_code >= 400 and not is_answer:
             response.close()
             raise offline("The hub has answered %s with the status %d." % (request.url, response.status_code))
-        if request.method == "HEAD" or not options.get("stream"):  # or else the body belongs to the library
-            versions.add(path, commit_in(response), lambda: module.get_session().send(request, **options))
         return response
 
     def explain(self, module: Any, function: str) -> None:

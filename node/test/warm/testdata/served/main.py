@@ -1,24 +1,18 @@
 import os
 
-import huggingface_hub  # noqa: F401
 from pytasks import task
 
 
-def load() -> int:
-    os.path.exists("model.safetensors")
+@task(keep_workers=True)
+def alone() -> int:
+    return os.getpid()
+
+
+@task(keep_workers=True, concurrency=4)
+def shared() -> int:
     return os.getpid()
 
 
 @task
-def alone() -> int:
-    return load()
-
-
-@task(concurrency=4)
-def shared() -> int:
-    return load()
-
-
-@task(cpu=0.5, memory="500MB")
 def plain() -> int:
     return os.getpid()

@@ -29,6 +29,7 @@ def task(
     on_abort: object = None,
     lost_after: object = None,
     concurrency: object = None,
+    keep_workers: object = None,
     **unknown: object
 ) -> object:
     """Makes a function a task. Use it as @task or @task(...).
@@ -89,6 +90,9 @@ def task(
     concurrency: Up to this many calls, at most 10,000, share one process and one reservation of
         CPUs, memory and GPUs. They run in threads, or on one event loop if the function is async.
         Example: 200.
+    keep_workers: The next start of the program takes over the idle workers of the last one,
+        with everything that they have in memory. Other code, packages, secrets or global variables
+        get new workers, but a changed data file does not. Example: True.
     """
     return decorate(fn, unknown, {
         "timeout": ("duration", timeout),
@@ -113,6 +117,7 @@ def task(
         "on_abort": ("text", on_abort),
         "lost_after": ("duration", lost_after, 15, 86400),
         "concurrency": ("int", concurrency, 1, 10000),
+        "keep_workers": ("bool", keep_workers),
     })
 
 

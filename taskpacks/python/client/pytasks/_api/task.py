@@ -272,6 +272,7 @@ def checked(is_valid, use, convert=lambda value: value):
 
 READERS = {  # by the name of an option, or else by its kind
     "exact": checked(lambda value: type(value) is bool, "True or False"),
+    "keep_workers": checked(lambda value: type(value) is bool, "True or False"),
     "max_attempts": checked(lambda n: type(n) is int and n >= 1, "a whole number, 1 or more"),
     "name": checked(lambda name: re.fullmatch(r"[^\W\d]\w*(\.[^\W\d]\w*)*", name), "letters, digits and underscores"),
     "on_abort": handler,

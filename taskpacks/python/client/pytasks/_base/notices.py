@@ -4,6 +4,11 @@ from __future__ import annotations
 
 import sys
 
+SLOW_START = (
+    "a worker took several seconds to load. With the option keep_workers=True, the next start of this program takes"
+    " over its workers, with everything that they have in memory"
+)
+
 _told: set[str] = set()
 
 

@@ -27,6 +27,7 @@ FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
     "retry_delay": 'call f.options(retry={"initial": "30s"})',
     "environment": "it is for the whole program: pass it to pytasks.connect, or set it under [tool.pytasks]",
     "folder": 'call f.options(folder="."), pass it to pytasks.connect, or set it under [tool.pytasks]',
+    "keep_workers": "it is for all calls of a task: write @task(keep_workers=True)",
     "countdown": "use delay",
     "execution_timeout": "use timeout",
     "trigger_rule": 'use when="failure" or when="always"',

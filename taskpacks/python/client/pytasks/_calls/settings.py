@@ -41,7 +41,7 @@ from .._program.values import (
 from .._program.views import address_of, bounds_of, is_array, is_plain_tensor, layout_of, overlapping
 from .._source.sources import UNSET, Scope, in_order, is_own, main_frames
 from .._source.statements import (
-    CURRENT, DEFINITIONS, changed_by, configures, may_hold_state, names_in, parse_again, same_scope, tree_hash,
+    CURRENT, DEFINITIONS, changed_by, configures, names_in, same_scope, tree_hash,
 )
 from .._transport.features import advice_for, knows_tensors
 from .._values import exact
@@ -63,8 +63,6 @@ class Settings:
         self.task, self.release = task, script.release
         self.origins: Origins = script.origins
         self.cells: Definitions | None = script.notebook and script.notebook.definitions
-        modules = (parse_again(content) for path, content in script.files.items() if path.endswith(".py"))
-        self.has_state = any(map(may_hold_state, modules))
         self.contents: dict[str, tuple[Fingerprint | None, bool]] = {}  # each with whether it is data
         self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
         self.look: Look | None = None
@@ -80,8 +78,7 @@ class Settings:
 
     def for_call(self, nodes: Any) -> str:
         """Returns the argument as JSON, or "" if there are no settings. nodes is a pytasks._transport.nodes.Nodes."""
-        if self.has_state:
-            nodes.use_own_workers()
+        nodes.use_own_workers()
         look = self.look
         if look is None or look.is_outdated():
             look = Look(self, nodes)

@@ -22,7 +22,7 @@ from typing import Any, Dict, Iterator, List, Sequence, Set, Tuple
 
 from .._base.conventions import is_inside, native
 from .._base.errors import SEND_FOLDER
-from .._base.notices import tell
+from .._base.notices import SLOW_START, tell
 from . import written_files
 
 MAX_WARNINGS = 3  # of one kind for one function; each call of a map may miss another file
@@ -63,6 +63,8 @@ class Differences:
         messages = [text for text in notes.get("gpu", ()) if self.is_new("gpu")]
         for text in [*notes.get("packages", ()), *notes.get("laptop", ())]:
             tell(text)
+        if "slow_start" in notes:
+            tell(SLOW_START)
         if notes.get("written") and self.is_new(name, "written"):
             messages.append(written_files.message(notes["written"], name))
         outside = unexplained(notes) if "outside" in notes else []

@@ -17,7 +17,8 @@ from .._base.option_table import KINDS
 from .._executor.session import Session
 
 MAX_SESSIONS = 8  # for different options
-OPTIONS = sorted(KINDS.keys() - {"cache", "readers"} | {"environment", "folder", "secrets"})  # Dask has another cache
+# Dask has another cache.
+OPTIONS = sorted(KINDS.keys() - {"cache", "readers"} | {"environment", "folder", "keep_workers", "secrets"})
 
 sessions: Dict[Any, Session] = {}  # the oldest first
 

@@ -34,7 +34,6 @@ from .._program.pickling import PROTOCOL, Incompatible, Inputs, Parcel, Unpickle
 from .._values.files import File
 
 MAX_INLINE = 256 << 10  # a larger blob is a file, in bytes
-STABLE = "stable:"  # before a module in Setup.digests: a second digest, with which a worker recognises another start
 
 
 class Setup(NamedTuple):

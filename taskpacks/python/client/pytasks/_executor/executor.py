@@ -32,7 +32,8 @@ class Executor(concurrent.futures.Executor):
     At most max_workers calls run at once; by default, as many as the cluster has room for. mp_context has no effect.
     options are those of tasks, such as cpu, memory, gpu, where, timeout and max_attempts. With environment="local", the
     calls get the packages of this machine. With run="name", a program that starts again gets the results that exist.
-    secrets names the variables from `pytasks var set` that the workers get."""
+    secrets names the variables from `pytasks var set` that the workers get. With keep_workers=True, the next start of
+    the program takes over the idle workers, with everything that they have in memory."""
 
     def __init__(
         self, max_workers: Optional[int] = None, mp_context: object = None,

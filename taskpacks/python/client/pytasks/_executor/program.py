@@ -36,12 +36,11 @@ from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, sources_of
 from .._program.values import fingerprint, is_immutable, is_per_process, parts_of, secret_in
-from .._runs.summary import summarize
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
 from . import resume
-from .envelope import STABLE, Inherited, Setup
+from .envelope import Inherited, Setup
 from .jobs import Code
 from .store import Store, size_of
 
@@ -304,15 +303,6 @@ class Reading:
         return value is self.value and (is_atom(value) or not self.digest or self.is_large and is_busy)
 
 
-def stable_digest(variable: Reading) -> bytes:
-    """Returns a digest that the next start has, too, or b"" if that is not worth its time. A pickle has the order of
-    sets, which most models contain."""
-    if is_atom(variable.value) or variable.is_large and "torch" not in sys.modules:
-        return b""
-    summary = summarize(variable.value, find_cloudpickle=pickling.find_cloudpickle)
-    return b"" if summary.compiled else summary.digest
-
-
 @functools.lru_cache(maxsize=None)
 def note_default_folder(file: str) -> None:
     """Adds the folder of the main module to runtime.folders. The first call is pickled before its script is known."""
@@ -337,14 +327,13 @@ class CodeTracker:
         self.read_objects = 0  # how many of them self.code is for
         self.variables: Dict[Name, Reading] = {}
         self.digests: Dict[Name, bytes] = {}  # of the variables in self.code
-        self.stable: Dict[Tuple[Name, bytes], bytes] = {}  # for their first values, by name and digest
         self.markers: object = None  # those that it names
         self.unsent = initializer
         self.initializer_code = getattr(initializer[0], "__code__", None) if initializer else None
         self.initializer: Optional[Parcel] = None
         self.code: Optional[Code] = None
         self.inherited = Inherited()
-        self.has_keys = False  # calls of a named run use it
+        self.has_keys = False  # calls of a named run use it, or its workers are kept
         self.initializer_summary: Any = None
         self.summaries: Dict[Any, Any] = {}  # of the variables, by name and digest
         main = vars(sys.modules["__main__"])
@@ -427,11 +416,7 @@ class CodeTracker:
         large = [variable.value for variable in variables.values() if variable.is_large]
         parcel = self.store.parcel(connected.dump(large, state), shared=True) if state else None
         inherited = {**settings(), **self.inherited.read()}
-        if self.code is None:
-            self.stable = {(name, digests[name]): stable_digest(variables[name]) for name in digests}
-        stable = {(STABLE + name[0], name[1]): self.stable.get((name, digests[name])) for name in digests}
-        both = {**connected.digests(digests), **{name: digest for name, digest in stable.items() if digest}}
-        setup = Setup(parcel, both, self.initializer, inherited, self.max_tasks)
+        setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
         self.digests, self.markers = digests, (program.markers, program.nans)
         summaries = resume.summarize_setup(self, setup, connected) if self.has_keys else None
         return Code(pack, release, setup, reads_number, summaries=summaries)

@@ -36,6 +36,7 @@ from .jobs import Calls, Code, Deliver, Mapped, weight_of
 from .program import CodeTracker
 from .store import Store, Unchanged, shared_by
 from .uploads import Upload
+from .workers import random_name, read_option
 
 REPORTS_LEVEL = 5  # from this cluster level on, workers report a call that holds up others, so futures can share a task
 EPHEMERAL_LEVEL = 5  # and nodes take values that have one copy
@@ -110,16 +111,17 @@ class Session:
             raise ValueError("max_tasks_per_child must be >= 1")
         options = dict(options or {})
         environment, secrets = setting.check(options.pop("environment", None)), options.pop("secrets", None)
+        keeps_workers = read_option(options.pop("keep_workers", None))
         for name, value in options.items():
             if name in REFUSED and value is not None:
                 raise TypeError("the option %s cannot be used here: %s" % (name, REFUSED[name]))
-        given = check_ranges(read(options, unusable=REFUSED, others=["environment", "secrets"]))
+        given = check_ranges(read(options, unusable=REFUSED, others=["environment", "keep_workers", "secrets"]))
         self.runs, self.owns_run = runs or RunChoice(given.get("run")), runs is None
         given.pop("run", None)
         folder = given.pop("folder", None)
         # These are about one call, so each needs a task of its own.
         self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
-        self.workers = workers or os.urandom(16).hex()
+        self.workers = workers or random_name()
         self.closed, self.process, self.wrap = False, os.getpid(), wrap
         self.costs: Dict[str, Cost] = {}  # by the name of the function: an optimiser maps it again and again
         self.submitted: Dict[Any, Calls] = {}  # the jobs of submit, by the name of the function and the keywords
@@ -130,12 +132,13 @@ class Session:
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment,
             folder, secrets,
         )
+        self.tracker.has_keys = keeps_workers
         is_single = max_workers == 1 and max_tasks_per_child is None
         tracker = self.tracker  # the reader must not keep this session alive
         reader = Reader(wrap, tracker.has_state if is_single else lambda: False, lambda: tracker.script)
         reader.has_one_initialized = is_single and initializer is not None
         limit, given = max_workers and int(max_workers), {"timeout": NO_TIMEOUT, **given}
-        self.dispatcher = Dispatcher(self.tracker, reader, self.workers, limit, given, breaks)
+        self.dispatcher = Dispatcher(self.tracker, reader, self.workers, limit, given, breaks, keeps_workers)
         self.engine = self.dispatcher.engine
 
     def connect(self) -> None:

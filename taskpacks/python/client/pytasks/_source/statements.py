@@ -111,28 +111,6 @@ def configures(node: ast.stmt) -> Chain:
     return ()
 
 
-def may_hold_state(module: ast.Module) -> bool:
-    """Reports whether two processes that have imported a module can come to differ. The answer is no only for imports,
-    constants that cannot change, and definitions whose code assigns to no global variable and to no attribute."""
-    for node in ast.walk(module):
-        is_store = isinstance(node, ast.Attribute) and not isinstance(node.ctx, ast.Load)
-        if is_store and chain_of(getattr(node, "value")) != ("self",) or isinstance(node, ast.Global):
-            return True
-        if isinstance(node, ast.Call) and called(node) in ("setattr", "globals", "vars", "exec"):
-            return True
-    options: set[int] = set()  # the arguments of @task, and annotations, may have lists and dicts
-    for node in (node for top in statements(module.body) for node in run_now(top)):
-        calls = [getattr(item, "func", item) for item in getattr(node, "decorator_list", ())]
-        calls += [node.func] if isinstance(node, ast.Call) else []
-        if any("".join(chain_of(call)[-1:]) not in STATELESS for call in calls):
-            return True
-        if isinstance(node, ast.arg) or isinstance(node, ast.Call) and called(node) == "task":
-            options.update(map(id, ast.walk(node)))
-        if isinstance(node, (ast.List, ast.Dict, ast.Set, *COMPREHENSIONS)) and id(node) not in options:
-            return True
-    return False
-
-
 # ---- Files and their syntax trees ----
 
 
