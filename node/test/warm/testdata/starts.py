@@ -121,6 +121,15 @@ class Kept(Starts):
         self.start("a")
         self.assertEqual(self.start("b"), ("first weights.bin", True))
 
+    def test_cache_without_the_option(self):
+        self.write("weights = functools.lru_cache(read)\ndef work(x): return weights()", TASK, KEEP + ", cache=True")
+        self.start()
+        self.change("weights.bin")
+        self.assertEqual(self.start(), ("first weights.bin", True))
+        program = self.folder / "program.py"
+        program.write_text(program.read_text().replace(KEEP + ", ", ""))
+        self.assertEqual(self.start(), ("other weights.bin", False))
+
     def test_file_that_stays_open(self):
         self.write("def work(x): return os.open('log.txt', os.O_WRONLY | os.O_CREAT) > 0")
         self.start()

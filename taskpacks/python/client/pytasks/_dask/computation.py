@@ -76,7 +76,7 @@ class Chains(Dispatcher):
     def __init__(self, session: Session, durable: bool) -> None:
         self.tag, pool = "dask-" + os.urandom(6).hex(), session.dispatcher  # one request cancels all tasks with the tag
         options = {**pool.options, "tags": [*pool.options.get("tags", ()), self.tag]}
-        super().__init__(session.tracker, pool.reader, session.workers, None, options, False, pool.keeps_workers)
+        super().__init__(session.tracker, pool.reader, session.workers, None, options, breaks=False)
         self.queue, self.cleaner, self.durable = pool.queue, pool.cleaner, durable
         self.has_ephemeral = pool.has_ephemeral and not durable
         self.chains: List[Chain] = []  # by the number of their call

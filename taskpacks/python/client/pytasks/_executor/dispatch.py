@@ -36,7 +36,6 @@ from .jobs import Calls, weight_of
 from .live import Overruns, Printer, is_output_seen
 from .program import CodeTracker
 from .uploads import Upload, make_durable
-from .workers import kept_name
 
 LONGEST = 0.5  # after this time, a worker hands back the rest of an automatic chunk, in seconds
 MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
@@ -51,11 +50,10 @@ class Dispatcher(Adapter):
 
     def __init__(
         self, tracker: CodeTracker, reader: answers.Reader, workers: str, max_workers: Optional[int],
-        options: Dict[str, Any], breaks: bool, keeps_workers: bool,
+        options: Dict[str, Any], breaks: bool,
     ) -> None:
         self.tracker, self.store, self.reader, self.workers = tracker, tracker.store, reader, workers
         self.max_workers, self.options, self.breaks = max_workers, options, breaks
-        self.keeps_workers = keeps_workers
         self.written = {name: encode(value) for name, value in options.items()}
         self.queue: Any = None  # that of the cluster; set before the first call
         self.engine, self.cleaner = Engine(self, max_workers), Cleaner()
@@ -241,7 +239,7 @@ class Dispatcher(Adapter):
         if job.has_futures and len(calls) > 1:
             data["reports"] = True
             task.counted = task.running = len(calls)
-        workers = kept_name(code) if self.keeps_workers else self.workers
+        workers = code.setup.settings.get("kept", self.workers)  # see workers.py
         if self.engine.state.window.is_pinned:
             workers += "-%d" % task.worker
         options = {**self.written, "release": encode(code.release)}
@@ -324,7 +322,7 @@ class Dispatcher(Adapter):
         else:
             if self.has_reused:
                 answer.notes["resumed"] = True
-            if "slow_start" in answer.notes and not self.keeps_workers:
+            if "slow_start" in answer.notes and not self.tracker.keeps_workers:
                 tell(SLOW_START)
             is_large = sent._error() is None and bool(self.envelope_of(sent).get("files"))
             usage, task.seconds = (answer.seconds, time.monotonic() - task.sent_at, is_large), answer.seconds

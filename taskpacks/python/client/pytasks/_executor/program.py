@@ -39,7 +39,7 @@ from .._program.values import fingerprint, is_immutable, is_per_process, parts_o
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, Chain
-from . import resume
+from . import resume, workers
 from .envelope import Inherited, Setup
 from .jobs import Code
 from .store import Store, size_of
@@ -333,7 +333,8 @@ class CodeTracker:
         self.initializer: Optional[Parcel] = None
         self.code: Optional[Code] = None
         self.inherited = Inherited()
-        self.has_keys = False  # calls of a named run use it, or its workers are kept
+        self.has_keys = False  # calls of a named run use it
+        self.keeps_workers = False  # the option of the pool
         self.initializer_summary: Any = None
         self.summaries: Dict[Any, Any] = {}  # of the variables, by name and digest
         main = vars(sys.modules["__main__"])
@@ -401,7 +402,8 @@ class CodeTracker:
         if self.unsent is not None:
             dumped = self.connect({("", "an argument of the initializer"): self.unsent}, program).dump(self.unsent)
             self.initializer = self.store.parcel(dumped, shared=True)
-            self.initializer_summary, self.unsent = self.has_keys and resume.summary_of(self.unsent, dumped), None
+            is_compared = self.has_keys or self.keeps_workers
+            self.initializer_summary, self.unsent = is_compared and resume.summary_of(self.unsent, dumped), None
         last = self.code if not self.has_keys or self.code and self.code.summaries else None
         is_new = last is None or last.release != release or self.read_objects != count
         reads_number = last is not None and last.reads_number or is_new and self.reads_number(program)
@@ -417,6 +419,8 @@ class CodeTracker:
         parcel = self.store.parcel(connected.dump(large, state), shared=True) if state else None
         inherited = {**settings(), **self.inherited.read()}
         setup = Setup(parcel, connected.digests(digests), self.initializer, inherited, self.max_tasks)
+        if self.keeps_workers:
+            setup = workers.to_keep(setup, connected.values, self.initializer_summary)
         self.digests, self.markers = digests, (program.markers, program.nans)
         summaries = resume.summarize_setup(self, setup, connected) if self.has_keys else None
         return Code(pack, release, setup, reads_number, summaries=summaries)

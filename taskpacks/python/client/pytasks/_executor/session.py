@@ -132,13 +132,13 @@ class Session:
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment,
             folder, secrets,
         )
-        self.tracker.has_keys = keeps_workers
+        self.tracker.keeps_workers = keeps_workers
         is_single = max_workers == 1 and max_tasks_per_child is None
         tracker = self.tracker  # the reader must not keep this session alive
         reader = Reader(wrap, tracker.has_state if is_single else lambda: False, lambda: tracker.script)
         reader.has_one_initialized = is_single and initializer is not None
         limit, given = max_workers and int(max_workers), {"timeout": NO_TIMEOUT, **given}
-        self.dispatcher = Dispatcher(self.tracker, reader, self.workers, limit, given, breaks, keeps_workers)
+        self.dispatcher = Dispatcher(self.tracker, reader, self.workers, limit, given, breaks)
         self.engine = self.dispatcher.engine
 
     def connect(self) -> None:

@@ -4,10 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import os
+from typing import Any, Mapping, Tuple
 
 from .._calls.options import InvalidOption
-from .._runs.summary import without_lines
-from .jobs import Code
+from .._runs.summary import Summary, without_lines
+from .envelope import Setup
+from .resume import summary_of
 
 
 def read_option(keep_workers: object) -> bool:
@@ -21,9 +23,11 @@ def random_name() -> str:
     return "pool-" + os.urandom(16).hex()
 
 
-def kept_name(code: Code) -> str:
-    """Returns the same name in each start that has the same variables, initializer and settings. Nodes compare the
-    release and the secrets themselves."""
-    parts = [(label, one.digest, list(map(without_lines, one.compiled))) for label, one in code.summaries.items()]
-    text = ascii((sorted(map(ascii, parts)), code.setup.settings, code.setup.max_tasks))
-    return "kept-" + hashlib.sha256(text.encode()).hexdigest()[:48]  # nodes read 64 bytes, with the worker's number
+def to_keep(setup: Setup, variables: Mapping[Tuple[str, str], Any], initializer: Summary | None) -> Setup:
+    """Adds a name that is the same in each start with the same variables, initializer and settings. Nodes compare the
+    release and the secrets themselves. The digests of a Setup will not do, because they have the order of sets."""
+    summaries = [summary_of([sorted(variables.items())]), initializer or Summary()]
+    parts = [(one.digest, list(map(without_lines, one.compiled))) for one in summaries]
+    others = sorted(item for item in setup.digests.items() if item[0] not in variables)
+    digest = hashlib.sha256(ascii((parts, others, setup.settings, setup.max_tasks)).encode()).hexdigest()
+    return setup._replace(settings={**setup.settings, "kept": "kept-" + digest[:48]})  # nodes read 64 bytes of a name
