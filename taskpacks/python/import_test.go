@@ -57,7 +57,7 @@ func TestImportErrors(t *testing.T) {
 		{"secrets", "from pytasks import task\n@task(secrets='API_KEY')\ndef f(): pass\n", "ValueError", `secrets='API_KEY': use a list of names, such as ["API_KEY"]`, ""},
 		{"option", "from pytasks import task\n@task(retries=3)\ndef f(): pass\n", "TypeError", "@task does not take retries (use max_attempts, which also counts the first attempt)", ""},
 		{"mistyped option", "from pytasks import task\n@task(time_out=3)\ndef f(): pass\n", "TypeError", "@task does not take time_out (use timeout)", ""},
-		{"unknown option", "from pytasks import task\n@task(colour=3)\ndef f(): pass\n", "TypeError", "@task does not take colour (use timeout, max_attempts, protected, name, secrets, cpu, memory, gpu, where, retry_on, expires, deadline, schedule, cache, version, exact, priority, limit, release, on_abort, lost_after or concurrency)", ""},
+		{"unknown option", "from pytasks import task\n@task(colour=3)\ndef f(): pass\n", "TypeError", "@task does not take colour (use timeout, max_attempts, protected, name, secrets, cpu, memory, gpu, where, retry_on, expires, deadline, schedule, cache, version, exact, priority, limit, release, on_abort, lost_after, concurrency or keep_workers)", ""},
 		{"celery options", "from pytasks import task\n@task(bind=True, max_retries=3)\ndef f(self): pass\n", "TypeError",
 			"does not take bind (remove it, and call current() for the task's id and attempt), or max_retries (use max_attempts, ", ""},
 		{"self", "from pytasks import task\n@task\ndef f(self, x: int): pass\n", "PackError", "task self.main.f: remove the parameter self, and call current()", ""},

@@ -488,23 +488,6 @@ class Starts(ProgramTest):
         self.write({self.path: "[a]\nrate=2"})
         self.assertEqual([first[0], second, self.quiet("job.py")[0]], ["1", first, "2"])
 
-    def test_script_without_state_keeps_its_workers(self):
-        first, second = self.start_twice("""
-            import dataclasses, os
-            from pytasks import task
-            HOUR = 60 * 60
-            @dataclasses.dataclass
-            class Shape:
-                size: int = HOUR
-            @task(retry_on=[OSError])
-            def work(): return os.getpid() + Shape().size
-            if __name__ == "__main__":
-                future = work.submit()
-                print(future.result(), future.info()["args"])
-        """)
-        self.assertEqual(first, second)
-        self.assertRegex(first, " {}$")
-
 
 if __name__ == "__main__":
     unittest.main()
