@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"errors"
+	"hash"
 	"io"
 	"mime"
 	"path"
@@ -39,7 +40,10 @@ const ValueType = "application/vnd.pytasks.value"
 const EphemeralType = "application/vnd.pytasks.ephemeral"
 
 // Ephemeral marks the content of a File with EphemeralType for the node's stores.
-type Ephemeral struct{ io.Reader }
+type Ephemeral struct {
+	io.Reader
+	Sum hash.Hash // if set, the store writes the content to it, too
+}
 
 // Files opens the files in the arguments of a call, and stores the files that the call returns.
 type Files interface {

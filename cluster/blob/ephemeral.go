@@ -6,6 +6,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"hash"
 	"hash/crc32"
 	"io"
 )
@@ -46,9 +47,9 @@ func (d Digest) IsHeldBy(id string) bool {
 // CRC returns the CRC-32 in the name of an ephemeral blob.
 func (d Digest) CRC() uint32 { return binary.BigEndian.Uint32(d[crcAt:]) }
 
-// Ephemeral returns a Sink for ephemeral blobs. id is that of this node.
-func (s *Store) Ephemeral(id string) Sink {
-	return sink{s, func(w *writer) { w.sum, w.isEphemeral, w.holder = nil, true, id }}
+// Ephemeral returns a Sink for ephemeral blobs. id is that of this node. Unless sum is nil, it gets their content.
+func (s *Store) Ephemeral(id string, sum hash.Hash) Sink {
+	return sink{s, func(w *writer) { w.sum, w.isEphemeral, w.holder = sum, true, id }}
 }
 
 // persist syncs a blob if its writer has not.

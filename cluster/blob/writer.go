@@ -66,10 +66,10 @@ func (k sink) fill(w *writer, r io.Reader) (Digest, int64, error) {
 		return Digest{}, 0, fmt.Errorf("store blob: %w", err)
 	}
 	var d Digest
-	if w.sum != nil {
-		d = Digest(w.sum.Sum(nil))
+	if w.isEphemeral {
+		d, w.sum = newEphemeral(w.crc, w.holder), nil
 	} else {
-		d = newEphemeral(w.crc, w.holder)
+		d = Digest(w.sum.Sum(nil))
 	}
 	return d, w.size, w.commit(d)
 }

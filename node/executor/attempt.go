@@ -186,7 +186,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	held, stopping, othersWait := a.held, e.stopping, len(e.waiting) > 0
 	e.mu.Unlock()
 	log := &maskedLog{mask: mask, log: &a.log}
-	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner}
+	files := &attemptFiles{ctx: ctx, files: e.cfg.Files, args: a.files, owner: a.task.Owner, valueKey: a.task.ValueKey()}
 	files.values, files.held, files.holds = e.cfg.Values, &a.inputs, e.holdsResult(a)
 	files.stopping, files.hasEphemeral = stopping, e.hasLevel(fsm.Level5)
 	files.isIntermediate = a.task.Graph.GetReaders() > 0 || a.task.Graph.GetRemakes() != nil

@@ -43,6 +43,7 @@ type attemptFiles struct {
 	stopping       <-chan struct{} // closed when this node is going to stop
 	hasEphemeral   bool            // taskpacks.EphemeralType is in effect
 	isIntermediate bool            // the task has readers, or makes the value of such a task again
+	valueKey       fsm.Key         // the same for a task and for those that make its value again
 
 	mu   sync.Mutex
 	kept []keptFile // one for each call of keep; guarded by mu

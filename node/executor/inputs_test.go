@@ -1,14 +1,19 @@
 package executor
 
 import (
+	"bytes"
 	"crypto/sha256"
+	"encoding/binary"
 	"encoding/json"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"strings"
 	"testing"
+	"testing/iotest"
 
 	"pytasks/fsm"
+	"pytasks/taskpacks"
 )
 
 // fakeValues are the intermediate values on a node. Tasks have no inputs.
@@ -22,6 +27,9 @@ func (v *fakeValues) MayHold() bool             { return true }
 func (v *fakeValues) Hold(fsm.Key, []*fsm.Blob) {}
 
 func (v *fakeValues) Save(r io.Reader) (*fsm.Blob, func(), error) {
+	if marked, ok := r.(taskpacks.Ephemeral); ok {
+		r = io.TeeReader(r, marked.Sum)
+	}
 	text, err := io.ReadAll(r)
 	digest := sha256.Sum256(text)
 	v.content[string(digest[:])] = string(text)
@@ -59,4 +67,34 @@ func TestCheckpointsOfIntermediate(t *testing.T) {
 		h.unblock()
 		h.wantReports(1, 0)
 	})
+}
+
+// TestChecksumOfIntermediate: it tells values apart that have the same CRC-32, and does not depend on how their bytes
+// arrive, or on where they are stored.
+func TestChecksumOfIntermediate(t *testing.T) {
+	checksum := func(content io.Reader, holds bool) uint64 {
+		f := &attemptFiles{
+			files: &fakeFiles{here: map[string]bool{}}, values: &fakeValues{content: map[string]string{}},
+			holds: holds, hasEphemeral: true, isIntermediate: true,
+		}
+		b, err := f.saveEphemeral(content)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return b.Checksum
+	}
+	seen := map[uint64]int{}
+	for _, at := range []int{0, 1, 40_000, 99_999} {
+		record := make([]byte, 100_000)
+		record[at] = 1
+		record = binary.LittleEndian.AppendUint32(record, crc32.ChecksumIEEE(record))
+		got := checksum(bytes.NewReader(record), true)
+		if durable := checksum(iotest.OneByteReader(bytes.NewReader(record)), false); got != durable {
+			t.Errorf("got %x for a held value, and %x for its durable copy", got, durable)
+		}
+		if other, ok := seen[got]; ok {
+			t.Errorf("values that differ at %d and %d have the same checksum", other, at)
+		}
+		seen[got] = at
+	}
 }

@@ -2898,7 +2898,7 @@ type Blob struct {
 	state  protoimpl.MessageState `protogen:"open.v1"`
 	Digest []byte                 `protobuf:"bytes,1,opt,name=digest,proto3" json:"digest,omitempty"` // SHA-256, or the name of an ephemeral blob
 	Size   int64                  `protobuf:"varint,2,opt,name=size,proto3" json:"size,omitempty"`    // in bytes
-	// For an intermediate value whose name may not follow from its content: the CRC-32, plus 1 << 32.
+	// For an intermediate value whose name may not follow from its content: 8 bytes of its hash, or 0.5.0's CRC-32.
 	Checksum      uint64 `protobuf:"varint,3,opt,name=checksum,proto3" json:"checksum,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
