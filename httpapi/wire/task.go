@@ -371,7 +371,7 @@ type FilesKept struct {
 type Upload struct {
 	Received int64  `json:"received" doc:"How many bytes the node has."`
 	Size     int64  `json:"size" doc:"How many bytes the file has."`
-	File     string `json:"file,omitempty" doc:"The $file of an ephemeral value that has arrived."`
+	File     string `json:"file,omitempty" doc:"Only release 0.5.0 sets it. Do not use it: that file may have other content."`
 }
 
 // FilesToDelete is the body of POST /tasks/files/delete.

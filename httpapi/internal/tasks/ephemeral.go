@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"sync"
 	"time"
 
 	"golang.org/x/sync/errgroup"
@@ -23,11 +22,6 @@ const (
 	crcHeader = "Pytasks-Crc32"
 	// holderHeader has the address of the node from which a file passes through this one.
 	holderHeader = "Pytasks-Holder"
-	// samplesHeader has a text under which its sender can find an ephemeral upload again, such as a digest of some of
-	// its bytes. So a program that starts again need not send its arguments over a slow line.
-	samplesHeader = "Pytasks-Samples"
-	// keepSamples leaves half of the upload's hour for its tasks. A node remembers at most maxSamples.
-	keepSamples, maxSamples = 30 * time.Minute, 10_000
 )
 
 // ephemeralFiles is an optional part of Files, for values that have one copy: see taskpacks.EphemeralType.
@@ -70,45 +64,6 @@ func (a *API) open(ctx context.Context, b *fsm.Blob, h http.Header) (io.ReadSeek
 		h.Set(holderHeader, holder)
 	}
 	return content, nil
-}
-
-// sampledUploads has the ephemeral uploads that came with samplesHeader. The zero value has none.
-type sampledUploads struct {
-	mu    sync.Mutex
-	known map[[2]string]sampledUpload // by user and header; guarded by mu
-}
-
-type sampledUpload struct {
-	blob *fsm.Blob
-	at   time.Time
-}
-
-// add takes the outcome of any upload. b may be nil.
-func (s *sampledUploads) add(user, samples string, b *fsm.Blob) {
-	if samples == "" || len(samples) > maxUploadID || !b.IsEphemeral() {
-		return
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.known == nil || len(s.known) >= maxSamples {
-		s.known = map[[2]string]sampledUpload{}
-	}
-	s.known[[2]string{user, samples}] = sampledUpload{b, time.Now()}
-}
-
-// findSampled returns the caller's upload whose samples are in the path, if a task can still use it, or else nil.
-func (a *API) findSampled(c *rest.Call) *fsm.Blob {
-	a.sampled.mu.Lock()
-	u := a.sampled.known[[2]string{c.Caller.Sub, c.Param("id")}]
-	a.sampled.mu.Unlock()
-	files, ok := a.Files.(ephemeralFiles)
-	if !ok || c.TokenProblem != nil || time.Since(u.at) > keepSamples || !files.Holds([32]byte(u.blob.Digest)) {
-		return nil
-	}
-	if _, p := a.Rules.For(&c.Sender).FindFile(c.Request.Context(), [32]byte(u.blob.Digest)); p != nil {
-		return nil
-	}
-	return u.blob
 }
 
 // keepFiles is POST /files/keep. Repeating it is safe.

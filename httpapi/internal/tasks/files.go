@@ -73,7 +73,6 @@ func (a *API) upload(c *rest.Call) (any, error) {
 	}
 
 	b, err := a.store(c, name, mediaType, mark)
-	a.sampled.add(c.Caller.Sub, c.Request.Header.Get(samplesHeader), b)
 	return uploaded(&fsm.File{Blob: b, Name: name, Type: mediaType}, err, mayWait)
 }
 

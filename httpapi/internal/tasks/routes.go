@@ -36,7 +36,6 @@ type API struct {
 
 	watched atomic.Int64 // how many tasks these requests wait for
 	uploads openUploads
-	sampled sampledUploads
 }
 
 // Routes returns the operations of this package. Actions on one task are below /task/:id/, and those
@@ -150,8 +149,7 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "GET", Pattern: "/uploads/:id", Needs: rest.TokenOrSubmit, Handle: a.uploadState,
 			ID: "getUpload", Summary: "Find out how much of an interrupted upload has arrived",
-			Doc: "Ask the node that got the upload, within two minutes. The id is that of the header `Pytasks-Upload`. For " +
-				"half an hour, the header `Pytasks-Samples` of an ephemeral value works, too.",
+			Doc:    "Ask the node that got the upload, within two minutes. The id is that of the header `Pytasks-Upload`.",
 			Answer: wire.Upload{}, Errors: []string{wire.CodeNotFound},
 		},
 		{

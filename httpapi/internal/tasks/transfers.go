@@ -4,7 +4,6 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
-	"encoding/hex"
 	"errors"
 	"io"
 	"net/http"
@@ -287,9 +286,6 @@ func (u *openUpload) write(p []byte, offset int64) error {
 func (a *API) uploadState(c *rest.Call) (any, error) {
 	u, err := a.uploads.of(c)
 	if err != nil {
-		if b := a.findSampled(c); b != nil {
-			return wire.Upload{Received: b.Size, Size: b.Size, File: hex.EncodeToString(b.Digest)}, nil
-		}
 		return nil, err
 	}
 	return wire.Upload{Received: u.received.Load(), Size: u.size}, nil
@@ -307,6 +303,5 @@ func (a *API) continueUpload(c *rest.Call) (any, error) {
 			"Send the last %d bytes of the file, with a Content-Length.", u.size-received))
 	}
 	b, err := u.feed(c.BeginUpload(), u.size-length)
-	a.sampled.add(c.Caller.Sub, c.Request.Header.Get(samplesHeader), b)
 	return uploaded(&fsm.File{Blob: b, Name: u.file.Name, Type: u.file.Type}, err, u.file.Type == taskpacks.ValueType)
 }

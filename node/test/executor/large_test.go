@@ -52,7 +52,7 @@ func TestEphemeralValues(t *testing.T) {
 	for _, file := range []string{"byte_costs.py", "lost_values.py"} {
 		t.Run(file, func(t *testing.T) {
 			cmd := program(t, libraries.Python(), voters[:1], file, "-v")
-			cmd.Env = append(cmd.Env, "PYTASKS_TEST_NODES="+string(described))
+			cmd.Env = append(cmd.Env, "PYTASKS_TEST_NODES="+string(described), "XDG_CACHE_HOME="+t.TempDir())
 			run(t, cmd)
 		})
 	}

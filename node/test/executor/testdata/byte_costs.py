@@ -115,13 +115,13 @@ class CostTest(unittest.TestCase):
 
     def test_an_argument_of_a_pool(self):
         array = make(self.seed)
-        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(0, 1, 0, 2, 1, 2, 0):
+        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(1, 1, 0, 2, 1, 2, 0):
             got = list(pool.map(total, [array] * 10, range(10)))
         self.assertEqual(got, [total(array, n) for n in range(10)])
 
     def test_an_argument_of_many_submits_travels_once(self):
         array = make(self.seed)
-        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(0, 2, 0, 2, 1, 2, 0):
+        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(2, 2, 0, 2, 1, 2, 0):
             futures = [pool.submit(total, array, n) for n in range(10)]
             self.assertEqual([future.result() for future in futures], [total(array, n) for n in range(10)])
 
@@ -129,10 +129,10 @@ class CostTest(unittest.TestCase):
         array = make(self.seed)
         with pytasks.Executor(where={"at": "b"}) as pool:
             pool.submit(total, array).result()
-        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(0, 1, 0, 0, 0, 0, 0):
+        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(1, 1, 0, 0, 0, 0, 0):
             self.assertEqual(pool.submit(total, array).result(), total(array))
         array[5000] += 1  # no sample has it
-        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(0, 2, 0, 2, 1, 2, 0):
+        with pytasks.Executor(where={"at": "b"}) as pool, self.costs(1, 1, 0, 2, 1, 2, 0):
             self.assertEqual(pool.submit(total, array).result(), total(array))
 
     def test_workers_of_a_node_map_one_copy(self):
@@ -163,7 +163,7 @@ class CostTest(unittest.TestCase):
 
     def test_an_intermediate_value_of_dask(self):
         graph = {"x": (make, self.seed), "y": (total, "x"), "z": (total, "x", 1), "all": (max, "y", "z")}
-        with self.costs(0, 0, 0, 1, 0, 0, 0):
+        with self.costs(0, 0, 1, 1, 0, 0, 0):
             self.assertEqual(pytasks.dask_get(graph, "all", where={"at": "b"}), total(make(self.seed), 1))
 
     @least_of_five

@@ -7,6 +7,7 @@ import os
 import time
 import unittest
 import unittest.mock
+import zlib
 
 import numpy
 
@@ -32,6 +33,17 @@ def total(array, offset=0):
 
 def negate(array):
     return -array
+
+
+def mark(array, number):
+    """Changes some bytes that no sample has, but not the CRC-32 of the array: a record ends with its own."""
+    record = bytes([number]) * 4
+    array.view("u1")[5000:5008] = list(record + zlib.crc32(record).to_bytes(4, "little"))
+    return array
+
+
+def mark_of(array):
+    return int(array.view("u1")[5000])
 
 
 def delete(path):
@@ -113,6 +125,16 @@ class LossTest(unittest.TestCase):
         array = make(2, LARGE)
         with self.before_the_task(change=lambda: array.fill(0)):
             self.assertEqual(self.pool.submit(total, array.copy()).result(), total(make(2, LARGE)))
+
+    def test_a_change_that_keeps_the_crc(self):
+        array = mark(make(None, LARGE), 1)
+        with self.before_the_task(change=lambda: mark(array, 2)):
+            self.assertRaisesRegex(ValueError, "has changed .* pass a copy", self.pool.submit(mark_of, array).result)
+
+    def test_arguments_with_the_same_crc(self):
+        for size in 2 * SMALL, LARGE:
+            array = make(None, size)
+            self.assertEqual([self.pool.submit(mark_of, mark(array, n)).result() for n in range(4)], [0, 1, 2, 3])
 
     def test_a_result(self):
         for fault in delete, damage, damage_unseen:

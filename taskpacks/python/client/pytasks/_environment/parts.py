@@ -12,6 +12,7 @@ import stat
 import time
 from typing import Any, Callable, Collection, Iterator, Sequence
 
+from .._base.cache import cache_folder as cache_folder
 from .._values.failures import ClusterError
 from .prefixes import PREFIX, SITE, is_inside, spellings
 from .progress import Progress, Workers
@@ -282,8 +283,3 @@ def forget(source: str) -> None:
 
 def cache_file(source: str) -> str:
     return os.path.join(cache_folder("parts"), hashlib.sha256(os.fsencode(source)).hexdigest()[:32] + ".json")
-
-
-def cache_folder(name: str) -> str:
-    folder = os.environ.get("XDG_CACHE_HOME", "") or (os.environ.get("LOCALAPPDATA", "") if os.name == "nt" else "")
-    return os.path.join(folder if os.path.isabs(folder) else os.path.expanduser("~/.cache"), "pytasks", name)

@@ -186,14 +186,14 @@ def describe(caught: List[warnings.WarningMessage]) -> List[Caught]:
     ]
 
 
-def fingerprint(call: Sequence[Any]) -> Optional[int]:
-    """Returns a checksum of a function's arguments and of the global containers that it names, or None."""
+def fingerprint(call: Sequence[Any]) -> Optional[str]:
+    """Returns a hash of a function's arguments and of the global containers that it names, or None."""
     function = getattr(call[0], "__wrapped__", call[0])
     variables = []
     if isinstance(function, types.FunctionType):
         named = (function.__globals__.get(name) for name in function.__code__.co_names)
         variables = [value for value in named if hasattr(type(value), "__setitem__") or isinstance(value, set)]
     try:
-        return pickling.dump([call, variables], like_joblib=True).checksum()
+        return pickling.dump([call, variables], like_joblib=True).digest()
     except Exception:
         return None

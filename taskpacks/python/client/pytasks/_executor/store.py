@@ -82,8 +82,8 @@ class Presumed(Unchanged):
                 return head
         self.check()
         began, head = time.monotonic(), super().head_of(values, dump)
-        self.seconds, first = time.monotonic() - began, head.checksum()
-        self.is_current = lambda: dump([], values).checksum() == first
+        self.seconds, first = time.monotonic() - began, head.digest()
+        self.is_current = lambda: dump([], values).digest() == first
         return head
 
     def check(self) -> None:
@@ -198,10 +198,8 @@ class Store:
             return copy[1]
         if seen.count == 1 and size <= MAX_INLINE and not shared:
             return b"".join(parts)
-        if ephemeral:  # the outbox copies a small one anyway, and the cluster recognises a large one by its CRC
-            has_copy = size <= MAX_VALUE or seen.count >= 2 and size <= MAX_COPIES
-        else:
-            has_copy = seen.count >= (2 if size <= MAX_COPIES else 3)
+        is_repeated = seen.count >= (2 if size <= MAX_COPIES else 3)
+        has_copy = is_repeated or ephemeral and size <= MAX_VALUE  # the outbox copies a small one anyway
         parts = [b"".join(parts)] if has_copy else parts
         file = File._of_buffers(parts, "argument", EPHEMERAL_TYPE if ephemeral else VALUE_TYPE)
         upload = Upload(self.nodes, file, shared or has_copy and seen.count > 1)

@@ -6,19 +6,15 @@ from __future__ import annotations
 
 import json
 import time
-import weakref
 from typing import Any, Dict, Iterable, List, Set
 
-from .._transport.checks import crc_in, crc_of
+from .._transport.checks import crc_in
 from .._transport.outbox import MAX_VALUE, frozen
 from .._transport.transfer import SLOWEST
 from .._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 
 KEPT = 30 * 60  # the cluster keeps an upload at least this long, in seconds
-MAX_SPARE = 256 << 20  # of the copies that keep a program's changes out of values that may be sent again, in bytes
 MAX_KEEP = 1000  # files in one request
-
-spares: Dict[int, int] = {}  # the sizes of those copies, by the id of the Upload
 
 
 class Upload:
@@ -28,9 +24,8 @@ class Upload:
         """is_shared says that many calls will have it. Then it is sent at once, so that a failure shows."""
         self.nodes, self.file, self.sent_at = nodes, file, time.monotonic()
         self.is_ephemeral = file.type == EPHEMERAL_TYPE
-        if self.is_ephemeral and file.size <= min(MAX_VALUE, MAX_SPARE - sum(spares.values())):
-            file._parts, spares[id(self)] = [memoryview(frozen(file._parts))], file.size
-            weakref.finalize(self, spares.pop, id(self)).atexit = False
+        if self.is_ephemeral and file.size <= MAX_VALUE:  # a larger one is hashed instead
+            file._parts = [memoryview(frozen(file._parts))]
         if file._source is None:
             nodes.upload(file) if is_shared else nodes.upload_soon(file)
         self.first: Dict[str, Any] = file._as_json()
@@ -52,12 +47,11 @@ class Upload:
 
     def send_again(self, when: str) -> None:
         """Sends it for a majority to store. The program may have changed it since the first time."""
-        old, file = self.json["$file"], self.file
-        crc = crc_in(old)
+        file = self.file
+        original = file._digest if file.type == EPHEMERAL_TYPE else self.json["$file"]  # None if the parts are a copy
         again = file if file._parts is None else File._of_buffers(file._parts, file.name, VALUE_TYPE)
         again._sent = None
-        is_same = crc is None or crc_of(file._parts) == crc
-        if not is_same or self.nodes.upload(again)["$file"] != old and crc is None:
+        if original not in (None, self.nodes.upload(again)["$file"]):
             raise ValueError(
                 "a large argument has changed %s, and the cluster may no longer have the original: pass a copy" % when
             )

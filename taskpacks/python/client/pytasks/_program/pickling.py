@@ -273,12 +273,11 @@ class Pickled:
             **(head.versions if head else {}), **versions_of(self.named), **getattr(writer, "versions", {})
         }
 
-    def checksum(self) -> int:
-        """Returns a number that changes with the values. For the buffers, it counts what their memory has now."""
-        total = 0
-        for part in itertools.chain(*self.segments, self.buffers):
-            total = zlib.crc32(part, total)
-        return total
+    def digest(self) -> str:
+        """Returns a hash of the values. For the buffers, it counts what their memory has now."""
+        from .._transport.checks import sha256_of  # few workers need it
+
+        return sha256_of(itertools.chain(*self.segments, self.buffers))
 
     def parcel(self, place: Place, apart: int = MAX_APART) -> Parcel:
         """apart is how many buffers get a blob of their own."""

@@ -1,10 +1,12 @@
-"""Checks that content has arrived as it was sent."""
+"""Checks that content has arrived as it was sent. A CRC only finds damage: it never says that two values are equal."""
 
 from __future__ import annotations
 
 import hashlib
+import threading
 import zlib
-from typing import Any, Iterable, Iterator, Optional
+from concurrent.futures import Future
+from typing import Any, Callable, Iterable, Iterator, Optional
 
 from .._values.files import EPHEMERAL
 
@@ -14,11 +16,22 @@ def crc_in(name: Optional[str]) -> Optional[int]:
     return int(name[16:24], 16) if name and name.startswith(EPHEMERAL) else None
 
 
-def crc_of(parts: Iterable[Any]) -> int:
-    crc = 0
+def sha256_of(parts: Iterable[Any]) -> str:
+    sha256 = hashlib.sha256()
     for part in parts:
-        crc = zlib.crc32(part, crc)
-    return crc
+        sha256.update(part)
+    return sha256.hexdigest()
+
+
+def hash_meanwhile(parts: Iterable[Any]) -> Callable[[], str]:
+    """Begins sha256_of in another thread. Returns a function that waits for the result."""
+    future: Future[str] = Future()
+    thread = threading.Thread(target=lambda: future.set_result(sha256_of(parts)), name="pytasks hash", daemon=True)
+    try:
+        thread.start()
+    except RuntimeError:  # the program ends, or has too many threads
+        thread.run()
+    return future.result
 
 
 class Check:

@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import base64
+import hashlib
 import http.client
 import json
 import os
-import zlib
 from typing import Any, Iterator, Optional
 from urllib.parse import quote
 
@@ -33,8 +33,8 @@ class Log:
         self.nodes, self.task_path = nodes, task_path
         self.backoff = backoff.Backoff()
         self.position = ""
-        self.size = self.checksum = 0  # of all bytes so far
-        self.repeated = self.repeated_checksum = 0  # the same for the bytes before the next one of the current answer
+        self.size, self.hash = 0, hashlib.sha256()  # of all bytes so far
+        self.repeated, self.repeated_hash = 0, hashlib.sha256()  # of those before the next byte of the current answer
         self.ended = False
 
     def open(self, patience: Optional[float]) -> Any:
@@ -52,7 +52,8 @@ class Log:
                 self.nodes.read("GET", self.task_path, patience=patience)
                 self.pause()
                 continue
-            self.repeated, self.repeated_checksum = (self.size, self.checksum) if self.position else (0, 0)
+            self.repeated = self.size if self.position else 0
+            self.repeated_hash = self.hash.copy() if self.position else hashlib.sha256()
             return response
 
     def pause(self) -> None:
@@ -101,17 +102,19 @@ class Log:
     def new(self, part: bytes) -> bytes:
         """Returns a part of an answer without what earlier answers had."""
         old, new = part[:self.size - self.repeated], part[self.size - self.repeated:]
-        self.repeated, self.repeated_checksum = self.repeated + len(old), zlib.crc32(old, self.repeated_checksum)
+        self.repeated += len(old)
+        self.repeated_hash.update(old)
         if self.repeated == self.size:
             self.check_repeated()
         if new:
             self.backoff.reset()
-            self.size, self.checksum = self.size + len(new), zlib.crc32(new, self.checksum)
-            self.repeated, self.repeated_checksum = self.size, self.checksum
+            self.hash.update(new)
+            self.size += len(new)
+            self.repeated, self.repeated_hash = self.size, self.hash.copy()
         return new
 
     def check_repeated(self) -> None:
-        if (self.repeated, self.repeated_checksum) != (self.size, self.checksum):
+        if self.repeated_hash.digest() != self.hash.digest():
             raise ClusterError(
                 "The connection broke, and a node of an earlier release cannot continue this log: call logs() again."
             )

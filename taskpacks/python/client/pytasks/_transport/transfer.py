@@ -1,8 +1,8 @@
 """Sends files to the cluster, in pieces, so that large files need little memory."""
 
 import array
+import contextlib
 import functools
-import hashlib
 import http.client
 import json
 import os
@@ -12,22 +12,24 @@ import weakref
 from typing import Any, Iterable, Iterator, List
 from urllib.parse import quote
 
+from .._base.cache import cache_folder
 from .._display.screens import upload_of
 from .._values.failures import ClusterError
 from .._values.files import EPHEMERAL_TYPE, File
 from .backoff import Backoff
-from .checks import Summed, crc_in, crc_of, matches
+from .checks import Summed, crc_in, hash_meanwhile, matches, sha256_of
 from .connection import is_temporary
 
 CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
 USE_AGAIN = 1800  # the cluster keeps an upload this long unless it needs the room, in seconds; see send_again
 CLOCK_TICK = 0.02  # files that are written within this time may have the same time stamp, in seconds
+COARSE_TICK = 2  # the same on a file system that stores whole seconds
 RESUMABLE = 4 << 20  # a smaller upload starts again if its connection breaks, in bytes
 STALL = 70  # when it counts as interrupted, in seconds; a node may wait a minute for space, and two for the rest
 RECONNECT = 20  # how long an interrupted upload tries to reach its node before it goes to another one, in seconds
 BATCH_FILES = 256  # the most that nodes take in one request
-SAMPLE = 1 << 10  # so many bytes of each CHUNK stand for an ephemeral value
+SAMPLE = 1 << 10  # so many bytes of each CHUNK choose the note about an ephemeral value
 CHANGED = "a large argument changed while it was sent: pass a copy"
 
 sent: "weakref.WeakValueDictionary[int, File]" = weakref.WeakValueDictionary()  # by id
@@ -117,15 +119,13 @@ def upload(nodes, file, only=None):
         content, size, body = None, file.size, in_chunks(file._parts)
     else:
         info = os.stat(file._path)
-        content, size, body = (info.st_mtime_ns, info.st_size), info.st_size, Content(file._path, info.st_size)
-        if time.time() - info.st_mtime < CLOCK_TICK:
+        content = info.st_ino, info.st_size, info.st_mtime_ns, info.st_ctime_ns  # Git's rule for an unchanged file
+        size, body = info.st_size, Content(file._path, info.st_size)
+        if time.time() - max(info.st_mtime, info.st_ctime) < (CLOCK_TICK if info.st_mtime % 1 else COARSE_TICK):
             content = object()  # the next version of the file may have the same time
     if file._sent and file._sent[:2] == (nodes, content) and time.monotonic() - file._sent[2] < USE_AGAIN:
         return
-    sha256 = hashlib.sha256()
-    for part in body:
-        sha256.update(part)
-    digest = sha256.hexdigest()
+    digest = sha256_of(body)
     if only not in (None, digest):
         raise ValueError("the file %s has changed" % file.name)
     if not has(nodes, digest):
@@ -140,38 +140,41 @@ def upload(nodes, file, only=None):
 
 
 def upload_ephemeral(nodes: Any, file: Any) -> None:
-    """The node names such a value, so it is read only once. It is not sent if the node has one with the same samples and
-    the same CRC, from this program or an earlier one."""
-    body, headers = Summed(in_chunks(file._parts)), {}
-    if file.size >= CHUNK:
-        samples = headers["Pytasks-Samples"] = digest_of_samples(body.parts)
-        name = upload_with(nodes, samples)
-        if name and crc_in(name) == crc_of(body.parts):
-            file.sha256 = name
-            return
-    name = post(nodes, file, body, file.size, headers=headers)
-    if crc_in(name) != body.crc and not matches(name, file._parts):  # a node may store it like any other file
-        raise ValueError(CHANGED)
-    file.sha256 = name
+    """The node names such a value, so the program can hash it while it travels. A note on this machine has the SHA-256
+    and the name of a recent upload, so that neither this program nor a later one sends it again."""
+    body = Summed(in_chunks(file._parts))
+    digest = hash_meanwhile(file._parts)
+    samples = sha256_of(chunk[:SAMPLE] for chunk in body.parts)
+    note = os.path.join(cache_folder("uploads"), samples[:3])  # there are at most 4,096, so nobody has to delete them
+    noted, _, name = read_note(note).partition(" ")
+    if not (name and noted == digest() and matches(name, file._parts) and has(nodes, name)):
+        name = post(nodes, file, body, file.size)
+        if crc_in(name) != body.crc and name != digest():  # a node may store it like any other file
+            raise ValueError(CHANGED)
+        if file.size >= CHUNK:
+            write_note(note, "%s %s" % (digest(), name))
+    file.sha256, file._digest = name, digest()
 
 
-def digest_of_samples(chunks: Iterable[Any]) -> str:
-    return hashlib.sha256(b"".join(b"%d %s" % (len(chunk), chunk[:SAMPLE]) for chunk in chunks)).hexdigest()
+def read_note(path: str) -> str:
+    """Returns "" if there is no note, or the cluster will not keep its upload for long enough."""
+    with contextlib.suppress(OSError, ValueError), open(path, encoding="ascii") as file:
+        text, age = file.read(), time.time() - os.fstat(file.fileno()).st_mtime
+        if abs(age) < USE_AGAIN and re.fullmatch("[0-9a-f]{64} [0-9a-f]{64}", text):
+            return text
+    return ""
 
 
-def upload_with(nodes: Any, samples: str) -> str:
-    """Returns the name of a recent upload, or ""."""
-    try:
-        return str(json.loads(nodes.read("GET", "/uploads/" + samples)).get("file", ""))
-    except ClusterError as err:
-        if is_temporary(err):
-            raise
-        return ""
+def write_note(path: str, text: str) -> None:
+    with contextlib.suppress(OSError):  # then the value is sent again
+        os.makedirs(os.path.dirname(path), 0o700, exist_ok=True)
+        with open(path, "w", encoding="ascii") as file:
+            file.write(text)
 
 
-def post(nodes: Any, file: Any, body: Any, size: int, may_resume: bool = True, headers: Any = {}) -> str:
+def post(nodes: Any, file: Any, body: Any, size: int, may_resume: bool = True) -> str:
     """Sends the content of a File, and returns its name in the cluster."""
-    headers = {**headers, "Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
+    headers = {"Content-Type": file.type or "application/octet-stream", "Content-Length": str(size)}
     send = functools.partial(send_resumably, nodes) if may_resume and size >= RESUMABLE else None
     with upload_of(body, size) as counted:
         answer = nodes.read("POST", "/files?name=" + quote(file.name), counted, headers, size // SLOWEST, send=send)

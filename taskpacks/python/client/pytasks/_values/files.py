@@ -21,7 +21,9 @@ class File:
     In a program, File("data.csv") sends the file to the cluster when it is an argument. The file that a
     task returns is fetched only when you use it: with save, open, read_bytes, read_text or path."""
 
-    __slots__ = ("name", "type", "size", "sha256", "_path", "_source", "_sent", "_parts", "_fetched", "__weakref__")
+    __slots__ = (
+        "name", "type", "size", "sha256", "_path", "_source", "_sent", "_parts", "_digest", "_fetched", "__weakref__",
+    )
 
     def __init__(self, path, name=None, type=None):
         """Takes the path of an existing file. name replaces its name, and type is a media type such as
@@ -46,6 +48,7 @@ class File:
         file._parts = views_of(parts)
         file.name, file.type, file.size = name, type or VALUE_TYPE, sum(map(len, file._parts))
         file.sha256 = file._path = file._source = file._sent = None
+        file._digest = None  # the SHA-256 of an ephemeral value that was sent from these buffers
         return file
 
     def _buffer(self):

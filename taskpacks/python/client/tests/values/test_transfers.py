@@ -142,6 +142,19 @@ class Transfers(TestWithNode):
         self.assertEqual([getattr(future.exception(30), "status", None) for future in futures], [None, 413])
         self.assertEqual(len(self.node.tasks), 1)
 
+    def test_file_changes_but_keeps_its_size_and_time(self):
+        self.patch("pytasks._transport.transfer.CLOCK_TICK", 0)
+        self.patch("pytasks._transport.transfer.COARSE_TICK", 0)
+        with tempfile.TemporaryDirectory() as folder:
+            path, new, file = os.path.join(folder, "data"), os.path.join(folder, "new"), None
+            for content in b"one", b"two":
+                with open(new, "wb") as out:
+                    out.write(content)
+                os.utime(new, (1000, 1000))
+                os.replace(new, path)
+                file = file or File(path)
+                self.assertEqual(self.node.files[self.nodes.upload(file)["$file"]], content)
+
     def test_upload_continues(self):
         content = os.urandom(transfer.RESUMABLE + 5)
         for self.node.is_old, want in (False, [0, 1_500_000, 2_500_000]), (True, [0, 0, 0]):
