@@ -22,5 +22,6 @@
 //	sample.go            by which files a copy of its folder can be recognized
 //	reads.go             what the calls of a named run have read
 //	writes.go, trap_*.go what happens before a process changes a file
+//	trapsignals_linux.go keeps signals from interrupting the calls that wait for the trap
 //	handles.go           the files that processes keep open
 package folders

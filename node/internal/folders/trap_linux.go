@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
@@ -41,6 +42,8 @@ const (
 	looks // it asks about a file, and does not open it
 	exits
 	signals
+	handles // it sets the action of a signal
+	debugs  // it begins to trace a thread
 )
 
 // trapped describes a system call by the positions of its arguments.
@@ -53,6 +56,13 @@ type trapped struct {
 
 // operand is a path, which is relative to the descriptor of a folder. Without a path, the descriptor is the file.
 type operand struct{ dir, path int }
+
+func (o operand) dirOf(args [6]uint64) int {
+	if o.dir == cwd {
+		return unix.AT_FDCWD
+	}
+	return int(int32(args[o.dir]))
+}
 
 const (
 	cwd, none = -1, -1
@@ -124,6 +134,17 @@ func filter(all map[uint32]trapped, waitsAlways bool) []unix.SockFilter {
 			here, _, _, _ := runtime.Caller(0)
 			program = append(program,
 				jump(unix.BPF_JEQ, number, 0, 4), load(12), jump(unix.BPF_JEQ, uint32(here>>32), 1, 0), wait, allow)
+		} else if c.effect == handles {
+			// It passes without a new action. Go makes this one between fork and exec, too, but the address must be exact:
+			// a static shell has its C library near the node's code.
+			own := ownSigaction()
+			program = append(program, jump(unix.BPF_JEQ, number, 0, 11),
+				load(24), jump(unix.BPF_JEQ, 0, 0, 2), load(28), jump(unix.BPF_JEQ, 0, 6, 0),
+				load(12), jump(unix.BPF_JEQ, uint32(own>>32), 0, 3),
+				load(8), jump(unix.BPF_JGE, uint32(own), 0, 1), jump(unix.BPF_JGE, uint32(own)+64, 0, 1), wait, allow)
+		} else if c.effect == debugs {
+			program = append(program, jump(unix.BPF_JEQ, number, 0, 6), load(16), jump(unix.BPF_JEQ, unix.PTRACE_TRACEME, 2, 0),
+				jump(unix.BPF_JEQ, unix.PTRACE_ATTACH, 1, 0), jump(unix.BPF_JEQ, unix.PTRACE_SEIZE, 0, 1), wait, allow)
 		} else if c.mask == 0 || waitsAlways {
 			program = append(program, jump(unix.BPF_JEQ, number, 0, 1), wait)
 		} else {
@@ -139,12 +160,15 @@ type trap struct {
 	tree   *tree
 	calls  map[uint32]trapped
 	thread int // of the node, which starts the worker and has the filter, too
+
+	tracers sync.Map // a *tracer for each id of a thread of the node that runs one
 }
 
 // startTrap gives the current thread the filter, for good. stop ends the trap, after which such calls fail.
 func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
 	tr := &trap{tree: t, calls: maps.Clone(calls), thread: unix.Gettid()}
 	maps.Copy(tr.calls, oldCalls)
+	tr.calls[unix.SYS_RT_SIGACTION], tr.calls[unix.SYS_PTRACE] = trapped{effect: handles}, trapped{effect: debugs}
 	if t.openings.all != nil {
 		tr.calls[unix.SYS_EXIT_GROUP], tr.calls[unix.SYS_KILL] = trapped{effect: exits}, trapped{effect: signals}
 	}
@@ -159,6 +183,9 @@ func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
 		return nil, fmt.Errorf("openat2: %w", err)
 	}
 	unix.Close(probe)
+	if err := checkTracing(hasOwnUser); err != nil {
+		return nil, fmt.Errorf("ptrace: %w", err)
+	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return nil, err
 	}
@@ -223,7 +250,7 @@ func (tr *trap) run(listener, stop int) {
 		if !ioctl(unix.SECCOMP_IOCTL_NOTIF_ID_VALID, unsafe.Pointer(&n.id)) {
 			continue
 		}
-		if err != nil { // the process hides its memory
+		if err != nil && err != errRepeat { // the process hides its memory
 			err = tr.tree.loseSight()
 		}
 		for i := 0; i < len(accesses) && err == nil; i++ {
@@ -247,6 +274,10 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		return nil, nil
 	case !isKnown || n.arch != nativeArch:
 		return nil, errors.ErrUnsupported
+	case c.effect == handles:
+		tr.noteHandler(process(n.pid), unix.Signal(int32(n.args[0])), n.args[1])
+	case c.effect == debugs:
+		return nil, tr.giveWay(n)
 	case c.effect == exits:
 		tr.tree.noteExit(int(n.pid))
 	case c.effect == signals && int32(n.args[1]) != 0: // as when a pool ends its workers, which have just closed files
@@ -275,10 +306,7 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 				return nil, err
 			}
 		}
-		dir := unix.AT_FDCWD
-		if o.dir != cwd {
-			dir = int(int32(n.args[o.dir]))
-		}
+		dir := o.dirOf(n.args)
 		if isWatched {
 			if err := tr.noteRead(p, dir, string(name), readingOf(c.effect, i, flags, string(name))); err != nil || !changes {
 				return nil, err

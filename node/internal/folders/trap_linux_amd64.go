@@ -25,3 +25,10 @@ var oldCalls = map[uint32]trapped{
 	unix.SYS_LSTAT:     {looks, []operand{{cwd, 0}}, none, 0},
 	unix.SYS_READLINK:  {looks, []operand{{cwd, 0}}, none, 0},
 }
+
+// interruptedCall returns the call that a thread repeats unless a handler runs now.
+func (process) interruptedCall(r *unix.PtraceRegs) (number uint32, args [6]uint64, ok bool) {
+	const restart, nativeCode = -512, 0x33 // ERESTARTSYS, and the segment of 64-bit programs
+	args = [6]uint64{r.Rdi, r.Rsi, r.Rdx, r.R10, r.R8, r.R9}
+	return uint32(r.Orig_rax), args, int64(r.Rax) == restart && r.Cs == nativeCode
+}

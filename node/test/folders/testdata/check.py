@@ -25,6 +25,64 @@ MAPPED = """
 """
 
 
+SIGNALS = """
+import ctypes, os, signal, threading
+
+def use_files(name, errors):
+    for _ in range(100):
+        for call in os.mkdir, os.stat, os.rmdir, os.mknod, os.lstat, os.unlink:
+            try:
+                call(name)
+            except OSError as error:
+                errors.append(error.errno)
+
+def under_signals():
+    "Returns the errors of threads and a fork, the blocked signals, and the waits that a signal has ended."
+    errors, began = [], threading.Event()
+    threads = [threading.Thread(target=lambda name=name: began.wait() and use_files(name, errors)) for name in "ab"]
+    threads[0].start()
+    signal.signal(signal.SIGALRM, lambda *_: None)
+    threads[1].start()
+    fork = os.fork()
+    signal.setitimer(signal.ITIMER_REAL, 0.0005, 0.0005)
+    if fork == 0:
+        use_files("fork", errors)
+        os._exit(bool(errors))
+    signal.pthread_sigmask(signal.SIG_BLOCK, [signal.SIGALRM])  # so the other threads get it
+    began.set()
+    for thread in threads:
+        thread.join()
+    signal.pthread_sigmask(signal.SIG_UNBLOCK, [signal.SIGALRM])
+    use_files("main", errors)
+    libc, (empty, _) = ctypes.CDLL(None), os.pipe()  # Python itself would wait again
+    os.mkfifo("pipe")
+    waits = {"read": libc.read(empty, ctypes.create_string_buffer(1), 1), "open": libc.open(b"pipe", os.O_WRONLY)}
+    signal.setitimer(signal.ITIMER_REAL, 0)
+    os.unlink("pipe")
+    failed = ["fork"] if os.waitpid(fork, 0)[1] else []
+    return (errors, failed, signal.pthread_sigmask(signal.SIG_BLOCK, []), *(name for name in waits if waits[name] < 0))
+"""
+
+DEBUGGER = """
+import ctypes, os, signal
+TRACEME, SEIZE = 0, 0x4206
+ptrace = ctypes.CDLL(None).ptrace
+signal.signal(signal.SIGUSR1, print)
+
+def fork(work):
+    return os.fork() or os._exit(work())
+
+child = fork(lambda: os.kill(os.getpid(), signal.SIGSTOP) or 7)
+if os.WIFSTOPPED(os.waitpid(child, os.WUNTRACED)[1]):
+    os.kill(child, signal.SIGCONT)
+    print("stopped", os.WEXITSTATUS(os.waitpid(child, 0)[1]))
+print("traces itself", os.waitpid(fork(lambda: ptrace(TRACEME, 0, None, None)), 0)[1])
+child = fork(signal.pause)
+print("is attached to", ptrace(SEIZE, child, None, None))
+os.kill(child, signal.SIGKILL)
+"""
+
+
 class Random(Case):
     def test_same_as_a_local_pool(self):
         for seed in SEEDS:
@@ -183,17 +241,24 @@ class Oddities(Case):
         self.assertEqual((got, self.files()), ([missed], dict.fromkeys(names, "ab")))
         self.assertRegex(self.errors, r"\A%s\Z" % (missed and "pytasks: a call has written %s while .*\n" % missed))
 
-    def test_signals_that_restart_calls(self):
-        got = self.story("""
-            def work():
-                signal.signal(signal.SIGALRM, lambda *_: None)
-                signal.siginterrupt(signal.SIGALRM, False)
-                signal.setitimer(signal.ITIMER_REAL, 0.001, 0.001)
-                for n in range(200):
-                    os.makedirs("made/%d" % n)
-                signal.setitimer(signal.ITIMER_REAL, 0)
-        """, "pool.submit(work).result(); print(len(os.listdir('made')))")
-        self.assertEqual(got, ["200"])
+    def test_signals_interrupt_only_what_they_do_at_home(self):
+        self.write({"jobs.sh": "for n in $(seq 300); do true & [ -f jobs.sh ] || echo missing; done 2>&1"})
+        self.write({"signals.py": SIGNALS})
+        got = self.story("", """
+            with pytasks.Executor(1, folder=".", run=os.urandom(8).hex()) as named:
+                print(repr(named.submit(subprocess.getoutput, "sh jobs.sh").result()))
+                for each in pool, named:
+                    child = [sys.executable, "-c", "import signals; print(*signals.under_signals())"]
+                    print(each.submit(subprocess.check_output, child, text=True).result(), end="")
+        """)
+        self.assertEqual(got, ["''"] + ["[] [] set() read open"] * 2)
+
+    def test_a_process_with_a_handler_can_be_stopped_and_debugged(self):
+        self.write({"debug.py": DEBUGGER})
+        got = self.story("", """
+            print(pool.submit(subprocess.check_output, [sys.executable, "debug.py"], text=True).result(), end="")
+        """)
+        self.assertEqual(got, ["stopped 7", "traces itself 0", "is attached to 0"])
 
     def test_what_a_call_locks(self):
         got = self.story("""
