@@ -22,7 +22,6 @@ type opening struct {
 	seenClosedAt    time.Time     // zero unless a review has found the file closed
 	mtime           unix.Timespec // of the file before the call; the node's copy has it, too
 	ctime           unix.Timespec // of the file when the call continued
-	truncates       bool          // the call has O_TRUNC
 	mayBeLog        bool          // the process cannot read it, and the program had not changed it before
 	isLog           bool          // its thread has also left it open, and has meanwhile opened and closed two files
 	isCut           bool          // its process was killed, and may not have closed it
@@ -56,9 +55,7 @@ func (t *tree) noteOpening(name string, a access, old mark, info *unix.Stat_t) (
 	if t.openings.all == nil || a.mark&(written|appended|renamed) == 0 || a.isOpenFile || a.links {
 		return func() {}
 	}
-	o := &opening{
-		thread: a.thread, process: processOf(a.thread), at: time.Now(), mtime: info.Mtim, truncates: a.truncates,
-	}
+	o := &opening{thread: a.thread, process: processOf(a.thread), at: time.Now(), mtime: info.Mtim}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	last := t.openings.all[name]
@@ -85,19 +82,6 @@ func (t *tree) noteOpen(name string, process int, after time.Time) {
 	if o != nil && o.process == process && !o.seenClosedAt.IsZero() && o.seenClosedAt.Before(after) {
 		t.openings.unclosed[name], o.seenClosedAt = o, time.Time{}
 	}
-}
-
-// beingEmptied returns the files that the node may have emptied for a call that has yet to open them.
-func (t *tree) beingEmptied() map[string]bool {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	names := map[string]bool{}
-	for name, o := range t.openings.unclosed {
-		if o.truncates && o.continuedAt.IsZero() {
-			names[name] = false
-		}
-	}
-	return names
 }
 
 // noteExit runs before a process ends by itself.

@@ -4,6 +4,7 @@ package folders
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -250,7 +251,7 @@ func (tr *trap) run(listener, stop int) {
 		if !ioctl(unix.SECCOMP_IOCTL_NOTIF_ID_VALID, unsafe.Pointer(&n.id)) {
 			continue
 		}
-		if err != nil && err != errRepeat { // the process hides its memory
+		if err != nil && err != errRepeat { // the process hides its memory, or the node cannot follow a path
 			err = tr.tree.loseSight()
 		}
 		for i := 0; i < len(accesses) && err == nil; i++ {
@@ -409,18 +410,19 @@ func (p process) text(address uint64) (text []byte, err error) {
 	return text, nil
 }
 
-// ownDescriptor matches the paths with which a process names its open files.
-var ownDescriptor = regexp.MustCompile(`^/(?:proc/(?:self|thread-self)|dev)/fd/(\d+)(?:/(.*))?$`)
+// ownDescriptor matches the paths with which a process names its open files, or those of another one.
+var ownDescriptor = regexp.MustCompile(`^/(?:proc/(?:self|thread-self|(\d+))|dev)/fd/(\d+)(?:/(.*))?$`)
 
 // resolve returns a path without links, as the process sees it, or "" if there is no such folder.
 func (p process) resolve(dir int, name string, follows bool) (real string, isOpenFile bool, err error) {
 	own := "/proc/" + strconv.Itoa(int(p))
+	holder := own
 	if m := ownDescriptor.FindStringSubmatch(name); m != nil {
-		dir, _ = strconv.Atoi(m[1])
-		name = m[2]
+		dir, _ = strconv.Atoi(m[2])
+		holder, name = "/proc/"+cmp.Or(m[1], strconv.Itoa(int(p))), m[3]
 	}
 	if !path.IsAbs(name) {
-		link := own + "/fd/" + strconv.Itoa(dir)
+		link := holder + "/fd/" + strconv.Itoa(dir)
 		if dir == unix.AT_FDCWD {
 			link = own + "/cwd"
 		}
@@ -441,6 +443,8 @@ func (p process) resolve(dir int, name string, follows bool) (real string, isOpe
 		fd, err := unix.Openat2(root, parent, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
 		if err == unix.EAGAIN { // something was renamed at the same time
 			continue
+		} else if err == unix.EXDEV || len(parent) >= unix.PathMax { // as with /proc/self/cwd, the call may still succeed
+			return "", false, err
 		} else if err != nil {
 			return "", false, nil
 		}

@@ -51,7 +51,7 @@ func (t *tree) Look(pids []int) (w taskpacks.Writes, isAlive bool) {
 	defer c.close()
 	t.reviewOpenings()
 	first, _ := unix.Getpgid(pids[0])
-	w.Open, pids = t.beingEmptied(), withDescendants(pids)
+	w.Open, pids = map[string]bool{}, withDescendants(pids)
 	began := time.Now()
 	for _, pid := range pids {
 		handles, err := t.handles(pid)

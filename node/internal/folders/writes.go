@@ -103,11 +103,8 @@ func (t *tree) before(a access) error {
 		return nil
 	case t.isShared(&info) && a.isOpenFile:
 		return unix.EPERM
-	case t.isShared(&info):
-		if a.truncates && info.Mode&0o200 != 0 {
-			info.Size = 0
-		}
-		if err := t.unshare(c, name, &info); err != nil {
+	case t.isShared(&info): // also for O_TRUNC, because the call may still fail
+		if err := t.unshare(c, name); err != nil {
 			return err
 		}
 	}
@@ -147,8 +144,8 @@ func (t *tree) openFile(c *cursor, name string, info *unix.Stat_t) (*os.File, er
 	return file, nil
 }
 
-// unshare replaces a link to the shelf with a copy of its first info.Size bytes.
-func (t *tree) unshare(c *cursor, name string, info *unix.Stat_t) error {
+// unshare replaces a link to the shelf with a copy.
+func (t *tree) unshare(c *cursor, name string) error {
 	var now unix.Stat_t
 	source, err := t.openFile(c, name, &now)
 	if err != nil {
@@ -157,7 +154,7 @@ func (t *tree) unshare(c *cursor, name string, info *unix.Stat_t) error {
 	defer source.Close()
 	temp := t.top + ".copy"
 	defer os.Remove(temp)
-	e := &entry{mode: fs.FileMode(now.Mode).Perm(), mtime: now.Mtim.Nano(), size: min(info.Size, now.Size)}
+	e := &entry{mode: fs.FileMode(now.Mode).Perm(), mtime: now.Mtim.Nano(), size: now.Size}
 	if err := t.copyTo(unix.AT_FDCWD, temp, source, e); err != nil {
 		return err
 	}
@@ -171,7 +168,7 @@ func (t *tree) unshareAll(c *cursor, folder string) error {
 		if info.Mode&unix.S_IFMT != unix.S_IFREG || !t.isShared(info) {
 			return nil
 		}
-		return t.unshare(c, name, info)
+		return t.unshare(c, name)
 	})
 }
 

@@ -248,7 +248,7 @@ class Oddities(Case):
             with pytasks.Executor(1, folder=".", run=os.urandom(8).hex()) as named:
                 print(repr(named.submit(subprocess.getoutput, "sh jobs.sh").result()))
                 for each in pool, named:
-                    child = [sys.executable, "-c", "import signals; print(*signals.under_signals())"]
+                    child = ["python3", "-c", "import signals; print(*signals.under_signals())"]
                     print(each.submit(subprocess.check_output, child, text=True).result(), end="")
         """)
         self.assertEqual(got, ["''"] + ["[] [] set() read open"] * 2)
@@ -256,9 +256,22 @@ class Oddities(Case):
     def test_a_process_with_a_handler_can_be_stopped_and_debugged(self):
         self.write({"debug.py": DEBUGGER})
         got = self.story("", """
-            print(pool.submit(subprocess.check_output, [sys.executable, "debug.py"], text=True).result(), end="")
+            print(pool.submit(subprocess.check_output, ["python3", "debug.py"], text=True).result(), end="")
         """)
         self.assertEqual(got, ["stopped 7", "traces itself 0", "is attached to 0"])
+
+    def test_an_open_that_fails_empties_nothing(self):
+        self.write({"kept": "text"})
+        got = self.story("", """
+            print(type(pool.submit(open, "kept/", "w").exception()).__name__, pool.submit(read, "kept").result())
+        """)
+        self.assertEqual((got, self.files()), (["IsADirectoryError text"], {"kept": "text"}))
+
+    def test_writes_through_unusual_paths(self):
+        for path in "/proc/self/cwd/file", "./" * 2040 + "file":
+            self.write({"file": "old"})
+            self.story("", "pool.submit(write, sys.argv[1], 'new').result()", path)
+            self.assertEqual((self.files(), spoiled_files()), ({"file": "new"}, []), path[:20])
 
     def test_what_a_call_locks(self):
         got = self.story("""
