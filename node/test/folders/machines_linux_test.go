@@ -115,7 +115,9 @@ func (m machine) restrictThread() error {
 			{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ERRNO | uint32(unix.EPERM)},
 		}...)
 	}
-	if m.isBlind {
+	if m == blindUser { // the trap needs both calls
+		refuse(unix.SYS_PTRACE, 0, unix.PTRACE_SEIZE)
+	} else if m.isBlind {
 		refuse(unix.SYS_SECCOMP, 1, unix.SECCOMP_FILTER_FLAG_NEW_LISTENER)
 	}
 	if m.noNamespaces {
