@@ -73,7 +73,7 @@ func asOwner(ctx context.Context, cache *process.Cache) context.Context {
 const siteCustomize = `import os, sys
 if sys.version_info >= (3, 8):
     from _pytasks_hub.hub import Hub
-    from _pytasks_hub.on_import import after_import
+    from _pytasks_hub.patches import after_import
     Hub("", False).install(after_import)
 sys.path.remove(os.path.dirname(__file__))
 own = sys.modules.pop(__name__)
@@ -92,7 +92,7 @@ func AddCache(ctx context.Context, o Options, p *process.Program) (err error) {
 	err = cmp.Or(os.RemoveAll(site), os.MkdirAll(filepath.Join(site, "_pytasks_hub"), 0o755),
 		os.WriteFile(filepath.Join(site, "sitecustomize.py"), []byte(siteCustomize), 0o444))
 	files := client.Files()
-	for _, name := range []string{"pytasks/_runner/base/hub.py", "pytasks/_base/on_import.py"} {
+	for _, name := range []string{"pytasks/_runner/base/hub.py", "pytasks/_base/patches.py"} {
 		err = errors.Join(err, os.WriteFile(filepath.Join(site, "_pytasks_hub", filepath.Base(name)), files[name], 0o444))
 	}
 	p.Env = append(slices.Clip(p.Env), strings.TrimSuffix("PYTHONPATH="+site+":"+lookup(p.Env, "PYTHONPATH"), ":"))

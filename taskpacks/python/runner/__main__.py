@@ -30,7 +30,7 @@ from _pytasks_runner.calls.process import exit_process, keep_truncate_working
 from _pytasks_runner.checks.watcher import DenialWatcher
 from _pytasks_runner.packs.pack import Pack, Script
 from _pytasks_runner.worker import Worker
-from pytasks._base.on_import import after_import
+from pytasks._base.patches import after_import
 
 del sys.path[0]
 gc.freeze()

@@ -15,9 +15,8 @@ from binascii import b2a_base64, crc32
 from typing import Any, Callable, Dict, List, Optional, Sequence, Tuple
 
 from pytasks import Permanent, TaskStopped, stored
-from pytasks._base import runtime
+from pytasks._base import patches, runtime
 from pytasks._base.module_names import module_for
-from pytasks._base.on_import import after_import
 from pytasks._executor import display
 from pytasks._executor.envelope import (
     MAX_INLINE, RECORD, REPORT, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
@@ -162,8 +161,8 @@ class Observer:
         self.live: Optional[Live] = None
         self.outward = translation("outward")
         for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
-            raw: Any = stream.buffer  # handlers of logging keep the stream, so replacing sys.stderr would miss them
-            raw.write = functools.partial(self.write, fd, raw.write)
+            # Handlers of logging keep the stream, so replacing sys.stderr would miss them.
+            patches.wrap(stream.buffer, "write", self.write, fd)
 
     def start(self, live: Optional[Live]) -> None:
         self.is_on, self.output, self.size, self.live = True, [], 0, live
@@ -277,7 +276,7 @@ class Process:
         worker.process.keeps_changes = True
         self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
         self.child: Any = None  # what multiprocessing.current_process returns
-        after_import("multiprocessing.process", self.become_child)
+        patches.after_import("multiprocessing.process", self.become_child)
         script = worker.pack.modules.script_module() if worker.pack.script else "__main__"
         self.loggers = Loggers(script, self.observer.add_record, "")
 
@@ -285,7 +284,7 @@ class Process:
         """Programs ask multiprocessing whether they are the main process, to do some things only once."""
         self.child = module.current_process()
         self.child.name, self.child._identity = NAME % self.number, (self.number,)
-        module._parent_process = module._ParentProcess("MainProcess", os.getppid(), os.pipe()[0])
+        patches.replace(module, "_parent_process", module._ParentProcess("MainProcess", os.getppid(), os.pipe()[0]))
 
     def take_number(self, number: Optional[int]) -> None:
         """The caller numbers its workers, because only it knows those on other nodes."""

@@ -5,7 +5,7 @@ import os
 import sys
 
 from pytasks import Retry
-from pytasks._base import runtime
+from pytasks._base import patches, runtime
 from pytasks._base.errors import SEND_FOLDER, failure_name
 from pytasks._values.plain import message_of
 from . import modules
@@ -266,8 +266,8 @@ def traceback_of(pack, err):
         if frames is None and not name.startswith(machinery):
             frames = frame
         if frames is not None and not name.startswith(FOLDER):
-            if last is not None and last.tb_next.tb_frame.f_code.co_filename == modules.__file__:
-                last.tb_next = frame  # leaves out a redirected import
+            if last is not None and last.tb_next.tb_frame.f_code.co_filename in (modules.__file__, patches.__file__):
+                last.tb_next = frame  # leaves out a redirected import, or the hooks of a method
             last = frame
         frame = frame.tb_next
     if last is not None:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import contextlib
-import functools
 import os
 import re
 import sys
@@ -11,8 +10,7 @@ from importlib.machinery import FileFinder, ModuleSpec, SourceFileLoader
 from posix import access, listdir  # the originals, which nobody watches
 from typing import Any, Dict, List, Sequence
 
-from pytasks._base import runtime
-from pytasks._base.on_import import after_import
+from pytasks._base import patches, runtime
 
 from . import moved_paths
 
@@ -62,27 +60,21 @@ class FolderCopy:
     def import_without_listing(self) -> None:
         """Imports list the folders on sys.path. In a named run, each call would then depend on all names in there, so
         ask for single names instead. See unwatchedMark in reads.go for the search for installed packages."""
-        fill = getattr(FileFinder, "_fill_cache", None)
-
-        def fill_cache(finder: Any) -> None:
+        def fill_cache(original: Any, finder: Any) -> None:
             if self.contains(finder.path):
                 finder._path_cache = Names(finder.path)
-            elif fill is not None:
-                fill(finder)
+            else:
+                original(finder)
 
-        def adapt(module: Any) -> None:
-            def children(path: Any) -> Any:
-                with contextlib.suppress(OSError):
-                    if self.contains(str(path.root)):
-                        return listdir("%s/./././" % path.root)
-                return original(path)
+        def children(original: Any, path: Any) -> Any:
+            with contextlib.suppress(OSError):
+                if self.contains(str(path.root)):
+                    return listdir("%s/./././" % path.root)
+            return original(path)
 
-            with contextlib.suppress(AttributeError):  # then calls depend on more than they need to
-                original, module.FastPath.children = module.FastPath.children, children
-
-        setattr(FileFinder, "_fill_cache", fill_cache)
-        for name in "importlib.metadata", "importlib_metadata":
-            after_import(name, adapt)
+        patches.wrap(FileFinder, "_fill_cache", fill_cache)
+        for name in "importlib.metadata", "importlib_metadata":  # without FastPath, calls depend on more than they need
+            patches.wrap_on_import(name, "FastPath.children", children)
 
     def link_from_home(self, relative: str) -> Dict[str, str]:
         """Makes paths such as ~/project/data work. Returns the new link with the path that it stands for, if any."""
@@ -96,17 +88,17 @@ class FolderCopy:
 
     def share_caches(self, script_module: str) -> None:
         """Makes a joblib.Memory use the caller's entries for the functions of the script."""
-        def replace(helper: str, joblib: Any) -> None:
-            def as_for_caller(function: Any, *args: Any, **options: Any) -> Any:
-                is_own = getattr(function, "__module__", "") in (script_module, "__main__")
-                known = self.caches.get(getattr(function, "__qualname__", "")) if is_own else None
-                return known[helper] if known else original(function, *args, **options)
+        def as_for_caller(helper: str, original: Any, function: Any, *args: Any, **options: Any) -> Any:
+            is_own = getattr(function, "__module__", "") in (script_module, "__main__")
+            known = self.caches.get(getattr(function, "__qualname__", "")) if is_own else None
+            return known[helper] if known else original(function, *args, **options)
 
-            original = getattr(joblib, helper)
-            setattr(joblib, helper, as_for_caller)
+        def adapt(joblib: Any) -> None:
+            for helper in "get_func_name", "get_func_code":
+                patches.wrap(joblib, helper, as_for_caller, helper)
 
-        for helper in ("get_func_name", "get_func_code") if self.caches else ():
-            after_import("joblib.memory", functools.partial(replace, helper))
+        if self.caches:
+            patches.after_import("joblib.memory", adapt)
 
     def note_writes(self, fd: int) -> None:
         """Tells a node that cannot see system calls which files Python appends to: see readAppends in writes.go."""
@@ -116,7 +108,7 @@ class FolderCopy:
                 os.write(fd, kind + os.fsencode(os.path.realpath(args[0])) + b"\0")
 
         if os.fstat(fd).st_mode & 0o200:  # root can open any file
-            sys.addaudithook(hook)
+            patches.add_audit_hook(hook)
 
     def enter(self, directory: str, keeps_own: bool) -> None:
         """Goes to the caller's working directory. With keeps_own, one that the code has chosen stays. The node may have

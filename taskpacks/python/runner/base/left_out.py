@@ -4,10 +4,9 @@ in another way, so without this, a result could differ from the caller's and nob
 from __future__ import annotations
 
 import os
-import sys
 from importlib.machinery import ExtensionFileLoader
 
-from pytasks._base import notices
+from pytasks._base import notices, patches
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -28,24 +27,21 @@ def tell(text: str) -> None:
 
 
 def install() -> None:
-    sys.meta_path.append(LeftOutModules())
-    create = ExtensionFileLoader.create_module
-
-    def create_module(loader: ExtensionFileLoader, spec: Any) -> Any:
-        try:
-            return create(loader, spec)
-        except ImportError as err:
-            library, is_missing, _ = str(err).partition(": cannot open shared object file")
-            if is_missing and library in os.environ.get("_PYTASKS_LACKING", "").split(","):
-                tell("the code imports %s, which needs %s; if your machine has that, install it on the node, too" % (
-                    spec.name, library))
-            raise
-
-    setattr(ExtensionFileLoader, "create_module", create_module)
+    patches.add_finder(LeftOutModules())
+    patches.wrap(ExtensionFileLoader, "create_module", create_module)
     if os.environ.get("CUDA_VISIBLE_DEVICES"):
-        from pytasks._base.on_import import after_import
+        patches.after_import("torch", check_cuda)
 
-        after_import("torch", check_cuda)
+
+def create_module(original: Any, loader: ExtensionFileLoader, spec: Any) -> Any:
+    try:
+        return original(loader, spec)
+    except ImportError as err:
+        library, is_missing, _ = str(err).partition(": cannot open shared object file")
+        if is_missing and library in os.environ.get("_PYTASKS_LACKING", "").split(","):
+            tell("the code imports %s, which needs %s; if your machine has that, install it on the node, too" % (
+                spec.name, library))
+        raise
 
 
 def check_cuda(torch: Any) -> None:

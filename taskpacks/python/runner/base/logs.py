@@ -5,9 +5,7 @@ logging.basicConfig would then do nothing, and loggers with their own handlers w
 
 from __future__ import annotations
 
-import sys
-
-from pytasks._base.on_import import after_import
+from pytasks._base import patches
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -22,24 +20,24 @@ class DefaultLevel(int):
 def show_info() -> None:
     """Lowers the default level of logging, as soon as somebody imports it. Importing it here would slow down the start
     of every worker."""
-    after_import("logging", lower_level)
+    patches.after_import("logging", lower_level)
 
 
 def lower_level(logging: Any) -> None:
     """Sets the level to INFO until the program gives the root logger a level or a handler."""
-    root, add_handler = logging.root, logging.root.addHandler
+    root = logging.root
     if root.handlers or root.level != logging.WARNING:
         return
 
-    def add_own_handler(handler: Any) -> None:
+    def add_own_handler(add_handler: Any, handler: Any) -> None:
         # Functions such as logging.info call basicConfig if there is no handler. That is no choice of the program.
-        caller = sys._getframe(1).f_back
+        caller = patches.caller().f_back
         if isinstance(root.level, DefaultLevel) and (caller is None or caller.f_globals is not vars(logging)):
             root.setLevel(logging.WARNING)
         add_handler(handler)
 
     root.setLevel(DefaultLevel(logging.INFO))
-    root.addHandler = add_own_handler
+    patches.wrap(root, "addHandler", add_own_handler)
     logging.lastResort.setLevel(logging.NOTSET)  # prints the lines for which there is no handler
 
 

@@ -15,7 +15,7 @@ import sys
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
 from types import ModuleType
 
-from pytasks._base import stdlib
+from pytasks._base import patches, stdlib
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -58,7 +58,7 @@ class Modules:
         else:
             place = 0
         sys.path[place:place] = self.roots
-        sys.meta_path.insert(sys.meta_path.index(PathFinder), self)
+        patches.add_finder(self, before=PathFinder)
         if self.script:
             self.script_module()  # a process that multiprocessing starts needs to find it, too
             return
@@ -135,26 +135,27 @@ class Modules:
 
     def redirect_imports(self) -> None:
         """Makes the names in hiding mean the pack's modules in the pack's own code."""
-        import_statement, import_module = builtins.__import__, importlib.import_module
-
         def is_redirected(name: str, scope: Dict[str, Any]) -> bool:
             top, dot, _ = name.partition(".")
             if top not in self.hiding or not self.contains(scope.get("__file__")):
                 return False
             return not dot or any(os.path.isdir(os.path.join(root, top)) for root in self.roots)
 
-        def statement(name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0) -> Any:
+        def statement(
+            original: Any, name: str, globals: Any = None, locals: Any = None, fromlist: Any = (), level: int = 0
+        ) -> Any:
             # Code in C passes an empty list, and then looks for the name in sys.modules.
-            if level or fromlist == [] or not is_redirected(name, globals or sys._getframe(1).f_globals):
-                return import_statement(name, globals, locals, fromlist, level)
-            module = import_statement(self.package + "." + name, fromlist=fromlist or ("__name__",))
+            if level or fromlist == [] or not is_redirected(name, globals or patches.caller().f_globals):
+                return original(name, globals, locals, fromlist, level)
+            module = original(self.package + "." + name, fromlist=fromlist or ("__name__",))
             return module if fromlist else sys.modules[self.package + "." + name.partition(".")[0]]
 
-        def function(name: str, package: Optional[str] = None) -> ModuleType:
-            redirected = is_redirected(name, sys._getframe(1).f_globals)
-            return import_module(self.package + "." + name if redirected else name, package)
+        def function(original: Any, name: str, package: Optional[str] = None) -> Any:
+            redirected = is_redirected(name, patches.caller().f_globals)
+            return original(self.package + "." + name if redirected else name, package)
 
-        builtins.__import__, importlib.import_module = statement, function
+        patches.wrap(builtins, "__import__", statement)
+        patches.wrap(importlib, "import_module", function)
 
     def script_module(self) -> str:
         """Returns the name under which the script is imported: the plain one, if that means the script."""

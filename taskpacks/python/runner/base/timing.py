@@ -8,6 +8,8 @@ import sys
 from _thread import get_ident
 from time import monotonic
 
+from pytasks._base import patches
+
 del sys.modules["resource"]  # as in calls/process.py
 SHORTEST = 0.005  # a shorter call gets no report, which would take a notable part of its time, in seconds
 
@@ -75,7 +77,7 @@ class Timing:
                     if timing.depth == 0:
                         timing.imports += monotonic() - timing.importing_since
 
-        _frozen_importlib._ModuleLockManager = TimedLock
+        patches.replace(_frozen_importlib, "_ModuleLockManager", TimedLock)
 
 
 timing = Timing()

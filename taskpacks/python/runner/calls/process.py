@@ -11,6 +11,7 @@ import sys
 import threading
 import time
 
+from pytasks._base import patches
 from pytasks._base.frames import ThreadFrames
 from pytasks._checks.written_files import WrittenFiles
 
@@ -94,8 +95,8 @@ class ProcessState:
             raw = Output(fd, "w", closefd=False)
             new = io.TextIOWrapper(raw, old.encoding, old.errors, write_through=True)
             raw._worker, raw.name, new.mode = worker, old.name, old.mode
-            setattr(sys, name, new)
-            setattr(sys, "__%s__" % name, new)
+            patches.replace(sys, name, new)
+            patches.replace(sys, "__%s__" % name, new)
 
     def save(self):
         """Records the state of the process after the pack was imported."""
@@ -350,19 +351,15 @@ def keep_truncate_working():
     try:
         os.truncate("", 0)
     except OSError as err:
-        if err.errno != errno.ENOSYS:
-            return
+        if err.errno == errno.ENOSYS:
+            patches.wrap(os, "truncate", truncate)
 
-    def truncate(path, length):
-        """Truncates a file, given by its path or its descriptor, to a length."""
-        if isinstance(path, int):
-            return os.ftruncate(path, length)
-        fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK)
-        try:
-            os.ftruncate(fd, length)
-        finally:
-            os.close(fd)
 
-    truncate.__module__, truncate.__qualname__ = "os", "truncate"  # for pickle
-    os.truncate = truncate
-    os.supports_fd.add(truncate)
+def truncate(original, path, length):
+    if isinstance(path, int):
+        return os.ftruncate(path, length)
+    fd = os.open(path, os.O_WRONLY | os.O_NONBLOCK)
+    try:
+        os.ftruncate(fd, length)
+    finally:
+        os.close(fd)

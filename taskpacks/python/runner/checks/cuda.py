@@ -7,7 +7,7 @@ from __future__ import annotations
 import functools
 import sys
 
-from pytasks._base.on_import import after_import
+from pytasks._base.patches import after_import
 
 from ..base import errors
 

@@ -16,7 +16,7 @@ REFUSED = (errno.EACCES, errno.EPERM, errno.EROFS)
 MACHINE = ("/proc/", "/sys/", "/dev/", "/run/")
 PLAIN = ("os", "posixpath", "genericpath", "glob", "pathlib")  # modules that look only where they are told to
 UNRELATED = ("importlib", "_frozen_importlib", "linecache", "inspect", "tempfile", "pytasks")
-LAPTOP = "pytasks._program.laptop"  # it stands in for the functions of os
+STAND_INS = ("pytasks._program.laptop", "pytasks._base.patches")  # these stand in for the functions of os
 CALLERS = ("pytasks._executor.", "pytasks._dask.")  # these modules of ours call the functions of the program
 
 
@@ -33,7 +33,7 @@ def library_frames(pack: Any, frame: Optional[FrameType]) -> List[FrameType]:
 
 def module_of(frame: FrameType) -> str:
     name = str(frame.f_globals.get("__name__"))
-    return "os" if name == LAPTOP else name.partition(".")[0]
+    return "os" if name in STAND_INS else name.partition(".")[0]
 
 
 def is_in(path: str, folder: str) -> bool:

@@ -4,8 +4,8 @@ workers, they would be in the project. Here, later tasks of the process can read
 from __future__ import annotations
 
 import os
-import sys
 
+from pytasks._base import patches
 from pytasks._checks.written_files import listing
 from pytasks._source.application import FOLDER
 
@@ -35,7 +35,7 @@ class ProjectCopy(ChangedFiles):
                 self.opened.add(self.target(event, args))
 
         if self.is_exposed:
-            sys.addaudithook(hook)
+            patches.add_audit_hook(hook)
 
     def target(self, event: str, args: Any) -> str:
         """Returns the real path of the project's file to which one of the audit EVENTS writes, or ""."""

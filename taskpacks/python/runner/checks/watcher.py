@@ -11,7 +11,7 @@ import io
 import os
 import sys
 
-from pytasks._base.on_import import after_import
+from pytasks._base import patches
 
 from .outside import OutsideWrites
 
@@ -42,10 +42,21 @@ class DenialWatcher:
     def __init__(self, pack: Any) -> None:
         self.pack = pack
         for name, action in ACTIONS.items():
-            Watched(self, os, name, action)
+            patches.wrap(os, name, self.watch, action)
         for module in builtins, io:
-            Watched(self, module, "open", "open")
-        after_import("pathlib", adapt_pathlib)
+            patches.wrap(module, "open", self.watch, "open")
+
+    def watch(self, action: str, original: Any, /, *args: Any, **kwargs: Any) -> Any:
+        if action == "run":
+            self.note(action, args, kwargs)
+        try:
+            result = original(*args, **kwargs)
+        except OSError as err:
+            self.note(action, args, kwargs, err)
+            raise
+        if action == "list" or action == "test" and not result or action == "remove" and self.pack.workdir:
+            self.note(action, args, kwargs)
+        return result
 
     def note(self, action: str, args: Any, kwargs: Dict[str, Any], error: Optional[OSError] = None) -> None:
         if error is None and action != "test":
@@ -55,7 +66,7 @@ class DenialWatcher:
                 return  # each start misses some files there, and none is denied
             from .missed_files import examine
 
-            examine(self.pack, action, args, kwargs, error, sys._getframe(2))
+            examine(self.pack, action, args, kwargs, error, patches.caller())
         except Exception:
             pass  # the code must get the outcome of its own call, even if it has replaced parts of os
 
@@ -69,13 +80,13 @@ class Watcher(DenialWatcher):
         self.missed: Optional[Missed] = None  # the same for environment variables
         self.outside: Optional[OutsideWrites] = None  # None until the first call
         super().__init__(pack)
-        after_import("subprocess", self.adapt_subprocess)
+        patches.wrap_on_import("subprocess", "Popen._execute_child", self.watch_child)
         variables = Variables(getattr(os.environ, "_data"))
         variables.watcher = self
         for environ in os.environ, os.environb:
-            setattr(environ, "_data", variables)
+            patches.replace(environ, "_data", variables)
         for name in SETTINGS:
-            after_import(name, self.adapt_settings)
+            patches.wrap_on_import(name, "BaseSettings.__init__", self.watch_settings)
 
     def start(self, request: Dict[str, Any]) -> None:
         self.outside = self.outside or OutsideWrites(request, bool(self.pack.workdir))
@@ -110,7 +121,7 @@ class Watcher(DenialWatcher):
             from .missed_files import Lookups
 
             lookups = self.lookups = self.lookups or Lookups(self.pack, request)
-            lookups.add(action, args, kwargs, error, sys._getframe(2))
+            lookups.add(action, args, kwargs, error, patches.caller())
         except Exception:
             pass  # as above
 
@@ -147,38 +158,14 @@ class Watcher(DenialWatcher):
         is_pickled = "__spec__" not in scope  # a function that has travelled by value is in no module
         return is_pickled or bool(self.pack.modules.contains(scope.get("__file__")))
 
-    def adapt_settings(self, module: Any) -> None:
-        import functools
+    def watch_settings(self, original: Any, settings: Any, /, *args: Any, **kwargs: Any) -> None:
+        self.note_variable(patches.caller(), settings=(type(settings), kwargs))
+        original(settings, *args, **kwargs)
 
-        if not hasattr(module, "BaseSettings"):
-            return  # in pydantic 2, one of the modules only says where the class has gone
-        original = module.BaseSettings.__init__
-
-        @functools.wraps(original)
-        def __init__(settings: Any, /, *args: Any, **kwargs: Any) -> None:
-            self.note_variable(sys._getframe().f_back, settings=(type(settings), kwargs))
-            original(settings, *args, **kwargs)
-
-        module.BaseSettings.__init__ = __init__
-
-    def adapt_subprocess(self, subprocess: Any) -> None:
-        original = subprocess.Popen._execute_child
-
-        def _execute_child(popen: Any, *args: Any, **kwargs: Any) -> Any:
-            if len(args) > 6:
-                self.note("run", args[:1], {"cwd": args[5], "env": args[6]})
-            return original(popen, *args, **kwargs)
-
-        subprocess.Popen._execute_child = _execute_child
-
-
-def adapt_pathlib(pathlib: Any) -> None:
-    """Before Python 3.11, pathlib keeps the functions that os had when it was imported."""
-    accessor = getattr(pathlib, "_NormalAccessor", None)
-    for name, function in list(vars(accessor).items()) if accessor else ():
-        for watched in getattr(os, name, None), getattr(io, name, None):
-            if isinstance(watched, Watched) and watched.__wrapped__ is function:
-                setattr(accessor, name, watched)
+    def watch_child(self, original: Any, popen: Any, *args: Any, **kwargs: Any) -> Any:
+        if len(args) > 6:
+            self.note("run", args[:1], {"cwd": args[5], "env": args[6]})
+        return original(popen, *args, **kwargs)
 
 
 class Variables(dict):  # type: ignore[type-arg]
@@ -196,37 +183,3 @@ class Variables(dict):  # type: ignore[type-arg]
 
     def __reduce__(self) -> Any:
         return dict, (dict(self.items()),)
-
-
-class Watched:
-    """Replaces a function. This is no function, because that would become a method where a class has it as an
-    attribute."""
-
-    def __init__(self, watcher: DenialWatcher, module: Any, name: str, action: str) -> None:
-        original = self.__wrapped__ = getattr(module, name)
-        self.watcher, self.action = watcher, action
-        self.__name__ = self.__qualname__ = name
-        self.__module__, self.__doc__ = module.__name__, original.__doc__
-        for functions in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids:
-            if original in functions:
-                functions.add(self)
-        setattr(module, name, self)
-
-    def __reduce__(self) -> str:
-        return self.__name__
-
-    def __repr__(self) -> str:
-        return repr(self.__wrapped__)
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        action, watcher = self.action, self.watcher
-        if action == "run":
-            watcher.note(action, args, kwargs)
-        try:
-            result = self.__wrapped__(*args, **kwargs)
-        except OSError as err:
-            watcher.note(action, args, kwargs, err)
-            raise
-        if action == "list" or action == "test" and not result or action == "remove" and watcher.pack.workdir:
-            watcher.note(action, args, kwargs)
-        return result

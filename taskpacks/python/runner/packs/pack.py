@@ -5,8 +5,7 @@ import os
 import sys
 
 from pytasks import Permanent
-from pytasks._base import runtime
-from pytasks._base.on_import import after_import
+from pytasks._base import patches, runtime
 from pytasks._values.plain import message_of
 
 from ..base import logs, modules
@@ -118,7 +117,7 @@ class Pack:
         if self._variables is None:
             from pytasks._program.state import Variables
 
-            self._variables = Variables(after_import)
+            self._variables = Variables(patches.after_import)
         return self._variables
 
     def prepare(self, settings, task=None):
@@ -241,7 +240,7 @@ class Script(Pack):
         if "left_out" in manifest:
             from pytasks._program.loader import LeftOut
 
-            sys.meta_path.append(LeftOut(manifest["left_out"]))
+            patches.add_finder(LeftOut(manifest["left_out"]))
 
     def shorten_paths(self, text):
         text, places = super().shorten_paths(text), self.modules.plans.get(self.script, {}).get("places")

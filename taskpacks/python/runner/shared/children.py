@@ -8,7 +8,7 @@ import os
 import signal
 import threading
 
-from pytasks._base.on_import import after_import
+from pytasks._base import patches
 
 from .call import SharedCall, running
 
@@ -21,46 +21,33 @@ POPEN_PARAMETERS = "args bufsize executable stdin stdout stderr preexec_fn close
 
 
 def install() -> None:
-    adapt_threads()
-    after_import("concurrent.futures.thread", adapt_pools)
-    after_import("subprocess", adapt_subprocess)
-    after_import("multiprocessing.process", adapt_multiprocessing)
-    adapt_system()
+    patches.wrap(threading.Thread, "start", start_thread)
+    patches.wrap_on_import("concurrent.futures.thread", "ThreadPoolExecutor.submit", submit)
+    patches.wrap_on_import("subprocess", "Popen.__init__", start_popen)
+    patches.wrap_on_import("multiprocessing.process", "BaseProcess.start", start_process)
+    patches.wrap(os, "system", system)
     adapt_fork()
-
-
-def replace(owner: Any, name: str, function: Any) -> None:
-    """Replaces a function with one that looks the same to pickle and inspect."""
-    original = function.__wrapped__ = getattr(owner, name)
-    for attribute in "__module__", "__name__", "__qualname__", "__doc__":
-        setattr(function, attribute, getattr(original, attribute))
-    setattr(owner, name, function)
 
 
 # ---- Threads ----
 
 
-def adapt_threads() -> None:
-    original = threading.Thread.start
+def start_thread(original: Callable[[Any], None], thread: Any) -> None:
+    call, run = running.get(), thread.run
+    if call is None or thread.ident is not None:
+        return original(thread)
+    # A daemon may serve other calls, too. Any other thread is expected to end with its call.
+    code = run if thread.daemon else stoppable(call, run)
 
-    def start(thread: Any) -> None:
-        call, run = running.get(), thread.run
-        if call is None or thread.ident is not None:
-            return original(thread)
-        # A daemon may serve other calls, too. Any other thread is expected to end with its call.
-        code = run if thread.daemon else stoppable(call, run)
+    def run_for_call() -> None:
+        del thread.run
+        running.set(call)
+        code()
 
-        def run_for_call() -> None:
-            del thread.run
-            running.set(call)
-            code()
-
-        thread.run = run_for_call
-        if not thread.name.startswith("pytasks"):  # ours end when they have delivered what the call has submitted
-            call.add_helper(thread)
-        original(thread)
-
-    replace(threading.Thread, "start", start)
+    thread.run = run_for_call
+    if not thread.name.startswith("pytasks"):  # ours end when they have delivered what the call has submitted
+        call.add_helper(thread)
+    original(thread)
 
 
 def stoppable(call: SharedCall, function: Callable[[], Any]) -> Callable[[], Any]:
@@ -76,32 +63,27 @@ def stoppable(call: SharedCall, function: Callable[[], Any]) -> Callable[[], Any
     return run if call.stopped_at is None else function
 
 
-def adapt_pools(module: Any) -> None:
+def submit(original: Any, pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
     """The threads of a ThreadPoolExecutor belong to no call. Each piece of work belongs to the one that submits it."""
-    original = module.ThreadPoolExecutor.submit
+    call = running.get()
+    if call is None:
+        return original(pool, function, *args, **kwargs)
+    code = stoppable(call, lambda: function(*args, **kwargs))
 
-    def submit(pool: Any, function: Any, /, *args: Any, **kwargs: Any) -> Any:
-        call = running.get()
-        if call is None:
-            return original(pool, function, *args, **kwargs)
-        code = stoppable(call, lambda: function(*args, **kwargs))
-
-        def work() -> Any:
-            inner = running.set(call)
-            try:
-                return code()
-            finally:
-                running.reset(inner)
-
-        outer = running.set(None)
+    def work() -> Any:
+        inner = running.set(call)
         try:
-            future = original(pool, work)
+            return code()
         finally:
-            running.reset(outer)
-        call.add_helper(future)
-        return future
+            running.reset(inner)
 
-    replace(module.ThreadPoolExecutor, "submit", submit)
+    outer = running.set(None)
+    try:
+        future = original(pool, work)
+    finally:
+        running.reset(outer)
+    call.add_helper(future)
+    return future
 
 
 # ---- Processes ----
@@ -164,28 +146,23 @@ def call_of_parent() -> SharedCall | None:
     return None if call is None or call.worker.forked else call
 
 
-def adapt_subprocess(subprocess: Any) -> None:
-    original = subprocess.Popen.__init__
-
-    def __init__(popen: Any, /, *args: Any, **options: Any) -> None:
-        call = call_of_parent()
-        if call is None or len(args) > len(POPEN_PARAMETERS) or options.keys() & POPEN_PARAMETERS[:len(args)]:
-            return original(popen, *args, **options)  # type: ignore[no-any-return]
-        options.update(zip(POPEN_PARAMETERS, args))
-        if options.get("env") is None:
-            options["env"] = dict(os.environ)
-        output = open_output(call)
-        try:
-            redirected = [name for name in ("stdout", "stderr") if is_inherited(options.get(name))]
-            options.update(dict.fromkeys(redirected, output))
-            if not redirected and options.get("close_fds", True):
-                options["pass_fds"] = (*options.get("pass_fds", ()), output)
-            original(popen, **options)
-        finally:
-            os.close(output)
-        call.add_helper(popen)
-
-    replace(subprocess.Popen, "__init__", __init__)
+def start_popen(original: Callable[..., None], popen: Any, /, *args: Any, **options: Any) -> None:
+    call = call_of_parent()
+    if call is None or len(args) > len(POPEN_PARAMETERS) or options.keys() & POPEN_PARAMETERS[:len(args)]:
+        return original(popen, *args, **options)
+    options.update(zip(POPEN_PARAMETERS, args))
+    if options.get("env") is None:
+        options["env"] = dict(os.environ)
+    output = open_output(call)
+    try:
+        redirected = [name for name in ("stdout", "stderr") if is_inherited(options.get(name))]
+        options.update(dict.fromkeys(redirected, output))
+        if not redirected and options.get("close_fds", True):
+            options["pass_fds"] = (*options.get("pass_fds", ()), output)
+        original(popen, **options)
+    finally:
+        os.close(output)
+    call.add_helper(popen)
 
 
 def is_inherited(stream: Any) -> bool:
@@ -195,37 +172,20 @@ def is_inherited(stream: Any) -> bool:
         return False  # Popen says what is wrong
 
 
-def adapt_system() -> None:
-    original = os.system
+def system(original: Callable[[Any], int], command: Any) -> int:
+    if call_of_parent() is None:
+        return original(command)
+    import subprocess
 
-    def system(command: Any) -> int:
-        if call_of_parent() is None:
-            return original(command)
-        import subprocess
-
-        code = subprocess.call(os.fspath(command), shell=True, close_fds=False)
-        return code << 8 if code >= 0 else -code  # as from wait(2)
-
-    class System:  # like the original, it does not become a method
-        __wrapped__, __name__, __doc__, __call__ = original, "system", original.__doc__, staticmethod(system)
-
-        def __reduce__(self) -> str:
-            return "system"
-
-    System.__module__ = "os"
-    setattr(os, "system", System())
+    code = subprocess.call(os.fspath(command), shell=True, close_fds=False)
+    return code << 8 if code >= 0 else -code  # as from wait(2)
 
 
-def adapt_multiprocessing(module: Any) -> None:
-    original = module.BaseProcess.start
-
-    def start(process: Any) -> None:
-        original(process)
-        call = call_of_parent()
-        if call is not None:
-            call.add_helper(process)
-
-    replace(module.BaseProcess, "start", start)
+def start_process(original: Callable[[Any], None], process: Any) -> None:
+    original(process)
+    call = call_of_parent()
+    if call is not None:
+        call.add_helper(process)
 
 
 def adapt_fork() -> None:

@@ -15,7 +15,7 @@ import types
 from typing import Any, Callable, Coroutine
 
 from pytasks import TaskStopped
-from pytasks._base import runtime
+from pytasks._base import patches, runtime
 from pytasks._program import hooks
 
 from ..calls import protocol
@@ -83,7 +83,7 @@ class Loop:
                     self.count_block(call, seconds)
                 self.running, self.step_began, self.slot[0] = None, 0.0, 0
 
-        setattr(asyncio.Handle, "_run", _run)
+        patches.replace(asyncio.Handle, "_run", _run)  # wrap would cost each step another call
 
     def count_block(self, call: SharedCall | None, seconds: float) -> None:
         self.blocked += seconds

@@ -10,6 +10,8 @@ import os
 import sys
 import threading
 
+from pytasks._base import patches
+
 from ..base.errors import gpu_warnings
 from ..checks.watcher import Watcher
 from .call import SharedCall, running
@@ -41,14 +43,14 @@ class SharedProcess:
             new = io.TextIOWrapper(raw, old.encoding, old.errors, write_through=True)
             raw.name = old.name
             setattr(new, "mode", old.mode)
-            setattr(sys, name, new)
-            setattr(sys, "__%s__" % name, new)
+            patches.replace(sys, name, new)
+            patches.replace(sys, "__%s__" % name, new)
         if self.pack.script:  # an installed pack does not expect the files of its callers
             self.watcher = CallWatcher(self.pack)
         variables = Variables(dict.items(getattr(os.environ, "_data")))
         variables.watcher = self.watcher
         for environ in os.environ, os.environb:
-            setattr(environ, "_data", variables)
+            patches.replace(environ, "_data", variables)
 
     def enter(self, request: dict[str, Any]) -> None:
         """Takes the folders and the environment from the first request."""
@@ -214,4 +216,4 @@ def make_read_only(root: str) -> None:
             if not isinstance(args[0], int) and os.path.realpath(os.fsdecode(args[0])).startswith(inside):
                 raise PermissionError(errno.EACCES, os.strerror(errno.EACCES), args[0])
 
-    sys.addaudithook(refuse_writes)
+    patches.add_audit_hook(refuse_writes)

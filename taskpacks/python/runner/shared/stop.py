@@ -10,10 +10,10 @@ import os
 import sys
 import threading
 import time
-from functools import partial
 from queue import SimpleQueue
 
 from pytasks import TaskStopped
+from pytasks._base import patches
 from pytasks._base.frames import ThreadFrames
 
 from ..calls import protocol
@@ -32,27 +32,15 @@ OWN = os.path.dirname(os.path.dirname(__file__)) + os.sep
 UNSAFE_MODULES = ("logging", "importlib", "_frozen_importlib", "_frozen_importlib_external")
 UNSAFE_FUNCTIONS = ("acquire", "release", "__enter__", "__exit__", "_acquire_restore", "_release_save")
 CHILD_WAITS = ("subprocess.wait", "subprocess.communicate")
-NAMES_OF_START = ("start_new_thread", "start_new")  # one function in _thread
 
 
-class Sleep:
-    """Replaces time.sleep with a wait from which a stop can wake a call. This is no function, because that would
-    become a method where a class has it as an attribute."""
-
-    def __init__(self) -> None:
-        self.__wrapped__ = time.sleep
-        self.__name__ = self.__qualname__ = "sleep"
-        self.__module__, self.__doc__ = "time", time.sleep.__doc__
-
-    def __reduce__(self) -> str:
-        return "sleep"
-
-    def __call__(self, seconds: float, /) -> None:
-        if running.get() is None or not isinstance(seconds, (int, float)) or not 0 < seconds < _thread.TIMEOUT_MAX:
-            return self.__wrapped__(seconds)
-        waiter = _thread.allocate_lock()
-        waiter.acquire()
-        waiter.acquire(True, seconds)
+def sleep(original: Callable[[float], None], seconds: float, /) -> None:
+    """Replaces time.sleep with a wait from which a stop can wake a call."""
+    if running.get() is None or not isinstance(seconds, (int, float)) or not 0 < seconds < _thread.TIMEOUT_MAX:
+        return original(seconds)
+    waiter = _thread.allocate_lock()
+    waiter.acquire()
+    waiter.acquire(True, seconds)
 
 
 def start_new_thread(original: Callable[..., int], function: Callable[..., object], *arguments: Any) -> int:
@@ -73,16 +61,17 @@ def start_new_thread(original: Callable[..., int], function: Callable[..., objec
 
 def install() -> None:
     """Must be called before the pack can import these functions by their names."""
-    setattr(time, "sleep", Sleep())
-    vars(_thread).update(dict.fromkeys(NAMES_OF_START, partial(start_new_thread, _thread.start_new_thread)))
+    patches.wrap(time, "sleep", sleep)
+    for name in "start_new_thread", "start_new":
+        patches.wrap(_thread, name, start_new_thread)
 
 
 def is_safe(frame: FrameType) -> bool:
     """Reports whether TaskStopped may be raised in a thread whose innermost frame this is."""
     code = frame.f_code
-    if code is Sleep.__call__.__code__:
+    if code is sleep.__code__:
         return True
-    if code.co_filename.startswith(OWN) or code.co_name in UNSAFE_FUNCTIONS:
+    if code.co_filename.startswith((OWN, patches.__file__)) or code.co_name in UNSAFE_FUNCTIONS:
         return False
     module = str(frame.f_globals.get("__name__")).partition(".")[0]
     if module == "subprocess" and not any(name in CHILD_WAITS for name, _ in innermost(frame)):
@@ -94,7 +83,7 @@ def is_starting(frame: FrameType | None) -> bool:
     """Reports whether a thread is starting a process or another thread, which nobody would end after an exception."""
     while frame is not None:
         if frame.f_code.co_filename.startswith(OWN):  # the function of children.py, or what runs the call
-            return frame.f_code.co_name in ("__init__", "start", "submit")
+            return frame.f_code.co_name.startswith(("__init__", "start", "submit"))
         frame = frame.f_back
     return False
 
@@ -176,7 +165,7 @@ class Stopper:
 
 def waker_for(frame: FrameType) -> Callable[[], object]:
     """Returns a function that ends the wait of a thread, given its innermost frame."""
-    if frame.f_code is Sleep.__call__.__code__ and "waiter" in frame.f_locals:
+    if frame.f_code is sleep.__code__ and "waiter" in frame.f_locals:
         return frame.f_locals["waiter"].release  # type: ignore[no-any-return]
     if is_wait(frame) and "waiter" in frame.f_locals:  # also of an Event, a Queue or a Future
         condition, waiter = frame.f_locals["self"], frame.f_locals["waiter"]

@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import contextlib
 import os
-import sys
 import threading
+
+from pytasks._base import patches
 
 from ..checks.project_copy import EVENTS, ProjectCopy
 from .call import SharedCall, running
@@ -23,7 +24,7 @@ class SharedWrites:
         self.calls, self.project = worker.calls, project
         self.lock = threading.Lock()  # guards project and unclaimed
         self.unclaimed: set[str] = set()
-        sys.addaudithook(self.claim)
+        patches.add_audit_hook(self.claim)
 
     def claim(self, event: str, args: Any) -> None:
         call = running.get() if event in EVENTS else None

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from .on_import import after_import
+from . import patches
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -14,17 +14,11 @@ asked: list[str] = []  # a name for each request; _environment/model_names.py ta
 MAX_ASKED = 10_000
 
 
-def adapt(module: Any) -> None:
-    original = getattr(module, "repo_folder_name", None)
-
-    def repo_folder_name(*args: Any, **kwargs: Any) -> Any:
-        if kwargs.get("repo_type") == "model" and len(asked) < MAX_ASKED:
-            asked.append(kwargs.get("repo_id", ""))
-        return original and original(*args, **kwargs)
-
-    if original:
-        module.repo_folder_name = repo_folder_name
+def note(original: Any, /, *args: Any, **kwargs: Any) -> Any:
+    if kwargs.get("repo_type") == "model" and len(asked) < MAX_ASKED:
+        asked.append(kwargs.get("repo_id", ""))
+    return original(*args, **kwargs)
 
 
 if "_pytasks_runner" not in sys.modules:  # a worker sends no models
-    after_import("huggingface_hub.file_download", adapt)
+    patches.wrap_on_import("huggingface_hub.file_download", "repo_folder_name", note)

@@ -127,12 +127,15 @@ def import_everything() -> None:
 
 def redirect(real: "Dict[str, ModuleType]", importers: "List[ModuleType]") -> None:
     """Makes the import statements in the functions of some modules find the real modules."""
-    scopes = {id(getattr(module, "__dict__", None)): module for module in importers}
-    original = builtins.__import__
+    from . import patches
 
-    def find(name: str, globals: "Any" = None, locals: "Any" = None, fromlist: "Any" = (), level: int = 0) -> "Any":
+    scopes = {id(getattr(module, "__dict__", None)): module for module in importers}
+
+    def find(
+        original: "Any", name: str, globals: "Any" = None, locals: "Any" = None, fromlist: "Any" = (), level: int = 0
+    ) -> "Any":
         if level == 0 and name in real and globals is not None and id(globals) in scopes:
             return real[name if fromlist else name.partition(".")[0]]
         return original(name, globals, locals, fromlist, level)
 
-    builtins.__import__ = find
+    patches.wrap(builtins, "__import__", find)

@@ -9,7 +9,7 @@ import sys
 from types import TracebackType
 from typing import Any, Callable
 
-from . import stdlib
+from . import patches, stdlib
 
 OWN = os.path.dirname(os.path.dirname(__file__)) + os.sep
 CALLERS = ("joblib", "sklearn")
@@ -64,17 +64,13 @@ def frames_of(err: BaseException) -> tuple[list[TracebackType], bool]:
 
 def install() -> None:
     """Applies shorten to what Python and IPython print."""
-    def shortened(show: Callable[..., Any], find: Callable[..., Any]) -> Callable[..., Any]:
-        def hook(*args: Any, **options: Any) -> Any:
-            try:
-                shorten(find(*args))
-            except Exception:
-                pass  # the __str__ of an error has failed
-            return show(*args, **options)
+    def show_shortened(find: Callable[..., Any], show: Callable[..., Any], /, *args: Any, **options: Any) -> Any:
+        try:
+            shorten(find(*args))
+        except Exception:
+            pass  # the __str__ of an error has failed
+        return show(*args, **options)
 
-        return hook
-
-    sys.excepthook = shortened(sys.excepthook, lambda kind, err, traceback: err)
+    patches.wrap(sys, "excepthook", show_shortened, lambda kind, err, traceback: err)
     shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)()
-    if shell is not None:
-        shell.showtraceback = shortened(shell.showtraceback, lambda *_: sys.exc_info()[1])
+    patches.wrap(shell, "showtraceback", show_shortened, lambda *_: sys.exc_info()[1])

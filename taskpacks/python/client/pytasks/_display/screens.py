@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import builtins
 import contextlib
-import functools
 import html
 import os
 import re
@@ -14,7 +13,7 @@ import threading
 import time
 from typing import Any, Callable, Iterable, Iterator, List, Optional, Tuple
 
-from .._base import runtime
+from .._base import patches, runtime
 from .meter import Meter, Uploads, fit, preparing, printable, uploading
 
 DELAY = 1.0  # shorter work shows nothing, and a shorter pause does not end the work, in seconds
@@ -62,8 +61,7 @@ class Terminal:
         self.width = 0  # of the line on the screen
         self.is_mid_line = self.is_drawing = False
         self.stream: Any = None  # that has the line
-        self.hooks: List[Tuple[Any, Any]] = []
-        self.input: Any = None  # stands in for the built-in function
+        self.wrapped: List[Tuple[Any, str]] = []  # the owners and names of the functions that have our hooks
         self.paused_until = 0.0
 
     def attach(self) -> None:
@@ -71,22 +69,18 @@ class Terminal:
         for stream in {id(one): one for one in (sys.stdout, sys.stderr)}.values():
             is_direct = stream is sys.stderr or is_terminal(stream)
             if (is_direct or is_pipe(stream)) and "write" not in getattr(stream, "__dict__", ["write"]):
-                hook = functools.partial(self.write_above, stream.write, is_direct)
                 with contextlib.suppress(AttributeError):
-                    setattr(stream, "write", hook)
-                    self.hooks.append((stream, hook))
-        self.input = functools.update_wrapper(functools.partial(self.prompt, builtins.input), builtins.input)
-        builtins.input = self.input
+                    patches.wrap(stream, "write", self.write_above, is_direct)
+                    self.wrapped.append((stream, "write"))
+        patches.wrap(builtins, "input", self.prompt)
+        self.wrapped.append((builtins, "input"))
 
     def detach(self) -> None:
-        for stream, hook in self.hooks:
-            if vars(stream).get("write") is hook:
-                del stream.write
-        if self.input is builtins.input:
-            builtins.input = self.input.__wrapped__
-        self.hooks, self.stream = [], None
+        for owner, name in self.wrapped:
+            patches.unwrap(owner, name)
+        self.wrapped, self.stream = [], None
 
-    def write_above(self, write: Callable[[str], int], is_direct: bool, text: str) -> int:
+    def write_above(self, is_direct: bool, write: Callable[[str], int], text: str) -> int:
         """Without is_direct, the text goes to a program such as tee, which may show it a moment later."""
         # A signal handler may run while this thread has the lock, and wait for a thread that wants to print.
         has_lock = self.lock.acquire(timeout=INTERVAL)

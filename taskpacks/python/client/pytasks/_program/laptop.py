@@ -20,11 +20,11 @@ import stat
 import sys
 import time
 import types
-from typing import Any, Callable, Dict, Iterator, List, Optional, Set, Tuple
+from typing import Any, Dict, Iterator, List, Optional, Set, Tuple
 
 from .._base import conventions, stdlib
 from .._base.notices import tell
-from .._base.on_import import after_import
+from .._base.patches import REMOVED, after_import, caller, replace, wrap, wrap_on_import
 
 ONE_PATH = """stat lstat access listdir scandir open mkdir rmdir remove unlink chdir chmod chown utime readlink truncate
     listxattr getxattr setxattr""".split()
@@ -59,7 +59,7 @@ def install(words: str) -> Laptop:
     os.environ[conventions.VARIABLE] = words
     conventions.own.cache_clear()
     if "_pytasks_laptop" not in vars(os):
-        setattr(os, "_pytasks_laptop", Laptop(words.split(",")))
+        replace(os, "_pytasks_laptop", Laptop(words.split(",")))
     laptop: Laptop = getattr(os, "_pytasks_laptop")
     return laptop
 
@@ -69,24 +69,6 @@ def at_start() -> None:
     install(os.environ[conventions.VARIABLE])
     for name in [name for name in sys.modules if name.partition(".")[0] == stdlib.PACKAGE]:
         del sys.modules[name]
-
-
-class Replaced:
-    """Stands for a function. Like a built-in one, it does not become a method where a class has it as an attribute."""
-
-    def __init__(self, module: Any, name: str, call: Callable[..., Any]) -> None:
-        """call gets the original before the arguments."""
-        original = self.__wrapped__ = getattr(module, name)
-        self.call, self.__name__, self.__qualname__, self.__module__ = call, name, name, module.__name__
-        for functions in os.supports_fd, os.supports_dir_fd, os.supports_follow_symlinks, os.supports_effective_ids:
-            functions.update([self] if original in functions else [])
-        setattr(module, name, self)
-
-    def __reduce__(self) -> str:
-        return self.__name__
-
-    def __call__(self, /, *args: Any, **kwargs: Any) -> Any:
-        return self.call(self.__wrapped__, *args, **kwargs)
 
 
 class Laptop:
@@ -103,19 +85,18 @@ class Laptop:
         self.notes: Optional[Set[str]] = None  # for the caller; None if this process prints them
         self.script = ""  # the path of a worker's
         for name in ONE_PATH:
-            Replaced(os, name, self.with_path)
+            wrap(os, name, self.with_path, name)
         for name in "rename", "replace", "link", "symlink":
-            Replaced(os, name, self.with_paths)
+            wrap(os, name, self.with_paths, name)
         for module in builtins, io:
-            Replaced(module, "open", self.open)
+            wrap(module, "open", self.open)
         if self.is_windows or self.encoding:
             self.adapt_text()
         if self.is_windows:
             self.adapt_paths()
-        Replaced(os.path, "expanduser", self.expand)
+        wrap(os.path, "expanduser", self.expand)
         for name in NATIVE:
             after_import(name, self.adapt_native)
-        after_import("pathlib", self.adapt_pathlib)
 
     # ---- Finding files ----
 
@@ -161,22 +142,22 @@ class Laptop:
                 self.listings[full] = began + 20 * (time.monotonic() - began), names
         return folder + names.get(conventions.folded(name, self.ignores_case), name)
 
-    def with_path(self, original: Any, /, *args: Any, **kwargs: Any) -> Any:
+    def with_path(self, name: str, original: Any, /, *args: Any, **kwargs: Any) -> Any:
         if kwargs.get("dir_fd") is not None:
             pass
         elif args:
-            replaces = original.__name__ == "open" and len(args) > 1 and bool(args[1] & os.O_TRUNC)
+            replaces = name == "open" and len(args) > 1 and bool(args[1] & os.O_TRUNC)
             args = self.place(args[0], replaces), *args[1:]
         elif "path" in kwargs:
             kwargs["path"] = self.place(kwargs["path"])
         return original(*args, **kwargs)
 
-    def with_paths(self, original: Any, src: Any, dst: Any, *args: Any, **kwargs: Any) -> Any:
+    def with_paths(self, name: str, original: Any, src: Any, dst: Any, *args: Any, **kwargs: Any) -> Any:
         if kwargs.get("src_dir_fd") is None and kwargs.get("dst_dir_fd") is None and kwargs.get("dir_fd") is None:
             src, target = self.place(src), self.place(dst, replaces=True)
             is_respelled = target is not dst and posixpath.abspath(target) == posixpath.abspath(src)
             dst = posixpath.join(posixpath.dirname(target), ntpath.basename(dst)) if is_respelled else target
-            refuses = self.is_windows and original.__name__ == "rename" and exists(os.fsdecode(dst))
+            refuses = self.is_windows and name == "rename" and exists(os.fsdecode(dst))
             if refuses and posixpath.abspath(src) != posixpath.abspath(dst) and is_program(first_caller()):
                 raise FileExistsError(errno.EEXIST, "On Windows, only os.replace replaces a file", src, None, dst)
         return original(src, dst, *args, **kwargs)
@@ -184,12 +165,11 @@ class Laptop:
     def expand(self, original: Any, path: Any) -> Any:
         """pandas and pyarrow call expanduser before they give a path to native code."""
         path = original(self.convert(path))
-        return path if is_program(sys._getframe(2)) else self.place(path)
+        return path if is_program(caller()) else self.place(path)
 
     def adapt_native(self, module: Any) -> None:
         for name in NATIVE[module.__name__]:
-            if hasattr(module, name):
-                Replaced(module, name, self.with_path)
+            wrap(module, name, self.with_path, name)
 
     def hint_for(self, message: str) -> str:
         """Explains an error of a library that has opened a file without Python."""
@@ -241,14 +221,11 @@ class Laptop:
                 super().__init__(buffer, encoding, errors, newline, *args, **kw)
 
         def preferred(original: Any, *args: Any, **kwargs: Any) -> Any:
-            return is_program(sys._getframe(2)) and self.encoding or original(*args, **kwargs)
+            return is_program(caller()) and self.encoding or original(*args, **kwargs)
 
-        def adapt_locale(locale: Any) -> None:
-            Replaced(locale, "getpreferredencoding", preferred)
-
-        setattr(io, "TextIOWrapper", TextIOWrapper)
-        setattr(io, "text_encoding", lambda encoding, stacklevel=2: encoding or "locale")  # also in UTF-8 mode
-        after_import("locale", adapt_locale)
+        replace(io, "TextIOWrapper", TextIOWrapper)
+        replace(io, "text_encoding", lambda encoding, stacklevel=2: encoding or "locale")  # also in UTF-8 mode
+        wrap_on_import("locale", "getpreferredencoding", preferred)
 
     # ---- The paths of Windows ----
 
@@ -257,22 +234,15 @@ class Laptop:
             is_foreign = args and isinstance(args[0], str) and looks_windows(args[0])
             return (getattr(ntpath, name) if is_foreign else original)(*args, **kwargs)
 
-        def make(original: Any, *args: Any, **kwargs: Any) -> Any:
-            path = original(*map(self.convert, args), **{key: self.convert(one) for key, one in kwargs.items()})
-            return self.note_made(path, sys._getframe(2))
-
-        def relate(original: Any, *args: Any, **kwargs: Any) -> Any:
-            path = original(*map(self.place, args), **{key: self.place(one) for key, one in kwargs.items()})
-            return self.note_made(path, sys._getframe(2))
+        def make(translate: Any, original: Any, *args: Any, **kwargs: Any) -> Any:
+            path = original(*map(translate, args), **{key: translate(one) for key, one in kwargs.items()})
+            return self.note_made(path, caller())
 
         def common(original: Any, paths: Any) -> Any:
-            return self.note_made(original([self.place(one) for one in paths]), sys._getframe(2))
+            return self.note_made(original([self.place(one) for one in paths]), caller())
 
         def normcase(original: Any, path: Any) -> Any:
-            return (ntpath.normcase if is_program(sys._getframe(2)) else original)(path)
-
-        def resolve(original: Any, filename: Any, **kwargs: Any) -> Any:
-            return self.note_made(original(self.place(filename), **kwargs), sys._getframe(2))
+            return (ntpath.normcase if is_program(caller()) else original)(path)
 
         def scan(original: Any, *args: Any, **kwargs: Any) -> Entries:
             self.check_cuts(first_caller())
@@ -289,47 +259,38 @@ class Laptop:
         path = sys.modules["os.path"] = types.ModuleType("os.path")  # posixpath and PurePosixPath stay as they are
         vars(path).update(vars(posixpath), __name__="os.path")
         for name in "basename", "dirname", "isabs", "split", "splitdrive", "splitext":
-            Replaced(path, name, functools.partial(parse, name))
+            wrap(path, name, parse, name)
         for name in "abspath", "join", "normpath":
-            Replaced(path, name, make)
-        Replaced(path, "relpath", relate)
-        Replaced(path, "commonpath", common)
-        Replaced(path, "normcase", normcase)
-        Replaced(path, "realpath", resolve)
-        vars(os).update(path=path, __getattr__=attribute)
-        del os.linesep
-        Replaced(os, "listdir", lambda original, *args, **kwargs: sorted(original(*args, **kwargs), key=in_order))
-        Replaced(os, "scandir", scan)
+            wrap(path, name, make, self.convert)
+        for name in "relpath", "realpath":
+            wrap(path, name, make, self.place)
+        wrap(path, "commonpath", common)
+        wrap(path, "normcase", normcase)
+        for name, value in {"path": path, "__getattr__": attribute, "linesep": REMOVED}.items():
+            replace(os, name, value)
+        wrap(os, "listdir", lambda original, *args, **kwargs: sorted(original(*args, **kwargs), key=in_order))
+        wrap(os, "scandir", scan)
+        after_import("pathlib", self.adapt_pathlib)
         after_import("glob", self.adapt_glob)
         after_import("fnmatch", adapt_fnmatch)
-        after_import("tarfile", self.adapt_tarfile)
+        wrap_on_import("tarfile", "TarFile.gettarinfo", self.describe)
         codecs.register(lambda name: codecs.lookup(self.encoding or "utf-8") if name in ("ansi", "mbcs") else None)
 
-    def adapt_tarfile(self, tarfile: Any) -> None:
-        def describe(original: Any, tar: Any, name: Any = None, arcname: Any = None, fileobj: Any = None) -> Any:
-            return original(tar, self.convert(name), self.convert(arcname), fileobj)
-
-        tarfile.TarFile.gettarinfo = as_method(describe, tarfile.TarFile.gettarinfo)
+    def describe(self, original: Any, tar: Any, name: Any = None, arcname: Any = None, fileobj: Any = None) -> Any:
+        return original(tar, self.convert(name), self.convert(arcname), fileobj)
 
     def adapt_glob(self, glob: Any) -> None:
         def search(original: Any, pathname: Any, **kwargs: Any) -> Iterator[Any]:
-            frame = sys._getframe(2)
+            frame = caller()
             frame = frame.f_back or frame if frame.f_globals is vars(glob) else frame
             if isinstance(pathname, str):
                 parts = self.convert(pathname).split("/")
                 pathname = "/".join(any_case(part) if glob.has_magic(part) else part for part in parts)
             return (self.note_made(path, frame) for path in original(pathname, **kwargs))
 
-        Replaced(glob, "iglob", search)
+        wrap(glob, "iglob", search)
 
     def adapt_pathlib(self, pathlib: Any) -> None:
-        accessor, cls = getattr(pathlib, "_NormalAccessor", None), pathlib.PosixPath
-        for name, function in list(vars(accessor).items()) if accessor else ():  # before 3.11, it keeps the originals
-            if isinstance(function, types.BuiltinFunctionType):
-                setattr(accessor, name, getattr(io if function.__module__ == "io" else os, function.__name__))
-        if not self.is_windows:
-            return
-
         def converted(parts: Any) -> List[Any]:
             return [self.convert(str(one) if isinstance(one, pathlib.PureWindowsPath) else one) for one in parts]
 
@@ -340,25 +301,26 @@ class Laptop:
         def resolve(original: Any, path: Any, *args: Any, **kwargs: Any) -> Any:
             return original(type(path)(self.place(path)), *args, **kwargs)
 
-        def compare(how: Any, path: Any, other: Any) -> Any:
+        def compare(how: Any, original: Any, path: Any, other: Any) -> Any:
             if not isinstance(other, pathlib.PurePosixPath):
                 return NotImplemented
             return how(text_of(path).lower().split("/"), text_of(other).lower().split("/"))
 
-        begin, text_of = cls.__init__, cls.__str__
+        cls = pathlib.PosixPath
+        text_of = cls.__str__
         parse: Any = getattr(cls, "_parse_args", None)  # before 3.12
         if parse is None:
-            cls.__init__ = lambda path, *parts: begin(path, *converted(parts))
+            wrap(cls, "__init__", lambda original, path, *parts: original(path, *converted(parts)))
         else:
-            cls._parse_args = staticmethod(lambda parts: parse(converted(parts)))
+            replace(cls, "_parse_args", staticmethod(lambda parts: parse(converted(parts))))
         for name in "glob", "rglob", "match":
-            setattr(cls, name, as_method(search, getattr(cls, name)))
-        cls.resolve = as_method(resolve, cls.resolve)
+            wrap(cls, name, search)
+        wrap(cls, "resolve", resolve)
         for name in "__eq__", "__lt__", "__le__", "__gt__", "__ge__":
-            setattr(cls, name, as_method(compare, getattr(operator, name)))
-        cls.__hash__ = lambda path: hash(text_of(path).lower())
-        cls.__str__ = lambda path: self.note_made(text_of(path), sys._getframe(1))
-        pathlib.WindowsPath.__new__ = lambda _, *parts: cls(*parts)  # for pickles in files
+            wrap(cls, name, compare, getattr(operator, name))
+        replace(cls, "__hash__", lambda path: hash(text_of(path).lower()))
+        replace(cls, "__str__", lambda path: self.note_made(text_of(path), sys._getframe(1)))
+        replace(pathlib.WindowsPath, "__new__", lambda _, *parts: cls(*parts))  # for pickles in files
 
     # ---- What stays different ----
 
@@ -406,12 +368,12 @@ class Entries:
 
 def adapt_fnmatch(fnmatch: Any) -> None:
     def match(original: Any, name: Any, pat: Any) -> Any:
-        frame = sys._getframe(2)
+        frame = caller()
         is_users = is_program(frame) or frame.f_globals.get("__name__") == "shutil"  # as in ignore_patterns
         return original(name, any_case(pat) if isinstance(pat, str) and is_users else pat)
 
     for name in "fnmatch", "filter":
-        Replaced(fnmatch, name, match)
+        wrap(fnmatch, name, match)
 
 
 def any_case(pattern: str) -> str:
@@ -422,10 +384,6 @@ def any_case(pattern: str) -> str:
         return found[0] if other in letters or len(other) > len(letters) else start + other + letters + "]"
 
     return re.sub(r"(\[!?)([^]]+)\]|\w", both, pattern)
-
-
-def as_method(function: Any, first: Any) -> Any:
-    return lambda *args, **kwargs: function(first, *args, **kwargs)
 
 
 def in_order(entry: Any) -> Any:
