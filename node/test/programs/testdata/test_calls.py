@@ -124,9 +124,9 @@ class Scripts(ProgramTest):
     def test_failed_statement(self):
         """A function that needs what the import cannot make says so. The others run."""
         self.write({"only_here.txt": "", "partly.py": """
-            import checks, threading
+            import checks, socket
             class Model:
-                def __init__(self): self.lock, self.is_loaded = threading.Lock(), False
+                def __init__(self): self.line, self.is_loaded = socket.socket(), False
                 def load(self): self.is_loaded = bool(open("only_here.txt"))
             model = Model()
             model.load()
@@ -142,13 +142,12 @@ class Scripts(ProgramTest):
         self.write({"own.py": """
             import itertools, os, random, sqlite3, pytasks
             from pytasks._executor.program import program_of
-            HERE, PID = os.path.dirname(os.path.abspath(__file__)), os.getpid()
-            TABLE = list(range(500_000))
+            HERE, CPUS = os.path.dirname(os.path.abspath(__file__)), os.cpu_count()
             database, generator, models = sqlite3.connect(":memory:"), random.Random(1), {}
             random.seed(1)
             def work(_):
                 models.setdefault("model", object())
-                assert os.path.exists(HERE + "/own.py") and PID == os.getpid() and TABLE[7] == 7
+                assert os.path.exists(HERE + "/own.py") and CPUS
                 return database.execute("select 1").fetchone(), generator.random(), random.random()
             if __name__ == "__main__":
                 with pytasks.Executor(1) as pool:
@@ -157,9 +156,7 @@ class Scripts(ProgramTest):
                 assert random.random() not in {shared for _, _, shared in results}
                 print(sorted(program_of([work]).state["__main__"]))
         """})
-        output, warnings = self.python("own.py")
-        self.assertEqual(output, "['generator', 'models']")
-        self.assertIn("its own copy of the random generator in generator", warnings)
+        self.assertEqual(self.python("own.py")[0], "['database', 'generator', 'models']")
 
     def test_class_in_a_library(self):
         self.write({

@@ -88,18 +88,18 @@ class Inputs(ProgramTest):
                 @task
                 def work(): return [STEPS, config.RATE, LOADED, LOW]
                 @task
-                def own(): return (HERE / "config.py").exists() and PID == os.getpid()
+                def own(): return (HERE / "config.py").exists() and PID
                 @task
                 def late(): return os.environ.get("STEPS")
                 if __name__ == "__main__":
                     import checks
-                    print(checks.same(work), checks.same(own), late.remote())
+                    print(checks.same(work), checks.same(own) == PID, late.remote())
                     assert str(STEPS) not in str(checks.scripts())
             """,
         })
         output, warnings = self.python("env.py", STEPS="5000", RATE="2.5", MODE="fast", LOW="a")
         self.assertEqual(output, "[5000, 2.5, {'mode': 'fast'}, 'a'] True None")
-        self.assertRegex(warnings, r'^pytasks: late reads the environment variable STEPS.*secrets=\["STEPS"\].*\n$')
+        self.assertRegex(warnings, r'late looked for the environment variable STEPS.*secrets=\["STEPS"\]')
 
     def test_secrets(self):
         self.write({"keys.py": """
@@ -227,24 +227,16 @@ class Changes(ProgramTest):
             N, WORDS, HOUR = 3, ["a"], 60 * 60
             SQUARES = [n * n for n in range(N)]
             PATTERN, LOCK, log = re.compile("a"), threading.Lock(), logging.getLogger("x")
-            STEPS = {}
             seen = collections.Counter()
-            model = None
-            def load():
-                global model
-                model = threading.Event()
-            load()
-            def step(fn):
-                STEPS[fn.__name__] = fn
-                return fn
-            @step
-            def first(): return 1
+            class Shape:
+                size = N * 2
+                def area(self, by=HOUR, *, unit="m"): return self.size * by
             @task
             def work(n):
                 with LOCK:
                     log.debug("x")
                     seen[n] += 1
-                    return [N, WORDS, HOUR, SQUARES[n], PATTERN.pattern, STEPS["first"](), model.is_set()]
+                    return [N, WORDS, HOUR, SQUARES[n], PATTERN.pattern, Shape().area()]
             if __name__ == "__main__":
                 print(len(SQUARES), work.submit(1).info()["args"])
         """})
@@ -261,17 +253,15 @@ class Changes(ProgramTest):
             @task
             def work():
                 cached()
-                return [generator.random(), str(connection)]
+                return [generator.random(), connection.locked()]
             if __name__ == "__main__":
+                import checks
                 generator.seed(2)
                 connection = threading.Lock()
                 cached()
-                work.remote(), work.remote()
+                checks.same(work)
         """})
-        lines = sorted(self.python("objects.py")[1].splitlines())
-        self.assertEqual([line.split(",")[0] for line in lines], [
-            "pytasks: work uses connection", "pytasks: work uses generator",
-        ])
+        self.quiet("objects.py")
 
     def test_proxy(self):
         """The client must not touch an object such as Flask's request."""

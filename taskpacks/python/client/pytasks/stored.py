@@ -31,6 +31,8 @@ NAMES = {
     "_json": ("_base.json_text", "JSONError"),
     "_options": ("_calls.options", "InvalidOption"),
     "_program": ("_base.module_names", "NoSource"),
+    "_program.expected": ("_program.expected", "Expected"),
+    "_program.loader": ("_program.loader", "Missing"),
     "_program.state": ("_program.state", "marker"),
     "_program.views": ("_program.views", "view_of"),
     "_task": ("_api.task", "Attributes Task make_task"),

@@ -28,7 +28,6 @@ from pytasks._values.plain import encode
 
 from ..base.errors import describe_error
 from ..base.timing import timing
-from ..checks.generators import Generators
 from ..checks.sockets import Sockets
 from ..values.results import ResultFiles
 
@@ -456,7 +455,7 @@ class Batch:
                 self.worker.process.retire("its initializer has failed")
             values += [self.failure(err, is_fatal=not isinstance(err, Incompatible))] * len(request.calls)
             return 0.0
-        generators = Generators() if self.process.tasks == 1 else None
+        self.worker.pack.watch_generators(self.worker.call.type)
         began = time.monotonic()
         end = began + (request.seconds or float("inf"))
         step, checks = request.chunksize or 1, request.checks
@@ -479,8 +478,6 @@ class Batch:
         timing.stop_computing()
         seconds = time.monotonic() - began
         pickling.check_shared_tensors()
-        if generators is not None:
-            self.notes["streams"] = generators.used(self.worker.pack)
         # The rest of a chunk gets new copies.
         is_cut = len(values) < len(request.calls) and (request.seconds is None or len(values) % step > 0)
         if checks or is_cut:

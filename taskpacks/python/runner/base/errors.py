@@ -41,6 +41,7 @@ def describe_error(pack, err, whose):
         message = "%s called sys.exit(%s)" % (whose, "" if err.code is None else repr(err.code))
     else:
         message = message_of(err)
+        runtime.notices.discard(message)  # the caller gets it as an error
         if is_missing_memory(err):
             message += MEMORY_HINT
         elif is_in_shared_folder(err):

@@ -41,6 +41,7 @@ class Modules:
         self.files: Dict[str, str] = {}  # files that Python would not find by their names, by name
         self.plans: Dict[str, Any] = {}  # for files that are not simply run, by path: see _program/loader.py
         self.script_name = ""  # see script_module
+        self.is_run_twice = False  # the script is __main__ for the caller, and another module imports it by its name
         self.has_optional_files = False  # all statements may fail
         self.copy: Any = None  # a FolderCopy, if the caller's folder has come along
 
@@ -117,6 +118,7 @@ class Modules:
             return spec
         names = self.names.setdefault(os.path.normpath(spec.origin), [])
         first = next((other for other in names if other in sys.modules), None)
+        first = None if self.is_run_twice and self.script_name in (first, name) else first
         if first is not None and name not in sys.modules:  # otherwise, it is being reloaded
             spec.loader = Alias(name, spec.origin, first)
             return spec
@@ -167,7 +169,7 @@ class Modules:
         *folders, stem = self.script[:-len(".py")].split("/")
         if any("." in folder for folder in folders):  # no import can name such a package
             folders = []
-        if "." in stem or os.path.isfile(os.path.join(file[:-len(".py")], "__init__.py")):
+        if self.is_run_twice or "." in stem or os.path.isfile(os.path.join(file[:-len(".py")], "__init__.py")):
             stem = identifier(stem) + "_script"  # the stem means a module in a package, or a package beside the script
         parts = folders if folders and stem == "__init__" else [*folders, stem]
         taken = parts[0] in self.hiding or parts[0] == "pytasks" or stdlib.is_fixed(parts[0])

@@ -3,12 +3,12 @@ memory, so its program sees the change."""
 
 from __future__ import annotations
 
+import sys
 from itertools import chain, islice
 from typing import Any, Iterator, List, Optional, Tuple
 
 from pytasks._base.notices import tell
 from pytasks._program.pickling import LOST_WRITE
-from pytasks._program.weights import is_model_class
 from pytasks._values.tensors import is_dense
 
 MAX_ITEMS, MAX_DEPTH = 100, 3  # of the containers that are searched
@@ -17,7 +17,7 @@ MAX_ITEMS, MAX_DEPTH = 100, 3  # of the containers that are searched
 def tensors_in(value: Any, most: Optional[int] = MAX_ITEMS, depth: int = MAX_DEPTH) -> Iterator[Any]:
     if is_dense(value):
         yield value
-    elif is_model_class(type(value)):
+    elif issubclass(type(value), getattr(sys.modules.get("torch.nn"), "Module", ())):
         yield from filter(is_dense, chain(value.parameters(), value.buffers()))
     elif depth and isinstance(value, (list, tuple, dict)):
         for item in islice(value.values() if isinstance(value, dict) else value, most):

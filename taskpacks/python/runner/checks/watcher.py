@@ -11,7 +11,7 @@ import io
 import os
 import sys
 
-from pytasks._base import patches
+from pytasks._base import patches, runtime
 
 from .outside import OutsideWrites
 
@@ -110,6 +110,11 @@ class Watcher(DenialWatcher):
             left_out.for_caller.clear()
         if self.pack.laptop and self.pack.laptop.notes:
             notes["laptop"] = sorted(self.pack.laptop.notes)
+        if self.pack.generators and not continues:
+            streams, self.pack.generators = self.pack.generators.used(), None
+            notes.update({"streams": streams} if streams else {})
+        if runtime.notices:
+            notes["notices"] = sorted(runtime.notices)
         self.request = request if continues else None
         return notes
 

@@ -86,6 +86,8 @@ class Pack:
         self.warnings = []
         self.has_calls = False  # whether an Executor has sent it
         self.settings = None  # the argument $settings of the running call
+        self.generators = None  # a checks.generators.Generators, if the running call is watched
+        self._watched = set()  # the types of the tasks that have been
         self._variables = None
 
     def name_task(self, fn, name):
@@ -132,6 +134,16 @@ class Pack:
                 task.reads_secrets = statements_with(task.secrets, task.fn, self.modules)
             if task.reads_secrets:
                 self.variables().use_secrets(task.reads_secrets, task.secrets)
+        if self.script and isinstance(task, Task):
+            self.watch_generators(task.name)
+
+    def watch_generators(self, task_type):
+        """Looks at the first task of each type."""
+        if task_type not in self._watched and ("random" in sys.modules or "numpy" in sys.modules):
+            from ..checks.generators import Generators
+
+            self._watched.add(task_type)
+            self.generators = Generators(self)
 
     def load(self, warn=False):
         """Imports the pack and collects its tasks. With warn, it also imports files whose tasks a worker finds later,
@@ -231,6 +243,7 @@ class Script(Pack):
         self.conventions = self.release.startswith("script+") and manifest.get("python_flags", {}).get("conventions")
         self.imports = manifest.get("imports", ())  # modules that register something
         self.modules.plans = manifest.get("plans", {})
+        self.modules.is_run_twice = "run_twice" in manifest
         if "_PYTASKS_FOLDER" in os.environ:
             from ..base.folder_copy import FolderCopy
 

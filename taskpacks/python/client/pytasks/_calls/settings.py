@@ -1,12 +1,12 @@
-"""The settings of a call of a @task in a script or notebook: the variables that it uses and that differ on a worker.
+"""The settings of a call of a @task in a script or notebook: the variables that may differ on a worker.
 
 They are the argument $settings. So the cache and retries have them, and a sweep needs only one script. Many calls have
 none. It is an object with these members:
 
-    tables   a digest of the other values that the import reads from files; nodes keep separate workers for it
     values   by "MODULE:NAME": what Packer writes, and an id that changes with it
     views    the arrays among the values that share memory, each with its offset and strides there
     again    statements of the import that the worker runs again with these values, because their results are no data
+    expected by the same keys: the fields of an Expected, an id, and its copy as an exact value
     argv     the options of the program, if a function reads them
     options  of libraries, and the time zone: see options.py
     code     the script's release, if the values name its code, which the cache would not know otherwise"""
@@ -19,6 +19,7 @@ import json
 import os
 import sys
 import time
+from types import FunctionType
 from typing import AbstractSet, Any, Callable
 
 from .._base.json_text import JSONError
@@ -27,21 +28,26 @@ from .._base.runtime import original
 from .._base.secret_names import looks_secret
 from .._checks.process_state import Setters, check_assigned, check_process, sends_command_line
 from .._program import hooks
-from .._program.classifier import LARGE, Kind, classify, has_metaclass, is_in_callers_home, is_stale
+from .._program.classifier import (
+    Way, can_prove, expect, has_hidden_parts, has_metaclass, is_definition, is_made_as_written, is_new, way_of,
+)
+from .._program.comparison import Description
+from .._program.constants import is_spelled_out
 from .._program.extraction import Definitions
 from .._program.options import Options
-from .._program.origins import MACHINE_VARIABLE, Origin, Origins, is_code
+from .._program.origins import Origin, Origins, is_code
 from .._program.reach import (
     MAX_ITEMS, Markers, Reach, Variable, attributes_of, markers_in, nans_in, read_code, sources_of,
 )
+from .._program.pickling import is_shared
 from .._program.values import (
-    Fingerprint, fingerprint, has_environment, has_path, has_secret_option, is_immutable, is_namespace, is_per_process,
+    fingerprint, has_environment, has_path, has_secret_option, is_generator, is_immutable, is_namespace, is_per_process,
     is_proxy, literal, memory_of, parts_of, reference_to, secret_in, snapshot,
 )
 from .._program.views import address_of, bounds_of, is_array, is_plain_tensor, layout_of, overlapping
-from .._source.sources import UNSET, Scope, in_order, is_own, main_frames
+from .._source.sources import Scope, in_order, is_own, main_frames
 from .._source.statements import (
-    CURRENT, DEFINITIONS, changed_by, configures, names_in, same_scope, tree_hash,
+    CURRENT, DEFINITIONS, called, changed_by, configures, names_in, same_scope, tree_hash,
 )
 from .._transport.features import advice_for, knows_tensors
 from .._values import exact
@@ -63,7 +69,7 @@ class Settings:
         self.task, self.release = task, script.release
         self.origins: Origins = script.origins
         self.cells: Definitions | None = script.notebook and script.notebook.definitions
-        self.contents: dict[str, tuple[Fingerprint | None, bool]] = {}  # each with whether it is data
+        self.written: dict[str, tuple[object, dict[str, Any]]] = {}  # the values that nothing changes, with their forms
         self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
         self.look: Look | None = None
         self.text, self.nodes, self.written_at = "", None, 0.0
@@ -96,21 +102,19 @@ class Look:
 
     def __init__(self, settings: Settings, nodes: Any) -> None:
         self.settings, self.origins, self.cells = settings, settings.origins, settings.cells
-        self.fn = original(settings.task.fn)
+        self.nodes, self.fn = nodes, original(settings.task.fn)
         self.main: Scope = self.fn.__globals__
         self.secrets = set(settings.task.spec().get("secrets", ()))
         self.packer = Packer(self.main, self.origins.is_sent, lambda: knows_tensors(nodes))
         self.reach = Reach(self.origins.is_sent, self.main)
         self.reach.add([settings.task.fn, *hooks.defined_in(self.main, hooks.task_hooks)])
-        if self.cells is not None:
-            self.reach.add_closures(self.main, self.cells.computed)
         self.values: dict[str, dict[str, Any]] = {}
-        self.read: dict[str, Fingerprint] = {}  # what the import has read from files, and nothing changes
+        self.expected: dict[str, dict[str, Any]] = {}
+        self.proved: set[Variable] = set()  # those of differing for which a copy is only the second choice
         self.again: dict[int, tuple[Scope, ast.stmt]] = {}
         self.argv: Variable | None = None  # if the functions read it
         self.inputs = Origin()  # what those statements read from outside
         self.differing: list[Variable | None] = []  # None stands for a statement
-        self.explained: list[Variable | None] = []  # the user knows that these differ
         self.watched: list[tuple[Variable, Callable[[object], object], object]] = []  # may change in place
         self.origins.watch(self.reach.scopes.values())
         self.add_library_options()
@@ -126,15 +130,13 @@ class Look:
         own = (variable for variable in self.reach.variables.values() if variable not in self.differing)
         self.packer.markers = {**markers_in(own), **nans_in(self.reach)} if self.differing else {}
         for variable in filter(None, self.differing):  # only now are all uses of its attributes known
-            self.add_value(variable)
-            key = self.key_of(variable)
-            if key not in self.read and (key in self.values or type(variable.value) in (list, dict, set)):
-                self.watch(variable)
+            self.add_once(variable)
         sent = {self.key_of(item): item for item in self.differing if item and self.key_of(item) in self.values}
         self.views = views_in(sent)
-        self.check_environment()
+        self.add_command_line()
+        check_assigned()
         check_writes(self.fn.__name__, self.reach, self.origins, list(sent.values()))
-        check_process(self.main, self.reach, self.origins, set(sent.values()), self.explained)
+        check_process(self.reach)
         self.setters = settings.setters_for(self.reach)
         self.libraries = self.follow_options()
         self.options = self.libraries.values
@@ -149,7 +151,7 @@ class Look:
         return options
 
     def is_empty(self) -> bool:
-        return not self.differing and not self.options and not self.read
+        return not self.differing and not self.options
 
     def is_outdated(self) -> bool:
         if self.reach.is_outdated() or self.libraries.read() is not self.options:
@@ -174,79 +176,62 @@ class Look:
     def watch(self, variable: Variable) -> None:
         if not is_immutable(variable.value) and not is_code(variable.value):
             known = fingerprint(variable.value)
-            if known is not None and known.size < SMALL:
+            if known is None:
+                self.watched.append((variable, describe, describe(variable.value)))
+            elif known.size < SMALL:
                 self.watched.append((variable, snapshot, snapshot(variable.value)))
             else:
                 self.watched.append((variable, fingerprint, known))
 
     def differs_from_cells(self, variable: Variable, cells: Definitions) -> bool:
+        value = variable.value
         if len(variable.path) > 1:
-            is_computed = variable.path[0] in cells.computed and not is_per_process(variable.value)
-            return is_computed and not has_metaclass(variable) or self.is_changed(variable)
+            if len(variable.path) == 2 and isinstance(value, FunctionType):  # see patches_of in extraction.py
+                self.proved.add(variable)
+                return has_hidden_parts(value)
+            is_own = is_per_process(value) or has_metaclass(variable) or is_spelled_out(variable, self.origins)
+            return not is_own or self.is_rebound(variable) or self.origins.is_changed(variable)
         if variable.name in cells.literals:
-            if literal(variable.value) != cells.literals[variable.name] or "version" in self.settings.task.spec():
+            if literal(value) != cells.literals[variable.name] or "version" in self.settings.task.spec():
                 return True  # with a version, the cache does not look at the script
             self.watch(variable)
             return False
-        return variable.name not in cells.sources
+        node = cells.nodes.get(variable.name)
+        if isinstance(node, DEFINITIONS) and (
+            has_hidden_parts(value) or not is_made_as_written(self.main, node, self.origins)
+        ):
+            self.proved.add(variable)
+        return variable.name not in cells.sources or variable in self.proved
 
     def differs_from_import(self, variable: Variable) -> bool:
-        """Is the policy of a @task: see _program/classifier.py."""
-        source, value = self.origins.source(variable.scope), variable.value
-        kind, makers = classify(variable, self.origins), source.makers_of(variable.path[0])
-        if not makers:
-            return not self.is_side_effect(variable) if kind is Kind.NEW else self.is_changed(variable)
+        value, origin = variable.value, self.origins.of_variable(variable)
         if value is sys.argv:
             return len(sys.argv) > 1 and not has_secret_option(sys.argv)
-        if kind is Kind.DEFINITION:
-            self.check_definition(variable, makers)
-        elif kind is Kind.CONSTANT:
-            constant = source.constant(variable.name)
-            if fingerprint(constant) != fingerprint(value) and repr(constant) != repr(value):
-                return not self.is_side_effect(variable)
-            if literal(value) is not None or self.is_changed(variable):  # a large table is slow to compare
-                self.watch(variable)
-        elif kind is Kind.INPUT:
-            origin = self.origins.of_variable(variable)
-            if origin.variables <= self.secrets and not origin.arguments and not origin.typed:
-                return self.is_changed(variable, by_name=True)  # the worker reads them: see origins.statements_for
-            return not has_metaclass(variable)
-        elif kind is Kind.LOCAL:
-            return self.is_changed(variable, by_name=True) or is_in_callers_home(variable, self.origins)
-        elif kind is Kind.COMPUTED:
-            origin = self.origins.of_variable(variable)
-            if origin.weights and origin.files:  # a model is no data, so only its files can tell the cache of a change
-                self.follow_file(variable)
-            if origin.chance and not is_code(value) or self.is_changed(variable):
-                return True
-            return self.origins.is_changed_through_other(variable) or origin.files and self.follow_file(variable)
-        return False
-
-    def follow_file(self, variable: Variable) -> bool:
-        """Notes a value that the import has read from a file, and reports whether it is small enough to send. Workers
-        read a large table themselves, and so they do with secrets and with what is no data."""
-        key, contents, name, value = self.key_of(variable), self.settings.contents, variable.name, variable.value
-        if key not in contents:
-            try:
-                Packer(self.main, self.origins.is_sent, self.packer.is_current).pack(name, value)
-                contents[key] = fingerprint(value), True
-            except NotData:
-                contents[key] = None if secret_in(name, value) else fingerprint(value), False
-        content, is_data = contents[key]
-        if content is not None:
-            self.read[key] = content
-        return is_data and content is not None and content.size < LARGE
-
-    def is_side_effect(self, variable: Variable) -> bool:
-        """Reports whether a function of the import gives a variable its value, and does so on the worker too."""
-        origin = self.origins.of_side_effects(variable)
-        if origin is None or origin.is_input or origin.chance and not origin.machine:
+        way = way_of(variable, self.origins, self.is_rebound(variable))
+        if is_code(value) and len(variable.path) == 1:
+            self.check_definition(variable)
+        if way is Way.OWN:
             return False
-        return not self.is_changed(variable, by_name=origin.machine)
+        if origin.named & self.secrets and origin.variables <= self.secrets and not origin.arguments | origin.typed:
+            return self.origins.is_changed(variable, by_name=True)  # the worker reads them: see origins.statements_for
+        if is_spelled_out(variable, self.origins):
+            if literal(value) is not None or self.origins.is_changed_in_place(variable):  # a large one is slow to read
+                self.watch(variable)
+            return False
+        self.proved.update([variable] if way is Way.PROOF else [])
+        return not self.is_unseeded(variable)
 
-    def is_changed(self, variable: Variable, by_name: bool = False) -> bool:
-        first = self.settings.first.setdefault((id(variable.scope), variable.name), variable.value)
-        return first is not variable.value or self.origins.is_changed(variable, by_name=by_name)
+    def is_unseeded(self, variable: Variable) -> bool:
+        """Reports whether a variable is like default_rng(). With copies, all workers would draw the same numbers."""
+        makers = self.origins.makers_of(variable) if is_generator(variable.value) else []
+        made = getattr(makers[0][1], "value", makers[0][1]) if len(makers) == 1 else None
+        if not isinstance(made, ast.Call) or made.args or made.keywords:
+            return False
+        may_be_seeded = not self.origins.changes().mentioned.isdisjoint(("seed", "setstate", "set_state", "state"))
+        return called(made) in ("Random", "RandomState", "default_rng") and not may_be_seeded
+
+    def is_rebound(self, variable: Variable) -> bool:
+        return self.settings.first.setdefault((id(variable.scope), variable.name), variable.value) is not variable.value
 
     def name_of(self, scope: Scope) -> str:
         return "__main__" if scope is self.main else str(scope["__name__"])
@@ -254,24 +239,55 @@ class Look:
     def key_of(self, variable: Variable) -> str:
         return "%s:%s" % (self.name_of(variable.scope), variable.name)
 
+    def add_once(self, variable: Variable) -> None:
+        """Reads a large value only once if the program has no code that could change it."""
+        key, value, written = self.key_of(variable), variable.value, self.settings.written
+        if key in written and written[key][0] is value:
+            (self.expected if "fields" in written[key][1] else self.values)[key] = written[key][1]
+            return
+        steps, names_code = len(self.again), self.packer.names_code
+        self.add_value(variable)
+        form = self.values.get(key) or self.expected.get(key)
+        is_fixed = self.cells is None and not self.origins.is_changed_in_place(variable)
+        is_imported = is_fixed and not is_new(variable, self.origins) and not self.origins.is_changed(variable)
+        if is_imported and not self.is_rebound(variable) and not self.origins.of_variable(variable).is_input:
+            self.packer.names_code = names_code  # the cache knows the code that the import names
+        if form and is_fixed and not is_namespace(value) and steps == len(self.again) and literal(value) is None:
+            written[key] = value, form
+        elif form or type(value) in (list, dict, set):
+            self.watch(variable)
+
     def add_value(self, variable: Variable) -> None:
-        key, name = self.key_of(variable), variable.name.replace("." + CURRENT, "")
+        key, name, value = self.key_of(variable), variable.name.replace("." + CURRENT, ""), variable.value
         origin = self.origins.of_variable(variable)
         hidden = sorted(item for item in origin.variables if looks_secret(item, os.environ.get(item, "")))
+        if variable in self.proved or any(map(is_shared, parts_of(value))):
+            return self.add_proof(variable)
         try:
-            if hidden and not hasattr(variable.value, "__dict__"):
+            if hidden and not hasattr(value, "__dict__"):
                 raise Secret(variable.name)
-            if origin.machine and origin.is_input and not self.is_changed(variable, by_name=True):
-                if not hasattr(variable.value, "__dict__") and has_path(variable.value):
+            if origin.machine and origin.is_input and not self.origins.is_changed(variable, by_name=True):
+                if not hasattr(value, "__dict__") and has_path(value):
                     raise NotData(variable.name)  # as in Path(__file__).parent / flags.table
-            self.values[key] = self.packer.pack(name, variable.value, variable.attributes)
+            self.values[key] = self.packer.pack(name, value, variable.attributes)
         except NotData as err:
             self.replace(key, variable, origin, err, hidden)
-        while self.packer.left_out:
-            self.explain(self.packer.left_out.pop(), None, hidden)
+        left_out, self.packer.left_out = self.packer.left_out, []
+        if left_out and not origin.is_input:
+            del self.values[key]
+            return self.add_proof(variable)
+        for part in left_out:
+            self.explain(part, hidden)
+
+    def add_proof(self, variable: Variable) -> None:
+        expected, named = expect(variable, self.origins, self.reach.lines(), self.packer.markers)
+        if expected is not None and can_prove(self.nodes, variable.name):
+            copy = {"value": exact.encode(expected.copy, variable.name, INLINE)} if expected.copy else {}
+            self.expected[self.key_of(variable)] = {"fields": list(expected[:-1]), **copy}
+            self.packer.names_code |= any(self.reach.scope_of(code) is not None for code in named)
 
     def replace(self, key: str, variable: Variable, origin: Origin, err: NotData, hidden: list[str]) -> None:
-        """Finds another way for a value that cannot be sent, or says that there is none."""
+        """Finds another way for a value that is no data, or says that there is none."""
         value = variable.value
         if self.cells is not None and variable.scope is self.main and len(variable.path) == 1:
             names = [name for name in sorted(self.secrets) if isinstance(value, str) and os.environ.get(name) == value]
@@ -290,45 +306,27 @@ class Look:
                 )
             return
         is_hidden = not self.secrets.issuperset(hidden) or isinstance(err, Secret) and not hidden
-        if origin.is_input and not is_hidden and len(variable.path) == 1 and self.run_again(variable):
-            if self.origins.is_changed(variable, self.reach.lines(), by_name=True):
-                self.explain(err, variable, hidden)
-        elif origin.is_input or isinstance(err, Secret) or self.matters(variable):
-            self.explain(err, variable, hidden)
+        if is_hidden and (origin.is_input or self.origins.is_changed(variable, by_name=True)):
+            return self.explain(err, hidden)
+        if origin.is_input and len(variable.path) == 1:
+            self.run_again(variable)
+        if not hidden:  # otherwise it is meant to have the cluster's secret
+            self.add_proof(variable)
 
-    def matters(self, variable: Variable) -> bool:
-        """Reports whether the worker's own object is likely to be wrong. A connection or a cache is not."""
-        if CURRENT in variable.path:
-            return True
-        source, outside = self.origins.source(variable.scope), self.reach.lines()
-        if self.origins.is_changed(variable, outside, by_name=True):
-            return True
-        if self.origins.is_changed(variable, outside):
-            return fingerprint(variable.value) is not None or is_stale(variable, self.origins, outside)
-        is_constant = source.constant(variable.name) is not UNSET
-        is_new = len(variable.path) == 1 and not source.makers_of(variable.name)
-        effects = self.origins.of_side_effects(variable)
-        if effects is not None:
-            return effects.is_input
-        return (is_constant or is_new) and not self.origins.is_changed(variable)
-
-    def explain(self, err: NotData, variable: Variable | None, hidden: list[str]) -> None:
-        self.explained.append(variable)
+    def explain(self, err: NotData, hidden: list[str]) -> None:
         if isinstance(err, Secret) or hidden:
             tell('%s uses %s, which differs on the cluster: it looks like a secret, so it is not sent. Add'
                  ' secrets=["%s"] to @task, and set it with `pytasks var set`' % (
                      self.fn.__name__, err, hidden[0] if hidden else str(err).rpartition(".")[2].upper(),
                  ))
         else:
-            kind = ", a %s" % type(variable.value).__name__ if variable and variable.name == str(err) else ""
-            other = "" if variable and fingerprint(variable.value) is None else ", or use pytasks.Executor"
-            tell("%s uses %s%s, which differs on the cluster: only data can be sent. Create it inside the function%s"
-                 % (self.fn.__name__, err, kind, other))
+            tell("%s uses %s, which differs on the cluster: only data can be sent. Create it inside the function"
+                 % (self.fn.__name__, err))
 
-    def run_again(self, variable: Variable) -> bool:
-        """Lets the worker make a value as the import did. Returns False if that is impossible."""
-        makers = self.origins.source(variable.scope).makers_of(variable.name)
-        return all([self.add_statement(variable.scope, node) for node in makers])
+    def run_again(self, variable: Variable) -> None:
+        """Lets the worker make a value as the import did, as far as that is possible."""
+        for node in self.origins.source(variable.scope).makers_of(variable.name):
+            self.add_statement(variable.scope, node)
 
     def add_statement(self, scope: Scope, node: ast.stmt) -> bool:
         if any(isinstance(inner, DEFINITIONS) and inner.decorator_list for inner in same_scope(node)):
@@ -358,44 +356,32 @@ class Look:
         for scope in list(self.reach.scopes.values()):
             for node in self.origins.input_statements(self.origins.source(scope)):
                 chain = configures(node)
-                if chain and self.origins.is_library(scope, chain):
+                if chain and self.origins.library_of(Variable(scope, chain[:1], scope.get(chain[0]))):
                     self.add_statement(scope, node)
 
-    def check_definition(self, variable: Variable, makers: list[ast.stmt]) -> None:
-        """Says so if the worker's import defines a function or class in another way than the caller's has."""
+    def check_definition(self, variable: Variable) -> None:
+        """Lets the worker choose a function or class by the caller's options. Those of a task it cannot change."""
         source = self.origins.source(variable.scope)
-        for node in makers:
-            parts: list[ast.AST] = [node]
-            if isinstance(node, DEFINITIONS):  # defaults and plain class attributes are variables of their own
-                parts = [*node.decorator_list, *getattr(node, "bases", ())]
-                is_built = type(variable.value).__module__ not in ("builtins", "abc", "functools")
-                parts += node.body if isinstance(node, ast.ClassDef) and is_built else []
-            elif not isinstance(node, (ast.If, ast.Try, ast.With, ast.For)):
+        for node in source.makers_of(variable.name):
+            if node not in self.origins.input_statements(source):
                 continue
-            if node in self.origins.input_statements(source) and self.origins.of_parts(variable.scope, parts).is_input:
-                if isinstance(node, DEFINITIONS) or not self.add_statement(variable.scope, node):
-                    hint = "use %s.options(...)" % variable.name if variable.value is self.settings.task.fn else ""
-                    tell("the definition of %s depends on options or environment variables that the cluster does not"
-                         " have when it imports %s: %s" % (
-                             variable.name, os.path.basename(source.file), hint or "pass them as arguments",
-                         ))
-        if self.origins.is_defined_again(variable.scope, variable.name):
-            tell("%s uses %s, which is defined again below the main guard, where the cluster does not see it: define it"
-                 " at the top level" % (self.fn.__name__, variable.name))
+            if isinstance(node, (ast.If, ast.Try, ast.With, ast.For)) and is_definition(variable):
+                self.add_statement(variable.scope, node)
+            options: list[ast.AST] = [one for one in getattr(node, "decorator_list", ()) if "task" in ast.dump(one)]
+            if self.origins.of_parts(variable.scope, options).is_input:
+                tell("the definition of %s depends on options or environment variables that the cluster does not have"
+                     " when it imports %s: use %s.options(...)" % (
+                         variable.name, os.path.basename(source.file), variable.name,
+                     ))
 
-    def check_environment(self) -> None:
-        check_assigned()
+    def add_command_line(self) -> None:
         if self.cells is None and len(sys.argv) > 1 and sends_command_line(self.reach):
             self.argv = Variable(vars(sys), ("argv",), sys.argv)
             self.differing.append(self.argv)
             self.watch(self.argv)
-        for name in sorted(self.origins.environment_of(self.reach.functions) - self.secrets):
-            if name in os.environ and not MACHINE_VARIABLE.fullmatch(name):
-                tell('%s reads the environment variable %s, and does not get your value: read it at the top level of'
-                     ' the file, or add secrets=["%s"] to @task' % (self.fn.__name__, name, name))
 
     def write(self, nodes: Any) -> str:
-        if not self.values and not self.again and not self.argv and not self.options and not self.read:
+        if not self.values and not self.again and not self.argv and not self.options and not self.expected:
             return ""
         if not nodes.takes_tags():
             self.explain_loss(nodes)
@@ -406,9 +392,10 @@ class Look:
     def members(self, upload: Callable[[Any], Any]) -> dict[str, Any]:
         values = {key: {"id": digest(encode(packed, key, upload)), **packed} for key, packed in self.values.items()}
         members: dict[str, Any] = {}
-        tables = sorted((key, content.digest.hex()) for key, content in self.read.items() if key not in values)
-        if tables:
-            members["tables"] = digest(json.dumps(tables))
+        if self.expected:
+            members["expected"] = {
+                key: {"id": digest(json.dumps(form["fields"])), **form} for key, form in sorted(self.expected.items())
+            }
         if values or self.again or self.argv or self.options:
             members["values"] = dict(sorted(values.items()))
         if self.views:
@@ -441,6 +428,11 @@ class Look:
                 ))
             if self.cells is None or len(variable.path) > 1:
                 tell("%s uses %s, which may differ on the cluster: %s" % (self.fn.__name__, variable.name, advice))
+
+
+def describe(value: object) -> object:
+    found = Description(value)
+    return found.hash.digest(), found.paths
 
 
 def digest(text: str) -> str:

@@ -11,7 +11,8 @@ call from an absolute path, and "advice" says what to do. The value is "sandbox"
 rights, or "unknown" if the sandbox also hides whether the path exists.
 
 The note "changed" is from runner/checks/changed_arguments.py, "gpu" from runner/checks/cuda.py, "packages" from
-runner/base/left_out.py, "outside" from runner/checks/outside.py, and "laptop" from _program/laptop.py."""
+runner/base/left_out.py, "outside" from runner/checks/outside.py, "laptop" from _program/laptop.py, "streams" from
+runner/checks/generators.py, and "notices" from _program/expected.py."""
 
 from __future__ import annotations
 
@@ -40,6 +41,10 @@ TEXTS = {
     "refused": "%s tried to write %s, but tasks run in a sandbox, in which it is read-only: ",
     "denied": "%s was denied access to %s on a node: ",
 }
+SAME_NUMBERS = (
+    "several workers have drawn the same random numbers from %s, because each has started with the same state: pass a"
+    " seed to each call of %s"
+)
 OUTSIDE = (
     "%s wrote, or tried to write, outside of its folder, so these files do not come back: %s. Write to a relative path"
     " inside the folder that you pass as folder=, or to a disk that the nodes share (`pytasks up --shared PATH`), and"
@@ -53,6 +58,7 @@ class Differences:
     def __init__(self) -> None:
         self.told: Set[Tuple[str, ...]] = set()
         self.counts: Dict[Tuple[str, str], int] = {}  # of the warnings, by function and kind
+        self.streams: Dict[str, object] = {}  # see check_streams
 
     def messages(self, notes: Dict[str, Any], name: str) -> List[str]:
         """Returns the new warnings about the notes of a call. name is that of its function."""
@@ -61,8 +67,13 @@ class Differences:
             if remedy:
                 found.setdefault((kind, remedy), {})[path] = None
         messages = [text for text in notes.get("gpu", ()) if self.is_new("gpu")]
-        for text in [*notes.get("packages", ()), *notes.get("laptop", ())]:
+        for text in [*notes.get("packages", ()), *notes.get("laptop", ()), *notes.get("notices", ())]:
             tell(text)
+        if "streams" in notes:
+            from .process_state import check_streams
+
+            repeated = filter(self.is_new, check_streams(notes["streams"], name, self.streams))
+            messages += [SAME_NUMBERS % (generator, name) for generator in repeated]
         if "slow_start" in notes:
             tell(SLOW_START)
         if notes.get("written") and self.is_new(name, "written"):

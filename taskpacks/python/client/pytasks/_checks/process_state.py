@@ -2,7 +2,7 @@
 
 - Environment variables that it has assigned, and that the node decides for its workers.
 - Settings that it makes in libraries that options.py and plots.py do not know.
-- Seeds of a generator from which the functions draw. Local calls share its one stream of numbers.
+- Seeds of a generator from which a worker has drawn. Local calls share its one stream of numbers.
 - Files that it has opened for writing, and its command line.
 
 A setting is an assignment to something in a library, a call of a setter or of a method of a library's dict or list, or
@@ -13,40 +13,74 @@ from __future__ import annotations
 import ast
 import dis
 import functools
+import gc
+import io
 import os
 import re
 import sys
 import types
-from typing import Any, Container, Iterable, Iterator
+from typing import Any, Iterable, Iterator
 
 from .._base import runtime
 from .._base.notices import tell
-from .._program import weights
-from .._program.classifier import check_files
+from .._program.classifier import is_sent_along
 from .._program.origins import Origins, in_modules
 from .._program.reach import Reach, Variable, attributes_of, read_code
-from .._program.values import has_secret_option, parts_of
+from .._program.values import has_secret_option, is_namespace, package_of, parts_of
 from .._source.sources import (
     UNSET, Scope, Source, cell_of, file_of, imports_in, is_own, main_block, main_frames, own_scopes, read,
 )
-from .._source.statements import Chain, called, chain_of, configures, key_of, run_now
+from .._source.statements import called, chain_of, configures, key_of, run_now
 
 DECIDED = re.compile(r"PATH|\w+_VISIBLE_DEVICES")
+WRITES = frozenset(("write", "writelines", "truncate", "buffer", "fileno"))
 ADVICE = {"PATH": "set it inside the function, or start commands by their full paths"}
 
 
-def check_process(
-    main: Scope, reach: Reach, origins: Origins, sent: Container[Variable], explained: Container[object] = (),
-) -> None:
-    """Warns about the files and generators that local calls share with the program. The workers get copies of the sent
-    variables, and import the others. The user has a warning about the explained ones already."""
-    check_seeds(main, reach, origins)
+def check_process(reach: Reach) -> None:
+    """Warns about the files that local calls share with the program, and notes which functions set a seed."""
     for variable in reach.variables.values():
-        if variable not in explained:
-            check_generator(variable, reach, origins, variable in sent)
-            if variable not in sent:
-                check_files(variable)
-                check_weights(variable, origins)
+        check_files(variable)
+    names = {name for fn in reach.functions if fn.__name__ != "__init__" for name in read_code(fn.__code__)[2]}
+    _sets_seed.update(dict.fromkeys((fn.__name__ for fn in reach.functions), not SEEDERS.isdisjoint(names)))
+
+
+def check_files(variable: Variable) -> None:
+    """Warns if a variable has a file for output. A relative path means the worker's
+    temporary folder, while an absolute one may be on a shared disk."""
+    value, used = variable.value, variable.attributes
+    if is_namespace(value) and used is not None:
+        value = [attributes_of(value).get(name) for name in used]
+    for part in parts_of(value) if not variable.is_guess else ():
+        file = file_in(part)
+        is_used = file is not variable.value or variable.attributes is None or WRITES & variable.attributes
+        path = output_path(file) if is_used else ""
+        if path and is_sent_along(os.path.realpath(path)):
+            if "a" not in str(getattr(file, "mode", "")):
+                tell('calls on the cluster use %s, but each worker opens its own %s: open it with the mode "a" and'
+                     " flush it, so that what they write there is joined" % (variable.name, path))
+        elif path and not os.path.isabs(path):
+            tell("calls on the cluster use %s, but each worker opens its own %s, so what they write there is lost:"
+                 " return it, and write it in this program" % (variable.name, path))
+
+
+def file_in(value: Any) -> object:
+    """Returns the file of a writer of the module csv, or else the value itself."""
+    if (type(value).__module__, type(value).__name__) == ("csv", "DictWriter"):
+        value = value.writer
+    if type(value).__module__ == "_csv":  # only the garbage collector tells that it keeps the method write
+        return next((item.__self__ for item in gc.get_referents(value) if type(item) is type(len)), value)
+    return value
+
+
+def output_path(file: Any) -> str:
+    """Returns the path of a file that is open for writing, or ""."""
+    try:
+        if not issubclass(type(file), io.IOBase) or not file.writable():
+            return ""
+        return os.fsdecode(file.name) if os.path.isfile(file.name) else ""
+    except (AttributeError, OSError, TypeError, ValueError):  # it has no name, or is closed
+        return ""
 
 
 def sends_command_line(reach: Reach) -> bool:
@@ -293,164 +327,37 @@ def may_use(reach: Reach, library: str) -> bool:
     return library in todo
 
 
-def package_of(value: Any) -> str:
-    if issubclass(type(value), types.ModuleType):
-        return str(attributes_of(value).get("__name__")).partition(".")[0]
-    is_code = issubclass(type(value), (type, types.FunctionType, types.BuiltinFunctionType))
-    return str(getattr(value if is_code else type(value), "__module__", "")).partition(".")[0]
+SEEDERS = frozenset(("seed", "setstate", "set_state", "manual_seed", "set_rng_state", "set_seed", "seed_everything"))
+GLOBAL_GENERATORS = ("random", "numpy.random", "torch")
+_sets_seed: dict[str, bool] = {}  # by the name of a function: whether it, or code that it uses, does
 
 
-SEEDERS = frozenset(("seed", "setstate", "set_state", *weights.SEEDERS))
-MAKERS = frozenset(("Random", "RandomState", "default_rng", "PCG64", "PCG64DXSM", "MT19937", "Philox", "SFC64", "seed"))
-MAKERS |= weights.SEEDERS
-INITIALIZER = re.compile(r"__init__|_?(reset|init)_\w+")
-LOST_SEED = "%s draws from %s, but workers do not continue the numbers of your seed: pass a seed to each call"
+def check_streams(streams: Iterable[str], name: str, seen: dict[str, object]) -> Iterator[str]:
+    """Warns if a worker has drawn from a generator that the program has seeded. It yields those from which two workers
+    have drawn the same numbers. streams are from runner/checks/generators.py. seen has the first worker of each."""
+    name = name.rpartition(".")[2]
+    for stream in streams if not _sets_seed.get(name, any(_sets_seed.values())) else ():
+        stream, _, worker = stream.partition("@")  # those of 0.5.0 name no worker
+        generator = stream.rpartition(" ")[0]
+        if generator in GLOBAL_GENERATORS and is_seeded(generator) and not runtime.current().id:
+            tell("%s draws from %s, but workers do not continue the numbers of your seed: pass a seed to each call" % (
+                name, generator,
+            ))
+        if stream in seen and (not worker or seen[stream] != worker):
+            yield generator
+        seen.setdefault(stream, worker)
 
 
-def check_seeds(main: Scope, reach: Reach, origins: Origins) -> None:
-    """Warns if the functions draw from a global generator that only the rest of the program seeds."""
-    used = [
-        (module_of(fn.__globals__, chain), chain[-1], fn.__name__)
-        for fn in reach.functions for chain in read_code(fn.__code__)[0]
-    ]
-    # The constructors of a model are among the functions, also if only the import calls them.
-    names = {name for fn in reach.functions for name in read_code(fn.__code__)[2]}
-    has_own = not names.isdisjoint(weights.LOADERS | {"manual_seed"})
-    used = [use for use in used if use[0] != "torch" or not (has_own or INITIALIZER.fullmatch(use[2]))]
-    drawn = {module: user for module, _, user in used if module}
-    for module in sorted(drawn.keys() - {module for module, name, _ in used if name in SEEDERS}):
-        sources = [origins.source(scope) for scope in (main, *own_scopes()) if is_mine(scope)]
-        if any(is_seeded(module, origins, source.scope, source.imported + source.local) for source in sources):
-            tell(LOST_SEED % (drawn[module], module))
-
-
-def check_draw(name: str, module: str) -> None:
-    """Warns about a draw that a worker has seen, as in DataFrame.sample. The module random hides whether it has a seed.
-    PyTorch starts with one of 64 bits, and programs choose shorter ones."""
-    bits = getattr(generator_of(sys.modules.get(module), "get_state"), "_bit_generator", None)
-    has_seed = module == "torch" and module in sys.modules and sys.modules[module].initial_seed() < 1 << 32
-    if (has_seed or getattr(bits, "_seed_seq", UNSET) is None) and not runtime.current().id:
-        tell(LOST_SEED % (name, module))
-
-
-def check_weights(variable: Variable, origins: Origins) -> None:
-    """Warns if a worker's import makes a model with other random weights than the caller's has."""
-    has_model = "torch" in sys.modules and any(weights.is_model_class(type(part)) for part in parts_of(variable.value))
-    if has_model and not variable.is_guess and origins.of_variable(variable).weights:
-        sources = [origins.source(scope) for scope in (variable.scope, *own_scopes()) if is_mine(scope)]
-        if not any(is_seeded("torch", origins, source.scope, source.imported) for source in sources):
-            tell("each worker makes its own %s, with other random weights than yours: call torch.manual_seed at the top"
-                 " level before you make it, or load its weights there" % variable.name)
-
-
-def check_generator(variable: Variable, reach: Reach, origins: Origins, is_sent: bool) -> None:
-    """Warns if a variable has a generator that starts with the same state on each worker."""
-    if variable.is_guess or not any(map(is_generator, parts_of(variable.value))) or is_reset(variable, reach):
-        return
-    makers = origins.source(variable.scope).makers_of(variable.path[0])
-    calls = calls_in(origins, variable.scope, [part_for(variable.path[0], node) for node in makers])
-    if package_of(variable.value) == "torch":  # without a call of seed(), each starts with the same state
-        is_fixed = all(called(call) != "seed" for _, call in calls)
-    else:
-        is_fixed = any(called(call) in MAKERS and has_fixed_seed(origins, scope, call) for scope, call in calls)
-    if is_sent or is_fixed:
-        tell("each worker gets its own copy of the random generator in %s, so they draw the same numbers: pass a seed"
-             " to each call" % variable.name)
-
-
-def part_for(name: str, node: ast.stmt) -> ast.AST:
-    """Returns the part of a statement that makes a variable: f() for a in "a, b = f(), g()"."""
-    if isinstance(node, ast.Assign) and isinstance(node.value, ast.Tuple):
-        pairs = zip(getattr(node.targets[0], "elts", ()), node.value.elts)
-        return next((value for target, value in pairs if chain_of(target) == (name,)), node)
-    return node
-
-
-def is_generator(value: object) -> bool:
-    kind = type(value)
-    is_named = kind.__name__ in ("Random", "RandomState", "Generator")
-    return is_named and ("random" in kind.__module__.split(".") or kind.__module__ == "torch._C")
-
-
-def module_of(scope: Scope, chain: Chain) -> str:
-    """Returns "random", "numpy.random" or "torch" if a name means a function of that global generator, or else ""."""
-    value = in_modules(scope.get(chain[0]), chain[1:]) if chain else None
-    if chain and weights.uses_generator(value, chain[-1]):
-        return "torch"
-    is_method = type(value).__name__ in ("method", "builtin_function_or_method")
-    owner = getattr(value, "__self__", None) if is_method else None
-    if owner is generator_of(sys.modules.get("random"), "getstate"):
-        return "random"
-    numpy = sys.modules.get("numpy.random.mtrand")
-    return "numpy.random" if owner is generator_of(numpy, "get_state") or value is getattr(numpy, "seed", UNSET) else ""
-
-
-def generator_of(module: object, function: str) -> object:
-    """Returns the global generator of a module, whose functions are methods of that object."""
-    return getattr(getattr(module, function, None), "__self__", UNSET)
-
-
-def is_seeded(module: str, origins: Origins, scope: Scope, nodes: list[ast.stmt]) -> bool:
-    """Reports whether some statements seed the global generator of a module."""
+def is_seeded(generator: str) -> bool:
+    """Reports whether this program has seeded a global generator. PyTorch starts with a seed of 64 bits, and programs
+    choose shorter ones. The module random hides whether it has one, so the source must tell."""
+    module = sys.modules.get(generator)
+    if module is None or generator == "torch":
+        return module is not None and module.initial_seed() < 1 << 32
+    if generator == "numpy.random":
+        return getattr(getattr(module.get_state.__self__, "_bit_generator", None), "_seed_seq", UNSET) is None
     return any(
-        module_of(home, chain_of(call.func)) == module and has_fixed_seed(origins, home, call)
-        for home, call in calls_in(origins, scope, nodes) if called(call) in ("seed", *weights.SEEDERS)
+        in_modules(scope.get(chain[0]), chain[1:]) is module.seed and getattr(node.args[0], "value", 0) is not None
+        for scope in own_scopes() for cell in Source(scope, False).cells for top in cell.body for node in ast.walk(top)
+        if isinstance(node, ast.Call) and node.args and (chain := chain_of(node.func))
     )
-
-
-def is_reset(variable: Variable, reach: Reach) -> bool:
-    """Reports whether the functions may give a generator a state of their own."""
-    functions = [fn for fn in reach.functions if fn.__name__ != "__init__"]
-    stores = ("STORE_GLOBAL", variable.name), ("STORE_ATTR", "state")
-    return any(
-        not SEEDERS.isdisjoint(read_code(fn.__code__)[2])
-        or any((step.opname, step.argval) in stores for step in dis.get_instructions(fn)) for fn in functions
-    )
-
-
-def has_fixed_seed(origins: Origins, scope: Scope, call: ast.Call) -> bool:
-    """Reports whether a call has arguments, and the same ones in each process."""
-    values = [*call.args, *(item.value for item in call.keywords)]
-    parts: list[ast.AST] = [value for value in values if not is_empty(scope, value)]
-    origin = origins.of_parts(scope, parts)
-    return bool(parts) and not origin.chance and not origin.machine
-
-
-def is_empty(scope: Scope, seed: ast.expr) -> bool:
-    """Reports whether a seed is None, or comes from a call such as SeedSequence()."""
-    if isinstance(seed, ast.Call):
-        return not seed.args and not seed.keywords
-    chain, value = chain_of(seed), getattr(seed, "value", UNSET)
-    for index, step in enumerate(chain):
-        value = (attributes_of(value) if index else scope).get(step, UNSET)
-    return value is None
-
-
-def calls_in(origins: Origins, scope: Scope, nodes: Iterable[ast.AST]) -> Iterator[tuple[Scope, ast.Call]]:
-    """Yields the calls that some statements make, also through the functions and classes of the project."""
-    todo = [(scope, inner) for node in nodes for inner in run_now(node)]
-    seen: set[int] = set()
-    while todo:
-        scope, node = todo.pop()
-        if isinstance(node, ast.Call):
-            yield scope, node
-            home, rest = origins.resolve(scope, chain_of(node.func) or ("",))
-            value = home.get(rest[0]) if len(rest) == 1 else None
-            fn: Any = vars(value).get("__init__") if type(value) is type else value
-            if issubclass(type(fn), types.FunctionType) and id(fn) not in seen and origins.is_sent(fn.__globals__):
-                seen.add(id(fn))
-                unset = left_at_none(fn, node, fn is not value)
-                inside = (inner for top in origins.definitions_of(fn) for inner in ast.walk(top))
-                todo += [(fn.__globals__, inner) for inner in inside if not passes_any(inner, unset)]
-
-
-def left_at_none(fn: types.FunctionType, call: ast.Call, has_self: bool) -> set[str]:
-    """Returns the parameters that have their default None in a call, as seed often does."""
-    names = fn.__code__.co_varnames[len(call.args) + has_self:fn.__code__.co_argcount]
-    defaults = {**dict(zip(names[::-1], (fn.__defaults__ or ())[::-1])), **(fn.__kwdefaults__ or {})}
-    return {name for name, value in defaults.items() if value is None} - {item.arg for item in call.keywords}
-
-
-def passes_any(node: ast.AST, names: set[str]) -> bool:
-    values = [*node.args, *(item.value for item in node.keywords)] if isinstance(node, ast.Call) else []
-    return any(isinstance(value, ast.Name) and value.id in names for value in values)

@@ -11,12 +11,12 @@ import stat
 import sys
 import warnings
 from concurrent.futures.process import BrokenProcessPool, _RemoteTraceback
-from typing import Any, Callable, Dict, List, Optional, Set, Tuple
+from typing import Any, Callable, Dict, List, Optional, Tuple
 
 from .._base import runtime
 from .._base.unread_calls import log
 from .._checks.missed import Differences
-from .._checks.process_state import check_assigned, check_draw
+from .._checks.process_state import check_assigned
 from .._environment.versions import SEND_YOURS, explain_import
 from .._program.pickling import Incompatible, Parcel, differences, load
 from .._values.failures import TaskFailed, failure_of, is_usable
@@ -58,7 +58,6 @@ class Reader:
         self.has_one_initialized = False  # the pool has one worker, with an initializer
         self.differences = Differences()
         self.is_new = self.differences.is_new
-        self.streams: Set[str] = set()  # the generators that workers have used, with their first states
 
     def read(
         self, answer: Answer, name: str, id: str, url: str
@@ -99,7 +98,8 @@ class Reader:
                 warnings.warn("%s: its objects may be read wrongly, and results may differ. %s" % (
                     difference, SEND_YOURS,
                 ), RuntimeWarning)
-        for message in self.differences.messages(notes["files"], name) if "files" in notes else ():
+        of_files = dict(notes.get("files", ()), **{key: notes[key] for key in ["streams"] if key in notes})  # of 0.5.0
+        for message in self.differences.messages(of_files, name) if of_files else ():
             warnings.warn(message, RuntimeWarning)
         for message in filter(self.is_new, notes.get("threads", ())):
             warnings.warn(message, RuntimeWarning)
@@ -136,15 +136,6 @@ class Reader:
                 " calls had changed in their worker, such as a random generator: pass state as arguments, or give the"
                 " run a new name" % name, RuntimeWarning
             )
-        for stream in notes.get("streams", ()):
-            generator = stream.rpartition(" ")[0]
-            check_draw(name, generator)
-            if stream in self.streams and self.is_new(generator):
-                warnings.warn(
-                    "several workers have drawn the same random numbers from %s, because each has started with the same"
-                    " state: pass a seed to each call of %s" % (generator, name), RuntimeWarning
-                )
-            self.streams.add(stream)
 
 
 def is_listening(address: Any) -> bool:

@@ -18,9 +18,9 @@ from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Dict, List, Optional, Set
 
 from .._calls.submitter import is_too_large
-from .._checks.process_state import is_generator
 from .._engine.engine import TICK
 from .._engine.future import Future
+from .._program.values import is_generator
 from .display import name_of, preview_arguments
 from .joblib_worker import SHARED_GENERATOR, Caught, Outcome, current_settings, find_class, run_batch
 from .session import Batched, Session

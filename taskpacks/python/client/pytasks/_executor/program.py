@@ -1,8 +1,6 @@
 """The code and the variables for the calls of an Executor.
 
-A function sees what it would see in a forked process. So all variables that it uses travel, with these exceptions,
-which the worker's import makes by itself: what cannot be pickled, what describes the machine, and large tables that
-nothing changes."""
+A function sees what it would see in a forked process. _program/classifier.py says how each variable gets there."""
 
 from __future__ import annotations
 
@@ -16,7 +14,6 @@ import os
 import sys
 import threading
 import types
-import warnings
 from typing import Any, Dict, Iterable, List, Mapping, Optional, Sequence, Tuple
 
 from .. import stored
@@ -29,16 +26,17 @@ from .._checks.process_state import Setters, check_process, sends_command_line
 from .._environment.model_names import cached as cached_models
 from .._folder import option as folder_option
 from .._program import pickling, script, state, views
-from .._program.classifier import LARGE, Kind, classify, is_in_callers_home, is_stale
+from .._program.classifier import LARGE, Way, can_prove, expect, has_hidden_parts, is_made_as_written, is_new, way_of
+from .._program.constants import is_spelled_out
 from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
 from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, sources_of
-from .._program.values import fingerprint, is_immutable, is_per_process, parts_of, secret_in
+from .._program.values import parts_of, secret_in
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
-from .._source.statements import CURRENT, Chain
+from .._source.statements import CURRENT, DEFINITIONS, Chain
 from . import resume, workers
 from .envelope import Inherited, Setup
 from .jobs import Code
@@ -86,14 +84,12 @@ class Program:
             self.script = self.make_script()
             check_calls(self.reach)
         self.known = [(variable, identity(variable.value)) for variable in self.reach.variables.values()]
-        self.tables: list[Variable] = []  # large ones that the worker's import can make
-        self.sent = [variable for variable in self.reach.variables.values() if self.travels(variable)]
-        copied = {id(variable.value) for variable in self.sent if not is_immutable(variable.value)}
-        self.sent += [table for table in self.tables if not copied.isdisjoint(map(id, parts_of(table.value)))]
-        sent = set(self.sent)
-        self.markers = markers_in(variable for variable in self.reach.variables.values() if variable not in sent)
+        ways = {variable: self.way_of(variable) for variable in self.reach.variables.values()}
+        self.sent = {(variable.module, variable.name): variable for variable in ways if ways[variable] is not Way.OWN}
+        self.proved = {variable for variable in ways if ways[variable] is Way.PROOF}
+        self.markers = markers_in(variable for variable in ways if ways[variable] is Way.OWN)
         self.nans = nans_in(self.reach)
-        check_process(self.main, self.reach, self.origins, sent)
+        check_process(self.reach)
         self.setters = Setters(self.origins, self.reach, getattr(self.definitions, "copied", set()), False)
         self.environment = self.read_environment()
         self.sends_argv = sends_command_line(self.reach)
@@ -113,7 +109,7 @@ class Program:
     def state(self) -> dict[str, dict[str, Any]]:
         """The variables as they are now, by module and name. The module "" has the environment variables."""
         state: dict[str, dict[str, Any]] = {}
-        for variable in self.sent:
+        for variable in self.sent.values():
             value = variable.read()
             state.setdefault(variable.module, {})[variable.name] = value
         if self.sends_argv:
@@ -134,8 +130,11 @@ class Program:
         files = script.read_files(name, source, modules=sorted(set(modules)))
         plans = self.origins.plans(files.path_of)
         for scope in own_scopes():
-            if "pytest" in scope and files.path_of(file_of(scope)):  # the nodes need not have it
-                plans[files.path_of(file_of(scope))] = {"optional": True}
+            path = files.path_of(file_of(scope))
+            if path and "pytest" in scope:  # the nodes need not have it
+                plans[path] = {"optional": True}
+            elif path and self.origins.of_statements(scope, self.origins.source(scope).imported).unknown:
+                plans[path] = {**plans.get(path, {}), "reads": True}
         plans[files.script] = plan
         self.files = script.Imported(files)
         runtime.module_names.update(dict.fromkeys(files.names_of_script(), "__main__"))
@@ -171,7 +170,6 @@ class Program:
         for cell in source.cells:
             done = [node for node in cell.body if line is None or node.lineno < line]
             found.add_registrations(done if self.block is None else self.block, cell, self.reach)
-        self.reach.add_closures(self.main, found.computed)
         text, places = found.text(before)
         absent = found.absent.keys() & found.needed  # not the others: a new script would mean new workers
         plan = {"optional": True, "places": places, "absent": sorted(absent)}
@@ -186,49 +184,26 @@ class Program:
         is_chosen = self.origins.of_statements(self.main, choices).is_input
         return not is_chosen and not self.origins.is_defined_again(self.main, name)
 
-    def travels(self, variable: Variable) -> bool:
-        """Is the policy of an Executor: see _program/classifier.py."""
-        value, is_member = variable.value, len(variable.path) > 1
-        if variable.scope is self.main and self.definitions and not is_member:
-            if variable.name in self.definitions.sources:
-                return False
+    def way_of(self, variable: Variable) -> Way:
+        value, origin = variable.value, self.origins.of_variable(variable)
+        if variable.scope is self.main and self.definitions and variable.name in self.definitions.sources:
+            node = self.definitions.nodes.get(variable.name)  # the worker runs this statement again
+            is_plain = not isinstance(node, DEFINITIONS) or is_made_as_written(self.main, node, self.origins)
+            return Way.OWN if is_plain and not (callable(value) and has_hidden_parts(value)) else Way.PROOF
         if CURRENT in variable.path and not secret_in(variable.path[0], value):
-            return True
-        kind = classify(variable, self.origins)
-        if kind in (Kind.PROXY, Kind.DEFINITION, Kind.PER_PROCESS) or isinstance(value, types.ModuleType):
-            return False
-        if kind is Kind.CONSTANT and is_per_process(value):
-            return False
-        if kind in (Kind.IMPORTED, Kind.LOCAL) or kind in (Kind.CONSTANT, Kind.COMPUTED) and is_code(value):
-            return self.origins.is_changed(variable, by_name=True) or is_in_callers_home(variable, self.origins)
-        origin = self.origins.of_variable(variable)
-        if origin.variables & self.secrets and origin.variables <= self.secrets:  # the worker's import reads them
-            return False
+            return Way.COPY
+        way = way_of(variable, self.origins)
+        if way is Way.OWN or origin.named & self.secrets and origin.variables <= self.secrets:  # its import reads them
+            return Way.OWN
         secret = secret_in(variable.name, value)
-        if variable.is_guess and (secret or kind is Kind.NEW and not callable(value) and fingerprint(value) is None):
-            return False
-        if secret and kind is Kind.CONSTANT:
-            return self.origins.is_changed(variable)
+        if secret and (variable.is_guess or is_spelled_out(variable, self.origins)):
+            return Way.OWN
         is_token = type(value) is str and value.startswith("hf_")  # huggingface_hub reads it from a file
         if secret and (origin.variables or is_from_environment(value) or is_token):
             tell("%s is not sent, because it looks like a secret, and others can read the arguments of tasks: pass it"
                  " as an argument if that is fine, or give the pool secrets=[...]" % secret)
-            return False
-        if kind is Kind.NEW:
-            return True
-        content = fingerprint(value)
-        if content is None:
-            # What the functions themselves do, such as filling a cache, they also do on a worker.
-            is_changed = self.origins.is_changed(variable, self.reach.lines(), by_name=type(value) not in (dict, list))
-            is_changed = is_changed or is_stale(variable, self.origins, self.reach.lines())
-            return origin.is_input or is_changed  # cloudpickle may manage it; otherwise the Executor says so
-        is_fixed = not (origin.is_input or origin.chance or origin.files or is_member)
-        if content.size < LARGE or not is_fixed:
-            return True
-        if self.origins.is_changed(variable) or self.origins.is_changed_through_other(variable):
-            return True
-        self.tables.append(variable)
-        return False
+            return Way.OWN
+        return way
 
     def read_environment(self) -> list[str]:
         """Returns the environment variables that the functions read by name, and that may travel."""
@@ -280,27 +255,46 @@ class Reading:
     """A global variable, as it was last read. Reading a large one for each of many calls would take too long. So while
     earlier calls are under way, only an assignment counts as a change; a local pool would not even see that."""
 
-    def __init__(self, name: Name, value: Any) -> None:
-        self.value, self.is_large = value, False
+    def __init__(self, name: Name, value: Any, program: Program, nodes: Any) -> None:
+        self.original = self.value = value  # the second is what travels, and may be an Expected
         self.named: Sequence[Any] = ()
-        self.digest = b""  # empty if it cannot be pickled
-        try:
-            pickled = pickling.dump([value])
-        except Exception as err:
-            warnings.warn(
-                "the global variable %s of %s cannot be sent to the cluster (%s), so the workers have only what"
-                " importing the module gives them: set it in an initializer" % (name[1], name[0], err), RuntimeWarning
-            )
+        self.digest = b""  # empty if nothing travels
+        self.is_large = self.is_fixed = False  # the second says that the program has no code that could change it
+        variable = program.sent.get(name)
+        pickled = self.pickle(variable and Variable(variable.scope, variable.path, value), variable in program.proved,
+                              program, nodes)
+        if pickled is None:
             return
         sha256, parts = hashlib.sha256(), [*pickled.segments[0], *pickled.buffers]
         for part in parts:
             sha256.update(part)
         for file in pickled.files:
             sha256.update(repr((file._path, file.name, file.size)).encode())
-        self.named, self.digest, self.is_large = pickled.named, sha256.digest(), sum(map(len, parts)) > SLOW_TO_READ
+        self.named, self.digest, size = [*self.named, *pickled.named], sha256.digest(), sum(map(len, parts))
+        self.is_large = size > SLOW_TO_READ or self.value is not value and self.value.copy is None
+        if variable and (size >= LARGE or self.value is not value):
+            self.is_fixed = not program.origins.is_changed_in_place(variable)
+
+    def pickle(self, variable: Variable | None, needs_proof: bool, program: Program, nodes: Any) -> Pickled | None:
+        if variable is None:
+            return pickling.dump([self.value])
+        origins = program.origins
+        with contextlib.suppress(Exception):  # expect says why
+            pickled = None if needs_proof else pickling.dump([self.value])
+            # Compiled code needs the caller's Python, while the worker's own may be equal.
+            if pickled and ("python" not in pickled.versions or is_new(variable, origins) or origins.is_changed(
+                variable, by_name=True
+            )):
+                return pickled
+        expected, self.named = expect(variable, origins, program.reach.lines(), program.markers)
+        if expected is None or not can_prove(nodes, variable.name):
+            return None
+        self.value = expected
+        return pickling.dump([expected])
 
     def is_current(self, value: Any, is_busy: bool) -> bool:
-        return value is self.value and (is_atom(value) or not self.digest or self.is_large and is_busy)
+        is_settled = is_atom(value) or not self.digest or self.is_fixed or self.is_large and is_busy
+        return value is self.original and is_settled
 
 
 @functools.lru_cache(maxsize=None)
@@ -343,8 +337,9 @@ class CodeTracker:
         self.options_text = json.dumps(self.known_options)
         if folder is None and not hasattr(runtime.runtime, "pack"):
             note_default_folder(file_of(main))
-        if not hasattr(runtime.runtime, "pack") and not file_of(main) and "In" not in main and not cells_of(main):
-            pickling.without_source.add("__main__")  # python -c, or a program from standard input
+        is_typed = not file_of(main) and "In" not in main and not cells_of(main)  # python -c, or standard input
+        if not hasattr(runtime.runtime, "pack") and (is_typed or not is_own(main)):  # the second is python -m LIBRARY
+            pickling.without_source.add("__main__")
 
     def knows(self, named: Iterable[Any]) -> bool:
         return all(self.has(obj) for obj in named)
@@ -355,7 +350,7 @@ class CodeTracker:
 
     def has_state(self) -> bool:
         """Reports whether a call may leave something in the global variables for the next one."""
-        variables = [variable.value for variable in self.variables.values()]
+        variables = [variable.original for variable in self.variables.values() if not is_code(variable.original)]
         codes = [obj.__code__ for obj in list(self.objects.values()) if isinstance(obj, types.FunctionType)]
         return any(type(value) in (list, dict, set) or hasattr(value, "__dict__") for value in variables) or any(
             step.opname == "STORE_GLOBAL" for code in codes if code is not self.initializer_code
@@ -388,15 +383,15 @@ class CodeTracker:
             for module, values in program.state.items():
                 for name, value in values.items():
                     if (module, name) not in variables:
-                        variables[module, name] = self.variable((module, name), value, is_busy)
+                        variables[module, name] = self.variable((module, name), value, program, is_busy)
                         self.add(variables[module, name].named)
         options = stored.OPTIONS[self.store.format], "options"
-        variables[options] = self.variable(options, self.read_options(program), is_busy)
+        variables[options] = self.variable(options, self.read_options(program), program, is_busy)
         self.variables = variables
         digests = {name: variable.digest for name, variable in variables.items() if variable.digest}
         pack, release = self.place_of(program)
         if cached_models.watches_calls:  # place_of has set that
-            changed = [one.value for one in variables.values()] if digests != self.digests else []
+            changed = [one.original for one in variables.values()] if digests != self.digests else []
             if cached_models.note([*arguments, *(self.unsent or ()), *changed]):
                 pack, release = self.place_of(program)
         if self.unsent is not None:
@@ -455,9 +450,10 @@ class CodeTracker:
             self.options.warn("a worker", {name for code in codes for name in read_code(code)[2]})
         return self.options_text
 
-    def variable(self, name: Name, value: Any, is_busy: bool) -> Reading:
+    def variable(self, name: Name, value: Any, program: Program, is_busy: bool) -> Reading:
         known = self.variables.get(name)
-        return known if known is not None and known.is_current(value, is_busy) else Reading(name, value)
+        is_current = known is not None and known.is_current(value, is_busy)
+        return known if known and is_current else Reading(name, value, program, self.store.nodes)
 
 
 def read_secrets(names: Any) -> Tuple[str, ...]:

@@ -6,11 +6,14 @@ carries the global variables that its functions use.
 
     extraction.py   takes definitions out of a notebook, or out of a script that must not run
     reach.py        finds the variables that a function uses
-    origins.py      finds out whether the worker's import gives a variable the same value
-    classifier.py   sorts variables into kinds by that, for both policies
+    origins.py      finds out what the import makes a variable of, and what may change it later
+    classifier.py   decides whether a variable travels, or the worker proves that its own is equal
+    constants.py    proves by the source that a variable needs neither
+    comparison.py   computes the digest for the worker's proof, and expected.py checks it there
+    pickling.py     copies values and functions
     values.py       says what a variable holds, and what variables have in common
     options.py      reads and sets the options of libraries
     loader.py, state.py and laptop.py are the worker's side
 
 _executor/program.py puts these together for an Executor, whose variables are pickled. _calls/settings.py does so for
-@task, whose variables must be data."""
+@task, whose variables are data where they can be."""

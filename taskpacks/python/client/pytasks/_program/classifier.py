@@ -1,68 +1,163 @@
-"""Classifies a variable by what a worker's import makes of it. Two policies decide by that kind whether it travels:
+"""Decides how a worker gets the caller's value of a variable. The value travels, unless something proves that the
+worker's import makes the same, or that it is meant to make its own. A name on no list here takes that path.
 
-    Program.travels            an Executor pickles all that a forked process would have
-    Look.differs_from_import   a @task sends data, and only what has a reason to differ
-
-The rest of this file is about the objects that neither can copy, and for which the worker's own is the wrong one."""
+An Executor and a @task both ask way_of. They differ in how a copy travels, and in their handling of secrets."""
 
 from __future__ import annotations
 
+import ast
 import enum
-import gc
-import io
+import math
 import os
 import re
+import sys
+import threading
+import weakref
+from types import FunctionType, MethodType, ModuleType
 from typing import Any
 
 from .._base import runtime
 from .._base.conventions import is_inside
 from .._base.notices import tell
-from .._source.sources import UNSET
-from .origins import Origins
-from .reach import Variable, attributes_of
-from .values import is_per_process, is_proxy, parts_of, reference_to
+from .._source.sources import UNSET, Scope, imports_in, is_own
+from .._source.statements import DEFINITIONS, bound_by, chain_of
+from .._transport.features import UPGRADE, has_nodes_below
+from . import pickling, state
+from .comparison import MODELS, Description, is_model, is_plain_wrapper
+from .expected import Expected, describe_machine, digest_of
+from .loader import Missing
+from .origins import Origins, is_code
+from .reach import ATOMS, Markers, Variable, attributes_of, is_simple
+from .values import is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
+from .views import is_array
 
-LARGE = 1 << 20  # bytes; from here on, it pays to leave a table to the worker
-WRITES = frozenset(("write", "writelines", "truncate", "buffer", "fileno"))
-# Classes whose instances hold none of the program's data, so that any other one does as well.
-TOOL_NAME = re.compile(
-    r"(?i).*(lock|semaphore|condition|logger|handler|console|progress|tqdm|parser|client|session|engine|connection"
-    r"|redis|resource|pool|poolmanager|executor|socket|context|loop|environment|template)$"
-)
-TOOL_MODULES = ("_io", "_thread", "threading", "asyncio", "_contextvars", "_csv", "csv", "ctypes", "flask", "fastapi")
-
-
-class Kind(enum.Enum):
-    NEW = "no statement of the import sets it"
-    PROXY = "it stands for another object, and must not be looked at"
-    DEFINITION = "the function or class with this name"
-    CONSTANT = "the source spells out its first value"
-    PER_PROCESS = "a copy would be wrong, as that of a logger is"
-    INPUT = "it depends on how the program was started"
-    IMPORTED = "an import statement gives it this value"
-    LOCAL = "it describes the machine, or a library has built it with its class"
-    COMPUTED = "any other result of the import"
+LARGE = 1 << 20  # bytes; a value of this size is read again only if the program may have changed it
+LEVEL = 6  # from this cluster level on, workers know Expected
+LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
+PROCESS_LOCKS = ("Lock", "RLock", "Semaphore", "BoundedSemaphore", "AcquirerProxy")
+CONSTANTS = ("math", "numpy", "os", "scipy", "signal", "socket", "string", "subprocess", "sys", "typing")
+INSIDE = "create it inside the function, or in the initializer of a pool"
 
 
-def classify(variable: Variable, origins: Origins) -> Kind:
-    """Returns the first Kind that fits."""
-    source, value, is_global = origins.source(variable.scope), variable.value, len(variable.path) == 1
-    if is_global and not source.makers_of(variable.name):
-        return Kind.NEW
-    if is_proxy(value):
-        return Kind.PROXY
-    if is_global and reference_to(value) == (variable.module, variable.name):
-        return Kind.DEFINITION
-    if is_global and source.constant(variable.name) is not UNSET:
-        return Kind.CONSTANT
-    if is_per_process(value):
-        return Kind.PER_PROCESS
+class Way(enum.Enum):
+    OWN = "the worker keeps what its import has made"
+    PROOF = "it does so if a digest shows that the value is equal: see expect"
+    COPY = "it gets a copy; if there can be none, this becomes PROOF"
+
+
+def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Way:
+    """is_rebound says that the caller has seen the variable get another object."""
+    value = variable.value
+    if is_new(variable, origins):
+        return Way.PROOF if is_definition(variable) and variable.module not in pickling.without_source else Way.COPY
+    if is_proxy(value) or is_per_process(value):
+        return Way.OWN
     origin = origins.of_variable(variable)
-    if origin.is_input:
-        return Kind.INPUT
-    if is_global and origins.is_imported_again(variable):
-        return Kind.IMPORTED
-    return Kind.LOCAL if origin.machine or has_metaclass(variable) else Kind.COMPUTED
+    is_rebound = is_rebound or origins.is_changed(variable, by_name=True)
+    if len(variable.path) == 1 and (is_code(value) or reference_to(value) or is_plain_wrapper(value)):
+        is_other = is_rebound or origins.is_defined_again(variable.scope, variable.name)
+        if not is_other and not has_hidden_parts(value) and is_fixed(variable.scope, variable.name, origins):
+            return Way.OWN
+        return Way.COPY if (is_other or origin.is_input) and not is_definition(variable) else Way.PROOF
+    if has_metaclass(variable):  # the class has a proof, if it needs one
+        return Way.COPY if is_rebound else Way.OWN
+    if len(variable.path) == 2 and isinstance(value, FunctionType):  # a method: see reach.is_added
+        is_mine = is_own(value.__globals__) or has_hidden_parts(value)
+        return Way.PROOF if is_rebound or is_mine and not origins.of_all(variable).is_certain else Way.OWN
+    if is_rebound or origin.is_input or is_in_callers_home(variable, origins):
+        return Way.COPY
+    if len(variable.path) == 1 and (library := origins.library_of(variable)):
+        is_data = is_simple(value) or is_array(value) or type(value) in (*ATOMS, list, dict, tuple)
+        return Way.PROOF if is_data and library not in CONSTANTS else Way.OWN
+    if origin.machine and origins.of_all(variable).is_certain and not origins.is_changed_in_place(variable):
+        return Way.OWN
+    is_table = hasattr(type(value), "shape") and not origin.gpu and math.prod(getattr(value, "shape")) > LARGE // 8
+    return Way.PROOF if origin.machine and not is_table or is_loaded_there(variable, origins) else Way.COPY
+
+
+def is_new(variable: Variable, origins: Origins) -> bool:
+    """Reports whether a worker's import leaves a global variable unset."""
+    if len(variable.path) > 1 or origins.source(variable.scope).makers_of(variable.name):
+        return False
+    return not origins.statements_around(variable, by_name=True)
+
+
+def is_definition(variable: Variable) -> bool:
+    """Reports whether a variable has the function or class with its name, so that a pickle would only name it."""
+    value = variable.value
+    return not is_proxy(value) and reference_to(value) == (variable.module, variable.name)
+
+
+def has_hidden_parts(code: Any) -> bool:
+    """Reports whether a function of the program is more than its definition, as after most decorators."""
+    home = (reference_to(code) or ("__main__",))[0]
+    while is_plain_wrapper(code):
+        code = code.__wrapped__
+    if isinstance(code, (type, ModuleType)) or not is_own(attributes_of(sys.modules.get(home))):
+        return False
+    return not isinstance(code, FunctionType) or bool(code.__closure__)
+
+
+def is_fixed(scope: Scope, name: str, origins: Origins, depth: int = 0) -> bool:
+    """Reports whether every import gives a name the same code. It may still depend on the machine and its packages."""
+    def is_sure(node: Any) -> bool:
+        if bound_by(node).isdisjoint((name, "*")) or isinstance(node, ast.Import):
+            return True
+        if isinstance(node, (ast.If, ast.Try, ast.ExceptHandler)):
+            blocks = [getattr(node, field, ()) for field in ("body", "handlers", "orelse", "finalbody")]
+            is_decided = not isinstance(node, ast.If) or origins.of_parts(scope, [node.test]).is_certain
+            return is_decided and all(is_sure(inner) for block in blocks for inner in block)
+        if isinstance(node, ast.ImportFrom):
+            return all(
+                is_fixed(inner, name if alias.name == "*" else alias.name, origins, depth + 1)
+                for _, inner, alias in imports_in(node, scope)
+                if (alias.asname or alias.name) in (name, "*") and origins.is_sent(inner)
+            )
+        if isinstance(node, DEFINITIONS):
+            return is_made_as_written(scope, node, origins)
+        chain = chain_of(node.value) if isinstance(node, ast.Assign) else ()
+        if chain:
+            home, rest = origins.resolve(scope, chain)
+            return is_code(home.get(rest[0], print)) and is_fixed(home, rest[0], origins, depth + 1)
+        return origins.of_parts(scope, [node]).is_certain
+
+    is_set_elsewhere = origins.statements_around(Variable(scope, (name,), scope.get(name)), by_name=True)
+    return depth < 10 and not is_set_elsewhere and all(map(is_sure, origins.source(scope).makers_of(name)))
+
+
+def is_made_as_written(scope: Scope, node: Any, origins: Origins) -> bool:
+    """A decorator may return any function. A library may keep the values from the body of a class anywhere."""
+    value = scope.get(node.name, UNSET)
+    if is_built(value):
+        origin = origins.of_parts(scope, [*node.decorator_list, *(one for one in node.body if not is_method(one))])
+        return not origin.is_input and origin.unknown <= set(map(package_of, (type(value), *value.__mro__)))
+    return not node.decorator_list or getattr(value, "__name__", "") == node.name
+
+
+def is_method(node: ast.stmt) -> bool:
+    return isinstance(node, (ast.FunctionDef, ast.AsyncFunctionDef))
+
+
+def is_built(cls: Any) -> bool:
+    """Reports whether a library has made a class of its body, as for an Enum, a NamedTuple or a model of Django."""
+    if not isinstance(cls, type):
+        return False
+    return issubclass(cls, tuple) or type(cls).__module__ not in ("builtins", "abc", cls.__module__)
+
+
+def has_metaclass(variable: Variable) -> bool:
+    """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
+    owner: Any = Variable(variable.scope, variable.path[:-1], None).read() if len(variable.path) > 1 else None
+    return is_built(owner) and not issubclass(owner, tuple)
+
+
+def is_loaded_there(variable: Variable, origins: Origins) -> bool:
+    """Reports whether a variable has a model that each worker loads, or puts on its own GPU. A copy would be large."""
+    models = [part for part in parts_of(variable.value) if is_model(part)]
+    if not models or origins.of_variable(variable).gpu:
+        return bool(models)
+    inner = (one for model in models for one in (model.modules() if hasattr(type(model), "modules") else [model]))
+    return any(package_of(type(one)) in MODELS for one in inner) and not origins.is_changed(variable)
 
 
 def is_in_callers_home(variable: Variable, origins: Origins) -> bool:
@@ -77,82 +172,105 @@ def is_sent_along(path: str) -> bool:
     return any(is_inside(path, folder) for folder in list(runtime.folders))
 
 
-def has_metaclass(variable: Variable) -> bool:
-    """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
-    owner = Variable(variable.scope, variable.path[:-1], None).read() if len(variable.path) > 1 else None
-    return isinstance(owner, type) and type(owner).__module__ not in ("builtins", "abc", variable.module)
+# ---- What a worker must prove ----
 
 
-def is_stale(variable: Variable, origins: Origins, remote: frozenset[int]) -> bool:
-    """Reports whether the worker's own object lacks what the program puts into one that cannot be pickled. remote has
-    the first lines of the functions that run on workers."""
-    value, names = variable.value, origins.names_of(variable)
-    if is_between_processes(value):  # the program waits for what the calls put into it
-        return not names.isdisjoint(origins.changes().filled)
-    if names.isdisjoint(origins.changes(remote).filled):
+def expect(
+    variable: Variable, origins: Origins, remote: frozenset[int], markers: Markers
+) -> tuple[Expected | None, list[Any]]:
+    """Returns what stands for a variable, and the code that its copy names. The first is None for a connection or the
+    like that the import has made. remote has the first lines of the functions that run on workers."""
+    value, name, origin = variable.value, variable.name, origins.of_variable(variable)
+    is_replaced = is_new(variable, origins) or origins.is_changed(variable, remote, by_name=True)
+    if is_tool(value) and not is_replaced:
+        return None, []
+    is_cache = type(value) in (dict, list) and not origins.is_changed(variable, remote)
+    is_lazy = not is_replaced and origins.is_changed(variable, by_name=not is_cache)  # the calls set it themselves
+    is_loose = is_loaded_there(variable, origins) or is_lazy and any(map(is_model, parts_of(value)))
+    found = Description(value, is_loose)
+    is_secret = bool(secret_in(name, value)) or found.has_secret()
+    found = Description(value, is_loose, max_paths=0) if is_secret else found
+    digest, doubt, copy = digest_of(found, is_secret), doubt_about(variable, found, origins, remote), None
+    named: list[Any] = []
+    if shared := [kind.__name__ for kind in found.shared if kind.__name__ not in PROCESS_LOCKS]:
+        digest, why = "", (
+            "%s has a %s of multiprocessing, which connects the processes of one machine, so calls on the cluster"
+            " cannot use it: return the values, and combine them in your program" % (name, shared[0])
+        )
+    elif any(kind.__name__ == "memmap" for kind in found.tools):
+        why = "a memmap is not sent: put its file where the nodes can read it"
+    elif is_secret:
+        why = 'it is not sent, because it has something like a secret: read that from secrets=["NAME"]'
+    elif is_loose:
+        why = "such a model is not sent: call torch.manual_seed before you make it, or pass it as an argument"
+    else:
+        try:
+            (copy, named), why = copy_of(variable, markers), ""
+            digest = "" if any(map(pickling.is_shared, parts_of(value))) else digest  # the copy refuses writes
+        except Exception as err:
+            why = "it cannot be sent (%s): %s" % (re.sub(r" at 0x\w+", "", str(err)), INSIDE)
+    is_foreign = not is_own(attributes_of(sys.modules.get(type(value).__module__)))
+    has_handles = any(kind not in LOCKS for kind in found.tools) or is_foreign and bool(found.opaque)
+    has_machine = is_loose or origin.gpu and not is_replaced and not origins.is_changed_in_place(variable)
+    return Expected(
+        name, digest, pickling.PYTHON, found.lambdas.hexdigest(), found.paths, is_loose, is_secret,
+        describe_machine() if has_machine else "", why,
+        bool(digest) and not is_replaced and (is_secret or is_lazy or has_handles), doubt, copy,
+    ), named
+
+
+def can_prove(nodes: Any, name: str) -> bool:
+    """Reports whether all workers know Expected, and warns if they do not. name is that of a variable."""
+    if nodes not in _current and has_nodes_below(nodes, LEVEL):
+        tell("workers use their own %s, because older nodes cannot compare it with yours. %s" % (name, UPGRADE))
         return False
-    if type(value).__module__ == "sqlite3":
-        return is_own_database(getattr(value, "connection", value), origins.of_variable(variable).words)
-    return not is_tool(value)
+    _current.add(nodes)
+    return True
 
 
-def is_between_processes(value: object) -> bool:
-    kind = type(value)
-    module = type(attributes_of(value).get("_wrapper", value)).__module__  # that is where a RawArray has its memory
-    is_shared = module in ("multiprocessing." + name for name in ("heap", "queues", "sharedctypes", "synchronize"))
-    return is_shared and not TOOL_NAME.match(kind.__name__)
+_current: weakref.WeakSet[Any] = weakref.WeakSet()
 
 
-def is_tool(value: object) -> bool:
-    kinds = type(value).__mro__
-    if "duckdb" in kinds[0].__module__:
-        return False  # its connection is the database
-    return any(TOOL_NAME.match(kind.__name__) or kind.__module__.partition(".")[0] in TOOL_MODULES for kind in kinds)
+def copy_of(variable: Variable, markers: Markers) -> tuple[list[Any], list[Any]]:
+    """Pickles a value as a fork would copy it: with locks of its own."""
+    def reduce(part: Any) -> Any:
+        owner = part.__self__ if type(part) is MethodType else part
+        if package_of(type(owner)) == "pytasks" and is_per_process(owner):
+            return Missing, ("%s has a pool of your program, which calls cannot use" % variable.name,)
+        if pickling.is_shared(part):
+            return pickling.reduce_shared(part, variable.name)
+        if id(part) in markers:
+            return state.marker, markers[id(part)]
+        return (LOCKS[type(part)], ()) if type(part) in LOCKS else None
+
+    value: Any = variable.value
+    if is_definition(variable) and isinstance(value, type):
+        raise pickling.NeedsCode("a class goes by its name")
+    if is_definition(variable) and isinstance(value, FunctionType):  # its twin has no name, and so goes by value
+        value = FunctionType(value.__code__, value.__globals__, None, value.__defaults__, value.__closure__)
+        for name in "__module__", "__name__", "__qualname__", "__kwdefaults__":
+            setattr(value, name, getattr(variable.value, name))
+    pickled = pickling.dump([value], inspect=reduce)
+    if pickled.files:
+        raise ValueError("it has a File")
+    parcel = pickled.parcel(b"".join)
+    return [parcel.segments, parcel.buffers, parcel.versions], pickled.named
 
 
-def is_own_database(connection: Any, words: set[str]) -> bool:
-    """Reports whether each process has its own SQLite database, and this one has rows that a worker's may lack. words
-    are the texts in the statements that open it."""
-    try:
-        cursor = connection.cursor()
-        cursor.row_factory = None
-        file = os.fsdecode(cursor.execute("PRAGMA database_list").fetchall()[0][2])
-        is_relative = any(not os.path.isabs(word) and os.path.realpath(word) == file for word in words)
-        return not file or is_relative and connection.total_changes > 0
-    except Exception:  # it is closed, or belongs to another thread
-        return ":memory:" in words
-
-
-def check_files(variable: Variable) -> None:
-    """Warns if a variable that stays the worker's own has a file for output. A relative path means the worker's
-    temporary folder, while an absolute one may be on a shared disk."""
-    for part in parts_of(variable.value) if not variable.is_guess else ():
-        file = file_in(part)
-        is_used = file is not variable.value or variable.attributes is None or WRITES & variable.attributes
-        path = output_path(file) if is_used else ""
-        if path and is_sent_along(os.path.realpath(path)):
-            if "a" not in str(getattr(file, "mode", "")):
-                tell('calls on the cluster use %s, but each worker opens its own %s: open it with the mode "a" and'
-                     " flush it, so that what they write there is joined" % (variable.name, path))
-        elif path and not os.path.isabs(path):
-            tell("calls on the cluster use %s, but each worker opens its own %s, so what they write there is lost:"
-                 " return it, and write it in this program" % (variable.name, path))
-
-
-def file_in(value: Any) -> object:
-    """Returns the file of a writer of the module csv, or else the value itself."""
-    if (type(value).__module__, type(value).__name__) == ("csv", "DictWriter"):
-        value = value.writer
-    if type(value).__module__ == "_csv":  # only the garbage collector tells that it keeps the method write
-        return next((item.__self__ for item in gc.get_referents(value) if type(item) is type(len)), value)
-    return value
-
-
-def output_path(file: Any) -> str:
-    """Returns the path of a file that is open for writing, or ""."""
-    try:
-        if not issubclass(type(file), io.IOBase) or not file.writable():
-            return ""
-        return os.fsdecode(file.name) if os.path.isfile(file.name) else ""
-    except (AttributeError, OSError, TypeError, ValueError):  # it has no name, or is closed
-        return ""
+def doubt_about(variable: Variable, found: Description, origins: Origins, remote: frozenset[int]) -> str:
+    """Returns a warning if equal digests do not prove enough. Native code that only its own library has set up, from
+    values that the source spells out, is the same everywhere."""
+    name, origin = variable.name, origins.of_all(variable)
+    if found.shared:
+        return "each worker has made its own %s, so this lock does not keep the other workers out" % name
+    is_filled = not origins.names_of(variable).isdisjoint(origins.changes(remote).filled)
+    is_foreign = origin.is_input or not origin.unknown <= set(map(package_of, found.opaque)) - {"builtins"}
+    if found.opaque and (is_filled or is_foreign):
+        return "a worker has made its own %s, whose %s it cannot compare with yours: %s" % (
+            name, found.opaque[0].__name__, INSIDE)
+    if is_filled and type(variable.value).__module__ == "sqlite3" and found.paths:
+        path, connection = found.paths[0], getattr(variable.value, "connection", variable.value)
+        is_relative = any(not os.path.isabs(word) and os.path.realpath(word) == path for word in origin.words)
+        if is_relative and not is_sent_along(path) and getattr(connection, "total_changes"):
+            return 'a worker has opened its own database for %s, which lacks your changes: pass folder="."' % name
+    return ""

@@ -58,10 +58,10 @@ class Definitions:
         self.given = set(given)
         self.done = set(self.given)
         self.sources: dict[str, object] = {}  # the variables that are in the pieces, with their values
+        self.nodes: dict[str, ast.stmt] = {}  # the statements that define some of them
         self.literals: dict[str, str] = {}  # those of them that are simple values, with their text
         self.absent: dict[str, str] = {}  # variables that calls must bring, with the definition that uses them
         self.needed: set[str] = set()  # the variables that definitions read while they run
-        self.computed: set[str] = set()  # the definitions that do so, for example for a default
         self.later: list[tuple[Chain, str]] = []  # what is needed only when a function is called, and by which
 
     def add(self, chains: Iterable[Chain], user: str = "the program") -> None:
@@ -157,6 +157,7 @@ class Definitions:
             self.absent[name] = user
             return
         cell, node = found
+        self.nodes[name] = node
         defined = name if name in bound_by(node) else min(bound_by(node))
         if defined == name:
             self.check_bases(value)
@@ -204,9 +205,6 @@ class Definitions:
             self.add_chain(chain, user, is_needed_now=True)
             if chain[0] in self.literals or chain[0] in self.absent:
                 self.needed.add(chain[0])
-                self.computed.add(user)
-            elif chain[0] in self.given and literal(self.scope[chain[0]]) is not None:
-                self.computed.add(user)
         chains = chains_in(ast.walk(node)) | {(name,) for name in used}
         self.later += [(chain, user) for chain in sorted(chains) if chain[0] in used]
         earlier = self.earlier_values(node, {chain[0] for chain in needed} - bound_by(node), user)
@@ -228,7 +226,6 @@ class Definitions:
             is_local = maker is not None and maker.col_offset > 0  # the main block has set it again
             is_data = isinstance(value, (list, dict, set)) or is_namespace(value)
             if is_local or history.is_set_after(name, node) or is_data and history.is_changed_after(name, node):
-                self.computed.add(user)
                 maker = history.maker(name, node)
                 if maker is not None and not secret_in(name, getattr(getattr(maker, "value", None), "value", None)):
                     found[name] = maker
@@ -244,7 +241,7 @@ class Definitions:
                 maker = self.scope.get(called(part)) if isinstance(part, ast.Call) and called(part) != name else None
                 is_own = isinstance(maker, types.FunctionType) and maker.__globals__ is self.scope
                 kept = closure_of(made) if isinstance(made, types.FunctionType) else iter(())
-                if not is_own or all(callable(item) for _, item in kept):  # see Reach.add_closures
+                if not is_own or all(callable(item) for _, item in kept):  # calls bring the data in a closure
                     return True
         return False
 
@@ -306,8 +303,9 @@ class Definitions:
                         return cell, node
         is_code = isinstance(value, (type, types.FunctionType)) or codes
         is_here = is_code and getattr(value, "__module__", "") == self.scope["__name__"]
-        # Without any source, an Executor sends compiled code.
-        if is_here and "<" not in getattr(value, "__qualname__", "<") and (self.all_values or self.cells):
+        # An Executor sends a function by value, and without any source also a class.
+        needs_source = self.all_values or self.cells and not isinstance(value, types.FunctionType)
+        if is_here and "<" not in getattr(value, "__qualname__", "<") and needs_source:
             raise no_source(name)
         return None
 

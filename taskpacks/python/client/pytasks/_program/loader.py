@@ -23,10 +23,12 @@ class Missing:
     """Stands for a value that the worker does not have. During the import, it passes for anything that is merely
     handed on, as in def f(n=flags.n). Any other use raises an error that says why the value is missing."""
 
-    def __init__(self, reason: str, cause: BaseException | None = None) -> None:
-        vars(self).update(_reason=reason, _cause=cause)
+    def __init__(self, reason: str, cause: BaseException | None = None, is_told: bool = False) -> None:
+        """With is_told, the caller hears of a use even if the call catches the error."""
+        vars(self).update(_reason=reason, _cause=cause, _is_told=is_told)
 
     def _fail(self, *args: object, **kwargs: object) -> Any:
+        runtime.notices.update([vars(self)["_reason"]] if vars(self)["_is_told"] else [])
         raise RuntimeError(vars(self)["_reason"]) from vars(self)["_cause"]
 
     def _pass(self, *args: object, **kwargs: object) -> Any:
@@ -48,8 +50,8 @@ for _name in "call getitem setitem setattr neg".split():
     setattr(Missing, "__%s__" % _name, Missing._pass)
 for _name in "bool str format int float index len iter contains eq ne lt le gt ge enter fspath reduce_ex array".split():
     setattr(Missing, "__%s__" % _name, Missing._fail)
-setattr(Missing, "__exit__", Missing._fail)
-setattr(Missing, "__mro_entries__", Missing._fail)
+for _name in "exit mro_entries next reversed delitem abs round bytes await aiter aenter aexit".split():
+    setattr(Missing, "__%s__" % _name, Missing._fail)
 
 
 class Loader(SourceFileLoader):
@@ -59,6 +61,7 @@ class Loader(SourceFileLoader):
         """shown is the path for messages. plan may have these keys:
 
         optional: the first lines of the statements that may fail, or true for all
+        reads:    true if a statement that sets a variable may also fail, but only for want of a file
         absent:   variables that the file uses, but does not set
         places:   where the parts of the file are from: see Definitions.text"""
         super().__init__(name, path)
@@ -74,7 +77,8 @@ class Loader(SourceFileLoader):
             try:
                 exec(code, scope)
             except (Exception, SystemExit) as err:
-                if optional is not True and line not in optional:
+                lacks_file = "reads" in self.plan and is_about_file(err) and bool(bound_by(node) | changed_by(node))
+                if optional is not True and line not in optional and not lacks_file:
                     raise
                 if isinstance(node, FUNCTIONS) and self.define_without_defaults(node, code, scope, err):
                     continue
@@ -154,6 +158,11 @@ def name_cells(traceback: str, file: str, places: list[list[Any]]) -> str:
         return match[0]
 
     return re.sub(r'File "%s", line (\d+)' % re.escape(file), place_of, traceback)
+
+
+def is_about_file(err: BaseException) -> bool:
+    """A later statement fails because it uses a Missing, which has the cause."""
+    return isinstance(err.__cause__ if type(err) is RuntimeError else err, OSError)
 
 
 def is_data(value: object) -> bool:

@@ -1,8 +1,9 @@
-"""Finds out where the import of a module gets the value of a variable, and so whether a worker gets the same."""
+"""Finds out where the import of a module gets the value of a variable, and what may change it afterwards."""
 
 from __future__ import annotations
 
 import ast
+import builtins
 import os
 import re
 import sys
@@ -10,33 +11,39 @@ import types
 from typing import AbstractSet, Any, Callable, Iterable, Iterator, Sequence, cast
 
 from .._base.signature import annotations_of
-from .._source.set_order import orders_a_set
+from .._source.own_modules import PATH_FUNCTIONS
 from .._source.sources import UNSET, Scope, Source, file_of, imports_in, in_order, loaded_scopes, own_scopes, read
 from .._source.statements import (
     DEFINITIONS, FUNCTIONS, HARMLESS, Chain, bound_by, called, chain_of, chains_in, first_line, key_of, names_in,
     run_now, same_scope,
 )
-from . import weights
 from .reach import Reach, Variable, attributes_of, read_code
-from .values import is_immutable, is_proxy, memory_of
+from .values import is_immutable, is_proxy, memory_of, package_of
 
-# Code with these names gives each process or machine its own answer, and means to.
-MACHINE = frozenset((
-    "__file__", "__name__", "__path__", "__version__", "getpid", "getppid", "getuid", "getuser", "gethostname",
-    "getfqdn", "uname", "platform", "cpu_count", "sched_getaffinity", "getcwd", "cwd", "home", "expanduser", "abspath",
-    "resolve", "which", "tempfile", "mkdtemp", "mkstemp", "gettempdir", "TemporaryDirectory", "executable", "prefix",
-    "version_info", "modules", "monotonic", "perf_counter", "cuda", "mps", "devices", "resources",
+# Code with these names gives each machine its own answer, and means to.
+GPU = frozenset(("cuda", "mps", "devices"))
+MACHINE = GPU | frozenset((
+    "__file__", "__name__", "__path__", "__version__", "getuid", "getuser", "gethostname", "getfqdn", "uname",
+    "platform", "cpu_count", "sched_getaffinity", "getcwd", "cwd", "home", "expanduser", "abspath", "resolve", "which",
+    "tempfile", "mkdtemp", "mkstemp", "gettempdir", "TemporaryDirectory", "executable", "prefix", "version_info",
+    "modules", "resources",
 ))
+# In these packages, these functions and methods depend only on their arguments and on the machine. Any other call may
+# give each process another result.
+KNOWN_PACKAGES = frozenset("""
+    builtins collections enum functools genericpath getpass importlib jax multiprocessing nt ntpath os pathlib platform
+    posix posixpath shutil socket sys tempfile torch typing
+""".split())
+KNOWN = MACHINE | PATH_FUNCTIONS | frozenset("""
+    Enum NewType TypeVar basename bool device device_count dict endswith files float get getenv int is_available
+    is_bf16_supported is_built isinstance len list lower lru_cache machine max min namedtuple node print split
+    startswith system tuple with_name with_suffix
+""".split())
 MACHINE_VARIABLE = re.compile(
     r"PATH|HOME|USER|LOGNAME|SHELL|PWD|TMPDIR|TE?MP|HOSTNAME|LANG|TERM|DISPLAY|VIRTUAL_ENV|\w*_VISIBLE_DEVICES"
     r"|\w*_NUM_THREADS|(?i:\w*_proxy)|(_?PYTASKS|PYTHON|PYTEST|LC|LD|XDG|CONDA|SSH|SLURM)\w*"
 )
 ARGUMENTS = frozenset(("argv", "parse_args", "parse_known_args", "parse_intermixed_args", "docopt"))
-CHANCE = re.compile(
-    r"random|rand[nib].*|rand|urandom|choices?|shuffle|sample|uniform|normal|uuid[14]|token_(hex|bytes|urlsafe)"
-    r"|time|time_ns|now|utcnow|today|strftime|exists|is_?file|is_?dir|i?glob|rglob|listdir|iterdir"
-)
-READS_FILE = re.compile(r"open|read.*|load.*|fromfile|genfromtxt|connect|urlopen")
 
 
 class Origin:
@@ -49,17 +56,19 @@ class Origin:
         self.typed = False  # standard input
         self.computes_names = False  # of environment variables
         self.words: set[str] = set()  # the strings and fields from which it may do that
-        self.chance = False  # random numbers, the time, the files that exist, or what the program has changed
-        self.files = False
-        self.weights = False  # those of a new model of PyTorch; they also count as chance
-        self.layers = self.pretrained = self.loaded = False  # what tells that: see weights.py
-        self.machine = False
+        self.unknown: set[str] = set()  # the packages of the calls that may give anything; "?" if that is not known
+        self.machine = self.gpu = False
         self.home = False  # the user's home folder
         self.reads: list[tuple[Scope, Chain]] = []  # the variables of the project that it is made of
 
     @property
     def is_input(self) -> bool:
         return self.arguments or self.typed or bool(self.variables)
+
+    @property
+    def is_certain(self) -> bool:
+        """Whether the source and the machine decide the value."""
+        return not self.is_input and not self.unknown
 
 
 class Origins:
@@ -134,6 +143,11 @@ class Origins:
             return False
         return not changes.touched.isdisjoint(self.names_of(variable))
 
+    def is_changed_in_place(self, variable: Variable) -> bool:
+        if is_immutable(variable.value):
+            return False
+        return self.is_changed(variable) or self.is_changed_through_other(variable)
+
     def names_of(self, variable: Variable) -> set[str]:
         """Returns the names that the object of a variable has in any module."""
         return {variable.path[-1]} | {
@@ -149,57 +163,65 @@ class Origins:
             for name in touched & source.makers.keys():
                 key = id(source.scope), name
                 if key not in self.memory:
-                    self.memory[key] = memory_of(source.scope.get(name))
+                    self.memory[key] = memory_of(source.scope.get(name), is_deep=True)
                 if not memory.isdisjoint(self.memory[key]):
                     return True
         return False
 
-    def of_side_effects(self, variable: Variable) -> Origin | None:
-        """Returns the origin of what other statements of the import may do to a variable, as setup() does with
-        "global N", and a decorator with a registry. The result is None if none of them can."""
+    def statements_around(self, variable: Variable, by_name: bool = False) -> list[tuple[Scope, ast.stmt]]:
+        """Returns the other statements of the import that may change a variable, as setup() does with "global N", and
+        a decorator with a registry. With by_name, only assignments to its name count."""
         if self.effects is None:
             sources = [self.source(scope) for scope in self.scopes]
             self.effects = [
                 (source.scope, node, effects_of(node, sources))
                 for source in sources for node in source.imported if not isinstance(node, (ast.Import, ast.ImportFrom))
             ]
-        name, makers = variable.name, self.source(variable.scope).makers_of(variable.name)
-        origins = [
-            self.of_statements(scope, [node]) for scope, node, changes in self.effects if node not in makers and (
-                changes.sets_any or name in changes.assigned or name in changes.attributes
-                or name in changes.touched and not is_immutable(variable.value)
+        name, makers = variable.path[-1], self.source(variable.scope).makers_of(variable.path[0])
+        is_fixed = by_name or is_immutable(variable.value)
+        return [
+            (scope, node) for scope, node, changes in self.effects if node not in makers and (
+                name in changes.assigned or name in changes.attributes or changes.sets_any and not by_name
+                or name in changes.touched and not is_fixed
             )
         ]
-        return next((origin for origin in origins if origin.is_input or origin.chance), origins[0] if origins else None)
+
+    def of_side_effects(self, variable: Variable) -> Origin:
+        return self.of_steps(self.statements_around(variable))
 
     def of_variable(self, variable: Variable) -> Origin:
-        makers = self.source(variable.scope).makers_of(variable.path[0])
-        origin = self.of_statements(variable.scope, makers)
-        if not origin.is_input and not origin.chance and origin.reads:
-            # As in "from config import N" after "config.N = 5" in a module that the worker does not import.
-            origin.chance = any(chain[0] in self.changes().attributes for _, chain in origin.reads)
-        if "torch" not in sys.modules:
-            return origin
-        is_named = origin.files or origin.pretrained or any(word.endswith(weights.FILES) for word in origin.words)
-        is_random = origin.layers or not is_named and weights.may_be_untrained(variable.value)
-        if makers and is_random and not origin.loaded:
-            origin.weights = origin.chance = True
+        """Returns the origin of the statements that assign a variable."""
+        return self.of_steps(self.makers_of(variable) + self.statements_around(variable, by_name=True))
+
+    def of_all(self, variable: Variable) -> Origin:
+        """Also takes those that may change its object."""
+        is_fixed = is_immutable(variable.value)
+        origin = self.of_steps(self.makers_of(variable) + self.statements_around(variable, by_name=is_fixed))
+        if any(chain[0] in self.changes().attributes for _, chain in origin.reads):
+            origin.unknown.add("?")  # as after "config.N = 5" in a module that the worker does not import
         return origin
+
+    def makers_of(self, variable: Variable) -> list[tuple[Scope, ast.stmt]]:
+        scope, name = variable.scope, variable.path[0]
+        return [(scope, part_for(name, node)) for node in self.source(scope).makers_of(name)]
 
     def of_parts(self, scope: Scope, parts: list[ast.AST]) -> Origin:
         return self.of_statements(scope, cast("list[ast.stmt]", parts))
 
     def of_statements(self, scope: Scope, nodes: list[ast.stmt]) -> Origin:
-        key = tuple(map(id, nodes))
+        return self.of_steps([(scope, node) for node in nodes])
+
+    def of_steps(self, steps: list[tuple[Scope, ast.stmt]]) -> Origin:
+        key = tuple(id(node) for _, node in steps)
         if key not in self.origins:
             origin = self.origins[key] = Origin()
-            todo = [(scope, node, False) for node in nodes]
-            seen = {(id(node), False) for node in nodes}
+            todo = [(scope, node, False) for scope, node in steps]
+            seen = {(id(node), False) for _, node in steps}
             while todo:
                 scope, node, is_called = todo.pop()
                 for home, chain, calls in self.read_statement(origin, scope, node, is_called):
                     origin.reads.append((home, chain))
-                    for maker in self.source(home).makers_of(chain[0]):
+                    for _, maker in self.makers_of(Variable(home, chain[:1], None)):
                         if (id(maker), calls) not in seen:
                             seen.add((id(maker), calls))
                             todo.append((home, maker, calls))
@@ -226,15 +248,13 @@ class Origins:
         origin.named |= variables
         origin.computes_names |= "" in variables
         origin.words |= {node.value for node in nodes if isinstance(node, ast.Constant) and isinstance(node.value, str)}
-        origin.chance |= orders_a_set(statement, nodes, scope)
+        origin.unknown.update("?" for name in variables if not MACHINE_VARIABLE.fullmatch(name))
+        origin.unknown.update(self.unknown_in(nodes, scope))
+        origin.gpu |= any(getattr(node, "attr", "") in GPU for node in nodes)
         for name in map(called, calls):
             origin.arguments |= name in ARGUMENTS and len(sys.argv) > 1
             origin.machine |= name in MACHINE
             origin.home |= name in ("home", "expanduser")
-            origin.chance |= bool(CHANCE.fullmatch(name) or "torch" in sys.modules and weights.DRAWS.fullmatch(name))
-            origin.loaded |= name in weights.LOADERS
-            origin.files |= bool(READS_FILE.fullmatch(name))
-        origin.pretrained |= any(map(weights.asks_for_weights, calls))
         for chain in sorted(chains_in(nodes)):
             home, rest = self.resolve(scope, chain)
             value = home.get(rest[0], UNSET)
@@ -243,7 +263,6 @@ class Origins:
                 origin.typed = True
             if value is sys.argv or value is sys and "argv" in rest:
                 origin.arguments |= len(sys.argv) > 1
-            origin.layers |= chain in targets and weights.is_layer(in_modules(value, rest[1:]))
             bases = value.__mro__ if isinstance(value, type) and chain in targets else ()
             if any(base.__name__ == "BaseSettings" for base in bases):  # pydantic reads the environment
                 origin.computes_names = True
@@ -258,6 +277,34 @@ class Origins:
                     if is_called or not is_code(inner.get(name)):
                         yield inner, (name,), is_called
 
+    def unknown_in(self, nodes: list[ast.AST], scope: Scope) -> Iterator[str]:
+        """Yields the packages of the functions and values in some nodes that are not known to be harmless. It goes by
+        the objects, because a name may be an alias. The functions of the project count with their code."""
+        calls = {chain_of(node.func) for node in nodes if isinstance(node, ast.Call)}
+        for chain in chains_in(nodes):
+            home, rest = self.resolve(scope, chain)
+            first = home.get(rest[0], getattr(builtins, rest[0], UNSET))
+            value, package = in_modules(first, rest[1:]), package_of(first)
+            if is_proxy(first) or first is UNSET and chain in calls and len(chain) == 1:
+                yield "?"
+            elif is_code(first) and self.is_sent(attributes_of(sys.modules.get(getattr(first, "__module__", "")))):
+                is_followed = chain in calls and self.source(home).makers_of(rest[0])
+                yield from () if is_followed or isinstance(first, type) and chain not in calls else ["?"]
+            elif is_code(first) or isinstance(first, types.BuiltinFunctionType):
+                is_known = not callable(value) or getattr(value, "__name__", "") in KNOWN or package == "typing"
+                is_error = isinstance(value, type) and issubclass(value, BaseException)
+                yield from () if is_known and package in KNOWN_PACKAGES or is_error else [package]
+        for node in nodes:
+            if isinstance(node, (ast.Set, ast.SetComp)):  # its order differs between processes
+                yield "?"
+            elif isinstance(node, (ast.Import, ast.ImportFrom)) and not getattr(node, "level", 0):
+                names = [str(node.module)] if isinstance(node, ast.ImportFrom) else [one.name for one in node.names]
+                others = (name for name in names if not self.is_sent(attributes_of(sys.modules.get(name))))
+                yield from {name.partition(".")[0] for name in others} - KNOWN_PACKAGES
+            elif isinstance(node, ast.Call) and not isinstance(node.func, ast.Name) and called(node) not in KNOWN:
+                if len(self.resolve(scope, chain_of(node.func) or ("", ""))[1]) > 1:
+                    yield package_of(scope[first_name(node)]) if first_name(node) in scope else "?"
+
     def resolve(self, scope: Scope, chain: Chain) -> tuple[Scope, Chain]:
         """Returns the scope of config and ("N",) for config.N."""
         while len(chain) > 1 and issubclass(type(scope.get(chain[0])), types.ModuleType):
@@ -267,31 +314,25 @@ class Origins:
             scope, chain = inner, chain[1:]
         return scope, chain
 
-    def is_imported_again(self, variable: Variable) -> bool:
-        """Reports whether only imports set a variable, and it has the value of one of them."""
-        name, makers = variable.name, self.source(variable.scope).makers_of(variable.path[0])
-        for maker in makers:
-            for _, inner, alias in imports_in(maker, variable.scope):
+    def library_of(self, variable: Variable) -> str:
+        """Returns the package from which a variable has its value, if it is imported from outside the project."""
+        name, value = variable.name, variable.value
+        for maker in self.source(variable.scope).makers_of(variable.path[0]):
+            for module, inner, alias in imports_in(maker, variable.scope):
                 is_named = (alias.asname or alias.name) in (name, "*")
-                if is_named and inner.get(name if alias.name == "*" else alias.name, UNSET) is variable.value:
-                    return not self.is_sent(inner) or is_code(variable.value)
-            for node in same_scope(maker) if isinstance(variable.value, types.ModuleType) else ():
+                if is_named and inner.get(name if alias.name == "*" else alias.name, UNSET) is value:
+                    return "" if self.is_sent(inner) else module.partition(".")[0]
+            for node in same_scope(maker) if isinstance(value, types.ModuleType) else ():
                 for alias in node.names if isinstance(node, ast.Import) else ():
-                    if sys.modules.get(alias.name if alias.asname else alias.name.partition(".")[0]) is variable.value:
-                        return (alias.asname or alias.name.partition(".")[0]) == name
-        return False
+                    if (alias.asname or alias.name.partition(".")[0]) == name:
+                        return "" if self.is_sent(vars(value)) else package_of(value)
+        return ""
 
     def is_defined_again(self, scope: Scope, name: str) -> bool:
         """Reports whether the main block has given a name of the import to another function, class or module."""
         nodes = (node for top in self.source(scope).local for node in same_scope(top))
         is_set = any(name == (getattr(node, "asname", "") or getattr(node, "name", "")) for node in nodes)
         return is_set and is_code(scope.get(name))
-
-    def is_library(self, scope: Scope, chain: Chain) -> bool:
-        """Reports whether a name is imported from outside the project."""
-        variable = Variable(scope, chain[:1], scope.get(chain[0], UNSET))
-        is_own = isinstance(variable.value, types.ModuleType) and self.is_sent(vars(variable.value))
-        return not is_own and self.is_imported_again(variable)
 
     def environment_of(self, functions: list[types.FunctionType]) -> set[str]:
         """Returns the environment variables that some functions read by name."""
@@ -325,6 +366,22 @@ def in_modules(value: object, steps: Sequence[str]) -> object:
     for step in steps:
         value = vars(value).get(step) if issubclass(type(value), types.ModuleType) else None
     return value
+
+
+def part_for(name: str, node: ast.stmt) -> Any:
+    """Returns the part of a statement that makes a variable: f() for a in "a, b = f(), g()"."""
+    if isinstance(node, ast.Assign) and isinstance(node.value, ast.Tuple):
+        targets = getattr(node.targets[0], "elts", ())
+        pairs = zip(targets, node.value.elts) if len(targets) == len(node.value.elts) else ()
+        return next((value for target, value in pairs if chain_of(target) == (name,)), node)
+    return node
+
+
+def first_name(node: Any) -> str:
+    """Returns a for a.b()[0].c(), or ""."""
+    while isinstance(node, (ast.Call, ast.Attribute, ast.Subscript)):
+        node = node.func if isinstance(node, ast.Call) else node.value
+    return str(getattr(node, "id", ""))
 
 
 def is_code(value: object) -> bool:

@@ -29,7 +29,7 @@ from .._values import reductions
 from .._values.buffers import Segments
 from .._values.files import File
 from .._values.tensors import bytes_at, device_for, is_dense
-from .state import marker
+from .values import SHARING
 from .views import address_of, bounds_of, is_array, owner_of, view_of
 
 PROTOCOL = 5
@@ -47,10 +47,6 @@ MOVED = {"pathlib._local": "pathlib", "numpy._core": "numpy.core"}  # new names 
 TEXT_OPCODES = pickle.BINBYTES + pickle.BINBYTES8 + pickle.BINUNICODE + pickle.BINUNICODE8
 KEPT_TEXT = pickle.PERSID + b"%s\n" + pickle.MEMOIZE + pickle.STOP  # replaces the pickle of a text: see load
 WITH_PATHS = frozenset(["PosixPath", "PurePosixPath", "ndarray", "str_", "StringArray", "LargeStringArray"])
-LOCAL_MODULES = frozenset(
-    "multiprocessing." + name
-    for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
-)
 ON_WINDOWS = os.name == "nt"
 FOREIGN, FOREIGN_PATH = (("posix",), "PosixPath") if ON_WINDOWS else (("nt", "ntpath"), "WindowsPath")
 if ON_WINDOWS:
@@ -166,7 +162,7 @@ class Recorder:
             return file_at, (len(self.files) - 1,)
         elif issubclass(cls, BaseException):
             return reduce_exception(obj)
-        elif cls.__module__ in LOCAL_MODULES and cls.__name__ != "Namespace":
+        elif cls.__module__ in SHARING and cls.__name__ != "Namespace":
             raise pickle.PicklingError(
                 "a %s of multiprocessing connects the processes of one machine, so it cannot go to the cluster: pass"
                 " values as arguments, and return the results" % cls.__name__
@@ -354,7 +350,7 @@ class Unpickler(pickle.Unpickler):
     here = ""  # what errors call this side
 
     def persistent_load(self, name: Any) -> Any:
-        return self.texts[name] if type(name) is str else marker(*name)
+        return self.texts[name] if type(name) is str else stored.find("marker")(*name)
 
     def find_class(self, module: str, name: str) -> Any:
         if module == stored.__name__ and name == "find":

@@ -25,7 +25,7 @@ MAX_OBJECTS = 20_000  # the same for all containers together
 
 
 class Variable:
-    """A global variable, a class attribute, or the default of a parameter."""
+    """A global variable, a class attribute, the default of a parameter, or data in the closure of a function."""
 
     def __init__(self, scope: Scope, path: Chain, value: object) -> None:
         self.scope, self.path, self.value = scope, path, value
@@ -71,7 +71,6 @@ class Reach:
         self.seen: dict[int, object] = {}
         self.todo: list[tuple[object, Scope | None, Chain]] = []
         self.budget = MAX_OBJECTS
-        self.closures: list[Variable] = []  # data that wrappers have from their decorators
         self.unset: list[contextvars.ContextVar[Any]] = []
         self.dispatchers: list[tuple[Any, int]] = []  # functions with singledispatch, and how many types they have
         self.registered: list[object] = []  # code that no name leads to, but a registry or a base class
@@ -101,12 +100,6 @@ class Reach:
             self.classes = []
             self.registered += found
             self.add(found)
-
-    def add_closures(self, scope: Scope, names: Iterable[str]) -> None:
-        """Adds what decorators have kept of their arguments, for some definitions."""
-        for variable in self.closures:
-            if variable.scope is scope and variable.path[0] in names:
-                self.note(scope, variable.path, variable.value)
 
     def plugins(self) -> list[str]:
         """Returns the modules that have registered code, in the order of their import. A worker may have no other
@@ -225,7 +218,9 @@ class Reach:
         self.todo += [(base, None, ()) for base in (*cls.__bases__, type(cls))]
         for name, value in list(vars(cls).items()):
             is_code = hasattr(type(value), "__get__") or isinstance(value, type)
-            if is_code or scope is None:
+            if scope is not None and is_added(value, cls):
+                self.note(scope, (*path, name), value)
+            elif is_code or scope is None:
                 self.todo.append((value, scope, (*path, name)))
             elif not name.startswith(("__", "_abc_")) and not issubclass(cls, enum.Enum):
                 self.note(scope, (*path, name), value)
@@ -238,8 +233,8 @@ class Reach:
         for steps, inside in closure_of(fn):
             if own is not None or callable(inside):  # the cells of a library's function depend on its version
                 self.todo.insert(0, (inside, scope if own is not None else None, (*path, *steps)))
-            if own is not None and scope is not None and not callable(inside):
-                self.closures.append(Variable(scope, (*path, *steps), inside))
+            if own is not None and scope is not None and not callable(inside) and not is_generated(fn, inside):
+                self.note(scope, (*path, *steps), inside)
         if isinstance(vars(fn).get("registry"), types.MappingProxyType):
             self.dispatchers.append((fn, len(vars(fn)["registry"])))
             self.registered += vars(fn)["registry"].values()
@@ -309,6 +304,19 @@ def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:
             yield ("__closure__", str(index), "cell_contents"), cell.cell_contents
         except ValueError:
             pass  # it has no value yet
+
+
+def is_added(member: Any, cls: type) -> bool:
+    """Reports whether a method is not simply a definition in the body of its class."""
+    if not issubclass(type(member), types.FunctionType) or is_generated(member, None):
+        return False
+    return "__wrapped__" in vars(member) or not member.__qualname__.startswith(cls.__qualname__ + ".")
+
+
+def is_generated(fn: types.FunctionType, inside: object) -> bool:
+    """Reports whether Python has put a value into a closure, as it does for dataclasses and annotations."""
+    code = fn.__code__
+    return code.co_filename.startswith(("<string>", "<attrs")) or code.co_name == "__annotate__" or type(inside).__module__ == "typing"
 
 
 def attributes_of(value: object) -> dict[str, Any]:

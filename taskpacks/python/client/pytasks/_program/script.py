@@ -391,9 +391,20 @@ def read_files(file, source=None, in_package=False, code=None, modules=(), roots
 def make_script(files, version=None, name=None, extra=None):
     contents = {**files.contents, **exact_default.files_for(files.folder)}
     extra = {**(extra or {}), **({"left_out": files.left_out} if files.left_out else {}), **interpreter_flags.for_manifest()}
+    if is_run_twice(files):
+        extra["run_twice"] = True
     script = Script(name or pack_name(files.file), files.script, contents, version, files.included, extra, files.folder)
     script.places = {path: files.full_path(path) for path in files.contents}
     return script
+
+
+def is_run_twice(files):
+    """Reports whether a script is the main module, and one of its modules has imported it under its own name, too."""
+    main = sys.modules["__main__"]
+    other = sys.modules.get(files.script[:-len(".py")].replace("/", "."), main)
+    return other is not main and all(
+        os.path.abspath(getattr(module, "__file__", None) or "") == files.file for module in (main, other)
+    )
 
 
 def pack_name(file):

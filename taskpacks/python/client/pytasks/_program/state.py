@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import contextvars
+import functools
 import json
 import os
 import sys
@@ -77,7 +78,10 @@ class Variables:
                 elif module == "sys":
                     sys.argv[:] = value  # the program may have imported the list by its name
                 elif module:
-                    put(module_for(module, load=True), name.split("."), value)
+                    owner, path = module_for(module, load=True), name.split(".")
+                    if type(value).__module__ == "pytasks._program.expected":
+                        value = value.settle(functools.reduce(get, path, owner), put)
+                    put(owner, path, value)
                 elif value is not None:
                     self.environment[name] = value
                 elif self.environment.pop(name, None) is not None:
@@ -112,7 +116,7 @@ class Variables:
             self.set_options({})
         while self.active:
             self.active.pop().swap()
-        while len(self.layers) > MAX_KEPT + len((settings or {}).get("values", ())):
+        while len(self.layers) > MAX_KEPT + sum(len((settings or {}).get(kind, ())) for kind in ("values", "expected")):
             del self.layers[next(iter(self.layers))]
         if settings is None:
             return
@@ -124,6 +128,8 @@ class Variables:
             self.set_value(key, values[key])
         if "again" in settings:
             self.run_again(settings["again"])
+        for key, fields in settings.get("expected", {}).items():
+            self.settle(key, fields, settings.get("again", {}).get("id"))
         for key in members:
             module, _, name = key.partition(":")
             if name.endswith(CURRENT):  # it ends with the context of the call
@@ -150,8 +156,24 @@ class Variables:
         layer = self.enter(known)
         if layer is not None:
             module, _, name = key.partition(":")
-            owner = module_for(module, load=True)
-            layer.set(owner, name.split("."), unpack(packed, get(owner, name)))
+            owner, path = module_for(module, load=True), name.split(".")
+            own = functools.reduce(get, path, owner)
+            value = unpack(packed, own)
+            if not can_stay(own, value):
+                layer.set(owner, path, value)
+            self.layers[known] = layer
+
+    def settle(self, key: str, packed: dict[str, Any], again: object) -> None:
+        """packed has the fields of an Expected. again is the id of the statements that have run again."""
+        known = key, packed["id"], again
+        layer = self.enter(known)
+        if layer is not None:
+            from .expected import Expected
+
+            module, _, name = key.partition(":")
+            owner, path = module_for(module, load=True), name.split(".")
+            expected = Expected._make([*packed["fields"], unpack(packed) if "value" in packed else None])
+            layer.set(owner, path, expected.settle(functools.reduce(get, path, owner), layer.set))
             self.layers[known] = layer
 
     def join(self, view: dict[str, Any], values: dict[str, Any]) -> None:
@@ -268,6 +290,15 @@ def unpack(packed: dict[str, Any], old: object = UNSET) -> Any:
         vars(value).update(vars(old))
     vars(value).update({key: unpack(item) for key, item in packed["attributes"].items()})
     return value
+
+
+def can_stay(own: object, value: object) -> bool:
+    """Reports whether the import has made what the caller has sent. Other variables may refer to that object."""
+    if type(own) is not type(value) or type(value) in (bool, int, float, str, bytes, type(None)):
+        return False
+    from .comparison import are_equal
+
+    return are_equal(own, value)
 
 
 def marker(module: str, name: str) -> object:

@@ -25,6 +25,16 @@ from .reach import ATOMS, MAX_ITEMS, attributes_of
 from .views import address_of, is_array, owner_of
 
 MAX_LITERAL = 10_000  # characters
+SHARING = frozenset(
+    "multiprocessing." + name
+    for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
+)
+# The packages whose objects are tools if they cannot be pickled.
+TOOLS = frozenset("""
+    aiohttp anthropic argparse asyncio boto3 botocore concurrent contextvars csv ctypes fastapi flask grpc http httpx io
+    jinja2 openai psycopg psycopg2 pymongo pymysql redis rich socket sqlalchemy ssl structlog thread threading tqdm
+    urllib3
+""".split())
 
 
 def reference_to(value: object) -> tuple[str, str] | None:
@@ -109,6 +119,40 @@ def is_per_process(value: object) -> bool:
     return kind.__module__.startswith("pytasks") and kind.__name__ != "File"
 
 
+def package_of(value: Any) -> str:
+    """Returns the top-level package of a module, function or class, or of the class of any other value."""
+    if issubclass(type(value), types.ModuleType):
+        name = attributes_of(value).get("__name__")
+    else:
+        is_code = issubclass(type(value), (type, types.FunctionType, types.BuiltinFunctionType))
+        name = getattr(value if is_code else type(value), "__module__", "")
+    top = str(name).partition(".")[0]
+    return top if top.startswith("__") else top.lstrip("_")  # sqlite3 has its native code in _sqlite3
+
+
+def is_tool(value: object) -> bool:
+    """Reports whether a value is a lock, a connection or the like. It holds none of the program's data, so a worker's
+    own does as well."""
+    if is_per_process(value) or package_of(type(value)) not in TOOLS:
+        return is_per_process(value)
+    return type(value).__name__ != "Event" and fingerprint(value) is None
+
+
+def is_shared_object(value: object) -> bool:
+    """Reports whether a value is made to connect processes."""
+    if type(value).__module__ == "mmap":
+        return "ACCESS_READ" not in repr(value) and "ACCESS_COPY" not in repr(value)
+    modules = [cls.__module__ for cls in type(value).__mro__]
+    modules.append(type(attributes_of(value).get("_wrapper")).__module__)  # that is where a RawArray has its memory
+    return not SHARING.isdisjoint(modules) and type(value).__name__ != "Namespace"
+
+
+def is_generator(value: object) -> bool:
+    kind = type(value)
+    is_named = kind.__name__ in ("Random", "RandomState", "Generator")
+    return is_named and ("random" in kind.__module__.split(".") or kind.__module__ == "torch._C")
+
+
 def secret_in(name: str, value: Any, depth: int = 0) -> str:
     """Returns the name of the part of a value that looks like a password or holds the environment, or ""."""
     if isinstance(value, (str, bytes)):
@@ -157,7 +201,7 @@ class Fingerprint(NamedTuple):
 
 class Hasher(io.RawIOBase):
     def __init__(self) -> None:
-        self.hash, self.size = hashlib.sha1(), 0
+        self.hash, self.size = hashlib.sha256(), 0
 
     def write(self, data: Any) -> int:
         view = data.raw() if isinstance(data, pickle.PickleBuffer) else memoryview(data)
@@ -191,9 +235,9 @@ CONTAINERS = (list, tuple, set, frozenset, collections.deque)
 NAMED = (type, types.FunctionType, types.ModuleType, enum.Enum)  # these travel by name
 
 
-def parts_of(value: object, wanted: Container[int] = ()) -> Iterator[Any]:
-    """Yields a value and the objects in it, the outer ones first. It does not look into the objects of libraries, and
-    leaves out numbers and texts, unless their ids are wanted."""
+def parts_of(value: object, wanted: Container[int] = (), is_deep: bool = False) -> Iterator[Any]:
+    """Yields a value and the objects in it, the outer ones first. Only with is_deep does it look into the objects of
+    libraries. It leaves out numbers and texts, unless their ids are wanted."""
     todo, seen = collections.deque([value]), {id(value)}
     is_open: dict[type, bool] = {}
     room = MAX_PARTS
@@ -206,7 +250,7 @@ def parts_of(value: object, wanted: Container[int] = ()) -> Iterator[Any]:
         if room <= 0:
             continue
         if kind not in is_open:
-            is_open[kind] = is_record(kind)
+            is_open[kind] = is_deep or is_record(kind)
         inside = list(attributes_of(part).values()) if is_open[kind] else []
         inside += itertools.islice(items_of(part), MAX_ITEMS)
         room -= len(inside)
@@ -233,10 +277,10 @@ def is_record(kind: type) -> bool:
     return kind.__name__.endswith("Namespace") or scope is not None and is_own(scope)
 
 
-def memory_of(value: object) -> set[int]:
+def memory_of(value: object, is_deep: bool = False) -> set[int]:
     """Returns the ids of the things in a value that can change. Views of one array have the same."""
     found = set()
-    for part in parts_of(value):
+    for part in parts_of(value, is_deep=is_deep):
         kind = type(part)
         if is_array(part) or is_dense(part):
             owner = owner_of(part)

@@ -42,6 +42,8 @@ def draft_of(earlier: Earlier, request: Any, folder_key: Sequence[str], task: An
         settings, used = json.loads(text), summarize(script and original(task.fn))
         sent = settings.pop("values", {}).items()
         values: Any = {"the global " + name.replace("__main__:", ""): {**value, "id": None} for name, value in sent}
+        for name, form in settings.pop("expected", {}).items():  # its digest stands for the copy, whose bytes vary
+            values["the global " + name.replace("__main__:", "")] = form["fields"]
         values[PROCESS] = {**settings, "code": None, "again": {**settings.get("again", {}), "id": None}}
         more = [("the folder", tuple(folder_key)), ("the pack", None if script else (request.release, text))]
         variables = {("", name): summarize(value) for name, value in values.items()}

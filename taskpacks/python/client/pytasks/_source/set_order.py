@@ -150,16 +150,6 @@ class Flow:
         return any(map(is_sequence, [node.value, *values]))
 
 
-def orders_a_set(statement: ast.stmt, nodes: list[ast.AST], scope: dict[str, object]) -> bool:
-    """Reports whether a statement makes something like list(set(names)). nodes are its parts that run."""
-    sets = [
-        node for node in nodes if isinstance(node, (ast.Set, ast.SetComp))
-        or isinstance(node, ast.Call) and called(node) in ("set", "frozenset")
-        or isinstance(node, ast.Name) and is_load(node) and type(scope.get(node.id)) in (set, frozenset)
-    ]
-    return bool(sets) and any(map(Flow(statement).shows_order, sets))
-
-
 def builds_on_itself(node: ast.Assign, items: set[str]) -> bool:
     """Reports whether an assignment in a loop is like text = text.replace(item, "") or ids[item] = len(ids)."""
     target, value = node.targets[0], node.value

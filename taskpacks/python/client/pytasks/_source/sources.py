@@ -15,7 +15,7 @@ from .._base import runtime
 from .._base.frames import ThreadFrames
 from .._base.text import decode_source
 from . import own_modules
-from .statements import bound_by, called, changed_by, is_constant, is_main_check, parse_again, same_scope, statements
+from .statements import bound_by, called, changed_by, is_main_check, parse_again, same_scope, statements
 
 Scope = Dict[str, Any]  # the variables of a module
 UNSET = object()
@@ -107,7 +107,7 @@ class Source:
             self.local = []
         self.makers: dict[str, list[ast.stmt]] = {}  # the imported statements that set or change each variable
         self.bound: set[str] = set()
-        self.constants: dict[str, object] = {}  # a large table takes long to evaluate
+        self.constants: dict[str, object] = {}  # for constants.py; a large table takes long to evaluate
         for node in self.imported:
             self.bound |= bound_by(node)
             for name in bound_by(node) | changed_by(node):
@@ -118,26 +118,6 @@ class Source:
         stars = [] if name in self.bound else self.makers.get("*", [])
         stars = [node for node in stars if any(name in inner for _, inner, _ in imports_in(node, self.scope))]
         return stars + self.makers.get(name, []) if stars or name in self.bound else []
-
-    def constant(self, name: str) -> object:
-        """Returns the value that the import gives a variable, if the source spells it out. Otherwise UNSET."""
-        if name not in self.constants:
-            self.constants[name] = self.evaluate(name)
-        return self.constants[name]
-
-    def evaluate(self, name: str) -> object:
-        makers = self.makers_of(name)
-        if len(makers) != 1 or not isinstance(makers[0], (ast.Assign, ast.AnnAssign)) or makers[0].value is None:
-            return UNSET
-        targets = makers[0].targets if isinstance(makers[0], ast.Assign) else [makers[0].target]
-        if not all(isinstance(target, ast.Name) for target in targets):
-            return UNSET
-        try:
-            if is_constant(makers[0].value):  # such as 60 * 60, which literal_eval refuses
-                return eval(compile(ast.Expression(makers[0].value), self.file, "eval"), {})
-            return ast.literal_eval(makers[0].value)
-        except (ValueError, TypeError, ArithmeticError, RecursionError):
-            return UNSET
 
 
 def imports_in(statement: ast.stmt, scope: Scope) -> Iterator[tuple[str, dict[str, Any], ast.alias]]:

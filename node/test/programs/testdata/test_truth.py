@@ -1,0 +1,256 @@
+"""A call gets the caller's value of a global, whatever has made it. Otherwise its error or a warning names it."""
+
+import unittest
+
+from tools import ProgramTest
+
+HEAD = "import pytasks\nfrom checks import error_of, same, same_call\nfrom pytasks import task\n"
+# The worker finds it among the included files, and the caller takes it for an installed library.
+LIBRARY = """
+import functools, os
+SALT = os.urandom(4).hex()
+def draw(): return int.from_bytes(os.urandom(4), "big")
+def noisy(fn):
+    noise = draw()
+    @functools.wraps(fn)
+    def wrapper(*args): return noise + fn(*args)
+    return wrapper
+"""
+WITH_LIBRARY = """# /// script
+# [tool.pytasks]
+# include = ["site-packages/*.py"]
+# ///
+import os, sys
+sys.path.append(os.path.join(os.path.dirname(__file__), "site-packages"))
+from lab import SALT, draw, noisy
+""" + HEAD
+
+
+class Values(ProgramTest):
+    def test_whatever_has_made_them(self):
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+import pathlib, queue, threading, numpy as np
+class Holder:
+    rate = draw()
+    def __init__(self): self.lock, self.value = threading.Lock(), draw()
+def times(k): return lambda x=draw(): k * x
+def setup():
+    global LATE
+    LATE = draw()
+setup()
+NUMBER, TABLE = draw(), np.random.default_rng().standard_normal(200_000)
+PLACES = {"here": pathlib.Path(__file__).parent, "number": draw()}
+holder, scaled, waiting = Holder(), times(draw()), queue.Queue()
+waiting.put(draw())
+@task
+def work():
+    return [NUMBER, TABLE.sum(), SALT, LATE, PLACES["number"], holder.value, Holder.rate, scaled(), waiting.queue[0]]
+if __name__ == "__main__":
+    same(work), same_call(work)
+    holder.value += 1
+    same(work), same_call(work)
+"""})
+        self.quiet("job.py")
+
+    def test_functions(self):
+        self.write({"site-packages/lab.py": LIBRARY, "steps.py": """
+            def define():
+                global late
+                def late(): return 5
+        """, "job.py": WITH_LIBRARY + """
+import steps
+IS_CALLER = os.path.exists("only_here")
+def one(): return 1
+def two(): return 2
+chosen, short = [one, two][IS_CALLER], [lambda: 1 + 1, lambda: 1 - 1][IS_CALLER]
+if IS_CALLER:
+    def either(): return "caller"
+else:
+    def either(): return "worker"
+@noisy
+def wrapped(): return 0
+class Model:
+    @noisy
+    def noise(self): return 0
+    def rank(self): return 1
+def define():
+    global inner
+    def inner(): return 4
+@task
+def work(): return [chosen(), short(), either(), wrapped(), inner(), steps.late(), Model().noise(), Model().rank()]
+@task
+@noisy
+def own(): return 0
+if __name__ == "__main__":
+    define(), steps.define()
+    Model.rank = lambda self: 2
+    assert same(work) == same_call(work)
+    print(*same(work)[:3], same(own) == same_call(own), same_call(inner), same_call(steps.late))
+""", "only_here": ""})
+        self.assertEqual(self.quiet("job.py"), "2 0 caller True 4 5")
+
+    def test_without_cloudpickle(self):
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+sys.modules["cloudpickle"] = sys.modules["joblib.externals.cloudpickle"] = None
+def times(k): return lambda: k
+STEPS, scaled = {"one": lambda: 1}, times(draw())
+@noisy
+def wrapped(): return 0
+def equal(): return STEPS["one"]() + scaled()
+if __name__ == "__main__":
+    same_call(equal)
+    print(error_of(same_call, wrapped))
+"""})
+        self.assertRegex(self.quiet("job.py"), "wrapped differs on a worker.*install cloudpickle")
+
+    def test_equal_objects_stay_connected(self):
+        self.write({"job.py": HEAD + """
+import json
+params = json.loads('{"k": 1}')
+model = [params]
+def change(): model[0]["k"] += 1
+@task
+def work():
+    change()
+    return params["k"]
+if __name__ == "__main__":
+    print(work.remote())
+"""})
+        self.assertEqual(self.python("job.py")[0], "2")
+
+    def test_pool_in_a_variable(self):
+        self.write({"job.py": HEAD + """
+import functools
+toolbox = {"map": map, "scale": 2}
+def work(n): return toolbox["scale"] * n
+if __name__ == "__main__":
+    with pytasks.Pool(1) as pool:
+        toolbox.update(map=functools.partial(pool.map), scale=3)
+        print(toolbox["map"](work, [1, 2]))
+"""})
+        self.assertEqual(self.quiet("job.py"), "[3, 6]")
+
+
+class Unsendable(ProgramTest):
+    def test_only_a_difference_fails(self):
+        self.write({"job.py": HEAD + """
+import concurrent.futures, logging, random, sqlite3, threading
+def database(value):
+    db = sqlite3.connect(":memory:")
+    db.execute("create table t as select ? x", [value])
+    return db
+fixed, drawn, filled = database(1), database(random.random()), database(1)
+numbers, counted = (n for n in [random.random()]), (n for n in range(3))
+lock, log, threads = threading.Lock(), logging.getLogger("job"), concurrent.futures.ThreadPoolExecutor(1)
+@task
+def work(name):
+    if name == "numbers":
+        return next(numbers)
+    with lock:
+        db = fixed if name == "fixed" else drawn if name == "drawn" else filled
+        return [db.execute("select sum(x) from t").fetchone()[0], bool([log, threads, counted])]
+if __name__ == "__main__":
+    filled.execute("insert into t values (2)")
+    for call in same, same_call:
+        call(work, "fixed")
+        for name in "drawn", "filled", "numbers":
+            assert name + " differs on a worker, and it cannot be sent" in error_of(call, work, name), name
+"""})
+        self.quiet("job.py")
+
+    def test_a_caught_error_is_told(self):
+        self.write({"job.py": HEAD + """
+import random
+numbers = (n for n in [random.random()])
+@task
+def work():
+    try:
+        return next(iter(numbers))
+    except Exception:
+        return 0
+if __name__ == "__main__":
+    work.remote()
+"""})
+        self.assertRegex(self.python("job.py")[1], "^pytasks: numbers differs on a worker[^\n]*\n$")
+
+    def test_native_object(self):
+        self.write({"job.py": HEAD + """
+import os, zlib
+plain, primed = zlib.compressobj(9), zlib.compressobj(zdict=os.urandom(9))
+def work(): return bool(plain and primed)
+if __name__ == "__main__":
+    same_call(work)
+"""})
+        self.assertRegex(self.python("job.py")[1], "^pytasks: a worker has made its own primed, whose [^\n]*\n$")
+
+    def test_objects_for_sharing(self):
+        self.write({"job.py": HEAD + """
+import multiprocessing as mp, types
+hits, state, lock = mp.Value("i", 0), types.SimpleNamespace(done=mp.Event()), mp.Lock()
+@task
+def count(): hits.value += 1
+@task
+def finish(): state.done.set()
+@task
+def guarded():
+    with lock:
+        return 1
+if __name__ == "__main__":
+    for call in same, same_call:
+        assert "hits has a Synchronized of multiprocessing" in error_of(call, count)
+        assert "state has a Event of multiprocessing" in error_of(call, finish)
+        call(guarded)
+"""})
+        self.assertIn("each worker has made its own lock", self.python("job.py")[1])
+
+    def test_a_secret_from_a_file_stays(self):
+        self.write({"job.py": HEAD + """
+import requests_like
+session = requests_like.Session("".join(["hunter2", "hunter2"]))
+@task
+def work(): return len(session.headers["password"])
+if __name__ == "__main__":
+    future = work.submit()
+    print(future.result(), future.info()["args"])
+""", "requests_like.py": """
+            import threading
+            class Session:
+                def __init__(self, text): self.lock, self.headers = threading.Lock(), {"password": text}
+        """})
+        output = self.quiet("job.py")
+        self.assertRegex(output, "^14 .*'expected'")
+        self.assertNotRegex(output, "hunter|'value'")
+
+
+class Imports(ProgramTest):
+    def test_helper_imports_the_script(self):
+        self.write({"trials.py": "from job import *\ndef trial(): return SCALE\n", "job.py": HEAD + """
+from trials import *
+SCALE = 3
+def work(): return trial(), SCALE
+if __name__ == "__main__":
+    SCALE = 4
+    print(same_call(work))
+"""})
+        self.assertEqual(self.quiet("job.py"), "(3, 4)")
+
+    def test_library_as_the_main_module(self):
+        self.write({"site-packages/tool.py": HEAD + "SCALE = 3\ndef work(): return SCALE\nprint(same_call(work))"})
+        self.assertEqual(self.quiet("-m", "tool", paths=["site-packages"]), "3")
+
+    def test_module_reads_a_file_that_stays(self):
+        self.write({"names.txt": "a b", "settings.py": """
+            with open("names.txt") as file:
+                NAMES = file.read().split()
+            COUNT = len(NAMES)
+            def first(name=open("names.txt").read()): return name
+        """, "job.py": HEAD + """
+import settings
+def work(): return settings.NAMES, settings.COUNT, settings.first()
+print(same_call(work))
+"""})
+        self.assertEqual(self.quiet("job.py"), "(['a', 'b'], 2, 'a b')")
+
+
+if __name__ == "__main__":
+    unittest.main()
