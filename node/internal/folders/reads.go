@@ -25,13 +25,14 @@ const (
 	readsContent                     // its kind and its content
 	readsList                        // the names in a folder
 	readsAll                         // the content of everything at and below it
+	readsTime                        // beside readsContent: when the file was last changed
 )
 
 const (
 	// maxReads limits the description of a task's reads, in bytes. Beyond that, folders stand for their files.
 	maxReads = 32 << 10
-	// readCost is about what a path takes of that beside its name, and termCost what each of its terms takes.
-	readCost, termCost = 20, 42
+	// readCost is about what a path takes of that beside its name. termCost is for each term, timeCost for a time.
+	readCost, termCost, timeCost = 20, 42, 27
 	// unwatchedMark is in the paths that a worker uses for itself, and not for a call.
 	unwatchedMark = "/./././"
 )
@@ -43,6 +44,8 @@ type readsRecord struct {
 	Serial int        `json:"serial"`
 	Prior  string     `json:"prior,omitempty"`
 	Paths  []readPath `json:"paths,omitempty"`
+	// Times says that a path without a Time does not depend on it. Nodes up to 0.5.0 did not note times.
+	Times bool `json:"times"`
 	// Grown has the files to which the call has appended, before and after that. Its changes have only their new ends.
 	Grown map[string][2]term `json:"grown,omitempty"`
 }
@@ -52,6 +55,7 @@ type readPath struct {
 	How  reading `json:"how"`
 	Was  term    `json:"was,omitzero"`
 	Left term    `json:"left,omitzero"` // the content that the call has given to a path that it did not find
+	Time int64   `json:"time,omitzero"` // entry.mtime, if the call may have looked at it
 }
 
 // term is Entry.term of the client, or a sum of them. It is zero for a path that does not exist.
@@ -107,6 +111,9 @@ func (t *tree) noteRead(given, real string, how reading) {
 	if strings.TrimPrefix(real, t.top) == t.path {
 		name = "."
 	}
+	if how == readsContent { // it has not opened the file, but asked about it
+		how |= readsTime
+	}
 	if dir, cached, ok := strings.Cut("/"+name+"/", "/__pycache__/"); strings.HasSuffix(cached, ".pyc/") {
 		module, _, _ := strings.Cut(cached, ".") // Python has only asked about its source
 		t.addRead(path.Join(".", dir, module+".py"), readsContent)
@@ -156,7 +163,7 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 	}
 	for name := range paths {
 		if name != "." && !t.lookup(name).isFolder() {
-			paths[name] &= readsName | readsContent
+			paths[name] &= readsName | readsContent | readsTime
 		}
 	}
 	if !isKnown || u.task.Saved != nil { // another worker has made the checkpoint
@@ -168,7 +175,7 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 			paths[dir] &= readsList | readsAll
 		}
 	}
-	record := readsRecord{Tree: t.id, Serial: r.serial + 1, Prior: r.prior, Grown: map[string][2]term{}}
+	record := readsRecord{Tree: t.id, Serial: r.serial + 1, Prior: r.prior, Times: true, Grown: map[string][2]term{}}
 	room := maxReads / 4
 	for _, name := range w.order {
 		if w.marks[name]&^altered == appended && room > 0 {
@@ -182,6 +189,8 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 			if p := (readPath{Path: name, How: paths[name] & how}); p.How != 0 {
 				if p.Was = t.termAt(p); t.lookup(name) == nil {
 					p.Left = changes[name].term(readsContent)
+				} else if how == readsContent && paths[name]&readsTime != 0 {
+					p.Time = t.lookup(name).mtime
 				}
 				record.Paths = append(record.Paths, p)
 			}
@@ -202,8 +211,9 @@ func coarsen(paths map[string]reading, hasTerm func(name string) bool) map[strin
 			cost := len(name) + readCost
 			if hasTerm(name) {
 				cost += termCost
+				size += timeCost * bits.OnesCount8(uint8(how&readsTime))
 			}
-			size, depth = size+cost*bits.OnesCount8(uint8(how)), max(depth, strings.Count(name, "/"))
+			size, depth = size+cost*bits.OnesCount8(uint8(how&^readsTime)), max(depth, strings.Count(name, "/"))
 			if !utf8.ValidString(name) { // JSON cannot have it
 				size += maxReads
 			}

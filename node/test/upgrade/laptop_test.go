@@ -9,6 +9,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -92,6 +93,7 @@ func TestLaptop(t *testing.T) {
 		"killed run": killedRun, "unnamed runs": unnamedRuns, "exec with folder": execWithFolder,
 		"exec with files": execWithFiles, "failed exec": failedExec, "running program": runningProgram,
 		"fetched program": fetchedProgram, "next program": nextProgram, "optuna": optunaStudy,
+		"changed files": changedFiles, "changed package": changedPackage,
 	}
 	forEach(t, releasesFrom(fsm.Level5), func(t *testing.T, r release) {
 		p := harness.NewProcess(t, "n1",
@@ -136,6 +138,48 @@ func killedRun(l *laptop, r release) func() {
 		l.check(current, `echo mine >notes; python3 survey.py killed --wait`, results)
 		l.checkFiles(surveyed(files{"input": "x\n", "notes": "mine\n"}))
 		l.await("/runs/killed", `{"status":"SUCCESS","starts":2,"calls":{"done":4,"reused":4}}`)
+	}
+}
+
+// changedFiles reuses the release's results for files that are provably the same. The release would also reuse those
+// for a file that another start has written, that has a new time, or that is outside and has only kept its size and time.
+func changedFiles(l *laptop, r release) func() {
+	const look = `python3 look.py files same written touched ~/same ~/replaced`
+	before := l.sh(r, `cp "$PROGRAMS/look.py" .; echo old | tee same written touched ~/same >~/replaced; `+look)
+	l.sh(r, `python3 look.py files +written`)
+	return func() {
+		after := l.sh(current, `touch touched; cp -p ~/replaced ~/time; echo new >~/replaced; touch -r ~/time ~/replaced
+			`+look)
+		l.checkReused(before, after, true, false, false, true, false)
+	}
+}
+
+// changedPackage reuses the release's result while a package is the same. The release knew only the size of its data.
+func changedPackage(l *laptop, r release) func() {
+	const site, look = `cd $VIRTUAL_ENV/lib/*/site-packages; `, `$VIRTUAL_ENV/bin/python3 look.py package units`
+	l.sh(r, `cp -a $VIRTUAL_ENV ~/venv`)
+	l.activate(filepath.Join(l.home, "venv", "bin", "python3"))
+	l.sh(r, `cp "$PROGRAMS/look.py" .; `+site+`echo 0.1 >rate; echo rate,, >>units-1.0.dist-info/RECORD`)
+	before := l.sh(r, look)
+	return func() {
+		l.checkReused(before, l.sh(current, look), true)
+		for _, rate := range []string{"0.5", "0.7"} {
+			after := l.sh(current, `(`+site+`echo `+rate+` >rate); `+look)
+			l.checkReused(before, after, false)
+			before += after
+		}
+	}
+}
+
+// checkReused checks which results of look.py are the same in two of its starts.
+func (l *laptop) checkReused(before, after string, want ...bool) {
+	l.T.Helper()
+	var got []bool
+	for result := range strings.FieldsSeq(after) {
+		got = append(got, strings.Contains(before, result))
+	}
+	if !slices.Equal(got, want) {
+		l.T.Errorf("which results are reused: got %v, want %v", got, want)
 	}
 }
 

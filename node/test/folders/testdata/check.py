@@ -507,7 +507,8 @@ class KilledProgram(Case):
                     for name in (line.split()[0] for line in out.splitlines()):
                         finished.setdefault(name, self.witness.runs[name])
                 self.witness.actions = {}
-                self.assertSame(self.output("program.py", "cluster", seed, run) + self.outcome(), want)
+                got = self.output("program.py", "cluster", seed, run) if program.returncode else out.splitlines()
+                self.assertSame(got + self.outcome(), want)
                 self.assertEqual({name: self.witness.runs[name] for name in finished}, finished)
                 self.assertEqual(list(self.cache.rglob(".pytasks-*")), [])
 

@@ -60,6 +60,7 @@ class Reads(Case):
     def test_what_a_worker_remembers(self):
         for text in "old", "new", "new":
             self.write({"table": text})
+            os.utime(self.folder / "table", (1, 1))
             got = self.story("""
                 import functools
 
@@ -128,26 +129,79 @@ class Reads(Case):
             """, self.run_name, end)
             self.assertEqual(got, ["a" + end, "b" + end], self.errors)
 
-    def test_the_advice_for_a_file_that_is_ahead(self):
-        def start(end):
-            return self.story("""
+    def steps(self, *starts):
+        """Starts a program once for each text, and returns what the last start prints. Each word is a call."""
+        for words in starts:
+            got = self.story("""
+                def look(*_):
+                    meet("look")
+                    return read("state")
+
                 def add(text):
-                    write("state", (read("state") if os.path.exists("state") else "") + text)
-
-                def look(end):
-                    return read("state") + end
+                    meet("add")
+                    write("state", read("state") + text)
+                    return "-"
             """, """
-                with pytasks.Executor(folder=".", run=sys.argv[1], max_tasks_per_child=1) as named:
-                    for text in "ab":
-                        named.submit(add, text).result()
-                        print(named.submit(look, sys.argv[2]).result())
-            """, self.run_name, end)
+                with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
+                    for word in sys.argv[2:]:
+                        if word == "die":
+                            os._exit(0)
+                        try:
+                            print(named.submit(add if word[0] == "+" else look, word[1:]).result(), flush=True)
+                        except RuntimeError as err:
+                            sys.exit(print(err))
+            """, self.run_name, *words.split())
+        return " ".join(got)
 
-        start("1")
-        start("2")
-        self.assertIn("move this file away, and start again", self.errors)
-        (self.folder / "state").rename(self.top / "state")
-        self.assertEqual(start("2"), ["a2", "ab2"], self.errors)
+    def test_what_an_earlier_start_has_written_is_input(self):
+        for starts in ("look", "+a"), ("look +a",), ("look die", "+a die"):
+            with self.subTest(starts):
+                self.run_name += "x"
+                self.write({"state": "0"})
+                self.assertEqual(self.steps(*starts, "look"), "0a", self.errors)
+
+    def test_a_call_changes_its_own_file_once(self):
+        self.write({"state": "0"})
+        self.assertEqual(self.steps("+a look", "+a look"), "- 0a", self.errors)
+        self.assertEqual(self.witness.runs, {"add": 1, "look": 1})
+        if not IS_BLIND:  # once a call has seen the file, it is the input of the next one
+            self.assertEqual(self.steps("lookfirst +a look"), "0a - 0aa", self.errors)
+
+    def test_an_interrupted_start_is_continued(self):
+        self.write({"state": "0"})
+        self.assertEqual(self.steps("look +a die", "look +a look +b die", "look +a look +b look"), "0 - 0a - 0ab")
+        self.assertEqual(self.witness.runs, {"add": 2, "look": 3})
+
+    @unittest.skipIf(IS_BLIND, "nobody knows which file the first call has read")
+    def test_a_start_that_does_not_continue(self):
+        self.write({"state": "0"})
+        self.assertEqual(self.steps("look +a die", "look"), "0")
+        self.assertIn("state as it was before an interrupted start changed it", self.errors)
+        self.assertEqual(self.steps("look"), "0a", self.errors)
+
+    def test_a_new_call_gets_no_file_from_the_future(self):
+        self.write({"state": "0"})
+        self.assertRegex(self.steps("+a +b die", "+a look +b"), "^- This call may have read state .* Start the program")
+        self.assertIn("state keeps what later calls have written", self.errors)
+        self.assertEqual(self.steps("+a look +b"), "- 0aba -", self.errors)
+        self.assertEqual(self.files(), {"state": "0abab"})
+
+    def test_the_newest_file(self):
+        self.write({"a": "", "b": ""})
+        os.utime(self.folder / "a", (1, 1))
+        for want in "bba":
+            if want == "a":
+                (self.folder / "a").touch()
+            got = self.story("""
+                def newest():
+                    meet("call")
+                    return max("ab", key=os.path.getmtime)
+            """, """
+                with pytasks.run(sys.argv[1]):
+                    print(pool.submit(newest).result())
+            """, self.run_name)
+            self.assertEqual(got, [want], self.errors)
+        self.assertEqual(self.witness.runs["call"], 2)
 
     def test_files_between_stages(self):
         """Equal calls find other files, which the program and other calls have written."""

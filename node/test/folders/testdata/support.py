@@ -159,7 +159,8 @@ class Case(unittest.TestCase):
         """Runs a program that has pool, and returns its lines."""
         main = "with pytasks.Executor(folder='.') as pool:\n" + textwrap.indent(textwrap.dedent(main), "    ")
         source = PRELUDE + textwrap.dedent(functions) + "\nif __name__ == '__main__':\n" + textwrap.indent(main, "    ")
-        self.write({"story.py": source})
+        if not (self.folder / "story.py").exists() or (self.folder / "story.py").read_text() != source:
+            self.write({"story.py": source})  # a named run may depend on its time
         return self.output("story.py", *args, **env)
 
     def fill(self, seed):

@@ -182,6 +182,10 @@ class Edits(Edited):
             self.assertIn("because the file %s has changed" % (self.folder / name), self.errors)
         self.assertEqual(len(set(seen)), 8)
         self.assertEqual(self.run_source(source, self.folder / "input").split(), seen[-2:])
+        before = (self.folder / "input").stat()
+        (self.folder / "input").write_text("odd".upper())  # as cp -p does, with the same size and time
+        os.utime(self.folder / "input", ns=(before.st_atime_ns, before.st_mtime_ns))
+        self.assertEqual(set(self.run_source(source, self.folder / "input").split()) & set(seen), set())
 
     def test_comments_count_for_code_that_reads_them(self):
         source = """

@@ -290,7 +290,9 @@ class Stream:
         futures = self.take(task["id"])
         has_files = task.get("status") == "SUCCESS" and (type(task) is Tagged and b'"preview"' in line or VALUE in line)
         fetches = has_files and "readers" not in task and not all(future._is_input for future in futures)
-        has_check = "folder" in task and any(future._is_outdated for future in futures)
+        has_check = "folder" in task and any(
+            future._is_outdated or future._folder and future._folder.check_for(task) for future in futures
+        )
         if fetches or has_check or "changes" in task and any(future._folder for future in futures):
             if fetches:
                 task.pop("args", None)
@@ -382,8 +384,11 @@ class Fetcher:
                     futures.remove(future)
             if not futures:
                 return True
-            for folder in {future._folder for future in futures if future._folder} if "changes" in task else ():
-                folder.receiver.receive(self.nodes, task)
+            for folder in {future._folder for future in futures if future._folder}:
+                if reuse := folder.check_for(task):
+                    reuse.check_new(task)
+                if "changes" in task:
+                    folder.receiver.receive(self.nodes, task)
             if small is not None and type(task) is Tagged:
                 task["result"] = Received(task["result"])
                 task["result"].load()

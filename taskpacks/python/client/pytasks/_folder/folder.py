@@ -5,6 +5,7 @@ from __future__ import annotations
 import atexit
 import collections
 import contextlib
+import functools
 import itertools
 import os
 import stat
@@ -72,15 +73,27 @@ class Folder:
                 self.index.save_soon()
             return version
 
-    def begin_run(self, run: str, start: int) -> None:
+    def begin_run(self, run: str, start: int, earlier: Any = None) -> None:
         """Opens the journal of a named run. That may undo a change of a killed start, so call it before snapshot."""
         with holding(self.lock):
             journal = self.receiver.journals.get(run)
             if journal is None or journal.start != start:
                 self.receiver.target.recover()
-                self.receiver.journals[run] = Journal(self.index, run, start)
+                self.receiver.journals[run] = Journal(self.index, run, start, earlier)
+                if earlier:
+                    earlier.on_finish.append(functools.partial(self.finish_run, self.receiver.journals[run]))
                 self.inputs.pop(run, None)
                 self.reuses.pop(run, None)
+
+    def finish_run(self, journal: Journal) -> None:
+        with holding(self.lock):
+            journal.finish()
+
+    def check_for(self, task: Dict[str, Any]) -> Optional[Reuse]:
+        """Returns what must see the reads of a task that has just run, if earlier starts have left files."""
+        reuse = self.reuses.get(task.get("run", "")) if "reads" in task else None
+        is_new = reuse and task["id"] not in reuse.timeline.moments and not reuse.earlier.takes_any
+        return reuse if reuse and is_new and reuse.timeline.originals else None
 
     def is_followed(self, nodes: Any, run: str) -> bool:
         """Reports whether a named run can tell that files have changed. If not, the user hears of that."""
@@ -107,7 +120,7 @@ class Folder:
             self.read_appended(nodes, self.links[nodes])
         if journal.timeline is None:
             journal.timeline = Timeline(self.index, journal.originals())
-            self.reuses[earlier.name] = Reuse(self.receiver, journal.timeline, earlier)
+            self.reuses[earlier.name] = Reuse(self.receiver, journal, journal.timeline)
         return Moment(self.reuses[earlier.name], journal.timeline.moment())
 
     def refresh(self, nodes: Any, link: Link, is_committing: bool = False) -> None:

@@ -1,10 +1,11 @@
 """Remembers what the calls of a named run have written, for its next start.
 
 That start finds their files in the folder, and gets their changes once more with their results. The files must not look
-like new input, or no result could be used again. And no line must be appended twice.
+like new input if it repeats their calls, or no result could be used again. And no line must be appended twice.
 
-Each line is a record. An object names a change, a list has one of its paths, and true ends it. Up to 0.5.0, there were
-no objects, and each list was written before its change. So null takes back the list before it."""
+Each line is a record. An object names a change, a list has one of its paths, and true ends it. Other objects end a
+start, or turn paths into input. Up to 0.5.0, there were no objects, and each list was written before its change. So
+null takes back the list before it."""
 
 from __future__ import annotations
 
@@ -22,7 +23,12 @@ from .index import Index
 from .merging.history import ABSENT, State, state_of
 from .rules import IGNORE, listing
 from .scan import lstat
-from .timeline import Timeline
+from .timeline import Repeats, Timeline
+
+NOT_REPEATED = (
+    "some reused results are for %s as it was before an interrupted start changed it, but this start has not repeated"
+    " that change. Start again to get the results for the files as they are now"
+)
 
 
 class Written(NamedTuple):
@@ -33,6 +39,17 @@ class Written(NamedTuple):
     appended: Set[str]  # the changes that have added to it since it was last replaced
     covered: Set[str]  # those that have added to it in the start that has last replaced it
     is_earlier: bool  # an earlier start has done that
+
+
+class Start(NamedTuple):
+    """A start of the run that has changed files."""
+
+    began: str  # as in Earlier
+    program: str  # the task of the submitted program, or ""
+    tasks: Set[str]  # the ids of those that it has taken from earlier starts
+
+    def has_had(self, task: Dict[str, Any]) -> bool:
+        return task["id"] in self.tasks or bool(task["created_at"].rstrip("Z") >= self.began)
 
 
 def file_of(index: Index, run: str) -> str:
@@ -51,15 +68,18 @@ def records_in(lines: Iterable[bytes]) -> List[Any]:
 
 
 class Journal:
-    def __init__(self, index: Index, run: str, start: int) -> None:
-        """start counts those of the run, from 1."""
+    def __init__(self, index: Index, run: str, start: int, earlier: Any = None) -> None:
+        """start counts those of the run, from 1. earlier is a pytasks._runs.earlier.Earlier; commands have none."""
+        self.earlier, self.program = earlier, os.environ.get("PYTASKS_TASK_ID", "") if submitted.RUN else ""
         self.index, self.run, self.start, self.file = index, run, start, file_of(index, run)
         is_first = start == 1 and not submitted.RUN  # other processes of the program may have begun
         self.paths: Dict[str, Written] = {}
         self.applied: Dict[str, str] = {}  # for each change, the task of the submitted program that first had it, or ""
         self.appends: Dict[Tuple[str, str], Set[str]] = {}  # the changes that each start has had for each path
-        self.changes: Set[Tuple[str, str]] = set()  # each start, with each change that it has had
-        self.writers: Dict[str, str] = {}  # the start that has last changed each path
+        self.starts: Dict[str, Start] = {}  # by token
+        self.finished: Set[str] = set()  # the tokens of the starts that were not interrupted
+        self.writers: Dict[str, Tuple[str, str]] = {}  # the start and the task that have last changed each path
+        self.noted = 0  # how many of the taken tasks it has written down
         self.timeline: Optional[Timeline] = None  # only if this start may use earlier results
         self.inputs: Set[str] = set()  # the first results of inputs_key in earlier starts
         self.has_begun = self.is_confirmed = False  # the second says that the last change has ended
@@ -103,25 +123,30 @@ class Journal:
         self.load(records, is_earlier=True)
 
     def load(self, records: List[Any], is_earlier: bool) -> None:
-        token = ""
+        token = task = ""
         for record, following in zip(records, [*records[1:], True]):
             self.is_confirmed = record is True
             if isinstance(record, str):
                 self.inputs.add(record)
             elif isinstance(record, dict):
-                token = record["start"]
-                self.applied.setdefault(record["change"], record["program"])
-                self.changes.add((token, record["change"]))
-                for path in record["appends"]:
-                    self.appends.setdefault((token, path), set()).add(record["change"])
+                self.finished.update(record.get("finished", ()))
+                for path in record.get("inputs", ()):
+                    self.paths.pop(path, None)
+                if "change" in record:
+                    token, task = record["start"], record.get("task", "")
+                    start = self.starts.setdefault(token, Start(record.get("began", ""), record["program"], set()))
+                    start.tasks.update(record.get("taken", ()))
+                    self.applied.setdefault(record["change"], record["program"])
+                    for path in record["appends"]:
+                        self.appends.setdefault((token, path), set()).add(record["change"])
             elif isinstance(record, list) and following is not None:
+                self.writers[record[0]] = token, task
                 self.add(token, is_earlier, record)
 
     def add(self, token: str, is_earlier: bool, record: List[Any]) -> None:
         path, appender, original = record[:3]
         before, after = (record[3][0], record[3][1]), (record[4][0], record[4][1])
         written = self.find(path, before) or Written(original, before, self.appended_to(path, before), set(), False)
-        self.writers[path] = token
         if appender:
             self.applied.setdefault(appender, "")
             written.appended.add(appender)
@@ -146,16 +171,48 @@ class Journal:
         written = self.paths.get(path)
         return written.appended if written is not None and written.state[0] <= state[0] else set()
 
-    def follows(self, path: str, change: str) -> bool:
-        """Reports whether the start that has last changed a path has also had a change. 0.5.0 has not noted that."""
-        token = self.writers.get(path)
-        return not token or (token, change) in self.changes
+    def repeats(self, task: Optional[Dict[str, Any]] = None) -> Repeats:
+        """Returns the changes that this start has repeated. For the call of an earlier task, those of the interrupted
+        starts that have had that task count, too: this start continues them."""
+        continued = [
+            token for token, start in self.starts.items() if task and (
+                token not in self.finished and start.has_had(task) or start.program == self.program != ""
+            )
+        ]
+        # 0.5.0 has no tokens, and does not say how a start has ended. If it has made only one, a call that might change
+        # a file twice continues that.
+        continued += [""] if task and "changes" in task and self.start == 2 else []
+        return Repeats(self.writers, self.earlier.taken, frozenset(continued))
 
-    def note(self, name: str, appends: List[str], paths: List[Tuple[str, bool, State, State]]) -> None:
+    def take_as_input(self, paths: Iterable[str], **fields: object) -> None:
+        """Lets later starts treat some paths as if the user had written them."""
+        records: List[Any] = [{"inputs": sorted(paths), **fields}]
+        with contextlib.suppress(OSError):
+            self.catch_up()
+            self.write(*records)
+        self.load(records, is_earlier=False)
+
+    def finish(self) -> None:
+        """Notes that this start has ended without an error, so no start will continue it."""
+        paths = sorted(self.timeline.ahead.difference(self.timeline.steps)) if self.timeline else []
+        if paths:
+            tell(NOT_REPEATED % listing(paths))
+        self.take_as_input(paths, finished=[self.token])
+
+    def note(self, name: str, task: str, appends: List[str], paths: List[Tuple[str, bool, State, State]]) -> None:
         """Takes a change that has happened, before the index knows of it. appends has the files that have its lines.
         Each of paths says whether it has been appended to now, and has the states before and after."""
-        program = os.environ.get("PYTASKS_TASK_ID", "") if submitted.RUN else ""
-        records: List[Any] = [{"change": name, "start": self.token, "program": program, "appends": appends}]
+        head: Dict[str, Any] = {"change": name, "start": self.token, "program": self.program, "appends": appends}
+        if self.earlier:
+            inputs = [
+                path for path, is_append, _, _ in paths
+                if path in self.paths and not is_append and self.writers[path][0] != self.token
+                and name not in self.applied and not self.repeats().has(path)
+            ]
+            taken = self.earlier.order[self.noted:]
+            head.update(task=task, began=self.earlier.began, taken=taken, inputs=inputs)
+            self.noted += len(taken)
+        records: List[Any] = [head]
         for path, is_append, before, after in paths:
             entry = self.index.get(path)
             records.append([path, name if is_append else "", entry.term() if entry else 0, before, after])

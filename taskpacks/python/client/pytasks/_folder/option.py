@@ -75,7 +75,7 @@ def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple
         earlier = run and run.earlier
         if not earlier:
             return folder.snapshot(nodes, durable), (), None
-        folder.begin_run(earlier.name, earlier.start)
+        folder.begin_run(earlier.name, earlier.start, earlier)
         version = folder.snapshot(nodes, durable)
         return version, (relative(version.directory, root),), folder.moment_for(nodes, earlier)
 

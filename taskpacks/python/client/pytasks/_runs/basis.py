@@ -24,7 +24,7 @@ from .._program.values import reference_to
 from .._source.reachable import Reachable
 from .._source.sources import is_own
 from .._source.statements import parse_again
-from .earlier import MARKS, files_at
+from .earlier import MARKS, FileState, files_at
 from .summary import Summary, summarize, without_lines
 
 MARK, MARKS_PER_KEY = 3, 6  # the characters of a mark, and how many marks fit behind MARKS
@@ -44,14 +44,17 @@ class Basis:
         variables are those that travel, by module and name. libraries are the packages of the nodes. has_objects says
         that the arguments may have classes which used lacks."""
         self.used, facts = Summary().take(used), list(more)
+        # The digest stays that of 0.5.0, so that its results are found. Keys have these beside it.
+        self.contents: list[tuple[str, str]] = []  # the digests of the packages' data and binaries
+        self.files: list[FileState] = []  # of the global values, unless they are in paths
         if script is not None:
             facts += self.read(script, variables, libraries, has_objects)
         self.paths = self.used.paths
         if len(self.paths) > MAX_PATHS:
-            facts += sorted(("the file " + file.path, file[1:]) for file in files_at(self.paths))
-            self.paths = set()
+            self.files, self.paths = files_at(self.paths), set()
+            facts += sorted(("the file " + file.path, file[1:4]) for file in self.files)
         self.digest, grouped = key_of(ascii(facts).encode()), {"the program": "-" * MARK}
-        for name, value in facts:
+        for name, value in [*facts, *self.contents]:
             grouped[name] = key_of(ascii((grouped.get(name, name), value)).encode())
         self.marks = {name: text[:MARK] for name, text in list(grouped.items())[:MAX_MARK_KEYS * MARKS_PER_KEY]}
         text, size = "".join(self.marks.values()), MARK * MARKS_PER_KEY
@@ -101,7 +104,9 @@ class Basis:
             if path in manifest.get("include", ()) or not path.endswith(".py") and path not in ("package.json", FILE):
                 yield "the file " + path, hashlib.sha256(content).digest()
         modules = reached.modules | {(reference_to(obj) or [str(obj.__module__)])[0] for obj in objects}
-        yield from packages(script, modules, libraries)
+        for name, fact, content in packages(script, modules, libraries):
+            yield from [("the package " + name, fact)] if fact else []
+            self.contents += [("the package " + name, content)] if content else []
 
 
 @functools.lru_cache(maxsize=16)
@@ -124,8 +129,9 @@ def is_read(module: str, name: str, read: Mapping[tuple[str, str], set[str] | No
     return not module or (module, name.partition(".")[0]) in read and not is_unused
 
 
-def packages(script: Any, modules: set[str], libraries: Mapping[str, str]) -> Iterator[tuple[str, object]]:
-    """Yields the packages that have some modules, their extras, and all that those require."""
+def packages(script: Any, modules: set[str], libraries: Mapping[str, str]) -> Iterator[tuple[str, object, str]]:
+    """Yields the packages that have some modules, their extras, and all that those require. Each has a name, a fact,
+    and a digest of what that leaves out."""
     installed, environment = installed_at(tuple(state_of_path())), json.loads(script.files.get(FILE, "{}"))
     tops = {name.partition(".")[0] for name in modules} - {"pytasks"}
     direct = {found.name for found in installed.of_modules(tops)} | set(map(normalize, tops))
@@ -137,14 +143,15 @@ def packages(script: Any, modules: set[str], libraries: Mapping[str, str]) -> It
     parts = sorted(environment.get("parts", ()), key=lambda part: str(part["name"]))
     is_open = any(part.get("private") and part["name"] in names for part in parts)  # it may not declare what it needs
     for part in parts:
+        digests = " ".join(one["sha256"] for one in (part, *(part.get("files") or ())))
         if part["name"] in names and "modules" in part and part["name"] in installed.by_name:
-            content = content_of(installed.by_name[part["name"]], script, tuple(part.get("moved") or ()))
-            yield "the package " + part["name"], (part["version"], content)
-        elif part.get("version") and (is_open or part["name"] in names or "modules" not in part):
-            yield "the package " + part["name"], part["version"]
+            content, is_whole = content_of(installed.by_name[part["name"]], script, tuple(part.get("moved") or ()))
+            yield part["name"], (part["version"], content), "" if is_whole else digests
+        elif is_open or part["name"] in names or "modules" not in part:
+            yield part["name"], part.get("version"), "" if part.get("kind") == "python" else digests
     if environment.get("only_python", True):
         versions = libraries or {name: found.version for name, found in installed.by_name.items()}
-        yield from (("the package " + name, versions[name]) for name in sorted(names) if versions.get(name))
+        yield from ((name, versions[name], "") for name in sorted(names) if versions.get(name))
 
 
 @functools.lru_cache(maxsize=1)
@@ -159,13 +166,15 @@ def requirements(found: Distribution) -> list[tuple[str, list[str], str]]:
 
 
 @functools.lru_cache(maxsize=1024)
-def content_of(found: Distribution, script: Any, moved: tuple[str, ...]) -> bytes:
-    """Returns a digest of a package without the files that name its place, or that the script has its own copy of. In
-    a package from an index, only the sizes of binaries and data count: reading them would take seconds."""
-    sha256, own = hashlib.sha256(), set(map(os.path.realpath, script.places.values()))
-    for name, path in sorted(found.files().items()):
+def content_of(found: Distribution, script: Any, moved: tuple[str, ...]) -> tuple[bytes, bool]:
+    """Returns a digest of a package without the files that name its place, or that the script has its own copy of. It
+    also reports whether that covers the package. In one from an index, it has only the sizes of binaries and data:
+    reading them would take seconds, and the package's part has their digests."""
+    sha256, own, files = hashlib.sha256(), set(map(os.path.realpath, script.places.values())), found.files()
+    reads_all = bool(found.origin) or not found.info or not own.isdisjoint(files.values())
+    for name, path in sorted(files.items()):
         if name.startswith(SITE) and "-info/" not in name and name not in moved and path not in own:
             with contextlib.suppress(OSError), open(path, "rb") as file:
                 sha256.update(ascii((name, os.path.getsize(path))).encode())
-                sha256.update(file.read() if name.endswith(".py") or found.origin or not found.info else b"")
-    return sha256.digest()
+                sha256.update(file.read() if name.endswith(".py") or reads_all else b"")
+    return sha256.digest(), reads_all and not any(name.startswith(SITE) for name in moved)

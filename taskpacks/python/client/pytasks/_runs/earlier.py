@@ -48,6 +48,7 @@ class FileState(NamedTuple):
     path: str
     size: int
     modified: int
+    inode: int
 
 
 class Draft(NamedTuple):
@@ -67,6 +68,12 @@ class Draft(NamedTuple):
         have run this very release."""
         return task.any_release or task.type == self.type and self.release in (None, task.release)
 
+    def proves(self, task: Sent) -> bool:
+        """Reports whether a task has had the same files and packages, although its older key does not say so. A
+        release has the digests of all its packages."""
+        is_older = all(file.changed <= task.finished + 0.001 for file in [*self.files[:1], *self.basis.files[:1]])
+        return is_older and (not self.basis.contents or task.release == self.release)
+
 
 def files_at(paths: Iterable[str]) -> List[FileState]:
     """Returns the regular files among some paths, the last one that has changed first."""
@@ -75,7 +82,7 @@ def files_at(paths: Iterable[str]) -> List[FileState]:
         with contextlib.suppress(OSError, ValueError):
             info = os.stat(path)
             if stat.S_ISREG(info.st_mode) and not path.startswith(("/proc/", "/sys/")):
-                files.append(FileState(info.st_ctime, path, info.st_size, info.st_mtime_ns))
+                files.append(FileState(info.st_ctime, path, info.st_size, info.st_mtime_ns, info.st_ino))
     return sorted(files, reverse=True)
 
 
@@ -103,6 +110,9 @@ class Earlier:
         self.loose: Dict[str, Place] = {}
         self.places: Dict[str, Place] = {}  # by the key of a call of this start
         self.tasks: Set[Sent] = set()
+        self.order: List[str] = []  # the ids of the tasks that calls of this start have taken
+        self.taken: Set[str] = set()  # the same, without those whose files have turned out to be outdated
+        self.on_finish: List[Callable[[], None]] = []  # called if the program ends with the results of all its calls
         self.queued: Dict[Sent, None] = {}  # the tasks that had not started, and that no call has taken; newest first
         self.withdrawn: Dict[Sent, Any] = {}  # each with its TaskFuture
         self.compared: Set[object] = set()
@@ -117,12 +127,14 @@ class Earlier:
         flags, self.counted = os.O_RDWR | os.O_CREAT | os.O_APPEND, 0
         self.shared = os.open(submitted.NOTES + "-calls", flags, 0o600) if submitted.is_own(nodes) else -1
         try:
-            self.start: int = json.loads(nodes.read("PUT", path, b'{"start":true}'))["starts"]
+            run = json.loads(nodes.read("PUT", path, b'{"start":true}'))
         except ClusterError as err:
             if err.code not in ("no_such_path", "upgrade_needed"):
                 raise
             message = "This cluster cannot resume runs yet. Upgrade all of its nodes, or leave out the option run."
             raise ClusterError(message, "upgrade_needed", 409) from None
+        self.start: int = run["starts"]
+        self.began: str = run["started_at"].rstrip("Z")  # on the cluster's clock; without the Z, it sorts as text
         cursor: Optional[str] = ""
         while cursor is not None:
             page = json.loads(nodes.read("GET", "%s/resume?cursor=%s" % (path, quote(cursor)), wait=30))
@@ -179,18 +191,26 @@ class Earlier:
 
     def key_for(self, draft: Draft, origins: Sequence[str] = ()) -> str:
         """Returns the key of a call, and adds its earlier task to places. origins name the results that it takes."""
-        def exact(files: List[FileState]) -> str:
-            return key_of(ascii((draft.exact, sorted(file[1:] for file in files), *origins)).encode())[:HALF]
+        def exact(files: List[FileState], is_old: bool = False) -> str:
+            """Up to 0.5.0, a key had only the size and time of a file, and lacked Basis.contents."""
+            stamps = [] if is_old else [*files, *draft.basis.files, *draft.basis.contents]
+            described = draft.exact, sorted(file[1:4] for file in files), *origins, *stamps
+            return key_of(ascii(described).encode())[:HALF]
+
+        def find_with(files: List[FileState]) -> Optional[Place]:
+            place = find(self.exact, exact(files))
+            old = place or find(self.exact, exact(files, is_old=True)) or find(self.exact, draft.old[:HALF])
+            return place or (old if old and draft.proves(old[0]) else None)
 
         def find(index: Dict[str, Place], half: str) -> Optional[Place]:
             return index[half] if half in index and draft.accepts(index[half][0]) else None
 
         files = draft.files
         key = exact(files) + key_of(" ".join([draft.loose, *origins]).encode())[HALF:]
-        place = find(self.exact, key[:HALF]) or find(self.exact, draft.old[:HALF])
+        place = find_with(files)
         similar = find(self.loose, key[HALF:])
         for count in range(1, min(len(files), MAX_OUTPUTS) + 1) if similar and not place else ():
-            found = find(self.exact, exact(files[count:]))  # the newest files may be what the call has written
+            found = find_with(files[count:])  # the newest files may be what the call has written
             place = place or (found if found and files[0].changed <= found[0].finished + 0.001 else None)
         if self.takes_any and similar and not (place and place[0].status == "SUCCESS"):
             place = similar
@@ -201,6 +221,9 @@ class Earlier:
             self.queued.pop(place[0], None)
         if place[0] not in self.withdrawn or not is_revoked(self.withdrawn[place[0]]):
             self.places[key] = place
+            if place[0].id not in self.taken:
+                self.taken.add(place[0].id)
+                self.order.append(place[0].id)
         return key
 
     def forget(self, key: str) -> None:
@@ -211,7 +234,8 @@ class Earlier:
         would only be in the way. similar had the same arguments."""
         basis, marks = draft.basis, similar and similar.marks
         if similar and similar.status == "SUCCESS":
-            files = ["the file " + file.path for file in draft.files if file.changed > similar.finished]
+            named = draft.files + basis.files
+            files = ["the file " + file.path for file in named if file.changed > similar.finished]
             self.note_unused(draft.weight, *(basis.changes(marks) + files or ["the program or one of its files"]))
         if not self.queued or self.takes_any or (basis.digest, marks) in self.compared:
             return

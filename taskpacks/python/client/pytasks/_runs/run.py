@@ -344,6 +344,10 @@ def say_reused(result: object = None) -> None:
         run = unsaid.pop(0)
         if run.earlier is not None and run.process == os.getpid() and run.added:
             run.earlier.say(run.reused, run.added)
+            has_all = run.done >= run.planned and not run.plans and not run.is_left
+            if has_all and getattr(result, "success", not hasattr(sys, "last_value")):
+                for finish in run.earlier.on_finish:
+                    finish()
 
 
 if hasattr(os, "register_at_fork"):  # not on Windows

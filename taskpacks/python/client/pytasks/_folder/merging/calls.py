@@ -6,11 +6,9 @@ twice, and leave what later calls have written."""
 from __future__ import annotations
 
 import json
-import os
 import re
 from typing import Any, Dict, List, Optional, Sequence
 
-from ..._base import submitted
 from ..._base.file_names import NOT_UTF8
 from ..._base.notices import tell
 from .. import locks, rules
@@ -51,8 +49,7 @@ class CallMerge(Merge):
         if self.journal:
             self.journal.catch_up()
             self.is_repeated = self.name in self.journal.applied
-            program = self.journal.applied.get(self.name)
-            self.is_restart = bool(submitted.RUN) and program == os.environ.get("PYTASKS_TASK_ID")
+            self.is_restart = self.journal.applied.get(self.name) == self.journal.program != ""
         disk = self.look(changes)
         appends = [change.entry.path for change in disk.changes if change.operation == APPEND]
         if self.is_repeated:
@@ -64,11 +61,8 @@ class CallMerge(Merge):
         if self.is_repeated and self.timeline and self.task["id"] in self.timeline.is_harmless:
             # A reused call never replaces a newer file, although the next call may need its version. So it runs again,
             # as it does for another input. But the run's own later files must not make it add anything twice.
-            is_harmless = self.timeline.is_harmless[self.task["id"]]
-            if is_harmless is None and self.journal:  # then a start without this call counts as another run
-                is_harmless = not all(self.journal.follows(path, self.name) for path in files)
             outdated = [one.entry.path for one in conflicts if self.is_outdated(disk, one)]
-            outdated += files if is_harmless and not appends else []
+            outdated += files if self.timeline.is_harmless[self.task["id"]] and not appends else []
             if outdated:
                 self.timeline.outdated[self.task["id"]] = outdated[0]
                 return
@@ -155,7 +149,7 @@ class CallMerge(Merge):
 
     def note(self, disk: Disk, changes: List[Change], appends: List[str]) -> None:
         assert self.journal
-        self.journal.note(self.name, appends, [
+        self.journal.note(self.name, self.task["id"], appends, [
             (one.entry.path, one.operation == APPEND, state_of(disk.infos[one.entry.path]),
              state_of(None if one.operation == DELETE else lstat(self.index.full(one.entry.path))))
             for one in changes
@@ -163,12 +157,12 @@ class CallMerge(Merge):
 
     def note_steps(self, disk: Disk, appends: List[str], older: Dict[str, Change]) -> None:
         """Tells the timeline what the call has left, also where the disk is ahead of that."""
-        if self.timeline is None:
+        if self.timeline is None or self.journal is None:
             return
-        grown = json.loads(self.task.get("reads", "{}")).get("grown", {})
+        grown, repeats = json.loads(self.task.get("reads", "{}")).get("grown", {}), self.journal.repeats(self.task)
         for path in appends:
             if not self.scanner.why_stays(path, False)[1]:
-                self.timeline.add_append(path, grown.get(re.sub(NOT_UTF8, "\ufffd", path)))  # as JSON has it
+                self.timeline.add_append(path, grown.get(re.sub(NOT_UTF8, "\ufffd", path)), repeats)  # as JSON has it
         for change in disk.changes:
             path = change.entry.path
             if change.operation == APPEND or change.entry.mode == ANY_MODE and disk.infos[path] and path not in older:
@@ -176,6 +170,7 @@ class CallMerge(Merge):
             if path in older or not is_conflict(disk.verdicts[path]):
                 stays = change.operation == DELETE or self.scanner.why_stays(path, change.entry.kind == FOLDER)[1]
                 self.timeline.add(path, None if stays else change.entry, True)
+        self.timeline.ahead.update(older)
 
 
 def check_header(full: str, staged: str, path: str) -> None:
