@@ -88,8 +88,8 @@ func TestEphemeral(t *testing.T) {
 	for _, size := range []int{10, 2*chunk + 7} {
 		n, content := newNetwork(t, "a", "b", "c", "guest"), randomBytes(size)
 		a, b := n.replicators["a"], n.replicators["b"]
-		d, _, err := a.Store.Ephemeral("a", nil).Put(bytes.NewReader(content), 1<<30)
-		again, _, _ := a.Store.Ephemeral("a", nil).Put(bytes.NewReader(content), 1<<30)
+		d, _, err := a.Store.Ephemeral("a").Put(bytes.NewReader(content), 1<<30)
+		again, _, _ := a.Store.Ephemeral("a").Put(bytes.NewReader(content), 1<<30)
 		if err != nil || !d.IsEphemeral() || !d.IsHeldBy("a") || d.IsHeldBy("b") || d == again {
 			t.Fatalf("got the names %s and %s, %v; want two ephemeral ones of a", d, again, err)
 		}

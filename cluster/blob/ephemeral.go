@@ -47,8 +47,11 @@ func (d Digest) IsHeldBy(id string) bool {
 // CRC returns the CRC-32 in the name of an ephemeral blob.
 func (d Digest) CRC() uint32 { return binary.BigEndian.Uint32(d[crcAt:]) }
 
-// Ephemeral returns a Sink for ephemeral blobs. id is that of this node. Unless sum is nil, it gets their content.
-func (s *Store) Ephemeral(id string, sum hash.Hash) Sink {
+// Ephemeral returns a Sink for ephemeral blobs. id is that of this node.
+func (s *Store) Ephemeral(id string) Sink { return s.HashedEphemeral(id, nil) }
+
+// HashedEphemeral is like Ephemeral. Unless sum is nil, it gets the content, too.
+func (s *Store) HashedEphemeral(id string, sum hash.Hash) Sink {
 	return sink{s, func(w *writer) { w.sum, w.isEphemeral, w.holder = sum, true, id }}
 }
 

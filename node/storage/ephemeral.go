@@ -31,7 +31,7 @@ func (f *Files) sinkFor(r io.Reader) (blob.Sink, io.Reader) {
 	case !ok:
 		return f.blobs.spreading(), r
 	case mayHold != nil && mayHold() && f.state.Level() >= fsm.Level5:
-		return f.blobs.store.Ephemeral(f.blobs.cfg.NodeID, marked.Sum), marked.Reader
+		return f.blobs.store.HashedEphemeral(f.blobs.cfg.NodeID, marked.Sum), marked.Reader
 	}
 	return f.blobs.spreading(), struct{ io.Reader }{marked.Reader} // its worker may still be able to change the file
 }

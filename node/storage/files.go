@@ -82,7 +82,7 @@ func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
 func SaveFile(store *blob.Store, r io.Reader, limit int64, check func(size int64) error) (*fsm.Blob, error) {
 	explain, sink := (&Files{max: limit}).explainSize, blob.Sink(store)
 	if marked, ok := r.(taskpacks.Ephemeral); ok {
-		sink, r = store.Ephemeral("", marked.Sum), marked.Reader // the log says who holds it
+		sink, r = store.HashedEphemeral("", marked.Sum), marked.Reader // the log says who holds it
 	}
 	if file, ok := r.(movable); ok && check(0) == nil {
 		if b, err := refOf(sink.Adopt(file.MoveTo, limit)); !errors.Is(err, blob.ErrNotMoved) {

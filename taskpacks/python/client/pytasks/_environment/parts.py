@@ -12,7 +12,7 @@ import stat
 import time
 from typing import Any, Callable, Collection, Iterator, Sequence
 
-from .._base.cache import cache_folder as cache_folder
+from .._transport.credentials import cache_folder as cache_folder
 from .._values.failures import ClusterError
 from .prefixes import PREFIX, SITE, is_inside, spellings
 from .progress import Progress, Workers

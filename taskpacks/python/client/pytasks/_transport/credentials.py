@@ -1,4 +1,4 @@
-"""Reads the addresses, the token and the proxy that a user has set. No error here shows a token or a password."""
+"""Reads the addresses, token, proxy and folders that a user has set. No error here shows a token or a password."""
 
 from __future__ import annotations
 
@@ -48,6 +48,11 @@ def read_token(text: str, source: str) -> str:
             % source
         )
     return token
+
+
+def cache_folder(name: str) -> str:
+    folder = os.environ.get("XDG_CACHE_HOME", "") or (os.environ.get("LOCALAPPDATA", "") if os.name == "nt" else "")
+    return os.path.join(folder if os.path.isabs(folder) else os.path.expanduser("~/.cache"), "pytasks", name)
 
 
 def token_folder() -> Optional[str]:

@@ -12,13 +12,13 @@ import weakref
 from typing import Any, Iterable, Iterator, List
 from urllib.parse import quote
 
-from .._base.cache import cache_folder
 from .._display.screens import upload_of
 from .._values.failures import ClusterError
 from .._values.files import EPHEMERAL_TYPE, File
 from .backoff import Backoff
 from .checks import Summed, crc_in, hash_meanwhile, matches, sha256_of
 from .connection import is_temporary
+from .credentials import cache_folder
 
 CHUNK = 1 << 20
 SLOWEST = 1 << 20  # the slowest transfer that timeouts allow for, in bytes per second
