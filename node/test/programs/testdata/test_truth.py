@@ -8,7 +8,7 @@ HEAD = "import pytasks\nfrom checks import error_of, same, same_call\nfrom pytas
 # The worker finds it among the included files, and the caller takes it for an installed library.
 LIBRARY = """
 import functools, os
-SALT = os.urandom(4).hex()
+SALT, PEPPER = os.urandom(4).hex(), [os.urandom(4).hex()]
 def draw(): return int.from_bytes(os.urandom(4), "big")
 def noisy(fn):
     noise = draw()
@@ -29,7 +29,7 @@ from lab import SALT, draw, noisy
 class Values(ProgramTest):
     def test_whatever_has_made_them(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
-import pathlib, queue, threading, numpy as np
+import lab, pathlib, queue, threading, numpy as np
 class Holder:
     rate = draw()
     def __init__(self): self.lock, self.value = threading.Lock(), draw()
@@ -42,12 +42,16 @@ NUMBER, TABLE = draw(), np.random.default_rng().standard_normal(200_000)
 PLACES = {"here": pathlib.Path(__file__).parent, "number": draw()}
 holder, scaled, waiting = Holder(), times(draw()), queue.Queue()
 waiting.put(draw())
+ROWS = [draw() for _ in range(5000)]
+add = ROWS.append
 @task
 def work():
-    return [NUMBER, TABLE.sum(), SALT, LATE, PLACES["number"], holder.value, Holder.rate, scaled(), waiting.queue[0]]
+    return [NUMBER, TABLE.sum(), SALT, lab.PEPPER, LATE, PLACES["number"], holder.value, Holder.rate, scaled(),
+            waiting.queue[0], ROWS[-1]]
 if __name__ == "__main__":
     same(work), same_call(work)
     holder.value += 1
+    add(1)
     same(work), same_call(work)
 """})
         self.quiet("job.py")

@@ -252,7 +252,8 @@ class Look:
         is_imported = is_fixed and not is_new(variable, self.origins) and not self.origins.is_changed(variable)
         if is_imported and not self.is_rebound(variable) and not self.origins.of_variable(variable).is_input:
             self.packer.names_code = names_code  # the cache knows the code that the import names
-        if form and is_fixed and not is_namespace(value) and steps == len(self.again) and literal(value) is None:
+        is_slow = form and is_fixed and getattr(fingerprint(value), "size", SMALL) >= SMALL
+        if form and is_slow and not is_namespace(value) and steps == len(self.again):
             written[key] = value, form
         elif form or type(value) in (list, dict, set):
             self.watch(variable)
@@ -356,7 +357,7 @@ class Look:
         for scope in list(self.reach.scopes.values()):
             for node in self.origins.input_statements(self.origins.source(scope)):
                 chain = configures(node)
-                if chain and self.origins.library_of(Variable(scope, chain[:1], scope.get(chain[0]))):
+                if chain and self.origins.source_in_library(Variable(scope, chain[:1], scope.get(chain[0]))):
                     self.add_statement(scope, node)
 
     def check_definition(self, variable: Variable) -> None:

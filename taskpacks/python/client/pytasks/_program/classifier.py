@@ -27,15 +27,13 @@ from .comparison import MODELS, Description, is_model, is_plain_wrapper
 from .expected import Expected, describe_machine, digest_of
 from .loader import Missing
 from .origins import Origins, is_code
-from .reach import ATOMS, Markers, Variable, attributes_of, is_simple
+from .reach import Markers, Variable, attributes_of, may_be_drawn
 from .values import is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
-from .views import is_array
 
 LARGE = 1 << 20  # bytes; a value of this size is read again only if the program may have changed it
 LEVEL = 6  # from this cluster level on, workers know Expected
 LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
 PROCESS_LOCKS = ("Lock", "RLock", "Semaphore", "BoundedSemaphore", "AcquirerProxy")
-CONSTANTS = ("math", "numpy", "os", "scipy", "signal", "socket", "string", "subprocess", "sys", "typing")
 INSIDE = "create it inside the function, or in the initializer of a pool"
 
 
@@ -48,6 +46,8 @@ class Way(enum.Enum):
 def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Way:
     """is_rebound says that the caller has seen the variable get another object."""
     value = variable.value
+    if not origins.is_sent(variable.scope):  # see may_be_drawn
+        return Way.PROOF
     if is_new(variable, origins):
         return Way.PROOF if is_definition(variable) and variable.module not in pickling.without_source else Way.COPY
     if is_proxy(value) or is_per_process(value):
@@ -66,9 +66,8 @@ def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Wa
         return Way.PROOF if is_rebound or is_mine and not origins.of_all(variable).is_certain else Way.OWN
     if is_rebound or origin.is_input or is_in_callers_home(variable, origins):
         return Way.COPY
-    if len(variable.path) == 1 and (library := origins.library_of(variable)):
-        is_data = is_simple(value) or is_array(value) or type(value) in (*ATOMS, list, dict, tuple)
-        return Way.PROOF if is_data and library not in CONSTANTS else Way.OWN
+    if len(variable.path) == 1 and (source := origins.source_in_library(variable)):
+        return Way.PROOF if may_be_drawn(*source) else Way.OWN
     if origin.machine and origins.of_all(variable).is_certain and not origins.is_changed_in_place(variable):
         return Way.OWN
     is_table = hasattr(type(value), "shape") and not origin.gpu and math.prod(getattr(value, "shape")) > LARGE // 8
@@ -77,9 +76,8 @@ def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Wa
 
 def is_new(variable: Variable, origins: Origins) -> bool:
     """Reports whether a worker's import leaves a global variable unset."""
-    if len(variable.path) > 1 or origins.source(variable.scope).makers_of(variable.name):
-        return False
-    return not origins.statements_around(variable, by_name=True)
+    is_global = len(variable.path) == 1 and origins.is_sent(variable.scope)
+    return is_global and not origins.makers_of(variable) and not origins.statements_around(variable, by_name=True)
 
 
 def is_definition(variable: Variable) -> bool:

@@ -416,7 +416,8 @@ class Notebook:
         found.add((hook.__name__,) for hook in own_hooks)
         self.reach = Reach(lambda scope: scope is self.scope, self.scope)
         self.reach.add([fn, *own_hooks])
-        found.add(variable.path[:1] for variable in self.reach.variables.values())  # such as the class of a value
+        used = [variable for variable in self.reach.variables.values() if variable.scope is self.scope]
+        found.add(variable.path[:1] for variable in used)  # such as the class of a value
         for cell in cells:
             found.add_registrations(cell.body, cell, self.reach)
         self.source = found.text(header_in(cell.text for cell in cells if "In" in self.scope))[0]

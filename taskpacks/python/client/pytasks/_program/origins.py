@@ -314,19 +314,19 @@ class Origins:
             scope, chain = inner, chain[1:]
         return scope, chain
 
-    def library_of(self, variable: Variable) -> str:
-        """Returns the package from which a variable has its value, if it is imported from outside the project."""
+    def source_in_library(self, variable: Variable) -> tuple[Scope, str] | None:
+        """Returns where a variable has its value from, if it is imported from outside the project."""
         name, value = variable.name, variable.value
         for maker in self.source(variable.scope).makers_of(variable.path[0]):
-            for module, inner, alias in imports_in(maker, variable.scope):
-                is_named = (alias.asname or alias.name) in (name, "*")
-                if is_named and inner.get(name if alias.name == "*" else alias.name, UNSET) is value:
-                    return "" if self.is_sent(inner) else module.partition(".")[0]
+            for _, inner, alias in imports_in(maker, variable.scope):
+                taken = name if alias.name == "*" else alias.name
+                if (alias.asname or taken) == name and inner.get(taken, UNSET) is value:
+                    return None if self.is_sent(inner) else (inner, taken)
             for node in same_scope(maker) if isinstance(value, types.ModuleType) else ():
                 for alias in node.names if isinstance(node, ast.Import) else ():
                     if (alias.asname or alias.name.partition(".")[0]) == name:
-                        return "" if self.is_sent(vars(value)) else package_of(value)
-        return ""
+                        return None if self.is_sent(vars(value)) else (vars(value), "")
+        return None
 
     def is_defined_again(self, scope: Scope, name: str) -> bool:
         """Reports whether the main block has given a name of the import to another function, class or module."""
@@ -560,6 +560,7 @@ def statements_for(fn: object, names: Sequence[str], contains: Callable[[Any], b
     reach, origins = Reach(is_in_pack), Origins(is_in_pack, is_in_pack)
     reach.add([fn])
     todo = [(variable.scope, variable.path[0]) for variable in reach.variables.values() if len(variable.path) == 1]
+    todo = [(scope, name) for scope, name in todo if is_in_pack(scope)]
     found: dict[int, tuple[Scope, ast.stmt]] = {}
     while todo:
         scope, name = todo.pop()

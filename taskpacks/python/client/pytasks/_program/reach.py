@@ -16,12 +16,16 @@ import types
 from typing import Any, Callable, Dict, Iterable, Iterator, NamedTuple, Tuple
 
 from .._base.signature import annotations_of
+from .._base.stdlib import is_library_file
+from .._source import own_modules
 from .._source.sources import UNSET, Scope
 from .._source.statements import CURRENT, Chain, bound_by, parse_again, statements
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 MAX_ITEMS = 1000  # how many items of a container are searched for functions and classes
 MAX_OBJECTS = 20_000  # the same for all containers together
+# The variables of these libraries are constants, or describe the installation.
+STEADY = ("cv2", "jax", "matplotlib", "numba", "numpy", "pandas", "pytasks", "scipy", "sklearn", "tensorflow", "torch")
 
 
 class Variable:
@@ -172,6 +176,8 @@ class Reach:
                 below = inner.get(chain[0])
                 if isinstance(below, types.ModuleType):
                     self.use_module(below, chain[1:], is_guess)
+            elif chain and may_be_drawn(inner, chain[0]):
+                self.use(inner, chain, is_guess)
         elif chain and chain[0] != "__dict__":
             self.use(inner, chain, is_guess)
         else:  # as in getattr(config, name)
@@ -295,6 +301,15 @@ class Reach:
         inside = [item for item in inside if type(item) not in ATOMS]
         self.budget -= len(inside)
         self.todo += [(item, None, ()) for item in (kind, *inside) if self.budget > 0 or callable(item)]
+
+
+def may_be_drawn(scope: Scope, name: str) -> bool:
+    """Reports whether a variable of an installed library is data that another process may not have."""
+    file, value = scope.get("__file__"), scope.get(name)
+    if not isinstance(file, str) or own_modules.is_own(file) or is_library_file(sys.modules.get(scope["__name__"])):
+        return False
+    is_data = type(value) in (*ATOMS, list, dict, tuple) or type(value).__module__ == "numpy" and not callable(value)
+    return is_data and value is not None and scope["__name__"].partition(".")[0] not in STEADY
 
 
 def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import collections
 import enum
+import gc
 import hashlib
 import io
 import itertools
@@ -250,8 +251,9 @@ def parts_of(value: object, wanted: Container[int] = (), is_deep: bool = False) 
         if room <= 0:
             continue
         if kind not in is_open:
-            is_open[kind] = is_deep or is_record(kind)
+            is_open[kind] = is_record(kind)
         inside = list(attributes_of(part).values()) if is_open[kind] else []
+        inside += gc.get_referents(part)[:MAX_ITEMS] if is_deep and not issubclass(kind, (dict, *CONTAINERS)) else []
         inside += itertools.islice(items_of(part), MAX_ITEMS)
         room -= len(inside)
         for item in inside:
