@@ -178,14 +178,22 @@ def seeds(seed):
     torch.manual_seed(seed)
     return torch.randn(1).item()
 @task
-def private(): return own.initial_seed()
+def private(): return torch.rand(1, generator=own).item()
+DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
+placed, drawn = nn.LayerNorm(2).to(DEVICE), nn.Linear(1, 1).to(DEVICE)
+@task
+def on_device(): return placed(torch.ones(2, device=DEVICE)).tolist()
+@task
+def differs(): return drawn.bias.item()
 def bias(): return large[0].bias.tolist()
 if __name__ == "__main__":
     torch.manual_seed(7)
-    weights.remote(), draws.remote(), same(seeds, 1), private.remote(), same_call(bias)
+    same(weights), draws.remote(), same(seeds, 1), same(private), same_call(bias)
+    same(on_device), same_call(on_device)
+    assert "drawn differs on a worker" in error_of(differs.remote)
 """})
         warnings = told(self.python("job.py")[1])
-        expected = ["draws draws from torch", "copy of the random generator in own", "makes its own small"]
+        expected = ["draws draws from torch"]
         self.assertEqual([[word for word in expected if word in text] for text in warnings],
                          [[word] for word in expected], warnings)
 

@@ -233,7 +233,7 @@ def copy_of(variable: Variable, markers: Markers) -> tuple[list[Any], list[Any]]
     """Pickles a value as a fork would copy it: with locks of its own."""
     def reduce(part: Any) -> Any:
         owner = part.__self__ if type(part) is MethodType else part
-        if package_of(type(owner)) == "pytasks" and is_per_process(owner):
+        if package_of(type(owner)) == "pytasks" and hasattr(type(owner), "map"):
             return Missing, ("%s has a pool of your program, which calls cannot use" % variable.name,)
         if pickling.is_shared(part):
             return pickling.reduce_shared(part, variable.name)
