@@ -83,7 +83,14 @@ func (s killOnExit) close() {
 // waitFor waits until a child ends, calls ended while no other process can have its id yet, and
 // returns its status.
 func waitFor(pid int, used *syscall.Rusage, ended func()) (status syscall.WaitStatus) {
-	for unix.Waitid(unix.P_PID, pid, nil, unix.WEXITED|unix.WNOWAIT, nil) == unix.EINTR {
+	const isTrapped = 4 // CLD_TRAPPED: the trap of its folder traces it, and is about to let it continue
+	for {
+		var info unix.Siginfo
+		err := unix.Waitid(unix.P_PID, pid, &info, unix.WEXITED|unix.WNOWAIT, nil)
+		if err != unix.EINTR && info.Code != isTrapped {
+			break
+		}
+		time.Sleep(time.Millisecond)
 	}
 	ended()
 	for {

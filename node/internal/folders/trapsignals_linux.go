@@ -81,9 +81,6 @@ func (tr *trap) noteHandler(p process, signal unix.Signal, action uint64) {
 			return
 		}
 	}
-	if isWorker { // package process would take its first stop for its end
-		return
-	}
 	seized := make(chan struct{})
 	go func() { // it ends with the last process that it traces
 		runtime.LockOSThread()

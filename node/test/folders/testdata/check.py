@@ -244,14 +244,19 @@ class Oddities(Case):
     def test_signals_interrupt_only_what_they_do_at_home(self):
         self.write({"jobs.sh": "for n in $(seq 300); do true & [ -f jobs.sh ] || echo missing; done 2>&1"})
         self.write({"signals.py": SIGNALS})
-        got = self.story("", """
+        got = self.story("""
+            def in_worker():
+                import signals
+                return signals.under_signals()
+        """, """
             with pytasks.Executor(1, folder=".", run=os.urandom(8).hex()) as named:
                 print(repr(named.submit(subprocess.getoutput, "sh jobs.sh").result()))
                 for each in pool, named:
                     child = ["python3", "-c", "import signals; print(*signals.under_signals())"]
                     print(each.submit(subprocess.check_output, child, text=True).result(), end="")
+                    print(*each.submit(in_worker).result())
         """)
-        self.assertEqual(got, ["''"] + ["[] [] set() read open"] * 2)
+        self.assertEqual(got, ["''"] + ["[] [] set() read open"] * 4)
 
     def test_a_process_with_a_handler_can_be_stopped_and_debugged(self):
         self.write({"debug.py": DEBUGGER})
