@@ -38,12 +38,12 @@ func (w *worker) moveTo(k kind) {
 func (k kind) explainOldFile(log io.Writer) {
 	if k.isKept {
 		io.WriteString(log, "pytasks: a kept worker cannot take this call: it has a file of your folder open, "+
-			"or it was started without a named run\n")
+			"or a named run needs it to load again\n")
 	}
 }
 
-// Kept returns the number of workers for calls with Request.Keep, idle or not.
-func (p *Pool) Kept() (count int) {
+// Models returns the number of workers for calls with Request.Keep, idle or not. Most have loaded a model.
+func (p *Pool) Models() (count int) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	add := func(k kind, workers int) {
@@ -96,7 +96,7 @@ func (h *Host) trimKept(pools []*Pool, rested time.Duration, room int64) int64 {
 
 // makeRoom ends kept workers whose memory a new worker may need. asked is its limit in bytes, or 0.
 func (h *Host) makeRoom(asked int64) {
-	if pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return p.Kept() == 0 }); len(pools) > 0 {
+	if pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return p.Models() == 0 }); len(pools) > 0 {
 		h.trimKept(pools, minIdleToFree, h.spareMemory(h.proc)-asked)
 	}
 }

@@ -101,6 +101,8 @@ type reads struct {
 	hasLinks bool               // one of them was reached through a link; guarded by the tree's mu
 	hadLinks bool               // the same for ever; guarded by the tree's mu
 
+	first map[readPath]term // what each path was in the first record that has it
+
 	sums   map[readPath]term // for sumsOf
 	sumsOf *version
 }
@@ -193,6 +195,9 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 					p.Time = t.lookup(name).mtime
 				}
 				record.Paths = append(record.Paths, p)
+				if _, ok := r.first[readPath{Path: name, How: how}]; !ok {
+					r.first[readPath{Path: name, How: how}] = p.Was
+				}
 			}
 		}
 	}
@@ -201,6 +206,17 @@ func (t *tree) describeReads(u *Use, w *changesWriter, isLast bool) string {
 	}
 	text, _ := json.Marshal(record) // cannot fail
 	return string(text)
+}
+
+// hasReadOld reports whether a worker has read something that is different now. The records of its next start would
+// name the new content, although the worker may answer from the old one.
+func (t *tree) hasReadOld() bool {
+	for p, was := range t.reads.first {
+		if t.reads.isWatched && t.termAt(p) != was {
+			return true
+		}
+	}
+	return false
 }
 
 // coarsen replaces the deepest paths with their folders, until all fit into a record.

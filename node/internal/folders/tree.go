@@ -135,14 +135,16 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 		t.reads.isWatched = false
 	}
 	isNew := !t.hasBegun && u.version == t.version // then another worker would have the same files
+	isNextStart := t.hasBegun && u.version.head.Session != t.version.head.Session
 	switch {
 	case !t.hasBegun: // the caller's own import has already done what that of the worker has
 		t.open = t.openFiles(pid)
 		err = t.undo(ctx, false)
-	case u.version.head.Session != t.version.head.Session:
+	case isNextStart:
 		if len(t.open) > 0 || u.task.Resume != nil && !t.reads.isWatched {
 			return taskpacks.ErrOldFile
 		}
+		t.reads.isWatched = u.task.Resume != nil // the reads of other calls get no record
 		err = t.restart(ctx)
 	case t.tasks[call.ID]: // the earlier attempt does not count
 		err = t.undo(ctx, true)
@@ -155,7 +157,7 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	if t.isBroken = err != nil; t.isBroken {
 		return notCopied(err)
 	}
-	if swaps := t.takeSwaps(); !isNew && t.holdsOld(pid, swaps) {
+	if swaps := t.takeSwaps(); !isNew && t.holdsOld(pid, swaps) || isNextStart && t.hasReadOld() {
 		return taskpacks.ErrOldFile
 	}
 	return nil

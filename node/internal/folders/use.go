@@ -115,6 +115,7 @@ func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
 		}
 	}
 	t.reads = reads{isWatched: u.task.Resume != nil, paths: map[string]reading{}, ever: map[string]reading{}}
+	t.reads.first = map[readPath]term{}
 	if t.openings = (openings{}); u.task.Program {
 		t.openings = newOpenings()
 	}

@@ -120,6 +120,8 @@ class Kept(Starts):
         self.write(MODEL, options=KEEP + ", initializer=load, run='kept'")
         self.start("a")
         self.assertEqual(self.start("b"), ("first weights.bin", True))
+        self.change("weights.bin")
+        self.assertEqual(self.start("b"), ("other weights.bin", False))
 
     def test_cache_without_the_option(self):
         self.write("weights = functools.lru_cache(read)\ndef work(x): return weights()", TASK, KEEP + ", cache=True")
