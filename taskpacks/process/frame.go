@@ -53,6 +53,8 @@ type Request struct {
 	// StartEnv are environment variables, "KEY=value", that the worker has from its start. Only
 	// calls with the same ones get that worker.
 	StartEnv []string
+	// Start names the start of a program. Calls of different starts never share a worker.
+	Start string
 	// Keep makes the worker stay past Config.Idle, for later calls with the same owner and Env. Those may bring the
 	// folder of another start of the program.
 	Keep bool

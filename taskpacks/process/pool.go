@@ -121,11 +121,12 @@ type kind struct {
 	folder      string // taskpacks.Folder.Group; "" without one
 	family      string // taskpacks.Folder.Family; "" without one
 	callEnv     string // what all Request.Env of a shared or kept worker have in common
+	start       string // Request.Start
 	isKept      bool   // Request.Keep
 }
 
 func kindOf(ctx context.Context, owner string, req *Request) kind {
-	k := kind{resources: resourcesOf(ctx), owner: owner, isKept: req.Keep}
+	k := kind{resources: resourcesOf(ctx), owner: owner, start: req.Start, isKept: req.Keep}
 	if req.Keep { // it may have loaded something with a secret
 		k.callEnv = commonEnv(req)
 	}

@@ -162,7 +162,7 @@ func (h *Host) keepWarm(proc string) {
 		case <-h.warmChanged:
 		case <-tick:
 		}
-		pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return !p.wantsWarm() && p.Kept() == 0 })
+		pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return !p.wantsWarm() && p.Models() == 0 })
 		if tick = nil; len(pools) == 0 {
 			continue
 		}

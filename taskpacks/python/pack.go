@@ -270,7 +270,7 @@ func (p *Pack) Close() error {
 func (p *Pack) Workers() (idle, busy int) { return p.pool.Workers() }
 
 // Models returns the number of its processes that are kept, usually because they have loaded a model.
-func (p *Pack) Models() int { return p.pool.Kept() }
+func (p *Pack) Models() int { return p.pool.Models() }
 
 // KeepWarm keeps a worker ready for calls like those of spec, or none if spec is nil; see process.Pool.KeepWarm. Call it
 // again when the variables of an application may have changed.
