@@ -9,6 +9,10 @@ HEAD = "import pytasks\nfrom checks import error_of, same, same_call\nfrom pytas
 LIBRARY = """
 import functools, os
 SALT, PEPPER = os.urandom(4).hex(), [os.urandom(4).hex()]
+_UNSET = object()
+class Pattern:
+    def __init__(self): self.limit, self.salt = _UNSET, draw()
+    def look(self): return self.limit is _UNSET and self.salt
 def draw(): return int.from_bytes(os.urandom(4), "big")
 def noisy(fn):
     noise = draw()
@@ -29,7 +33,7 @@ from lab import SALT, draw, noisy
 class Values(ProgramTest):
     def test_whatever_has_made_them(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
-import lab, pathlib, queue, threading, numpy as np
+import lab, pathlib, queue, threading, types, numpy as np
 class Holder:
     rate = draw()
     def __init__(self): self.lock, self.value = threading.Lock(), draw()
@@ -43,11 +47,11 @@ PLACES = {"here": pathlib.Path(__file__).parent, "number": draw()}
 holder, scaled, waiting = Holder(), times(draw()), queue.Queue()
 waiting.put(draw())
 ROWS = [draw() for _ in range(5000)]
-add = ROWS.append
+add, pattern, rates = ROWS.append, lab.Pattern(), types.MappingProxyType({"a": draw()})
 @task
 def work():
     return [NUMBER, TABLE.sum(), SALT, lab.PEPPER, LATE, PLACES["number"], holder.value, Holder.rate, scaled(),
-            waiting.queue[0], ROWS[-1]]
+            waiting.queue[0], ROWS[-1], pattern.look(), rates["a"]]
 if __name__ == "__main__":
     same(work), same_call(work)
     holder.value += 1
@@ -244,9 +248,10 @@ if __name__ == "__main__":
 
     def test_module_reads_a_file_that_stays(self):
         self.write({"names.txt": "a b", "settings.py": """
+            import subprocess
             with open("names.txt") as file:
                 NAMES = file.read().split()
-            COUNT = len(NAMES)
+            COUNT = int(subprocess.check_output("wc -w < names.txt", shell=True, stderr=subprocess.DEVNULL))
             def first(name=open("names.txt").read()): return name
         """, "job.py": HEAD + """
 import settings

@@ -11,7 +11,6 @@ from typing import Any, Dict, List, Optional, Sequence
 
 from .. import stored
 from .._engine.calls import Call
-from .._program.expected import Expected
 from .._program.pickling import PROTOCOL, Parcel, Pickled, find_cloudpickle, is_atom
 from .._program.script import _scripts
 from .._program.values import is_namespace
@@ -71,8 +70,6 @@ def summarize_setup(tracker: Any, setup: Setup, connected: Any) -> Dict[Any, Sum
             parts = {("", PROCESS): [sorted(setup.settings["threads"].items()), value]}
         elif module in ("", "sys"):
             parts = {("", "sys.argv"): value[1:]} if module else {("", "the environment variable " + name): value}
-        elif type(value) is Expected:  # its digest stands for the copy, whose bytes vary
-            parts = {(module, name): tuple(value._replace(copy=None))}
         elif is_namespace(value):
             parts = {(module, name + " " + key): item for key, item in vars(value).items()}
         # Code can tell with "is" which other variables have the same objects.

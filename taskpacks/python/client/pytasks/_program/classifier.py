@@ -27,7 +27,7 @@ from .comparison import MODELS, Description, is_model, is_plain_wrapper
 from .expected import Expected, describe_machine, digest_of
 from .loader import Missing
 from .origins import Origins, is_code
-from .reach import Markers, Variable, attributes_of, may_be_drawn
+from .reach import Markers, Variable, attributes_of, library_marker, may_be_drawn
 from .values import is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; a value of this size is read again only if the program may have changed it
@@ -200,7 +200,7 @@ def expect(
     elif is_secret:
         why = 'it is not sent, because it has something like a secret: read that from secrets=["NAME"]'
     elif is_loose:
-        why = "such a model is not sent: call torch.manual_seed before you make it, or pass it as an argument"
+        why = "such a model is not sent: change it only at the top level, after torch.manual_seed if it is random"
     else:
         try:
             (copy, named), why = copy_of(variable, markers), ""
@@ -237,8 +237,8 @@ def copy_of(variable: Variable, markers: Markers) -> tuple[list[Any], list[Any]]
             return Missing, ("%s has a pool of your program, which calls cannot use" % variable.name,)
         if pickling.is_shared(part):
             return pickling.reduce_shared(part, variable.name)
-        if id(part) in markers:
-            return state.marker, markers[id(part)]
+        if marker := markers.get(id(part)) or library_marker(part):
+            return state.marker, marker
         return (LOCKS[type(part)], ()) if type(part) in LOCKS else None
 
     value: Any = variable.value
@@ -248,7 +248,7 @@ def copy_of(variable: Variable, markers: Markers) -> tuple[list[Any], list[Any]]
         value = FunctionType(value.__code__, value.__globals__, None, value.__defaults__, value.__closure__)
         for name in "__module__", "__name__", "__qualname__", "__kwdefaults__":
             setattr(value, name, getattr(variable.value, name))
-    pickled = pickling.dump([value], inspect=reduce)
+    pickled = pickling.dump([value], inspect=reduce, like_joblib=True)
     if pickled.files:
         raise ValueError("it has a File")
     parcel = pickled.parcel(b"".join)

@@ -11,7 +11,7 @@ import hashlib
 import os
 import pathlib
 import sys
-from types import BuiltinFunctionType, FunctionType, GeneratorType, MethodType, ModuleType
+from types import BuiltinFunctionType, FunctionType, GeneratorType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Iterable
 
 from .._base.conventions import portable
@@ -23,6 +23,7 @@ from .values import is_shared_object, is_tool, package_of, reference_to, secret_
 from .views import is_array
 
 NUMBERS = frozenset((type(None), bool, int, float, complex))
+VIEWS = (MappingProxyType, type({}.keys()), type({}.values()), type({}.items()))
 MAX_PATHS = 1000  # further ones count as texts
 MAX_SEARCHED = 2000  # so many texts of a value are searched for secrets
 # Their decorators add nothing to what a function computes.
@@ -110,6 +111,8 @@ class Description:
         kind = type(value)
         if kind in (list, dict):
             self.add_all(kind.__name__, value if kind is list else (part for item in value.items() for part in item))
+        elif kind in VIEWS:
+            self.add_all(kind.__name__, value.items() if kind is MappingProxyType else value)
         elif kind in (set, frozenset):
             self.spend(len(value))
             items = [Description(item, max_paths=0) for item in value]
@@ -191,6 +194,8 @@ class Description:
         for name, one in members.items():
             if name[:1] != "_" and name not in UNSTEADY and (is_mine or is_model(one) or type(one) in (*NUMBERS, str)):
                 parts[name] = one
+        if hasattr(type(model), "get_vocab") and hasattr(type(model), "__len__"):  # a tokenizer hides its settings
+            parts["tokens"] = len(model), str(getattr(model, "special_tokens_map", ""))
         self.add_all(name_of(type(model)), ((name, parts[name]) for name in sorted(parts)))
 
     def add_database(self, connection: Any) -> None:

@@ -16,7 +16,7 @@ from importlib.util import decode_source
 from typing import Any, Iterator
 
 from .._base import runtime
-from .._source.statements import FUNCTIONS, bound_by, changed_by, first_line, has_docstring
+from .._source.statements import FUNCTIONS, bound_by, changed_by, first_line, has_docstring, same_scope
 
 
 class Missing:
@@ -61,7 +61,7 @@ class Loader(SourceFileLoader):
         """shown is the path for messages. plan may have these keys:
 
         optional: the first lines of the statements that may fail, or true for all
-        reads:    true if a statement that sets a variable may also fail, but only for want of a file
+        reads:    true if a statement that sets a variable may also fail, as for want of a file; calls bring the value
         absent:   variables that the file uses, but does not set
         places:   where the parts of the file are from: see Definitions.text"""
         super().__init__(name, path)
@@ -77,8 +77,7 @@ class Loader(SourceFileLoader):
             try:
                 exec(code, scope)
             except (Exception, SystemExit) as err:
-                lacks_file = "reads" in self.plan and is_about_file(err) and bool(bound_by(node) | changed_by(node))
-                if optional is not True and line not in optional and not lacks_file:
+                if optional is not True and line not in optional and not ("reads" in self.plan and makes_data(node)):
                     raise
                 if isinstance(node, FUNCTIONS) and self.define_without_defaults(node, code, scope, err):
                     continue
@@ -160,9 +159,9 @@ def name_cells(traceback: str, file: str, places: list[list[Any]]) -> str:
     return re.sub(r'File "%s", line (\d+)' % re.escape(file), place_of, traceback)
 
 
-def is_about_file(err: BaseException) -> bool:
-    """A later statement fails because it uses a Missing, which has the cause."""
-    return isinstance(err.__cause__ if type(err) is RuntimeError else err, OSError)
+def makes_data(node: ast.stmt) -> bool:
+    is_import = any(isinstance(inner, (ast.Import, ast.ImportFrom)) for inner in same_scope(node))
+    return not is_import and bool(bound_by(node) | changed_by(node))
 
 
 def is_data(value: object) -> bool:

@@ -17,8 +17,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, NamedTuple, Tuple
 
 from .._base.signature import annotations_of
 from .._base.stdlib import is_library_file
-from .._source import own_modules
-from .._source.sources import UNSET, Scope
+from .._source.sources import UNSET, Scope, is_own, loaded_scopes
 from .._source.statements import CURRENT, Chain, bound_by, parse_again, statements
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
@@ -305,8 +304,8 @@ class Reach:
 
 def may_be_drawn(scope: Scope, name: str) -> bool:
     """Reports whether a variable of an installed library is data that another process may not have."""
-    file, value = scope.get("__file__"), scope.get(name)
-    if not isinstance(file, str) or own_modules.is_own(file) or is_library_file(sys.modules.get(scope["__name__"])):
+    value, module = scope.get(name), sys.modules.get(scope.get("__name__", ""))
+    if module is None or not scope.get("__file__") or is_own(scope) or is_library_file(module):
         return False
     is_data = type(value) in (*ATOMS, list, dict, tuple) or type(value).__module__ == "numpy" and not callable(value)
     return is_data and value is not None and scope["__name__"].partition(".")[0] not in STEADY
@@ -394,6 +393,18 @@ def markers_in(variables: Iterable[Variable]) -> Markers:
     """variables are those that the worker's import makes."""
     found = sorted((item for item in variables if type(item.value) is object), key=lambda item: -len(item.path))
     return {id(variable.value): (variable.module, variable.name) for variable in found}
+
+
+def library_marker(value: object) -> tuple[str, str] | None:
+    """Returns the module and the name under which an installed library has a marker."""
+    if type(value) is object and id(value) not in _markers:
+        homes = (scope for scope in loaded_scopes() if not is_own(scope))
+        found = ((scope["__name__"], name) for scope in homes for name, item in list(scope.items()) if item is value)
+        _markers[id(value)] = value, next(found, None)
+    return _markers[id(value)][1] if id(value) in _markers else None
+
+
+_markers: dict[int, tuple[object, tuple[str, str] | None]] = {}  # by id; each with its object, which keeps the id taken
 
 
 def nans_in(reach: Reach) -> Markers:

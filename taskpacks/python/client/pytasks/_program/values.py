@@ -32,9 +32,9 @@ SHARING = frozenset(
 )
 # The packages whose objects are tools if they cannot be pickled.
 TOOLS = frozenset("""
-    aiohttp anthropic argparse asyncio boto3 botocore concurrent contextvars csv ctypes fastapi flask grpc http httpx io
-    jinja2 openai psycopg psycopg2 pymongo pymysql redis rich socket sqlalchemy ssl structlog thread threading tqdm
-    urllib3
+    aiohttp anthropic argparse asyncio boto3 botocore concurrent contextvars csv ctypes fastapi flask grpc h5py http
+    httpx io jinja2 netCDF4 openai psycopg psycopg2 pymongo pymysql redis rich socket sqlalchemy ssl structlog tables
+    thread threading tqdm urllib3
 """.split())
 
 

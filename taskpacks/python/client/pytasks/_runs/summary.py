@@ -20,6 +20,7 @@ from .._base import runtime
 from .._base.conventions import is_inside
 from .._base.notices import tell
 from .._engine.future import Future
+from .._program.expected import Expected
 from .._program.reach import attributes_of, closure_of, read_code, sources_of
 from .._program.values import reference_to
 from .._values import reductions
@@ -121,6 +122,8 @@ class Reader:
             return [cls, {**vars(obj), "warning_filters": errors}]
         if cls.__name__ == "CallbackContext" and cls.__module__.startswith("sklearn."):  # it has a UUID and the time
             return None if vars(obj).get("_callbacks", True) else [cls]
+        if cls is Expected:  # its digest stands for the copy, whose bytes vary
+            return ["expected", *obj._replace(copy=None)]
         if cls is File:
             return ["file", obj.name, obj.sha256 or os.urandom(16)]
         if issubclass(cls, Future):
