@@ -32,7 +32,7 @@ from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
-from .._program.reach import Markers, Reach, Variable, library_marker, markers_in, nans_in, read_code, sources_of
+from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, reduce_singleton, sources_of
 from .._program.values import parts_of, secret_in
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
@@ -525,13 +525,14 @@ class Connected:
         return digests
 
     def reduce(self, obj: Any) -> Any:
+        if id(obj) not in self.reduced and (reduced := reduce_singleton(obj)):
+            return reduced
         if self.store.inspect is not None:
             self.store.inspect(obj)
         if is_shared(obj):
             names = (name for (_, name), parts in self.parts.items() if id(obj) in parts)
             return reduce_shared(obj, next(names, "an array"))
-        marker = id(obj) not in self.reduced and library_marker(obj)
-        return (state.marker, marker) if marker else self.reduced.get(id(obj))
+        return self.reduced.get(id(obj))
 
     def dump(self, large: Sequence[Any], *rest: Any) -> Pickled:
         """Pickles values that consist of the variables. The large ones are apart, so that they are not sent again."""

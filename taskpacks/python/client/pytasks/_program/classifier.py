@@ -27,7 +27,7 @@ from .comparison import MODELS, Description, is_model, is_plain_wrapper
 from .expected import Expected, describe_machine, digest_of
 from .loader import Missing
 from .origins import Origins, is_code
-from .reach import Markers, Variable, attributes_of, library_marker, may_be_drawn
+from .reach import Markers, Variable, attributes_of, may_be_drawn, reduce_singleton
 from .values import is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; a value of this size is read again only if the program may have changed it
@@ -237,9 +237,9 @@ def copy_of(variable: Variable, markers: Markers) -> tuple[list[Any], list[Any]]
             return Missing, ("%s has a pool of your program, which calls cannot use" % variable.name,)
         if pickling.is_shared(part):
             return pickling.reduce_shared(part, variable.name)
-        if marker := markers.get(id(part)) or library_marker(part):
-            return state.marker, marker
-        return (LOCKS[type(part)], ()) if type(part) in LOCKS else None
+        if id(part) in markers:
+            return state.marker, markers[id(part)]
+        return (LOCKS[type(part)], ()) if type(part) in LOCKS else reduce_singleton(part)
 
     value: Any = variable.value
     if is_definition(variable) and isinstance(value, type):

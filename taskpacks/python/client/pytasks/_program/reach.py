@@ -17,7 +17,7 @@ from typing import Any, Callable, Dict, Iterable, Iterator, NamedTuple, Tuple
 
 from .._base.signature import annotations_of
 from .._base.stdlib import is_library_file
-from .._source.sources import UNSET, Scope, is_own, loaded_scopes
+from .._source.sources import UNSET, Scope, is_own
 from .._source.statements import CURRENT, Chain, bound_by, parse_again, statements
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
@@ -395,16 +395,19 @@ def markers_in(variables: Iterable[Variable]) -> Markers:
     return {id(variable.value): (variable.module, variable.name) for variable in found}
 
 
-def library_marker(value: object) -> tuple[str, str] | None:
-    """Returns the module and the name under which an installed library has a marker."""
-    if type(value) is object and id(value) not in _markers:
-        homes = (scope for scope in loaded_scopes() if not is_own(scope))
-        found = ((scope["__name__"], name) for scope in homes for name, item in list(scope.items()) if item is value)
-        _markers[id(value)] = value, next(found, None)
-    return _markers[id(value)][1] if id(value) in _markers else None
+def reduce_singleton(value: object) -> Any:
+    """Returns what __reduce__ should for an object of which a library has only one, or else None. Those are its
+    markers, and the global generators that functions such as random.gauss are methods of."""
+    if type(value) is not object and type(value).__name__ not in ("Random", "RandomState"):
+        return None
+    if id(value) not in _singletons:
+        homes = [module for module in list(sys.modules.values()) if not is_own(attributes_of(module))]
+        found = ((home, name) for home in homes for name, item in list(attributes_of(home).items()) if item is value)
+        _singletons[id(value)] = value, next(((getattr, place) for place in found), None)
+    return _singletons[id(value)][1]
 
 
-_markers: dict[int, tuple[object, tuple[str, str] | None]] = {}  # by id; each with its object, which keeps the id taken
+_singletons: dict[int, tuple[object, Any]] = {}  # by id; each with its object, which keeps the id taken
 
 
 def nans_in(reach: Reach) -> Markers:
