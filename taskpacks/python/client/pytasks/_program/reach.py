@@ -398,16 +398,20 @@ def markers_in(variables: Iterable[Variable]) -> Markers:
 def reduce_singleton(value: object) -> Any:
     """Returns what __reduce__ should for an object of which a library has only one, or else None. Those are its
     markers, and the global generators that functions such as random.gauss are methods of."""
-    if type(value) is not object and type(value).__name__ not in ("Random", "RandomState"):
-        return None
-    if id(value) not in _singletons:
-        homes = [module for module in list(sys.modules.values()) if not is_own(attributes_of(module))]
-        found = ((home, name) for home in homes for name, item in list(attributes_of(home).items()) if item is value)
-        _singletons[id(value)] = value, next(((getattr, place) for place in found), None)
-    return _singletons[id(value)][1]
+    found = singletons(len(sys.modules)).get(id(value)) if may_be_singleton(value) else None
+    return (getattr, found[1:]) if found and found[0] is value else None
 
 
-_singletons: dict[int, tuple[object, Any]] = {}  # by id; each with its object, which keeps the id taken
+def may_be_singleton(value: object) -> bool:
+    return type(value) is object or type(value).__name__ in ("Random", "RandomState")
+
+
+@functools.lru_cache(maxsize=1)
+def singletons(module_count: int) -> dict[int, tuple[object, types.ModuleType, str]]:
+    """Returns each with its module and name, by id. The module that was loaded first wins."""
+    homes = [module for module in list(sys.modules.values()) if not is_own(attributes_of(module))]
+    items = ((item, home, name) for home in homes[::-1] for name, item in list(attributes_of(home).items()))
+    return {id(found[0]): found for found in items if may_be_singleton(found[0])}
 
 
 def nans_in(reach: Reach) -> Markers:
