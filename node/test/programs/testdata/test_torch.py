@@ -190,7 +190,7 @@ if __name__ == "__main__":
     torch.manual_seed(7)
     same(weights), draws.remote(), same(seeds, 1), same(private), same_call(bias)
     same(on_device), same_call(on_device)
-    assert "drawn differs on a worker" in error_of(differs.remote)
+    same(differs), same_call(differs)
 """})
         warnings = told(self.python("job.py")[1])
         expected = ["draws draws from torch"]

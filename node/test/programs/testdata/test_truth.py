@@ -7,7 +7,8 @@ from tools import ProgramTest
 HEAD = "import pytasks\nfrom checks import error_of, same, same_call\nfrom pytasks import task\n"
 # The worker finds it among the included files, and the caller takes it for an installed library.
 LIBRARY = """
-import functools, os
+import datetime, functools, os
+NOW = datetime.datetime.now()
 SALT, PEPPER = os.urandom(4).hex(), [os.urandom(4).hex()]
 _UNSET = object()
 class Pattern:
@@ -20,6 +21,7 @@ def noisy(fn):
     def wrapper(*args): return noise + fn(*args)
     return wrapper
 """
+INCLUDE_ALL = '# /// script\n# [tool.pytasks]\n# include = ["*.txt"]\n# ///\n'
 WITH_LIBRARY = """# /// script
 # [tool.pytasks]
 # include = ["site-packages/*.py"]
@@ -33,7 +35,7 @@ from lab import SALT, draw, noisy
 class Values(ProgramTest):
     def test_whatever_has_made_them(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
-import lab, pathlib, queue, threading, types, numpy as np
+import functools, lab, pathlib, queue, threading, types, numpy as np
 class Holder:
     rate = draw()
     def __init__(self): self.lock, self.value = threading.Lock(), draw()
@@ -46,14 +48,18 @@ NUMBER, TABLE = draw(), np.random.default_rng().standard_normal(200_000)
 PLACES = {"here": pathlib.Path(__file__).parent, "number": draw()}
 holder, scaled, waiting = Holder(), times(draw()), queue.Queue()
 waiting.put(draw())
+@functools.lru_cache
+def seed(): return draw()
+formula = eval("lambda: %d" % draw(), {})
 ROWS = [draw() for _ in range(5000)]
 add, pattern, rates = ROWS.append, lab.Pattern(), types.MappingProxyType({"a": draw()})
 @task
 def work():
     return [NUMBER, TABLE.sum(), SALT, lab.PEPPER, LATE, PLACES["number"], holder.value, Holder.rate, scaled(),
-            waiting.queue[0], ROWS[-1], pattern.look(), rates["a"]]
+            waiting.queue[0], ROWS[-1], str(lab.NOW), seed(), formula(), pattern.look(), rates["a"]]
 if __name__ == "__main__":
-    same(work), same_call(work)
+    seed(), same(work), same_call(work)
+    lab.PEPPER.append(1)
     holder.value += 1
     add(1)
     same(work), same_call(work)
@@ -165,6 +171,38 @@ if __name__ == "__main__":
             assert name + " differs on a worker, and it cannot be sent" in error_of(call, work, name), name
 """})
         self.quiet("job.py")
+
+    def test_options_and_clients_that_the_program_changes(self):
+        self.write({"one.txt": "", "job.py": INCLUDE_ALL + HEAD + """
+import argparse, http.client, sys
+flags, source = argparse.Namespace(scale=2, out=sys.stdout), open("one.txt")
+def line():
+    made = http.client.HTTPConnection("localhost")
+    made.lock = __import__("threading").Lock()
+    return made
+client = line()
+@task
+def work(): return [flags.scale, client.port]
+def read(): return source.read()
+if __name__ == "__main__":
+    flags.scale, client.port, source = 7, 81, open("job.py")
+    same(work), same_call(work), same_call(read)
+"""})
+        self.quiet("job.py")
+
+    def test_value_that_the_first_call_creates(self):
+        self.write({"job.py": HEAD + """
+import random
+fixed = drawn = None
+def create(value): return (n for n in [value])
+@task
+def work():
+    global fixed, drawn
+    fixed, drawn = fixed or create(1), drawn or create(random.random())
+if __name__ == "__main__":
+    work(), work.remote()
+"""})
+        self.assertRegex(self.python("job.py")[1], "^pytasks: drawn differs on a worker[^\n]* used its own\n$")
 
     def test_a_caught_error_is_told(self):
         self.write({"job.py": HEAD + """

@@ -113,6 +113,8 @@ class Watcher(DenialWatcher):
         if self.pack.generators and not continues:
             streams, self.pack.generators = self.pack.generators.used(), None
             notes.update({"streams": streams} if streams else {})
+        if runtime.checks:
+            runtime.checks[:] = [check for check in runtime.checks if not check()]
         if runtime.notices:
             notes["notices"] = sorted(runtime.notices)
         self.request = request if continues else None

@@ -136,6 +136,7 @@ folders: set = set()  # the paths of those that may go along with calls, or have
 module_names: dict = {}  # this program's names for the scripts that it has sent, by those that workers have
 tasks: dict = {}  # the latest tasks of this program, by module and name
 notices: set = set()  # on a worker: warnings that its results take to the caller
+checks: list = []  # functions that may add one after each task, until they return True
 runtime = Runtime()
 forks: list = [0]  # which fork of its parent this process and each ancestor is, and then how often it has forked
 call_ended: list = []  # functions that end_call calls

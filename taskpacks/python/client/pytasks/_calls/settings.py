@@ -31,7 +31,7 @@ from .._program import hooks
 from .._program.classifier import (
     Way, can_prove, expect, has_hidden_parts, has_metaclass, is_definition, is_made_as_written, is_new, way_of,
 )
-from .._program.comparison import Description
+from .._program.comparison import PLAIN, Description
 from .._program.constants import is_spelled_out
 from .._program.extraction import Definitions
 from .._program.options import Options
@@ -280,8 +280,8 @@ class Look:
         for part in left_out:
             self.explain(part, hidden)
 
-    def add_proof(self, variable: Variable) -> None:
-        expected, named = expect(variable, self.origins, self.reach.lines(), self.packer.markers)
+    def add_proof(self, variable: Variable, is_made_again: bool = False) -> None:
+        expected, named = expect(variable, self.origins, self.reach.lines(), self.packer.markers, is_made_again)
         if expected is not None and can_prove(self.nodes, variable.name):
             copy = {"value": exact.encode(expected.copy, variable.name, INLINE)} if expected.copy else {}
             self.expected[self.key_of(variable)] = {"fields": list(expected[:-1]), **copy}
@@ -309,10 +309,9 @@ class Look:
         is_hidden = not self.secrets.issuperset(hidden) or isinstance(err, Secret) and not hidden
         if is_hidden and (origin.is_input or self.origins.is_changed(variable, by_name=True)):
             return self.explain(err, hidden)
-        if origin.is_input and len(variable.path) == 1:
-            self.run_again(variable)
+        is_made_again = origin.is_input and len(variable.path) == 1 and self.run_again(variable)
         if not hidden:  # otherwise it is meant to have the cluster's secret
-            self.add_proof(variable)
+            self.add_proof(variable, is_made_again)
 
     def explain(self, err: NotData, hidden: list[str]) -> None:
         if isinstance(err, Secret) or hidden:
@@ -324,10 +323,10 @@ class Look:
             tell("%s uses %s, which differs on the cluster: only data can be sent. Create it inside the function"
                  % (self.fn.__name__, err))
 
-    def run_again(self, variable: Variable) -> None:
-        """Lets the worker make a value as the import did, as far as that is possible."""
-        for node in self.origins.source(variable.scope).makers_of(variable.name):
-            self.add_statement(variable.scope, node)
+    def run_again(self, variable: Variable) -> bool:
+        """Lets the worker make a value as the import did. Returns False if that is impossible."""
+        makers = self.origins.source(variable.scope).makers_of(variable.name)
+        return all([self.add_statement(variable.scope, node) for node in makers])
 
     def add_statement(self, scope: Scope, node: ast.stmt) -> bool:
         if any(isinstance(inner, DEFINITIONS) and inner.decorator_list for inner in same_scope(node)):
@@ -432,7 +431,7 @@ class Look:
 
 
 def describe(value: object) -> object:
-    found = Description(value)
+    found = Description(value, PLAIN)
     return found.hash.digest(), found.paths
 
 

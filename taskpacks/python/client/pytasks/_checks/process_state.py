@@ -178,7 +178,9 @@ class Setters:
         for (node, name), scope in list(self.untold.items()):
             if has_reached(node, scope):
                 self.untold.pop((node, name), None)
-                if not self.is_made_by_functions(name) and may_use(self.reach, name.partition(".")[0]):
+                carried = tuple("%s.%s." % (one.module, one.name) for one in self.reach.variables.values())
+                is_lost = not (name + ".").startswith(carried) and not self.is_made_by_functions(name)
+                if is_lost and may_use(self.reach, name.partition(".")[0]):
                     tell("this program changes a setting with %s in line %d, and the cluster does not get it: do that"
                          " inside the function" % (name, node.lineno))
 

@@ -272,7 +272,7 @@ class Reading:
             sha256.update(repr((file._path, file.name, file.size)).encode())
         self.named, self.digest, size = [*self.named, *pickled.named], sha256.digest(), sum(map(len, parts))
         self.is_large = size > SLOW_TO_READ or self.value is not value and self.value.copy is None
-        if variable and self.value is not value and self.value.is_loose:  # the calls use it, but only on workers
+        if variable and self.value is not value and self.value.modes:  # the calls use it, but only on workers
             self.is_fixed = not program.origins.is_changed(variable, program.reach.lines())
         elif variable and (size >= LARGE or self.value is not value):
             self.is_fixed = not program.origins.is_changed_in_place(variable)

@@ -7,7 +7,8 @@ import os
 from typing import Any, Mapping, Tuple
 
 from .._calls.options import InvalidOption
-from .._runs.summary import Summary, without_lines
+from .._program.comparison import without_lines
+from .._runs.summary import Summary
 from .envelope import Setup
 from .resume import summary_of
 

@@ -20,20 +20,23 @@ from .._base import runtime
 from .._base.conventions import is_inside
 from .._base.notices import tell
 from .._source.sources import UNSET, Scope, imports_in, is_own
-from .._source.statements import DEFINITIONS, bound_by, chain_of
+from .._source.statements import CACHED, DEFINITIONS, bound_by, chain_of
 from .._transport.features import UPGRADE, has_nodes_below
 from . import pickling, state
-from .comparison import MODELS, Description, is_model, is_plain_wrapper
+from .comparison import (
+    FULL, MODELS, PLAIN, WEIGHTS, Description, databases_in, file_names_of, is_model, is_plain_wrapper,
+)
 from .expected import Expected, describe_machine, digest_of
 from .loader import Missing
 from .origins import Origins, is_code
 from .reach import Markers, Variable, attributes_of, may_be_drawn, reduce_singleton
-from .values import is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
+from .values import CLIENTS, TOOLS, is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; a value of this size is read again only if the program may have changed it
 LEVEL = 6  # from this cluster level on, workers know Expected
 LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
 PROCESS_LOCKS = ("Lock", "RLock", "Semaphore", "BoundedSemaphore", "AcquirerProxy")
+STREAMS = ("stdin", "stdout", "stderr")
 INSIDE = "create it inside the function, or in the initializer of a pool"
 
 
@@ -61,6 +64,8 @@ def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Wa
         return Way.COPY if (is_other or origin.is_input) and not is_definition(variable) else Way.PROOF
     if has_metaclass(variable):  # the class has a proof, if it needs one
         return Way.COPY if is_rebound else Way.OWN
+    if variable.path[-1] == CACHED:
+        return Way.PROOF if models_in(value) else Way.COPY
     if len(variable.path) == 2 and isinstance(value, FunctionType):  # a method: see reach.is_added
         is_mine = is_own(value.__globals__) or has_hidden_parts(value)
         return Way.PROOF if is_rebound or is_mine and not origins.of_all(variable).is_certain else Way.OWN
@@ -71,7 +76,8 @@ def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Wa
     if origin.machine and origins.of_all(variable).is_certain and not origins.is_changed_in_place(variable):
         return Way.OWN
     is_table = hasattr(type(value), "shape") and not origin.gpu and math.prod(getattr(value, "shape")) > LARGE // 8
-    return Way.PROOF if origin.machine and not is_table or is_loaded_there(variable, origins) else Way.COPY
+    is_loaded_there = is_pretrained(value) and not origins.is_changed(variable)
+    return Way.PROOF if origin.machine and not is_table or is_loaded_there else Way.COPY
 
 
 def is_new(variable: Variable, origins: Origins) -> bool:
@@ -149,13 +155,13 @@ def has_metaclass(variable: Variable) -> bool:
     return is_built(owner) and not issubclass(owner, tuple)
 
 
-def is_loaded_there(variable: Variable, origins: Origins) -> bool:
-    """Reports whether a variable has a model that each worker loads, or puts on its own GPU. A copy would be large."""
-    models = [part for part in parts_of(variable.value) if is_model(part)]
-    if not models or origins.of_variable(variable).gpu:
-        return bool(models)
-    inner = (one for model in models for one in (model.modules() if hasattr(type(model), "modules") else [model]))
-    return any(package_of(type(one)) in MODELS for one in inner) and not origins.is_changed(variable)
+def models_in(value: object) -> list[Any]:
+    models = [part for part in parts_of(value) if is_model(part)]
+    return [one for model in models for one in (model.modules() if hasattr(type(model), "modules") else [model])]
+
+
+def is_pretrained(value: object) -> bool:
+    return any(package_of(type(model)) in MODELS for model in models_in(value))
 
 
 def is_in_callers_home(variable: Variable, origins: Origins) -> bool:
@@ -174,47 +180,70 @@ def is_sent_along(path: str) -> bool:
 
 
 def expect(
-    variable: Variable, origins: Origins, remote: frozenset[int], markers: Markers
+    variable: Variable, origins: Origins, remote: frozenset[int], markers: Markers, is_made_again: bool = False
 ) -> tuple[Expected | None, list[Any]]:
     """Returns what stands for a variable, and the code that its copy names. The first is None for a connection or the
-    like that the import has made. remote has the first lines of the functions that run on workers."""
-    value, name, origin = variable.value, variable.name, origins.of_variable(variable)
+    like that needs no proof. remote has the first lines of the functions that run on workers. is_made_again says that
+    they repeat its statements with the caller's options."""
+    value, name, origin = variable.value, variable.name, origins.of_all(variable)
     is_replaced = is_new(variable, origins) or origins.is_changed(variable, remote, by_name=True)
-    if is_tool(value) and not is_replaced:
-        return None, []
     is_cache = type(value) in (dict, list) and not origins.is_changed(variable, remote)
-    is_lazy = not is_replaced and origins.is_changed(variable, by_name=not is_cache)  # the calls set it themselves
-    is_loose = is_loaded_there(variable, origins) or is_lazy and any(map(is_model, parts_of(value)))
-    found = Description(value, is_loose)
+    is_lazy = variable.path[-1] == CACHED or not is_replaced and origins.is_changed(variable, by_name=not is_cache)
+    is_as_made = not is_replaced and not origins.is_configured(variable, remote)
+    is_known = is_as_made and (is_made_again or is_lazy or not origin.is_input and origin.unknown <= TOOLS | CLIENTS)
+    is_bare = is_tool(value) and not is_replaced and not file_names_of(value)
+    if is_bare or is_known and is_tool(value, TOOLS | CLIENTS) and not databases_in(value):
+        return None, []
+    is_loaded = is_pretrained(value) and is_as_made and (is_lazy or keeps_weights(variable, origins))
+    detail = WEIGHTS if is_loaded else PLAIN if is_as_made and (is_known or not is_tool(value, CLIENTS)) else FULL
+    found = Description(value, detail)
     is_secret = bool(secret_in(name, value)) or found.has_secret()
-    found = Description(value, is_loose, max_paths=0) if is_secret else found
-    digest, doubt, copy = digest_of(found, is_secret), doubt_about(variable, found, origins, remote), None
+    found = Description(value, detail, max_paths=0) if is_secret else found
+    digest, why, copy = digest_of(found, is_secret), reason_to_stay(variable, found, is_secret), None
     named: list[Any] = []
-    if shared := [kind.__name__ for kind in found.shared if kind.__name__ not in PROCESS_LOCKS]:
-        digest, why = "", (
-            "%s has a %s of multiprocessing, which connects the processes of one machine, so calls on the cluster"
-            " cannot use it: return the values, and combine them in your program" % (name, shared[0])
-        )
-    elif any(kind.__name__ == "memmap" for kind in found.tools):
-        why = "a memmap is not sent: put its file where the nodes can read it"
-    elif is_secret:
-        why = 'it is not sent, because it has something like a secret: read that from secrets=["NAME"]'
-    elif is_loose:
-        why = "such a model is not sent: change it only at the top level, after torch.manual_seed if it is random"
-    else:
-        try:
-            (copy, named), why = copy_of(variable, markers), ""
-            digest = "" if any(map(pickling.is_shared, parts_of(value))) else digest  # the copy refuses writes
-        except Exception as err:
-            why = "it cannot be sent (%s): %s" % (re.sub(r" at 0x\w+", "", str(err)), INSIDE)
-    is_foreign = not is_own(attributes_of(sys.modules.get(type(value).__module__)))
-    has_handles = any(kind not in LOCKS for kind in found.tools) or is_foreign and bool(found.opaque)
-    has_machine = is_loose or origin.gpu and not is_replaced and not origins.is_changed_in_place(variable)
+    try:
+        copy, named = (None, []) if why else copy_of(variable, markers)
+    except Exception as err:
+        why = "it cannot be sent (%s): %s" % (re.sub(r" at 0x\w+", "", str(err)), INSIDE)
+    if shared_in(found) or copy and any(map(pickling.is_shared, parts_of(value))):  # such a copy refuses writes
+        digest = ""
+    is_foreign = not is_own(attributes_of(sys.modules.get(type(value).__module__))) and package_of(value) != "builtins"
+    has_handles = is_foreign and bool(found.opaque) or any(kind not in LOCKS for kind in found.tools)
+    is_set = is_replaced or not origins.names_of(variable).isdisjoint(origins.changes(remote).configured)
+    is_warning = (is_secret or has_handles) and not is_set and not databases_in(value)
+    has_machine = is_loaded or origin.gpu and not is_replaced and not origins.is_changed_in_place(variable)
     return Expected(
-        name, digest, pickling.PYTHON, found.lambdas.hexdigest(), found.paths, is_loose, is_secret,
-        describe_machine() if has_machine else "", why,
-        bool(digest) and not is_replaced and (is_secret or is_lazy or has_handles), doubt, copy,
+        name.replace("." + CACHED, "()"), digest, pickling.PYTHON, found.lambdas.hexdigest(), found.paths, detail,
+        [module.training for module in found.modules], is_secret, describe_machine() if has_machine else "", why,
+        is_warning and bool(digest), is_lazy and bool(digest), doubt_about(variable, found, origins, remote), copy,
     ), named
+
+
+def keeps_weights(variable: Variable, origins: Origins) -> bool:
+    """Reports whether a worker's own model is likely to be equal, so that a copy is not worth its upload."""
+    has_weights = any(hasattr(type(model), "modules") or hasattr(model, "model") for model in models_in(variable.value))
+    is_trained = not origins.changes().mentioned.isdisjoint(("backward", "fit", "load_state_dict", "train"))
+    return not origins.is_changed(variable) or has_weights and not is_trained
+
+
+def shared_in(found: Description) -> list[str]:
+    return [kind.__name__ for kind in found.shared if kind.__name__ not in PROCESS_LOCKS]
+
+
+def reason_to_stay(variable: Variable, found: Description, is_secret: bool) -> str:
+    """Returns why a value gets no copy, or ""."""
+    if shared_in(found):
+        return (
+            "%s has a %s of multiprocessing, which connects the processes of one machine, so calls on the cluster"
+            " cannot use it: return the values, and combine them in your program" % (variable.name, shared_in(found)[0])
+        )
+    if any(kind.__name__ == "memmap" for kind in found.tools):
+        return "a memmap is not sent: put its file where the nodes can read it"
+    if is_secret:
+        return 'it is not sent, because it has something like a secret: read that from secrets=["NAME"]'
+    if found.detail == WEIGHTS:
+        return "such a model is not sent: change it only where you load it, and seed PyTorch if it has random layers"
+    return ""
 
 
 def can_prove(nodes: Any, name: str) -> bool:
@@ -237,6 +266,8 @@ def copy_of(variable: Variable, markers: Markers) -> tuple[list[Any], list[Any]]
             return Missing, ("%s has a pool of your program, which calls cannot use" % variable.name,)
         if pickling.is_shared(part):
             return pickling.reduce_shared(part, variable.name)
+        if name := next((name for name in STREAMS if part is getattr(sys, name)), None):
+            return getattr, (sys, name)
         if id(part) in markers:
             return state.marker, markers[id(part)]
         return (LOCKS[type(part)], ()) if type(part) in LOCKS else reduce_singleton(part)
@@ -256,14 +287,14 @@ def copy_of(variable: Variable, markers: Markers) -> tuple[list[Any], list[Any]]
 
 
 def doubt_about(variable: Variable, found: Description, origins: Origins, remote: frozenset[int]) -> str:
-    """Returns a warning if equal digests do not prove enough. Native code that only its own library has set up, from
-    values that the source spells out, is the same everywhere."""
+    """Returns a warning if equal digests do not prove enough. A native object that one call of its own library has
+    made, from values that the source spells out, is the same everywhere."""
     name, origin = variable.name, origins.of_all(variable)
     if found.shared:
         return "each worker has made its own %s, so this lock does not keep the other workers out" % name
     is_filled = not origins.names_of(variable).isdisjoint(origins.changes(remote).filled)
     is_foreign = origin.is_input or not origin.unknown <= set(map(package_of, found.opaque)) - {"builtins"}
-    if found.opaque and (is_filled or is_foreign):
+    if found.opaque and (is_filled or is_foreign or len(origins.makers_of(variable)) > 1):
         return "a worker has made its own %s, whose %s it cannot compare with yours: %s" % (
             name, found.opaque[0].__name__, INSIDE)
     if is_filled and type(variable.value).__module__ == "sqlite3" and found.paths:

@@ -5,13 +5,14 @@ sets, and on which strings are the same object."""
 
 from __future__ import annotations
 
+import contextlib
 import copyreg
 import enum
 import hashlib
 import os
 import pathlib
 import sys
-from types import BuiltinFunctionType, FunctionType, GeneratorType, MappingProxyType, MethodType, ModuleType
+from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Iterable
 
 from .._base.conventions import portable
@@ -19,18 +20,22 @@ from .._base.secret_names import looks_secret
 from .._source.sources import is_own
 from .._values.tensors import bytes_of, core_of, is_dense
 from .reach import attributes_of, closure_of
-from .values import is_shared_object, is_tool, package_of, reference_to, secret_variables
+from .values import CLIENTS, is_shared_object, is_tool, package_of, parts_of, reference_to, secret_variables
 from .views import is_array
 
 NUMBERS = frozenset((type(None), bool, int, float, complex))
 VIEWS = (MappingProxyType, type({}.keys()), type({}.values()), type({}.items()))
+# The details of a Description. Both of the others leave out the settings of a service's client. With WEIGHTS, a model
+# counts only with its weights and its public settings.
+FULL, PLAIN, WEIGHTS = "full", "plain", "weights"
 MAX_PATHS = 1000  # further ones count as texts
 MAX_SEARCHED = 2000  # so many texts of a value are searched for secrets
 # Their decorators add nothing to what a function computes.
 WRAPPERS = ("celery", "click", "contextlib", "dask", "functools", "jax", "jaxlib", "joblib", "numba", "numpy", "torch")
 # Their objects note where their files are, which device they use, and how often they have run.
 MODELS = ("diffusers", "sentence_transformers", "timm", "tokenizers", "transformers")
-UNSTEADY = ("call_count", "device", "has_warned", "transformers_version")
+FILES = ("h5py", "io", "netCDF4", "tables")
+UNSTEADY = ("call_count", "device", "has_warned", "training", "transformers_version")
 
 
 class TooLarge(Exception):
@@ -38,17 +43,18 @@ class TooLarge(Exception):
 
 
 class Description:
-    def __init__(self, value: object, is_loose: bool = False, max_paths: int = MAX_PATHS, room: int = -1) -> None:
-        """With is_loose, a model counts with its weights and its public settings, whatever device it is on. A value
-        with more parts than room raises TooLarge."""
-        self.is_loose, self.max_paths, self.room = is_loose, max_paths, room
+    def __init__(self, value: object, detail: str = FULL, max_paths: int = MAX_PATHS, room: int = -1) -> None:
+        """A value with more parts than room raises TooLarge."""
+        self.detail, self.max_paths, self.room = detail, max_paths, room
         self.hash = hashlib.sha256()
         self.lambdas = hashlib.sha256()  # of their code, which only the same Python can compare
         self.paths: list[str] = []  # the absolute ones; they are not in the hash, because a worker has other folders
         self.opaque: list[type] = []  # the classes of the parts whose content cannot be read
         self.tools: list[type] = []  # those of locks, connections and the like
         self.shared: list[type] = []  # those of the parts that connect processes
-        self.texts: list[str] = []
+        self.modules: list[Any] = []  # those of PyTorch, with WEIGHTS; their modes are not in the hash
+        self.texts: list[tuple[str, str]] = []  # each after the text right before it, which may be its key
+        self.last = ""
         self.seen: dict[int, tuple[int, object]] = {}
         try:
             self.add_class(value) if issubclass(type(value), type) else self.add(value, is_top=True)
@@ -56,15 +62,14 @@ class Description:
             self.hash, self.paths, self.opaque = hashlib.sha256(), [], [type(self)]
 
     def has_secret(self) -> bool:
-        """The text before another one is its name in a dict."""
         known = [text for text in secret_variables().values() if len(text) >= 8]
-        pairs = zip(["", *self.texts], self.texts)
-        return any(looks_secret(name[-100:], text[:1000]) or any(map(text.__contains__, known)) for name, text in pairs)
+        return any(looks_secret(key, text[:1000]) or any(map(text.__contains__, known)) for key, text in self.texts)
 
     def write(self, label: str, data: Any = b"") -> None:
         self.hash.update(b"%s %d " % (label.encode("utf-8", "surrogatepass"), len(data)))
         self.hash.update(data)
         self.spend(1 + len(data) // 100)
+        self.last = ""
 
     def spend(self, parts: int) -> None:
         if 0 <= self.room < parts:
@@ -101,11 +106,11 @@ class Description:
     def add_text(self, value: Any) -> None:
         text = value if type(value) is str else portable(value)
         if len(self.texts) < MAX_SEARCHED:
-            self.texts.append(text)
-        if len(self.paths) < self.max_paths and len(text) < 4096 and portable(text).startswith("/"):
-            self.paths.append(portable(text))
-            text = "/"
-        self.write("str" if type(value) is str else "path", text.encode("utf-8", "surrogatepass"))
+            self.texts.append((self.last, text))
+        is_path = len(self.paths) < self.max_paths and len(text) < 4096 and portable(text).startswith("/")
+        self.paths += [portable(text)] if is_path else []
+        self.write("str" if type(value) is str else "path", b"/" if is_path else text.encode("utf-8", "surrogatepass"))
+        self.last = text[-100:]
 
     def add_object(self, value: Any, is_top: bool) -> None:
         kind = type(value)
@@ -131,15 +136,23 @@ class Description:
         elif kind is GeneratorType:
             frame = value.gi_frame
             self.add_all(value.__qualname__, [frame.f_lineno, dict(frame.f_locals)] if frame else [])
-        elif is_shared_object(value) or is_tool(value):
-            (self.shared if is_shared_object(value) else self.tools).append(kind)
+        elif is_shared_object(value):
+            self.shared.append(kind)
             self.write(package_of(kind))
-        elif self.is_loose and is_model(value):
+        elif is_tool(value) or self.detail != FULL and is_tool(value, CLIENTS):
+            self.add_tool(value)
+        elif self.detail == WEIGHTS and is_model(value):
             self.add_model(value)
         elif kind.__module__ == "sqlite3" and kind.__name__ in ("Connection", "Cursor"):
             self.add_database(getattr(value, "connection", value))
-        elif not self.is_loose or name_of(kind) != "torch.device":
+        elif name_of(kind) != "torch.device":
             self.add_reduced(value)
+
+    def add_tool(self, tool: Any) -> None:
+        self.tools.append(type(tool))
+        self.add_all(package_of(type(tool)), file_names_of(tool))
+        for connection in databases_in(tool):
+            self.add_database(connection)
 
     def add_array(self, array: Any) -> None:
         """Other processes may write to the file of a memmap, so its content says nothing."""
@@ -165,9 +178,11 @@ class Description:
     def add_function(self, fn: FunctionType, is_top: bool) -> None:
         is_mine, code = is_own(fn.__globals__), fn.__code__
         self.write(name_of(fn) + " %d" % line_of(fn))
-        if code.co_name == "<lambda>":
-            constants = [one for one in code.co_consts if type(one) in (*NUMBERS, str, bytes)]
-            self.lambdas.update(ascii([code.co_code, code.co_names, constants]).encode())
+        is_generated = not is_mine and code.co_filename.startswith("<") and not reference_to(fn)  # as by lambdify
+        if is_generated or code.co_name == "<lambda>":
+            self.lambdas.update(ascii([code.co_code, code.co_names, without_lines(code)[-1]]).encode())
+            self.add_all("numbers", sorted({one for one in code.co_consts if type(one) is float}))
+            self.add_all("globals", map(fn.__globals__.get, code.co_names) if is_generated else ())
         if not is_top and reference_to(fn) or not is_mine and reference_to(fn) and "__wrapped__" not in vars(fn):
             return
         for _, inside in closure_of(fn):
@@ -190,6 +205,7 @@ class Description:
     def add_model(self, model: Any) -> None:
         members, is_mine = attributes_of(model), package_of(type(model)) not in (*MODELS, "torch")
         weights = {**members.get("_parameters", {}), **members.get("_buffers", {}), **members.get("_modules", {})}
+        self.modules += [model] if "training" in members else []
         parts = {name: weights[name] for name in weights.keys() - members.get("_non_persistent_buffers_set", set())}
         for name, one in members.items():
             if name[:1] != "_" and name not in UNSTEADY and (is_mine or is_model(one) or type(one) in (*NUMBERS, str)):
@@ -200,12 +216,53 @@ class Description:
 
     def add_database(self, connection: Any) -> None:
         try:
-            cursor = connection.cursor()
-            cursor.row_factory = None
-            file = os.fsdecode(cursor.execute("PRAGMA database_list").fetchall()[0][2])
+            file = file_of_database(connection)
             self.add_all("database", [file] if file else connection.iterdump())
         except Exception:  # it is closed, or belongs to another thread
             self.opaque.append(type(connection))
+
+
+def file_of_database(connection: Any) -> str:
+    """Returns "" for a database of SQLite that is in memory."""
+    cursor = connection.cursor()
+    cursor.row_factory = None
+    return str(cursor.execute("PRAGMA database_list").fetchall()[0][2])
+
+
+def databases_in(tool: object) -> list[Any]:
+    """Returns the databases in memory that a tool such as SQLAlchemy's engine holds, unless they are empty."""
+    found = []
+    for part in parts_of(tool, is_deep=True) if package_of(type(tool)) in CLIENTS and "sqlite3" in sys.modules else ():
+        if type(part) is sys.modules["sqlite3"].Connection:
+            with contextlib.suppress(Exception):  # it is closed, or belongs to another thread
+                is_filled = not file_of_database(part) and part.execute("select 1 from sqlite_master").fetchall()
+                found += [part] if is_filled else []
+    return found
+
+
+def file_names_of(tool: object) -> list[str]:
+    """Returns what tells an open file, or a part of one, from others."""
+    try:
+        names = [getattr(tool, name, None) for name in ("filename", "name") if package_of(type(tool)) in FILES]
+    except ValueError:  # it is closed
+        return []
+    return [name for name in names if type(name) is str and not name.startswith("<")]
+
+
+def without_lines(code: Any) -> Any:
+    """Describes compiled code, or one of its constants, apart from where it was written."""
+    if not isinstance(code, CodeType):
+        return rank(code)
+    return (
+        code.co_code, code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars, code.co_flags,
+        code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, getattr(code, "co_exceptiontable", b""),
+        list(map(without_lines, code.co_consts)),
+    )
+
+
+def rank(item: Any) -> str:
+    """Orders the items of a set. An order that varies only makes equal values look different."""
+    return repr(sorted(map(rank, item)) if type(item) is frozenset else item)
 
 
 def name_of(code: Any) -> str:

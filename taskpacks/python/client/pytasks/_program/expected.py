@@ -16,6 +16,9 @@ from .comparison import MAX_PATHS, MODELS, Description
 from .loader import Missing
 
 SLOW_HASH = 50_000  # rounds for a value with a secret; others can read the digest, and try to guess
+USED_OWN = ". The worker has used its own"
+
+Change = Callable[[object, Sequence[str], object], object]  # sets a member of an object
 
 
 class Expected(NamedTuple):
@@ -26,17 +29,22 @@ class Expected(NamedTuple):
     python: str  # the caller's
     lambdas: str
     paths: List[str]
-    is_loose: bool
+    detail: str  # of the Description
+    modes: List[bool]  # whether each of its modules is in training mode
     is_secret: bool
     machine: str  # the result of describe_machine, if the value is meant to differ with that
     why: str  # what keeps the value from being sent
     is_warning: bool  # a difference may well be harmless, so the worker goes on with its own
+    is_lazy: bool  # the function creates the value at its first call, so it can be compared only afterwards
     doubt: str  # a warning even if the digests are equal
     copy: Optional[List[Any]]  # the Parcel that replaces a value which differs
 
-    def settle(self, own: Any, change: Callable[[object, Sequence[str], object], object]) -> object:
-        """Runs on a worker, and returns the value for the variable. change sets a member of an object."""
-        if self.matches(own):
+    def settle(self, read: Callable[[], Any], change: Change) -> object:
+        """Runs on a worker, and returns the value for the variable. read returns the one that it has."""
+        own = read()
+        if (found := self.match(own)) is not None:
+            for module, is_training in zip(found.modules, self.modes):
+                change(module, ["training"], is_training)
             runtime.notices.update([self.doubt] if self.doubt else [])
             return own
         why, is_other_machine = self.why, self.machine not in ("", describe_machine())
@@ -45,25 +53,37 @@ class Expected(NamedTuple):
                 return take_over(own, self.load(self.copy), change)
             except Exception as err:
                 why = "it cannot be unpickled there (%s)" % err
-        if type(own) is Missing and self.copy is None and self.digest:
-            return own  # it says why the import has failed
         if is_other_machine:
             why = "it has %s, and you have %s" % (describe_machine(), self.machine)
-        text = "%s differs on a worker, and %s" % (self.name, why) if self.digest else why
+        if type(own) is Missing and vars(own)["_cause"] and self.digest:
+            return own  # it says why the import has failed
+        is_absent = type(own) in (Missing, object) and not self.is_lazy
+        text = "%s %s a worker, and %s" % (self.name, "is missing on" if is_absent else "differs on", why)
+        if self.is_lazy:
+            runtime.checks.append(lambda: self.check_later(own, read(), text))
+            return own
         if self.is_warning or is_other_machine:
-            runtime.notices.add(text + ". The worker has used its own")
+            runtime.notices.add(text + USED_OWN)
             return own
         if isinstance(own, (type, types.FunctionType)):  # other places still have it
             raise pickling.Incompatible(text)
-        return Missing(text, is_told=True)
+        return Missing(text if self.digest else why, is_told=True)
 
-    def matches(self, own: object) -> bool:
+    def check_later(self, before: Any, now: Any, text: str) -> bool:
+        """Runs after a task. It returns False if no call has created the value yet."""
+        is_created = bool(now) if type(now) in (dict, list) else now is not before
+        if is_created and self.match(now) is None:
+            runtime.notices.add(text + USED_OWN)
+        return is_created
+
+    def match(self, own: object) -> Description | None:
+        """Returns the description of a value that is equal to the caller's."""
         if not self.digest or type(own) is Missing:
-            return False
-        found = Description(own, self.is_loose, 0 if self.is_secret else MAX_PATHS)
-        if self.python == pickling.PYTHON and self.lambdas != found.lambdas.hexdigest():
-            return False
-        return digest_of(found, self.is_secret) == self.digest and all(map(is_same_place, found.paths, self.paths))
+            return None
+        found = Description(own, self.detail, 0 if self.is_secret else MAX_PATHS)
+        is_equal = digest_of(found, self.is_secret) == self.digest and all(map(is_same_place, found.paths, self.paths))
+        has_same_code = self.python != pickling.PYTHON or self.lambdas == found.lambdas.hexdigest()
+        return found if is_equal and has_same_code else None
 
     def load(self, copy: List[Any]) -> object:
         segments, buffers, versions = copy
@@ -97,7 +117,7 @@ def is_same_place(own: str, callers: str) -> bool:
     return any(map(callers.endswith, tails)) and not (copy is not None and copy.contains(own))
 
 
-def take_over(own: Any, new: Any, change: Callable[[object, Sequence[str], object], object]) -> object:
+def take_over(own: Any, new: Any, change: Change) -> object:
     """Returns new. But other places may hold a function, as its task does, so that becomes like new instead."""
     if type(own) is type(new) is types.FunctionType and own.__qualname__ == new.__qualname__:
         if own.__code__.co_freevars != new.__code__.co_freevars:
@@ -107,4 +127,7 @@ def take_over(own: Any, new: Any, change: Callable[[object, Sequence[str], objec
         for index, inside in pickling.cells_of(new).items():
             change(own, ["__closure__", str(index), "cell_contents"], inside)
         return own
+    module = getattr(sys.modules.get("torch.nn"), "Module", ())
+    if issubclass(type(own), module) and issubclass(type(new), module):  # the import has chosen a device for it
+        return next((new.to(weight.device) for weight in own.parameters()), new)
     return new

@@ -148,6 +148,11 @@ class Origins:
             return False
         return self.is_changed(variable) or self.is_changed_through_other(variable)
 
+    def is_configured(self, variable: Variable, skipped: frozenset[int] = frozenset()) -> bool:
+        """Reports whether the program sets a part of a variable's object, or of one that it was made of."""
+        names = self.names_of(variable) | {chain[0] for _, chain in self.of_variable(variable).reads}
+        return not names.isdisjoint(self.changes(skipped).configured)
+
     def names_of(self, variable: Variable) -> set[str]:
         """Returns the names that the object of a variable has in any module."""
         return {variable.path[-1]} | {
@@ -428,6 +433,7 @@ class Changes:
         self.attributes: set[str] = set()  # as in config.X = 1
         self.touched: set[str] = set()  # objects, as in X[0] = 1, X.load() and load(X)
         self.filled: set[str] = set()  # those of them that are not merely called, queried or closed
+        self.configured: set[str] = set()  # those of them with a part that is set, as in X.a = 1 and X.a.update()
         self.mentioned: set[str] = set()
         self.sets_any = False  # as in setattr(config, name, value)
 
@@ -460,6 +466,8 @@ class Changes:
     def add_call(self, call: ast.Call) -> list[ast.expr]:
         """Returns the parts of a call that it does not change."""
         name = called(call)
+        if hasattr(dict, name) or hasattr(list, name) or name.startswith(("set_", "add_")):
+            self.configured.update(names_in(call.func)[:-1] if name not in HARMLESS else ())
         if name in SETTERS:
             texts = [arg.value for arg in call.args[:2] if isinstance(arg, ast.Constant) and isinstance(arg.value, str)]
             self.attributes.update(text.rpartition(".")[2] for text in texts)
@@ -470,6 +478,7 @@ class Changes:
         names = names_in(place)
         self.touched.update(names)
         self.filled.update(names)
+        self.configured.update(names)
         self.sets_any |= "__dict__" in names or isinstance(place.value, ast.Call) and called(place.value) == "vars"
         if isinstance(place, ast.Attribute) and names[:-1] != ["self"]:
             self.attributes.add(place.attr)

@@ -8,6 +8,7 @@ import contextvars
 import dis
 import enum
 import functools
+import inspect
 import itertools
 import linecache
 import re
@@ -18,11 +19,13 @@ from typing import Any, Callable, Dict, Iterable, Iterator, NamedTuple, Tuple
 from .._base.signature import annotations_of
 from .._base.stdlib import is_library_file
 from .._source.sources import UNSET, Scope, is_own
-from .._source.statements import CURRENT, Chain, bound_by, parse_again, statements
+from .._source.statements import CACHED, CURRENT, Chain, bound_by, parse_again, statements
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
+CACHE = type(functools.lru_cache(print))
 MAX_ITEMS = 1000  # how many items of a container are searched for functions and classes
 MAX_OBJECTS = 20_000  # the same for all containers together
+DATA = ("builtins", "collections", "datetime", "decimal", "fractions", "numpy", "pandas", "pathlib", "types", "uuid")
 # The variables of these libraries are constants, or describe the installation.
 STEADY = ("cv2", "jax", "matplotlib", "numba", "numpy", "pandas", "pytasks", "scipy", "sklearn", "tensorflow", "torch")
 
@@ -54,6 +57,8 @@ def member(owner: Any, step: str) -> Any:
     """Follows one step of a Variable's path."""
     if step == CURRENT:
         return owner.get()
+    if step == CACHED:
+        return owner() if owner.cache_info().currsize else UNSET
     if isinstance(owner, tuple):
         return owner[int(step)]
     if isinstance(owner, dict):
@@ -75,6 +80,7 @@ class Reach:
         self.todo: list[tuple[object, Scope | None, Chain]] = []
         self.budget = MAX_OBJECTS
         self.unset: list[contextvars.ContextVar[Any]] = []
+        self.uncalled: list[Any] = []  # functions for which is_cached_value holds, and that have no result yet
         self.dispatchers: list[tuple[Any, int]] = []  # functions with singledispatch, and how many types they have
         self.registered: list[object] = []  # code that no name leads to, but a registry or a base class
         self.classes: list[type] = []  # those whose subclasses have not been looked at
@@ -121,6 +127,8 @@ class Reach:
     def has_more(self) -> bool:
         """Reports whether the code can reach something that did not exist before."""
         if self.unset and any(variable in contextvars.copy_context() for variable in self.unset):
+            return True
+        if self.uncalled and any(fn.cache_info().currsize for fn in self.uncalled):
             return True
         if self.bases and any(count != len(type.__subclasses__(cls)) for cls, count in self.bases):
             return True
@@ -280,6 +288,8 @@ class Reach:
                 self.note(scope, (*path, CURRENT), value.get())
             else:
                 self.unset.append(value)
+        elif scope is not None and is_cached_value(value) and self.is_own(value.__wrapped__.__globals__):
+            self.note(scope, (*path, CACHED), value()) if value.cache_info().currsize else self.uncalled.append(value)
         elif issubclass(kind, property):
             inside = [value.fget, value.fset, value.fdel]
         elif issubclass(kind, types.MethodType):
@@ -307,8 +317,9 @@ def may_be_drawn(scope: Scope, name: str) -> bool:
     value, module = scope.get(name), sys.modules.get(scope.get("__name__", ""))
     if module is None or not scope.get("__file__") or is_own(scope) or is_library_file(module):
         return False
-    is_data = type(value) in (*ATOMS, list, dict, tuple) or type(value).__module__ == "numpy" and not callable(value)
-    return is_data and value is not None and scope["__name__"].partition(".")[0] not in STEADY
+    kind = type(value)
+    is_data = str(kind.__module__).partition(".")[0] in DATA and kind not in (object, type(None), types.ModuleType)
+    return is_data and not callable(value) and scope["__name__"].partition(".")[0] not in STEADY
 
 
 def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:
@@ -320,6 +331,12 @@ def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:
             pass  # it has no value yet
 
 
+def is_cached_value(value: Any) -> bool:
+    """Reports whether a function has lru_cache and no parameters, so that it stands for one value."""
+    code = getattr(value.__wrapped__, "__code__", None) if type(value) is CACHE else None
+    return code is not None and not code.co_freevars and not inspect.signature(value).parameters
+
+
 def is_added(member: Any, cls: type) -> bool:
     """Reports whether a method is not simply a definition in the body of its class."""
     if not issubclass(type(member), types.FunctionType) or is_generated(member, None):
@@ -329,8 +346,8 @@ def is_added(member: Any, cls: type) -> bool:
 
 def is_generated(fn: types.FunctionType, inside: object) -> bool:
     """Reports whether Python has put a value into a closure, as it does for dataclasses and annotations."""
-    code = fn.__code__
-    return code.co_filename.startswith(("<string>", "<attrs")) or code.co_name == "__annotate__" or type(inside).__module__ == "typing"
+    is_for_types = fn.__code__.co_name == "__annotate__" or type(inside).__module__ == "typing"
+    return is_for_types or fn.__code__.co_filename.startswith(("<string>", "<attrs"))
 
 
 def attributes_of(value: object) -> dict[str, Any]:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from .plots import WorkerPlots
 
 UNSET = object()
-CURRENT = "<current>"  # see statements.CURRENT
+CURRENT, CACHED = "<current>", "<result>"  # see statements.py
 MAX_KEPT = 16  # how many layers a worker keeps that the current call does not use
 
 
@@ -80,7 +80,7 @@ class Variables:
                 elif module:
                     owner, path = module_for(module, load=True), name.split(".")
                     if type(value).__module__ == "pytasks._program.expected":
-                        value = value.settle(functools.reduce(get, path, owner), put)
+                        value = value.settle(functools.partial(functools.reduce, get, path, owner), put)
                     put(owner, path, value)
                 elif value is not None:
                     self.environment[name] = value
@@ -173,7 +173,7 @@ class Variables:
             module, _, name = key.partition(":")
             owner, path = module_for(module, load=True), name.split(".")
             expected = Expected._make([*packed["fields"], unpack(packed) if "value" in packed else None])
-            layer.set(owner, path, expected.settle(functools.reduce(get, path, owner), layer.set))
+            layer.set(owner, path, expected.settle(functools.partial(functools.reduce, get, path, owner), layer.set))
             self.layers[known] = layer
 
     def join(self, view: dict[str, Any], values: dict[str, Any]) -> None:
@@ -314,6 +314,8 @@ def marker(module: str, name: str) -> object:
 
 def get(owner: Any, step: str) -> Any:
     """Follows one step of a path, as reach.member does. The result is UNSET if there is nothing."""
+    if step == CACHED:
+        return owner() if hasattr(owner, "cache_info") and owner.cache_info().currsize else UNSET
     if isinstance(owner, tuple):
         return owner[int(step)] if int(step) < len(owner) else UNSET
     if isinstance(owner, dict):
@@ -321,6 +323,18 @@ def get(owner: Any, step: str) -> Any:
     if isinstance(owner, (type, types.ModuleType)):
         return vars(owner).get(step, UNSET)
     return getattr(owner, step, UNSET)
+
+
+def fill_cache(cached: Any, value: object) -> None:
+    """Gives a function with lru_cache its result. Only a call can fill that, so for one call it gets other code."""
+    fn, code = cached.__wrapped__, cached.__wrapped__.__code__
+    cached.cache_clear()
+    if value is not UNSET:
+        fn.__code__, fn.__defaults__ = (lambda result: result).__code__, (value,)
+        try:
+            cached()
+        finally:
+            fn.__code__, fn.__defaults__ = code, None
 
 
 def put(owner: Any, path: Sequence[str], value: object) -> object:
@@ -334,6 +348,10 @@ def put(owner: Any, path: Sequence[str], value: object) -> object:
     if path[0] == CURRENT:
         return owner.set(value).old_value
     old = get(owner, path[0])
+    if path[0] == CACHED:
+        if value is not old and hasattr(owner, "cache_info"):
+            fill_cache(owner, value)
+        return old
     if len(path) > 1:
         if old is UNSET or type(old).__name__ == "Missing":
             return UNSET  # its definition has failed, and using it says so

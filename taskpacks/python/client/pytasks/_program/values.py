@@ -30,11 +30,14 @@ SHARING = frozenset(
     "multiprocessing." + name
     for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
 )
-# The packages whose objects are tools if they cannot be pickled.
+# The packages whose objects are tools if they cannot be pickled. Those of the second kind have settings, too.
 TOOLS = frozenset("""
-    aiohttp anthropic argparse asyncio boto3 botocore concurrent contextvars csv ctypes fastapi flask grpc h5py http
-    httpx io jinja2 netCDF4 openai psycopg psycopg2 pymongo pymysql redis rich socket sqlalchemy ssl structlog tables
-    thread threading tqdm urllib3
+    asyncio concurrent contextvars csv ctypes h5py io netCDF4 random rich socket ssl structlog tables thread threading
+    tqdm
+""".split())
+CLIENTS = frozenset("""
+    aiohttp anthropic boto3 botocore fastapi flask grpc http httpx jinja2 openai psycopg psycopg2 pymongo pymysql redis
+    sqlalchemy urllib3
 """.split())
 
 
@@ -131,10 +134,9 @@ def package_of(value: Any) -> str:
     return top if top.startswith("__") else top.lstrip("_")  # sqlite3 has its native code in _sqlite3
 
 
-def is_tool(value: object) -> bool:
-    """Reports whether a value is a lock, a connection or the like. It holds none of the program's data, so a worker's
-    own does as well."""
-    if is_per_process(value) or package_of(type(value)) not in TOOLS:
+def is_tool(value: object, packages: Container[str] = TOOLS) -> bool:
+    """Reports whether a value is a lock, a socket or the like. It holds none of the program's data."""
+    if is_per_process(value) or package_of(type(value)) not in packages:
         return is_per_process(value)
     return type(value).__name__ != "Event" and fingerprint(value) is None
 

@@ -19,13 +19,14 @@ from .._environment.installed import Distribution, Installed, normalize, state_o
 from .._environment.metadata import split_requirement
 from .._environment.prefixes import SITE
 from .._environment.setting import header_of
+from .._program.comparison import without_lines
 from .._program.reach import Reach, constants_of, read_code, strings_in
 from .._program.values import reference_to
 from .._source.reachable import Reachable
 from .._source.sources import is_own
 from .._source.statements import parse_again
 from .earlier import MARKS, FileState, files_at
-from .summary import Summary, summarize, without_lines
+from .summary import Summary, summarize
 
 MARK, MARKS_PER_KEY = 3, 6  # the characters of a mark, and how many marks fit behind MARKS
 PROCESS = "a setting of Python or of a library"

@@ -20,6 +20,7 @@ from .._base import runtime
 from .._base.conventions import is_inside
 from .._base.notices import tell
 from .._engine.future import Future
+from .._program.comparison import rank
 from .._program.expected import Expected
 from .._program.reach import attributes_of, closure_of, read_code, sources_of
 from .._program.values import reference_to
@@ -170,19 +171,3 @@ def items_in(obj: Any) -> int:
     if name in ("ndarray", "DataFrame", "Table") and library in ("numpy", "pandas", "polars", "pyarrow"):
         return int(math.prod(obj.shape))
     return int(obj.numel()) if library == "torch" and is_dense(obj) else 0
-
-
-def rank(item: Any) -> str:
-    """Orders the items of a set. An order that varies only makes a call run again."""
-    return repr(sorted(map(rank, item)) if type(item) is frozenset else item)
-
-
-def without_lines(code: Any) -> Any:
-    """Describes compiled code, or one of its constants, apart from where it was written."""
-    if not isinstance(code, types.CodeType):
-        return rank(code)
-    return (
-        code.co_code, code.co_names, code.co_varnames, code.co_freevars, code.co_cellvars, code.co_flags,
-        code.co_argcount, code.co_posonlyargcount, code.co_kwonlyargcount, getattr(code, "co_exceptiontable", b""),
-        list(map(without_lines, code.co_consts)),
-    )
