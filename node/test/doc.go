@@ -14,6 +14,7 @@
 //	packs      installing, updating and running packs of every kind
 //	programs   which code and which variables of a Python program reach the workers
 //	patches    what each kind of Python process replaces in the standard library
+//	generated  random programs, whose answers must be those of a forked pool, also after an edit
 //	values     arguments and results of Python tasks
 //	graphs     tasks that take the results of others, and the values that nodes hold for them
 //	executor   Executor, also with the tests of CPython
