@@ -66,6 +66,38 @@ if __name__ == "__main__":
 """})
         self.quiet("job.py")
 
+    def test_results_of_cached_functions(self):
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+import functools, sqlite3
+def logged(fn):
+    @functools.wraps(fn)
+    def wrapper(*args): return fn(*args)
+    return wrapper
+@functools.lru_cache(maxsize=None)
+def table(size): return [draw() for _ in range(size)]
+@functools.lru_cache(maxsize=8, typed=True)
+def noise(a, b=2, *, c=3): return {"noise": draw()}
+@functools.lru_cache
+@logged
+def wrapped(name): return draw()
+@functools.lru_cache
+def square(x, power=2): return x ** power
+@functools.lru_cache
+def database(name): return sqlite3.connect(name)
+table(1), square(2)
+@task
+def work():
+    one = database(":memory:").execute("select 1").fetchone()[0]
+    return [table(1), table(3), noise(1), noise(1.0), noise(1, c=4), noise(a=None), wrapped("a"), square(3), one]
+@task
+def fresh(): return [square(5), square(2, power=3), len(table(7)), list(noise(9))]
+if __name__ == "__main__":
+    work(), same(work), same_call(work), same(fresh), same_call(fresh)
+    table.cache_clear(), noise.cache_clear()
+    work(), same(work), same_call(work)
+"""})
+        self.quiet("job.py")
+
     def test_functions(self):
         self.write({"site-packages/lab.py": LIBRARY, "steps.py": """
             def define():

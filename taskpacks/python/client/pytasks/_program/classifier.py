@@ -20,7 +20,7 @@ from .._base import runtime
 from .._base.conventions import is_inside
 from .._base.notices import tell
 from .._source.sources import UNSET, Scope, imports_in, is_own
-from .._source.statements import CACHED, DEFINITIONS, bound_by, chain_of
+from .._source.statements import CACHED, DEFINITIONS, MEMO, bound_by, chain_of
 from .._transport.features import UPGRADE, has_nodes_below
 from . import pickling, state
 from .comparison import (
@@ -48,7 +48,7 @@ class Way(enum.Enum):
 
 def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Way:
     """is_rebound says that the caller has seen the variable get another object."""
-    value = variable.value
+    value: Any = variable.value
     if not origins.is_sent(variable.scope):  # see may_be_drawn
         return Way.PROOF
     if is_new(variable, origins):
@@ -64,7 +64,9 @@ def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Wa
         return Way.COPY if (is_other or origin.is_input) and not is_definition(variable) else Way.PROOF
     if has_metaclass(variable):  # the class has a proof, if it needs one
         return Way.COPY if is_rebound else Way.OWN
-    if variable.path[-1] == CACHED:
+    if variable.path[-1] == MEMO and (not value or all(is_tool(one, TOOLS | CLIENTS) for one in value.values())):
+        return Way.OWN
+    if variable.path[-1] in (CACHED, MEMO):
         return Way.PROOF if models_in(value) else Way.COPY
     if len(variable.path) == 2 and isinstance(value, FunctionType):  # a method: see reach.is_added
         is_mine = is_own(value.__globals__) or has_hidden_parts(value)
@@ -188,7 +190,8 @@ def expect(
     value, name, origin = variable.value, variable.name, origins.of_all(variable)
     is_replaced = is_new(variable, origins) or origins.is_changed(variable, remote, by_name=True)
     is_cache = type(value) in (dict, list) and not origins.is_changed(variable, remote)
-    is_lazy = variable.path[-1] == CACHED or not is_replaced and origins.is_changed(variable, by_name=not is_cache)
+    is_result = variable.path[-1] in (CACHED, MEMO)
+    is_lazy = is_result or not is_replaced and origins.is_changed(variable, by_name=not is_cache)
     is_as_made = not is_replaced and not origins.is_configured(variable, remote)
     is_known = is_as_made and (is_made_again or is_lazy or not origin.is_input and origin.unknown <= TOOLS | CLIENTS)
     is_bare = is_tool(value) and not is_replaced and not file_names_of(value)
@@ -213,7 +216,7 @@ def expect(
     is_warning = (is_secret or has_handles) and not is_set and not databases_in(value)
     has_machine = is_loaded or origin.gpu and not is_replaced and not origins.is_changed_in_place(variable)
     return Expected(
-        name.replace("." + CACHED, "()"), digest, pickling.PYTHON, found.lambdas.hexdigest(), found.paths, detail,
+        re.sub(r"\.<results?>", "()", name), digest, pickling.PYTHON, found.lambdas.hexdigest(), found.paths, detail,
         [module.training for module in found.modules], is_secret, describe_machine() if has_machine else "", why,
         is_warning and bool(digest), is_lazy and bool(digest), doubt_about(variable, found, origins, remote), copy,
     ), named

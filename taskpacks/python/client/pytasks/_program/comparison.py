@@ -24,7 +24,7 @@ from .values import CLIENTS, is_shared_object, is_tool, package_of, parts_of, re
 from .views import is_array
 
 NUMBERS = frozenset((type(None), bool, int, float, complex))
-VIEWS = (MappingProxyType, type({}.keys()), type({}.values()), type({}.items()))
+VIEWS: tuple[type, ...] = (MappingProxyType, type({}.keys()), type({}.values()), type({}.items()))
 # The details of a Description. Both of the others leave out the settings of a service's client. With WEIGHTS, a model
 # counts only with its weights and its public settings.
 FULL, PLAIN, WEIGHTS = "full", "plain", "weights"

@@ -8,18 +8,19 @@ import contextvars
 import dis
 import enum
 import functools
-import inspect
 import itertools
 import linecache
 import re
 import sys
 import types
+from inspect import CO_VARARGS, CO_VARKEYWORDS
 from typing import Any, Callable, Dict, Iterable, Iterator, NamedTuple, Tuple
 
 from .._base.signature import annotations_of
 from .._base.stdlib import is_library_file
 from .._source.sources import UNSET, Scope, is_own
-from .._source.statements import CACHED, CURRENT, Chain, bound_by, parse_again, statements
+from .._source.statements import CACHED, CURRENT, MEMO, Chain, bound_by, parse_again, statements
+from .memos import results_of
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 CACHE = type(functools.lru_cache(print))
@@ -59,6 +60,8 @@ def member(owner: Any, step: str) -> Any:
         return owner.get()
     if step == CACHED:
         return owner() if owner.cache_info().currsize else UNSET
+    if step == MEMO:
+        return results_of(owner) if is_cached(owner) else UNSET
     if isinstance(owner, tuple):
         return owner[int(step)]
     if isinstance(owner, dict):
@@ -80,7 +83,7 @@ class Reach:
         self.todo: list[tuple[object, Scope | None, Chain]] = []
         self.budget = MAX_OBJECTS
         self.unset: list[contextvars.ContextVar[Any]] = []
-        self.uncalled: list[Any] = []  # functions for which is_cached_value holds, and that have no result yet
+        self.uncalled: list[Any] = []  # functions with lru_cache that have no result yet
         self.dispatchers: list[tuple[Any, int]] = []  # functions with singledispatch, and how many types they have
         self.registered: list[object] = []  # code that no name leads to, but a registry or a base class
         self.classes: list[type] = []  # those whose subclasses have not been looked at
@@ -288,8 +291,12 @@ class Reach:
                 self.note(scope, (*path, CURRENT), value.get())
             else:
                 self.unset.append(value)
-        elif scope is not None and is_cached_value(value) and self.is_own(value.__wrapped__.__globals__):
-            self.note(scope, (*path, CACHED), value()) if value.cache_info().currsize else self.uncalled.append(value)
+        elif scope is not None and is_cached(value) and self.is_own(value.__wrapped__.__globals__):
+            step = MEMO if has_parameters(value.__wrapped__.__code__) else CACHED
+            if value.cache_info().currsize:
+                self.note(scope, (*path, step), member(value, step))
+            else:
+                self.uncalled.append(value)
         elif issubclass(kind, property):
             inside = [value.fget, value.fset, value.fdel]
         elif issubclass(kind, types.MethodType):
@@ -331,10 +338,12 @@ def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:
             pass  # it has no value yet
 
 
-def is_cached_value(value: Any) -> bool:
-    """Reports whether a function has lru_cache and no parameters, so that it stands for one value."""
-    code = getattr(value.__wrapped__, "__code__", None) if type(value) is CACHE else None
-    return code is not None and not code.co_freevars and not inspect.signature(value).parameters
+def is_cached(value: Any) -> bool:
+    return type(value) is CACHE and isinstance(attributes_of(value).get("__wrapped__"), types.FunctionType)
+
+
+def has_parameters(code: types.CodeType) -> bool:
+    return bool(code.co_argcount or code.co_kwonlyargcount or code.co_flags & (CO_VARARGS | CO_VARKEYWORDS))
 
 
 def is_added(member: Any, cls: type) -> bool:

@@ -20,7 +20,7 @@ if TYPE_CHECKING:
     from .plots import WorkerPlots
 
 UNSET = object()
-CURRENT, CACHED = "<current>", "<result>"  # see statements.py
+CURRENT, CACHED, MEMO = "<current>", "<result>", "<results>"  # see statements.py
 MAX_KEPT = 16  # how many layers a worker keeps that the current call does not use
 
 
@@ -316,6 +316,8 @@ def get(owner: Any, step: str) -> Any:
     """Follows one step of a path, as reach.member does. The result is UNSET if there is nothing."""
     if step == CACHED:
         return owner() if hasattr(owner, "cache_info") and owner.cache_info().currsize else UNSET
+    if step == MEMO:
+        return memos().results_of(owner) if hasattr(owner, "cache_info") else UNSET
     if isinstance(owner, tuple):
         return owner[int(step)] if int(step) < len(owner) else UNSET
     if isinstance(owner, dict):
@@ -325,16 +327,10 @@ def get(owner: Any, step: str) -> Any:
     return getattr(owner, step, UNSET)
 
 
-def fill_cache(cached: Any, value: object) -> None:
-    """Gives a function with lru_cache its result. Only a call can fill that, so for one call it gets other code."""
-    fn, code = cached.__wrapped__, cached.__wrapped__.__code__
-    cached.cache_clear()
-    if value is not UNSET:
-        fn.__code__, fn.__defaults__ = (lambda result: result).__code__, (value,)
-        try:
-            cached()
-        finally:
-            fn.__code__, fn.__defaults__ = code, None
+def memos() -> Any:
+    from . import memos  # few workers need it
+
+    return memos
 
 
 def put(owner: Any, path: Sequence[str], value: object) -> object:
@@ -347,10 +343,12 @@ def put(owner: Any, path: Sequence[str], value: object) -> object:
         return old
     if path[0] == CURRENT:
         return owner.set(value).old_value
+    if path[0] == MEMO:
+        return memos().exchange(owner, value, UNSET) if hasattr(owner, "cache_info") else UNSET
     old = get(owner, path[0])
     if path[0] == CACHED:
         if value is not old and hasattr(owner, "cache_info"):
-            fill_cache(owner, value)
+            memos().fill(owner, {((), (), ""): value} if value is not UNSET else {})
         return old
     if len(path) > 1:
         if old is UNSET or type(old).__name__ == "Missing":

@@ -11,6 +11,7 @@ Chain = Tuple[str, ...]  # os.path.join is ("os", "path", "join")
 
 CURRENT = "<current>"  # the step from a ContextVar to its value, in the path of a variable
 CACHED = "<result>"  # the same from a function with lru_cache and no parameters to what it has returned
+MEMO = "<results>"  # and from one with parameters to all its results
 FUNCTIONS = (ast.FunctionDef, ast.AsyncFunctionDef)
 DEFINITIONS = (*FUNCTIONS, ast.ClassDef)
 COMPREHENSIONS = (ast.ListComp, ast.SetComp, ast.DictComp, ast.GeneratorExp)
