@@ -27,7 +27,7 @@ const MaxDepth = 100
 // checks them.
 type Request struct {
 	TaskType, Args []byte
-	Options        [wire.OptionProgram + 1][]byte // one for each row of wire.OptionTable
+	Options        [wire.OptionKeepWorkers + 1][]byte // one for each row of wire.OptionTable
 
 	// Repeats is the task whose stored args these are, for a retry; otherwise nil.
 	Repeats *fsm.Task
