@@ -67,8 +67,9 @@ if __name__ == "__main__":
             "gauge.configure", "gauge.set_level", "gauge.paths.append", "socket.setdefaulttimeout", "gauge.rescale",
             "gauge.add_unit",
         ]
-        for way in "task", "pool":
-            self.assertEqual(re.findall(r"changes a setting with (\S+)", self.python("job.py", way)[1]), want)
+        carried = re.compile(r"gauge\.(LIMIT|defaults|config\b|paths)")  # a task sends the variables of included files
+        for way, names in ("task", [name for name in want if not carried.match(name)]), ("pool", want):
+            self.assertEqual(re.findall(r"changes a setting with (\S+)", self.python("job.py", way)[1]), names)
 
     def test_a_function_may_make_the_setting_itself(self):
         self.job("""
