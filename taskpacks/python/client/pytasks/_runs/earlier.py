@@ -18,6 +18,7 @@ from .._calls.future import TaskFuture
 from .._display.screens import display, shell
 from .._engine.calls import key_of
 from .._values.failures import ClusterError
+from .outside import Outside
 
 HALF = 11  # the characters of each half of a key
 MARKS = "___"  # begins the keys that hold marks: see Basis
@@ -144,6 +145,8 @@ class Earlier:
                 self.add(item)
             cursor = page.get("next_cursor")
         self.has_old_keys = any(not task.marks for task in self.tasks)
+        ends = [task.finished for task in self.tasks if task.finished < float("inf")]
+        self.outside = Outside(max(ends)) if ends and not self.takes_any else None
 
     def add(self, item: Dict[str, Any]) -> None:
         keys = item["keys"]
@@ -187,6 +190,8 @@ class Earlier:
     def draft(self, basis: Any, call: bytes, paths: Set[str], weight: int, type: str, release: Optional[str]) -> Draft:
         """Numbers the next call. call describes its function and its arguments, and paths are those in them."""
         exact, loose = self.numbered(basis.digest.encode() + call), self.numbered(b"loose " + call)
+        if self.outside is not None:
+            self.outside.look_at(paths | self.outside.once(basis.digest, basis.used.paths))
         return Draft(basis, exact, loose, files_at(paths | basis.paths), weight, type, release)
 
     def key_for(self, draft: Draft, origins: Sequence[str] = ()) -> str:
@@ -276,6 +281,10 @@ class Earlier:
             text += "; the other calls had not succeeded, or have new arguments"
             if self.replaced or not all(task.any_release and task.marks for task in self.tasks):
                 text += ", secrets or code"
+        if reused and self.outside is not None and self.outside.doubt:
+            text += ". If the reused calls read %s, they may be outdated: a new name computes them again" % (
+                self.outside.doubt
+            )
         if self.tasks or self.replaced:
             display.say(text)
 
