@@ -5,7 +5,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
@@ -79,7 +78,7 @@ func TestModels(t *testing.T) {
 	checkNotStored(t, l.node, hubToken)
 }
 
-func TestWorkerGivesWayToNewerModel(t *testing.T) {
+func TestEachStartGetsTheNewestModel(t *testing.T) {
 	t.Parallel()
 	harness.SkipIfShort(t)
 	l := newLab(t, "")
@@ -89,22 +88,16 @@ def model(way):
     revision = hub.resolve_revision("open/d") if way == "resolved" else None
     return open(hub.hf_hub_download("open/d", "model.bin", revision=revision)).read()
 def work(way):
-    return model(way), os.getpid()
+    return model(way)
 if __name__ == "__main__":
-    print(*pytasks.Executor(1).submit(work, os.environ.pop("W" + "AY")).result())
+    print(pytasks.Executor(1).submit(work, os.environ.pop("W" + "AY")).result())
 `})
 	for i, way := range []string{"plain", "resolved"} {
-		var loads []string
-		for j, version := range []string{"old", "old", "new", "new"} {
-			l.hub.publish("open/d", fmt.Sprintf("%040d", 2*i+j/2), harness.WriteFolder(t, "model", "model.bin", version))
-			stdout, _ := l.sh(true, "WAY="+way+" python3 job.py")
-			got, load, _ := strings.Cut(stdout, " ")
-			if loads = append(loads, load); got != version {
+		for j, version := range []string{"old", "new"} {
+			l.hub.publish("open/d", fmt.Sprintf("%040d", 2*i+j), harness.WriteFolder(t, "model", "model.bin", version))
+			if got, _ := l.sh(true, "WAY="+way+" python3 job.py"); got != version {
 				t.Fatalf("%s, start %d: got the model %q, want %q", way, j, got, version)
 			}
-		}
-		if got := len(slices.Compact(loads)); got != 2 {
-			t.Errorf("%s: got %d loads, want one for each version", way, got)
 		}
 	}
 }

@@ -89,7 +89,7 @@ func testChanges(t *testing.T, l *laptop, _ harness.Cluster) {
 	l.write(l.home, files{"session.py": `import first, shutil, sys, time, pytasks
 @pytasks.task
 def read() -> str:
-    return first.x
+    return vars(first)["x"]  # first.x would be the caller's
 if __name__ == "__main__":
     pytasks.connect(environment="local")
     print(read.remote())
