@@ -297,13 +297,14 @@ class Worker(runtime.Runtime):
             self.running = False
             _signal.setitimer(_signal.ITIMER_REAL, 0)  # cancels an alarm that the task may have set
         timing.stop_computing()
-        if self.had_slow_start() and not {"keep_workers", "runs_code"} & task.options().keys():
+        is_first = self.import_seconds is not None
+        if is_first and self.had_slow_start() and not {"keep_workers", "runs_code"} & task.options().keys():
             self.results.messages.append({"task": self.request["task"], "slow_start": True})
         return protocol.result_frame(task, result, self.encode_result)
 
     def had_slow_start(self):
-        """Reports whether the running call is the first one, and its program should hear of the option keep_workers."""
-        if self.import_seconds is None or not self.pack.script or "parent" in self.request:
+        """Reports whether the program of the first call should hear of the option keep_workers."""
+        if not self.pack.script or "parent" in self.request:
             return False
         return slow_start.is_slow(self.import_seconds + timing.imports)
 

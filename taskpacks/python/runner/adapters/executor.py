@@ -422,7 +422,8 @@ class Batch:
             self.values = self.outward.of_value(self.values)  # only the atoms are left
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
         self.notes.update(attempt=is_live and self.worker.call.attempt, printed=self.printed)
-        self.notes["slow_start"] = self.request.setup.max_tasks is None and self.worker.had_slow_start()
+        if self.worker.import_seconds is not None and self.request.setup.max_tasks is None:
+            self.notes["slow_start"] = self.worker.had_slow_start()
         if self.error is not None or len(self.values) < len(self.request.calls):
             self.count_calls()
         answer = Answer(self.values, seconds, output, {kind: notes for kind, notes in self.notes.items() if notes})

@@ -68,7 +68,7 @@ def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Wa
         return Way.OWN
     if variable.path[-1] in (CACHED, MEMO):
         return Way.PROOF if models_in(value) else Way.COPY
-    if len(variable.path) == 2 and isinstance(value, FunctionType):  # a method: see reach.is_added
+    if isinstance(value, FunctionType) and isinstance(owner_of(variable), type):  # a method: see reach.is_added
         is_mine = is_own(value.__globals__) or has_hidden_parts(value)
         return Way.PROOF if is_rebound or is_mine and not origins.of_all(variable).is_certain else Way.OWN
     if is_rebound or origin.is_input or is_in_callers_home(variable, origins):
@@ -151,9 +151,13 @@ def is_built(cls: Any) -> bool:
     return issubclass(cls, tuple) or type(cls).__module__ not in ("builtins", "abc", cls.__module__)
 
 
+def owner_of(variable: Variable) -> Any:
+    return Variable(variable.scope, variable.path[:-1], None).read() if len(variable.path) > 1 else None
+
+
 def has_metaclass(variable: Variable) -> bool:
     """Reports whether a variable is an attribute of a class that a library has built, such as a model."""
-    owner: Any = Variable(variable.scope, variable.path[:-1], None).read() if len(variable.path) > 1 else None
+    owner = owner_of(variable)
     return is_built(owner) and not issubclass(owner, tuple)
 
 

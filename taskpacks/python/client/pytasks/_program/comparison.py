@@ -8,16 +8,18 @@ from __future__ import annotations
 import contextlib
 import copyreg
 import enum
+import functools
 import hashlib
 import os
 import pathlib
+import re
 import sys
 from types import BuiltinFunctionType, CodeType, FunctionType, GeneratorType, MappingProxyType, MethodType, ModuleType
 from typing import Any, Iterable
 
 from .._base.conventions import portable
 from .._base.secret_names import looks_secret
-from .._source.sources import is_own
+from .._source.sources import is_own, read
 from .._values.tensors import bytes_of, core_of, is_dense
 from .reach import attributes_of, closure_of
 from .values import CLIENTS, is_shared_object, is_tool, package_of, parts_of, reference_to, secret_variables
@@ -177,7 +179,7 @@ class Description:
 
     def add_function(self, fn: FunctionType, is_top: bool) -> None:
         is_mine, code = is_own(fn.__globals__), fn.__code__
-        self.write(name_of(fn) + " %d" % line_of(fn))
+        self.write(name_of(fn) + " %d" % number_of(fn))
         is_generated = not is_mine and code.co_filename.startswith("<") and not reference_to(fn)  # as by lambdify
         if is_generated or code.co_name == "<lambda>":
             self.lambdas.update(ascii([code.co_code, code.co_names, without_lines(code)[-1]]).encode())
@@ -197,7 +199,7 @@ class Description:
         fields = members.get("__pydantic_fields__") or members.get("model_fields") or members.get("__fields__")
         self.add_all(name_of(cls), [
             cls.__bases__, members.get("_fields"), members.get("_field_defaults"),
-            {name: line_of(one) for name, one in members.items() if type(one) is FunctionType and line_of(one)},
+            {name: number_of(one) for name, one in members.items() if type(one) is FunctionType and number_of(one)},
             {name: one.value for name, one in cls.__members__.items()} if issubclass(cls, enum.Enum) else None,
             {name: getattr(one, "default", None) for name, one in fields.items()} if type(fields) is dict else None,
         ])
@@ -277,10 +279,20 @@ def name_of(code: Any) -> str:
     return str(home if is_module else home + "." + code.__qualname__)
 
 
-def line_of(fn: FunctionType) -> int:
-    """Returns 0 unless a worker has a function in the same line of the same file."""
-    is_typed = name_of(fn).startswith("notebook.py") or fn.__code__.co_filename.startswith("<")
-    return fn.__code__.co_firstlineno if is_own(fn.__globals__) and not is_typed else 0
+def number_of(fn: FunctionType) -> int:
+    """Tells the definitions with one name apart. It returns 0 unless a worker has the same file."""
+    code = fn.__code__
+    if not is_own(fn.__globals__) or name_of(fn).startswith("notebook.py") or code.co_filename.startswith("<"):
+        return 0
+    return number_at(code.co_filename, code.co_firstlineno, code.co_name)
+
+
+@functools.lru_cache(maxsize=4096)
+def number_at(file: str, line: int, name: str) -> int:
+    """Counts the definitions with a name up to a line. The line itself would make a new comment cost stored results."""
+    lines = read(file).splitlines()
+    start = r"\blambda\b" if name == "<lambda>" else r"\bdef[\s\\]+%s(?!\w)" % re.escape(name)
+    return 1 + len(re.findall(start, b"\n".join(lines[:line - 1]).decode(errors="replace"))) if lines else line
 
 
 def is_model(value: object) -> bool:

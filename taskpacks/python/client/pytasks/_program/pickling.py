@@ -29,9 +29,12 @@ from .._values import reductions
 from .._values.buffers import Segments
 from .._values.files import File
 from .._values.tensors import bytes_at, device_for, is_dense
-from .values import SHARING
 from .views import address_of, bounds_of, is_array, owner_of, view_of
 
+SHARING = frozenset(
+    "multiprocessing." + name
+    for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
+)
 PROTOCOL = 5
 LARGE_BUFFER = 64 << 10  # smaller ones stay in the pickle, in bytes
 MAX_APART = 16  # how many values of a parcel, and how many buffers, can have a file of their own

@@ -249,7 +249,7 @@ class Reach:
         for steps, inside in closure_of(fn):
             if own is not None or callable(inside):  # the cells of a library's function depend on its version
                 self.todo.insert(0, (inside, scope if own is not None else None, (*path, *steps)))
-            if own is not None and scope is not None and not callable(inside) and not is_generated(fn, inside):
+            if own is not None and scope is not None and not callable(inside) and not is_generated(fn.__code__, inside):
                 self.note(scope, (*path, *steps), inside)
         if isinstance(vars(fn).get("registry"), types.MappingProxyType):
             self.dispatchers.append((fn, len(vars(fn)["registry"])))
@@ -348,15 +348,18 @@ def has_parameters(code: types.CodeType) -> bool:
 
 def is_added(member: Any, cls: type) -> bool:
     """Reports whether a method is not simply a definition in the body of its class."""
-    if not issubclass(type(member), types.FunctionType) or is_generated(member, None):
+    if not issubclass(type(member), types.FunctionType):
+        return False
+    inner = vars(member).get("__wrapped__")  # as in the __repr__ of a dataclass
+    if is_generated((inner if isinstance(inner, types.FunctionType) else member).__code__, None):
         return False
     return "__wrapped__" in vars(member) or not member.__qualname__.startswith(cls.__qualname__ + ".")
 
 
-def is_generated(fn: types.FunctionType, inside: object) -> bool:
+def is_generated(code: types.CodeType, inside: object) -> bool:
     """Reports whether Python has put a value into a closure, as it does for dataclasses and annotations."""
-    is_for_types = fn.__code__.co_name == "__annotate__" or type(inside).__module__ == "typing"
-    return is_for_types or fn.__code__.co_filename.startswith(("<string>", "<attrs"))
+    is_for_types = code.co_name == "__annotate__" or type(inside).__module__ == "typing"
+    return is_for_types or code.co_filename.startswith(("<string>", "<attrs"))
 
 
 def attributes_of(value: object) -> dict[str, Any]:

@@ -22,14 +22,11 @@ from .._base.secret_names import looks_secret
 from .._source.sources import UNSET, is_own
 from .._values.reductions import pickler_class
 from .._values.tensors import is_dense
+from .pickling import SHARING
 from .reach import ATOMS, MAX_ITEMS, attributes_of
 from .views import address_of, is_array, owner_of
 
 MAX_LITERAL = 10_000  # characters
-SHARING = frozenset(
-    "multiprocessing." + name
-    for name in ("connection", "heap", "managers", "queues", "shared_memory", "sharedctypes", "synchronize")
-)
 # The packages whose objects are tools if they cannot be pickled. Those of the second kind have settings, too.
 TOOLS = frozenset("""
     asyncio concurrent contextvars csv ctypes h5py io netCDF4 random rich socket ssl structlog tables thread threading
