@@ -36,7 +36,8 @@ def report():
             patch = patches.replaced.get((id(owner), name))
             function = value.__func__ if isinstance(value, staticmethod) else value
             is_imported = id(function) in values and name_of(function) == was  # as in: from builtins import open
-            is_known = patch is not None and patch.value is value or is_imported
+            is_theirs = isinstance(value, types.FunctionType) and value.__module__ == "typing_extensions"
+            is_known = patch is not None and patch.value is value or is_imported or is_theirs
             if not is_known and was != now and (now in (None, FOREIGN) or was not in (None, DATA)):
                 strays.add(place + "." + name)
     finders = [one for one in sys.meta_path if one not in patches.added]
