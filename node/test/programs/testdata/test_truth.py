@@ -98,6 +98,47 @@ if __name__ == "__main__":
 """})
         self.quiet("job.py")
 
+    def test_results_of_cached_methods(self):
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+import functools
+class Source:
+    @functools.lru_cache(maxsize=None)
+    def noise(self, scale=1): return [draw(), scale]
+@functools.lru_cache
+def distance(a, b): return draw()
+one, GROUPS = Source(), {"all": [Source(), Source()]}
+@task
+def work(): return [one.noise(), one.noise(scale=2), [part.noise() for part in GROUPS["all"]], distance(one, one)]
+def hidden(source=functools.partial(Source.noise, Source())): return source()
+if __name__ == "__main__":
+    alias = one
+    Source().noise(), work(), same(work), same_call(work)
+    with pytasks.Executor(1) as pool:
+        assert pool.submit(work).result() == work()
+        one.name = "changed"  # the worker gets another copy, but the same cache
+        assert pool.submit(work).result() == work() == work.remote()
+        GROUPS["all"].reverse()
+        assert pool.submit(work).result() == work() == work.remote()
+        if sys.argv[1:]:
+            hidden(), pool.submit(hidden).result()
+"""})
+        self.quiet("job.py")
+        self.assertRegex(self.python("job.py", "hidden")[1], r"^pytasks: workers do not get what Source.noise has")
+
+    def test_objects_of_a_library(self):
+        self.write({"site-packages/lab.py": LIBRARY + """
+class Settings:
+    def __init__(self): self.seed, self.names = draw(), ["a"]
+SETTINGS = Settings()
+""", "job.py": WITH_LIBRARY + """
+import lab
+@task
+def work(): return lab.SETTINGS.seed
+if __name__ == "__main__":
+    same(work), same_call(work)
+"""})
+        self.quiet("job.py")
+
     def test_functions(self):
         self.write({"site-packages/lab.py": LIBRARY, "steps.py": """
             def define():

@@ -24,13 +24,14 @@ from typing import Any, Iterable, Iterator
 from .._base import runtime
 from .._base.notices import tell
 from .._program.classifier import is_sent_along
+from .._program.memos import unplaced_in
 from .._program.origins import Origins, in_modules
 from .._program.reach import Reach, Variable, attributes_of, read_code
 from .._program.values import has_secret_option, is_namespace, package_of, parts_of
 from .._source.sources import (
     UNSET, Scope, Source, cell_of, file_of, imports_in, is_own, main_block, main_frames, own_scopes, read,
 )
-from .._source.statements import called, chain_of, configures, key_of, run_now
+from .._source.statements import MEMO, called, chain_of, configures, key_of, run_now
 
 DECIDED = re.compile(r"PATH|\w+_VISIBLE_DEVICES")
 WRITES = frozenset(("write", "writelines", "truncate", "buffer", "fileno"))
@@ -41,6 +42,11 @@ def check_process(reach: Reach) -> None:
     """Warns about the files that local calls share with the program, and notes which functions set a seed."""
     for variable in reach.variables.values():
         check_files(variable)
+        if variable.path[-1] == MEMO:
+            cached: Any = Variable(variable.scope, variable.path[:-1], None).read()
+            if not unplaced_in(cached).isdisjoint(reach.seen):
+                tell("workers do not get what %s has cached for an object that they cannot find by its variable: keep"
+                     " the result in an attribute of that object" % cached.__qualname__)
     names = {name for fn in reach.functions if fn.__name__ != "__init__" for name in read_code(fn.__code__)[2]}
     _sets_seed.update(dict.fromkeys((fn.__name__ for fn in reach.functions), not SEEDERS.isdisjoint(names)))
 

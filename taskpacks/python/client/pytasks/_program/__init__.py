@@ -10,6 +10,7 @@ carries the global variables that its functions use.
     classifier.py   decides whether a variable travels, or the worker proves that its own is equal
     constants.py    proves by the source that a variable needs neither
     comparison.py   computes the digest for the worker's proof, and expected.py checks it there
+    memos.py        reads and fills the caches of functions, and places.py finds the objects among their arguments
     pickling.py     copies values and functions
     values.py       says what a variable holds, and what variables have in common
     options.py      reads and sets the options of libraries

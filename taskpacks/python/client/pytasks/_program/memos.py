@@ -4,19 +4,33 @@ from __future__ import annotations
 
 import functools
 import gc
+import itertools
 import operator
 import threading
 import types
 import weakref
-from typing import Any, Dict, Tuple
+from typing import Any, Dict, Iterator, NamedTuple, Tuple
 
-# The arguments, the keyword arguments, and the names of their types, because a cache may tell 1 from 1.0.
+from . import places
+
+# The arguments, the keyword arguments, and the names of their types, because a cache may tell 1 from 1.0. In place of
+# an argument that is compared by identity, such as self, it has where the program keeps that: see places.py.
 Call = Tuple[Tuple[Any, ...], Tuple[Tuple[str, Any], ...], str]
 Results = Dict[Call, Any]
 
+
+class Read(NamedTuple):
+    entries: list[Any]
+    results: Results
+    roots: list[tuple[places.Place, Any]]  # the variables in which arguments were looked for
+    placed: list[tuple[places.Place, Any]]  # those that were found
+    unplaced: set[int]  # the ids of the others
+
+
 # By the function inside: Python 3.8 has no weak references to caches.
-_read: weakref.WeakKeyDictionary[Any, tuple[list[Any], Results]] = weakref.WeakKeyDictionary()
+_read: weakref.WeakKeyDictionary[Any, Read] = weakref.WeakKeyDictionary()
 _given: weakref.WeakKeyDictionary[Any, Results] = weakref.WeakKeyDictionary()
+_placed: dict[Any, dict[places.Place, object]] = {}  # by cache: the objects for which a worker has filled it
 
 
 def entries_of(cached: Any) -> list[Any]:
@@ -55,23 +69,69 @@ def ends_with_types(key: Any, mark: object) -> bool:
     return key == () or type(key) is tuple and bool(kinds) and key[-len(kinds):] == kinds
 
 
+def calls_in(cached: Any, entries: list[Any]) -> Results:
+    keys, mark = entries[:len(entries) // 2], find_mark()
+    may_be_typed = not hasattr(cached, "cache_parameters") or cached.cache_parameters()["typed"]  # from 3.9
+    is_typed = may_be_typed and all(ends_with_types(key, mark) for key in keys)
+    return dict(zip((call_for(key, is_typed, mark) for key in keys), entries[len(keys):]))
+
+
 def results_of(cached: Any) -> Results:
     """Returns what a cache has. It is the same object as long as the cache stays as it is."""
-    entries, (before, results) = entries_of(cached), _read.get(cached.__wrapped__, ([], {}))
-    if len(entries) != len(before) or not all(map(operator.is_, entries, before)):
-        keys, mark = entries[:len(entries) // 2], find_mark()
-        may_be_typed = not hasattr(cached, "cache_parameters") or cached.cache_parameters()["typed"]  # from 3.9
-        is_typed = may_be_typed and all(ends_with_types(key, mark) for key in keys)
-        calls = (call_for(key, is_typed, mark) for key in keys)
-        results = {call: result for call, result in zip(calls, entries[len(keys):]) if is_portable(call)}
-    _read[cached.__wrapped__] = entries, results
+    entries, last = entries_of(cached), _read.get(cached.__wrapped__)
+    if last is not None and are_same(entries, last.entries) and not has_moved(last):
+        return last.results
+    calls = calls_in(cached, entries)
+    objects = {id(part): part for call in calls for part in parts_in(values_in(call)) if is_unique(part)}
+    roots = places.roots() if objects else []
+    found = places.places_of(objects, roots)
+    results = calls if not objects else {one: calls[call] for call in calls for one in with_places(call, found)}
+    if last is not None and are_same(entries, last.entries) and list(results) == list(last.results):
+        results = last.results if are_same(list(results.values()), list(last.results.values())) else results
+    placed = [(place, objects[key]) for key, some in found.items() for place in some]
+    _read[cached.__wrapped__] = Read(entries, results, roots, placed, objects.keys() - found.keys())
     return results
 
 
-def is_portable(call: Call) -> bool:
-    """Reports whether a copy of the arguments would find the result. That of an ordinary object equals nothing."""
-    kinds: list[Any] = list(map(type, values_in(call)))
-    return not any(kind.__hash__ is object.__hash__ and hasattr(kind, "__weakref__") for kind in kinds)
+def are_same(first: list[Any], second: list[Any]) -> bool:
+    return len(first) == len(second) and all(map(operator.is_, first, second))
+
+
+def has_moved(last: Read) -> bool:
+    """Reports whether the arguments in a cache may have other places now."""
+    if last.roots and not are_same([value for _, value in places.roots()], [value for _, value in last.roots]):
+        return True
+    return any(places.object_at(place) is not value for place, value in last.placed)
+
+
+def unplaced_in(cached: Any) -> set[int]:
+    """Returns the ids of the arguments whose results the last results_of has left out."""
+    return _read[cached.__wrapped__].unplaced
+
+
+def is_unique(value: Any) -> bool:
+    """Reports whether a copy of a value equals nothing, as that of an ordinary object does."""
+    kind: Any = type(value)
+    return kind.__hash__ is object.__hash__ and hasattr(kind, "__weakref__")
+
+
+def parts_in(value: Any) -> Iterator[Any]:
+    for part in value:
+        yield from parts_in(part) if type(part) is tuple else [part]
+
+
+def with_places(value: Any, found: dict[int, list[places.Place]]) -> list[Any]:
+    """Returns a call, or a part of one, once for each choice of places."""
+    if type(value) is tuple:
+        return list(itertools.product(*(with_places(part, found) for part in value)))
+    return found.get(id(value), []) if is_unique(value) else [value]
+
+
+def with_objects(value: Any, found: dict[places.Place, object]) -> Any:
+    """Reverses with_places, and adds each place to found. Its object is None if this process has none there."""
+    if places.is_place(value):
+        return found.setdefault(value, places.object_at(value))
+    return tuple(with_objects(part, found) for part in value) if type(value) is tuple else value
 
 
 def fill(cached: Any, results: Results) -> None:
@@ -100,6 +160,25 @@ def exchange(cached: Any, results: object, unset: object) -> object:
     if type(results) is not dict:
         return _given.get(cached.__wrapped__, unset)
     if _given.get(cached.__wrapped__) is not results:
-        fill(cached, {**results_of(cached), **results})
         _given[cached.__wrapped__] = results
+        fill_with_given(cached)
     return unset
+
+
+def fill_with_given(cached: Any) -> None:
+    results, _placed[cached] = calls_in(cached, entries_of(cached)), {}
+    for call, result in _given[cached.__wrapped__].items():
+        found: dict[places.Place, object] = {}
+        own = with_objects(call, found)
+        _placed[cached].update(found)
+        if all(map(is_unique, found.values())):
+            results.pop(own, None)  # the newest entries stay longest
+            results[own] = result
+    fill(cached, results)
+
+
+def follow_objects() -> None:
+    """Runs on a worker when its variables are set. A cache is filled again if it has results for replaced objects."""
+    for cached, found in list(_placed.items()):
+        if any(places.object_at(place) is not value for place, value in found.items()):
+            fill_with_given(cached)

@@ -324,9 +324,17 @@ def may_be_drawn(scope: Scope, name: str) -> bool:
     value, module = scope.get(name), sys.modules.get(scope.get("__name__", ""))
     if module is None or not scope.get("__file__") or is_own(scope) or is_library_file(module):
         return False
-    kind = type(value)
-    is_data = str(kind.__module__).partition(".")[0] in DATA and kind not in (object, type(None), types.ModuleType)
-    return is_data and not callable(value) and scope["__name__"].partition(".")[0] not in STEADY
+    return value is not None and is_data(value) and scope["__name__"].partition(".")[0] not in STEADY
+
+
+def is_data(value: object, depth: int = 3) -> bool:
+    """An object of another class counts if it has attributes, and all of them are data."""
+    if callable(value) or type(value) in (object, types.ModuleType):
+        return False
+    if str(type(value).__module__).partition(".")[0] in DATA or issubclass(type(value), tuple):
+        return True
+    parts = attributes_of(value).values()
+    return bool(depth and parts) and all(is_data(part, depth - 1) for part in parts)
 
 
 def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:

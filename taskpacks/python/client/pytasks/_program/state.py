@@ -86,6 +86,7 @@ class Variables:
                     self.environment[name] = value
                 elif self.environment.pop(name, None) is not None:
                     os.environ.pop(name, None)
+        follow_objects()
         now = contextvars.copy_context()
         self.context.update({name: value for name, value in now.items() if before.get(name, UNSET) is not value})
         os.environ.update(self.environment)
@@ -138,6 +139,7 @@ class Variables:
                 self.set_value(key, values[key])
         for view in settings.get("views", ()):
             self.join(view, values)
+        follow_objects()
         if "options" in settings:
             self.set_options(settings["options"])
 
@@ -331,6 +333,11 @@ def memos() -> Any:
     from . import memos  # few workers need it
 
     return memos
+
+
+def follow_objects() -> None:
+    if "pytasks._program.memos" in sys.modules:
+        memos().follow_objects()
 
 
 def put(owner: Any, path: Sequence[str], value: object) -> object:
