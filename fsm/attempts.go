@@ -397,7 +397,7 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 // putOutcome stores a task after a Finish, and counts what the attempt has used. u is nil below Level4.
 func (a *applier) putOutcome(old, t *Task, u *Measured) *Outcome {
 	if t.Status.Final() {
-		if t.Usage = u; u.GetReads() != "" {
+		if t.Usage = u; u.GetReads() != "" || u.GetOutside() != "" {
 			t.Usage = record.Detach(u) // the text is a part of the log entry
 		}
 	}

@@ -68,6 +68,9 @@ type Options struct {
 
 	// Folders stores the folders that callers send with their tasks. nil means that the node refuses them.
 	Folders Folders
+	// CheckOutside compares what a finished task has read on a node's disks with what is there now. name is that of the
+	// record which the caller expects, or "". If it is nil, no task has a record.
+	CheckOutside func(ctx context.Context, t *fsm.Task, name string) wire.OutsideCheck
 
 	// Pools returns warnings about the pools of machines. nil means that there are none.
 	Pools func(context.Context) []wire.HealthProblem
@@ -201,7 +204,7 @@ func New(o Options) http.Handler {
 	}
 	w := &flows.API{API: t, Workflows: o.Workflows, State: o.State}
 	if o.Runs != nil {
-		s.Add(&runs.API{API: t, Runs: o.Runs, Libraries: o.Libraries, Keep: o.KeepRuns})
+		s.Add(&runs.API{API: t, Runs: o.Runs, Libraries: o.Libraries, Keep: o.KeepRuns, CheckOutside: o.CheckOutside})
 	}
 	if o.Ledgers != nil {
 		s.Add(&ledgers.API{Ledgers: o.Ledgers})

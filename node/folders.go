@@ -10,6 +10,8 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/executor"
 	"pytasks/node/internal/folders"
+	"pytasks/node/internal/outside"
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/process"
 )
 
@@ -26,6 +28,13 @@ func (n *Node) openFolders(work string) error {
 	if err := errors.Join(os.Mkdir(trees, 0o700), os.Chmod(trees, 0o711)); err != nil {
 		return err
 	}
+	roots := n.sandbox.Shared()
+	if !n.sandbox.Holds() {
+		roots = []string{"/"}
+	}
+	n.outside = outside.New(outside.Config{
+		NodeID: n.dir.ID, Cluster: n.link, Roots: roots, Own: []string{filepath.Dir(work)},
+	})
 	perUser, total := n.cfg.UploadQuota()
 	n.folders, err = folders.Open(folders.Config{
 		Dir: dir, TreeDir: trees, NodeID: n.dir.ID, Cluster: n.link, Sandbox: n.sandbox,
@@ -46,4 +55,12 @@ func (n *Node) folderOf(ctx context.Context, t *fsm.Task) (executor.Folder, erro
 		return nil, err // not folder: a nil pointer is not a nil interface
 	}
 	return folder, nil
+}
+
+// watchOutside returns executor.Config.WatchOutside.
+func (n *Node) watchOutside() func(own []string) taskpacks.OutsideWatch {
+	if n.outside.IsClosed() {
+		return nil
+	}
+	return func(own []string) taskpacks.OutsideWatch { return folders.WatchOutside(n.outside.NewWatch(own)) }
 }

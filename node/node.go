@@ -45,6 +45,7 @@ import (
 	"pytasks/node/internal/confine"
 	"pytasks/node/internal/folders"
 	"pytasks/node/internal/invite"
+	"pytasks/node/internal/outside"
 	"pytasks/node/internal/pool"
 	"pytasks/node/internal/values"
 	"pytasks/node/packs"
@@ -86,6 +87,7 @@ type Node struct {
 	blobs        *storage.Blobs
 	values       *values.Store
 	folders      *folders.Store
+	outside      *outside.Disk
 	sched        *scheduler.Scheduler
 	leader       *leader
 	queue        *fsm.Queue       // sends commands to the leader

@@ -30,6 +30,7 @@ import (
 	"pytasks/node/executor"
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/outside"
 	"pytasks/node/internal/pool"
 	"pytasks/node/internal/values"
 	"pytasks/node/packs"
@@ -393,7 +394,7 @@ func (n *Node) openExecutor() error {
 		Reporter: n.tasks, FinishAll: n.tasks.FinishAll, Applied: n.state.Applied,
 		Results: &stepResults{n.link, stepReader}, Values: n.values, Folders: n.folderOf, MaxArgs: n.cfg.MaxArgs,
 		Account:    func(user string, epoch uint64) string { return packs.Account(user, n.state.User(user), epoch) },
-		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
+		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(), WatchOutside: n.watchOutside(),
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})
 	n.onClose(func() error {
@@ -471,6 +472,7 @@ func (n *Node) openCluster(ctx context.Context) error {
 			handlers[method] = h
 		}
 	}
+	handlers[outside.MethodCheck] = n.outside.Answer
 	maps.Copy(handlers, n.taskAPI.Handlers())
 	maps.Copy(handlers, n.nodeAPI.Handlers())
 	maps.Copy(handlers, n.upkeep.Handlers())

@@ -446,7 +446,7 @@ func forNode(t *fsm.Task) *fsm.Task {
 		return t // it has little else
 	}
 	var resume *fsm.Resume // the node needs no keys
-	if t.Resume != nil && t.Folder != nil {
+	if t.Resume != nil {
 		resume = &fsm.Resume{}
 	}
 	return &fsm.Task{

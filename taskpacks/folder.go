@@ -40,6 +40,16 @@ type FolderCopy interface {
 	Release()
 }
 
+// OutsideWatch notes what one process and its children read on the node's disks, outside of a FolderCopy.
+type OutsideWatch interface {
+	// Start must run on the thread that is about to start the process, before FolderCopy.Watch. folder may be nil.
+	Start(folder FolderCopy, hasOwnUser bool)
+	// Describe returns Usage.Outside for a call that has ended.
+	Describe(id string, hasSucceeded bool) string
+	// Stop ends the watching when no process is left.
+	Stop()
+}
+
 // ErrBeingWritten means that a later moment would be better for a save.
 var ErrBeingWritten = errors.New("a process is in the middle of writing a file")
 

@@ -115,6 +115,10 @@ type Call struct {
 	Folder   Folder                              // of the caller; nil unless it has sent one
 	Usage    *Usage                              // receives what the func has used; may be nil
 
+	// WatchOutside is nil unless the result may be reused, and the call can read more than the files of the system and
+	// those in own.
+	WatchOutside func(own []string) OutsideWatch
+
 	Ready func() error // implements Ready; may be nil
 
 	// ProgressData is Progress with a JSON value, which may be nil. It may be nil itself.

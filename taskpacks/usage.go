@@ -18,7 +18,8 @@ type Usage struct {
 	// have the outcome of the task.
 	Succeeded, Failed uint32
 
-	Reads string // what the call has read of its Folder, as that describes it
+	Reads   string // what the call has read of its Folder, as that describes it
+	Outside string // the same for its OutsideWatch
 }
 
 // UsageFrom returns where the func of ctx's call notes what it has used. Only the goroutine of the call may change

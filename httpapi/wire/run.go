@@ -108,6 +108,8 @@ type ResumableTasks struct {
 
 	Outdated  int               `json:"outdated,omitempty" doc:"How many tasks this page leaves out because their pack or variables have changed."`
 	Libraries map[string]string `json:"libraries,omitempty" doc:"On the first page, the versions of this node's Python packages."`
+
+	HasSubtasks bool `json:"has_subtasks,omitempty" doc:"Some tasks have submitted others, whose reads are not known."`
 }
 
 // ResumableTask is a task that has results for a program that starts again, or may get some.
@@ -120,6 +122,14 @@ type ResumableTask struct {
 
 	AnyRelease bool  `json:"any_release,omitempty" doc:"Its caller could send code, so other versions of the script can trust its keys."`
 	FinishedMs int64 `json:"finished_ms,omitempty" doc:"When it finished, in Unix milliseconds."`
+
+	Outside string `json:"outside,omitempty" doc:"What its worker has read on the node's disks: nothing, closed if the node shares none, or the name of a record for GET /task/{id}/outside. It is missing if that is not known."`
+}
+
+// OutsideCheck is the answer to GET /task/:id/outside.
+type OutsideCheck struct {
+	Changed string `json:"changed,omitempty" doc:"A file that is different now, or another reason not to use the result."`
+	Prior   string `json:"prior,omitempty" doc:"What the worker had read before, which counts, too. It is like outside in a ResumableTask."`
 }
 
 // Timeline is the answer to GET /runs/:name/timeline. Its times are in seconds from the run's started_at.

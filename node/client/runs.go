@@ -51,6 +51,11 @@ func (c *Client) ResumableTasks(ctx context.Context, name string) (tasks []wire.
 	}
 }
 
+// CheckOutside compares the files that a task has read on its node's disks. record is the name of its record, or "".
+func (c *Client) CheckOutside(ctx context.Context, id, record string) (*wire.OutsideCheck, error) {
+	return withoutRaw(get[wire.OutsideCheck](ctx, c, taskPath(id)+"/outside", optionalQuery("record", record)))
+}
+
 // Output returns the next part of what a submitted program has printed. after is "" or that of the last answer.
 func (c *Client) Output(ctx context.Context, id, after string) (*wire.Output, error) {
 	return withoutRaw(call[wire.Output](ctx, c, request{

@@ -212,7 +212,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		ProgressData: func(fraction float64, text string, data json.RawMessage) {
 			e.setProgress(a, fraction, mask.hide(text), bytes.Clone(data))
 		},
-		Items: a.items, Stack: stack, Files: files, Folder: a.folder, Usage: &a.usage,
+		Items: a.items, Stack: stack, Files: files, Folder: a.folder, Usage: &a.usage, WatchOutside: e.watchFor(a),
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 		Ready:   func() error { return e.ready(ctx, a) },
 		Save:    func(state []byte) error { return saver.save(ctx, state) },

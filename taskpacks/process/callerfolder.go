@@ -114,6 +114,21 @@ func (f *callerFolder) beginCall(ctx context.Context, pid int) (string, error) {
 	return f.pathOf(call.Folder.WorkDir()), f.Begin(ctx, pid)
 }
 
+// copy returns nil if f is nil.
+func (f *callerFolder) copy() taskpacks.FolderCopy {
+	if f == nil {
+		return nil
+	}
+	return f.FolderCopy
+}
+
+// describeOutside adds what the processes have read to the usage of a call that has ended.
+func (g *group) describeOutside(ctx context.Context, hasSucceeded bool) {
+	if call, _ := taskpacks.CallFrom(ctx); g.outside != nil {
+		taskpacks.UsageFrom(ctx).Outside = g.outside.Describe(call.ID, hasSucceeded && ctx.Err() == nil)
+	}
+}
+
 func (f *callerFolder) release() {
 	if f != nil {
 		f.Release()

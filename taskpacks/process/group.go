@@ -19,6 +19,8 @@ import (
 
 // group is a process that the Host started, and the process group that it leads.
 type group struct {
+	outside taskpacks.OutsideWatch // may be nil
+
 	host       *Host
 	pid        int
 	user       sandbox.User  // runs only this group; 0 is the node's user

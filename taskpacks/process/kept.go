@@ -38,7 +38,7 @@ func (w *worker) moveTo(k kind) {
 func (k kind) explainOldFile(log io.Writer) {
 	if k.isKept {
 		io.WriteString(log, "pytasks: a kept worker cannot take this call: it has a file of your folder open, "+
-			"or a named run needs it to load again\n")
+			"or a named run or the cache needs it to load again\n")
 	}
 }
 

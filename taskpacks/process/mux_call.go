@@ -90,7 +90,9 @@ func (m *mux) call(ctx context.Context, req *Request, used *taskpacks.Usage) (js
 	case end == nil:
 		return nil, c.lostError(ctx)
 	}
-	return c.outcome(ctx, end)
+	result, err := c.outcome(ctx, end)
+	m.w.describeOutside(ctx, err == nil)
+	return result, err
 }
 
 // await returns the last frame of the call, or nil if the worker has ended first. It stops the call when ctx ends,

@@ -75,7 +75,8 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 		return Output{}, stoppedError(ctx, nil)
 	}
 	began, used := time.Now(), taskpacks.UsageFrom(ctx)
-	p.resources = resourcesOf(ctx)
+	call, _ := taskpacks.CallFrom(ctx)
+	p.resources, p.watchOutside = resourcesOf(ctx), call.WatchOutside
 	var err error
 	if p.cache, err = h.caches.Hold(ctx, p.Cache, p.Cache.AccountOf(ctx, false)); err != nil {
 		return Output{}, err
@@ -180,6 +181,7 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	used.Import += started.Sub(began)
 	used.Compute += time.Since(started)
 	used.CPU, used.Memory = used.CPU+g.cpu, max(used.Memory, g.peak, sampled)
+	g.describeOutside(ctx, true)
 	used.Crowded = g.cpu >= rereadAfter && h.isCrowded()
 	out := Output{Exit: g.status.ExitStatus(), Stderr: []byte(log.finishCall()), CutShort: g.cutShort}
 	if g.status.Signaled() {

@@ -47,7 +47,7 @@ type outsideWrites struct {
 // watchOutside starts to collect the lost writes of a process that is about to start.
 func (f *callerFolder) watchOutside(a *sandbox.Access, box *sandbox.Sandbox) {
 	o := &f.outside
-	o.home, o.own = a.Home, slices.Concat(a.Read, a.Write, []string{a.Cache, a.CacheAt})
+	o.home, o.own = a.Home, ownPaths(a)
 	o.shared, o.hasSandbox = sync.OnceValue(box.Shared), box != nil
 	if reporter, ok := f.FolderCopy.(writeReporter); ok {
 		place := f.Place()
@@ -58,6 +58,11 @@ func (f *callerFolder) watchOutside(a *sandbox.Access, box *sandbox.Sandbox) {
 			}
 		})
 	}
+}
+
+// ownPaths returns what the node has opened to one process.
+func ownPaths(a *sandbox.Access) []string {
+	return slices.Concat(a.Read, a.Write, []string{a.Cache, a.CacheAt})
 }
 
 // lostName returns the caller's name for a file outside of the folder, or "" if writing it needs no message. top and

@@ -122,6 +122,7 @@ type kind struct {
 	family      string // taskpacks.Folder.Family; "" without one
 	callEnv     string // what all Request.Env of a shared or kept worker have in common
 	start       string // Request.Start
+	watchedFor  string // the user of its calls and a zero byte, if they have taskpacks.Call.WatchOutside
 	isKept      bool   // Request.Keep
 }
 
@@ -130,8 +131,12 @@ func kindOf(ctx context.Context, owner string, req *Request) kind {
 	if req.Keep { // it may have loaded something with a secret
 		k.callEnv = commonEnv(req)
 	}
-	if call, _ := taskpacks.CallFrom(ctx); call.Folder != nil {
+	call, _ := taskpacks.CallFrom(ctx)
+	if call.Folder != nil {
 		k.folder, k.family = call.Folder.Group(), call.Folder.Family()
+	}
+	if call.WatchOutside != nil { // the record of a task names an earlier one, which its user must be able to see
+		k.watchedFor = call.Owner + "\x00"
 	}
 	if len(req.StartEnv) > 0 {
 		k.startEnv = strings.Join(slices.Sorted(slices.Values(req.StartEnv)), "\x00") + "\x00"
@@ -239,7 +244,7 @@ func (p *Pool) findIdle(k kind) int {
 	var other *worker
 	for n := len(p.idle) - 1; n >= 0; n-- {
 		w := p.idle[n]
-		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder {
+		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder && w.watchedFor == k.watchedFor {
 			w.kind = k
 		}
 		switch {

@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/caches"
 	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/program"
@@ -63,6 +64,8 @@ type Program struct {
 	cache      *caches.Hold  // may be nil
 	tmp        string        // its TMPDIR and /tmp; "" means its HOME
 	translates bool          // its arguments come from the caller, and may have paths in that folder
+
+	watchOutside func(own []string) taskpacks.OutsideWatch // of its first call; may be nil
 }
 
 // StartError means that the system could not start a program.
@@ -141,11 +144,18 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 		host: h, user: p.User, cgroup: cg, limit: limit, asked: p.resources.memory, pipes: pipes.ours,
 		exited: make(chan struct{}), done: make(chan struct{}), isTask: p.resources.threads > 0, cards: p.resources,
 	}
+	if p.watchOutside != nil {
+		g.outside = p.watchOutside(ownPaths(&access))
+	}
 	started := make(chan error)
 	var killErr error
 	// The kernel kills the process when the thread that started it ends (PR_SET_PDEATHSIG). So this
 	// thread waits for the process.
 	sandbox.OnNewThread(func() {
+		if g.outside != nil {
+			g.outside.Start(p.folder.copy(), p.User != 0)
+			defer g.outside.Stop()
+		}
 		if p.folder != nil {
 			p.folder.Watch()
 		}

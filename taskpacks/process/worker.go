@@ -87,7 +87,8 @@ type worker struct {
 // early if the worker is slow.
 func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind) (*worker, error) {
 	program := p.program
-	program.resources = k.resources
+	call, _ := taskpacks.CallFrom(ctx)
+	program.resources, program.watchOutside = k.resources, call.WatchOutside
 	program.Env = slices.Concat(sharedEnv(k.concurrency), k.env(), program.Env) // the runner's own variables, such as PATH, count more
 	var err error
 	if program.cache, err = p.host.caches.Hold(ctx, program.Cache, k.account); err != nil {
@@ -252,6 +253,7 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	if err == io.EOF {
 		w.measure(used)
 	}
+	w.describeOutside(ctx, err == nil && fileErr == nil && a.Result != nil && !a.Move)
 
 	switch {
 	case a.Move && ctx.Err() == nil: // even with a result: the code has caught the exception, and left out work

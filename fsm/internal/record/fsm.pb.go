@@ -3757,6 +3757,7 @@ type Measured struct {
 	GpuUs         int64  `protobuf:"varint,13,opt,name=gpu_us,json=gpuUs,proto3" json:"gpu_us,omitempty"`               // the time in which it had the worker, multiplied by its GPUs or its share
 	GpuBusyUs     int64  `protobuf:"varint,14,opt,name=gpu_busy_us,json=gpuBusyUs,proto3" json:"gpu_busy_us,omitempty"` // the part of gpu_us in which those cards computed, for whichever process
 	GpuMemory     int64  `protobuf:"varint,15,opt,name=gpu_memory,json=gpuMemory,proto3" json:"gpu_memory,omitempty"`   // the most that was in use on one of its cards, in bytes; 0 if unknown
+	Outside       string `protobuf:"bytes,16,opt,name=outside,proto3" json:"outside,omitempty"`                         // like reads, for the disks of its node; see node/internal/outside
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3894,6 +3895,13 @@ func (x *Measured) GetGpuMemory() int64 {
 		return x.GpuMemory
 	}
 	return 0
+}
+
+func (x *Measured) GetOutside() string {
+	if x != nil {
+		return x.Outside
+	}
+	return ""
 }
 
 // Again changes a task for its next attempt. What is absent stays as it is.
@@ -13172,7 +13180,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05value\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x04R\x05value\x12-\n" +
 	"\x05files\x18\x02 \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x04R\x05files\x128\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootB\x04\xc0\x8b$\x04R\bnodeBoot\x12\x1a\n" +
-	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\x88\x04\n" +
+	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\xa8\x04\n" +
 	"\bMeasured\x12\x1c\n" +
 	"\x06worker\x18\x01 \x01(\rB\x04\xc0\x8b$\x04R\x06worker\x12!\n" +
 	"\tqueued_us\x18\x02 \x01(\x03B\x04\xc0\x8b$\x04R\bqueuedUs\x12+\n" +
@@ -13192,7 +13200,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06gpu_us\x18\r \x01(\x03B\x04\xc0\x8b$\x05R\x05gpuUs\x12$\n" +
 	"\vgpu_busy_us\x18\x0e \x01(\x03B\x04\xc0\x8b$\x05R\tgpuBusyUs\x12#\n" +
 	"\n" +
-	"gpu_memory\x18\x0f \x01(\x03B\x04\xc0\x8b$\x05R\tgpuMemory\"\xc3\x02\n" +
+	"gpu_memory\x18\x0f \x01(\x03B\x04\xc0\x8b$\x05R\tgpuMemory\x12\x1e\n" +
+	"\aoutside\x18\x10 \x01(\tB\x04\xc0\x8b$\x06R\aoutside\"\xc3\x02\n" +
 	"\x05Again\x12\x1f\n" +
 	"\bdelay_ms\x18\x01 \x01(\x03B\x04\xc0\x8b$\x03R\adelayMs\x12\x18\n" +
 	"\x04args\x18\x02 \x01(\fB\x04\xc0\x8b$\x03R\x04args\x124\n" +

@@ -302,6 +302,7 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 	}
 	codes := map[[2]string][]byte{} // by type and release
 	page.NextCursor, err = a.Runs.Scan(c.Context(), f, rest.Stale, func(t *fsm.Task) bool {
+		page.HasSubtasks = page.HasSubtasks || t.Resume == nil && t.Parent != "" && !t.Program
 		if t.Resume == nil || t.Status == fsm.Status_REVOKED || t.FilesDeleted || c.Task.GetProgram() && t.RunStart == r.Starts {
 			return true
 		}
@@ -310,6 +311,8 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 			Status: wire.Status(t.Status.String()), Keys: []string{}, FinishedMs: t.FinishedMs,
 			AnyRelease: t.Resume.AnyRelease,
 		}
+		outside, _, _ := strings.Cut(t.Usage.GetOutside(), "\n")
+		item.Outside = strings.Clone(outside)
 		code, ok := codes[[2]string{item.Type, item.Release}]
 		if item.AnyRelease {
 			code = a.Rules.ResumeSecrets(item.Type, t.Resume.Secrets)
@@ -328,6 +331,15 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 		return keys < maxResumeKeys
 	})
 	return page, err
+}
+
+// checkOutside is GET /task/:id/outside.
+func (a *API) checkOutside(c *rest.Call) (any, error) {
+	t, err := tasks.Visible(c, a.Tasks, c.Param("id"))
+	if err != nil || a.CheckOutside == nil {
+		return wire.OutsideCheck{}, err
+	}
+	return a.CheckOutside(c.Request.Context(), t, c.Query.Get("record")), nil
 }
 
 // currentCode returns the Resume.Code that a task would get now, or nil if its code is gone or replaced. A program

@@ -19,6 +19,8 @@ type API struct {
 	Runs      Runs
 	Libraries func(context.Context) map[string]string // see httpapi.Options
 	Keep      time.Duration                           // see httpapi.Options.KeepRuns
+
+	CheckOutside func(context.Context, *fsm.Task, string) wire.OutsideCheck // see httpapi.Options
 }
 
 // Runs reads runs and their tasks. The methods are those of fsm.State, after waiting for fresh data.
@@ -81,6 +83,13 @@ func (a *API) Routes() []rest.Route {
 				"variables have changed since.",
 			Params: []openapi.Param{rest.CursorParam}, Answer: wire.ResumableTasks{},
 			Errors: rest.Codes(errors, "bad_cursor"),
+		},
+		{
+			Method: "GET", Pattern: "/task/:id/outside", Needs: rest.TokenOrRead, Handle: a.checkOutside,
+			ID: "checkOutsideFiles", Summary: "Check the files that a task of a named run has read on the disks of its node",
+			Doc:    "A record's name is a word, a space and the id of the task that has it.",
+			Params: []openapi.Param{rest.Text("record", "The name of the record. The default is whichever the task has.")},
+			Answer: wire.OutsideCheck{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),
 		},
 		{
 			Method: "GET", Pattern: "/task/:id/output", Needs: rest.TokenOrRead, Handle: a.output,

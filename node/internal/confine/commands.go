@@ -304,7 +304,7 @@ func (g *Guard) finish(ctx context.Context, from string, c *fsm.Command) error {
 		u.GpuUs = min(max(u.GpuUs, 0), longest.Microseconds())
 		u.GpuBusyUs = min(max(u.GpuBusyUs, 0), u.GpuUs)
 		u.Memory, u.GpuMemory = min(max(u.Memory, 0), fsm.MaxMemory), min(max(u.GpuMemory, 0), fsm.MaxMemory)
-		u.Reads = clip(u.Reads, maxReport)
+		u.Reads, u.Outside = clip(u.Reads, maxReport), clip(u.Outside, maxReport)
 	}
 	if e := f.Error; e == nil {
 		f.Reason, f.Again = "", nil

@@ -14,6 +14,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/internal/folders"
 	"pytasks/node/internal/light"
+	"pytasks/node/internal/outside"
 	"pytasks/node/internal/values"
 	"pytasks/node/packs"
 	"pytasks/node/storage"
@@ -37,6 +38,7 @@ var methods = map[string]methodCheck{
 	values.MethodRead: (*Guard).readValue, values.MethodInputs: (*Guard).readInputs,
 	values.MethodUnwanted: nil, values.MethodFetch: nil,
 	folders.MethodRead: (*Guard).readFolder, folders.MethodKeep: nil, folders.MethodSees: nil,
+	outside.MethodCheck: nil,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
 	"cluster.read": (*Guard).allow, "cluster.roster": (*Guard).allow,
 

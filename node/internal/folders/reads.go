@@ -116,15 +116,23 @@ func (t *tree) noteRead(given, real string, how reading) {
 	if how == readsContent { // it has not opened the file, but asked about it
 		how |= readsTime
 	}
-	if dir, cached, ok := strings.Cut("/"+name+"/", "/__pycache__/"); strings.HasSuffix(cached, ".pyc/") {
-		module, _, _ := strings.Cut(cached, ".") // Python has only asked about its source
-		t.addRead(path.Join(".", dir, module+".py"), readsContent)
-	} else if name != "" && !ok {
+	if source := sourceOf("/" + name); source != "" {
+		t.addRead(source[1:], readsContent)
+	} else if name != "" && !strings.Contains("/"+name+"/", "/__pycache__/") {
 		t.addRead(name, how)
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.reads.hasLinks = t.reads.hasLinks || given != real && name+t.nameOf(given) != ""
+}
+
+// sourceOf returns the source of an absolute path in a __pycache__, or "". Python has only asked about that.
+func sourceOf(file string) string {
+	dir, cached, _ := strings.Cut(file, "/__pycache__/")
+	if module, _, _ := strings.Cut(cached, "."); strings.HasSuffix(cached, ".pyc") {
+		return dir + "/" + module + ".py"
+	}
+	return ""
 }
 
 func (t *tree) addRead(name string, how reading) {

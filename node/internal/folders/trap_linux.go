@@ -20,6 +20,8 @@ import (
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"pytasks/node/internal/outside"
 )
 
 // A seccomp filter makes a process wait before each call that changes a file, until the node lets it continue. See
@@ -158,22 +160,24 @@ func filter(all map[uint32]trapped, waitsAlways bool) []unix.SockFilter {
 
 // trap answers the calls of one worker and its children.
 type trap struct {
-	tree   *tree
-	calls  map[uint32]trapped
-	thread int // of the node, which starts the worker and has the filter, too
+	tree      *tree          // nil if the worker has no copy of a folder
+	outside   *outside.Watch // nil unless its reads outside of that matter
+	isProgram bool           // it is a submitted program
+	calls     map[uint32]trapped
+	thread    int // of the node, which starts the worker and has the filter, too
 
 	tracers sync.Map // a *tracer for each id of a thread of the node that runs one
 }
 
 // startTrap gives the current thread the filter, for good. stop ends the trap, after which such calls fail.
-func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
-	tr := &trap{tree: t, calls: maps.Clone(calls), thread: unix.Gettid()}
+func startTrap(t *tree, w *outside.Watch, hasOwnUser bool) (stop func(), err error) {
+	tr := &trap{tree: t, outside: w, calls: maps.Clone(calls), thread: unix.Gettid()}
 	maps.Copy(tr.calls, oldCalls)
 	tr.calls[unix.SYS_RT_SIGACTION], tr.calls[unix.SYS_PTRACE] = trapped{effect: handles}, trapped{effect: debugs}
-	if t.openings.all != nil {
+	if tr.isProgram = t != nil && t.openings.all != nil; tr.isProgram {
 		tr.calls[unix.SYS_EXIT_GROUP], tr.calls[unix.SYS_KILL] = trapped{effect: exits}, trapped{effect: signals}
 	}
-	if t.reads.isWatched {
+	if tr.watchesReads() {
 		maps.Copy(tr.calls, readingCalls)
 	} else {
 		maps.DeleteFunc(tr.calls, func(_ uint32, c trapped) bool { return c.effect == looks || c.effect == asks && !hasOwnUser })
@@ -194,7 +198,7 @@ func startTrap(t *tree, hasOwnUser bool) (stop func(), err error) {
 	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
 		return nil, err
 	}
-	listener, err := listen(filter(tr.calls, t.reads.isWatched))
+	listener, err := listen(filter(tr.calls, tr.watchesReads()))
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("seccomp: %w", err), unix.Close(ends[0]), unix.Close(ends[1]))
 	}
@@ -252,7 +256,7 @@ func (tr *trap) run(listener, stop int) {
 			continue
 		}
 		if err != nil && err != errRepeat { // the process hides its memory, or the node cannot follow a path
-			err = tr.tree.loseSight()
+			err = tr.loseSight()
 		}
 		for i := 0; i < len(accesses) && err == nil; i++ {
 			err = tr.tree.before(accesses[i])
@@ -265,6 +269,16 @@ func (tr *trap) run(listener, stop int) {
 		}
 		ioctl(unix.SECCOMP_IOCTL_NOTIF_SEND, unsafe.Pointer(&r))
 	}
+}
+
+func (tr *trap) loseSight() error {
+	if tr.outside != nil {
+		tr.outside.LoseSight()
+	}
+	if tr.tree == nil {
+		return nil
+	}
+	return tr.tree.loseSight()
 }
 
 // read returns what a call is about to do. It leaves out paths with which the call will fail anyway.
@@ -297,7 +311,8 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 	}
 	for i, o := range c.paths {
 		a, follows := accessOf(c.effect, i, flags)
-		changes, isWatched := a.mark != 0 || a.needsCopy && (c.effect != asks || tr.tree.user != 0), tr.tree.reads.isWatched
+		needsCopy := a.needsCopy && tr.tree != nil && (c.effect != asks || tr.tree.user != 0)
+		changes, isWatched := a.mark != 0 || needsCopy, tr.watchesReads()
 		if !changes && !isWatched {
 			continue
 		}
@@ -315,6 +330,12 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		}
 		if a.path, a.isOpenFile, err = p.resolve(dir, string(name), follows); err != nil {
 			return nil, err
+		}
+		if tr.outside != nil && a.mark != 0 {
+			tr.outside.NoteWrite(path.Clean(string(name)), a.path)
+		}
+		if tr.tree == nil {
+			continue
 		}
 		if a.mark&(written|appended) != 0 && !a.links && !a.isOpenFile || i == 1 { // 1 is the new name of a file
 			tr.report(p, dir, string(name), a.path)

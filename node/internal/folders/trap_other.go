@@ -5,10 +5,14 @@ package folders
 import (
 	"errors"
 	"os"
+
+	"pytasks/node/internal/outside"
 )
 
 const hasTrap = false
 
-func startTrap(*tree, bool) (stop func(), err error) { return nil, errors.ErrUnsupported }
-func linkOpenFile(*os.File, int, string) error       { return errors.ErrUnsupported }
-func syncFileSystem(*os.File) error                  { return errors.ErrUnsupported }
+func startTrap(*tree, *outside.Watch, bool) (stop func(), err error) {
+	return nil, errors.ErrUnsupported
+}
+func linkOpenFile(*os.File, int, string) error { return errors.ErrUnsupported }
+func syncFileSystem(*os.File) error            { return errors.ErrUnsupported }

@@ -8,9 +8,11 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"pytasks/node/internal/outside"
 )
 
-// This file has what a trap does beyond its usual work if a tree needs to know the reads.
+// This file has what a trap does beyond its usual work if a tree or an outside.Watch needs to know the reads.
 
 // readingCalls wait only then.
 var readingCalls = map[uint32]trapped{
@@ -45,9 +47,12 @@ func readingOf(e effect, position int, flags uint64, name string) reading {
 	return readsContent | readsList
 }
 
-// noteRead tells the tree about a path of a process. If a folder on the way is missing, the call depends on that.
+func (tr *trap) watchesReads() bool { return tr.outside != nil || tr.tree.reads.isWatched }
+
+// noteRead passes on a path of a process. If a folder on the way is missing, the call depends on that.
 func (tr *trap) noteRead(p process, dir int, name string, how reading) error {
-	if how == 0 || !strings.Contains(name, tr.tree.path) && installed.MatchString(name) {
+	mayCount := tr.tree != nil && strings.Contains(name, tr.tree.path) || tr.outside != nil && tr.outside.Counts(name)
+	if how == 0 || installed.MatchString(name) && !mayCount {
 		return nil
 	}
 	if !path.IsAbs(name) {
@@ -58,9 +63,32 @@ func (tr *trap) noteRead(p process, dir int, name string, how reading) error {
 	}
 	for ; name != "/"; name, how = path.Dir(name), readsContent {
 		if real, _, err := p.resolve(dir, name, true); real != "" || err != nil {
-			tr.tree.noteRead(path.Clean(name), real, how)
+			if tr.tree != nil {
+				tr.tree.noteRead(path.Clean(name), real, how)
+			}
+			tr.noteOutside(path.Clean(name), real, how)
 			return err
 		}
 	}
 	return nil
+}
+
+func (tr *trap) noteOutside(given, real string, how reading) {
+	isInTree := func(name string) bool { return tr.tree != nil && tr.tree.nameOf(name+"/.") != "" }
+	if tr.outside == nil || isInTree(real) {
+		return
+	}
+	if isInTree(given) { // the tree notes that link
+		given = real
+	}
+	switch source := sourceOf(real); {
+	case source != "":
+		tr.outside.NoteRead(source, source, outside.Content)
+	case how&readsList != 0:
+		tr.outside.NoteRead(given, real, outside.Names)
+	case how&readsContent != 0:
+		tr.outside.NoteRead(given, real, outside.Content)
+	default:
+		tr.outside.NoteRead(given, real, outside.Existence)
+	}
 }

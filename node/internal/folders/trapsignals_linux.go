@@ -77,7 +77,7 @@ func (tr *trap) noteHandler(p process, signal unix.Signal, action uint64) {
 		// Python's first one raises KeyboardInterrupt, also in the place of EINTR.
 		program, _ := os.Readlink(fmt.Sprintf("/proc/%d/exe", p))
 		isPython := strings.HasPrefix(path.Base(program), "python")
-		if isWorker && tr.tree.openings.all == nil || isPython && !handlesInterrupt(pid) {
+		if isWorker && !tr.isProgram || isPython && !handlesInterrupt(pid) {
 			return
 		}
 	}

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/node/internal/outside"
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
@@ -43,9 +44,11 @@ type tree struct {
 	tasks    map[string]bool      // ids of those whose changes it has
 	hasBegun bool                 // the worker has had a call
 	isBroken bool
+	hasMoved bool // its worker was kept from a start whose folder had other content
 	stopTrap func()
 	reads    reads
 	openings openings
+	outside  *outside.Watch                    // of the worker; may be nil
 	report   func(path string, hasParent bool) // see ReportWrites; may be nil
 
 	startedAt, idleAt time.Time
@@ -109,7 +112,7 @@ func (t *tree) makeAround(dir string) error {
 
 // start prepares the tree for a new worker.
 func (t *tree) start(ctx context.Context, v *version) error {
-	t.id, t.serial, t.hasBegun, t.startedAt = rand.Text()[:16], 0, false, time.Now()
+	t.id, t.serial, t.hasBegun, t.hasMoved, t.startedAt = rand.Text()[:16], 0, false, false, time.Now()
 	t.own, t.open, t.tasks = map[string]*ownEntry{}, nil, map[string]bool{}
 	t.marks, t.linked, t.swaps = map[string]mark{}, map[uint64]bool{}, map[string]swap{}
 	mode := fs.FileMode(0o400)
@@ -136,7 +139,11 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	}
 	isNew := !t.hasBegun && u.version == t.version // then another worker would have the same files
 	isNextStart := t.hasBegun && u.version.head.Session != t.version.head.Session
+	const half = len(Hash{}) / 2 // of an id; it stands for the content
+	t.hasMoved = t.hasMoved || isNextStart && [half]byte(u.version.id[:]) != [half]byte(t.version.id[:])
 	switch {
+	case t.hasMoved && u.task.Cache != nil: // an answer from an old file must not be stored as one for the new file
+		return taskpacks.ErrOldFile
 	case !t.hasBegun: // the caller's own import has already done what that of the worker has
 		t.open = t.openFiles(pid)
 		err = t.undo(ctx, false)
@@ -180,7 +187,7 @@ func (t *tree) Release() {
 		t.stopTrap()
 	}
 	s := t.shelf.store
-	t.open, t.stopTrap, t.report, t.idleAt = nil, nil, nil, time.Now()
+	t.open, t.stopTrap, t.report, t.outside, t.idleAt = nil, nil, nil, nil, time.Now()
 	if t.isBroken || t.undo(s.base, true) != nil {
 		t.remove()
 		return

@@ -40,10 +40,15 @@ type access struct {
 
 // Watch implements taskpacks.FolderCopy.
 func (t *tree) Watch() {
+	defer func() {
+		if t.outside != nil && t.stopTrap == nil {
+			t.outside.LoseSight()
+		}
+	}()
 	if t.blind() {
 		return
 	}
-	stop, err := startTrap(t, t.user != 0)
+	stop, err := startTrap(t, t.outside, t.user != 0)
 	if t.stopTrap = stop; err != nil {
 		if s := t.shelf.store; !s.noTrap.Swap(true) {
 			s.log.Warn("each worker gets a full copy of its folder, because the kernel cannot report writes", "err", err)

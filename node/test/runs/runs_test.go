@@ -1,6 +1,7 @@
 package runs
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"os/exec"
@@ -49,6 +50,19 @@ func TestRuns(t *testing.T) {
 			check(t, nodes, nil, class)
 		})
 	}
+}
+
+// TestFilesOnTheNodes: a result depends on what its worker has read on a shared disk, or anywhere without a sandbox.
+func TestFilesOnTheNodes(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	disk := t.TempDir()
+	if err := errors.Join(os.Chmod(disk, 0o755), os.Chmod(filepath.Dir(disk), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	flags, env := []string{"--cpus", "2", "--python", libraries.Python()}, []string{"SHARED_DISK=" + disk}
+	check(t, harness.StartCluster(t, 3, append(flags, "--task-write", disk)...), env, "Disks")
+	check(t, harness.StartCluster(t, 1, append(flags, "--isolation", "off")...), env, "Disks.test_each_reader")
 }
 
 func TestRunsWithLibraries(t *testing.T) {

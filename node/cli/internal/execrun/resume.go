@@ -5,12 +5,16 @@ import (
 	"crypto/sha256"
 	"encoding/base64"
 	"encoding/json"
+	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/httpapi/wire"
 	"pytasks/node/cli/internal/cmdline"
@@ -23,6 +27,9 @@ import (
 
 // ReuseVariable has the value "any" if the user wants earlier results whatever has changed.
 const ReuseVariable = "PYTASKS_REUSE"
+
+// parallelChecks is how many requests about the files on the nodes are under way at once.
+const parallelChecks = 16
 
 // looseKey is the second key of a task. It finds the same command with other files or options.
 func looseKey(j *job) string {
@@ -63,17 +70,59 @@ func (r *run) readEarlier(ctx context.Context) error {
 	return err
 }
 
-// adopt gives the jobs of a batch their tasks from earlier starts. It returns the other jobs, and their tasks.
-func (r *run) adopt(batch []*job, tasks []client.Submission) (fresh []*job, toSend []client.Submission) {
+// findEarlier sets job.earlier for the jobs of a batch whose inputs are the same, also on the disks of the nodes.
+func (r *run) findEarlier(ctx context.Context, batch []*job, tasks []client.Submission) error {
+	checks, takesAny := new(errgroup.Group), r.Getenv(ReuseVariable) == "any"
+	checks.SetLimit(parallelChecks)
 	for i, j := range batch {
-		var t wire.ResumableTask
-		if keys := tasks[i].ResumeKeys; keys != nil {
-			t = r.earlier[keys[0]]
-			if j.hasChanged = t.ID == "" && r.earlier[keys[1]].Status == "SUCCESS"; j.hasChanged && r.Getenv(ReuseVariable) == "any" {
-				t, j.hasChanged = r.earlier[keys[1]], false
-			}
+		keys := tasks[i].ResumeKeys
+		if keys == nil {
+			continue
 		}
-		if t.ID != "" {
+		j.earlier = r.earlier[keys[0]]
+		if j.hasChanged = j.earlier.ID == "" && r.earlier[keys[1]].Status == "SUCCESS"; j.hasChanged && takesAny {
+			j.earlier, j.hasChanged = r.earlier[keys[1]], false
+		}
+		if strings.Contains(j.earlier.Outside, " ") && !takesAny {
+			checks.Go(func() error {
+				changed, err := r.changedOutside(ctx, j.earlier.ID)
+				if changed != "" {
+					j.earlier, j.hasChanged = wire.ResumableTask{}, true
+				}
+				return err
+			})
+		}
+	}
+	return checks.Wait()
+}
+
+// changedOutside returns a file that a finished command has read on its node's disks, and that has changed; or "".
+func (r *run) changedOutside(ctx context.Context, id string) (changed string, err error) {
+	err = patiently(ctx, func() error {
+		check, err := r.API.CheckOutside(ctx, id, "")
+		if err == nil {
+			changed = check.Changed
+		} else if refusal, ok := errors.AsType[*client.APIError](err); ok && refusal.Status == http.StatusNotFound {
+			return nil // the node is older; or the task is gone, which its job reports
+		}
+		return err
+	})
+	return changed, err
+}
+
+// warnIfOutdated is for a command that was running when this start took it. Only its end shows what it has read.
+func (r *run) warnIfOutdated(ctx context.Context, j *job) error {
+	changed, err := r.changedOutside(ctx, j.id)
+	if changed != "" {
+		r.warn(fmt.Sprintf("%s has changed since command %d read it; start again to repeat that command", changed, j.number))
+	}
+	return err
+}
+
+// adopt gives the jobs of a batch their tasks from earlier starts. It returns the other jobs, and their tasks.
+func adopt(batch []*job, tasks []client.Submission) (fresh []*job, toSend []client.Submission) {
+	for i, j := range batch {
+		if t := j.earlier; t.ID != "" {
 			j.id, j.isAdopted, j.wasDone = t.ID, true, t.Status == "SUCCESS"
 			continue
 		}
@@ -97,6 +146,9 @@ func (r *run) sayReused() {
 			"To take the earlier results anyway, set %s=any", r.jobs[i].number, ReuseVariable)
 	} else if r.adoptedDone == 0 {
 		text += ", because no earlier command with the same text and number has succeeded"
+	}
+	if slices.ContainsFunc(r.jobs, func(j *job) bool { return j.wasDone && j.earlier.Outside == "" }) {
+		text += ". The nodes cannot tell which of their files these have read: if one has changed, use a new name"
 	}
 	r.Say(text)
 }

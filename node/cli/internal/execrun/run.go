@@ -88,13 +88,14 @@ type job struct {
 	// appenders has the files of the command and of each of its scripts, if that appends to any.
 	appenders [][]cmdline.Mention
 
-	id         string        // of its task
-	isAdopted  bool          // an earlier start has queued the task
-	wasDone    bool          // it had succeeded before this start
-	hasChanged bool          // an earlier start has a result for it with other inputs
-	halts      bool          // its end has halted the run
-	isDropped  bool          // Config.Halt has ended it, so it counts as not run
-	finished   chan struct{} // closed when task or err is set
+	id         string             // of its task
+	isAdopted  bool               // an earlier start has queued the task
+	wasDone    bool               // it had succeeded before this start
+	hasChanged bool               // an earlier start has a result for it with other inputs
+	earlier    wire.ResumableTask // the task of an earlier start that it may take
+	halts      bool               // its end has halted the run
+	isDropped  bool               // Config.Halt has ended it, so it counts as not run
+	finished   chan struct{}      // closed when task or err is set
 	task       *client.Task
 	err        error // why there is no task or no outcome
 

@@ -238,7 +238,10 @@ func (r *run) submitBatch(ctx context.Context, batch []*job) error {
 		if r.isHalted() {
 			return errHalted
 		}
-		fresh, tasks := r.adopt(batch, tasks)
+		if err := r.findEarlier(ctx, batch, tasks); err != nil {
+			return err
+		}
+		fresh, tasks := adopt(batch, tasks)
 		answer, err := r.queue(ctx, tasks)
 		switch {
 		case err == nil && len(answer.IDs) != len(fresh):
@@ -364,6 +367,9 @@ func (r *run) await(ctx context.Context, g *errgroup.Group, batch []*job) error 
 					j.task, j.err = t, err
 					if r.countFinished(j); j.halts {
 						g.Go(func() error { return r.cancel(ctx, !r.Halt.now) })
+					}
+					if j.earlier.Status == "STARTED" && err == nil && r.Getenv(ReuseVariable) != "any" {
+						g.Go(func() error { return r.warnIfOutdated(ctx, j) })
 					}
 					close(j.finished)
 				}

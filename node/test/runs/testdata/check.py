@@ -8,6 +8,7 @@ import textwrap
 import unittest
 from urllib.parse import quote
 
+from disks import Disks  # noqa: F401
 from edits import Edits, EditsWithLibraries, RandomEdits  # noqa: F401
 from support import WORK, Case, api, until
 

@@ -2,11 +2,9 @@
 
 import json
 import os
-import pathlib
 import random
 import shutil
 import string
-import tempfile
 import textwrap
 
 from support import WORK, Case, api, until
@@ -188,30 +186,6 @@ class Edits(Edited):
         (self.folder / "input").write_text("odd".upper())  # as cp -p does, with the same size and time
         os.utime(self.folder / "input", ns=(before.st_atime_ns, before.st_mtime_ns))
         self.assertEqual(set(self.run_source(source, self.folder / "input").split()) & set(seen), set())
-
-    def test_reuse_names_a_changed_file_in_a_named_folder(self):
-        disk = tempfile.TemporaryDirectory()
-        self.addCleanup(disk.cleanup)
-        part = pathlib.Path(disk.name, "deep", "part-1.csv")
-        part.parent.mkdir()
-        part.write_text("old")
-        source = """
-            def path(n): return PATTERN % n
-            PATTERN = sys.argv[2]
-            if __name__ == "__main__":
-                print(pytasks.Pool(run=sys.argv[1]).map(path, [1]))
-            """
-        patterns = disk.name + "/%s", disk.name + "/deep/part-%d.csv", disk.name + "/deep/other-%d.csv"
-        for pattern in *patterns, "/only/on/nodes/%d":
-            self.run_source(source, pattern)
-        self.run_source(source, "/only/on/nodes/%d")
-        self.assertIn("read /only/on/nodes/, which this machine cannot check", self.errors)
-        for is_changed in False, True:
-            for pattern in patterns:
-                self.run_source(source, pattern)
-                doubt = is_changed and "other" not in pattern
-                self.assertIn("read %s, which has changed" % part if doubt else "reused 1 result\n", self.errors)
-            part.write_text("new")
 
     def test_comments_count_for_code_that_reads_them(self):
         source = """

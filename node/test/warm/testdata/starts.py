@@ -123,14 +123,12 @@ class Kept(Starts):
         self.change("weights.bin")
         self.assertEqual(self.start("b"), ("other weights.bin", False))
 
-    def test_cache_without_the_option(self):
+    def test_cache_stores_no_answer_from_an_old_file(self):
         self.write("weights = functools.lru_cache(read)\ndef work(x): return weights()", TASK, KEEP + ", cache=True")
-        self.start()
+        self.start("a")
+        self.assertEqual(self.start("b"), ("first weights.bin", True))
         self.change("weights.bin")
-        self.assertEqual(self.start(), ("first weights.bin", True))
-        program = self.folder / "program.py"
-        program.write_text(program.read_text().replace(KEEP + ", ", ""))
-        self.assertEqual(self.start(), ("other weights.bin", False))
+        self.assertEqual(self.start("b"), ("other weights.bin", False))
 
     def test_file_that_stays_open(self):
         self.write("def work(x): return os.open('log.txt', os.O_WRONLY | os.O_CREAT) > 0")

@@ -57,7 +57,7 @@ class TaskFuture(Future):
     _old_key = ""  # see _runs/calls.py
     _is_started = False  # the cluster has said so
     _folder = None  # the pytasks._folder.folder.Folder that gets its changes
-    _is_outdated = None  # see pytasks._folder.reuse.Moment
+    _is_outdated = None  # see Earlier.guard
     _changed = 0  # the size of its changes in the cluster, in bytes
     _lacks_input = False  # it is cancelled because one of its inputs is
 

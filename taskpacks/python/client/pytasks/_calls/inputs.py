@@ -132,7 +132,9 @@ def hold(future: Any, job: OwnTask, key: str, rewrite: Optional[Rewrite]) -> Non
     def input_for(other: Any) -> Any:
         if not isinstance(other, TaskFuture):
             return engine.input_for(other)
-        if call.awaits_inputs or other._folder and other._engine:  # an earlier result may turn out to be outdated
+        earlier = getattr(other._run or job.run, "earlier", None)
+        may_be_outdated = other._folder or earlier and earlier.checks_late  # if it gets an earlier result
+        if call.awaits_inputs or may_be_outdated and other._engine:
             return end_of(other)
         input = other._call
         if input is None or other._engine is not engine:
@@ -167,8 +169,7 @@ class Tasks(Adapter):
                 return
             if task.earlier:
                 future._is_earlier, future._printer = True, None
-                if request.moment:
-                    request.moment.guard(future, task.earlier.id, 1, self.sender_of(task))
+                task.job.run.earlier.guard(future, task.earlier, request.moment, 1, self.sender_of(task))
                 future.queued(task.earlier.id)
                 future.queue.watcher.add([future])
                 return

@@ -290,7 +290,7 @@ class Stream:
         futures = self.take(task["id"])
         has_files = task.get("status") == "SUCCESS" and (type(task) is Tagged and b'"preview"' in line or VALUE in line)
         fetches = has_files and "readers" not in task and not all(future._is_input for future in futures)
-        has_check = "folder" in task and any(
+        has_check = "status" in task and any(
             future._is_outdated or future._folder and future._folder.check_for(task) for future in futures
         )
         if fetches or has_check or "changes" in task and any(future._folder for future in futures):

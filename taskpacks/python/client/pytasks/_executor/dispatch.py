@@ -190,9 +190,9 @@ class Dispatcher(Adapter):
             if task.is_withdrawn:
                 sent._set_cancelled()
             elif task.earlier:
-                if task.calls[0].code.moment:  # an outdated result is like one that has been deleted
-                    again = functools.partial(sent.fail, ClusterError("The result is outdated.", "not_found", 404))
-                    task.calls[0].code.moment.guard(sent, task.earlier.id, weight_of(task.calls), again)
+                # An outdated result is like one that has been deleted.
+                again = functools.partial(sent.fail, ClusterError("The result is outdated.", "not_found", 404))
+                task.job.run.earlier.guard(sent, task.earlier, task.calls[0].code.moment, weight_of(task.calls), again)
                 self.queue.watcher.add([sent])
             else:
                 if task.job.run.output is not None and is_output_seen():

@@ -95,17 +95,10 @@ class Folder:
         is_new = reuse and task["id"] not in reuse.timeline.moments and not reuse.earlier.takes_any
         return reuse if reuse and is_new and reuse.timeline.originals else None
 
-    def is_followed(self, nodes: Any, run: str) -> bool:
-        """Reports whether a named run can tell that files have changed. If not, the user hears of that."""
-        if self.links[nodes].is_in_place and self.receiver.journals[run].start > 1:
-            tell("the run %s uses earlier results even if files in %s have changed, because the nodes use that"
-                 " folder in place" % (run, self.root))
-        return not self.links[nodes].is_in_place
-
     def key_for(self, nodes: Any, run: str) -> str:
         """Returns what a command of a named run depends on: all files but those that its commands have written."""
         with holding(self.lock):
-            if not self.is_followed(nodes, run):
+            if self.links[nodes].is_in_place:  # the nodes note what a command reads there
                 return ""
             if self.inputs.get(run, (-1, ""))[0] != self.generation:
                 self.inputs[run] = self.generation, self.receiver.journals[run].inputs_key(self.changed)
@@ -113,7 +106,7 @@ class Folder:
 
     def moment_for(self, nodes: Any, earlier: Any) -> Optional[Moment]:
         """Returns that of a call that is made now, or None if earlier results need no check. The lock is held."""
-        if not earlier.tasks or not self.is_followed(nodes, earlier.name):
+        if not earlier.tasks or self.links[nodes].is_in_place:
             return None
         journal = self.receiver.journals[earlier.name]
         if journal.timeline is None or journal.timeline.unsure:

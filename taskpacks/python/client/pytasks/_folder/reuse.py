@@ -9,7 +9,7 @@ import datetime
 import json
 import math
 import threading
-from typing import Any, Callable, Dict, List, NamedTuple, Optional, Tuple
+from typing import Any, Dict, List, NamedTuple, Optional, Tuple
 from urllib.parse import quote
 
 from .._values.failures import ClusterError
@@ -31,18 +31,15 @@ class Moment(NamedTuple):
     reuse: Reuse
     number: int  # see Timeline
 
-    def guard(self, future: Any, id: str, calls: int, again: Callable[[], object]) -> None:
-        """Takes the TaskFuture that follows an earlier task. If its result is outdated, again is called instead."""
-        def is_outdated(nodes: Any, task: Dict[str, Any]) -> bool:
-            earlier, has_run = self.reuse.earlier, task["status"] == "SUCCESS" or "reads" in task
-            changed = self.reuse.changed_for(nodes, task) if has_run and not earlier.takes_any else ""
-            if changed:
-                earlier.taken.discard(id)
-                earlier.note_unused(calls, "the folder" if changed == UNKNOWN else "./" + changed)
-                again()
-            return bool(changed)
+    def note(self, id: str) -> None:
+        """Notes that the call follows a task of an earlier start."""
+        self.reuse.timeline.moments[id] = self.number
 
-        self.reuse.timeline.moments[id], future._is_outdated = self.number, is_outdated
+    def changed_for(self, nodes: Any, task: Dict[str, Any]) -> str:
+        """Names what makes the result of that task outdated, or returns ""."""
+        has_run = task["status"] == "SUCCESS" or "reads" in task
+        changed = self.reuse.changed_for(nodes, task) if has_run and not self.reuse.earlier.takes_any else ""
+        return changed and ("the folder" if changed == UNKNOWN else "./" + changed)
 
 
 class Reuse:

@@ -18,7 +18,7 @@ from .._calls.future import TaskFuture
 from .._display.screens import display, shell
 from .._engine.calls import key_of
 from .._values.failures import ClusterError
-from .outside import Outside
+from .outside import UNWATCHED, Outside
 
 HALF = 11  # the characters of each half of a key
 MARKS = "___"  # begins the keys that hold marks: see Basis
@@ -39,6 +39,7 @@ class Sent(NamedTuple):
     marks: Tuple[str, ...] = ()  # none if release 0.4.0 has sent it
     any_release: bool = False  # its sender may send code, so its keys can be trusted
     finished: float = 0  # Unix time; infinite if it has not
+    outside: Optional[str] = ""  # see Outside.changed_for
 
 
 Place = Tuple[Sent, int]  # a task, and the position of a key in it
@@ -122,6 +123,7 @@ class Earlier:
         self.replaced = self.unused = 0  # tasks that the cluster does not offer; results that calls have not taken
         self.changes: Dict[str, None] = {}  # why they have not
         self.has_warned = False
+        self.outside = Outside(nodes)
         self.queue: Any = None  # that of the cluster; set before the first call
         self.cell = getattr(shell(), "parent_header", {}).get("metadata", {}).get("cellId")
         # The processes of a submitted program count their calls together: a shell script may start one program twice.
@@ -140,13 +142,15 @@ class Earlier:
         while cursor is not None:
             page = json.loads(nodes.read("GET", "%s/resume?cursor=%s" % (path, quote(cursor)), wait=30))
             self.libraries.update(page.get("libraries", {}))
+            self.outside.has_subtasks |= page.get("has_subtasks", False)
             self.replaced += page.get("outdated", 0)
             for item in page["items"]:
                 self.add(item)
             cursor = page.get("next_cursor")
         self.has_old_keys = any(not task.marks for task in self.tasks)
-        ends = [task.finished for task in self.tasks if task.finished < float("inf")]
-        self.outside = Outside(max(ends)) if ends and not self.takes_any else None
+        # An earlier result may still turn out to be outdated when it arrives.
+        has_records = any(task.outside is None or " " in task.outside for task in self.tasks)
+        self.checks_late = has_records and not self.takes_any
 
     def add(self, item: Dict[str, Any]) -> None:
         keys = item["keys"]
@@ -154,6 +158,7 @@ class Earlier:
             item["id"], item["type"], item["release"], item["status"], "".join(keys[-1:]),
             tuple(sys.intern(key) for key in keys if key.startswith(MARKS) and key.endswith("A")),
             item.get("any_release", False), item.get("finished_ms", float("inf")) / 1000,
+            item.get("outside", "") if item.get("finished_ms") else None,
         )
         self.tasks.add(task)
         if task.status == "PENDING":
@@ -190,8 +195,6 @@ class Earlier:
     def draft(self, basis: Any, call: bytes, paths: Set[str], weight: int, type: str, release: Optional[str]) -> Draft:
         """Numbers the next call. call describes its function and its arguments, and paths are those in them."""
         exact, loose = self.numbered(basis.digest.encode() + call), self.numbered(b"loose " + call)
-        if self.outside is not None:
-            self.outside.look_at(paths | self.outside.once(basis.digest, basis.used.paths))
         return Draft(basis, exact, loose, files_at(paths | basis.paths), weight, type, release)
 
     def key_for(self, draft: Draft, origins: Sequence[str] = ()) -> str:
@@ -230,6 +233,25 @@ class Earlier:
                 self.taken.add(place[0].id)
                 self.order.append(place[0].id)
         return key
+
+    def guard(self, future: Any, earlier: Sent, moment: Any, calls: int, again: Callable[[], object]) -> None:
+        """Takes the TaskFuture that follows an earlier task. If what that has read has changed, again is called
+        instead. moment is None without a folder."""
+        def is_outdated(nodes: Any, task: Dict[str, Any]) -> bool:
+            changed = "" if self.takes_any else self.outside.changed_for(earlier.id, earlier.outside)
+            changed = changed or (moment.changed_for(nodes, task) if moment else "")
+            if changed:
+                self.taken.discard(earlier.id)
+                self.note_unused(calls, changed)
+                again()
+            return bool(changed)
+
+        if moment:
+            moment.note(earlier.id)
+        if moment or self.checks_late:
+            future._is_outdated = is_outdated
+        elif not self.takes_any:  # this needs no request, and only notes doubts
+            self.outside.changed_for(earlier.id, earlier.outside)
 
     def forget(self, key: str) -> None:
         self.places.pop(key, None)
@@ -281,10 +303,8 @@ class Earlier:
             text += "; the other calls had not succeeded, or have new arguments"
             if self.replaced or not all(task.any_release and task.marks for task in self.tasks):
                 text += ", secrets or code"
-        if reused and self.outside is not None and self.outside.doubt:
-            text += ". If the reused calls read %s, they may be outdated: a new name computes them again" % (
-                self.outside.doubt
-            )
+        if reused and self.outside.is_unsure:
+            text += UNWATCHED
         if self.tasks or self.replaced:
             display.say(text)
 

@@ -1,61 +1,43 @@
-"""Looks at the folders outside of the option folder that calls name. Nobody sees what they read there."""
+"""Asks the nodes whether a file that a task has read on their disks has changed. See node/internal/outside."""
 
 from __future__ import annotations
 
-import contextlib
-import glob
-import itertools
-import os
-import re
-import sys
-from typing import Iterable, Iterator
+from typing import Any
+from urllib.parse import quote
 
-from .._base.conventions import is_inside
+from .._values.failures import ClusterError
 
-MAX_ENTRIES = 20_000  # that one start looks at
-NO_INPUT = re.compile(r"/*$|/(tmp|var/tmp)/?$|/(dev|proc|sys)(/|$)")
+UNWATCHED = ". The nodes cannot tell which of their files these have read: if one has changed, use a new name"
 
 
 class Outside:
-    """Finds a reason to doubt reused results. It does not reject them: a new file may as well be an output."""
+    """It belongs to one start of a run, and is safe to use from several threads."""
 
-    def __init__(self, finished: float) -> None:
-        """finished is the Unix time of the last earlier result."""
-        self.finished, self.room = finished, MAX_ENTRIES
-        self.seen: set[str] = set()  # the starts of paths, and the digests for once
-        self.doubt = ""  # a path, and what is wrong with it
+    def __init__(self, nodes: Any) -> None:
+        self.nodes = nodes
+        self.has_subtasks = False  # nobody notes what those read
+        self.verdicts: dict[str, str] = {}  # the results of changed_for, by the names of records
+        self.is_unsure = False  # a result was taken although nobody knows all that it depends on
 
-    def once(self, digest: str, paths: set[str]) -> set[str]:
-        """Returns the paths of a Basis for its first call only. It may have thousands."""
-        is_new = digest not in self.seen
-        self.seen.add(digest)
-        return paths if is_new else set()
+    def changed_for(self, id: str, name: str | None) -> str:
+        """Returns a file that a finished task or its worker has read, and that is different now; or "". name is the
+        field outside of the task, or None if that was unfinished when this start began."""
+        chain, changed = [], ""
+        if name is None:
+            changed, name = self.ask(id, "")
+        while " " in name and not changed and name not in self.verdicts:
+            chain.append(name)
+            changed, name = self.ask(name.partition(" ")[2], name)
+        changed = changed or self.verdicts.get(name, "")
+        self.verdicts.update(dict.fromkeys(chain, changed))
+        self.is_unsure |= not changed and (not name or self.has_subtasks and name != "closed")
+        return changed
 
-    def look_at(self, paths: Iterable[str]) -> None:
-        """Takes the absolute paths in the code and the values of a call. Its key covers those that are files."""
-        for path in sorted(paths):
-            if self.doubt or self.room <= 0:
-                return
-            start = re.split(r"[%{*?[\n]", path)[0]  # as of "/data/part-%d.csv"
-            if start in self.seen or NO_INPUT.match(start) or is_inside(start, sys.path[0] or os.getcwd()):
-                continue
-            self.seen.add(start)
-            with contextlib.suppress(OSError, ValueError):
-                self.doubt = "" if os.path.isfile(path) else self.doubt_about(start)
-
-    def doubt_about(self, start: str) -> str:
-        if not os.path.isdir(os.path.dirname(start)):
-            return "%s, which this machine cannot check" % start
-        for path in itertools.islice(files_from(start), self.room):
-            self.room -= 1
-            if os.path.isfile(path) and os.stat(path).st_ctime > self.finished + 0.001:
-                return "%s, which has changed since" % path
-        return "%s, which is too large to check" % start if self.room <= 0 else ""
-
-
-def files_from(start: str) -> Iterator[str]:
-    """Yields the paths that begin with a text, or that are in the folder which it names."""
-    for top in [start] if os.path.isdir(start) else glob.iglob(glob.escape(start) + "*"):
-        yield top
-        for folder, _, names in os.walk(top):
-            yield from (os.path.join(folder, name) for name in names)
+    def ask(self, id: str, name: str) -> tuple[str, str]:
+        try:
+            answer = self.nodes.request("GET", "/task/%s/outside?record=%s" % (quote(id), quote(name)))
+        except ClusterError as err:
+            if err.status != 404:
+                raise
+            return "the record of what an earlier call has read" if name else "", ""
+        return answer.get("changed", ""), answer.get("prior", "")

@@ -1,0 +1,139 @@
+// Package outside lets a named run tell whether the files that a task has read on a node's disks have changed since.
+// These are the files outside of the caller's folder. The caller may be unable to see them, so nodes compare them, by
+// git's rule: a file is unchanged if its inode, size and times are.
+//
+// The trap of package folders reports to a Watch, which writes a record for each task. Disk.Check reads it.
+package outside
+
+import (
+	"crypto/rand"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// maxPaths limits what a Watch remembers between two records.
+const maxPaths = 200_000
+
+// system matches the paths of the machine and of installed packages. Keys have the versions of those.
+var system = regexp.MustCompile(`^/(?:bin|dev|etc|lib|lib64|proc|run|sbin|sys|usr)(?:/|$)|/lib/python3|/__pycache__(?:/|$)`)
+
+// Watch collects the reads of one process and its children. It is safe for concurrent use.
+type Watch struct {
+	disk *Disk
+	own  []string
+
+	mu      sync.Mutex
+	stamps  map[read]string // since the last task that has succeeded; guarded by mu, like the rest
+	written map[string]bool // in the same time
+	roots   map[string]bool // those of the Disk that have these paths
+	prior   string          // the name of the last record with paths
+	isBlind bool
+}
+
+// NewWatch returns the Watch for a process that is about to start. own are the paths that the node has given it.
+func (d *Disk) NewWatch(own []string) *Watch {
+	own = slices.DeleteFunc(slices.Concat(own, d.cfg.Own), func(dir string) bool {
+		return dir == "" || slices.ContainsFunc(d.cfg.Roots, func(root string) bool { return isIn(root, dir) })
+	})
+	return &Watch{disk: d, own: own, stamps: map[read]string{}, written: map[string]bool{}, roots: map[string]bool{}}
+}
+
+// Counts reports whether an absolute path without links is one of the Disk.
+func (w *Watch) Counts(real string) bool { return w.rootOf(real) != "" }
+
+// NoteRead runs before a process uses a path. given is the absolute path that it has named, and real the same without
+// links. Both count, because a link may lead elsewhere later.
+func (w *Watch) NoteRead(given, real string, how Aspect) {
+	root := w.rootOf(real)
+	if root == "" {
+		return
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.roots[root] = true
+	for _, name := range []string{given, real} {
+		r := read{name, how}
+		if _, isKnown := w.stamps[r]; isKnown || w.isIgnored(name) || len(w.stamps) > maxPaths {
+			continue
+		}
+		if w.written[real] { // Describe takes another stamp
+			w.stamps[r], w.written[name] = r.stamp(), true
+		} else if w.stamps[r] = r.settledStamp(); w.stamps[r] == denied && os.Geteuid() == 0 {
+			w.isBlind = true // as on NFS, the process may see more than root
+		}
+	}
+}
+
+// NoteWrite runs before a process changes a path.
+func (w *Watch) NoteWrite(given, real string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if w.rootOf(real) != "" && len(w.written) <= maxPaths {
+		w.written[given], w.written[real] = true, true
+	}
+}
+
+// LoseSight notes that the process may read something that nobody reports.
+func (w *Watch) LoseSight() {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.isBlind = true
+}
+
+// Describe returns fsm.Measured.Outside for an attempt that has ended. A worker may remember what it has read, so each
+// record names the one before it. An attempt that fails may not be the last one, so the next record repeats its paths.
+func (w *Watch) Describe(task string, hasSucceeded bool) string {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	switch {
+	case w.isBlind:
+		return ""
+	case len(w.stamps) == 0 && w.prior == "":
+		return Nothing
+	case len(w.stamps) == 0:
+		return w.prior
+	}
+	for r, was := range w.stamps { // what it has done itself is no reason to run it again
+		if !w.written[r.path] {
+			continue
+		}
+		// Many calls try to make a folder that exists. Names that others add to it still count.
+		if now := r.stamp(); !strings.HasPrefix(was, listed) || !strings.HasPrefix(now, listed) {
+			w.stamps[r] = now
+		}
+	}
+	name, roots := rand.Text()[:12]+" "+task, slices.Sorted(maps.Keys(w.roots))
+	text := name + "\n" + encode(record{Node: w.disk.cfg.NodeID, Prior: w.prior, Roots: roots}, w.stamps)
+	if hasSucceeded {
+		w.prior, w.stamps, w.written = name, map[read]string{}, map[string]bool{}
+	}
+	return text
+}
+
+// rootOf returns the root of the Disk that has a path without links, or "" if the path does not count.
+func (w *Watch) rootOf(real string) string {
+	i := slices.IndexFunc(w.disk.cfg.Roots, func(root string) bool { return isIn(real, root) })
+	if i < 0 || w.isIgnored(real) {
+		return ""
+	}
+	return w.disk.cfg.Roots[i]
+}
+
+// isIgnored reports whether a path belongs to the node or to its system. An operator may share a folder in there.
+func (w *Watch) isIgnored(name string) bool {
+	inside := name
+	for _, root := range w.disk.cfg.Roots {
+		if root != "/" && isIn(name, root) {
+			inside = "." + name[len(root):]
+		}
+	}
+	return system.MatchString(inside) || slices.ContainsFunc(w.own, func(dir string) bool { return isIn(name, dir) })
+}
+
+func isIn(name, dir string) bool {
+	return strings.HasPrefix(name+"/", strings.TrimSuffix(dir, "/")+"/")
+}

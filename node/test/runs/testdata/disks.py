@@ -1,0 +1,166 @@
+"""Changes files on a disk of the nodes between the starts of a named run."""
+
+import os
+import pathlib
+import sqlite3
+import subprocess
+import tempfile
+import textwrap
+
+from edits import Edited
+from support import until
+
+# The program never spells out the path of a file. Each result has a random part, which shows whether it is new.
+START = """
+import functools, glob, sqlite3, subprocess
+def at(name): return os.path.join(sys.argv[2][::-1], name)
+def mark(value): return "%s/%s" % (value, os.urandom(6).hex())
+def read(name):
+    with open(at(name)) as file:
+        return file.read()
+"""
+EACH_READER = """
+    @functools.lru_cache
+    def remembered(): return read("1")
+
+    def work(how):
+        return mark({
+            "listed": lambda: read(read("list")),
+            "child": lambda: subprocess.check_output(["cat", at("1")], text=True),
+            "native": lambda: sqlite3.connect(at("db")).execute("select * from t").fetchall(),
+            "link": lambda: read("latest"),
+            "missing": lambda: os.path.exists(at("more/new")),
+            "names": lambda: len(glob.glob(at("parts/*"))),
+            "remembered": remembered,
+            "other": lambda: read("2"),
+        }[how]())
+
+    if __name__ == "__main__":
+        for how in "listed", "child", "native", "link", "missing", "names", "other":
+            with pytasks.Pool(1, run=sys.argv[1], folder=sys.argv[3] or False) as pool:
+                print(pool.apply(work, [how]))
+        with pytasks.Pool(1, run=sys.argv[1], folder=sys.argv[3] or False) as pool:
+            pool.apply(work, ["remembered"])
+            print(pool.apply(work, ["remembered"]))
+"""
+STAGES = """
+    @pytasks.task(concurrency=%d)
+    def load(name): return read(name)
+
+    @pytasks.task
+    def save(text):
+        if not os.path.exists(at("out/" + text)):
+            os.umask(0)
+            os.makedirs(at("out"), exist_ok=True)
+            with open(at("out/" + text), "w") as file:
+                file.write(text)
+        return mark(text)
+
+    if __name__ == "__main__":
+        with pytasks.run(sys.argv[1]):
+            print(save.submit(load.submit("1")).result())
+"""
+
+
+class Disks(Edited):
+    def setUp(self):
+        super().setUp()
+        self.disk = pathlib.Path(tempfile.mkdtemp(dir=os.environ["SHARED_DISK"]))
+        self.disk.chmod(0o777)
+        (self.disk / "parts").mkdir()
+        for name, text in ("1", "old"), ("2", "two"), ("3", "new"), ("list", "1"):
+            (self.disk / name).write_text(text)
+
+    def results(self, source, *args, **env):
+        source = START + textwrap.dedent(source)
+        return self.run_source(source, str(self.disk)[::-1], *args, **env).split("\n")
+
+    def query(self, text):
+        connection = sqlite3.connect(self.disk / "db")
+        connection.executescript(text)
+        connection.close()
+
+    def check_each_reader(self, folder):
+        self.query("create table t(n); insert into t values (1)")
+        (self.disk / "latest").symlink_to("2")
+        first = self.results(EACH_READER, folder)
+        self.assertEqual(self.results(EACH_READER, folder), first)
+        self.assertRegex(self.errors, r"reused 9 results\n")
+        self.query("update t set n = 2")
+        (self.disk / "latest").unlink()
+        (self.disk / "latest").symlink_to("3")
+        (self.disk / "more").mkdir()
+        for name in "1", "more/new", "parts/a":
+            (self.disk / name).write_text("new")
+        self.assertEqual(self.results(EACH_READER, folder, PYTASKS_REUSE="any"), first)
+        last = self.results(EACH_READER, folder)
+        values = ["new", "new", "[(2,)]", "new", "True", "1", "two", "new"]
+        self.assertEqual([result.partition("/")[0] for result in last], values)
+        self.assertEqual(last[6], first[6])
+        self.assertIn("reused 1 result, but not 8 more, because %s/1, " % self.disk, self.errors)
+
+    def test_each_reader(self):
+        self.check_each_reader("")
+
+    def test_each_reader_with_a_folder(self):
+        self.check_each_reader(".")
+
+    def test_later_stages_follow_and_outputs_do_not_count(self):
+        for concurrency, text in (1, "new"), (4, "newer"):
+            first = self.results(STAGES % concurrency)
+            self.assertEqual(self.results(STAGES % concurrency), first)
+            (self.disk / "1").write_text(text)
+            self.assertRegex(self.results(STAGES % concurrency)[0], "^%s/" % text, self.errors)
+
+    def test_call_that_was_running(self):
+        source = """
+            import socket
+            def work(port):
+                text = read("1")
+                with socket.create_connection(("127.0.0.1", port)) as witness:
+                    witness.sendall(b"0\\n")
+                    witness.recv(1)
+                return text
+            if __name__ == "__main__":
+                result = pytasks.Pool(run=sys.argv[1]).apply_async(work, [int(os.environ["PORT"])])
+                print("sent", flush=True)
+                print(result.get())
+        """
+        witness = self.witness()
+        witness.limit = 0
+        self.write("import os, sys, pytasks\n" + START + textwrap.dedent(source))
+        first = self.start(self.name, str(self.disk)[::-1])
+        until(lambda: witness.count)
+        first.kill()
+        (self.disk / "1").write_text("new")
+        second = self.start(self.name, str(self.disk)[::-1])
+        self.assertEqual(second.stdout.readline(), "sent\n")
+        witness.go_on.set()
+        out, errors = second.communicate()
+        self.assertEqual(out, "new\n", errors)
+
+    def test_subtasks_are_named_as_a_doubt(self):
+        source = """
+            @pytasks.task
+            def inner(): return 1
+            @pytasks.task
+            def outer(): return inner.remote()
+            if __name__ == "__main__":
+                with pytasks.run(sys.argv[1]):
+                    print(outer.remote())
+        """
+        self.results(source)
+        self.results(source)
+        self.assertIn("reused 1 result. The nodes cannot tell which of their files these have read", self.errors)
+
+    def test_commands(self):
+        def run():
+            command = "cd %s; cat {}; od -An -N6 /dev/urandom" % self.disk
+            words = [os.environ["PROGRAM"], "exec", "--run", self.name, "--shared", self.disk, command, ":::", "1", "2"]
+            return sorted(subprocess.check_output(words, cwd=self.folder, text=True).splitlines())
+
+        first = run()
+        self.assertEqual(run(), first)
+        (self.disk / "1").write_text("new")
+        last = run()
+        self.assertEqual((last[0][:3], last[1]), ("new", first[1]))
