@@ -71,7 +71,7 @@ func goldenCommands() []*Command {
 			Usage: &Measured{
 				Worker: 2, QueuedUs: 10, EnvironmentUs: 20, ImportUs: 30, TransferUs: 40, ComputeUs: 1164, CpuUs: 900,
 				Memory: 15 << 20, Succeeded: 7, Failed: 1, Crowded: true, Reads: "{}",
-				GpuUs: 600, GpuBusyUs: 300, GpuMemory: 2 << 30,
+				GpuUs: 600, GpuBusyUs: 300, GpuMemory: 2 << 30, Outside: "nothing",
 			},
 		}}},
 		{Kind: &Command_Requeue{Requeue: &Requeue{

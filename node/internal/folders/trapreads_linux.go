@@ -85,9 +85,9 @@ func (tr *trap) noteOutside(given, real string, how reading) {
 	case source != "":
 		tr.outside.NoteRead(source, source, outside.Content)
 	case how&readsList != 0:
-		tr.outside.NoteRead(given, real, outside.Names)
-	case how&readsContent != 0:
 		tr.outside.NoteRead(given, real, outside.Content)
+	case how&readsContent != 0:
+		tr.outside.NoteRead(given, real, outside.Status)
 	default:
 		tr.outside.NoteRead(given, real, outside.Existence)
 	}

@@ -56,6 +56,8 @@ func TestAnyNodeWithTheDiskAnswers(t *testing.T) {
 	check("the set of nodes that can read " + root)
 	all.add("other", root)
 	check("")
+	write(t, file, "old")
+	check("")
 	write(t, file, "new")
 	if got := gateway.Check(t.Context(), task, "").Changed; !strings.Contains(got, root) {
 		t.Errorf("after a write of the same size, got %q", got)

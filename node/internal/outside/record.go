@@ -9,12 +9,8 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"os"
 	"slices"
 	"strings"
-	"time"
-
-	"golang.org/x/sys/unix"
 )
 
 // fsm.Measured.Outside is the name of a record, which is a random word and the id of its task. That task also has the
@@ -31,26 +27,7 @@ const (
 	maxList, maxListText = 64 << 10, 16 << 20
 	// tooMany stands for the paths of a task that has exceeded a limit.
 	tooMany = "one of too many files to list"
-	// denied is the stamp of a path that the node cannot look at.
-	denied = "denied"
-	// listed begins the stamp for the names in a folder.
-	listed = "names "
 )
-
-// Aspect is the part of a path on which a call depends.
-type Aspect byte
-
-// These are the aspects. Each includes those before it.
-const (
-	Existence Aspect = '0' + iota
-	Content          // of a file; a folder has none
-	Names            // in a folder
-)
-
-type read struct {
-	path string
-	how  Aspect
-}
 
 // record is JSON. A stamp for each path would make it too large, so it has one digest of them all.
 type record struct {
@@ -58,22 +35,33 @@ type record struct {
 	Prior string   `json:"prior,omitempty"`
 	Roots []string `json:"roots"`
 	List  []byte   `json:"list,omitempty"`  // each Aspect and path, with a zero byte; compressed
-	Sum   []byte   `json:"sum,omitempty"`   // of the stamps
-	Hints []byte   `json:"hints,omitempty"` // a byte for each stamp, only to name the path that has changed
+	Quick []byte   `json:"quick,omitempty"` // the digest of the stamps
+	Sum   []byte   `json:"sum,omitempty"`   // the same, with the hashes of files in place of theirs
+	Hints []byte   `json:"hints,omitempty"` // a byte for each part of Sum, only to name the path that has changed
 }
 
-func encode(r record, stamps map[read]string) string {
+// encode takes the hashes of some files, by their stamps.
+func encode(r record, stamps map[read]string, hashes map[string]string) string {
 	reads := slices.SortedFunc(maps.Keys(stamps), func(a, b read) int {
 		return cmp.Or(cmp.Compare(a.path, b.path), cmp.Compare(a.how, b.how))
 	})
 	var list bytes.Buffer
 	packer, _ := flate.NewWriter(&list, flate.DefaultCompression) // nothing here can fail
 	for _, one := range reads {
+		if one.how == Content && hashes[stamps[one]] != "" {
+			one.how = hashed
+		}
 		fmt.Fprintf(packer, "%c%s\x00", one.how, one.path)
 	}
 	if packer.Close(); list.Len()+len(reads) <= maxList && len(reads) <= maxPaths {
 		r.List = list.Bytes()
-		r.Sum, r.Hints = sumOf(reads, func(one read) string { return stamps[one] })
+		r.Quick, _ = sumOf(reads, func(one read) string { return stamps[one] })
+		r.Sum, r.Hints = sumOf(reads, func(one read) string {
+			if one.how != Content {
+				return stamps[one]
+			}
+			return cmp.Or(hashes[stamps[one]], stamps[one])
+		})
 	}
 	text, _ := json.Marshal(r)
 	return string(text)
@@ -99,7 +87,16 @@ func (r *record) firstChanged() string {
 	if len(reads) == 0 || len(reads) != len(r.Hints) {
 		return tooMany
 	}
-	sum, hints := sumOf(reads, read.freshStamp)
+	if quick, _ := sumOf(reads, read.freshStamp); bytes.Equal(quick, r.Quick) {
+		return ""
+	}
+	sum, hints := sumOf(reads, func(one read) string {
+		if one.how != hashed {
+			return one.stamp()
+		}
+		hash, _ := hashOf(one.path, maxHashed)
+		return hash
+	})
 	for i, one := range reads {
 		if hints[i] != r.Hints[i] {
 			return strings.ToValidUTF8(one.path, "?")
@@ -109,55 +106,4 @@ func (r *record) firstChanged() string {
 		return "a file in " + strings.Join(r.Roots, " or ")
 	}
 	return ""
-}
-
-// stamp returns a text that changes with the aspect of the path. It has no device, so all nodes of a disk agree.
-func (r read) stamp() string {
-	var info unix.Stat_t
-	switch err := unix.Stat(r.path, &info); {
-	case err == unix.ENOENT || err == unix.ENOTDIR:
-		return "missing"
-	case err != nil || info.Mode&unix.S_IFMT == unix.S_IFDIR && unix.Stat(r.path+"/.", &info) != nil:
-		return denied
-	case r.how >= Content && info.Mode&unix.S_IFMT == unix.S_IFREG:
-		return fmt.Sprint(info.Ino, info.Size, info.Mtim.Nano(), info.Ctim.Nano())
-	case r.how < Names || info.Mode&unix.S_IFMT != unix.S_IFDIR:
-		return fmt.Sprint("kind ", info.Mode&unix.S_IFMT)
-	}
-	entries, err := os.ReadDir(r.path)
-	if err != nil {
-		return denied
-	}
-	names := sha256.New()
-	for _, e := range entries {
-		if e.Name() != "__pycache__" {
-			fmt.Fprint(names, e.Name(), "/", e.Type())
-		}
-	}
-	return listed + string(names.Sum(nil))
-}
-
-// settledStamp first waits until a write would give a new file another time. Some disks count only seconds.
-func (r read) settledStamp() string {
-	var info unix.Stat_t
-	if unix.Stat(r.path, &info) == nil && info.Mode&unix.S_IFMT == unix.S_IFREG && r.how >= Content {
-		tick := 10 * time.Millisecond
-		if info.Ctim.Nsec == 0 {
-			tick = time.Second
-		}
-		if age := time.Since(time.Unix(0, info.Ctim.Nano())); age > -tick {
-			time.Sleep(min(tick-age, tick))
-		}
-	}
-	return r.stamp()
-}
-
-// freshStamp first opens a file, because NFS may otherwise answer with what it has known for a minute.
-func (r read) freshStamp() string {
-	if info, err := os.Stat(r.path); err == nil && info.Mode().IsRegular() {
-		if file, err := os.OpenFile(r.path, os.O_RDONLY|unix.O_NONBLOCK, 0); err == nil {
-			file.Close()
-		}
-	}
-	return r.stamp()
 }

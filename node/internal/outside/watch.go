@@ -1,6 +1,6 @@
 // Package outside lets a named run tell whether the files that a task has read on a node's disks have changed since.
 // These are the files outside of the caller's folder. The caller may be unable to see them, so nodes compare them, by
-// git's rule: a file is unchanged if its inode, size and times are.
+// git's rule: a file is unchanged if its inode, size and times are, or else its hash.
 //
 // The trap of package folders reports to a Watch, which writes a record for each task. Disk.Check reads it.
 package outside
@@ -15,8 +15,13 @@ import (
 	"sync"
 )
 
-// maxPaths limits what a Watch remembers between two records.
-const maxPaths = 200_000
+const (
+	// maxPaths limits what a Watch remembers between two records.
+	maxPaths = 200_000
+	// The process waits while the node hashes a file. So that reads at most maxHashed bytes for one record, and each
+	// file counts as at least leastHashed.
+	maxHashed, leastHashed = 32 << 20, 256 << 10
+)
 
 // system matches the paths of the machine and of installed packages. Keys have the versions of those.
 var system = regexp.MustCompile(`^/(?:bin|dev|etc|lib|lib64|proc|run|sbin|sys|usr)(?:/|$)|/lib/python3|/__pycache__(?:/|$)`)
@@ -27,10 +32,12 @@ type Watch struct {
 	own  []string
 
 	mu      sync.Mutex
-	stamps  map[read]string // since the last task that has succeeded; guarded by mu, like the rest
-	written map[string]bool // in the same time
-	roots   map[string]bool // those of the Disk that have these paths
-	prior   string          // the name of the last record with paths
+	stamps  map[read]string   // since the last task that has succeeded; guarded by mu, like the rest
+	written map[string]bool   // in the same time
+	roots   map[string]bool   // those of the Disk that have these paths
+	hashes  map[string]string // of some files, by their stamps
+	hashed  int64             // bytes since the last record
+	prior   string            // the name of the last record with paths
 	isBlind bool
 }
 
@@ -39,7 +46,10 @@ func (d *Disk) NewWatch(own []string) *Watch {
 	own = slices.DeleteFunc(slices.Concat(own, d.cfg.Own), func(dir string) bool {
 		return dir == "" || slices.ContainsFunc(d.cfg.Roots, func(root string) bool { return isIn(root, dir) })
 	})
-	return &Watch{disk: d, own: own, stamps: map[read]string{}, written: map[string]bool{}, roots: map[string]bool{}}
+	return &Watch{
+		disk: d, own: own, stamps: map[read]string{}, written: map[string]bool{}, roots: map[string]bool{},
+		hashes: map[string]string{},
+	}
 }
 
 // Counts reports whether an absolute path without links is one of the Disk.
@@ -64,6 +74,9 @@ func (w *Watch) NoteRead(given, real string, how Aspect) {
 			w.stamps[r], w.written[name] = r.stamp(), true
 		} else if w.stamps[r] = r.settledStamp(); w.stamps[r] == denied && os.Geteuid() == 0 {
 			w.isBlind = true // as on NFS, the process may see more than root
+		} else if how == Content && w.hashes[w.stamps[r]] == "" && w.hashed < maxHashed {
+			hash, size := hashOf(name, maxHashed-w.hashed)
+			w.hashes[w.stamps[r]], w.hashed = hash, w.hashed+max(size, leastHashed)
 		}
 	}
 }
@@ -98,6 +111,9 @@ func (w *Watch) Describe(task string, hasSucceeded bool) string {
 		return w.prior
 	}
 	for r, was := range w.stamps { // what it has done itself is no reason to run it again
+		if w.hashes[was] != "" && r.stamp() != was { // the process may have read another content
+			delete(w.hashes, was)
+		}
 		if !w.written[r.path] {
 			continue
 		}
@@ -107,7 +123,10 @@ func (w *Watch) Describe(task string, hasSucceeded bool) string {
 		}
 	}
 	name, roots := rand.Text()[:12]+" "+task, slices.Sorted(maps.Keys(w.roots))
-	text := name + "\n" + encode(record{Node: w.disk.cfg.NodeID, Prior: w.prior, Roots: roots}, w.stamps)
+	text := name + "\n" + encode(record{Node: w.disk.cfg.NodeID, Prior: w.prior, Roots: roots}, w.stamps, w.hashes)
+	if w.hashed = 0; len(w.hashes) > maxHashed/leastHashed {
+		clear(w.hashes)
+	}
 	if hasSucceeded {
 		w.prior, w.stamps, w.written = name, map[read]string{}, map[string]bool{}
 	}
