@@ -104,6 +104,22 @@ import functools
 class Source:
     @functools.lru_cache(maxsize=None)
     def noise(self, scale=1): return [draw(), scale]
+    @property
+    @functools.lru_cache
+    def level(self): return draw()
+class Slim:
+    __slots__ = ["inner"]
+    @functools.lru_cache
+    def noise(self): return draw()
+class Own:
+    def __init__(self): self.noise = functools.lru_cache(self.make)
+    def make(self): return draw()
+@functools.lru_cache
+def listed(): return draw()
+slim, own, STEPS = Slim(), Own(), [listed]
+slim.inner = Source()
+@task
+def shapes(): return [one.level, slim.noise(), slim.inner.noise(), own.noise(), STEPS[0]()]
 @functools.lru_cache
 def distance(a, b): return draw()
 one, GROUPS = Source(), {"all": [Source(), Source()]}
@@ -112,7 +128,7 @@ def work(): return [one.noise(), one.noise(scale=2), [part.noise() for part in G
 def hidden(source=functools.partial(Source.noise, Source())): return source()
 if __name__ == "__main__":
     alias = one
-    Source().noise(), work(), same(work), same_call(work)
+    Source().noise(), work(), same(work), same_call(work), shapes(), same(shapes), same_call(shapes)
     with pytasks.Executor(1) as pool:
         assert pool.submit(work).result() == work()
         one.name = "changed"  # the worker gets another copy, but the same cache
@@ -123,7 +139,22 @@ if __name__ == "__main__":
             hidden(), pool.submit(hidden).result()
 """})
         self.quiet("job.py")
-        self.assertRegex(self.python("job.py", "hidden")[1], r"^pytasks: workers do not get what Source.noise has")
+        self.assertRegex(self.python("job.py", "hidden")[1], r"^pytasks: workers do not get all that Source.noise has")
+
+    def test_variables_of_an_object_that_only_its_copy_shows(self):
+        self.write({"job.py": HEAD + """
+import collections
+FACTOR = 1
+class Step:
+    def apply(self): return FACTOR
+STEPS = collections.deque([Step()])
+@task
+def work(): return STEPS[0].apply()
+if __name__ == "__main__":
+    for FACTOR in 2, 3:
+        same(work), same_call(work)
+"""})
+        self.quiet("job.py")
 
     def test_objects_of_a_library(self):
         self.write({"site-packages/lab.py": LIBRARY + """

@@ -70,6 +70,7 @@ class Settings:
         self.origins: Origins = script.origins
         self.cells: Definitions | None = script.notebook and script.notebook.definitions
         self.written: dict[str, tuple[object, dict[str, Any]]] = {}  # the values that nothing changes, with their forms
+        self.named: dict[str, list[Any]] = {}  # the functions and classes in the last copy of each variable
         self.first: dict[tuple[int, str], object] = {}  # the values at the first call, of those that were not sent
         self.look: Look | None = None
         self.text, self.nodes, self.written_at = "", None, 0.0
@@ -119,7 +120,7 @@ class Look:
         self.origins.watch(self.reach.scopes.values())
         self.add_library_options()
         done = 0
-        while done < len(self.reach.variables):  # running a statement again needs more variables
+        while done < len(self.reach.variables):  # a statement that runs again, or the code in a copy, needs more
             variables = list(self.reach.variables.values())[done:]
             done += len(variables)
             for variable in variables:
@@ -127,10 +128,8 @@ class Look:
                     self.add(variable)
                 except RecursionError:  # the code is nested too deeply
                     tell("%s uses %s, which may differ on the cluster" % (self.fn.__name__, variable.name))
-        own = (variable for variable in self.reach.variables.values() if variable not in self.differing)
-        self.packer.markers = {**markers_in(own), **nans_in(self.reach)} if self.differing else {}
-        for variable in filter(None, self.differing):  # only now are all uses of its attributes known
-            self.add_once(variable)
+            if done == len(self.reach.variables):  # only now are all uses of their attributes known
+                self.pack_all()
         sent = {self.key_of(item): item for item in self.differing if item and self.key_of(item) in self.values}
         self.views = views_in(sent)
         self.add_command_line()
@@ -140,6 +139,13 @@ class Look:
         self.setters = settings.setters_for(self.reach)
         self.libraries = self.follow_options()
         self.options = self.libraries.values
+
+    def pack_all(self) -> None:
+        own = (variable for variable in self.reach.variables.values() if variable not in self.differing)
+        self.packer.markers = {**markers_in(own), **nans_in(self.reach)} if self.differing else {}
+        for variable in filter(None, self.differing):
+            self.add_once(variable)
+        self.origins.watch(self.reach.scopes.values())
 
     def follow_options(self) -> Options:
         names = {name for fn in self.reach.functions for name in read_code(fn.__code__)[2]}
@@ -244,7 +250,7 @@ class Look:
         key, value, written = self.key_of(variable), variable.value, self.settings.written
         if key in written and written[key][0] is value:
             (self.expected if "fields" in written[key][1] else self.values)[key] = written[key][1]
-            return
+            return self.reach.add(self.settings.named.get(key, ()))
         steps, names_code = len(self.again), self.packer.names_code
         self.add_value(variable)
         form = self.values.get(key) or self.expected.get(key)
@@ -286,6 +292,8 @@ class Look:
             copy = {"value": exact.encode(expected.copy, variable.name, INLINE)} if expected.copy else {}
             self.expected[self.key_of(variable)] = {"fields": list(expected[:-1]), **copy}
             self.packer.names_code |= any(self.reach.scope_of(code) is not None for code in named)
+            self.settings.named[self.key_of(variable)] = named
+            self.reach.add(named)
 
     def replace(self, key: str, variable: Variable, origin: Origin, err: NotData, hidden: list[str]) -> None:
         """Finds another way for a value that is no data, or says that there is none."""

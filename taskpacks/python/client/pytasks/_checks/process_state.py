@@ -26,6 +26,7 @@ from .._base.notices import tell
 from .._program.classifier import is_sent_along
 from .._program.memos import unplaced_in
 from .._program.origins import Origins, in_modules
+from .._program.places import holds_any
 from .._program.reach import Reach, Variable, attributes_of, read_code
 from .._program.values import has_secret_option, is_namespace, package_of, parts_of
 from .._source.sources import (
@@ -42,13 +43,20 @@ def check_process(reach: Reach) -> None:
     """Warns about the files that local calls share with the program, and notes which functions set a seed."""
     for variable in reach.variables.values():
         check_files(variable)
-        if variable.path[-1] == MEMO:
-            cached: Any = Variable(variable.scope, variable.path[:-1], None).read()
-            if not unplaced_in(cached).isdisjoint(reach.seen):
-                tell("workers do not get what %s has cached for an object that they cannot find by its variable: keep"
-                     " the result in an attribute of that object" % cached.__qualname__)
+    check_caches(reach)
     names = {name for fn in reach.functions if fn.__name__ != "__init__" for name in read_code(fn.__code__)[2]}
     _sets_seed.update(dict.fromkeys((fn.__name__ for fn in reach.functions), not SEEDERS.isdisjoint(names)))
+
+
+def check_caches(reach: Reach) -> None:
+    """Warns about results in an lru_cache that calls can get here, but not on a worker."""
+    missed, values = list(reach.nameless), [one.value for one in reach.variables.values() if one.path[-1] != MEMO]
+    for variable in (one for one in reach.variables.values() if one.path[-1] == MEMO):
+        cached = Variable(variable.scope, variable.path[:-1], None).read()
+        missed += [cached] if unplaced_in(cached) and holds_any(values, unplaced_in(cached)) else []
+    for one in missed:
+        tell("workers do not get all that %s has cached, because they cannot find its object by a variable: keep the"
+             " result in an attribute of that object" % one.__qualname__)
 
 
 def check_files(variable: Variable) -> None:

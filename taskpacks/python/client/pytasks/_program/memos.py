@@ -33,6 +33,12 @@ _given: weakref.WeakKeyDictionary[Any, Results] = weakref.WeakKeyDictionary()
 _placed: dict[Any, dict[places.Place, object]] = {}  # by cache: the objects for which a worker has filled it
 
 
+def function_in(cached: Any) -> Any:
+    """A cache may also be around the method of one object."""
+    inner = vars(cached).get("__wrapped__")
+    return inner.__func__ if isinstance(inner, types.MethodType) else inner
+
+
 def entries_of(cached: Any) -> list[Any]:
     """Returns all keys of a cache, and then their results."""
     parts = gc.get_referents(cached)
@@ -112,7 +118,7 @@ def unplaced_in(cached: Any) -> set[int]:
 def is_unique(value: Any) -> bool:
     """Reports whether a copy of a value equals nothing, as that of an ordinary object does."""
     kind: Any = type(value)
-    return kind.__hash__ is object.__hash__ and hasattr(kind, "__weakref__")
+    return kind.__hash__ is object.__hash__ and (hasattr(kind, "__weakref__") or hasattr(kind, "__slots__"))
 
 
 def parts_in(value: Any) -> Iterator[Any]:
@@ -136,7 +142,7 @@ def with_objects(value: Any, found: dict[places.Place, object]) -> Any:
 
 def fill(cached: Any, results: Results) -> None:
     """Replaces what a cache has. Only a call can fill it, so for that time its function gets other code."""
-    fn, thread = cached.__wrapped__, threading.get_ident()
+    fn, thread = function_in(cached), threading.get_ident()
     real = types.FunctionType(fn.__code__, fn.__globals__, fn.__name__, fn.__defaults__, fn.__closure__)
     real.__kwdefaults__ = fn.__kwdefaults__
 

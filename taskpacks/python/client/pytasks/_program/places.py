@@ -3,10 +3,12 @@
 from __future__ import annotations
 
 import collections
+import contextlib
 import gc
 import itertools
 import sys
-from typing import Any, Container, Dict, List, Tuple
+from types import FunctionType, MemberDescriptorType
+from typing import Any, Container, Dict, Iterable, List, Tuple
 
 from .._base.module_names import module_for
 from .._source.sources import is_own, own_scopes
@@ -14,20 +16,26 @@ from .._source.sources import is_own, own_scopes
 MAX_SEARCHED = 100_000  # items of containers, and attributes
 KEYS = (str, int, bytes, float, bool)
 MARK = "<place>"
+CACHE_NAME = "_lru_cache_wrapper"
 
 Place = Tuple[Any, ...]  # MARK, a module, a variable, and then each key, index or attribute
 
 
 def members_of(value: Any) -> Any:
-    """Returns the dict or the sequence that has the parts of a value, or () if the program does not choose them."""
+    """Returns a dict or a sequence with the parts of a value. It runs none of the value's code."""
     kind = type(value)
     if issubclass(kind, (dict, list, tuple, collections.deque)):
         return value
-    owner = value if issubclass(kind, type) else kind
-    scope = getattr(sys.modules.get(owner.__module__), "__dict__", {})
-    if not (is_own(scope) or kind.__name__.endswith("Namespace")):
-        return ()
-    return dict(vars(value)) if owner is value else getattr(value, "__dict__", {})
+    if issubclass(kind, type):
+        return dict(vars(value)) if is_own(getattr(sys.modules.get(value.__module__), "__dict__", {})) else ()
+    members: dict[str, Any] = {}
+    with contextlib.suppress(AttributeError, TypeError):
+        members.update(object.__getattribute__(value, "__dict__") if not issubclass(kind, type(sys)) else {})
+    for base in (base for base in kind.__mro__ if "__slots__" in vars(base)):
+        for name, slot in vars(base).items():
+            with contextlib.suppress(AttributeError):  # it is empty
+                members.update({name: slot.__get__(value)} if type(slot) is MemberDescriptorType else {})
+    return members
 
 
 def roots() -> list[tuple[Place, Any]]:
@@ -72,3 +80,19 @@ def object_at(place: Place) -> object:
         else:
             value = members[step] if type(step) is int and step < len(members) else None
     return value
+
+
+def holds_any(values: Iterable[Any], ids: Container[int]) -> bool:
+    """Reports whether one of some objects is anywhere in some values, even where it has no place."""
+    todo, seen = list(values), set()
+    while todo:
+        value = todo.pop()
+        kind = type(value)
+        if id(value) in ids:
+            return True
+        if id(value) in seen or issubclass(kind, (type, type(sys), FunctionType)) or kind.__name__ == CACHE_NAME:
+            continue
+        seen.add(id(value))
+        is_array = kind.__name__ == "ndarray" and value.dtype == object  # it hides its items from the collector
+        todo += (part for part in (value.flat if is_array else gc.get_referents(value)) if type(part) not in KEYS)
+    return False

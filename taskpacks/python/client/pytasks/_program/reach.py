@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import ast
 import builtins
+import collections
 import contextvars
 import dis
 import enum
@@ -20,7 +21,7 @@ from .._base.signature import annotations_of
 from .._base.stdlib import is_library_file
 from .._source.sources import UNSET, Scope, is_own
 from .._source.statements import CACHED, CURRENT, MEMO, Chain, bound_by, parse_again, statements
-from .memos import results_of
+from .memos import function_in, results_of
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 CACHE = type(functools.lru_cache(print))
@@ -84,6 +85,7 @@ class Reach:
         self.budget = MAX_OBJECTS
         self.unset: list[contextvars.ContextVar[Any]] = []
         self.uncalled: list[Any] = []  # functions with lru_cache that have no result yet
+        self.nameless: list[Any] = []  # those that have results, but that no variable stands for
         self.dispatchers: list[tuple[Any, int]] = []  # functions with singledispatch, and how many types they have
         self.registered: list[object] = []  # code that no name leads to, but a registry or a base class
         self.classes: list[type] = []  # those whose subclasses have not been looked at
@@ -209,7 +211,7 @@ class Reach:
         kind = type(value)
         if kind in ATOMS or issubclass(kind, types.ModuleType):
             return
-        if issubclass(kind, (type, types.FunctionType)) and len(path) <= 1:
+        if (issubclass(kind, (type, types.FunctionType)) or is_cached(value)) and len(path) <= 1:
             home = self.scope_of(value)  # its members are set where it is defined, whoever has imported it
             if home is not None and home.get(value.__name__) is value:
                 scope, path = home, (value.__name__,)
@@ -291,27 +293,32 @@ class Reach:
                 self.note(scope, (*path, CURRENT), value.get())
             else:
                 self.unset.append(value)
-        elif scope is not None and is_cached(value) and self.is_own(value.__wrapped__.__globals__):
-            step = MEMO if has_parameters(value.__wrapped__.__code__) else CACHED
-            if value.cache_info().currsize:
+        elif is_cached(value) and self.is_own(function_in(value).__globals__):
+            step = MEMO if has_parameters(function_in(value).__code__) else CACHED
+            if not value.cache_info().currsize:
+                self.uncalled.append(value)
+            elif scope is not None:
                 self.note(scope, (*path, step), member(value, step))
             else:
-                self.uncalled.append(value)
+                self.nameless.append(value)
         elif issubclass(kind, property):
-            inside = [value.fget, value.fset, value.fdel]
+            self.todo.append((value.fget, scope if is_cached(value.fget) else None, (*path, "fget")))
+            inside = [value.fset, value.fdel]
         elif issubclass(kind, types.MethodType):
             inside = [value.__func__, value.__self__]
         elif issubclass(kind, functools.partial):
             inside = [value.func, value.args, value.keywords]
         elif issubclass(kind, (dict, types.MappingProxyType)):
-            inside = list(itertools.islice(value.values(), MAX_ITEMS))
-        elif issubclass(kind, (list, tuple, set, frozenset)):
+            inside = [*itertools.islice(value.values(), MAX_ITEMS), *itertools.islice(value, MAX_ITEMS)]
+        elif issubclass(kind, (list, tuple, set, frozenset, collections.deque)):
             inside = list(itertools.islice(value, MAX_ITEMS))
         if issubclass(kind, (dict, list, set)):
             self.registered += [item for item in inside if issubclass(type(item), (type, types.FunctionType))]
         attributes = attributes_of(value)
         if "__wrapped__" in attributes:
             self.todo.append((attributes["__wrapped__"], scope, (*path, "__wrapped__")))
+        if scope is not None:
+            self.todo += [(item, scope, (*path, name)) for name, item in attributes.items() if is_cached(item)]
         is_open = self.scope_of(kind) is not None or kind.__name__.endswith("Namespace")
         inside += [item for item in attributes.values() if is_open or callable(item)]
         inside = [item for item in inside if type(item) not in ATOMS]
@@ -347,7 +354,7 @@ def closure_of(fn: types.FunctionType) -> Iterator[tuple[Chain, Any]]:
 
 
 def is_cached(value: Any) -> bool:
-    return type(value) is CACHE and isinstance(attributes_of(value).get("__wrapped__"), types.FunctionType)
+    return type(value) is CACHE and isinstance(function_in(value), types.FunctionType)
 
 
 def has_parameters(code: types.CodeType) -> bool:
