@@ -44,6 +44,9 @@ type FolderCopy interface {
 type OutsideWatch interface {
 	// Start must run on the thread that is about to start the process, before FolderCopy.Watch. folder may be nil.
 	Start(folder FolderCopy, hasOwnUser bool)
+	// IsOutdated runs before each call of a worker, and reports whether that needs a new one. start names the start of
+	// its run.
+	IsOutdated(start string) bool
 	// Describe returns Usage.Outside for a call that has ended.
 	Describe(id string, hasSucceeded bool) string
 	// Stop ends the watching when no process is left.

@@ -118,6 +118,7 @@ type Call struct {
 	// WatchOutside is nil unless the result may be reused, and the call can read more than the files of the system and
 	// those in own.
 	WatchOutside func(own []string) OutsideWatch
+	RunStart     uint32 // the number of the start of Run that has sent the call
 
 	Ready func() error // implements Ready; may be nil
 

@@ -122,13 +122,6 @@ func (f *callerFolder) copy() taskpacks.FolderCopy {
 	return f.FolderCopy
 }
 
-// describeOutside adds what the processes have read to the usage of a call that has ended.
-func (g *group) describeOutside(ctx context.Context, hasSucceeded bool) {
-	if call, _ := taskpacks.CallFrom(ctx); g.outside != nil {
-		taskpacks.UsageFrom(ctx).Outside = g.outside.Describe(call.ID, hasSucceeded && ctx.Err() == nil)
-	}
-}
-
 func (f *callerFolder) release() {
 	if f != nil {
 		f.Release()

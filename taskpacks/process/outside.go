@@ -1,6 +1,8 @@
 package process
 
 import (
+	"context"
+	"fmt"
 	"io/fs"
 	"os"
 	"path"
@@ -8,12 +10,13 @@ import (
 	"strings"
 	"sync"
 
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
 
 // This file finds what a process writes outside of its caller's folder, where nothing comes back. HOME shows what is left
 // in it. Other writes fail, often without a word, so only the system call shows them. For a worker,
-// runner/checks/outside.py reads HOME and outsideFile.
+// runner/checks/outside.py reads HOME and outsideFile. What a process reads there is left to a taskpacks.OutsideWatch.
 
 const (
 	// maxLost limits the paths of one call. Messages name a few of them.
@@ -149,4 +152,17 @@ func (h *Host) lostFiles(p *Program, home string) (names []string) {
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
+}
+
+// hasOldReads reports whether the processes may remember a file on the node's disks that an earlier start has read.
+func (g *group) hasOldReads(ctx context.Context) bool {
+	call, _ := taskpacks.CallFrom(ctx)
+	return g.outside != nil && g.outside.IsOutdated(fmt.Sprint(call.RunStart, " ", call.Run))
+}
+
+// describeOutside adds what the processes have read to the usage of a call that has ended.
+func (g *group) describeOutside(ctx context.Context, hasSucceeded bool) {
+	if call, _ := taskpacks.CallFrom(ctx); g.outside != nil {
+		taskpacks.UsageFrom(ctx).Outside = g.outside.Describe(call.ID, hasSucceeded && ctx.Err() == nil)
+	}
 }

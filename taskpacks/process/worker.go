@@ -205,6 +205,9 @@ func (w *worker) call(ctx context.Context, log io.Writer, req *Request, used *ta
 	w.log.startCall(log)
 	w.files = w.inputs.forCall(ctx)
 	err := w.prepare()
+	if err == nil && w.hasOldReads(ctx) {
+		err = taskpacks.ErrOldFile
+	}
 	if err == nil {
 		req.Args, err = w.files.provide(req.Args)
 	}

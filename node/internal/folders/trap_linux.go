@@ -331,8 +331,8 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		if a.path, a.isOpenFile, err = p.resolve(dir, string(name), follows); err != nil {
 			return nil, err
 		}
-		if tr.outside != nil && a.mark != 0 {
-			tr.outside.NoteWrite(path.Clean(string(name)), a.path)
+		if tr.outside != nil && a.mark != 0 && a.path != "" && !tr.isInTree(a.path) {
+			tr.outside.NoteWrite(path.Clean(string(name)), a.path, a.mark == appended)
 		}
 		if tr.tree == nil {
 			continue

@@ -73,12 +73,13 @@ func (tr *trap) noteRead(p process, dir int, name string, how reading) error {
 	return nil
 }
 
+func (tr *trap) isInTree(name string) bool { return tr.tree != nil && tr.tree.nameOf(name+"/.") != "" }
+
 func (tr *trap) noteOutside(given, real string, how reading) {
-	isInTree := func(name string) bool { return tr.tree != nil && tr.tree.nameOf(name+"/.") != "" }
-	if tr.outside == nil || isInTree(real) {
+	if tr.outside == nil || tr.isInTree(real) {
 		return
 	}
-	if isInTree(given) { // the tree notes that link
+	if tr.isInTree(given) { // the tree notes that link
 		given = real
 	}
 	switch source := sourceOf(real); {

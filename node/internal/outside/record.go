@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"compress/flate"
 	"crypto/sha256"
-	"encoding/json"
 	"fmt"
 	"io"
 	"maps"
@@ -40,8 +39,8 @@ type record struct {
 	Hints []byte   `json:"hints,omitempty"` // a byte for each part of Sum, only to name the path that has changed
 }
 
-// encode takes the hashes of some files, by their stamps.
-func encode(r record, stamps map[read]string, hashes map[string]string) string {
+// fill sets the fields about paths. hashes has those of some files, by their stamps.
+func (r *record) fill(stamps map[read]string, hashes map[string]string) {
 	reads := slices.SortedFunc(maps.Keys(stamps), func(a, b read) int {
 		return cmp.Or(cmp.Compare(a.path, b.path), cmp.Compare(a.how, b.how))
 	})
@@ -63,8 +62,6 @@ func encode(r record, stamps map[read]string, hashes map[string]string) string {
 			return cmp.Or(hashes[stamps[one]], stamps[one])
 		})
 	}
-	text, _ := json.Marshal(r)
-	return string(text)
 }
 
 func sumOf(reads []read, stamp func(read) string) (sum, hints []byte) {

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -38,13 +39,16 @@ func (r read) stamp() string {
 	var info unix.Stat_t
 	switch err := unix.Stat(r.path, &info); {
 	case err == unix.ENOENT || err == unix.ENOTDIR:
-		return "missing"
+		target, _ := os.Readlink(r.path)
+		return "missing " + target
 	case err != nil || info.Mode&unix.S_IFMT == unix.S_IFDIR && unix.Stat(r.path+"/.", &info) != nil:
 		return denied
 	case r.how >= Status && info.Mode&unix.S_IFMT == unix.S_IFREG:
 		return fmt.Sprint(info.Ino, info.Size, info.Mtim.Nano(), info.Ctim.Nano())
-	case r.how < Content || info.Mode&unix.S_IFMT != unix.S_IFDIR:
-		return fmt.Sprint("kind ", info.Mode&unix.S_IFMT)
+	}
+	real, _ := filepath.EvalSymlinks(r.path) // after cd or realpath, a process names only where a link has led
+	if r.how < Content || info.Mode&unix.S_IFMT != unix.S_IFDIR {
+		return fmt.Sprint("kind ", info.Mode&unix.S_IFMT, real)
 	}
 	entries, err := os.ReadDir(r.path)
 	if err != nil {
@@ -56,7 +60,7 @@ func (r read) stamp() string {
 			fmt.Fprint(names, e.Name(), "/", e.Type())
 		}
 	}
-	return listed + string(names.Sum(nil))
+	return listed + real + string(names.Sum(nil))
 }
 
 // settledStamp first waits until a write would give a new file another time. Some disks count only seconds.

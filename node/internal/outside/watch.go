@@ -6,7 +6,9 @@
 package outside
 
 import (
+	"cmp"
 	"crypto/rand"
+	"encoding/json"
 	"maps"
 	"os"
 	"regexp"
@@ -21,6 +23,8 @@ const (
 	// The process waits while the node hashes a file. So that reads at most maxHashed bytes for one record, and each
 	// file counts as at least leastHashed.
 	maxHashed, leastHashed = 32 << 20, 256 << 10
+	// maxKept limits the records that a Watch keeps for IsOutdated, in bytes.
+	maxKept = 1 << 20
 )
 
 // system matches the paths of the machine and of installed packages. Keys have the versions of those.
@@ -39,6 +43,9 @@ type Watch struct {
 	hashed  int64             // bytes since the last record
 	prior   string            // the name of the last record with paths
 	isBlind bool
+	start   string   // see IsOutdated
+	records []record // of the tasks that have succeeded, until kept exceeds maxKept
+	kept    int
 }
 
 // NewWatch returns the Watch for a process that is about to start. own are the paths that the node has given it.
@@ -58,7 +65,7 @@ func (w *Watch) Counts(real string) bool { return w.rootOf(real) != "" }
 // NoteRead runs before a process uses a path. given is the absolute path that it has named, and real the same without
 // links. Both count, because a link may lead elsewhere later.
 func (w *Watch) NoteRead(given, real string, how Aspect) {
-	root := w.rootOf(real)
+	root := cmp.Or(w.rootOf(real), w.rootOf(given))
 	if root == "" {
 		return
 	}
@@ -81,13 +88,29 @@ func (w *Watch) NoteRead(given, real string, how Aspect) {
 	}
 }
 
-// NoteWrite runs before a process changes a path.
-func (w *Watch) NoteWrite(given, real string) {
+// NoteWrite runs before a process changes a path. A reused call writes nothing, so what it has left must still be
+// there. Only a file to which calls append may go on growing.
+func (w *Watch) NoteWrite(given, real string, onlyAppends bool) {
 	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.rootOf(real) != "" && len(w.written) <= maxPaths {
+	if w.Counts(real) && len(w.written) <= maxPaths {
 		w.written[given], w.written[real] = true, true
 	}
+	w.mu.Unlock()
+	if onlyAppends {
+		w.NoteRead(real, real, Existence)
+	} else {
+		w.NoteRead(real, real, Status)
+	}
+}
+
+// IsOutdated runs before each call. It reports whether the call is the first one of another start of a run, and the
+// process may remember a file that has changed.
+func (w *Watch) IsOutdated(start string) bool {
+	w.mu.Lock()
+	isNew, records, isUnknown := start != w.start, w.records, w.kept > maxKept
+	w.start = start
+	w.mu.Unlock()
+	return isNew && (isUnknown || slices.ContainsFunc(records, func(r record) bool { return r.firstChanged() != "" }))
 }
 
 // LoseSight notes that the process may read something that nobody reports.
@@ -122,15 +145,20 @@ func (w *Watch) Describe(task string, hasSucceeded bool) string {
 			w.stamps[r] = now
 		}
 	}
-	name, roots := rand.Text()[:12]+" "+task, slices.Sorted(maps.Keys(w.roots))
-	text := name + "\n" + encode(record{Node: w.disk.cfg.NodeID, Prior: w.prior, Roots: roots}, w.stamps, w.hashes)
+	name := rand.Text()[:12] + " " + task
+	r := record{Node: w.disk.cfg.NodeID, Prior: w.prior, Roots: slices.Sorted(maps.Keys(w.roots))}
+	r.fill(w.stamps, w.hashes)
+	text, _ := json.Marshal(r) // cannot fail
 	if w.hashed = 0; len(w.hashes) > maxHashed/leastHashed {
 		clear(w.hashes)
 	}
 	if hasSucceeded {
 		w.prior, w.stamps, w.written = name, map[read]string{}, map[string]bool{}
+		if w.kept += len(text); w.kept <= maxKept {
+			w.records = append(w.records, r)
+		}
 	}
-	return text
+	return name + "\n" + string(text)
 }
 
 // rootOf returns the root of the Disk that has a path without links, or "" if the path does not count.

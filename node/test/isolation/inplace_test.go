@@ -13,8 +13,9 @@ import (
 	"pytasks/node/test/harness"
 )
 
-// inPlaceProgram prints whether a call has the program's own file, and what it has written.
-const inPlaceProgram = `import os, pytasks
+// inPlaceProgram prints whether a call has the program's own file, and what it has written. It also checks that a
+// named run notices a change of a file.
+const inPlaceProgram = `import os, pathlib, subprocess, sys, pytasks
 def look(name):
     with open("log", "a") as log:
         log.write("x")
@@ -23,6 +24,15 @@ if __name__ == "__main__":
     open("log", "w").close()
     with pytasks.Pool(folder=".") as pool:
         print(pool.apply(look, ["job.py"]) == os.stat("job.py").st_ino, open("log").read(), sorted(os.listdir()))
+    if os.getuid():
+        pathlib.Path("again.py").write_text(
+            "import pathlib, pytasks\n"
+            "print(pytasks.Pool(folder='.', run='again').apply(pathlib.Path('data').read_text), end='')")
+        for text in "old", "new":
+            pathlib.Path("data").write_text(text)
+            got = subprocess.run([sys.executable, "-B", "again.py"], capture_output=True, text=True)
+            assert got.stdout == text, got
+        os.remove("data"), os.remove("again.py")
 `
 
 // TestFolderInPlace checks that a shared folder is used in place only for a caller whose user the tasks have.

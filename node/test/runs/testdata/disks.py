@@ -29,6 +29,7 @@ EACH_READER = """
             "child": lambda: subprocess.check_output(["cat", at("1")], text=True),
             "native": lambda: sqlite3.connect(at("db")).execute("select * from t").fetchall(),
             "link": lambda: read("latest"),
+            "entered": lambda: subprocess.check_output("cd %s && cat a" % at("current"), shell=True, text=True),
             "missing": lambda: os.path.exists(at("more/new")),
             "names": lambda: len(glob.glob(at("parts/*"))),
             "remembered": remembered,
@@ -36,7 +37,7 @@ EACH_READER = """
         }[how]())
 
     if __name__ == "__main__":
-        for how in "listed", "child", "native", "link", "missing", "names", "other":
+        for how in "listed", "child", "native", "link", "entered", "missing", "names", "other":
             with pytasks.Pool(1, run=sys.argv[1], folder=sys.argv[3] or False) as pool:
                 print(pool.apply(work, [how]))
         with pytasks.Pool(1, run=sys.argv[1], folder=sys.argv[3] or False) as pool:
@@ -83,21 +84,26 @@ class Disks(Edited):
     def check_each_reader(self, folder):
         self.query("create table t(n); insert into t values (1)")
         (self.disk / "latest").symlink_to("2")
+        for name in "old", "new":
+            (self.disk / name).mkdir()
+            (self.disk / name / "a").write_text(name)
+        (self.disk / "current").symlink_to("old")
         first = self.results(EACH_READER, folder)
         self.assertEqual(self.results(EACH_READER, folder), first)
-        self.assertRegex(self.errors, r"reused 9 results\n")
+        self.assertRegex(self.errors, r"reused 10 results\n")
         self.query("update t set n = 2")
-        (self.disk / "latest").unlink()
-        (self.disk / "latest").symlink_to("3")
+        for name, target in ("latest", "3"), ("current", "new"):
+            (self.disk / name).unlink()
+            (self.disk / name).symlink_to(target)
         (self.disk / "more").mkdir()
         for name in "1", "more/new", "parts/a":
             (self.disk / name).write_text("new")
         self.assertEqual(self.results(EACH_READER, folder, PYTASKS_REUSE="any"), first)
         last = self.results(EACH_READER, folder)
-        values = ["new", "new", "[(2,)]", "new", "True", "1", "two", "new"]
+        values = ["new", "new", "[(2,)]", "new", "new", "True", "1", "two", "new"]
         self.assertEqual([result.partition("/")[0] for result in last], values)
-        self.assertEqual(last[6], first[6])
-        self.assertIn("reused 1 result, but not 8 more, because %s/1, " % self.disk, self.errors)
+        self.assertEqual(last[7], first[7])
+        self.assertIn("reused 1 result, but not 9 more, because %s/1, " % self.disk, self.errors)
 
     def test_each_reader(self):
         self.check_each_reader("")
@@ -105,12 +111,40 @@ class Disks(Edited):
     def test_each_reader_with_a_folder(self):
         self.check_each_reader(".")
 
-    def test_later_stages_follow_and_outputs_do_not_count(self):
+    def test_later_stages_follow(self):
         for concurrency, text in (1, "new"), (4, "newer"):
             first = self.results(STAGES % concurrency)
             self.assertEqual(self.results(STAGES % concurrency), first)
+            self.assertRegex(self.errors, r"^pytasks: the run \w+ reused 2 results\n$")
             (self.disk / "1").write_text(text)
             self.assertRegex(self.results(STAGES % concurrency)[0], "^%s/" % text, self.errors)
+
+    def test_writer_runs_again_if_its_file_is_replaced(self):
+        source = """
+            def write(text):
+                os.umask(0)
+                with open(at("middle"), "w") as file, open(at("log"), "a") as log:
+                    file.write(text), log.write(text)
+            if __name__ == "__main__":
+                with pytasks.Pool(run=sys.argv[1]) as pool:
+                    print(pool.apply(write, [sys.argv[3]]) or pool.apply(read, ["middle"]))
+        """
+        self.assertEqual([self.results(source, text)[0] for text in "abaa"], list("abaa"))
+        self.assertEqual((self.disk / "log").read_text(), "aba")
+
+    def test_kept_worker_loads_again(self):
+        source = """
+            loaded = functools.lru_cache(lambda: mark(read("1")))
+            def work(n): return loaded()
+            if __name__ == "__main__":
+                print(pytasks.Pool(run=sys.argv[1], keep_workers=True).apply(work, [sys.argv[3]]))
+        """
+        first = self.results(source, 1)
+        if "," not in os.environ["PYTASKS_ADDR"]:  # otherwise, another node may get the call
+            self.assertEqual(self.results(source, 2), first)
+        (self.disk / "1").write_text("new")
+        last = self.results(source, 1)
+        self.assertEqual((last[0][:4], self.results(source, 1)), ("new/", last))
 
     def test_call_that_was_running(self):
         source = """

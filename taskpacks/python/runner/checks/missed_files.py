@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import contextlib
 import errno
 import os
-from posix import access, scandir  # the originals, which nobody watches
+from posix import access, scandir, stat  # the originals, which nobody watches
 
 from pytasks._base.errors import SEND_FOLDER
 
@@ -57,6 +58,10 @@ class Lookups:
         for path, note in self.found.get("missing", {}).items():
             if note.get("even_empty") and access(path, os.F_OK):  # the call has created it
                 note["even_empty"] = False
+        for kind in "missing", "folders":
+            for path, note in self.found.get(kind, {}).items():
+                with contextlib.suppress(OSError):  # on a shared disk, the caller has what the call has just created
+                    note["inode"] = stat(path).st_ino
         notes: Dict[str, Any] = {kind: list(found.values()) for kind, found in self.found.items() if found}
         if notes and self.copy is not None:
             notes["folder"] = self.copy.path

@@ -167,6 +167,8 @@ def differing(kind: str, path: str, note: Dict[str, Any]) -> Iterator[str]:
     try:
         if os.path.abspath(path).startswith("\\\\.\\"):
             return  # Windows has devices such as con in every folder
+        if "inode" in note and os.stat(path).st_ino == note["inode"]:
+            return
         if kind == "listed":
             yield from unseen(path, note)
         elif kind == "refused":
