@@ -134,6 +134,9 @@ func TestCacheModels(t *testing.T) {
 		t.Errorf("another user has got %q", got)
 	}
 	c.want(withWeights("two"), read+"; echo 2 >blobs/1", "two")
+	for _, text := range []string{"103388", "125158"} { // their digests begin alike, so the files get the same time
+		c.want(withWeights(text), read, text)
+	}
 	c.want(cache, read, "one")
 
 	running := c.hold(cache, "ann")

@@ -76,6 +76,7 @@ const allDir, trashDir, ownDir = "all", "trash", "own"
 type cache struct {
 	dir     string
 	placing chan struct{} // has an element while somebody writes models
+	digests sync.Map      // the SHA-256 of each file of a model that the node has written or read, by its path
 
 	holds   map[*Hold]struct{}   // guarded by Caches.mu, like the next two
 	named   map[string]time.Time // when a process that needed a model last ended, by its path

@@ -3,12 +3,14 @@ package caches
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
 	"os"
 	"path"
 	"strconv"
+	"syscall"
 	"time"
 
 	"pytasks/taskpacks"
@@ -24,7 +26,7 @@ func (h *Hold) fill(ctx context.Context, from *Spec) error {
 	for _, m := range h.models {
 		for _, f := range m.Files {
 			name := path.Join(m.Path, f.Path)
-			if hasModelFile(root, name, &f) {
+			if known, _ := h.digests.Load(name); known == f.SHA256 && looksLike(root, name, &f) {
 				continue
 			}
 			select {
@@ -32,8 +34,12 @@ func (h *Hold) fill(ctx context.Context, from *Spec) error {
 			case <-ctx.Done():
 				return ctx.Err()
 			}
-			if !hasModelFile(root, name, &f) {
+			if !h.has(root, name, &f) {
+				h.digests.Delete(name)
 				err = h.place(ctx, root, name, &f, from)
+			}
+			if err == nil {
+				h.digests.Store(name, f.SHA256)
 			}
 			if <-h.placing; err != nil {
 				return fmt.Errorf("the model %s: %w", m.Name, err)
@@ -43,14 +49,32 @@ func (h *Hold) fill(ctx context.Context, from *Spec) error {
 	return nil
 }
 
-// modelTime returns the time that the node gives a file of a model. It stands for the digest, so that the node need not
-// read the file to know it again. It is between 1981 and 1999.
+// has reports whether a file of a model is in place. After a start of the node, it reads the file once.
+func (h *Hold) has(root *os.Root, name string, f *taskpacks.ModelFile) bool {
+	if isLike := looksLike(root, name, f); !isLike || f.Link != "" {
+		return isLike
+	}
+	if known, ok := h.digests.Load(name); ok {
+		return known == f.SHA256
+	}
+	file, err := root.OpenFile(name, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return false
+	}
+	defer file.Close()
+	sum := sha256.New()
+	_, err = io.CopyN(sum, file, f.Size)
+	return err == nil && fmt.Sprintf("%x", sum.Sum(nil)) == f.SHA256
+}
+
+// modelTime returns the time that the node gives a file of a model. A task that writes the file changes it. It is
+// between 1981 and 1999.
 func modelTime(f *taskpacks.ModelFile) time.Time {
 	bits, _ := strconv.ParseInt((f.SHA256 + "00000000")[:8], 16, 64)
 	return time.Unix(350_000_000+bits>>3, 0)
 }
 
-func hasModelFile(root *os.Root, name string, f *taskpacks.ModelFile) bool {
+func looksLike(root *os.Root, name string, f *taskpacks.ModelFile) bool {
 	if f.Link != "" {
 		target, _ := root.Readlink(name)
 		return target == f.Link
