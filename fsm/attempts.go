@@ -34,6 +34,10 @@ func (a *applier) requeue(c *Requeue) (*Outcome, error) {
 	if len(c.Lost) > 0 && len(old.Inputs()) > 0 {
 		return a.awaitLost(old, c.Lost)
 	}
+	if c.Unchanged && old.Cache != nil && !old.IsStopping() && !old.Cancelled {
+		t, err := a.takeOffered(old)
+		return &Outcome{Status: t.GetStatus()}, err
+	}
 	t := a.requeueTask(old, c.Reason)
 	return &Outcome{Status: t.Status}, nil
 }
@@ -312,6 +316,7 @@ func (a *applier) assign(c *Assign) (*Outcome, error) {
 	t := record.CopyTaskTo(a.starting.next(len(old.Args)), old)
 	startAttempt(t, a.clock(), c.NodeBoot)
 	t.Unconfirmed = c.Unconfirmed
+	a.noteAssigned(t)
 	a.putTask(old, t)
 	a.index.ready.CountStart(&l.Task)
 	return a.okOutcome(t.Status), nil

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"strings"
 
 	"github.com/google/btree"
 
@@ -16,6 +17,9 @@ import (
 // task becomes ready, it ends at once with a copy of the cached result. If an equal task is running, it
 // waits for that result instead. The newest copy becomes the cached result, so a result that is used
 // regularly is not purged.
+//
+// A result that depends on files of the nodes is not copied at once, because Apply cannot look at a disk. The
+// task is assigned like any other. Its node compares the files, and either runs it or lets it take the result.
 //
 // In this file, the outcome of a task is its result, or the error with which its code failed.
 
@@ -135,16 +139,66 @@ func (a *applier) useCache(t *Task) error {
 	if err != nil {
 		return err
 	}
-	found := result.GetStatus() == Status_SUCCESS && a.isFresh(result, t) && mayCopy(t, result)
+	found := a.fits(result, t)
 	c := a.index.calls[waitKey(t)]
 	isRunning := c != nil && c.runner != nil
 	switch {
-	case found && a.copied < maxCopied:
+	case found && a.copied < maxCopied && !needsLook(t, result):
 		a.copyOutcome(t, result)
-	case found || isRunning: // a later Tick copies the result
+	case found && a.copied >= maxCopied || isRunning: // a later Tick copies or offers the result
 		t.Status, t.Cache = Status_SCHEDULED, &TaskCache{Options: t.Cache.Options, Waiting: true}
+	default:
+		t.Cache = a.offer(result, t)
 	}
 	return nil
+}
+
+// fits reports whether an outcome, which may be nil, is a result that t can take if its files are unchanged.
+func (a *applier) fits(result, t *Task) bool {
+	return result.GetStatus() == Status_SUCCESS && a.isFresh(result, t) && mayCopy(t, result)
+}
+
+// needsLook reports whether the files that a result depends on may have changed before t became ready.
+func needsLook(t, result *Task) bool {
+	return strings.Contains(result.Outside(), "\n") && result.Cache.Covers < t.Order // the second line lists them
+}
+
+// offer returns the Cache of a task that goes to a node. outcome is that of an equal one, or nil.
+func (a *applier) offer(outcome, t *Task) *TaskCache {
+	if !a.fits(outcome, t) {
+		return &TaskCache{Options: t.Cache.Options}
+	}
+	a.copied += len(outcome.Outside())
+	return &TaskCache{Options: t.Cache.Options, Outside: outcome.Outside()}
+}
+
+// noteAssigned is for a task that is about to read or compare its files.
+func (a *applier) noteAssigned(t *Task) {
+	if t.Cache != nil && a.Level() >= Level6 {
+		t.Cache = &TaskCache{Options: t.Cache.Options, Outside: t.Cache.Outside, Covers: a.lastOrder}
+	}
+}
+
+// takeOffered is for a running task whose node has found the files unchanged. If the result is gone or replaced by
+// now, the task goes to a node again.
+func (a *applier) takeOffered(old *Task) (*Task, error) {
+	result, err := a.lastOutcome(callKey(old))
+	if err != nil {
+		return nil, err
+	}
+	t := record.CopyTask(old)
+	t.GivenBack++
+	switch fits := a.fits(result, t); {
+	case fits && result.Outside() == t.Cache.Outside:
+		a.copyOutcome(t, result)
+		t.Cache.Covers = old.Cache.Covers
+	case fits && !needsLook(t, result):
+		a.copyOutcome(t, result)
+	default:
+		t.Status, t.Cache = Status_PENDING, a.offer(result, t)
+	}
+	a.putTask(old, t)
+	return t, nil
 }
 
 // isFresh reports whether the result of an equal task is young enough for t.
@@ -159,11 +213,14 @@ func mayCopy(t *Task, from *Task) bool { return t.Tagged == from.Tagged }
 
 // copyOutcome ends t with the outcome of an equal task.
 func (a *applier) copyOutcome(t, from *Task) {
-	t.Cache = &TaskCache{Options: t.Cache.Options, Source: from.Cache.Source, ComputedMs: from.Cache.ComputedMs}
+	t.Cache = &TaskCache{
+		Options: t.Cache.Options, Source: from.Cache.Source, ComputedMs: from.Cache.ComputedMs,
+		Outside: from.Outside(), Covers: from.Cache.Covers,
+	}
 	if t.Cache.Source == nil {
 		t.Cache.Source = from.Key
 	}
-	a.copied += len(from.Result)
+	a.copied += len(from.Result) + len(from.Outside())
 	t.Result, t.ResultBlob, t.ResultFiles, t.Error = from.Result, from.ResultBlob, from.ResultFiles, from.Error
 	t.StartedMs = a.clock()
 	endTask(t, a.clock(), from.Status, from.Reason)
@@ -188,10 +245,11 @@ func (a *applier) answerWaiting(limit uint32) (answered uint32, err error) {
 			return answered, err
 		}
 		t := record.CopyTask(old)
-		if outcome != nil && mayCopy(t, outcome) && (outcome.Status != Status_SUCCESS || a.isFresh(outcome, t)) {
+		isFailure := outcome != nil && outcome.Status != Status_SUCCESS && mayCopy(t, outcome)
+		if isFailure || a.fits(outcome, t) && !needsLook(t, outcome) {
 			a.copyOutcome(t, outcome)
 		} else {
-			t.Status, t.Cache = Status_PENDING, &TaskCache{Options: t.Cache.Options}
+			t.Status, t.Cache = Status_PENDING, a.offer(outcome, t)
 		}
 		a.putTask(old, t)
 	}
@@ -204,7 +262,7 @@ func (a *applier) cacheOutcome(t *Task) error {
 	key := callKey(t)
 	if t.Status == Status_SUCCESS {
 		if t.Cache.ComputedMs == 0 {
-			t.Cache = &TaskCache{Options: t.Cache.Options, ComputedMs: a.now}
+			t.Cache = &TaskCache{Options: t.Cache.Options, ComputedMs: a.now, Covers: t.Cache.Covers}
 		}
 		a.setOutcome(key, t)
 		return nil

@@ -57,6 +57,48 @@ func TestCache(t *testing.T) {
 	m.hasResult(7, "2", 6)
 }
 
+// TestCacheWithFilesOfNodes checks that a task gets such a result only if a node has read or compared the files after
+// the task became ready.
+func TestCacheWithFilesOfNodes(t *testing.T) {
+	m := newMachine(t)
+	m.ok(levelRaise(Level6), up("n1", "one", 1))
+	compute := func(i int, result string) *Command {
+		c := finish(k(i), 1, result)
+		c.GetFinish().Usage = &Measured{Outside: "name\n" + result}
+		return c
+	}
+	unchanged := func(i int) *Command {
+		return &Command{Kind: &Command_Requeue{Requeue: &Requeue{
+			Key: k(i).Bytes(), Attempt: 1, Reason: ReasonNotStarted, Unchanged: true,
+		}}}
+	}
+	hasOffer := func(i int, want string) {
+		t.Helper()
+		if got := m.get(k(i).String()); got.Status != pending || got.Cache.Outside != want {
+			t.Errorf("task %d is %v with the offer %q, want PENDING and %q", i, got.Status, got.Cache.Outside, want)
+		}
+	}
+	equal := func(i int, opts ...func(*Cache)) *Command { return submit(task(i, cached("a", opts...))) }
+
+	m.ok(equal(1), equal(2), assign(k(1), 1, place(1, 1)), equal(3), equal(4), compute(1, "1"), tick(10))
+	m.hasResult(2, "1", 1)
+	hasOffer(3, "name\n1")
+	m.ok(assign(k(3), 1, place(1, 1)), unchanged(3), tick(10))
+	m.hasResult(3, "1", 1)
+	m.hasResult(4, "1", 1)
+
+	// A file has changed.
+	m.ok(equal(5))
+	hasOffer(5, "name\n1")
+	m.ok(assign(k(5), 1, place(1, 1)), compute(5, "2"))
+
+	// The result is replaced while a node compares its files.
+	m.ok(equal(6, renew), assign(k(6), 1, place(1, 1)), equal(7))
+	hasOffer(7, "name\n2")
+	m.ok(assign(k(7), 1, place(1, 1)), compute(6, "3"), unchanged(7))
+	hasOffer(7, "name\n3")
+}
+
 // TestCacheLargeResult checks that one log entry copies a large result to only a few equal tasks, and
 // the next Tick to the others. Otherwise one small request could make the nodes write gigabytes.
 func TestCacheLargeResult(t *testing.T) {

@@ -76,6 +76,7 @@ func goldenCommands() []*Command {
 		}}},
 		{Kind: &Command_Requeue{Requeue: &Requeue{
 			Key: key[:], Attempt: 2, Reason: ReasonDrain, Lost: []*LostInput{{Key: rangeKey[:], Remade: 1}},
+			Unchanged: true,
 		}}},
 		{Kind: &Command_Cancel{Cancel: &Cancel{Id: "nightly", LetFinish: true}}},
 		{Actor: root, Kind: &Command_TaskDelete{TaskDelete: &TaskDelete{Id: "nightly"}}},
@@ -270,7 +271,7 @@ func TestGoldenBefore(t *testing.T) {
 			c.GetApiKeyAdd().Key.Inviter, c.GetApiKeyAdd().Key.InviterKey = "", 0
 		},
 		"invitation_put": func(c *Command) { c.GetInvitationPut().Invitation.Origin = nil },
-		"requeue":        func(c *Command) { c.GetRequeue().Lost = nil },
+		"requeue":        func(c *Command) { c.GetRequeue().Lost, c.GetRequeue().Unchanged = nil, false },
 		"run_report": func(c *Command) {
 			r := c.GetRunReport()
 			r.Program.Correction, r.Fetched, r.ProgramTask = nil, false, ""

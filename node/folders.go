@@ -58,9 +58,11 @@ func (n *Node) folderOf(ctx context.Context, t *fsm.Task) (executor.Folder, erro
 }
 
 // watchOutside returns executor.Config.WatchOutside.
-func (n *Node) watchOutside() func(own []string) taskpacks.OutsideWatch {
+func (n *Node) watchOutside() func(own []string, standsAlone bool) taskpacks.OutsideWatch {
 	if n.outside.IsClosed() {
 		return nil
 	}
-	return func(own []string) taskpacks.OutsideWatch { return folders.WatchOutside(n.outside.NewWatch(own)) }
+	return func(own []string, standsAlone bool) taskpacks.OutsideWatch {
+		return folders.WatchOutside(n.outside.NewWatch(own, standsAlone))
+	}
 }

@@ -394,7 +394,8 @@ func (n *Node) openExecutor() error {
 		Reporter: n.tasks, FinishAll: n.tasks.FinishAll, Applied: n.state.Applied,
 		Results: &stepResults{n.link, stepReader}, Values: n.values, Folders: n.folderOf, MaxArgs: n.cfg.MaxArgs,
 		Account:    func(user string, epoch uint64) string { return packs.Account(user, n.state.User(user), epoch) },
-		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(), WatchOutside: n.watchOutside(),
+		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
+		WatchOutside: n.watchOutside(), ChangedOutside: n.outside.Changed,
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})
 	n.onClose(func() error {

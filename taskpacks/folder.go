@@ -40,12 +40,20 @@ type FolderCopy interface {
 	Release()
 }
 
+// Outside says how the node learns what a call reads on its disks.
+type Outside struct {
+	// NewWatch is for a process that is about to start. own are the paths that the node has given it.
+	NewWatch func(own []string) OutsideWatch
+	Group    string // only calls of one group may share a process; never empty
+	Start    string // see OutsideWatch.IsOutdated
+}
+
 // OutsideWatch notes what one process and its children read on the node's disks, outside of a FolderCopy.
 type OutsideWatch interface {
 	// Start must run on the thread that is about to start the process, before FolderCopy.Watch. folder may be nil.
 	Start(folder FolderCopy, hasOwnUser bool)
-	// IsOutdated runs before each call of a worker, and reports whether that needs a new one. start names the start of
-	// its run.
+	// IsOutdated runs before each call of a worker, and reports whether that needs a new one. It looks at the files
+	// whenever start changes.
 	IsOutdated(start string) bool
 	// Describe returns Usage.Outside for a call that has ended.
 	Describe(id string, hasSucceeded bool) string

@@ -115,10 +115,8 @@ type Call struct {
 	Folder   Folder                              // of the caller; nil unless it has sent one
 	Usage    *Usage                              // receives what the func has used; may be nil
 
-	// WatchOutside is nil unless the result may be reused, and the call can read more than the files of the system and
-	// those in own.
-	WatchOutside func(own []string) OutsideWatch
-	RunStart     uint32 // the number of the start of Run that has sent the call
+	// Outside is nil unless the result may be reused, and the call can read more than its own files and the system's.
+	Outside *Outside
 
 	Ready func() error // implements Ready; may be nil
 

@@ -45,6 +45,7 @@ type attempt struct {
 	timeout     time.Duration          // set before the code starts
 	toDeadline  bool                   // timeout ends at the deadline of the task; set before the code starts
 	heldUp      bool                   // the code returned taskpacks.ErrHeldUp
+	takesCached bool                   // see fsm.Requeue.Unchanged
 
 	accepted time.Time       // when it came to this node
 	gpus     gpuSamples      // of its cards while it runs
@@ -152,12 +153,12 @@ func (e *Executor) prepare(ctx context.Context, a *attempt) (code *taskpacks.Fun
 }
 
 // call runs the code of an attempt and returns the outcome, or nil if this node does not have the
-// code or its secrets yet, or has too little time left.
+// code or its secrets yet, has too little time left, or need not run it.
 func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if a.timeout <= 0 {
 		return a.timedOut()
 	}
-	if !e.hasTimeFor(a) {
+	if a.takesCached = e.mayTakeCached(ctx, a); a.takesCached || !e.hasTimeFor(a) {
 		return nil
 	}
 	code, secrets, err := e.prepare(ctx, a)
@@ -212,11 +213,11 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		ProgressData: func(fraction float64, text string, data json.RawMessage) {
 			e.setProgress(a, fraction, mask.hide(text), bytes.Clone(data))
 		},
-		Items: a.items, Stack: stack, Files: files, Folder: a.folder, Usage: &a.usage, WatchOutside: e.watchFor(a),
+		Items: a.items, Stack: stack, Files: files, Folder: a.folder, Usage: &a.usage, Outside: e.watchFor(a, code),
 		Waiting: func() (func(), error) { return e.wait(ctx, a) },
 		Ready:   func() error { return e.ready(ctx, a) },
 		Save:    func(state []byte) error { return saver.save(ctx, state) },
-		Saved:   a.saved, Stopping: stopping, Run: a.task.Run, RunStart: a.task.RunStart, Output: a.output,
+		Saved:   a.saved, Stopping: stopping, Run: a.task.Run, Output: a.output,
 	}), args)
 	if log.end(); a.output != nil {
 		a.output.End()

@@ -49,8 +49,10 @@ type Config struct {
 	// Folders returns the folder of a task when this node has it. The error may be fsm.ErrValueLost or fsm.ErrDiskFull.
 	// If it is nil, tasks with a folder fail.
 	Folders func(context.Context, *fsm.Task) (Folder, error)
-	// WatchOutside is taskpacks.Call.WatchOutside. It is nil if tasks can read only their own files and the system's.
-	WatchOutside func(own []string) taskpacks.OutsideWatch
+	// WatchOutside is like outside.Disk.NewWatch. It is nil if tasks can read only their own files and the system's.
+	WatchOutside func(own []string, standsAlone bool) taskpacks.OutsideWatch
+	// ChangedOutside is outside.Disk.Changed. It may be nil if no node has WatchOutside.
+	ChangedOutside func(ctx context.Context, described string) string
 	// FinishAll reports small results together; see fsm.Queue.FinishAll. If it is nil, Reporter gets each one.
 	FinishAll func(context.Context, []*fsm.Finish) error
 	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 
 	"pytasks/fsm"
-	"pytasks/node/internal/outside"
 	"pytasks/taskpacks"
 )
 
@@ -49,29 +48,4 @@ func (a *attempt) withChanges(f *fsm.Finish, files *attemptFiles) *fsm.Finish {
 			fsm.MaxFiles)), nil)
 	}
 	return f
-}
-
-// mayBeReused reports whether a later start of a run may take the result of an attempt, and can learn what it has read.
-func (e *Executor) mayBeReused(a *attempt) bool {
-	return a.task.Resume != nil && !a.task.Program && e.hasLevel(fsm.Level6)
-}
-
-func (e *Executor) watchFor(a *attempt) func(own []string) taskpacks.OutsideWatch {
-	if !e.mayBeReused(a) {
-		return nil
-	}
-	return e.cfg.WatchOutside
-}
-
-// outsideOf returns fsm.Measured.Outside for an attempt whose code has returned.
-func (e *Executor) outsideOf(a *attempt) string {
-	switch {
-	case !e.mayBeReused(a):
-		return ""
-	case e.cfg.WatchOutside == nil:
-		return outside.Closed
-	case a.task.Saved != nil: // another worker has made the checkpoint
-		return ""
-	}
-	return a.usage.Outside
 }

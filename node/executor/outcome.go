@@ -247,7 +247,7 @@ func (e *Executor) finishGathered() {
 // requeueAttempt returns an attempt to the queue of the cluster. Its code must not be running,
 // because another node may start the task at once. mu is held.
 func (e *Executor) requeueAttempt(a *attempt, reason string) {
-	r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: reason}
+	r := &fsm.Requeue{Key: a.task.Key, Attempt: a.task.Attempt, Reason: reason, Unchanged: a.takesCached}
 	e.report(a, func(ctx context.Context) error { return e.cfg.Reporter.Requeue(ctx, r) })
 }
 

@@ -43,7 +43,7 @@ func (e *Executor) usageOf(a *attempt) *fsm.Measured {
 		TransferUs: max(0, busy-measured.Import-compute).Microseconds(),
 		ComputeUs:  max(0, compute).Microseconds(), CpuUs: measured.CPU.Microseconds(), Memory: measured.Memory,
 		Succeeded: measured.Succeeded, Failed: measured.Failed, Crowded: measured.Crowded, Reads: measured.Reads,
-		Outside: e.outsideOf(a),
+		Outside: a.outside(),
 	})
 }
 

@@ -69,6 +69,9 @@ func (m *mux) call(ctx context.Context, req *Request, used *taskpacks.Usage) (js
 	if req.Args, err = c.files.provide(req.Args); err != nil {
 		return nil, err
 	}
+	if m.w.hasOldReads(ctx) {
+		m.draining.Store(true)
+	}
 	if !m.add(c) {
 		return nil, errNoSeat
 	}

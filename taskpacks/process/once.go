@@ -76,7 +76,7 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	}
 	began, used := time.Now(), taskpacks.UsageFrom(ctx)
 	call, _ := taskpacks.CallFrom(ctx)
-	p.resources, p.watchOutside = resourcesOf(ctx), call.WatchOutside
+	p.resources, p.outside = resourcesOf(ctx), call.Outside
 	var err error
 	if p.cache, err = h.caches.Hold(ctx, p.Cache, p.Cache.AccountOf(ctx, false)); err != nil {
 		return Output{}, err

@@ -2,7 +2,6 @@ package process
 
 import (
 	"context"
-	"fmt"
 	"io/fs"
 	"os"
 	"path"
@@ -154,10 +153,10 @@ func (h *Host) lostFiles(p *Program, home string) (names []string) {
 	return slices.Compact(names)
 }
 
-// hasOldReads reports whether the processes may remember a file on the node's disks that an earlier start has read.
+// hasOldReads reports whether the processes may remember a file on the node's disks that has changed.
 func (g *group) hasOldReads(ctx context.Context) bool {
 	call, _ := taskpacks.CallFrom(ctx)
-	return g.outside != nil && g.outside.IsOutdated(fmt.Sprint(call.RunStart, " ", call.Run))
+	return g.outside != nil && g.outside.IsOutdated(call.Outside.Start)
 }
 
 // describeOutside adds what the processes have read to the usage of a call that has ended.

@@ -122,7 +122,7 @@ type kind struct {
 	family      string // taskpacks.Folder.Family; "" without one
 	callEnv     string // what all Request.Env of a shared or kept worker have in common
 	start       string // Request.Start
-	watchedFor  string // the user of its calls and a zero byte, if they have taskpacks.Call.WatchOutside
+	watchedFor  string // taskpacks.Outside.Group; "" without one
 	isKept      bool   // Request.Keep
 }
 
@@ -135,8 +135,8 @@ func kindOf(ctx context.Context, owner string, req *Request) kind {
 	if call.Folder != nil {
 		k.folder, k.family = call.Folder.Group(), call.Folder.Family()
 	}
-	if call.WatchOutside != nil { // the record of a task names an earlier one, which its user must be able to see
-		k.watchedFor = call.Owner + "\x00"
+	if call.Outside != nil {
+		k.watchedFor = call.Outside.Group
 	}
 	if len(req.StartEnv) > 0 {
 		k.startEnv = strings.Join(slices.Sorted(slices.Values(req.StartEnv)), "\x00") + "\x00"

@@ -65,7 +65,7 @@ type Program struct {
 	tmp        string        // its TMPDIR and /tmp; "" means its HOME
 	translates bool          // its arguments come from the caller, and may have paths in that folder
 
-	watchOutside func(own []string) taskpacks.OutsideWatch // of its first call; may be nil
+	outside *taskpacks.Outside // of its first call; may be nil
 }
 
 // StartError means that the system could not start a program.
@@ -144,8 +144,8 @@ func (h *Host) start(p Program, home string, pipes *pipeSet, files ...*os.File) 
 		host: h, user: p.User, cgroup: cg, limit: limit, asked: p.resources.memory, pipes: pipes.ours,
 		exited: make(chan struct{}), done: make(chan struct{}), isTask: p.resources.threads > 0, cards: p.resources,
 	}
-	if p.watchOutside != nil {
-		g.outside = p.watchOutside(ownPaths(&access))
+	if p.outside != nil {
+		g.outside = p.outside.NewWatch(ownPaths(&access))
 	}
 	started := make(chan error)
 	var killErr error

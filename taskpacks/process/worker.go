@@ -88,7 +88,7 @@ type worker struct {
 func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind) (*worker, error) {
 	program := p.program
 	call, _ := taskpacks.CallFrom(ctx)
-	program.resources, program.watchOutside = k.resources, call.WatchOutside
+	program.resources, program.outside = k.resources, call.Outside
 	program.Env = slices.Concat(sharedEnv(k.concurrency), k.env(), program.Env) // the runner's own variables, such as PATH, count more
 	var err error
 	if program.cache, err = p.host.caches.Hold(ctx, program.Cache, k.account); err != nil {

@@ -4088,7 +4088,8 @@ type Requeue struct {
 	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
 	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
 	Reason        string                 `protobuf:"bytes,3,opt,name=reason,proto3" json:"reason,omitempty"`
-	Lost          []*LostInput           `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"` // the task waits until these are made again
+	Lost          []*LostInput           `protobuf:"bytes,4,rep,name=lost,proto3" json:"lost,omitempty"`            // the task waits until these are made again
+	Unchanged     bool                   `protobuf:"varint,5,opt,name=unchanged,proto3" json:"unchanged,omitempty"` // the files of TaskCache.outside are, so the task takes that result
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4149,6 +4150,13 @@ func (x *Requeue) GetLost() []*LostInput {
 		return x.Lost
 	}
 	return nil
+}
+
+func (x *Requeue) GetUnchanged() bool {
+	if x != nil {
+		return x.Unchanged
+	}
+	return false
 }
 
 // LostInput is an intermediate value that a node could not get.
@@ -9581,11 +9589,16 @@ func (x *Used) GetGpuMemory() int64 {
 
 // TaskCache says which result of an equal task a task may use, and which one it has used.
 type TaskCache struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Options       *Cache                 `protobuf:"bytes,1,opt,name=options,proto3" json:"options,omitempty"`                          // from the NewTask
-	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // the task waits for the result of an equal one
-	Source        []byte                 `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`                            // key of the task that computed the result; absent if this one did
-	ComputedMs    int64                  `protobuf:"varint,4,opt,name=computed_ms,json=computedMs,proto3" json:"computed_ms,omitempty"` // when that task ended, in the cluster's time; 0 if there is no result yet
+	state      protoimpl.MessageState `protogen:"open.v1"`
+	Options    *Cache                 `protobuf:"bytes,1,opt,name=options,proto3" json:"options,omitempty"`                          // from the NewTask
+	Waiting    bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"`                         // the task waits for the result of an equal one
+	Source     []byte                 `protobuf:"bytes,3,opt,name=source,proto3" json:"source,omitempty"`                            // key of the task that computed the result; absent if this one did
+	ComputedMs int64                  `protobuf:"varint,4,opt,name=computed_ms,json=computedMs,proto3" json:"computed_ms,omitempty"` // when that task ended, in the cluster's time; 0 if there is no result yet
+	// Measured.outside of the source. Before the task ends, that of a result which it takes if its node finds the
+	// files unchanged.
+	Outside string `protobuf:"bytes,5,opt,name=outside,proto3" json:"outside,omitempty"`
+	// Task.order of the newest task when this one was assigned. Those up to it need no other look at the files.
+	Covers        uint64 `protobuf:"varint,6,opt,name=covers,proto3" json:"covers,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9644,6 +9657,20 @@ func (x *TaskCache) GetSource() []byte {
 func (x *TaskCache) GetComputedMs() int64 {
 	if x != nil {
 		return x.ComputedMs
+	}
+	return 0
+}
+
+func (x *TaskCache) GetOutside() string {
+	if x != nil {
+		return x.Outside
+	}
+	return ""
+}
+
+func (x *TaskCache) GetCovers() uint64 {
+	if x != nil {
+		return x.Covers
 	}
 	return 0
 }
@@ -13217,12 +13244,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04type\x18\x01 \x01(\tR\x04type\x12\x18\n" +
 	"\amessage\x18\x02 \x01(\tR\amessage\x12\x1c\n" +
 	"\ttraceback\x18\x03 \x01(\tR\ttraceback\x12\"\n" +
-	"\texception\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\texception\"\x7f\n" +
+	"\texception\x18\x04 \x01(\tB\x04\xc0\x8b$\x03R\texception\"\xa3\x01\n" +
 	"\aRequeue\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
 	"\x06reason\x18\x03 \x01(\tR\x06reason\x120\n" +
-	"\x04lost\x18\x04 \x03(\v2\x16.pytasks.fsm.LostInputB\x04\xc0\x8b$\x04R\x04lost\"A\n" +
+	"\x04lost\x18\x04 \x03(\v2\x16.pytasks.fsm.LostInputB\x04\xc0\x8b$\x04R\x04lost\x12\"\n" +
+	"\tunchanged\x18\x05 \x01(\bB\x04\xc0\x8b$\x06R\tunchanged\"A\n" +
 	"\tLostInput\x12\x16\n" +
 	"\x03key\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x03key\x12\x1c\n" +
 	"\x06remade\x18\x02 \x01(\rB\x04\xc0\x8b$\x04R\x06remade\"=\n" +
@@ -13699,13 +13727,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vgpu_busy_us\x18\n" +
 	" \x01(\x03R\tgpuBusyUs\x12\x1d\n" +
 	"\n" +
-	"gpu_memory\x18\v \x01(\x03R\tgpuMemory\"\x8c\x01\n" +
+	"gpu_memory\x18\v \x01(\x03R\tgpuMemory\"\xbe\x01\n" +
 	"\tTaskCache\x12,\n" +
 	"\aoptions\x18\x01 \x01(\v2\x12.pytasks.fsm.CacheR\aoptions\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
 	"\x06source\x18\x03 \x01(\fR\x06source\x12\x1f\n" +
 	"\vcomputed_ms\x18\x04 \x01(\x03R\n" +
-	"computedMs\";\n" +
+	"computedMs\x12\x18\n" +
+	"\aoutside\x18\x05 \x01(\tR\aoutside\x12\x16\n" +
+	"\x06covers\x18\x06 \x01(\x04R\x06covers\";\n" +
 	"\fScheduleTick\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x17\n" +
 	"\atick_ms\x18\x02 \x01(\x03R\x06tickMs\"\xb9\x02\n" +

@@ -303,6 +303,14 @@ func (r *Resources) GroupFor(taskType, release string) Group {
 	return Group{Pack: ready.PackKey(taskType, release), Key: r.Group, Size: int(r.Concurrency)}
 }
 
+// Outside returns Measured.Outside of the task that has computed the result of t.
+func (t *Task) Outside() string {
+	if t.Cache.GetSource() != nil {
+		return t.Cache.Outside
+	}
+	return t.Usage.GetOutside()
+}
+
 // Shrinks reports whether a task has succeeded, and has values to delete that no workflow or cache needs. t may be nil.
 func (r *TaskRest) Shrinks(t *Task) bool {
 	return t.GetStatus() == Status_SUCCESS && t.Step == nil && t.Cache == nil &&

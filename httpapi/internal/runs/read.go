@@ -311,7 +311,7 @@ func (a *API) resumable(c *rest.Call) (any, error) {
 			Status: wire.Status(t.Status.String()), Keys: []string{}, FinishedMs: t.FinishedMs,
 			AnyRelease: t.Resume.AnyRelease,
 		}
-		outside, _, _ := strings.Cut(t.Usage.GetOutside(), "\n")
+		outside, _, _ := strings.Cut(t.Outside(), "\n")
 		item.Outside = strings.Clone(outside)
 		code, ok := codes[[2]string{item.Type, item.Release}]
 		if item.AnyRelease {

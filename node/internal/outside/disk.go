@@ -44,12 +44,25 @@ func (d *Disk) IsClosed() bool { return len(d.cfg.Roots) == 0 }
 // Check compares the record of a finished task with the disks. name is the one that the caller expects, or "" for any:
 // the task may have run again since another one has named it.
 func (d *Disk) Check(ctx context.Context, t *fsm.Task, name string) wire.OutsideCheck {
-	own, text, hasRecord := strings.Cut(t.Usage.GetOutside(), "\n")
-	var r record
+	own, text, hasRecord := strings.Cut(t.Outside(), "\n")
 	switch {
 	case name == "" && !hasRecord && t.Status.Final():
 		return wire.OutsideCheck{Prior: own}
-	case name != "" && name != own || json.Unmarshal([]byte(text), &r) != nil:
+	case name != "" && name != own:
+		text = ""
+	}
+	return d.compare(ctx, text)
+}
+
+// Changed returns a path that differs from a result of Describe that stands alone, or "".
+func (d *Disk) Changed(ctx context.Context, described string) string {
+	_, text, _ := strings.Cut(described, "\n")
+	return d.compare(ctx, text).Changed
+}
+
+func (d *Disk) compare(ctx context.Context, text string) wire.OutsideCheck {
+	var r record
+	if json.Unmarshal([]byte(text), &r) != nil {
 		return wire.OutsideCheck{Changed: "the record of what an earlier call has read"}
 	}
 	peers := d.cfg.Cluster.Peers()

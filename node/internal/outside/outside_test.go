@@ -41,7 +41,7 @@ func write(t *testing.T, file, text string) {
 
 func TestAnyNodeWithTheDiskAnswers(t *testing.T) {
 	root, all := t.TempDir(), nodes{}
-	file, gateway, w := filepath.Join(root, "data"), all.add("gateway"), all.add("runner", root).NewWatch(nil)
+	file, gateway, w := filepath.Join(root, "data"), all.add("gateway"), all.add("runner", root).NewWatch(nil, false)
 	write(t, file, "old")
 	w.NoteRead(file, file, Content)
 	task := taskWith(w.Describe("id", true))
@@ -67,7 +67,7 @@ func TestAnyNodeWithTheDiskAnswers(t *testing.T) {
 func TestRecordsNameOnlyAttemptsThatHaveSucceeded(t *testing.T) {
 	root := t.TempDir()
 	file, disk := filepath.Join(root, "data"), nodes{}.add("runner", root)
-	w := disk.NewWatch(nil)
+	w := disk.NewWatch(nil, false)
 	w.NoteRead(file, file, Existence)
 	failed := w.Describe("first", false)
 	second := w.Describe("second", true)
@@ -90,7 +90,7 @@ func TestRecordsNameOnlyAttemptsThatHaveSucceeded(t *testing.T) {
 func TestTooManyPathsCountAsChanged(t *testing.T) {
 	root := t.TempDir()
 	disk := nodes{}.add("runner", root)
-	w := disk.NewWatch(nil)
+	w := disk.NewWatch(nil, false)
 	for range maxList / 16 {
 		file := filepath.Join(root, rand.Text())
 		w.NoteRead(file, file, Content)
@@ -98,5 +98,35 @@ func TestTooManyPathsCountAsChanged(t *testing.T) {
 	text := w.Describe("id", true)
 	if got := disk.Check(t.Context(), taskWith(text), "").Changed; got != tooMany || len(text) > 1000 {
 		t.Errorf("a record of %d bytes gives %q, want a short one and %q", len(text), got, tooMany)
+	}
+}
+
+func TestRecordsThatStandAlone(t *testing.T) {
+	root := t.TempDir()
+	file, disk := filepath.Join(root, "model"), nodes{}.add("runner", root)
+	write(t, file, "old")
+	w, full := disk.NewWatch(nil, true), disk.NewWatch(nil, true)
+	w.NoteRead(file, file, Content)
+	w.Describe("first", true)
+	second := w.Describe("second", true)
+	if got := disk.Changed(t.Context(), second); got != "" || w.IsOutdated("third") {
+		t.Errorf("without a change, got %q or an outdated worker", got)
+	}
+	write(t, file, "newer")
+	if got := disk.Changed(t.Context(), second); got != file || !w.IsOutdated("fourth") || !w.IsOutdated("fourth") {
+		t.Errorf("after a change, got %q, want %q and an outdated worker", got, file)
+	}
+
+	for i := range maxGrowth + 2 {
+		if full.IsOutdated("") {
+			t.Fatalf("the worker is outdated after %d calls", i)
+		}
+		file := filepath.Join(root, rand.Text())
+		if full.NoteRead(file, file, Existence); i == 0 {
+			full.Describe("first", true)
+		}
+	}
+	if !full.IsOutdated("") {
+		t.Error("the records of a worker grow without a limit")
 	}
 }

@@ -1,6 +1,6 @@
-// Package outside lets a named run tell whether the files that a task has read on a node's disks have changed since.
-// These are the files outside of the caller's folder. The caller may be unable to see them, so nodes compare them, by
-// git's rule: a file is unchanged if its inode, size and times are, or else its hash.
+// Package outside lets a named run and the cache tell whether the files that a task has read on a node's disks have
+// changed since. These are the files outside of the caller's folder. The caller may be unable to see them, so nodes
+// compare them, by git's rule: a file is unchanged if its inode, size and times are, or else its hash.
 //
 // The trap of package folders reports to a Watch, which writes a record for each task. Disk.Check reads it.
 package outside
@@ -25,6 +25,8 @@ const (
 	maxHashed, leastHashed = 32 << 20, 256 << 10
 	// maxKept limits the records that a Watch keeps for IsOutdated, in bytes.
 	maxKept = 1 << 20
+	// maxGrowth limits what later calls add to the first record that stands alone. Then their worker is replaced.
+	maxGrowth = 1000
 )
 
 // system matches the paths of the machine and of installed packages. Keys have the versions of those.
@@ -34,6 +36,8 @@ var system = regexp.MustCompile(`^/(?:bin|dev|etc|lib|lib64|proc|run|sbin|sys|us
 type Watch struct {
 	disk *Disk
 	own  []string
+	// standsAlone makes each record repeat the paths of those before it. A cached result outlives their tasks.
+	standsAlone bool
 
 	mu      sync.Mutex
 	stamps  map[read]string   // since the last task that has succeeded; guarded by mu, like the rest
@@ -43,19 +47,23 @@ type Watch struct {
 	hashed  int64             // bytes since the last record
 	prior   string            // the name of the last record with paths
 	isBlind bool
-	start   string   // see IsOutdated
 	records []record // of the tasks that have succeeded, until kept exceeds maxKept
 	kept    int
+	first   int // the size of stamps in the first record
+
+	checking sync.Mutex // held by IsOutdated, and guards its state
+	start    string
+	isOld    bool
 }
 
 // NewWatch returns the Watch for a process that is about to start. own are the paths that the node has given it.
-func (d *Disk) NewWatch(own []string) *Watch {
+func (d *Disk) NewWatch(own []string, standsAlone bool) *Watch {
 	own = slices.DeleteFunc(slices.Concat(own, d.cfg.Own), func(dir string) bool {
 		return dir == "" || slices.ContainsFunc(d.cfg.Roots, func(root string) bool { return isIn(root, dir) })
 	})
 	return &Watch{
 		disk: d, own: own, stamps: map[read]string{}, written: map[string]bool{}, roots: map[string]bool{},
-		hashes: map[string]string{},
+		hashes: map[string]string{}, standsAlone: standsAlone,
 	}
 }
 
@@ -103,14 +111,19 @@ func (w *Watch) NoteWrite(given, real string, onlyAppends bool) {
 	}
 }
 
-// IsOutdated runs before each call. It reports whether the call is the first one of another start of a run, and the
-// process may remember a file that has changed.
+// IsOutdated runs before each call, and reports whether that needs a new process. If start differs from that of the call
+// before, it looks whether the process may remember a file that has changed.
 func (w *Watch) IsOutdated(start string) bool {
+	w.checking.Lock() // calls that share a process all wait for the answer
+	defer w.checking.Unlock()
 	w.mu.Lock()
-	isNew, records, isUnknown := start != w.start, w.records, w.kept > maxKept
-	w.start = start
+	records, isUnknown := w.records, w.kept > maxKept
+	isFull := w.standsAlone && len(records) > 0 && len(w.stamps) > w.first+maxGrowth
 	w.mu.Unlock()
-	return isNew && (isUnknown || slices.ContainsFunc(records, func(r record) bool { return r.firstChanged() != "" }))
+	hasChanged := func(r record) bool { return r.firstChanged() != "" }
+	w.isOld = w.isOld || isFull || start != w.start && (isUnknown || slices.ContainsFunc(records, hasChanged))
+	w.start = start
+	return w.isOld
 }
 
 // LoseSight notes that the process may read something that nobody reports.
@@ -149,10 +162,12 @@ func (w *Watch) Describe(task string, hasSucceeded bool) string {
 	r := record{Node: w.disk.cfg.NodeID, Prior: w.prior, Roots: slices.Sorted(maps.Keys(w.roots))}
 	r.fill(w.stamps, w.hashes)
 	text, _ := json.Marshal(r) // cannot fail
-	if w.hashed = 0; len(w.hashes) > maxHashed/leastHashed {
+	if w.hashed = 0; len(w.hashes) > maxHashed/leastHashed && !w.standsAlone {
 		clear(w.hashes)
 	}
-	if hasSucceeded {
+	if w.standsAlone {
+		w.first, w.records, w.written = cmp.Or(w.first, len(w.stamps)), []record{r}, map[string]bool{}
+	} else if hasSucceeded {
 		w.prior, w.stamps, w.written = name, map[read]string{}, map[string]bool{}
 		if w.kept += len(text); w.kept <= maxKept {
 			w.records = append(w.records, r)

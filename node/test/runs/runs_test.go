@@ -63,7 +63,7 @@ func TestFilesOnTheNodes(t *testing.T) {
 	flags, env := []string{"--cpus", "2", "--python", libraries.Python()}, []string{"SHARED_DISK=" + disk}
 	check(t, harness.StartCluster(t, 3, append(flags, "--task-write", disk)...), env, "Disks")
 	check(t, harness.StartCluster(t, 1, append(flags, "--isolation", "off")...), env,
-		"Disks.test_each_reader", "Disks.test_kept_worker_loads_again")
+		"Disks.test_cache", "Disks.test_each_reader", "Disks.test_kept_worker_loads_again")
 }
 
 func TestRunsWithLibraries(t *testing.T) {

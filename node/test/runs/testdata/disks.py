@@ -1,5 +1,6 @@
-"""Changes files on a disk of the nodes between the starts of a named run."""
+"""Changes files on a disk of the nodes between the starts of a named run, or of a program that uses the cache."""
 
+import json
 import os
 import pathlib
 import sqlite3
@@ -8,7 +9,7 @@ import tempfile
 import textwrap
 
 from edits import Edited
-from support import until
+from support import api, until
 
 # The program never spells out the path of a file. Each result has a random part, which shows whether it is new.
 START = """
@@ -137,14 +138,14 @@ class Disks(Edited):
             loaded = functools.lru_cache(lambda: mark(read("1")))
             def work(n): return loaded()
             if __name__ == "__main__":
-                print(pytasks.Pool(run=sys.argv[1], keep_workers=True).apply(work, [sys.argv[3]]))
+                print(pytasks.Pool(run=sys.argv[1], keep_workers=True).apply(work, [os.environ["N"]]))
         """
-        first = self.results(source, 1)
+        first = self.results(source, N=1)
         if "," not in os.environ["PYTASKS_ADDR"]:  # otherwise, another node may get the call
-            self.assertEqual(self.results(source, 2), first)
+            self.assertEqual(self.results(source, N=2), first)
         (self.disk / "1").write_text("new")
-        last = self.results(source, 1)
-        self.assertEqual((last[0][:4], self.results(source, 1)), ("new/", last))
+        last = self.results(source, N=1)
+        self.assertEqual((last[0][:4], self.results(source, N=1)), ("new/", last))
 
     def test_call_that_was_running(self):
         source = """
@@ -186,6 +187,52 @@ class Disks(Edited):
         self.results(source)
         self.results(source)
         self.assertIn("reused 1 result. The nodes cannot tell which of their files these have read", self.errors)
+
+    def test_cache(self):
+        source = """
+            remembered = functools.lru_cache(lambda: read("1"))
+            @pytasks.task(cache=True, %s)
+            def work(n): return mark(remembered())
+            if __name__ == "__main__":
+                futures = [work.submit(n) for n in (1, 2, 3, 3)]
+                print(*(future.result() for future in futures), sep="\\n")
+                print(*(future.logs() for future in futures), file=sys.stderr)
+        """
+        for options, text in ("cpu=1", "new"), ("concurrency=4", "newer"):
+            first = self.results(source % options)
+            self.assertEqual((self.results(source % options), first[2]), (first, first[3]))
+            (self.disk / "1").write_text(text)
+            last = self.results(source % options)
+            self.assertEqual([result.partition("/")[0] for result in last], [text] * 4)
+            self.assertIn("the cached result is not used, because %s/1 has changed" % self.disk, self.errors)
+            self.assertEqual((self.results(source % options), last[2]), (last, last[3]))
+        first = self.results(source % "version=1")
+        (self.disk / "1").write_text("ignored")
+        self.assertEqual(self.results(source % "version=1"), first)
+
+    def test_cache_of_a_pack_whose_workers_live_on(self):
+        source = """
+            import functools, os, pytasks
+            remembered = functools.lru_cache(lambda name: open(name).read())
+            @pytasks.task(cache=True)
+            def alone(name: str): return remembered(name) + "/" + os.urandom(6).hex()
+            @pytasks.task(cache=True, concurrency=4)
+            def shared(name: str): return remembered(name) + "/" + os.urandom(6).hex()
+        """
+        pack = pathlib.Path(self.folder, "p" + os.urandom(6).hex())
+        pack.mkdir()
+        (pack / "main.py").write_text(textwrap.dedent(source))
+        subprocess.check_output([os.environ["PROGRAM"], "pack", "install", pack], stderr=subprocess.STDOUT)
+
+        def run(name):
+            path = "/run/%s.main.%s?wait=30s" % (pack.name, name)
+            return api("POST", path, json.dumps({"name": str(self.disk / "1")}).encode())["result"]
+
+        for text in "a", "bb", "ccc":
+            (self.disk / "1").write_text(text)
+            for name in "alone", "shared":
+                first = run(name)
+                self.assertEqual((first.partition("/")[0], run(name)), (text, first))
 
     def test_commands(self):
         def run():

@@ -23,8 +23,8 @@ import pytasks
 WORK = pathlib.Path(__file__).with_name("work.py").read_text()
 
 
-def api(method, path):
-    return json.loads(pytasks.cluster._queue.nodes.read(method, path, None if method == "GET" else b""))
+def api(method, path, body=b""):
+    return json.loads(pytasks.cluster._queue.nodes.read(method, path, None if method == "GET" else body))
 
 
 def until(condition, seconds=60):
