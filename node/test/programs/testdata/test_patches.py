@@ -63,10 +63,12 @@ class Patches(ProgramTest):
             "class M:\n    def p(self): return 2",
             "print(error_of(old.remote))",
             "def more(fn): return lambda self: fn(self) + 1\nfor _ in range(2): M.p = more(M.p)\nmodels = [M()]",
+            "assert old.remote() == 4",
+            "import functools\nfor _ in range(2): M.q = functools.partialmethod(M.p)",
             "old.remote()",
         )
         self.assertIn("models holds an object of an earlier definition of the class M", output)
-        self.assertIn("M.p was set after the definition of the class", warnings)
+        self.assertRegex(warnings, r"^pytasks: M.q was set after the definition of the class.*\n$")
 
 
 if __name__ == "__main__":

@@ -250,7 +250,7 @@ class Look:
         key, value, written = self.key_of(variable), variable.value, self.settings.written
         if key in written and written[key][0] is value:
             (self.expected if "fields" in written[key][1] else self.values)[key] = written[key][1]
-            return self.reach.add(self.settings.named.get(key, ()))
+            return self.reach.add(self.settings.named.get(key, ()), with_makers=False)
         steps, names_code = len(self.again), self.packer.names_code
         self.add_value(variable)
         form = self.values.get(key) or self.expected.get(key)
@@ -293,7 +293,7 @@ class Look:
             self.expected[self.key_of(variable)] = {"fields": list(expected[:-1]), **copy}
             self.packer.names_code |= any(self.reach.scope_of(code) is not None for code in named)
             self.settings.named[self.key_of(variable)] = named
-            self.reach.add(named)
+            self.reach.add(named, with_makers=False)
 
     def replace(self, key: str, variable: Variable, origin: Origin, err: NotData, hidden: list[str]) -> None:
         """Finds another way for a value that is no data, or says that there is none."""

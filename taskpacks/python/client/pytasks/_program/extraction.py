@@ -25,6 +25,7 @@ from .._source.statements import (
     DEFINITIONS, FUNCTIONS, Chain, bound_by, called, chain_of, chains_in, changed_by, configures, first_line, run_now,
 )
 from . import hooks
+from .classifier import has_hidden_parts
 from .reach import Reach, attributes_of, closure_of, is_builtin_of_shell
 from .values import is_namespace, literal, reference_to, secret_in
 
@@ -177,6 +178,9 @@ class Definitions:
         if not isinstance(cls, type) or not isinstance(node, ast.ClassDef):
             return
         for member, home, step, form in patches_of(cls, cell, node, self.history, self.scope):
+            value = vars(cls).get(member)
+            if home is None and isinstance(value, types.FunctionType) and has_hidden_parts(value):
+                continue  # it is proved or sent, like a variable
             if home is None:
                 tell("%s.%s was set after the definition of the class, and the cluster does not get that change: define"
                      " the method in the class, or assign a plain function to it" % (cls.__name__, member))

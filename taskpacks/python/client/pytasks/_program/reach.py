@@ -93,11 +93,12 @@ class Reach:
         self.lists_subclasses = False
         self.methods: list[tuple[type, int, dict[str, object]]] = []  # of a notebook's classes, after their size
 
-    def add(self, objects: Iterable[object]) -> None:
+    def add(self, objects: Iterable[object], with_makers: bool = True) -> None:
+        """with_makers also adds the function that has defined a local one. A copy of that does not need it."""
         for item in objects:
             scope = self.scope_of(item)
-            name = str(getattr(item, "__qualname__", "")).partition(".")[0]
-            if scope is not None and name in scope:
+            name, _, rest = str(getattr(item, "__qualname__", "")).partition(".")
+            if scope is not None and name in scope and (with_makers or "<locals>" not in rest):
                 self.use(scope, (name,))
             self.todo.append((item, None, ()))
         pathless: list[tuple[object, Scope | None, Chain]] = []
