@@ -106,7 +106,9 @@ func testUpgrade(t *testing.T, r release) {
 
 	checkCannotGoBack(ps, r)
 	for i, id := range later {
-		if task := ps[i%3].WaitSucceeded(id, time.Minute); len(task.Attempts) > 0 {
+		task := ps[i%3].WaitSucceeded(id, time.Minute)
+		// At level 1, a task that is assigned just as its node stops counts as drained.
+		if len(task.Attempts) > 0 && (r.level > fsm.Level1 || task.Attempts[0].Reason != fsm.ReasonDrain) {
 			t.Errorf("task %s has earlier attempts: %+v", id, task.Attempts)
 		}
 	}
