@@ -87,6 +87,7 @@ func (m *model) copyOutcome(t, from *Task) {
 	t.Status, t.Reason, t.Error, t.Result, t.ResultBlob, t.ResultFiles = from.Status, from.Reason, from.Error, from.Result, from.ResultBlob, from.ResultFiles
 	t.StartedMs = m.clock()
 	t.Cache.Waiting, t.Cache.ComputedMs, t.Cache.Source = false, from.Cache.ComputedMs, from.Key
+	t.Cache.Covers = from.Cache.Covers
 	if from.Cache.Source != nil {
 		t.Cache.Source = from.Cache.Source
 	}

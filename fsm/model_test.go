@@ -424,7 +424,11 @@ func (m *model) assign(c *Assign) *Outcome {
 		return &Outcome{Code: Code_INVALID, Status: t.Status}
 	}
 	m.countStart(t)
-	return &Outcome{Status: m.change(t, func(t *Task) { m.start(t, c.NodeBoot) })}
+	return &Outcome{Status: m.change(t, func(t *Task) {
+		if m.start(t, c.NodeBoot); t.Cache != nil && m.level >= Level6 {
+			t.Cache.Covers = m.order
+		}
+	})}
 }
 
 // due reports whether a waiting task is due.

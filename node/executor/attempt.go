@@ -158,7 +158,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if a.timeout <= 0 {
 		return a.timedOut()
 	}
-	if a.takesCached = e.mayTakeCached(ctx, a); a.takesCached || !e.hasTimeFor(a) {
+	if !e.hasTimeFor(a) {
 		return nil
 	}
 	code, secrets, err := e.prepare(ctx, a)
@@ -167,6 +167,9 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	}
 	if err != nil {
 		return a.abort(failure(err, nil))
+	}
+	if a.takesCached = e.mayTakeCached(ctx, a, code); a.takesCached {
+		return nil
 	}
 	args, err := a.argsFor(code)
 	if err != nil {

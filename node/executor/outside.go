@@ -45,20 +45,23 @@ func (a *attempt) outside() string {
 	return a.usage.Outside
 }
 
-// mayTakeCached reports whether the cache has offered a task a result whose files are unchanged.
-func (e *Executor) mayTakeCached(ctx context.Context, a *attempt) bool {
+// mayTakeCached reports whether the cache has offered a task a result whose files are unchanged, or do not count.
+func (e *Executor) mayTakeCached(ctx context.Context, a *attempt, code *taskpacks.Func) bool {
 	described := a.task.Cache.GetOutside()
-	if described == "" {
-		return false
+	if described == "" || code.Version != "" {
+		return described != ""
 	}
 	changed := e.cfg.ChangedOutside(ctx, described)
-	if changed == "" {
+	why := changed + " has changed"
+	switch {
+	case changed == "":
 		return true
+	case changed == outside.TooMany:
+		why = "its worker has read too many files to compare"
+	case a.task.ProgramStart == 0: // the worker of a pack may have read the file for another user
+		why = "a file that its worker has read on the node has changed"
 	}
-	if a.task.ProgramStart == 0 { // the worker of a pack may have read the file for another user
-		changed = "a file that its worker has read on the node"
-	}
-	fmt.Fprintf(&a.log, "pytasks: the cached result is not used, because %s has changed. "+
-		"If such files do not matter, give the task a version.\n", changed)
+	fmt.Fprintf(&a.log, "pytasks: the cached result is not used, because %s. "+
+		"If such files do not matter, give the task a version.\n", why)
 	return false
 }

@@ -7,6 +7,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"pytasks/fsm"
 )
@@ -96,8 +98,8 @@ func TestTooManyPathsCountAsChanged(t *testing.T) {
 		w.NoteRead(file, file, Content)
 	}
 	text := w.Describe("id", true)
-	if got := disk.Check(t.Context(), taskWith(text), "").Changed; got != tooMany || len(text) > 1000 {
-		t.Errorf("a record of %d bytes gives %q, want a short one and %q", len(text), got, tooMany)
+	if got := disk.Check(t.Context(), taskWith(text), "").Changed; got != TooMany || len(text) > 1000 {
+		t.Errorf("a record of %d bytes gives %q, want a short one and %q", len(text), got, TooMany)
 	}
 }
 
@@ -129,4 +131,23 @@ func TestRecordsThatStandAlone(t *testing.T) {
 	if !full.IsOutdated("") {
 		t.Error("the records of a worker grow without a limit")
 	}
+}
+
+func TestLongCallsThatAddPathsGetNewWorkers(t *testing.T) {
+	root := t.TempDir()
+	synctest.Test(t, func(t *testing.T) {
+		for name, want := range map[string]int{"": 100, "other": maxAge + 2} {
+			w, calls := nodes{}.add("runner", root).NewWatch(nil, true), 0
+			for ; calls < 100 && !w.IsOutdated(""); calls++ {
+				file := filepath.Join(root, "data"+strings.Repeat(name, calls))
+				w.NoteRead(file, file, Existence)
+				time.Sleep(time.Second)
+				w.Describe("id", true)
+				time.Sleep(time.Hour) // idle
+			}
+			if calls != want {
+				t.Errorf("with the names %q, a worker has run %d calls, want %d", name, calls, want)
+			}
+		}
+	})
 }

@@ -24,8 +24,8 @@ const (
 const (
 	// maxList limits the compressed paths of a record, and maxListText the same as text. Both are in bytes.
 	maxList, maxListText = 64 << 10, 16 << 20
-	// tooMany stands for the paths of a task that has exceeded a limit.
-	tooMany = "one of too many files to list"
+	// TooMany stands for the paths of a task that has exceeded a limit.
+	TooMany = "one of too many files to list"
 )
 
 // record is JSON. A stamp for each path would make it too large, so it has one digest of them all.
@@ -82,7 +82,7 @@ func (r *record) firstChanged() string {
 		reads = append(reads, read{item[1:], Aspect(item[0])})
 	}
 	if len(reads) == 0 || len(reads) != len(r.Hints) {
-		return tooMany
+		return TooMany
 	}
 	if quick, _ := sumOf(reads, read.freshStamp); bytes.Equal(quick, r.Quick) {
 		return ""

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 )
 
 const (
@@ -25,8 +26,9 @@ const (
 	maxHashed, leastHashed = 32 << 20, 256 << 10
 	// maxKept limits the records that a Watch keeps for IsOutdated, in bytes.
 	maxKept = 1 << 20
-	// maxGrowth limits what later calls add to the first record that stands alone. Then their worker is replaced.
-	maxGrowth = 1000
+	// A record that stands alone outdates a result for any file of the calls before it. So if later calls add paths,
+	// their worker is replaced after maxGrowth of those, or after maxAge times what its start and first call took.
+	maxGrowth, maxAge = 1000, 10
 )
 
 // system matches the paths of the machine and of installed packages. Keys have the versions of those.
@@ -49,7 +51,10 @@ type Watch struct {
 	isBlind bool
 	records []record // of the tasks that have succeeded, until kept exceeds maxKept
 	kept    int
-	first   int // the size of stamps in the first record
+
+	first int           // the size of stamps in the first record that stands alone
+	left  time.Duration // for later calls: see maxAge
+	began time.Time     // the time that left does not count yet
 
 	checking sync.Mutex // held by IsOutdated, and guards its state
 	start    string
@@ -63,7 +68,7 @@ func (d *Disk) NewWatch(own []string, standsAlone bool) *Watch {
 	})
 	return &Watch{
 		disk: d, own: own, stamps: map[read]string{}, written: map[string]bool{}, roots: map[string]bool{},
-		hashes: map[string]string{}, standsAlone: standsAlone,
+		hashes: map[string]string{}, standsAlone: standsAlone, began: time.Now(),
 	}
 }
 
@@ -118,7 +123,11 @@ func (w *Watch) IsOutdated(start string) bool {
 	defer w.checking.Unlock()
 	w.mu.Lock()
 	records, isUnknown := w.records, w.kept > maxKept
-	isFull := w.standsAlone && len(records) > 0 && len(w.stamps) > w.first+maxGrowth
+	growth := len(w.stamps) - w.first
+	isFull := w.first > 0 && (growth > maxGrowth || growth > 0 && w.left < 0)
+	if w.first > 0 {
+		w.began = time.Now()
+	}
 	w.mu.Unlock()
 	hasChanged := func(r record) bool { return r.firstChanged() != "" }
 	w.isOld = w.isOld || isFull || start != w.start && (isUnknown || slices.ContainsFunc(records, hasChanged))
@@ -166,7 +175,11 @@ func (w *Watch) Describe(task string, hasSucceeded bool) string {
 		clear(w.hashes)
 	}
 	if w.standsAlone {
-		w.first, w.records, w.written = cmp.Or(w.first, len(w.stamps)), []record{r}, map[string]bool{}
+		took := time.Since(w.began)
+		if w.left -= took; w.first == 0 {
+			w.first, w.left = len(w.stamps), maxAge*took
+		}
+		w.records, w.written, w.began = []record{r}, map[string]bool{}, time.Now()
 	} else if hasSucceeded {
 		w.prior, w.stamps, w.written = name, map[read]string{}, map[string]bool{}
 		if w.kept += len(text); w.kept <= maxKept {

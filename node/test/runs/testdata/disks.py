@@ -210,6 +210,18 @@ class Disks(Edited):
         (self.disk / "1").write_text("ignored")
         self.assertEqual(self.results(source % "version=1"), first)
 
+    def test_version_also_counts_in_a_named_run(self):
+        source = """
+            @pytasks.task(cache=True, version=1)
+            def work(): return mark(read("1"))
+            if __name__ == "__main__":
+                with pytasks.run(sys.argv[1] + os.environ["N"]):
+                    print(work.remote())
+        """
+        first = self.results(source, N=1)
+        (self.disk / "1").write_text("new")
+        self.assertEqual(self.results(source, N=2), first)
+
     def test_cache_of_a_pack_whose_workers_live_on(self):
         source = """
             import functools, os, pytasks
