@@ -207,6 +207,28 @@ if __name__ == "__main__":
 """, "only_here": ""})
         self.assertEqual(self.quiet("job.py"), "2 0 caller True 4 5")
 
+    def test_decorator_that_wraps_only_on_one_side(self):
+        source = """
+import functools, os
+def maybe(fn): return functools.wraps(fn)(lambda: -fn()) if os.path.exists("wrap") != IS_OFF else fn
+@maybe
+def one(): return 1
+def two(): return 2
+two = maybe(two)
+@task
+def work(): return [one(), two()]
+@task
+@maybe
+def own(): return 4
+def plain(): return 3
+plain, other = task(plain), 0
+if __name__ == "__main__":
+    print(*same(work), *same_call(work), same_call(one), same(own), plain.submit().info()["args"])
+"""
+        for is_off, want in (True, "1 2 1 2 1 4 {}"), (False, "-1 -2 -1 -2 -1 -4 {}"):
+            self.write({"job.py": HEAD + "IS_OFF = %s" % is_off + source, "wrap": ""})
+            self.assertEqual(self.quiet("job.py"), want)
+
     def test_without_cloudpickle(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
 sys.modules["cloudpickle"] = sys.modules["joblib.externals.cloudpickle"] = None

@@ -24,11 +24,11 @@ from .._source.statements import CACHED, DEFINITIONS, MEMO, bound_by, chain_of
 from .._transport.features import UPGRADE, has_nodes_below
 from . import pickling, state
 from .comparison import (
-    FULL, MODELS, PLAIN, WEIGHTS, Description, databases_in, file_names_of, is_model, is_plain_wrapper,
+    FULL, MODELS, PLAIN, WEIGHTS, WRAPPERS, Description, databases_in, file_names_of, is_model, is_plain_wrapper,
 )
 from .expected import Expected, describe_machine, digest_of
 from .loader import Missing
-from .origins import Origins, is_code
+from .origins import Origins, in_modules, is_code, part_for
 from .reach import Markers, Variable, attributes_of, may_be_drawn, reduce_singleton
 from .values import CLIENTS, TOOLS, is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
 
@@ -125,7 +125,10 @@ def is_fixed(scope: Scope, name: str, origins: Origins, depth: int = 0) -> bool:
         if chain:
             home, rest = origins.resolve(scope, chain)
             return is_code(home.get(rest[0], print)) and is_fixed(home, rest[0], origins, depth + 1)
-        return origins.of_parts(scope, [node]).is_certain
+        made = part_for(name, node)
+        made = made.value if isinstance(made, ast.Assign) else made
+        is_wrapped = isinstance(made, ast.Call) and list(map(chain_of, made.args)) == [(name,)]  # f = task(f)
+        return is_wrapped and names_wrapper(scope, made.func) or origins.of_parts(scope, [node]).is_certain
 
     is_set_elsewhere = origins.statements_around(Variable(scope, (name,), scope.get(name)), by_name=True)
     return depth < 10 and not is_set_elsewhere and all(map(is_sure, origins.source(scope).makers_of(name)))
@@ -137,7 +140,17 @@ def is_made_as_written(scope: Scope, node: Any, origins: Origins) -> bool:
     if is_built(value):
         origin = origins.of_parts(scope, [*node.decorator_list, *(one for one in node.body if not is_method(one))])
         return not origin.is_input and origin.unknown <= set(map(package_of, (type(value), *value.__mro__)))
+    for decorator in node.decorator_list if is_method(node) else ():  # it may leave a function alone only here
+        call = vars(decorator).setdefault("as_call", ast.Call(decorator, [], []))  # Origins needs it to stay
+        if not names_wrapper(scope, decorator) and not origins.of_parts(scope, [call]).is_certain:
+            return False
     return not node.decorator_list or getattr(value, "__name__", "") == node.name
+
+
+def names_wrapper(scope: Scope, decorator: ast.expr) -> bool:
+    """Reports whether a decorator is like task or lru_cache(8), which leave the results of a function as they are."""
+    chain = chain_of(decorator.func if isinstance(decorator, ast.Call) else decorator)
+    return bool(chain) and package_of(in_modules(scope.get(chain[0]), chain[1:])) in ("pytasks", *WRAPPERS)
 
 
 def is_method(node: ast.stmt) -> bool:

@@ -117,11 +117,21 @@ def is_same_place(own: str, callers: str) -> bool:
     return any(map(callers.endswith, tails)) and not (copy is not None and copy.contains(own))
 
 
+def forwarding_code(cells: tuple[str, ...]) -> types.CodeType:
+    """Returns code that calls its argument _pytasks_target. A function only takes code with as many cells as it has."""
+    names = "".join("cell%d, " % index for index in range(len(cells)))
+    source = "lambda %s: lambda *args, _pytasks_target, **kwargs: (lambda: (%s), _pytasks_target(*args, **kwargs))[1]"
+    code: types.CodeType = eval(source % (names, names))(*cells).__code__
+    return code
+
+
 def take_over(own: Any, new: Any, change: Change) -> object:
     """Returns new. But other places may hold a function, as its task does, so that becomes like new instead."""
     if type(own) is type(new) is types.FunctionType and own.__qualname__ == new.__qualname__:
         if own.__code__.co_freevars != new.__code__.co_freevars:
-            raise ValueError("the worker's import defines another function with its name")
+            change(own, ["__code__"], forwarding_code(own.__code__.co_freevars))
+            change(own, ["__kwdefaults__"], {"_pytasks_target": new})
+            return new
         for name in "__code__", "__defaults__", "__kwdefaults__":
             change(own, [name], getattr(new, name))
         for index, inside in pickling.cells_of(new).items():
