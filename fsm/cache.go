@@ -28,6 +28,9 @@ import (
 // their copy in later Ticks.
 const maxCopied = 4 << 20
 
+// BeforeWatching is the TaskCache.Outside that offers a result from before Level6. Nobody knows which files that has read.
+const BeforeWatching = "\nbefore watching"
+
 func validCache(c *Cache) bool { return c == nil || len(c.Key) == record.DigestLen && c.MaxAgeMs >= 0 }
 
 // newTaskCache returns the Task.Cache of a new task. It shares no memory with the log entry.
@@ -143,7 +146,7 @@ func (a *applier) useCache(t *Task) error {
 	c := a.index.calls[waitKey(t)]
 	isRunning := c != nil && c.runner != nil
 	switch {
-	case found && a.copied < maxCopied && !needsLook(t, result):
+	case found && a.copied < maxCopied && !a.needsLook(t, result):
 		a.copyOutcome(t, result)
 	case found && a.copied >= maxCopied || isRunning: // a later Tick copies or offers the result
 		t.Status, t.Cache = Status_SCHEDULED, &TaskCache{Options: t.Cache.Options, Waiting: true}
@@ -159,8 +162,16 @@ func (a *applier) fits(result, t *Task) bool {
 }
 
 // needsLook reports whether the files that a result depends on may have changed before t became ready.
-func needsLook(t, result *Task) bool {
-	return strings.Contains(result.Outside(), "\n") && result.Cache.Covers < t.Order // the second line lists them
+func (a *applier) needsLook(t, result *Task) bool {
+	return strings.Contains(a.filesOf(result), "\n") && result.Cache.Covers < t.Order // the second line lists them
+}
+
+// filesOf returns the TaskCache.Outside that offers a result.
+func (a *applier) filesOf(result *Task) string {
+	if result.Cache.Covers == 0 && a.Level() >= Level6 {
+		return BeforeWatching
+	}
+	return result.Outside()
 }
 
 // offer returns the Cache of a task that goes to a node. outcome is that of an equal one, or nil.
@@ -169,7 +180,7 @@ func (a *applier) offer(outcome, t *Task) *TaskCache {
 		return &TaskCache{Options: t.Cache.Options}
 	}
 	a.copied += len(outcome.Outside())
-	return &TaskCache{Options: t.Cache.Options, Outside: outcome.Outside()}
+	return &TaskCache{Options: t.Cache.Options, Outside: a.filesOf(outcome)}
 }
 
 // noteAssigned is for a task that is about to read or compare its files.
@@ -189,10 +200,10 @@ func (a *applier) takeOffered(old *Task) (*Task, error) {
 	t := record.CopyTask(old)
 	t.GivenBack++
 	switch fits := a.fits(result, t); {
-	case fits && result.Outside() == t.Cache.Outside:
+	case fits && a.filesOf(result) == t.Cache.Outside:
 		a.copyOutcome(t, result)
 		t.Cache.Covers = old.Cache.Covers
-	case fits && !needsLook(t, result):
+	case fits && !a.needsLook(t, result):
 		a.copyOutcome(t, result)
 	default:
 		t.Status, t.Cache = Status_PENDING, a.offer(result, t)
@@ -246,7 +257,7 @@ func (a *applier) answerWaiting(limit uint32) (answered uint32, err error) {
 		}
 		t := record.CopyTask(old)
 		isFailure := outcome != nil && outcome.Status != Status_SUCCESS && mayCopy(t, outcome)
-		if isFailure || a.fits(outcome, t) && !needsLook(t, outcome) {
+		if isFailure || a.fits(outcome, t) && !a.needsLook(t, outcome) {
 			a.copyOutcome(t, outcome)
 		} else {
 			t.Status, t.Cache = Status_PENDING, a.offer(outcome, t)

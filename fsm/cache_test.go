@@ -99,6 +99,22 @@ func TestCacheWithFilesOfNodes(t *testing.T) {
 	hasOffer(7, "name\n3")
 }
 
+// TestCacheFromBeforeWatching checks that a node decides once whether a result from before Level6 is used.
+func TestCacheFromBeforeWatching(t *testing.T) {
+	m := newMachine(t)
+	equal := func(i int) *Command { return submit(task(i, cached("a"))) }
+	m.ok(levelRaise(Level5), up("n1", "one", 1), equal(1), assign(k(1), 1, place(1, 1)), finish(k(1), 1, "1"), equal(2))
+	m.hasResult(2, "1", 1)
+	m.ok(levelRaise(Level6), equal(3))
+	if got := m.get(k(3).String()); got.Status != pending || got.Cache.Outside != BeforeWatching {
+		t.Fatalf("task 3 is %v with the offer %q, want PENDING and BeforeWatching", got.Status, got.Cache.Outside)
+	}
+	take := &Requeue{Key: k(3).Bytes(), Attempt: 1, Reason: ReasonNotStarted, Unchanged: true}
+	m.ok(assign(k(3), 1, place(1, 1)), &Command{Kind: &Command_Requeue{Requeue: take}}, equal(4))
+	m.hasResult(3, "1", 1)
+	m.hasResult(4, "1", 1)
+}
+
 // TestCacheLargeResult checks that one log entry copies a large result to only a few equal tasks, and
 // the next Tick to the others. Otherwise one small request could make the nodes write gigabytes.
 func TestCacheLargeResult(t *testing.T) {

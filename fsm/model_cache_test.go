@@ -62,11 +62,23 @@ func (m *model) share(t *Task) {
 		return
 	}
 	runner, _ := m.sameCall(t)
-	if result := m.outcomeFor(t); result.GetStatus() == Status_SUCCESS && m.young(result, t) {
+	result := m.outcomeFor(t)
+	fits := result.GetStatus() == Status_SUCCESS && m.young(result, t)
+	switch {
+	case fits && !m.isUnwatched(result):
 		m.copyOutcome(t, result)
-	} else if runner != nil {
-		t.Status, t.Cache.Waiting = Status_SCHEDULED, true
+	case runner != nil:
+		t.Status, t.Cache.Waiting, t.Cache.Outside, t.Cache.Covers = Status_SCHEDULED, true, "", 0
+	case fits:
+		t.Cache.Outside, t.Cache.Covers = BeforeWatching, 0
+	default:
+		t.Cache.Outside, t.Cache.Covers = "", 0
 	}
+}
+
+// isUnwatched reports whether a node must decide if an outcome may be taken.
+func (m *model) isUnwatched(o *Task) bool {
+	return o.Status == Status_SUCCESS && o.Cache.Covers == 0 && m.level >= Level6
 }
 
 // outcomeFor returns the task whose outcome t can copy, or nil.
@@ -87,7 +99,7 @@ func (m *model) copyOutcome(t, from *Task) {
 	t.Status, t.Reason, t.Error, t.Result, t.ResultBlob, t.ResultFiles = from.Status, from.Reason, from.Error, from.Result, from.ResultBlob, from.ResultFiles
 	t.StartedMs = m.clock()
 	t.Cache.Waiting, t.Cache.ComputedMs, t.Cache.Source = false, from.Cache.ComputedMs, from.Key
-	t.Cache.Covers = from.Cache.Covers
+	t.Cache.Covers, t.Cache.Outside = from.Cache.Covers, ""
 	if from.Cache.Source != nil {
 		t.Cache.Source = from.Cache.Source
 	}
@@ -103,11 +115,11 @@ func (m *model) keepOutcome(t *Task) {
 	ran := runner != nil && bytes.Equal(runner.Key, t.Key)
 	switch {
 	case t.Status == Status_SUCCESS:
-		t.Cache.ComputedMs = cmp.Or(t.Cache.ComputedMs, m.now)
+		t.Cache.ComputedMs, t.Cache.Outside = cmp.Or(t.Cache.ComputedMs, m.now), ""
 		m.outcomes[call] = Key(t.Key)
 	case !ran || len(waiting) == 0:
 	case t.Reason == "error" || t.Reason == "panic":
-		t.Cache.ComputedMs = m.now
+		t.Cache.ComputedMs, t.Cache.Outside, t.Cache.Covers = m.now, "", 0
 		m.outcomes[call] = Key(t.Key)
 	case m.tasks[m.outcomes[call]].GetStatus() != Status_SUCCESS:
 		delete(m.outcomes, call)
@@ -135,10 +147,12 @@ func (m *model) answerOne() bool {
 		return false
 	}
 	m.change(ts[0], func(t *Task) {
-		if o := m.outcomeFor(t); o != nil && (o.Status != Status_SUCCESS || m.young(o, t)) {
+		o := m.outcomeFor(t)
+		fits := o != nil && (o.Status != Status_SUCCESS || m.young(o, t))
+		if fits && !m.isUnwatched(o) {
 			m.copyOutcome(t, o)
-		} else {
-			t.Status, t.Cache.Waiting = Status_PENDING, false
+		} else if t.Status, t.Cache.Waiting = Status_PENDING, false; fits {
+			t.Cache.Outside = BeforeWatching
 		}
 	})
 	return true

@@ -29,11 +29,12 @@ func (n *Node) openFolders(work string) error {
 		return err
 	}
 	roots := n.sandbox.Shared()
-	if !n.sandbox.Holds() {
+	isShared := len(roots) > 0
+	if !n.sandbox.HidesFiles() {
 		roots = []string{"/"}
 	}
 	n.outside = outside.New(outside.Config{
-		NodeID: n.dir.ID, Cluster: n.link, Roots: roots, Own: []string{filepath.Dir(work)},
+		NodeID: n.dir.ID, Cluster: n.link, Roots: roots, IsShared: isShared, Own: []string{filepath.Dir(work)},
 	})
 	perUser, total := n.cfg.UploadQuota()
 	n.folders, err = folders.Open(folders.Config{

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"pytasks/fsm"
@@ -46,6 +47,8 @@ type attempt struct {
 	toDeadline  bool                   // timeout ends at the deadline of the task; set before the code starts
 	heldUp      bool                   // the code returned taskpacks.ErrHeldUp
 	takesCached bool                   // see fsm.Requeue.Unchanged
+	isCached    bool                   // the cache compares the files that it reads; set before the code starts
+	hasCalled   atomic.Bool            // the code has used its token, for example for subtasks
 
 	accepted time.Time       // when it came to this node
 	gpus     gpuSamples      // of its cards while it runs

@@ -400,5 +400,6 @@ func (e *Executor) TaskOf(token string) (t *fsm.Task, ok bool) {
 	if a == nil || a.state != attemptRunning || subtle.ConstantTimeCompare([]byte(a.token), []byte(token)) != 1 {
 		return nil, true
 	}
+	a.hasCalled.Store(true)
 	return a.task, true
 }

@@ -3,6 +3,7 @@ package executor
 import (
 	"context"
 	"fmt"
+	"strings"
 
 	"pytasks/fsm"
 	"pytasks/node/internal/outside"
@@ -16,7 +17,7 @@ import (
 func (e *Executor) watchFor(a *attempt, code *taskpacks.Func) *taskpacks.Outside {
 	t := a.task
 	isCached := t.Cache != nil && code.Version == ""
-	if !isCached && (t.Resume == nil || t.Program) || !e.hasLevel(fsm.Level6) {
+	if a.isCached = isCached; !isCached && (t.Resume == nil || t.Program) || !e.hasLevel(fsm.Level6) {
 		return nil
 	}
 	if e.cfg.WatchOutside == nil {
@@ -39,10 +40,17 @@ func (e *Executor) watchFor(a *attempt, code *taskpacks.Func) *taskpacks.Outside
 
 // outside returns fsm.Measured.Outside for an attempt whose code has returned.
 func (a *attempt) outside() string {
-	if a.task.Saved != nil && a.usage.Outside != outside.Closed { // another worker has made the checkpoint
-		return ""
+	described := a.usage.Outside
+	if described == "" || described == outside.Closed || described == outside.Partial {
+		return described
 	}
-	return a.usage.Outside
+	if a.task.Saved != nil { // another worker has made the checkpoint
+		described = ""
+	}
+	if a.isCached && (a.task.Saved != nil || a.hasCalled.Load()) {
+		described += outside.Partial
+	}
+	return described
 }
 
 // mayTakeCached reports whether the cache has offered a task a result whose files are unchanged, or do not count.
@@ -51,17 +59,30 @@ func (e *Executor) mayTakeCached(ctx context.Context, a *attempt, code *taskpack
 	if described == "" || code.Version != "" {
 		return described != ""
 	}
-	changed := e.cfg.ChangedOutside(ctx, described)
-	why := changed + " has changed"
-	switch {
-	case changed == "":
-		return true
-	case changed == outside.TooMany:
-		why = "its worker has read too many files to compare"
-	case a.task.ProgramStart == 0: // the worker of a pack may have read the file for another user
-		why = "a file that its worker has read on the node has changed"
+	why := e.whyOutdated(ctx, a.task, described)
+	if why != "" {
+		fmt.Fprintf(&a.log, "pytasks: the cached result is not used, because %s. "+
+			"If such files do not matter, give the task a version.\n", why)
 	}
-	fmt.Fprintf(&a.log, "pytasks: the cached result is not used, because %s. "+
-		"If such files do not matter, give the task a version.\n", why)
-	return false
+	return why == ""
+}
+
+// whyOutdated returns why t cannot take a result whose files are described, or "" if it can.
+func (e *Executor) whyOutdated(ctx context.Context, t *fsm.Task, described string) string {
+	if described == fsm.BeforeWatching && e.cfg.WatchOutside == nil {
+		return ""
+	}
+	if described == fsm.BeforeWatching || strings.HasSuffix(described, outside.Partial) {
+		return "nobody knows all the files on the nodes that it depends on"
+	}
+	switch changed := e.cfg.ChangedOutside(ctx, described); {
+	case changed == "":
+		return ""
+	case changed == outside.TooMany:
+		return "its worker has read too many files to compare"
+	case t.ProgramStart == 0: // the worker of a pack may have read the file for another user
+		return "a file that its worker has read on the node has changed"
+	default:
+		return changed + " has changed"
+	}
 }

@@ -160,6 +160,9 @@ func (s *Sandbox) Holds() bool {
 	return s != nil && (!s.tasksShareUser() || s.landlock.version > 0 && s.seccomp)
 }
 
+// HidesFiles reports whether tasks can read only their own files, the system's, and those of Shared.
+func (s *Sandbox) HidesFiles() bool { return s != nil && s.usesLandlock(!s.tasksShareUser()) }
+
 // CanRename reports whether processes with a user from NewUser can rename and link files from one
 // folder to another. If not, that fails with EXDEV, and Gaps says why.
 func (s *Sandbox) CanRename() bool {

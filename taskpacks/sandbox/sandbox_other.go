@@ -45,6 +45,9 @@ func (s *Sandbox) Shared() []string { return nil }
 // Holds returns false.
 func (s *Sandbox) Holds() bool { return false }
 
+// HidesFiles returns false.
+func (s *Sandbox) HidesFiles() bool { return false }
+
 // CanRename returns true.
 func (s *Sandbox) CanRename() bool { return true }
 

@@ -30,6 +30,9 @@ type Config struct {
 	Cluster Cluster
 	Roots   []string // the folders that tasks can read beside those of the system, without links; may be empty
 	Own     []string // those of the node itself, which do not count
+	// IsShared means that the operator has named folders for tasks. Then the cache must not ignore them if the node
+	// cannot watch. Without that, it does, or it would never work on macOS.
+	IsShared bool
 }
 
 // Disk stands for the files that the tasks of one node can read. It is safe for concurrent use.
@@ -44,7 +47,7 @@ func (d *Disk) IsClosed() bool { return len(d.cfg.Roots) == 0 }
 // Check compares the record of a finished task with the disks. name is the one that the caller expects, or "" for any:
 // the task may have run again since another one has named it.
 func (d *Disk) Check(ctx context.Context, t *fsm.Task, name string) wire.OutsideCheck {
-	own, text, hasRecord := strings.Cut(t.Outside(), "\n")
+	own, text, hasRecord := strings.Cut(strings.TrimSuffix(t.Outside(), Partial), "\n")
 	switch {
 	case name == "" && !hasRecord && t.Status.Final():
 		return wire.OutsideCheck{Prior: own}

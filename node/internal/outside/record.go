@@ -28,6 +28,9 @@ const (
 	TooMany = "one of too many files to list"
 )
 
+// Partial follows fsm.Measured.Outside if the result may depend on more files. The cache does not use such a result.
+const Partial = "\npartial"
+
 // record is JSON. A stamp for each path would make it too large, so it has one digest of them all.
 type record struct {
 	Node  string   `json:"node"`

@@ -116,6 +116,14 @@ func TestReads(t *testing.T) {
 	}
 }
 
+// TestCacheWithoutWatching: the cache ignores the files of a node that cannot watch, unless the node shares some.
+func TestCacheWithoutWatching(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	blindUser.newCluster(t, 1).run(t, []string{"RUNS=1"}, "cached.py")
+	blindUser.newCluster(t, 1, "--task-read", openFolder(t)).run(t, []string{"RUNS=2"}, "cached.py")
+}
+
 func TestSubmit(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()

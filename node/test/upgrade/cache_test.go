@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"pytasks/fsm"
@@ -48,4 +49,38 @@ func TestCachedInfinity(t *testing.T) {
 	newSession(ps[0], password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
 	call(`{"result":[{"$pytasks":"float","text":"inf"}]}`)
 	call(`{"result":[{"$pytasks":"float","text":"inf"}],"cached":true}`)
+}
+
+// TestCacheBeforeWatching: nobody knows which files a result from before level 6 depends on. So it is used only if tasks
+// can read none of the node's.
+func TestCacheBeforeWatching(t *testing.T) {
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	t.Parallel()
+	for _, isolation := range []string{"default", "off"} {
+		p := harness.NewProcess(t, "n1", "--isolation", isolation, "--bootstrap-expect", "1")
+		ps := harness.Cluster{p}
+		p.Program = releases[4].program(t)
+		p.Start()
+		ps.WaitReady()
+		password := adminPassword(ps)
+		p.CLI("pack", "install", filepath.Join("testdata", "limits"))
+		draw := func() string {
+			ps.WaitPackReady("limits", 1)
+			const task = `{"type":"limits.main.draw","args":{}}`
+			got := p.Request(http.StatusOK, http.MethodPost, "/task?wait=60s", task, newSession(p, password).admin...).Body
+			return harness.StringField(got, "result")
+		}
+		old := draw()
+		p.Stop()
+		p.Program, p.Env = harness.Program(t), append(p.Env, "PYTASKS_UPGRADE_DELAY=0s")
+		p.Start()
+		ps.WaitReady()
+		newSession(p, password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
+		isClosed := strings.Contains(p.Log(), "landlock")
+		if first, second := draw(), draw(); old == "" || first != second || (first == old) != isClosed {
+			t.Errorf("with isolation %s, the release has drawn %q, and this program %q and %q", isolation, old, first, second)
+		}
+		p.Stop()
+	}
 }

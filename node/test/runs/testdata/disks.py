@@ -210,6 +210,35 @@ class Disks(Edited):
         (self.disk / "1").write_text("ignored")
         self.assertEqual(self.results(source % "version=1"), first)
 
+    def test_cache_without_a_whole_record(self):
+        source = """
+            @pytasks.task
+            def inner(): return read("1")
+            @pytasks.task(cache=True, %s)
+            def parent(): return mark(inner.remote())
+            @pytasks.task(cache=True, max_attempts=2, %s)
+            def resumed():
+                if pytasks.current().saved is None:
+                    pytasks.current().save(read("1"))
+                    raise OSError
+                return mark(pytasks.current().saved)
+            TABLE = b''
+            @pytasks.task(cache=True)
+            def with_large_values(data: bytes): return mark(len(TABLE + data))
+            if __name__ == "__main__":
+                TABLE = bytes(5_000_000)
+                futures = [parent.submit(), resumed.submit(), with_large_values.submit(bytes(5_000_000))]
+                print(*(future.result() for future in futures), sep="\\n")
+                print(*(future.logs() for future in futures), file=sys.stderr)
+        """
+        first = self.results(source % ("", ""))
+        (self.disk / "1").write_text("new")
+        last = self.results(source % ("", ""))
+        self.assertEqual((last[0][:4], last[1][:4], last[2]), ("new/", "new/", first[2]))
+        self.assertIn("the cached result is not used, because nobody knows all the files", self.errors)
+        advised = source % ("version=1", "version=1")
+        self.assertEqual(self.results(advised), self.results(advised))
+
     def test_version_also_counts_in_a_named_run(self):
         source = """
             @pytasks.task(cache=True, version=1)
