@@ -41,6 +41,19 @@ IS_BLIND = "blind" in os.environ["MACHINE"]
 
 
 class Calls(Submitting):
+    def test_calls_that_share_a_process(self):
+        lines = self.story("""
+            @pytasks.task(concurrency=16)
+            def in_home(n):
+                sys.setswitchinterval(1e-6)
+                write(Path.home() / str(n), "a")
+                return n
+        """, """
+            print(sum(future.result() for future in [in_home.submit(n) for n in range(400)]))
+        """)
+        self.assertEqual(lines, [str(sum(range(400)))])
+        self.assertIn("in_home wrote, or tried to write", self.errors)
+
     def test_each_function_is_named_once(self):
         (self.top / "results").mkdir()
         self.story(FUNCTIONS, """

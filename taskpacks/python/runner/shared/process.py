@@ -30,6 +30,7 @@ class SharedProcess:
     def __init__(self, worker: Any) -> None:
         self.worker, self.pack = worker, worker.pack
         self.watcher: Watcher | None = None
+        self.watching = threading.Lock()  # guards what the watcher knows about the whole process
         self.writes: Any = None  # a shared_written.SharedWrites; only applications have one
         self.folder = self.temporary = ""  # the working directory and TMPDIR; "" before the first call
         self.initial = {name: os.environb.pop(name) for name in OWN_VARIABLES if name in os.environb}
@@ -101,7 +102,8 @@ class SharedProcess:
 
             options.apply(settings["options"])  # some libraries have them for each thread
         if self.watcher is not None:
-            self.watcher.start(call.request)
+            with self.watching:
+                self.watcher.start(call.request)
 
     def apply(self, call: SharedCall, settings: Any, task: Any) -> None:
         if settings is not None:
@@ -121,7 +123,10 @@ class SharedProcess:
 
     def messages(self, task: str, continues: bool) -> list[dict[str, Any]]:
         """Returns what the caller needs to find out whether a local call would have seen other files."""
-        notes = self.watcher.take(continues) if self.watcher is not None and self.watcher.request is not None else None
+        notes = None
+        if self.watcher is not None and self.watcher.request is not None and not self.worker.forked:
+            with self.watching:  # in a forked child, nobody may be left to release it
+                notes = self.watcher.take(continues)
         return ([dict(notes, task=task)] if notes else []) + gpu_warnings
 
 
