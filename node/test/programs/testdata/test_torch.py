@@ -31,7 +31,7 @@ def keeps(x: torch.Tensor): assert x.dtype is torch.float16
 @task
 def scale(x: torch.Tensor): x.data[0] *= 2
 @task
-def reads(x: torch.Tensor): return x.sum().item()
+def reads(x: torch.Tensor): return x.double().sum().item()
 @task(cache=True, exact=True)
 def stamp(x): return __import__("os").urandom(8)
 @task(exact=True, max_attempts=2)
