@@ -672,14 +672,20 @@ class KilledNodes(Case):
                 self.assertSame(self.output("program.py", "cluster", seed) + self.outcome(), want)
 
     def test_the_node_with_the_only_copy(self):
-        """The program talks to the first node, and no other one runs its call until that is killed."""
-        def move_to(node):
-            subprocess.check_output([os.environ["PROGRAM"], "node", "label", node, "place=here"])
+        """Each voter fetches the folders of all tasks once a minute. If one happens to do that, nothing is lost."""
+        self.assertIn("ValueLost", (self.kill_the_first_node() for _ in range(4)))
 
-        move_to("n1")
+    def kill_the_first_node(self):
+        """The program talks to the first node, and no other one runs its call until that is killed. Returns the errors
+        of the failed tasks."""
+        def label(node, place):
+            subprocess.check_output([os.environ["PROGRAM"], "node", "label", node, "place=" + place])
+
+        ask("start")
+        label("n3", "elsewhere"), label("n1", "here")
         self.write({"input": os.urandom(16).hex(), "log": ""})
-        self.witness.actions["work"] = lambda: (ask("kill 0"), move_to("n3"))
-        got = self.story("""
+        self.witness.actions["work"] = lambda: (ask("kill 0"), label("n3", "here"))
+        got, *errors = self.story("""
             def work():
                 append("log", "line\\n")
                 meet("work")
@@ -690,8 +696,8 @@ class KilledNodes(Case):
             failed = pytasks.cluster._queue.nodes.request("GET", "/task?status=FAILURE")["items"]
             print(*{task["error"]["type"] for task in failed})
         """)
-        self.assertEqual(got, [self.files()["input"], "ValueLost"])
-        self.assertEqual(self.files()["log"], "line\n")
+        self.assertEqual((got, self.files()["log"]), (self.files()["input"], "line\n"))
+        return " ".join(errors)
 
 
 FILLS = """
