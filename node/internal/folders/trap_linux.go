@@ -111,7 +111,10 @@ type response struct {
 	flags uint32
 }
 
-// filter returns the program for the kernel. The calls of other architectures all wait, and make the tree blind.
+// firstUnknownCall is the first one after Linux 6.12. Such a call may use a file. Those of x32 programs are later, too.
+const firstUnknownCall = unix.SYS_MSEAL + 1
+
+// filter returns the program for the kernel. Unknown calls and those of other architectures all wait, and make the trap blind.
 func filter(all map[uint32]trapped, waitsAlways bool) []unix.SockFilter {
 	load := func(offset int) unix.SockFilter {
 		return unix.SockFilter{Code: unix.BPF_LD | unix.BPF_W | unix.BPF_ABS, K: uint32(offset)}
@@ -123,7 +126,7 @@ func filter(all map[uint32]trapped, waitsAlways bool) []unix.SockFilter {
 	wait, allow := answer(unix.SECCOMP_RET_USER_NOTIF), answer(unix.SECCOMP_RET_ALLOW)
 	program := []unix.SockFilter{
 		load(4), jump(unix.BPF_JEQ, nativeArch, 1, 0), wait,
-		load(0), jump(unix.BPF_JGE, firstForeignCall, 0, 1), wait,
+		load(0), jump(unix.BPF_JGE, firstUnknownCall, 0, 1), wait,
 		// A ring opens files without system calls. Programs that get ENOSYS do without one.
 		jump(unix.BPF_JEQ, unix.SYS_IO_URING_SETUP, 0, 1), answer(unix.SECCOMP_RET_ERRNO | uint32(unix.ENOSYS)),
 	}

@@ -2,8 +2,7 @@ package folders
 
 import "golang.org/x/sys/unix"
 
-// From firstForeignCall on, the numbers are those of x32 programs.
-const nativeArch, firstForeignCall = unix.AUDIT_ARCH_X86_64, 1 << 30
+const nativeArch = unix.AUDIT_ARCH_X86_64
 
 // oldCalls are the calls that newer architectures lack.
 var oldCalls = map[uint32]trapped{

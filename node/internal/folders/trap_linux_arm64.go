@@ -1,12 +1,8 @@
 package folders
 
-import (
-	"math"
+import "golang.org/x/sys/unix"
 
-	"golang.org/x/sys/unix"
-)
-
-const nativeArch, firstForeignCall = unix.AUDIT_ARCH_AARCH64, math.MaxUint32
+const nativeArch = unix.AUDIT_ARCH_AARCH64
 
 // oldCalls is empty, because this architecture has only the calls that take a folder's descriptor.
 var oldCalls = map[uint32]trapped{}

@@ -57,6 +57,21 @@ class Reads(Case):
         self.assertEqual(start(), (right, {2 + IS_BLIND}), self.errors)
         self.assertRegex(self.errors, "reused 0 .* %s" % ("the folder" if IS_BLIND else "./plain, ./child"))
 
+    def test_unknown_system_call(self):
+        for text in "old", "new":
+            self.write({"any": text})
+            self.story("""
+                import ctypes
+
+                def look():
+                    meet("look")
+                    return ctypes.CDLL(None).syscall(999)
+            """, """
+                with pytasks.Executor(folder=".", run=sys.argv[1]) as named:
+                    assert named.submit(look).result() == -1
+            """, self.run_name)
+        self.assertEqual(self.witness.runs["look"], 2, self.errors)
+
     def test_what_a_worker_remembers(self):
         for text in "old", "new", "new":
             self.write({"table": text})
