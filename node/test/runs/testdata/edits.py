@@ -189,12 +189,14 @@ class Edits(Edited):
 
     def test_comments_count_for_code_that_reads_them(self):
         source = """
+            import inspect, traceback
             def last_word():
-                return open(__file__).read().split()[-1]
+                return %s.split()[-1]  # %s
             if __name__ == "__main__":
-                print(pytasks.Pool(run=sys.argv[1]).apply(last_word))  # """
-        for word in "old", "new":
-            self.assertEqual(self.run_source(source + word), word)
+                print(pytasks.Pool(run=sys.argv[1]).apply(last_word))  # %s"""
+        for text in "open(__file__).read()", "inspect.stack()[0].code_context[0]", "traceback.extract_stack()[-1].line":
+            for word in "old", "new":
+                self.assertEqual(self.run_source(source % (text, word, word)), word)
 
 
 class EditsWithLibraries(Edited):

@@ -1,14 +1,15 @@
 """Finds the code of a script that a call of a named run can reach.
 
 It is the analysis of digests.py, on the caller's machine. Programs keep their plots and their command line beside the
-work, so it knows more libraries and more kinds of definitions, and dynamic code alone does not make comments count."""
+work, so it knows more libraries and more kinds of definitions, and which dynamic code cannot see comments."""
 
 from __future__ import annotations
 
 import ast
+import copy
 from typing import Any, Iterable, Iterator, Mapping, NamedTuple
 
-from .digests import MODULES, Files, Pack, Part, Sight, module_sight
+from .digests import MODULES, Files, Pack, Part, Sight, module_sight, sight_of
 from .statements import DEFINITIONS, STATELESS, bound_by, chain_of, run_now
 
 KNOWN = {**MODULES, **dict.fromkeys("""
@@ -17,11 +18,15 @@ KNOWN = {**MODULES, **dict.fromkeys("""
     pytasks.joblib_backend pytasks.run
 """.split(), Sight.NAMES)}
 WRAPPERS = STATELESS | {"argument", "cache", "command", "field", "jit", "lru_cache", "njit", "option"}
-# With these names, dynamic code may read the text of a file, or run its main block.
-READS_SOURCE = frozenset("""
-    __code__ __file__ __loader__ __spec__ executable f_code f_lineno findsource getcomments getfile getsource
-    getsourcefile getsourcelines linecache pkgutil py python python3 resources runpy tb_lineno
+# These give Sight.SOURCE, but do not show the text of a file. With anything else that does, comments count.
+BLIND = frozenset("""
+    __dict__ __import__ __subclasses__ attrgetter delattr dir eval exec getattr getEffectiveLevel globals hasattr
+    isEnabledFor lineno locals methodcaller pathname popen setattr system vars
 """.split())
+BLIND_MODULES = {**KNOWN, **dict.fromkeys(
+    "ctypes gc importlib.import_module inspect.signature subprocess sys.modules timeit warnings".split(), Sight.CODE,
+)}
+PYTHONS = frozenset(("py", "python", "python3"))  # a command with these words may run the main block
 TO_FOLDER = frozenset(("dirname", "parent", "parents", "with_name"))
 
 
@@ -116,11 +121,18 @@ class Reachable(Pack):
         dynamic = [part for part in (start, *parts) if part.sight > Sight.NAMES]
         parts = self.parts if dynamic else parts
         code = list(self.describe(parts, with_docs=bool(dynamic)))
-        sees_text = any(one.sight == Sight.SOURCE and one.uses.names & READS_SOURCE for one in (start, *parts))
-        if sees_text or self.unread or not texts.isdisjoint(self.files.paths):
+        if any(map(self.sees_text, (start, *parts))) or self.unread or not texts.isdisjoint(self.files.paths):
             code += [("the text of " + path, self.files.read(path)) for path in self.files.paths]
         modules = {source for part in (start, *parts) for _, source in part.uses.imports}
         return Reached(code, modules.union(*(part.uses.words for part in dynamic)), texts, bool(dynamic))
+
+    def sees_text(self, part: Part) -> bool:
+        if part.sight < Sight.SOURCE:
+            return False
+        uses = copy.copy(part.uses)
+        vars(uses).update({name: names - BLIND for name, names in vars(uses).items() if isinstance(names, set)})
+        sight = sight_of(uses, self.names.imported, self.names.modules, BLIND_MODULES)
+        return sight == Sight.SOURCE or not PYTHONS.isdisjoint(uses.names)
 
     def describe(self, parts: list[Part], with_docs: bool) -> Iterator[tuple[str, bytes]]:
         for part in parts:
