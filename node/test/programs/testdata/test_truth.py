@@ -7,7 +7,7 @@ from tools import ProgramTest
 HEAD = "import pytasks\nfrom checks import error_of, same, same_call\nfrom pytasks import task\n"
 # The worker finds it among the included files, and the caller takes it for an installed library.
 LIBRARY = """
-import datetime, functools, os
+import datetime, functools, os, sys
 NOW = datetime.datetime.now()
 SALT, PEPPER = os.urandom(4).hex(), [os.urandom(4).hex()]
 _UNSET = object()
@@ -15,6 +15,11 @@ class Pattern:
     def __init__(self): self.limit, self.salt = _UNSET, draw()
     def look(self): return self.limit is _UNSET and self.salt
 def draw(): return int.from_bytes(os.urandom(4), "big")
+class Slim:
+    __slots__ = ["salt"]
+    def __init__(self, salt): self.salt = salt
+DRAWN, FIXED = Slim(draw()), Slim(1)
+def compute(text): return eval(text, sys._getframe(1).f_globals)
 def noisy(fn):
     noise = draw()
     @functools.wraps(fn)
@@ -65,6 +70,56 @@ if __name__ == "__main__":
     same(work), same_call(work)
 """})
         self.quiet("job.py")
+
+    def test_names_that_a_library_looks_up(self):
+        self.write({"query.sql": "select sum(x) from saved"})
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+import lab, numpy as np, pandas as pd
+A, B, C, D, FAR = draw(), draw(), draw(), draw(), np.random.rand(3)
+frame, saved = pd.DataFrame({"x": [draw()]}), pd.DataFrame({"x": [draw()]})
+RULE = "B + 1"
+def shifted(x): return x + D
+@task
+def fixed(): return [lab.compute("A * 2"), lab.compute(RULE), lab.compute("shifted(1)")]
+@task
+def given(text): return lab.compute(text)
+@task
+def look(name): return float(globals()[name].sum())
+def connect():
+    import duckdb
+    return duckdb.connect()
+@task
+def query(text): return connect().sql(text).fetchall()[0][0]
+if __name__ == "__main__":
+    for fn, *args in [
+        (fixed,), (given, "C"), (look, "raf"[::-1].upper()), (query, "select sum(x) from frame"),
+        (query, open("query.sql").read()),
+    ]:
+        same(fn, *args), same_call(fn, *args)
+"""})
+        self.quiet("job.py")
+
+    def test_variables_of_a_library_that_are_no_data(self):
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+import lab, polars as pl
+from lab import DRAWN, FIXED
+from polars import col
+@task
+def steady(): return [FIXED.salt, lab.FIXED.salt, pl.DataFrame({"a": [1]}).select(col("a") + pl.col("a")).item()]
+@task
+def imported(): return DRAWN.salt
+def named(): return lab.DRAWN.salt
+@task
+def advised(salt): return salt
+if __name__ == "__main__":
+    if sys.argv[1] == "steady":
+        same(steady), same_call(steady), same(imported), same_call(advised, DRAWN.salt)
+    else:
+        pytasks.Pool(1).apply(globals()[sys.argv[1]])
+"""})
+        self.quiet("job.py", "steady")
+        for way in "imported", "named":
+            self.assertIn("DRAWN differs on a worker, and it belongs to an installed", self.python("job.py", way)[1])
 
     def test_results_of_cached_functions(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """

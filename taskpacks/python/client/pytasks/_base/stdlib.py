@@ -47,11 +47,15 @@ def modules_in(folder: str) -> "Set[str]":
 
 def hidden_by(names: "Set[str]") -> "Set[str]":
     """Returns the modules of the standard library that modules with these names would hide."""
+    return {name for name in standard_among(names) if not is_fixed(name)}
+
+
+def standard_among(names: "Set[str]") -> "Set[str]":
     known = getattr(sys, "stdlib_module_names", None)
     if known is None:  # before Python 3.10
         folders = [path for path in sys.path if is_library_folder(path) and os.path.isdir(path)]
         known = {name.partition(".")[0] for folder in folders for name in os.listdir(folder)} - {"test"}
-    return {name for name in names if name in known and not is_fixed(name)}
+    return {name for name in names if name in known or name in sys.builtin_module_names}
 
 
 def is_fixed(name: str) -> bool:

@@ -36,9 +36,8 @@ from .._program.constants import is_spelled_out
 from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import Origin, Origins, is_code
-from .._program.reach import (
-    MAX_ITEMS, Markers, Reach, Variable, attributes_of, markers_in, nans_in, read_code, sources_of,
-)
+from .._program.reach import Markers, Reach, Variable, attributes_of, markers_in, nans_in, read_code
+from .._program.texts import MAX_ITEMS, sources_of
 from .._program.pickling import is_shared
 from .._program.values import (
     fingerprint, has_environment, has_path, has_secret_option, is_generator, is_immutable, is_namespace, is_per_process,

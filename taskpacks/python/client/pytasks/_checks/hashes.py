@@ -16,7 +16,8 @@ from typing import Any, Callable, Container, Iterable, Iterator
 from .._base.interpreter_flags import hash_seed
 from .._base.notices import tell
 from .._base.runtime import original
-from .._program.reach import MAX_ITEMS, Reach, Variable, attributes_of, read_code
+from .._program.reach import Reach, Variable, attributes_of, read_code
+from .._program.texts import MAX_ITEMS
 from .._source.set_order import FUNCTIONS, Flow, is_load
 from .._source.sources import Scope
 from .._source.statements import called, chain_of, first_line, parse_again

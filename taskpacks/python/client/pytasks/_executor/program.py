@@ -32,7 +32,8 @@ from .._program.extraction import Definitions
 from .._program.options import Options
 from .._program.origins import MACHINE_VARIABLE, Origins, is_code
 from .._program.pickling import MAX_APART, Parcel, Pickled, is_atom, is_shared, reduce_shared
-from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, reduce_singleton, sources_of
+from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read_code, reduce_singleton
+from .._program.texts import sources_of
 from .._program.values import parts_of, secret_in
 from .._source import own_modules, sources
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes

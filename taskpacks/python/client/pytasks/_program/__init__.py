@@ -5,7 +5,7 @@ caller has computed since: options from the command line, or values that the mai
 carries the global variables that its functions use.
 
     extraction.py   takes definitions out of a notebook, or out of a script that must not run
-    reach.py        finds the variables that a function uses
+    reach.py        finds the variables that a function uses, and texts.py those that it only names in a text
     origins.py      finds out what the import makes a variable of, and what may change it later
     classifier.py   decides whether a variable travels, or the worker proves that its own is equal
     constants.py    proves by the source that a variable needs neither

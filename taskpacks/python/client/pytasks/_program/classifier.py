@@ -29,7 +29,7 @@ from .comparison import (
 from .expected import Expected, describe_machine, digest_of
 from .loader import Missing
 from .origins import Origins, in_modules, is_code, part_for
-from .reach import Markers, Variable, attributes_of, may_be_drawn, reduce_singleton
+from .reach import Markers, Variable, attributes_of, is_data, may_be_drawn, reduce_singleton
 from .values import CLIENTS, TOOLS, is_per_process, is_proxy, is_tool, package_of, parts_of, reference_to, secret_in
 
 LARGE = 1 << 20  # bytes; a value of this size is read again only if the program may have changed it
@@ -38,6 +38,7 @@ LOCKS = {type(make()): make for make in (threading.Lock, threading.RLock)}
 PROCESS_LOCKS = ("Lock", "RLock", "Semaphore", "BoundedSemaphore", "AcquirerProxy")
 STREAMS = ("stdin", "stdout", "stderr")
 INSIDE = "create it inside the function, or in the initializer of a pool"
+KEPT = "it belongs to an installed library: pass what you need of it as an argument, or set it inside the function"
 
 
 class Way(enum.Enum):
@@ -50,7 +51,7 @@ def way_of(variable: Variable, origins: Origins, is_rebound: bool = False) -> Wa
     """is_rebound says that the caller has seen the variable get another object."""
     value: Any = variable.value
     if not origins.is_sent(variable.scope):  # see may_be_drawn
-        return Way.PROOF
+        return Way.OWN if is_proxy(value) or is_per_process(value) else Way.PROOF
     if is_new(variable, origins):
         return Way.PROOF if is_definition(variable) and variable.module not in pickling.without_source else Way.COPY
     if is_proxy(value) or is_per_process(value):
@@ -219,7 +220,9 @@ def expect(
     found = Description(value, detail)
     is_secret = bool(secret_in(name, value)) or found.has_secret()
     found = Description(value, detail, max_paths=0) if is_secret else found
-    digest, why, copy = digest_of(found, is_secret), reason_to_stay(variable, found, is_secret), None
+    is_kept = is_part_of_library(variable, origins)
+    why = KEPT if is_kept else reason_to_stay(variable, found, is_secret)
+    digest, copy = digest_of(found, is_secret), None
     named: list[Any] = []
     try:
         copy, named = (None, []) if why else copy_of(variable, markers)
@@ -230,13 +233,21 @@ def expect(
     is_foreign = not is_own(attributes_of(sys.modules.get(type(value).__module__))) and package_of(value) != "builtins"
     has_handles = is_foreign and bool(found.opaque) or any(kind not in LOCKS for kind in found.tools)
     is_set = is_replaced or not origins.names_of(variable).isdisjoint(origins.changes(remote).configured)
-    is_warning = (is_secret or has_handles) and not is_set and not databases_in(value)
+    is_warning = is_kept or (is_secret or has_handles) and not is_set and not databases_in(value)
     has_machine = is_loaded or origin.gpu and not is_replaced and not origins.is_changed_in_place(variable)
     return Expected(
         re.sub(r"\.<results?>", "()", name), digest, pickling.PYTHON, found.lambdas.hexdigest(), found.paths, detail,
         [module.training for module in found.modules], is_secret, describe_machine() if has_machine else "", why,
-        is_warning and bool(digest), is_lazy and bool(digest), doubt_about(variable, found, origins, remote), copy,
+        is_warning and bool(digest), is_lazy and bool(digest),
+        "" if is_kept else doubt_about(variable, found, origins, remote), copy,
     ), named
+
+
+def is_part_of_library(variable: Variable, origins: Origins) -> bool:
+    """Reports whether a variable has an object whose library would not use a copy."""
+    if origins.is_sent(variable.scope) and (len(variable.path) > 1 or not origins.source_in_library(variable)):
+        return False
+    return not is_data(variable.value)
 
 
 def keeps_weights(variable: Variable, origins: Origins) -> bool:

@@ -125,6 +125,8 @@ class Description:
             items = [Description(item, max_paths=0) for item in value]
             self.opaque += [cls for item in items for cls in item.opaque]
             self.write(kind.__name__, b"".join(sorted(item.hash.digest() for item in items)))
+        elif issubclass(kind, (set, frozenset)):  # its pickle would have the items in any order
+            self.add_all(name_of(kind), [set(iter(value)), attributes_of(value)])
         elif is_array(value) and kind.__name__ in ("ndarray", "memmap") and not value.dtype.hasobject:
             self.add_array(value)
         elif is_dense(value):

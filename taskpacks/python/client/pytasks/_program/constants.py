@@ -13,7 +13,8 @@ from typing import Any, Iterator
 from .._source.sources import UNSET, Scope, imports_in, split
 from .._source.statements import COMPREHENSIONS, FUNCTIONS, bound_by, run_now
 from .origins import Origins
-from .reach import MAX_ITEMS, Variable
+from .reach import Variable
+from .texts import MAX_ITEMS
 from .values import fingerprint
 
 # The results of these functions, and of all in these modules, depend on nothing but their arguments.

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import ast
 import builtins
 import collections
 import contextvars
@@ -10,25 +9,25 @@ import dis
 import enum
 import functools
 import itertools
-import linecache
-import re
 import sys
 import types
 from inspect import CO_VARARGS, CO_VARKEYWORDS
-from typing import Any, Callable, Dict, Iterable, Iterator, NamedTuple, Tuple
+from typing import Any, Callable, Dict, Iterable, Iterator, Tuple
 
 from .._base.signature import annotations_of
-from .._base.stdlib import is_library_file
+from .._base.stdlib import is_library_file, standard_among
 from .._source.sources import UNSET, Scope, is_own
-from .._source.statements import CACHED, CURRENT, MEMO, Chain, bound_by, parse_again, statements
+from .._source.statements import CACHED, CURRENT, MEMO, Chain
 from .memos import function_in, results_of
+from .texts import FUNCTIONS, MAX_ITEMS, is_table, modules_named_by, named_by, named_for
 
 ATOMS = frozenset((type(None), bool, int, float, complex, str, bytes))
 CACHE = type(functools.lru_cache(print))
-MAX_ITEMS = 1000  # how many items of a container are searched for functions and classes
-MAX_OBJECTS = 20_000  # the same for all containers together
+MAX_OBJECTS = 20_000  # like MAX_ITEMS, for all containers together
+# A library's variable is sent if it has only the types of these packages. Any other one is compared.
 DATA = ("builtins", "collections", "datetime", "decimal", "fractions", "numpy", "pandas", "pathlib", "types", "uuid")
-# The variables of these libraries are constants, or describe the installation.
+# The variables of these libraries are constants, or describe the installation. They look up their caller's variables
+# only as texts.language_of says.
 STEADY = ("cv2", "jax", "matplotlib", "numba", "numpy", "pandas", "pytasks", "scipy", "sklearn", "tensorflow", "torch")
 
 
@@ -40,7 +39,7 @@ class Variable:
         self.module: str = scope["__name__"]
         self.name = ".".join(path)
         self.attributes: set[str] | None = set()  # those that the code reads; None if it uses the whole object
-        self.is_guess = False  # whether nothing but a computed text may name it: see named_by
+        self.is_guess = False  # whether nothing but a text may name it: see texts.py
 
     def read(self) -> object:
         """Returns the value that it has now, or UNSET."""
@@ -91,6 +90,8 @@ class Reach:
         self.classes: list[type] = []  # those whose subclasses have not been looked at
         self.bases: list[tuple[type, int]] = []  # the others, and how many they have
         self.lists_subclasses = False
+        self.homes: set[str] = set()  # the modules that the code imports, or that have defined what it uses
+        self.searched = 0, 0  # the sizes of homes and functions at the last add_named
         self.methods: list[tuple[type, int, dict[str, object]]] = []  # of a notebook's classes, after their size
 
     def add(self, objects: Iterable[object], with_makers: bool = True) -> None:
@@ -115,6 +116,19 @@ class Reach:
             self.classes = []
             self.registered += found
             self.add(found)
+        if self.searched != (len(self.homes), len(self.functions)):
+            self.add_named()
+
+    def add_named(self) -> None:
+        """Adds the variables that an unknown library may look up by their names."""
+        self.searched = len(self.homes), len(self.functions)
+        foreign = (home for home in self.homes if not self.is_own(attributes_of(sys.modules.get(home))))
+        packages = {home.partition(".")[0] for home in foreign}
+        libraries = {name.lstrip("_") for name in packages - standard_among(packages)}.difference(STEADY)
+        for scope in {id(fn.__globals__): fn.__globals__ for fn in self.functions if libraries}.values():
+            for chain in sorted(named_for(libraries, scope)):
+                self.use(scope, chain, is_guess=True)
+        self.add(())
 
     def plugins(self) -> list[str]:
         """Returns the modules that have registered code, in the order of their import. A worker may have no other
@@ -210,8 +224,13 @@ class Reach:
     def visit(self, value: Any, scope: Scope | None, path: Chain) -> None:
         """Looks into a value. path leads to it from scope, unless that is None."""
         kind = type(value)
-        if kind in ATOMS or issubclass(kind, types.ModuleType):
+        if kind in ATOMS:
             return
+        if issubclass(kind, types.ModuleType):
+            self.homes.add(str(attributes_of(value).get("__name__")))
+            return
+        home = getattr(value if issubclass(kind, (type, *FUNCTIONS)) else kind, "__module__", None)
+        self.homes.add(home if isinstance(home, str) else "builtins")
         if (issubclass(kind, (type, types.FunctionType)) or is_cached(value)) and len(path) <= 1:
             home = self.scope_of(value)  # its members are set where it is defined, whoever has imported it
             if home is not None and home.get(value.__name__) is value:
@@ -279,6 +298,9 @@ class Reach:
         if "import_module" in names or "__import__" in names or ("sys", "modules") in (chain[:2] for chain in chains):
             for module in modules_named_by(fn.__code__, own):
                 self.use_module(module, (), is_guess=True)
+        self.homes.update(name.partition(".")[0] for level, name in imports if not level)
+        if "f_globals" in names:  # like a library, it may look at those of its caller
+            self.homes.add("frames")
         for module in imported_by(own, imports):
             if not {"getattr", "vars", "__dict__"}.isdisjoint(names):
                 self.use_module(module, (), is_guess=True)
@@ -328,18 +350,19 @@ class Reach:
 
 
 def may_be_drawn(scope: Scope, name: str) -> bool:
-    """Reports whether a variable of an installed library is data that another process may not have."""
+    """Reports whether a variable of an installed library has a value that another process may not have."""
     value, module = scope.get(name), sys.modules.get(scope.get("__name__", ""))
     if module is None or not scope.get("__file__") or is_own(scope) or is_library_file(module):
         return False
-    return value is not None and is_data(value) and scope["__name__"].partition(".")[0] not in STEADY
+    is_code = issubclass(type(value), types.ModuleType) or callable(value) and not hasattr(type(value), "state_dict")
+    return value is not None and not is_code and scope["__name__"].partition(".")[0] not in STEADY
 
 
 def is_data(value: object, depth: int = 3) -> bool:
     """An object of another class counts if it has attributes, and all of them are data."""
     if callable(value) or type(value) in (object, types.ModuleType):
         return False
-    if str(type(value).__module__).partition(".")[0] in DATA or issubclass(type(value), tuple):
+    if str(type(value).__module__).partition(".")[0] in DATA or issubclass(type(value), tuple) or is_table(value):
         return True
     parts = attributes_of(value).values()
     return bool(depth and parts) and all(is_data(part, depth - 1) for part in parts)
@@ -426,6 +449,14 @@ def imported_by(scope: Scope, imports: Iterable[tuple[int, str]]) -> list[types.
     return [sys.modules[name] for name in names if isinstance(sys.modules.get(name), types.ModuleType)]
 
 
+def is_builtin_of_shell(name: str, value: object) -> bool:
+    """Reports whether this is IPython's wrapper around a builtin, such as open. A worker has the builtin itself."""
+    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)() if hasattr(builtins, name) else None
+    if shell is None or shell.user_ns_hidden.get(name) is not value:
+        return False
+    return getattr(value, "__wrapped__", None) is getattr(builtins, name)
+
+
 # ---- Objects that code recognises with "is" ----
 
 # These are markers such as MISSING = object(), and nan. A copy of one is another object, so they travel by name.
@@ -465,172 +496,3 @@ def nans_in(reach: Reach) -> Markers:
     held = {id(variable.value) for variable in reach.variables.values()}
     nans = {id(getattr(sys.modules[name], "nan", NAN)): name for name in ("math", "numpy") if name in sys.modules}
     return {key: (module, "nan") for key, module in nans.items() if is_named or key in held}
-
-
-# ---- Variables that a function names in a text ----
-
-# df.query("a > @LIMIT"), eval, globals()[name] and formulas do that. If the text is computed, it may be any text of the
-# program. Guessing too much only sends a value that nothing reads.
-
-NAME = r"[^\W\d]\w*(?:\.[^\W\d]\w*)*"
-PYTHON, QUERY, FORMULA = "python", "query", "formula"  # the languages
-FORMULA_READERS = frozenset((
-    "from_formula", "dmatrix", "dmatrices", "model_matrix", "ols", "wls", "gls", "glsar", "glm", "gee", "rlm", "logit",
-    "probit", "mnlogit", "poisson", "negativebinomial", "mixedlm", "quantreg", "phreg",
-))
-CALLS = ("CALL", "PRECALL", "KW_NAMES")
-
-
-class Reading(NamedTuple):
-    language: str
-    text: str | None  # None if it is computed
-
-
-class Text(NamedTuple):
-    """What matters here of a file or cell."""
-
-    strings: frozenset[str]
-    bound: frozenset[str]  # the variables that it sets anywhere
-    imported: frozenset[str]  # those that importing it sets
-
-
-def named_by(code: types.CodeType, scope: dict[str, Any]) -> Iterator[tuple[Chain, bool]]:
-    """Yields the variables that a function may name in texts, and whether that is only a guess."""
-    for language, text in readings(code):
-        if language == FORMULA and sys.modules.keys().isdisjoint(("patsy", "formulaic")):
-            continue
-        if language == QUERY and "pandas" not in sys.modules:
-            continue
-        if text is not None:
-            found = [(chain, language == FORMULA) for chain in names_in(text, language)]  # or a column
-        else:
-            found = [(chain, True) for chain in sorted(guess_names(code, scope, language))]
-        yield from (item for item in found if item[0][0] not in code.co_varnames or "globals" in code.co_names)
-
-
-def guess_names(code: types.CodeType, scope: dict[str, Any], language: str) -> set[Chain]:
-    own, texts = constants_of(code), texts_of(scope)
-    others = {text for text in strings_of(scope) if language != FORMULA or "~" in text}
-    known = set(scope).union(*(text.bound for text in texts))
-    chains = {chain for text in own | others for chain in names_in(text, language) if chain[0] in known}
-    # The text may also come from a file. A variable that the worker lacks gives an error, but an outdated one does not.
-    imported = set().union(*(text.imported for text in texts)) if "In" not in scope else set()
-    starts = tuple(start for text in own for start in re.findall(r"^(\w+_)(?:$|%|\{)", text))  # as in "run_" + name
-    for name, value in list(scope.items()):
-        is_open = name in imported or language == PYTHON and not name.startswith("_") and name not in ("In", "Out")
-        if is_open and is_simple(value) or language == PYTHON and name.startswith(starts):
-            chains.add((name,))
-    return chains - {("In",), ("Out",), ("get_ipython",), ("exit",), ("quit",), ("open",)} if "In" in scope else chains
-
-
-def modules_named_by(code: types.CodeType, scope: dict[str, Any]) -> list[types.ModuleType]:
-    """Returns the loaded modules that a function may get by their names, as with import_module("models." + name)."""
-    starts = tuple(start for text in constants_of(code) for start in re.findall(r"^([\w.]+[._])(?:$|%|\{)", text))
-    starts = tuple((scope.get("__package__") or "") + start if start[0] == "." else start for start in starts)
-    names = strings_of(scope) - {"__main__", scope["__name__"]}
-    return [
-        module for name, module in list(sys.modules.items())
-        if issubclass(type(module), types.ModuleType) and (name in names or name.startswith(starts))
-    ]
-
-
-def names_in(text: str, language: str) -> list[Chain]:
-    return [tuple(name.split(".")) for name in re.findall("@(%s)" % NAME if language == QUERY else NAME, text)]
-
-
-@functools.lru_cache(maxsize=4096)
-def readings(code: types.CodeType) -> frozenset[Reading]:
-    """Returns the texts that some code hands to a function which looks for names in them."""
-    found = set()
-    steps = [step for step in dis.get_instructions(code) if step.opname not in ("EXTENDED_ARG", "PUSH_NULL")]
-    for index, step in enumerate(steps):
-        if step.opcode not in dis.hasname or not step.opname.startswith("LOAD"):
-            continue
-        name, rest = step.argval, steps[index + 1:index + 6]
-        owner = str(steps[index - 1].argval) if step.opname in ("LOAD_ATTR", "LOAD_METHOD") else None
-        if name == "globals" and owner is None:
-            rest = [step for step in rest if not step.opname.startswith(CALLS)]
-            is_fixed = len(rest) > 1 and rest[1].opname == "BINARY_SUBSCR"
-            found.add(Reading(PYTHON, text_of(rest[0]) if is_fixed else None))
-        elif name in ("f_globals", "__globals__") or name == "modules" and rest[0].argval == "__name__":
-            found.add(Reading(PYTHON, None))
-        elif language_of(name, owner) and not rest[0].opname.startswith(CALLS):  # model.eval() reads nothing
-            is_fixed = len(rest) > 1 and rest[1].opname.startswith(CALLS)
-            found.add(Reading(language_of(name, owner), text_of(rest[0]) if is_fixed else None))
-    inner = (readings(constant) for constant in code.co_consts if isinstance(constant, types.CodeType))
-    return frozenset(found.union(*inner))
-
-
-def language_of(name: str, owner: object) -> str:
-    """Returns the language of the text that a function takes, or "". owner is the name before its dot."""
-    if name in ("eval", "exec") and owner in (None, "pd", "pandas", "builtins"):
-        return PYTHON
-    if name == "evaluate" and (owner in ("ne", "numexpr") or owner is None and "numexpr" in sys.modules):
-        return PYTHON
-    return QUERY if name in ("eval", "query") and owner is not None else FORMULA if name in FORMULA_READERS else ""
-
-
-def text_of(step: dis.Instruction) -> str | None:
-    return step.argval if step.opname == "LOAD_CONST" and isinstance(step.argval, str) else None
-
-
-def constants_of(code: types.CodeType) -> set[str]:
-    inner = (constants_of(constant) for constant in code.co_consts if isinstance(constant, types.CodeType))
-    return set(strings_in(code.co_consts)).union(*inner)
-
-
-def strings_of(scope: dict[str, Any]) -> set[str]:
-    """Returns the texts in the source and the variables of a module and of the main module, and the options."""
-    found = set(sys.argv[1:])
-    for home in scope, vars(sys.modules["__main__"]):
-        found.update(*(text.strings for text in texts_of(home)))
-        values = [value for name, value in list(home.items()) if not name.startswith("_") and name not in ("In", "Out")]
-        found.update(text for value in values for text in strings_in(value))
-    return found
-
-
-def strings_in(value: Any, depth: int = 0) -> Iterator[str]:
-    if type(value) is str and len(value) < 10_000:
-        yield value
-    elif type(value) in (list, tuple, set, frozenset, dict) and depth < 2:
-        for item in list(itertools.islice(value.values() if type(value) is dict else value, MAX_ITEMS)):
-            yield from strings_in(item, depth + 1)
-
-
-def is_simple(value: Any, depth: int = 0) -> bool:
-    if type(value) in (list, tuple, set, frozenset, dict):
-        items = [*value, *value.values()] if type(value) is dict and len(value) <= MAX_ITEMS else value
-        return depth < 3 and len(value) <= MAX_ITEMS and all(is_simple(item, depth + 1) for item in items)
-    is_scalar = type(value).__module__ in ("numpy", "decimal", "fractions", "datetime") and not callable(value)
-    return type(value) in (type(None), bool, int, float, complex, str) or is_scalar and not hasattr(value, "__len__")
-
-
-def sources_of(scope: dict[str, Any]) -> list[str]:
-    """Returns the source of a module, or the cells of a notebook."""
-    if isinstance(scope.get("In"), list):
-        return [text for text in scope["In"] if isinstance(text, str)]
-    return ["".join(linecache.getlines(scope["__file__"]))] if isinstance(scope.get("__file__"), str) else []
-
-
-def texts_of(scope: dict[str, Any]) -> list[Text]:
-    return list(map(read_text, sources_of(scope)))
-
-
-@functools.lru_cache(maxsize=4096)
-def read_text(source: str) -> Text:
-    tree = parse_again(source)
-    nodes = list(ast.walk(tree))
-    comments = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
-    values = [node.value for node in nodes if isinstance(node, ast.Constant) and id(node) not in comments]
-    return Text(
-        frozenset(value for value in values if isinstance(value, str)), frozenset(bound_by(tree)),
-        frozenset(name for node in statements(tree.body) for name in bound_by(node)),
-    )
-
-
-def is_builtin_of_shell(name: str, value: object) -> bool:
-    """Reports whether this is IPython's wrapper around a builtin, such as open. A worker has the builtin itself."""
-    shell = getattr(sys.modules.get("IPython"), "get_ipython", lambda: None)() if hasattr(builtins, name) else None
-    if shell is None or shell.user_ns_hidden.get(name) is not value:
-        return False
-    return getattr(value, "__wrapped__", None) is getattr(builtins, name)

@@ -171,7 +171,7 @@ class Script:
         import copy
 
         from .._environment.contents import FILE, Environment, Program, ask
-        from .reach import sources_of
+        from .texts import sources_of
 
         script, cluster = copy.copy(self), ask(nodes)
         if cluster.is_old and not has_packages:

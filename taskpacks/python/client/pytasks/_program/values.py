@@ -23,7 +23,8 @@ from .._source.sources import UNSET, is_own
 from .._values.reductions import pickler_class
 from .._values.tensors import is_dense
 from .pickling import SHARING
-from .reach import ATOMS, MAX_ITEMS, attributes_of
+from .reach import ATOMS, attributes_of
+from .texts import MAX_ITEMS
 from .views import address_of, is_array, owner_of
 
 MAX_LITERAL = 10_000  # characters
@@ -44,8 +45,9 @@ def reference_to(value: object) -> tuple[str, str] | None:
         return value.__name__, ""
     if not callable(value):
         return None
-    name = getattr(value, "__qualname__", None) or getattr(value, "__name__", None) or getattr(value, "_name", None)
-    if not isinstance(name, str):
+    names = (getattr(value, key, None) for key in ("__qualname__", "__name__", "_name"))  # polars.col has them all
+    name = next((name for name in names if isinstance(name, str) and name), None)
+    if name is None:
         return None
     # random.random is a method of a hidden object, and numpy.sqrt does not know its module.
     homes = getattr(value, "__module__", None), type(getattr(value, "__self__", value)).__module__

@@ -20,7 +20,8 @@ from .._environment.metadata import split_requirement
 from .._environment.prefixes import SITE
 from .._environment.setting import header_of
 from .._program.comparison import without_lines
-from .._program.reach import Reach, constants_of, read_code, strings_in
+from .._program.reach import Reach, read_code
+from .._program.texts import constants_of, strings_in
 from .._program.values import reference_to
 from .._source.reachable import Reachable
 from .._source.sources import is_own

@@ -22,7 +22,8 @@ from .._base.notices import tell
 from .._engine.future import Future
 from .._program.comparison import rank
 from .._program.expected import Expected
-from .._program.reach import attributes_of, closure_of, read_code, sources_of
+from .._program.reach import attributes_of, closure_of, read_code
+from .._program.texts import sources_of
 from .._program.values import reference_to
 from .._values import reductions
 from .._values.files import File
