@@ -92,7 +92,7 @@ func goldenCommands() []*Command {
 		{Kind: &Command_NodeUp{NodeUp: &NodeUp{
 			Id: "6f1e", Name: "alpha", Boot: 1700000000001, Slots: 8, Packs: []byte(`[]`), Http: "http://alpha:8080", Version: "1.2.3",
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
-			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}},
+			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}, HidesFiles: true},
 			Temporary: true, Invited: true,
 			Platform:  &Platform{Name: "linux/arm64", Libc: "2.36", Pythons: []string{"3.12"}},
 			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, GpuShare: 1, Concurrency: 1, Group: "g"},

@@ -29,13 +29,10 @@ func (n *Node) openFolders(work string) error {
 		return err
 	}
 	roots := n.sandbox.Shared()
-	isShared := len(roots) > 0
 	if !n.sandbox.HidesFiles() {
 		roots = []string{"/"}
 	}
-	n.outside = outside.New(outside.Config{
-		NodeID: n.dir.ID, Cluster: n.link, Roots: roots, IsShared: isShared, Own: []string{filepath.Dir(work)},
-	})
+	n.outside = outside.New(outside.Config{NodeID: n.dir.ID, Cluster: n.link, Roots: roots, Own: []string{filepath.Dir(work)}})
 	perUser, total := n.cfg.UploadQuota()
 	n.folders, err = folders.Open(folders.Config{
 		Dir: dir, TreeDir: trees, NodeID: n.dir.ID, Cluster: n.link, Sandbox: n.sandbox,
@@ -66,4 +63,16 @@ func (n *Node) watchOutside() func(own []string, standsAlone bool) taskpacks.Out
 	return func(own []string, standsAlone bool) taskpacks.OutsideWatch {
 		return folders.WatchOutside(n.outside.NewWatch(own, standsAlone))
 	}
+}
+
+// hidesFiles returns fsm.Isolation.HidesFiles. The sandbox does not hold compiled tasks.
+func (n *Node) hidesFiles() bool {
+	return n.outside.IsClosed() && !slices.ContainsFunc(n.compiled.Specs(), func(s *taskpacks.Spec) bool { return !s.ReadsNoFiles })
+}
+
+// allHideFiles implements executor.Config.AllHideFiles. An invited node does not know all the others.
+func (n *Node) allHideFiles() bool {
+	return !slices.ContainsFunc(n.state.Nodes(), func(one *fsm.Node) bool {
+		return !one.Isolation.GetHidesFiles() || one.Id == n.dir.ID && one.Invited != nil
+	})
 }

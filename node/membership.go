@@ -221,7 +221,8 @@ func (m *membership) register(ctx context.Context) error {
 // lacksFields reports whether the cluster has reached a level with more fields in a registration.
 func (m *membership) lacksFields() bool {
 	now := m.state.Level()
-	return m.level < fsm.Level2 && now >= fsm.Level2 || m.level < fsm.Level5 && now >= fsm.Level5
+	isReached := func(level uint32) bool { return m.level < level && now >= level }
+	return isReached(fsm.Level2) || isReached(fsm.Level5) || isReached(fsm.Level6)
 }
 
 // namesakeIsAlive reports whether gossip finds another live node with this name. A silent one keeps the name

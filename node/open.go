@@ -301,7 +301,7 @@ func (n *Node) openPack(
 			return result, err
 		})
 		funcs[i].Offline, funcs[i].Stacks, funcs[i].Tags = f.Offline, f.Stacks, f.Tags
-		funcs[i].CallsReady, funcs[i].InWorker = f.CallsReady, f.InWorker
+		funcs[i].CallsReady, funcs[i].InWorker, funcs[i].IsInstalled = f.CallsReady, f.InWorker, true
 	}
 	opened.Pack.Funcs = funcs
 	return opened, nil
@@ -395,7 +395,7 @@ func (n *Node) openExecutor() error {
 		Results: &stepResults{n.link, stepReader}, Values: n.values, Folders: n.folderOf, MaxArgs: n.cfg.MaxArgs,
 		Account:    func(user string, epoch uint64) string { return packs.Account(user, n.state.User(user), epoch) },
 		Checkpoint: n.tasks.Checkpoint, EndsAt: n.tasksEndAt(),
-		WatchOutside: n.watchOutside(), ChangedOutside: n.outside.Changed,
+		WatchOutside: n.watchOutside(), ChangedOutside: n.outside.Changed, AllHideFiles: n.allHideFiles,
 		Begin: n.queue.Begin, Level: n.state.Level, Fault: n.host.Fault, Logger: n.log,
 	})
 	n.onClose(func() error {
@@ -430,12 +430,16 @@ func (n *Node) nodeUp() (*fsm.NodeUp, error) {
 		Packs: nodePacks, Http: n.URL(), Version: buildVersion(), Labels: parseLabels(n.cfg.Labels),
 		Temporary: n.cfg.Temporary,
 	}
-	if n.state.Level() >= fsm.Level2 {
+	level := n.state.Level()
+	if level >= fsm.Level2 {
 		up.Isolation = &fsm.Isolation{Layers: n.sandbox.Layers(), Gaps: n.sandbox.Gaps()}
 		up.Resources = n.resources()
 	}
-	if n.state.Level() >= fsm.Level5 {
+	if level >= fsm.Level5 {
 		up.Platform = n.platform
+	}
+	if level >= fsm.Level6 {
+		up.Isolation.HidesFiles = n.hidesFiles()
 	}
 	return up, nil
 }

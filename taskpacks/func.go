@@ -29,6 +29,8 @@ type Func struct {
 	// InWorker means that the task's code runs in another process, so the func neither computes for long nor
 	// changes its thread.
 	InWorker bool
+	// IsInstalled means that the func is not compiled into the node, so the node's sandbox applies to it.
+	IsInstalled bool
 
 	run Run
 }
@@ -59,6 +61,9 @@ func Protected() Option { return func(s *Spec) { s.Protected = true } }
 
 // RunsCode requires callers to have the scope packs:write; see Spec.RunsCode.
 func RunsCode() Option { return func(s *Spec) { s.RunsCode = true } }
+
+// ReadsNoFiles lets the cache use the results of the func; see Spec.ReadsNoFiles.
+func ReadsNoFiles() Option { return func(s *Spec) { s.ReadsNoFiles = true } }
 
 // Timeout limits each attempt. Zero means the node's default.
 func Timeout(d time.Duration) Option { return func(s *Spec) { s.Timeout = d } }

@@ -184,6 +184,10 @@ func normalOption(key string, value []byte) []byte {
 		if age, err := forms.PortableAge(text); err == nil {
 			return rawjson.Quote(age)
 		}
+	case "version":
+		if _, err := strconv.Atoi(text); err == nil && !isText {
+			return rawjson.Quote(text)
+		}
 	case "size":
 		if size, err := forms.PortableSize(text); err == nil && size != text {
 			return []byte(size)

@@ -64,6 +64,10 @@ type Spec struct {
 	// Settings means that the arguments may contain SettingsKey. That is so for Python scripts.
 	Settings bool `json:"-"`
 
+	// ReadsNoFiles is the author's promise that no result depends on a file of a node, apart from those in the
+	// arguments. A node cannot watch what Go code reads, so the cache uses the results of that only with this promise.
+	ReadsNoFiles bool `json:"-"`
+
 	Schedule *Schedule `json:"schedule,omitempty"` // nil if it runs only when called
 
 	Schedules []NamedSchedule `json:"schedules,omitempty"` // more schedules, each with its own arguments

@@ -58,6 +58,9 @@ type TaskManifest struct {
 	// Schedule is the option schedule, such as {"cron":"0 3 * * *","timezone":"Europe/Berlin"}. When
 	// the task runs by itself, while its pack is installed. All its parameters need defaults.
 	Schedule *Schedule `json:"schedule,omitempty"`
+	// Version is the option version, such as "2". With a version, the cache ignores changes of the
+	// code and of the nodes' files: results stay valid until you change the version.
+	Version string `json:"version,omitempty"`
 
 	// Resources are what a node must have to run the task. Memory also limits a WASM module, whose
 	// default is the node's limit.
@@ -80,6 +83,7 @@ var optionKinds = map[string]string{
 	"protected":    "bool",
 	"secrets":      "list",
 	"schedule":     "schedule",
+	"version":      "version",
 }
 
 // setOptions copies the options to spec. The error describes the first one that cannot be converted.
@@ -90,6 +94,7 @@ func (t *TaskManifest) setOptions(spec *Spec) error {
 	spec.Protected = t.Protected
 	spec.Secrets = t.Secrets
 	spec.Schedule = t.Schedule
+	spec.Version = t.Version
 	return cmp.Or(
 		setDuration(&spec.Timeout, "timeout", t.Timeout),
 		setDuration(&spec.Expires, "expires", t.Expires),

@@ -499,8 +499,9 @@ var OptionTable = []Option{
 		Without:  "only when called",
 	},
 	OptionVersion: {
-		Name: "version", Kind: KindVersion, In: InDecorator, Example: `"2"`, OnlyRuns: true,
-		Doc:     "With a version, the cache ignores changes of the code: results stay valid until you change the version.",
+		Name: "version", Kind: KindVersion, In: anyType, Example: `"2"`, OnlyRuns: true,
+		Doc: "With a version, the cache ignores changes of the code and of the nodes' files: results stay valid " +
+			"until you change the version.",
 		Without: "each change of the code counts",
 	},
 	OptionExact: {

@@ -53,6 +53,8 @@ type Config struct {
 	WatchOutside func(own []string, standsAlone bool) taskpacks.OutsideWatch
 	// ChangedOutside is outside.Disk.Changed. It may be nil if no node has WatchOutside.
 	ChangedOutside func(ctx context.Context, described string) string
+	// AllHideFiles reports whether every node has fsm.Isolation.HidesFiles.
+	AllHideFiles func() bool
 	// FinishAll reports small results together; see fsm.Queue.FinishAll. If it is nil, Reporter gets each one.
 	FinishAll func(context.Context, []*fsm.Finish) error
 	// Checkpoint copies the blobs of a checkpoint to a majority, and commits it. It retries like a Reporter.

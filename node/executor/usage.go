@@ -31,7 +31,7 @@ const worthMeasuring = 5 * time.Millisecond
 func (e *Executor) usageOf(a *attempt) *fsm.Measured {
 	busy, measured := time.Since(a.taken), &a.usage
 	compute := measured.Compute
-	if compute == 0 && busy < worthMeasuring && a.task.Run == "" || !e.hasLevel(fsm.Level4) {
+	if compute == 0 && busy < worthMeasuring && a.task.Run == "" && !a.isCached || !e.hasLevel(fsm.Level4) {
 		return nil
 	}
 	if compute == 0 {
@@ -43,7 +43,7 @@ func (e *Executor) usageOf(a *attempt) *fsm.Measured {
 		TransferUs: max(0, busy-measured.Import-compute).Microseconds(),
 		ComputeUs:  max(0, compute).Microseconds(), CpuUs: measured.CPU.Microseconds(), Memory: measured.Memory,
 		Succeeded: measured.Succeeded, Failed: measured.Failed, Crowded: measured.Crowded, Reads: measured.Reads,
-		Outside: a.outside(),
+		Outside: e.outsideOf(a),
 	})
 }
 

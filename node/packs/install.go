@@ -233,6 +233,11 @@ func (i *Installer) openNew(ctx context.Context, u *upload, parts []*fsm.Blob) (
 	if err := m.CheckInstall(i.cfg.Level() >= fsm.Level3); err != nil {
 		return nil, nil, err
 	}
+	for _, task := range m.Tasks {
+		if task.Version != "" && i.cfg.Level() < fsm.Level6 {
+			return nil, nil, errors.New("older nodes do not know the version of a task; finish the upgrade of the cluster")
+		}
+	}
 	if u.onlyScript && !taskpacks.IsScript(m.Version+"+") {
 		return nil, nil, fsm.ErrForbidden.WithMessage("A submitted program cannot install a pack. Do that on your machine.")
 	}

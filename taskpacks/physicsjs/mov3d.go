@@ -27,7 +27,7 @@ const (
 
 // Pack is the pack "physicsjs".
 var Pack = taskpacks.Pack{Name: "physicsjs", Version: "1.0", Funcs: []taskpacks.Func{
-	taskpacks.Define("physicsjs.main.mov3d", mov3d,
+	taskpacks.Define("physicsjs.main.mov3d", mov3d, taskpacks.ReadsNoFiles(),
 		taskpacks.Doc("A sphere thrown over the Earth's surface, with or without drag.")),
 }}
 

@@ -15,16 +15,21 @@ import (
 
 // Pack is the pack "test".
 var Pack = taskpacks.Pack{Name: "test", Version: "1.0", Funcs: []taskpacks.Func{
-	taskpacks.Define("test.main.add", add, taskpacks.Doc("The sum x + y, exact at any size.")),
-	taskpacks.Define("test.main.subtract", subtract, taskpacks.Doc("The difference x - y, exact at any size.")),
-	taskpacks.Define("test.main.hypot", hypot,
+	define("test.main.add", add, taskpacks.Doc("The sum x + y, exact at any size.")),
+	define("test.main.subtract", subtract, taskpacks.Doc("The difference x - y, exact at any size.")),
+	define("test.main.hypot", hypot,
 		taskpacks.Doc("The length of the hypotenuse of a right triangle with the legs x and y.")),
-	taskpacks.Define("test.main.myProtectedTask", add, taskpacks.Protected(),
+	define("test.main.myProtectedTask", add, taskpacks.Protected(),
 		taskpacks.Doc("The sum x + y. Callers need a token.")),
-	taskpacks.Define("test.main.sleep", sleep, taskpacks.Doc("Waits for this many seconds and returns the number.")),
-	taskpacks.Define("test.main.fail", fail, taskpacks.Doc("Fails with this message in every attempt.")),
-	taskpacks.Define("test.main.echo", echo, taskpacks.Doc("Returns the value unchanged.")),
+	define("test.main.sleep", sleep, taskpacks.Doc("Waits for this many seconds and returns the number.")),
+	define("test.main.fail", fail, taskpacks.Doc("Fails with this message in every attempt.")),
+	define("test.main.echo", echo, taskpacks.Doc("Returns the value unchanged.")),
 }}
+
+// define adds what all tasks of the pack have in common.
+func define[A, R any](name string, fn func(context.Context, A) (R, error), options ...taskpacks.Option) taskpacks.Func {
+	return taskpacks.Define(name, fn, append(options, taskpacks.ReadsNoFiles())...)
+}
 
 type integers struct {
 	X big.Int `json:"x"`

@@ -61,7 +61,7 @@ func Open(ctx context.Context, dir string, m *taskpacks.Manifest, h *Host) (*Pac
 		return nil, errors.Join(err, p.Close())
 	}
 	for i := range pack.Funcs {
-		pack.Funcs[i].Offline = true
+		pack.Funcs[i].Offline, pack.Funcs[i].ReadsNoFiles = true, true
 	}
 	p.Pack = pack
 	return p, nil

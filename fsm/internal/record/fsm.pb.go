@@ -4817,8 +4817,9 @@ func (x *Platform) GetPythons() []string {
 // Isolation describes the sandbox in which a node runs the code of tasks.
 type Isolation struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
-	Layers        []string               `protobuf:"bytes,1,rep,name=layers,proto3" json:"layers,omitempty"` // names of what restricts the code; none without a sandbox
-	Gaps          []string               `protobuf:"bytes,2,rep,name=gaps,proto3" json:"gaps,omitempty"`     // sentences for people: what tasks can do although they should not
+	Layers        []string               `protobuf:"bytes,1,rep,name=layers,proto3" json:"layers,omitempty"`                            // names of what restricts the code; none without a sandbox
+	Gaps          []string               `protobuf:"bytes,2,rep,name=gaps,proto3" json:"gaps,omitempty"`                                // sentences for people: what tasks can do although they should not
+	HidesFiles    bool                   `protobuf:"varint,3,opt,name=hides_files,json=hidesFiles,proto3" json:"hides_files,omitempty"` // no task can read more of the node's files than its own and the system's
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4865,6 +4866,13 @@ func (x *Isolation) GetGaps() []string {
 		return x.Gaps
 	}
 	return nil
+}
+
+func (x *Isolation) GetHidesFiles() bool {
+	if x != nil {
+		return x.HidesFiles
+	}
+	return false
 }
 
 // Label is one label of a node.
@@ -13302,10 +13310,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bPlatform\x12\x18\n" +
 	"\x04name\x18\x01 \x01(\tB\x04\xc0\x8b$\x05R\x04name\x12\x18\n" +
 	"\x04libc\x18\x02 \x01(\tB\x04\xc0\x8b$\x05R\x04libc\x12\x1e\n" +
-	"\apythons\x18\x03 \x03(\tB\x04\xc0\x8b$\x05R\apythons\"C\n" +
+	"\apythons\x18\x03 \x03(\tB\x04\xc0\x8b$\x05R\apythons\"j\n" +
 	"\tIsolation\x12\x1c\n" +
 	"\x06layers\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\x06layers\x12\x18\n" +
-	"\x04gaps\x18\x02 \x03(\tB\x04\xc0\x8b$\x02R\x04gaps\"I\n" +
+	"\x04gaps\x18\x02 \x03(\tB\x04\xc0\x8b$\x02R\x04gaps\x12%\n" +
+	"\vhides_files\x18\x03 \x01(\bB\x04\xc0\x8b$\x06R\n" +
+	"hidesFiles\"I\n" +
 	"\x05Label\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05value\x18\x02 \x01(\tR\x05value\x12\x18\n" +

@@ -127,7 +127,7 @@ var typesOf = map[wire.OptionKind]types{
 	wire.KindLimit:    {"", "Mapping[str, Any]", "Mapping[str, Any]"},
 	wire.KindObject:   {"", "Mapping[str, Any]", ""},
 	wire.KindSchedule: {"*Schedule", "", "Union[str, Mapping[str, str]]"},
-	wire.KindVersion:  {"", "", "Union[int, str]"},
+	wire.KindVersion:  {"string", "", "Union[int, str]"},
 }
 
 // byKind returns a function for templates that returns one of the types of an option.

@@ -30,9 +30,6 @@ type Config struct {
 	Cluster Cluster
 	Roots   []string // the folders that tasks can read beside those of the system, without links; may be empty
 	Own     []string // those of the node itself, which do not count
-	// IsShared means that the operator has named folders for tasks. Then the cache must not ignore them if the node
-	// cannot watch. Without that, it does, or it would never work on macOS.
-	IsShared bool
 }
 
 // Disk stands for the files that the tasks of one node can read. It is safe for concurrent use.

@@ -17,7 +17,7 @@ import (
 const (
 	// Nothing means that the task's worker has read nothing.
 	Nothing = "nothing"
-	// Closed means that the node lets its tasks read only their own files and those of the system.
+	// Closed means that the task and its subtasks could read only their own files and those of the system.
 	Closed = "closed"
 )
 

@@ -148,8 +148,6 @@ func (w *Watch) Describe(task string, hasSucceeded bool) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch {
-	case w.isBlind && w.standsAlone && w.disk.cfg.IsShared:
-		return Partial
 	case w.isBlind:
 		return ""
 	case len(w.stamps) == 0 && w.prior == "":

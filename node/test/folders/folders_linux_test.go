@@ -116,12 +116,27 @@ func TestReads(t *testing.T) {
 	}
 }
 
-// TestCacheWithoutWatching: the cache ignores the files of a node that cannot watch, unless the node shares some.
+// TestCacheWithoutWatching: a node that cannot watch uses its cache only if its sandbox hides all files.
 func TestCacheWithoutWatching(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	blindUser.newCluster(t, 1).run(t, []string{"RUNS=1"}, "cached.py")
-	blindUser.newCluster(t, 1, "--task-read", openFolder(t)).run(t, []string{"RUNS=2"}, "cached.py")
+	blindUser.newCluster(t, 1).run(t, []string{"RUNS=1"}, "cached.py", "Cached")
+	blindUser.newCluster(t, 1, "--task-read", openFolder(t)).run(t, []string{"RUNS=2"}, "cached.py", "Cached")
+	blindUser.newCluster(t, 1, "--isolation", "off").run(t, []string{"RUNS=2"}, "cached.py", "Cached")
+}
+
+// TestCacheWithSubtasks: a task on a node that hides its files may still depend on those of another one.
+func TestCacheWithSubtasks(t *testing.T) {
+	harness.SkipIfShort(t)
+	t.Parallel()
+	for runs, flags := range map[string][]string{"1": nil, "2": {"--task-read", openFolder(t)}} {
+		t.Run(runs, func(t *testing.T) {
+			c := user.newCluster(t, 2)
+			c.nodes[0].Flags = append(c.nodes[0].Flags, "--label", "place=closed")
+			c.nodes[1].Flags = append(c.nodes[1].Flags, flags...)
+			c.run(t, []string{"RUNS=" + runs}, "cached.py", "Subtasks")
+		})
+	}
 }
 
 func TestSubmit(t *testing.T) {

@@ -77,6 +77,9 @@ func TestCacheBeforeWatching(t *testing.T) {
 		p.Start()
 		ps.WaitReady()
 		newSession(p, password).await("/cluster", fmt.Sprintf(`{"level":%d}`, fsm.MaxLevel))
+		p.Stop() // otherwise, the node would register for this level within a second
+		p.Start()
+		ps.WaitReady()
 		isClosed := strings.Contains(p.Log(), "landlock")
 		if first, second := draw(), draw(); old == "" || first != second || (first == old) != isClosed {
 			t.Errorf("with isolation %s, the release has drawn %q, and this program %q and %q", isolation, old, first, second)

@@ -47,7 +47,7 @@ func Pack(journal history.Journal) taskpacks.Pack {
 	return taskpacks.Pack{Name: "stories", Version: "1.0", Funcs: []taskpacks.Func{
 		taskpacks.Define(workFunc, func(ctx context.Context, in workArgs) (Result, error) {
 			return work(ctx, journal, in)
-		}),
+		}, taskpacks.ReadsNoFiles()),
 		taskpacks.Define(sumFunc, sum),
 	}}
 }

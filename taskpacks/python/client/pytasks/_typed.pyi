@@ -174,8 +174,8 @@ def task(
     cache: With `true`, the task gets the result of an equal call, if there is one, and does not
         run. A time, such as `7d`, is how old that result may be. With `false`, the task always
         runs. Example: "7d".
-    version: With a version, the cache ignores changes of the code: results stay valid until you
-        change the version. Example: "2".
+    version: With a version, the cache ignores changes of the code and of the nodes' files:
+        results stay valid until you change the version. Example: "2".
     exact: With `true`, Python callers get the result with its types, and all arguments keep
         theirs. With `false`, results and arguments without a declared type are converted to JSON.
         Example: True.
