@@ -151,3 +151,14 @@ func TestLongCallsThatAddPathsGetNewWorkers(t *testing.T) {
 		}
 	})
 }
+
+func TestDataInFoldersOfTheSystem(t *testing.T) {
+	w := nodes{}.add("runner", "/").NewWatch(nil, true)
+	for name, want := range map[string]bool{
+		"/dev/shm/table.npy": true, "/run/media/ann/disk/a": true, "/dev/shm/sem.mp-1": false, "/dev/null": false,
+	} {
+		if got := w.Counts(name); got != want {
+			t.Errorf("Counts(%q) = %v, want %v", name, got, want)
+		}
+	}
+}

@@ -34,6 +34,12 @@ const (
 // system matches the paths of the machine and of installed packages. Keys have the versions of those.
 var system = regexp.MustCompile(`^/(?:bin|dev|etc|lib|lib64|proc|run|sbin|sys|usr)(?:/|$)|/lib/python3|/__pycache__(?:/|$)`)
 
+// Some folders of the system have users' data, and libraries keep their semaphores and the like among that.
+var (
+	dataInSystem = regexp.MustCompile(`^/(?:dev/shm|run/media)/`)
+	sharedMemory = regexp.MustCompile(`^/dev/shm/(?:__KMP_|nccl-|psm_|pym-|sem\.|torch_)`)
+)
+
 // Watch collects the reads of one process and its children. It is safe for concurrent use.
 type Watch struct {
 	disk *Disk
@@ -206,7 +212,8 @@ func (w *Watch) isIgnored(name string) bool {
 			inside = "." + name[len(root):]
 		}
 	}
-	return system.MatchString(inside) || slices.ContainsFunc(w.own, func(dir string) bool { return isIn(name, dir) })
+	isSystem := system.MatchString(inside) && (!dataInSystem.MatchString(inside) || sharedMemory.MatchString(inside))
+	return isSystem || slices.ContainsFunc(w.own, func(dir string) bool { return isIn(name, dir) })
 }
 
 func isIn(name, dir string) bool {
