@@ -19,6 +19,8 @@ class Slim:
     __slots__ = ["salt"]
     def __init__(self, salt): self.salt = salt
 DRAWN, FIXED = Slim(draw()), Slim(1)
+STEPS = [0]
+def count(): return len(STEPS)
 def compute(text): return eval(text, sys._getframe(1).f_globals)
 def noisy(fn):
     noise = draw()
@@ -91,13 +93,49 @@ def connect():
 @task
 def query(text): return connect().sql(text).fetchall()[0][0]
 if __name__ == "__main__":
+    late = {"x": np.arange(3)}
     for fn, *args in [
         (fixed,), (given, "C"), (look, "raf"[::-1].upper()), (query, "select sum(x) from frame"),
+        (query, "select sum(x) from late"),
         (query, open("query.sql").read()),
     ]:
         same(fn, *args), same_call(fn, *args)
 """})
         self.quiet("job.py")
+
+    def test_what_the_program_tells_a_library(self):
+        program = HEAD + """
+import duckdb, random, pandas as pd
+frame = pd.DataFrame({"x": [random.random()]})
+%s
+def work(): return duckdb.sql("select count(*) from t").fetchall()
+if __name__ == "__main__":
+    %s
+    same_call(work)
+"""
+        fixed = 'duckdb.execute("create table t as select 1 x")'
+        for top, main, why in [
+            ('duckdb.register("t", frame)', "pass", "a worker may get another value"),
+            ('duckdb.sql("create table t as select * from frame")', "pass", "a worker may get another value"),
+            (fixed, 'duckdb.query("update t set x = 2")', "the cluster does not get it"),
+        ]:
+            self.write({"job.py": program % (top, main)})
+            self.assertIn(why, self.python("job.py")[1])
+        self.write({"job.py": program % (fixed, "pass")})
+        self.quiet("job.py")
+
+    def test_words_that_name_no_variable(self):
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+import logging, time
+start = time.time()
+def work(row): return draw() + row["start"]
+if __name__ == "__main__":
+    logging.info("start"), str("the start of the run")
+    with pytasks.Pool(1, run=os.path.basename(os.getcwd())) as pool:
+        pool.apply(work, [{"start": 1}])
+"""})
+        self.python("job.py")
+        self.assertIn("reused 1 result", self.python("job.py")[1])
 
     def test_variables_of_a_library_that_are_no_data(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
@@ -111,9 +149,13 @@ def imported(): return DRAWN.salt
 def named(): return lab.DRAWN.salt
 @task
 def advised(salt): return salt
+alias = lab.STEPS
+def extend():
+    alias.append(1)
+    return lab.count()
 if __name__ == "__main__":
     if sys.argv[1] == "steady":
-        same(steady), same_call(steady), same(imported), same_call(advised, DRAWN.salt)
+        same(steady), same_call(steady), same(imported), same_call(advised, DRAWN.salt), same_call(extend)
     else:
         pytasks.Pool(1).apply(globals()[sys.argv[1]])
 """})

@@ -23,11 +23,13 @@ from typing import Any, Iterable, Iterator
 
 from .._base import runtime
 from .._base.notices import tell
+from .._base.stdlib import standard_among
 from .._program.classifier import is_sent_along
 from .._program.memos import unplaced_in
 from .._program.origins import Origins, in_modules
 from .._program.places import holds_any
-from .._program.reach import Reach, Variable, attributes_of, read_code
+from .._program.reach import STEADY, Reach, Variable, attributes_of, read_code
+from .._program.texts import is_table
 from .._program.values import has_secret_option, is_namespace, package_of, parts_of
 from .._source.sources import (
     UNSET, Scope, Source, cell_of, file_of, imports_in, is_own, main_block, main_frames, own_scopes, read,
@@ -160,9 +162,10 @@ def assignments_in(node: ast.AST) -> Iterator[tuple[object, ast.AST]]:
 
 
 SETTER = re.compile(
-    r"(?i).*\.((re)?set[^.]+|(re)?configure\w*|init|use(_\w+)?|(en|dis)able_\w+|register\w*|add\w+"
+    r"(?i).*\.((re)?set[^.]+|(re)?configure\w*|init|use(_\w+)?|(en|dis)able_\w+|register\w*|add\w+|execute|sql"
     r"|\w*(config|settings|options|defaults|params)\.(set|update|load|reset))"
 )
+LOST = "the cluster does not get it"
 BLOCK = re.compile(r"set.+|.*(_context|options|errstate)|work(dps|prec)")  # as in "with mp.workdps(50):"
 # These concern only the caller's process or machine, or travel in another way. Calls end with ().
 ELSEWHERE = re.compile(
@@ -186,6 +189,21 @@ class Setters:
             (node, name): scope for scope, node in self.statements(is_task) if id(node) not in repeated
             for name in self.settings_in(node, scope)
         }
+        self.unsteady = {  # a worker makes these, too, but of its own values
+            (node, name): scope for scope in reach.scopes.values() for top in origins.source(scope).imported
+            for node in run_now(top) for name in self.settings_in(node, scope) if self.may_differ(node, name, scope)
+        }
+        self.untold.update(self.unsteady)
+
+    def may_differ(self, node: Any, name: str, scope: Scope) -> bool:
+        """Reports whether a setting has a value, or names a table, that neither the source nor its library decides."""
+        if isinstance(node, ast.With) or self.origins.of_parts(scope, [node]).is_input:
+            return False
+        texts = (one.value for one in ast.walk(node) if isinstance(one, ast.Constant) and isinstance(one.value, str))
+        tables = {word for text in texts for word in re.findall(r"\w+", text) if is_table(scope.get(word))}
+        origins = [self.origins.of_variable(Variable(scope, (word,), scope[word])) for word in tables]
+        origins.append(self.origins.of_parts(scope, [node.value]))
+        return any(origin.unknown - {name.partition(".")[0]} for origin in origins)
 
     def warn(self) -> None:
         """Tells about the settings that the program has reached by now."""
@@ -195,8 +213,9 @@ class Setters:
                 carried = tuple("%s.%s." % (one.module, one.name) for one in self.reach.variables.values())
                 is_lost = not (name + ".").startswith(carried) and not self.is_made_by_functions(name)
                 if is_lost and may_use(self.reach, name.partition(".")[0]):
-                    tell("this program changes a setting with %s in line %d, and the cluster does not get it: do that"
-                         " inside the function" % (name, node.lineno))
+                    why = "a worker may get another value" if (node, name) in self.unsteady else LOST
+                    tell("this program changes a setting with %s in line %d, and %s: do that inside the function" % (
+                        name, node.lineno, why))
 
     def is_made_by_functions(self, name: str) -> bool:
         return any(
@@ -298,12 +317,21 @@ def is_mine(scope: Scope) -> bool:
 
 
 def is_setter(name: str, call: ast.Call) -> bool:
-    """Reports whether a call whose result is not used changes a library: see SETTER, or it assigns a global."""
+    """Reports whether a call whose result is not used may change a library: see SETTER, or it assigns a global. An
+    unknown library is also taken to keep what a text tells it, as in duckdb.execute(...)."""
     if type(look_up(name.rpartition(".")[0])) in (dict, list) or SETTER.fullmatch(name):
+        return True
+    package = name.partition(".")[0]
+    if package not in STEADY and not standard_among({package}) and call.args and is_text(call.args[0]):
         return True
     fn = look_up(name) if call.args or call.keywords else None
     steps = dis.get_instructions(fn) if issubclass(type(fn), types.FunctionType) else ()
     return any(step.opname == "STORE_GLOBAL" for step in steps)
+
+
+def is_text(node: ast.expr) -> bool:
+    node = node.left if isinstance(node, ast.BinOp) else node
+    return isinstance(node, ast.JoinedStr) or isinstance(node, ast.Constant) and isinstance(node.value, str)
 
 
 def module_in(name: str) -> str:

@@ -262,8 +262,8 @@ class Reading:
         self.digest = b""  # empty if nothing travels
         self.is_large = self.is_fixed = False  # the second says that the program has no code that could change it
         variable = program.sent.get(name)
-        pickled = self.pickle(variable and Variable(variable.scope, variable.path, value), variable in program.proved,
-                              program, nodes)
+        current = variable and Variable(variable.scope, variable.path, value, variable.is_guess)
+        pickled = self.pickle(current, variable in program.proved, program, nodes)
         if pickled is None:
             return
         sha256, parts = hashlib.sha256(), [*pickled.segments[0], *pickled.buffers]

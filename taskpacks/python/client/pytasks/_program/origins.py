@@ -320,13 +320,17 @@ class Origins:
         return scope, chain
 
     def source_in_library(self, variable: Variable) -> tuple[Scope, str] | None:
-        """Returns where a variable has its value from, if it is imported from outside the project."""
+        """Returns where a variable has its value from, if it is imported or taken from outside the project."""
         name, value = variable.name, variable.value
         for maker in self.source(variable.scope).makers_of(variable.path[0]):
             for _, inner, alias in imports_in(maker, variable.scope):
                 taken = name if alias.name == "*" else alias.name
                 if (alias.asname or taken) == name and inner.get(taken, UNSET) is value:
                     return None if self.is_sent(inner) else (inner, taken)
+            chain = chain_of(maker.value) if isinstance(maker, ast.Assign) else ()
+            home = in_modules(variable.scope.get(chain[0]), chain[1:-1]) if len(chain) > 1 else None
+            if issubclass(type(home), types.ModuleType) and vars(home).get(chain[-1], UNSET) is value:
+                return None if self.is_sent(vars(home)) else (vars(home), chain[-1])
             for node in same_scope(maker) if isinstance(value, types.ModuleType) else ():
                 for alias in node.names if isinstance(node, ast.Import) else ():
                     if (alias.asname or alias.name.partition(".")[0]) == name:

@@ -15,7 +15,7 @@ import sys
 import types
 from typing import Any, Iterator, NamedTuple
 
-from .._source.statements import Chain, bound_by, chain_of, parse_again, statements
+from .._source.statements import Chain, bound_by, called, key_of, parse_again, statements
 
 MAX_ITEMS = 1000  # how many items of a container are searched
 FUNCTIONS = (types.FunctionType, types.BuiltinFunctionType)
@@ -25,6 +25,9 @@ FORMULA_READERS = frozenset((
     "from_formula", "dmatrix", "dmatrices", "model_matrix", "ols", "wls", "gls", "glsar", "glm", "gee", "rlm", "logit",
     "probit", "mnlogit", "poisson", "negativebinomial", "mixedlm", "quantreg", "phreg",
 ))
+PRINTERS = frozenset(("print", "debug", "info", "warning", "error"))  # their texts go to no library
+WORD = r"\b(?!(?:and|else|for|if|in|is|not|or)\b)\w+"
+PROSE = re.compile(WORD + " " + WORD)  # or SQL, which can only name tables
 CALLS = ("CALL", "PRECALL", "KW_NAMES")
 
 
@@ -37,6 +40,7 @@ class Text(NamedTuple):
     """What matters here of a file or cell."""
 
     strings: frozenset[str]
+    labels: frozenset[str]  # those that are only keys, as in row["start"]
     bound: frozenset[str]  # the variables that it sets anywhere
     imported: frozenset[str]  # those that importing it sets
 
@@ -71,20 +75,24 @@ def guess_names(code: types.CodeType, scope: dict[str, Any], language: str) -> s
 
 
 def named_for(libraries: set[str], scope: dict[str, Any]) -> set[Chain]:
-    """Returns the variables that some libraries may look up when a function of a module calls them. It leaves out those
-    that a worker lacks, because they give an error."""
-    imported = imported_in(scope)
-    found = set()
+    """Returns the variables that some libraries may look up when a function of a module calls them. Those that a worker
+    lacks give an error, so they count only for DuckDB."""
+    imported, found = imported_in(scope), set()
+    has_sql = "duckdb" in libraries
+    labels = set().union(*(text.labels for home in (scope, vars(sys.modules["__main__"])) for text in texts_of(home)))
     for text in strings_of(scope):
+        may_be_code = text not in labels and ("~" in text or not PROSE.search(text))
         for chain in names_in(text, PYTHON):
             value = scope.get(chain[0])
             if issubclass(type(value), types.ModuleType):
-                is_named = len(chain) > 1
+                is_named = may_be_code and len(chain) > 1
+            elif issubclass(type(value), (type, *FUNCTIONS)):
+                is_named = chain[0] + "(" in text
             else:
-                is_named = not issubclass(type(value), (type, *FUNCTIONS)) or chain[0] + "(" in text
-            found |= {chain} if is_named and chain[0] in imported else set()
-    if "duckdb" in libraries:  # queries often come from files
-        found |= {(name,) for name in imported if is_table(scope.get(name)) or type(scope.get(name)) is dict}
+                is_named = may_be_code or is_table(value)
+            found |= {chain} if is_named and (chain[0] in imported or has_sql and is_table(value)) else set()
+    if has_sql:  # queries often come from files
+        found |= {(name,) for name in imported if is_table(scope.get(name))}
     return found
 
 
@@ -167,8 +175,10 @@ def strings_in(value: Any, depth: int = 0) -> Iterator[str]:
             yield from strings_in(item, depth + 1)
 
 
-def is_table(value: object) -> bool:
-    return hasattr(type(value), "shape")
+def is_table(value: Any) -> bool:
+    """A dict of columns counts, too."""
+    first = next(iter(value.values()), None) if type(value) is dict else value
+    return hasattr(type(first), "shape")
 
 
 def is_simple(value: Any, depth: int = 0) -> bool:
@@ -195,11 +205,15 @@ def read_text(source: str) -> Text:
     tree = parse_again(source)
     nodes = list(ast.walk(tree))
     comments = {id(node.value) for node in nodes if isinstance(node, ast.Expr)}
-    prints = (node for node in nodes if isinstance(node, ast.Call) and chain_of(node.func) == ("print",))
-    printed = (one for node in prints for one in node.args)
+    printed = (one for node in nodes if isinstance(node, ast.Call) and called(node) in PRINTERS for one in node.args)
     comments |= {id(part) for one in printed for part in (one.values if isinstance(one, ast.JoinedStr) else [one])}
-    values = [node.value for node in nodes if isinstance(node, ast.Constant) and id(node) not in comments]
+    keys = {id(key) for node in nodes if isinstance(node, ast.Dict) for key in node.keys}
+    keys |= {id(key_of(node)) for node in nodes if isinstance(node, ast.Subscript)}
+    constants = (node for node in nodes if isinstance(node, ast.Constant) and id(node) not in comments)
+    values = {id(node): node.value for node in constants if isinstance(node.value, str)}
+    strings = frozenset(values.values())
+    labels = strings - {values[key] for key in values.keys() - keys}
     return Text(
-        frozenset(value for value in values if isinstance(value, str)), frozenset(bound_by(tree)),
+        strings, frozenset(filter(str.isidentifier, labels)), frozenset(bound_by(tree)),
         frozenset(name for node in statements(tree.body) for name in bound_by(node)),
     )
