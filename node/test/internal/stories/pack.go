@@ -48,7 +48,7 @@ func Pack(journal history.Journal) taskpacks.Pack {
 		taskpacks.Define(workFunc, func(ctx context.Context, in workArgs) (Result, error) {
 			return work(ctx, journal, in)
 		}, taskpacks.ReadsNoFiles()),
-		taskpacks.Define(sumFunc, sum),
+		taskpacks.Define(sumFunc, sum, taskpacks.ReadsNoFiles()),
 	}}
 }
 
