@@ -21,6 +21,7 @@ class Slim:
 DRAWN, FIXED = Slim(draw()), Slim(1)
 STEPS = [0]
 def count(): return len(STEPS)
+def remember(step): STEPS.append(step)
 def compute(text): return eval(text, sys._getframe(1).f_globals)
 def noisy(fn):
     noise = draw()
@@ -123,6 +124,14 @@ if __name__ == "__main__":
             self.assertIn(why, self.python("job.py")[1])
         self.write({"job.py": program % (fixed, "pass")})
         self.quiet("job.py")
+        self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
+import lab
+def work(): return lab.count()
+if __name__ == "__main__":
+    lab.remember(1)
+    pytasks.Pool(1).apply(work)
+"""})
+        self.assertIn("changes a setting with lab.remember", self.python("job.py")[1])
 
     def test_words_that_name_no_variable(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """

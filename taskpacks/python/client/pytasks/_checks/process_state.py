@@ -318,15 +318,20 @@ def is_mine(scope: Scope) -> bool:
 
 def is_setter(name: str, call: ast.Call) -> bool:
     """Reports whether a call whose result is not used may change a library: see SETTER, or it assigns a global. An
-    unknown library is also taken to keep what a text tells it, as in duckdb.execute(...)."""
+    unknown library is also taken to keep what a text tells it, as in duckdb.execute(...), or to fill its containers."""
     if type(look_up(name.rpartition(".")[0])) in (dict, list) or SETTER.fullmatch(name):
         return True
     package = name.partition(".")[0]
-    if package not in STEADY and not standard_among({package}) and call.args and is_text(call.args[0]):
+    is_unknown = package not in STEADY and not standard_among({package})
+    if is_unknown and call.args and is_text(call.args[0]):
         return True
     fn = look_up(name) if call.args or call.keywords else None
-    steps = dis.get_instructions(fn) if issubclass(type(fn), types.FunctionType) else ()
-    return any(step.opname == "STORE_GLOBAL" for step in steps)
+    steps = list(dis.get_instructions(fn)) if issubclass(type(fn), types.FunctionType) else []
+    return any(
+        step.opname == "STORE_GLOBAL" or is_unknown and step.opname == "LOAD_GLOBAL" and (
+            after.opname == "STORE_ATTR" or type(fn.__globals__.get(step.argval)) in (dict, list, set))
+        for step, after in zip(steps, steps[1:])
+    )
 
 
 def is_text(node: ast.expr) -> bool:
