@@ -133,6 +133,17 @@ if __name__ == "__main__":
 """})
         self.assertIn("changes a setting with lab.remember", self.python("job.py")[1])
 
+    def test_native_object_that_a_text_names(self):
+        self.write({"job.py": HEAD + """
+import duckdb, random
+con = duckdb.connect()
+con.execute("create table t as select %f x" % random.random())
+def work(name): return globals()[name].sql("select x from t").fetchall()
+if __name__ == "__main__":
+    pytasks.Pool(1).apply(work, ["con"])
+"""})
+        self.assertIn("a worker has made its own con", self.python("job.py")[1])
+
     def test_words_that_name_no_variable(self):
         self.write({"site-packages/lab.py": LIBRARY, "job.py": WITH_LIBRARY + """
 import logging, time

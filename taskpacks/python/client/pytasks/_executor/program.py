@@ -262,7 +262,7 @@ class Reading:
         self.digest = b""  # empty if nothing travels
         self.is_large = self.is_fixed = False  # the second says that the program has no code that could change it
         variable = program.sent.get(name)
-        current = variable and Variable(variable.scope, variable.path, value, variable.is_guess)
+        current = variable and Variable(variable.scope, variable.path, value)
         pickled = self.pickle(current, variable in program.proved, program, nodes)
         if pickled is None:
             return

@@ -239,7 +239,7 @@ def expect(
         re.sub(r"\.<results?>", "()", name), digest, pickling.PYTHON, found.lambdas.hexdigest(), found.paths, detail,
         [module.training for module in found.modules], is_secret, describe_machine() if has_machine else "", why,
         is_warning and bool(digest), is_lazy and bool(digest),
-        "" if is_kept or variable.is_guess else doubt_about(variable, found, origins, remote), copy,
+        "" if is_kept else doubt_about(variable, found, origins, remote), copy,
     ), named
 
 

@@ -34,12 +34,12 @@ STEADY = ("cv2", "jax", "matplotlib", "numba", "numpy", "pandas", "pytasks", "sc
 class Variable:
     """A global variable, a class attribute, the default of a parameter, or data in the closure of a function."""
 
-    def __init__(self, scope: Scope, path: Chain, value: object, is_guess: bool = False) -> None:
+    def __init__(self, scope: Scope, path: Chain, value: object) -> None:
         self.scope, self.path, self.value = scope, path, value
         self.module: str = scope["__name__"]
         self.name = ".".join(path)
         self.attributes: set[str] | None = set()  # those that the code reads; None if it uses the whole object
-        self.is_guess = is_guess  # whether nothing but a text may name it: see texts.py
+        self.is_guess = False  # whether nothing but a text may name it: see texts.py
 
     def read(self) -> object:
         """Returns the value that it has now, or UNSET."""
