@@ -137,7 +137,7 @@ func New(cfg Config) *Scheduler {
 		metrics: newMetrics(cfg.Registry), suspendedFor: Suspended(),
 	}
 	if cfg.Registry != nil {
-		cfg.Registry.MustRegister(&queueCollector{s})
+		cfg.Registry.MustRegister(&queueCollector{s}, &sicknessCollector{s})
 	}
 	return s
 }

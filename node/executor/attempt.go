@@ -123,6 +123,7 @@ func (e *Executor) runOne(ctx context.Context, a *attempt) (context.Context, *at
 		e.requeueAttempt(a, a.requeue)
 	default:
 		e.reportOutcome(a, outcome)
+		e.noteOutcome(a.task, outcome)
 	}
 	return e.startOrKeep(a.inWorker)
 }

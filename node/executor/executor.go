@@ -128,6 +128,7 @@ type Executor struct {
 	overtakes         int                  // how many attempts have come with a higher priority than waiting ones
 	room              room                 // free resources of this node
 	gathered          gathered             // results that wait for more
+	failing           failing              // the latest failures in a row
 	lastStart         time.Time            // when an attempt last started
 	lastLeaderContact time.Time            // Contact.Sent of the last contact
 	lastVerified      time.Time            // the same for the last one with Contact.Verified

@@ -28,6 +28,24 @@ func TestSlots(t *testing.T) {
 	})
 }
 
+// TestFailuresInARow checks that a node gives back the waiting tasks of a type that keeps failing, but not each time.
+func TestFailuresInARow(t *testing.T) {
+	testExecutor(t, 1, func(t *testing.T, h *harness) {
+		batch := func(first byte) {
+			tasks := []*fsm.Task{}
+			for i := range byte(10) {
+				tasks = append(tasks, newTask(first+i, "fails", 1))
+			}
+			h.assign(append(tasks, newTask(first+10, "echo", 1))...)
+		}
+		batch(0)
+		h.wantReports(3+1, 7)
+		time.Sleep(time.Second)
+		batch(20)
+		h.wantReports(3+1+11, 7)
+	})
+}
+
 func TestOutcomes(t *testing.T) {
 	for code, want := range map[string]struct {
 		result, reason, errorType, message, traceback string

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -265,4 +266,48 @@ func (e *Executor) reported(err error, task []byte, attempt uint32) {
 	if err != nil && !errors.Is(err, fsm.ErrStale) && e.base.Err() == nil {
 		e.log.Warn("could not report outcome", "task", fsm.Key(task).String(), "attempt", attempt, "err", err)
 	}
+}
+
+// A node that has become sick would fail hundreds of waiting tasks before the leader hears of the first. So after
+// failuresInARow, it gives back the waiting tasks of that user and type, and also those that arrive during the next
+// giveBackFor. Bad arguments look the same from here, so it does that at most once in giveBackEvery.
+const (
+	failuresInARow             = 3
+	giveBackFor, giveBackEvery = 250 * time.Millisecond, 10 * time.Second
+	maxFailing                 = 1000 // types
+)
+
+type userType struct{ owner, taskType string }
+
+// failing counts the failures in a row.
+type failing struct {
+	counts   map[userType]int
+	gaveBack time.Time // when the last giving back began
+}
+
+// noteOutcome gives back the tasks that would probably fail, too. mu is held.
+func (e *Executor) noteOutcome(task *fsm.Task, f *fsm.Finish) {
+	key, s := userType{task.Owner, task.Type}, &e.failing
+	if f.Error == nil {
+		delete(s.counts, key)
+		return
+	}
+	if s.counts == nil || len(s.counts) >= maxFailing {
+		s.counts = map[userType]int{}
+	}
+	if s.counts[key]++; s.counts[key] < failuresInARow || len(e.waiting) == 0 {
+		return
+	}
+	if time.Since(s.gaveBack) >= giveBackEvery {
+		s.gaveBack = time.Now()
+	} else if time.Since(s.gaveBack) >= giveBackFor {
+		return
+	}
+	e.waiting = slices.DeleteFunc(e.waiting, func(a *attempt) bool {
+		isAlike := !a.dropped && key == userType{a.task.Owner, a.task.Type}
+		if isAlike {
+			e.requeueAttempt(a, fsm.ReasonNotStarted)
+		}
+		return isAlike
+	})
 }

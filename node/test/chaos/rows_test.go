@@ -51,6 +51,8 @@ func rows() []row {
 		{name: "5 % of all packets lost", sizes: both, fault: func(r *run) { r.losePackets(0.05) }},
 		{name: "20 % of all packets lost", sizes: three, rate: 60, lease: true,
 			fault: func(r *run) { r.losePackets(0.2) }},
+		{name: "a sick node fails tasks at once", sizes: three, fault: func(r *run) { r.sickenNode(false) }},
+		{name: "a sick node hangs in tasks", sizes: three, fault: func(r *run) { r.sickenNode(true) }},
 		{name: "rolling restart", sizes: both, noRerun: true, flags: []string{"--drain-timeout", "3s"},
 			fault: (*run).rollingRestart},
 		{name: "drained and stopped while tasks ignore signals", sizes: three, rate: 30, noRerun: true,

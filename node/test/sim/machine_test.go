@@ -21,6 +21,7 @@ import (
 	"pytasks/node/internal/invite"
 	"pytasks/node/security"
 	"pytasks/node/test/history"
+	"pytasks/node/test/internal/sick"
 	"pytasks/node/test/internal/stories"
 )
 
@@ -171,7 +172,8 @@ func (p *process) run() error {
 		Fault:       p.fault,
 		Logs:        m.w,
 		Credentials: fakeCredentials(),
-	}, m.config(), history.Pack(journal{p}, nil), sumPack, behindPack, largePack, stories.Pack(journal{p}))
+	}, m.config(), history.Pack(journal{p}, nil), sumPack, behindPack, largePack, stories.Pack(journal{p}),
+		sick.Pack())
 	if err != nil {
 		return fmt.Errorf("start: %w", err)
 	}

@@ -252,12 +252,15 @@ func (l *Leader) waitingBefore(task *fsm.Task, queue fsm.QueueKey) string {
 func explain(nodes []placement.Fit, queue fsm.QueueKey, task *fsm.Task) *fsm.Explanation {
 	var records []*fsm.Node
 	var withPack, able []placement.Fit // of the nodes that are large enough
+	avoided := ""
 	for _, n := range nodes {
 		if records = append(records, n.Record); n.Record.Down || !n.CanRun {
 			continue
 		}
 		withPack = append(withPack, n)
-		if n.Alive && n.HasTime {
+		if n.IsAvoided && (avoided == "" || n.IsSick) {
+			avoided = "; node " + n.Record.Name + " " + obstacle(n, queue, task)
+		} else if n.Alive && n.HasTime && !n.IsAvoided {
 			able = append(able, n)
 		}
 	}
@@ -265,7 +268,9 @@ func explain(nodes []placement.Fit, queue fsm.QueueKey, task *fsm.Task) *fsm.Exp
 		return &fsm.Explanation{Reason: reason, Advice: adviceForMissing(records, queue.Where)}
 	}
 	if able != nil {
-		return explainBusy(able, queue)
+		e := explainBusy(able, queue)
+		e.Reason += avoided
+		return e
 	}
 	if withPack == nil && !slices.ContainsFunc(nodes, func(n placement.Fit) bool {
 		return !n.Record.Down && placement.HasLabels(n.Labels, queue.Where) && queue.Needs.FitsIn(n.Capacity) &&
@@ -375,6 +380,10 @@ func obstacle(n placement.Fit, queue fsm.QueueKey, task *fsm.Task) string {
 	case !n.HasTime:
 		return "stops tasks for its time limit in " + formatDuration(n.TimeLeft) +
 			", too soon for the task's timeout of " + (time.Duration(task.TimeoutMs) * time.Millisecond).String()
+	case n.IsAvoided && n.IsSick:
+		return "has failed such tasks several times in a row, and gets only probes"
+	case n.IsAvoided:
+		return "has failed its last attempt"
 	case n.HasRoom:
 		return "has room"
 	case waitsForOthers(n, queue):

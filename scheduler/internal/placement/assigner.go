@@ -186,7 +186,7 @@ func (w *Worker) score(needs fsm.Amounts) float64 {
 }
 
 // pick returns the least loaded worker that has room for one more task from a queue, or nil if
-// there is none. avoid is the worker where the task failed before. It is used only if there is no
+// there is none. avoid is the worker of the task's last attempt. It is used only if there is no
 // other.
 func pick(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32) *Worker {
 	var best, avoided *Worker
@@ -227,6 +227,7 @@ type assigner struct {
 	hasTimeLimits bool // some worker has one
 	hasUserLimits bool // some worker has Users
 	hasGroups     bool // some worker had one at the start
+	hasDoubts     bool // some worker is in doubt about some kind of task; see outcomes.go
 }
 
 func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
@@ -279,6 +280,9 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 		a.hasUserLimits = a.hasUserLimits || len(w.Users) > 0
 	}
 	a.findRivals()
+	p.outcomes.mu.Lock()
+	defer p.outcomes.mu.Unlock()
+	a.hasDoubts = len(p.outcomes.doubted) > 0
 	return a
 }
 
@@ -315,9 +319,11 @@ func (a *assigner) paceOf(taskType string) pace {
 
 // pick chooses a node for a task that waits in a queue, and counts the task there. It returns nil
 // if no node has room.
-func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worker {
+func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want wishes) *Worker {
 	p := a.paceOf(taskType).withPriority(uint8(want.priority))
-	suitable := a.suitable(queue, p, want)
+	want.risk.kind = kind{want.owner, taskType, queue.Where}
+	candidates, probed := a.candidates(queue, p, want)
+	suitable := preferRestarted(candidates, queue, p, want)
 	var w *Worker
 	if len(want.inputs) > 0 || slices.ContainsFunc(want.files, isLarge) {
 		w = a.locality.pickNear(suitable, queue, p, want)
@@ -326,6 +332,9 @@ func (a *assigner) pick(queue fsm.QueueKey, taskType string, want wishes) *Worke
 	}
 	if w == nil {
 		return nil
+	}
+	if probed != nil {
+		a.beginProbe(probed, key)
 	}
 	w.add(queue, p)
 	if w.hasLessUrgent(p.priority) && queue.Group.Size == 0 {
@@ -490,9 +499,8 @@ func (w *Worker) findBacklog() {
 // a task that the node has refused is not assigned there again.
 const startReserve = 2 * time.Second
 
-// suitable returns the workers among which to choose for a task.
-func (a *assigner) suitable(queue fsm.QueueKey, p pace, want wishes) []*Worker {
-	able := a.ableFor(queue, want.owner, want.timeoutMs)
+// preferRestarted returns those of the workers that have restarted since a task was drained, if any has room.
+func preferRestarted(able []*Worker, queue fsm.QueueKey, p pace, want wishes) []*Worker {
 	if want.upSinceMs == 0 {
 		return able
 	}
@@ -540,8 +548,8 @@ func (a *assigner) maxTimeoutMs(task fsm.PendingTask) (longest int64) {
 
 // narrowTo makes ableTo leave out the workers that cannot take a task, for all of its queue.
 func (a *assigner) narrowTo(task fsm.PendingTask) {
-	if a.hasTimeLimits || a.hasUserLimits {
-		a.able[task.Queue] = a.ableFor(task.Queue, task.Owner, a.timeoutOf(task))
+	if record, _ := a.state.TaskByKey(task.Key); record != nil { // Apply reports a damaged record
+		a.able[task.Queue] = a.trustedFor(task.Queue, record)
 	}
 }
 

@@ -204,7 +204,7 @@ func TestTinyTasksGoToFewNodes(t *testing.T) {
 			a.workers = append(a.workers, worker(uint32(i+1), 2, 0))
 		}
 		for range c.tasks {
-			used[a.pick(plain, "p.f", wishes{}).Number] = true
+			used[a.pick(plain, fsm.Key{}, "p.f", wishes{}).Number] = true
 		}
 		if len(used) != c.wantUsed {
 			t.Errorf("%s: got %d nodes with tasks, want %d", name, len(used), c.wantUsed)
@@ -224,7 +224,7 @@ func TestShortTasksStayWithTheLeader(t *testing.T) {
 				a.workers = append(a.workers, worker(number, 2, 0, func(w *Worker) { w.lastPicked = placer.lastPicked[number] }))
 			}
 			a.workers[1].ID = "leader"
-			got = append(got, a.pick(plain, "p.f", wishes{}).Number)
+			got = append(got, a.pick(plain, fsm.Key{}, "p.f", wishes{}).Number)
 		}
 		if !slices.Equal(got, want) {
 			t.Errorf("tasks of %v went to the nodes %v, want %v", took, got, want)

@@ -17,6 +17,7 @@ import (
 // State is the part of fsm.State that a Placer reads.
 type State interface {
 	Level() uint32
+	Node(number uint32) *fsm.Node
 	Load() map[uint32]fsm.Load
 	LoadByPriority() map[uint32]fsm.Load // nil if the priorities are not known
 	Assigned(number uint32) []fsm.Assignment
@@ -43,13 +44,14 @@ type Config struct {
 	IsHeld        func(fsm.PendingTask) bool // it must not start now; nil means that none is held
 }
 
-// Placer has what a leader remembers from one log entry to the next. Any goroutine may call Remove, Fits and
-// Summarize, but only one the rest.
+// Placer has what a leader remembers from one log entry to the next. Any goroutine may call Remove, Fits,
+// Summarize and Sicknesses, but only one the rest.
 type Placer struct {
 	cfg       Config
 	state     State
 	durations taskDurations
 	locality  locality
+	outcomes  outcomes
 	turns     turns
 	packKeys  packKeys
 	deadlock  deadlock
@@ -73,6 +75,7 @@ func New(cfg Config) *Placer {
 		packKeys: packKeys{}, tooLong: map[*fsm.Line]passedOver{}, lastPicked: map[uint32]uint64{},
 		flight:       flight{map[fsm.Key]bool{}, map[fsm.QueueKey]int{}, map[uint32]fsm.Load{}, map[limitID]int{}},
 		reservations: reservations{served: map[fsm.QueueKey]time.Time{}},
+		outcomes:     outcomes{doubted: map[kind]*history{}},
 	}
 }
 
@@ -160,6 +163,8 @@ type Fit struct {
 	Free       fsm.Amounts
 	CanRun     bool // it has the pack and the labels, is large enough, and serves the task's owner
 	HasTime    bool // its time limit allows the task's timeout
+	IsAvoided  bool // it could run the task, but the task has just failed there, or the node IsSick
+	IsSick     bool // it gets only probes of such tasks
 	HasRoom    bool
 	HasSeat    bool // a process of the task's group can take another call
 	CanFree    bool // it has room once its tasks have ended, except those that wait for others
@@ -173,11 +178,13 @@ type Fit struct {
 func (p *Placer) Fits(workers []Worker, now time.Time, task *fsm.Task) (queue fsm.QueueKey, fits []Fit) {
 	queue = newQueueKey(fsm.PackKey(task.Type, task.Release), task)
 	a, load := p.newAssigner(workers, now), p.state.Load()
+	able, trusted := a.ableFor(queue, task.Owner, task.TimeoutMs), a.trustedFor(queue, task)
 	for _, w := range a.workers {
 		f := Fit{
 			Worker: w, Free: w.free(), CanRun: w.canRun(queue) && w.serves(task.Owner),
-			HasTime: task.TimeoutMs <= w.maxTimeoutMs(),
-			HasRoom: w.hasRoom(queue, a.paceOf(task.Type)), HasSeat: w.hasSeat(groupOf(queue)),
+			HasTime: task.TimeoutMs <= w.maxTimeoutMs(), IsSick: p.outcomes.excludes(w, kindOf(task)),
+			IsAvoided: slices.Contains(able, w) && !slices.Contains(trusted, w),
+			HasRoom:   w.hasRoom(queue, a.paceOf(task.Type)), HasSeat: w.hasSeat(groupOf(queue)),
 			CanFree: w.canFree(queue), IsReserved: w.isReservedFor(queue), Yields: w.yields(queue),
 		}
 		for work, n := range load[w.Number] {

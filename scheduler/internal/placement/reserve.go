@@ -68,10 +68,11 @@ func (w *Worker) hasRoomBeside(needs, free fsm.Amounts, p pace) bool {
 	return p.brief && !w.freesSoon(*w.ReservedFor) && needs.FitsIn(free)
 }
 
-// Review renews the reservations, and forgets old results of passOver. Call it a few times a second. clockMs is
-// the time by the members' clocks.
+// Review renews the reservations, and forgets old exclusions and results of passOver. Call it a few times a second.
+// clockMs is the time by the members' clocks.
 func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	maps.DeleteFunc(p.tooLong, func(_ *fsm.Line, o passedOver) bool { return now.After(o.until) })
+	p.reviewOutcomes(workers, now)
 	nodes := p.newAssigner(workers, now)
 	var waiting []fsm.PendingTask // the first task of each queue
 	for queue := range nodes.pending {

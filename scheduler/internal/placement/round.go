@@ -38,9 +38,9 @@ type Round struct {
 }
 
 // Begin begins a round, and takes over the workers. It learns from the Finishes among the requested commands
-// how long tasks take.
+// how long tasks take, and where they fail.
 func (p *Placer) Begin(workers []Worker, e Entry, requested iter.Seq[*fsm.Command]) *Round {
-	ended, succeeding := p.readFinishes(requested, e.Now)
+	ended, succeeding := p.readFinishes(requested, workers, e.Now)
 	a := p.newAssigner(workers, e.Now)
 	a.replace(ended)
 	a.countIdleModels()
@@ -64,10 +64,14 @@ type endedWork struct {
 	node uint32
 	fsm.Work
 	runs
+	isDoubted bool // they may have failed because of the node, so they do not show how long such tasks take
 }
 
-// readFinishes returns the attempts that commands end, and the tasks that succeed. It records how long they took.
-func (p *Placer) readFinishes(cmds iter.Seq[*fsm.Command], now time.Time) (ended []endedWork, succeeding []*fsm.Task) {
+// readFinishes returns the attempts that commands end, and the tasks that succeed. It records their outcomes, and
+// how long they took.
+func (p *Placer) readFinishes(
+	cmds iter.Seq[*fsm.Command], workers []Worker, now time.Time,
+) (ended []endedWork, succeeding []*fsm.Task) {
 	for c := range cmds {
 		f := c.GetFinish()
 		if f.GetRunUs() <= 0 {
@@ -83,13 +87,17 @@ func (p *Placer) readFinishes(cmds iter.Seq[*fsm.Command], now time.Time) (ended
 		}
 		node, needs := task.NodeBoot.GetNode(), task.Resources
 		work := fsm.Work{Type: task.Type, Needs: needs.Needs(), Group: needs.GroupFor(task.Type, task.Release)}
-		if n := len(ended); n == 0 || ended[n-1].node != node || ended[n-1].Work != work {
-			ended = append(ended, endedWork{node: node, Work: work})
+		isDoubted := p.learn(task, f, workers, now)
+		if n := len(ended); n == 0 || ended[n-1].node != node || ended[n-1].Work != work ||
+			ended[n-1].isDoubted != isDoubted {
+			ended = append(ended, endedWork{node: node, Work: work, isDoubted: isDoubted})
 		}
 		ended[len(ended)-1].add(time.Duration(f.RunUs) * time.Microsecond)
 	}
 	for _, e := range ended {
-		p.durations.recordRuns(e.Type, e.runs, now)
+		if !e.isDoubted {
+			p.durations.recordRuns(e.Type, e.runs, now)
+		}
 	}
 	return ended, succeeding
 }
@@ -190,7 +198,7 @@ func (r *Round) assign(queue fsm.QueueKey, a fsm.Assignment, want wishes) *fsm.N
 	if r.entry.Paused {
 		return nil
 	}
-	w := r.pick(queue, a.Type, want)
+	w := r.pick(queue, a.Key, a.Type, want)
 	if w == nil {
 		return nil
 	}
@@ -209,13 +217,9 @@ func (r *Round) AssignPending(isFull func() bool, add func(*fsm.Assign)) (search
 	r.beginTurns()
 	defer r.turns.remember()
 	for !r.entry.Paused && !isFull() {
-		p, ok := r.next((r.assigned+1)%oldestEvery == 0)
-		if !ok {
+		p, task := r.next((r.assigned+1)%oldestEvery == 0)
+		if task == nil {
 			break
-		}
-		task, err := r.state.TaskByKey(p.Key)
-		if err != nil || task == nil || task.Status != fsm.Status_PENDING || task.IsOver(r.entry.NowMs) {
-			continue // it changed in the meantime, or a Tick ends it
 		}
 		next := fsm.Assignment{Key: p.Key, Type: p.Type, Attempt: task.Attempt + 1}
 		boot := r.assign(p.Queue, next, r.wishesOf(task))
@@ -284,6 +288,7 @@ type wishes struct {
 	owner     string      // the node must serve this user
 	timeoutMs int64       // the node must have that much time left; 0 if the task declares no timeout
 	avoid     uint32      // the node of its last attempt
+	risk      risk        // see sick.go
 	files     []*fsm.File // nodes that have them are preferred
 	inputs    []output    // the same for the nodes that have made them
 	upSinceMs int64       // nodes that have started since then are preferred; 0 means no preference
@@ -293,7 +298,7 @@ type wishes struct {
 // wishesOf returns the wishes of a task's next attempt.
 func (r *Round) wishesOf(task *fsm.Task) wishes {
 	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
-	w.avoid, w.inputs = task.NodeBoot.GetNode(), r.locality.inputsOf(task)
+	w.avoid, w.risk, w.inputs = task.NodeBoot.GetNode(), riskOf(task), r.locality.inputsOf(task)
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {
 		if past.Reason != fsm.ReasonDrain {

@@ -233,6 +233,7 @@ type pendingLine struct {
 	last         uint64            // Place of the last task that was read
 	count        int               // how many to read next
 	more         bool              // there may be more tasks to read
+	retries      int               // how many next has passed over, because they wait for another node
 	// passed has the tasks with a limit key that are being assigned already. When the line has no
 	// other tasks left, read adds the next task of each of these keys.
 	passed []fsm.PendingTask
@@ -254,8 +255,8 @@ func (r *Round) beginTurns() {
 
 // next returns the next task to assign: the next one of the highest priority or, if oldest is true,
 // the oldest task that would not just wait for others. If no node has room for a task, next skips
-// all tasks of its queue that have the same priority. ok is false if no task can be assigned.
-func (r *Round) next(oldest bool) (task fsm.PendingTask, ok bool) {
+// all tasks of its queue that have the same priority. The record is nil if no task can be assigned.
+func (r *Round) next(oldest bool) (task fsm.PendingTask, record *fsm.Task) {
 	for {
 		var user *waitingUser
 		var best *pendingLine
@@ -266,7 +267,7 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, ok bool) {
 			user, best = r.bestLine()
 		}
 		if best == nil {
-			return fsm.PendingTask{}, false
+			return fsm.PendingTask{}, nil
 		}
 		task = best.tasks[0]
 		if queue := best.queue; !r.hasRoom(task.Queue, r.paceOf(task.Type).withPriority(task.Priority)) {
@@ -288,6 +289,20 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, ok bool) {
 			}
 			continue
 		}
+		record, _ = r.state.TaskByKey(task.Key) // Apply reports a damaged record
+		if record.GetStatus() != fsm.Status_PENDING || record.IsOver(r.entry.NowMs) {
+			if task.LimitKey != "" {
+				best.passed = append(best.passed, task)
+			}
+			continue // it changed in the meantime, or a Tick ends it
+		}
+		if !r.hasCandidate(task, record) {
+			// Tasks behind a retry may use the node that it avoids.
+			if best.retries++; !hasFailed(record) || best.retries >= maxPassedOver {
+				user.removeLines(func(s *pendingLine) bool { return s.Line == task.Line })
+			}
+			continue
+		}
 		if task.Limited {
 			full, ok := r.takeSlots(r.state.LimitsOf(task.Key))
 			if !ok && full.taskType != "" {
@@ -301,7 +316,7 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, ok bool) {
 			best.passed = append(best.passed, task)
 		}
 		r.turns.take(user)
-		return task, true
+		return task, record
 	}
 }
 

@@ -17,6 +17,8 @@ type Waiting struct {
 	Owner     string
 	TimeoutMs int64 // 0 if they declare none
 	Count     int   // the calls that would share a process count once
+
+	doubted kind // their kind, if some node is in doubt about it
 }
 
 // Take removes as many of the tasks as fit into room, takes their needs from it, and returns their number.
@@ -47,7 +49,8 @@ func (p *Placer) Unplaced(workers []Worker, now time.Time) []Waiting {
 	for _, w := range a.workers {
 		free, inPool := w.free(), w.Record.Invited.GetPool() != ""
 		for i := 0; i < len(waiting) && w.Alive && free.CPU > 0; i++ {
-			if t := &waiting[i]; (inPool || w.Packs[t.Queue.Pack]) && t.Suits(w) {
+			if t := &waiting[i]; (inPool || w.Packs[t.Queue.Pack]) && t.Suits(w) &&
+				!p.outcomes.excludes(w, t.doubted) {
 				t.Take(&free)
 			}
 		}
@@ -68,7 +71,8 @@ func (p *Placer) startable() (waiting []Waiting) {
 			keys = append(keys, t.Key)
 			return len(keys) < min(n, 1+maxTimeoutsRead/len(lines))
 		})
-		kind := Waiting{Queue: line.Queue, Owner: line.Owner}
+		doubted := p.outcomes.ifDoubted(kind{line.Owner, line.Type, line.Queue.Where})
+		kind := Waiting{Queue: line.Queue, Owner: line.Owner, doubted: doubted}
 		for _, key := range keys {
 			task, _ := p.state.TaskByKey(key) // Apply reports a damaged record
 			kind.TimeoutMs = task.GetTimeoutMs()

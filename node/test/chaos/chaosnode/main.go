@@ -12,6 +12,7 @@ import (
 	"pytasks/node"
 	"pytasks/node/test/failpoint"
 	"pytasks/node/test/history"
+	"pytasks/node/test/internal/sick"
 	"pytasks/node/test/internal/stories"
 	"pytasks/taskpacks/process"
 	"pytasks/taskpacks/test"
@@ -28,7 +29,7 @@ func main() {
 		b := failpoint.New(file)
 		host.Now, host.Fault = b.Now, b.Hit
 	}
-	node.MainOn(host, test.Pack, stories.Pack(journal), history.Pack(journal, func(ctx context.Context, lasting time.Duration) error {
+	node.MainOn(host, test.Pack, sick.Pack(), stories.Pack(journal), history.Pack(journal, func(ctx context.Context, lasting time.Duration) error {
 		host, err := process.New(process.Config{Dir: fmt.Sprintf("%s.%d", path, time.Now().UnixNano())})
 		if err != nil {
 			return err
