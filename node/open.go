@@ -155,6 +155,7 @@ func (n *Node) openScheduler() error {
 		Self: n.dir.ID, WarmProcesses: func(q fsm.QueueKey) int { return n.exec.WarmProcesses(q) },
 		State: n.state, Cluster: n.link, Blobs: n.blobs, Registered: n.registration.registered,
 		Packs:        n.catalog.Keys,
+		RefusedPacks: n.catalog.RefusedKeys,
 		Schedules:    n.planner,
 		KeepFinished: cfg.KeepFinished, MaxFinished: cfg.MaxFinished, MaxFinishedBytes: cfg.MaxFinishedBytes,
 		KeepRuns:     cfg.KeepRuns,
@@ -458,7 +459,7 @@ func (n *Node) openBackend() error {
 	n.nodeAPI = backend.NewNodes(backend.NodesConfig{
 		ID: n.dir.ID, Name: n.cfg.Name, State: n.state, Queue: n.queue, Cluster: n.link, Disk: n.disk,
 		PackNames: n.catalog.DisplayNames, Registered: n.registration.registered, LoginWorks: n.loginWorks,
-		KeyProblem: n.keys.Problem, SecretProblem: n.secretProblem, Taken: n.exec.Taken,
+		KeyProblem: n.keys.Problem, SecretProblem: n.secretProblem, Taken: n.exec.Taken, Sicknesses: n.sched.Sicknesses,
 		Issuer: n.invitations, FreeMemory: n.host.FreeMemory, Accepting: n.accepting, Now: n.host.Now, Logger: n.log,
 	})
 	return nil

@@ -54,6 +54,8 @@ type Config struct {
 	Blobs workflows.Blobs
 	// Packs returns the packs that a node can run according to its record, as fsm.PackKey.
 	Packs func(n *fsm.Node) []string
+	// RefusedPacks returns the releases that a node will not get; it prepares all others. nil means none.
+	RefusedPacks func(n *fsm.Node) []string
 	// Schedules knows the times and tasks of schedules. nil means that the leader ignores them.
 	Schedules Schedules
 	// KeepFinished is how long finished tasks are kept. 0 means 24 hours.

@@ -337,6 +337,24 @@ func TestRetryWaitsForAnotherNode(t *testing.T) {
 	})
 }
 
+// TestSickNodeHasThePackFirst: tasks wait for a node that still prepares their release, but not for one that refuses it.
+func TestSickNodeHasThePackFirst(t *testing.T) {
+	for name, refused := range map[string][]string{"preparing": nil, "refused": {"p@1"}} {
+		runWithFakeTime(t, name, func(t *testing.T) {
+			w := newWard(t, 2, 2)
+			w.cfg.RefusedPacks = func(*fsm.Node) []string { return refused }
+			w.cfg.Packs = func(n *fsm.Node) []string { return map[uint32][]string{1: {"p@1"}}[n.Number] }
+			w.term, w.behave = w.desk.term(), failsOn(time.Second, 1)
+			w.apply(packPut("p", "1"))
+			w.send("ann", 100, func(n *fsm.NewTask) { n.Release = "1" })
+			w.runFor(10 * time.Second)
+			if waits := refused == nil; waits != (w.failed <= 15) || !waits && w.failed != 100 {
+				t.Errorf("%d of 100 tasks have failed; want most of them to wait: %v", w.failed, waits)
+			}
+		})
+	}
+}
+
 // TestNoBacklogOnFailingNode: failures at once must not make a type look short, and a failing node gets no tasks ahead.
 func TestNoBacklogOnFailingNode(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -107,7 +107,9 @@ func (w *workers) refresh() {
 				m.worker.Packs[name] = true
 			}
 		}
-		m.worker.Users = n.Invited.GetUsers()
+		if m.worker.Users = n.Invited.GetUsers(); w.cfg.RefusedPacks != nil {
+			m.worker.Refused = w.cfg.RefusedPacks(n)
+		}
 	}
 	maps.DeleteFunc(w.lowDisk, func(number uint32, _ bool) bool { return w.byNumber[number] == nil })
 }

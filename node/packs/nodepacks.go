@@ -135,6 +135,16 @@ func Keys(n *fsm.Node, log *slog.Logger) []string { return keysOf(packsOf(n, log
 // Keys is like the function Keys, but uses what Update has already parsed.
 func (c *Catalog) Keys(n *fsm.Node) []string { return keysOf(c.parsed.Load().of(n, c.log)) }
 
+// RefusedKeys returns the fsm.PackKey of the releases that a node has failed to prepare, or is not eligible for.
+func (c *Catalog) RefusedKeys(n *fsm.Node) (keys []string) {
+	for _, p := range c.parsed.Load().of(n, c.log) {
+		if p.Status == httpapi.PackFailed || p.Status == httpapi.PackIneligible {
+			keys = append(keys, p.Name+"@"+p.Release)
+		}
+	}
+	return keys
+}
+
 func keysOf(packs []nodePack) []string {
 	var keys []string
 	for _, p := range runnable(packs) {

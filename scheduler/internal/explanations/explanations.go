@@ -290,7 +290,9 @@ func explain(nodes []placement.Fit, queue fsm.QueueKey, task *fsm.Task) *fsm.Exp
 	}
 	n := withPack[max(0, slices.IndexFunc(withPack, func(n placement.Fit) bool { return n.Alive }))]
 	e := &fsm.Explanation{Reason: "node " + n.Record.Name + " could run it, but " + obstacle(n, queue, task)}
-	if n.Alive {
+	if n.IsAvoided {
+		e.Reason += "; it waits for a node that prepares the pack"
+	} else if n.Alive {
 		e.Advice = "Give the task a shorter timeout, or start a node with a longer --time-limit."
 	} else if n.Unreachable {
 		e.Advice = "`pytasks cluster status` says why. A node that joins with `pytasks invite --temporary` needs no open port."

@@ -24,6 +24,7 @@ type Worker struct {
 	Pressure uint8           // load of its machine, 0 to 255
 	Alive    bool            // its heartbeats arrive, and it accepts tasks
 	Packs    map[string]bool // packs that it can run, by fsm.PackKey
+	Refused  []string        // releases that it will not get
 	Labels   map[string]string
 	Stuck    bool // it could not start all of its tasks in time, so no more tasks may wait there
 
@@ -145,6 +146,13 @@ func (w *Worker) hasRoomForProcess(queue fsm.QueueKey, p pace) bool {
 // the pack, the labels, and enough of everything.
 func (w *Worker) canRun(queue fsm.QueueKey) bool {
 	return w.Packs[queue.Pack] && HasLabels(w.Labels, queue.Where) && queue.Needs.FitsIn(w.Capacity)
+}
+
+// prepares reports whether a live worker will be able to run a user's tasks in a queue once it has their release.
+func (w *Worker) prepares(queue fsm.QueueKey, owner string) bool {
+	return w.Alive && !w.Packs[queue.Pack] && strings.Contains(queue.Pack, "@") && MayHavePack(w.Record, queue.Pack) &&
+		!slices.Contains(w.Refused, queue.Pack) && w.serves(owner) && HasLabels(w.Labels, queue.Where) &&
+		queue.Needs.FitsIn(w.Capacity)
 }
 
 // canFree reports whether a worker will have room for a task in a queue once its running tasks have

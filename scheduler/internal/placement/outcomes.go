@@ -169,6 +169,8 @@ func (p *Placer) witnesses(h *history, task *fsm.Task, workers []Worker) (seen w
 	work := fsm.Work{Type: task.Type, Needs: queue.Needs, Group: queue.Group}
 	for i := range workers {
 		switch w := &workers[i]; {
+		case w.prepares(queue, task.Owner):
+			seen.hasOthers = true
 		case !w.Alive || !w.canRun(queue) || !w.serves(task.Owner):
 		case h.on(w) != nil:
 			seen.standings = append(seen.standings, h.on(w))

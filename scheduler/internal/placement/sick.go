@@ -44,26 +44,25 @@ func riskOf(task *fsm.Task) risk {
 	return r
 }
 
-// without returns the workers that do not match, unless none of those will ever have room for a task in the queue.
-func without(workers []*Worker, queue fsm.QueueKey, matches func(*Worker) bool) []*Worker {
-	rest := slices.DeleteFunc(slices.Clone(workers), matches)
-	if slices.ContainsFunc(rest, func(w *Worker) bool { return w.canFree(queue) }) {
-		return rest
-	}
-	return workers
-}
-
 // trusted returns those of the able workers that a task waits for: it avoids the excluded ones, and the one on which
 // it has just failed. h is nil if no node is in doubt. Otherwise, outcomes.mu is held.
-func (r risk) trusted(able []*Worker, queue fsm.QueueKey, h *history) []*Worker {
+func (a *assigner) trusted(able []*Worker, queue fsm.QueueKey, r risk, h *history) []*Worker {
+	avoid := func(matches func(*Worker) bool) {
+		rest := slices.DeleteFunc(slices.Clone(able), matches)
+		// The node that is sick may be the first that has a new script.
+		if slices.ContainsFunc(rest, func(w *Worker) bool { return w.canFree(queue) }) ||
+			slices.ContainsFunc(a.workers, func(w *Worker) bool { return w.prepares(queue, r.kind.owner) }) {
+			able = rest
+		}
+	}
 	if h != nil {
-		able = without(able, queue, func(w *Worker) bool { return h.on(w).isExcluded() })
+		avoid(func(w *Worker) bool { return h.on(w).isExcluded() })
 	}
 	if r.failedOn != 0 {
-		able = without(able, queue, func(w *Worker) bool { return w.Number == r.failedOn })
+		avoid(func(w *Worker) bool { return w.Number == r.failedOn })
 	}
 	if r.failedOn != 0 && h != nil { // or two sick nodes would pass it back and forth
-		able = without(able, queue, func(w *Worker) bool { return h.on(w).isDoubted() })
+		avoid(func(w *Worker) bool { return h.on(w).isDoubted() })
 	}
 	return able
 }
@@ -72,7 +71,7 @@ func (r risk) trusted(able []*Worker, queue fsm.QueueKey, h *history) []*Worker 
 func (a *assigner) trustedFor(queue fsm.QueueKey, task *fsm.Task) []*Worker {
 	a.outcomes.mu.Lock()
 	defer a.outcomes.mu.Unlock()
-	return riskOf(task).trusted(a.ableFor(queue, task.Owner, task.TimeoutMs), queue, a.outcomes.doubted[kindOf(task)])
+	return a.trusted(a.ableFor(queue, task.Owner, task.TimeoutMs), queue, riskOf(task), a.outcomes.doubted[kindOf(task)])
 }
 
 // candidates returns the workers among which to choose for a task now. If the task is to be a probe, that is only one,
@@ -80,12 +79,12 @@ func (a *assigner) trustedFor(queue fsm.QueueKey, task *fsm.Task) []*Worker {
 func (a *assigner) candidates(queue fsm.QueueKey, p pace, want wishes) (workers []*Worker, probed *standing) {
 	able := a.ableFor(queue, want.owner, want.timeoutMs)
 	if !a.hasDoubts {
-		return want.risk.trusted(able, queue, nil), nil
+		return a.trusted(able, queue, want.risk, nil), nil
 	}
 	a.outcomes.mu.Lock()
 	defer a.outcomes.mu.Unlock()
 	h := a.outcomes.doubted[want.risk.kind]
-	trusted := want.risk.trusted(able, queue, h)
+	trusted := a.trusted(able, queue, want.risk, h)
 	if h == nil {
 		return trusted, nil
 	}
