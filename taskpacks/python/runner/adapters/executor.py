@@ -116,6 +116,7 @@ def as_data(value: Any, depth: int = 4) -> Any:
 
 
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
+FIRST_FAILURES = 2  # see is_failing
 MAX_LIVE = 1 << 20  # so many of them are also sent while the task runs
 BURST, PAUSE = 1000, 0.2  # after so many writes, they are sent only once in so many seconds
 
@@ -467,7 +468,7 @@ class Batch:
         timing.start_computing()
         for arguments in request.calls:
             is_between = bool(values) and len(values) % step == 0
-            if is_between and time.monotonic() > end or self.is_full(len(values)):
+            if is_between and (time.monotonic() > end or self.is_failing()) or self.is_full(len(values)):
                 break
             is_new_chunk = is_between and request.chunksize is not None
             if is_new_chunk and checks:
@@ -493,6 +494,14 @@ class Batch:
             if not envelope["files"] and len(envelope["pickle"]) < 2 * MAX_LIVE:
                 self.worker.send('{"item":[%d,%d,"%s"]}' % (self.worker.call.attempt, REPORT, envelope["pickle"]))
                 return
+
+    def is_failing(self) -> bool:
+        """Reports whether the first calls have all failed. This node may be sick, so others should get the rest."""
+        values = self.values
+        return (
+            type(values[0]) is Failure and len(values) >= FIRST_FAILURES and "yields_if_failing" in self.envelope
+            and all(type(value) is Failure for value in values[:FIRST_FAILURES])
+        )
 
     def is_full(self, count: int) -> bool:
         """Reports whether the task ends after so many results, because of their size."""

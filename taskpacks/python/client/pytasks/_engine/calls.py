@@ -18,6 +18,7 @@ TARGET_AHEAD = 0.1  # the same beyond the window: the program may be gone when a
 SHORTEST = 0.02  # a shorter chunk is not worth a task, in seconds
 SHORTEST_SHARE = 0.004  # the same if workers would be idle otherwise
 TRUSTED = 8  # after so many maps of a function, the next one is expected to be like the last
+FAILS_EVERYWHERE = 256  # after so many failures in a row, the calls are to blame
 GROWTH = 16  # a chunk has at most so many times the calls that have been measured
 MAX_CALLS = 50_000  # in an automatic chunk
 MAX_BYTES = 4 << 20  # no more calls join a task after so many
@@ -109,6 +110,13 @@ class Cost:
         self.measured = 0  # how many have run
         self.seconds = 0.0  # for one of the latest
         self.most = MAX_CALLS  # in a task; fewer while workers hand calls back because of large results
+        self.failed = 0  # how many have failed since the last task in which one succeeded
+
+    @property
+    def suspects_node(self) -> bool:
+        """Whether failures may be those of one sick node. They then do not show how long the calls take, and must not
+        take the rest of a chunk with them."""
+        return self.failed < FAILS_EVERYWHERE
 
     def add(self, count: int, seconds: float) -> None:
         latest = max(seconds / count, 1e-7)

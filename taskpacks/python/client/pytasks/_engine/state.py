@@ -163,12 +163,14 @@ class State:
         task, count = event.task, len(event.values)
         calls = self.close(task)
         task.is_passable = event.is_passable and len(calls) == count == 1 and not task.delivered
-        if calls and count and event.usage is not None:
+        cost = task.job.cost
+        cost.failed = cost.failed + count if len(event.errors) >= count else 0
+        if calls and count and event.usage is not None and not (cost.failed and cost.suspects_node):
             if count < len(calls):  # the chunks were too large, so they grow again from here
-                task.job.cost.measured = 0
+                cost.measured = 0
             if count < len(calls) or not event.usage[2]:
-                task.job.cost.most = count if event.usage[2] else MAX_CALLS
-            task.job.cost.add(count, event.usage[0])
+                cost.most = count if event.usage[2] else MAX_CALLS
+            cost.add(count, event.usage[0])
             self.window.pace.add(*event.usage)
         self.take_back(task, calls[count:])
         self.deliver(task, calls[:count], event.values, event.errors)

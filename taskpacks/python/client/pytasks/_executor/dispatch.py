@@ -236,6 +236,8 @@ class Dispatcher(Adapter):
             data["inputs"] = envelopes
         if task.printer is not None:
             data["live"] = True
+        if len(calls) > 1 and request.seconds is not None and job.cost.suspects_node:
+            data["yields_if_failing"] = True
         if job.has_futures and len(calls) > 1:
             data["reports"] = True
             task.counted = task.running = len(calls)
