@@ -487,6 +487,7 @@ type FailureGroup struct {
 	Count           int
 	FirstMs, LastMs int64  // when the first and the last of the tasks failed, by the members' clocks
 	Newest          string // id of the task that was created last
+	Node            string // name of the node on which all of them failed; "" if there are several
 }
 
 // maxGroups limits the groups that Failures returns. It leaves out the tasks of further groups.
@@ -497,7 +498,8 @@ const maxGroups = 5000
 func (s *State) Failures(f Filter) (Failures, error) {
 	f.Statuses, f.Cursor, f.Bytes = []Status{Status_FAILURE}, "", 0
 	groups, skipped := map[string]*FailureGroup{}, false
-	var cause []byte // reused, because this runs for many tasks
+	nodes := map[*FailureGroup]uint32{} // 0 if there are several
+	var cause []byte                    // reused, because this runs for many tasks
 	next, err := s.visit(f, maxCountScan, func(t *Task, _ []byte) (more bool, err error) {
 		cause = appendCause(cause[:0], t)
 		g := groups[string(cause)]
@@ -511,7 +513,9 @@ func (s *State) Failures(f Filter) (Failures, error) {
 				Cause: causeID(cause), Type: parts[0], Error: parts[1], Message: parts[2],
 				Newest: strings.Clone(t.ID()), FirstMs: t.FinishedMs,
 			}
-			groups[string(cause)] = g
+			groups[string(cause)], nodes[g] = g, t.NodeBoot.GetNode()
+		} else if nodes[g] != t.NodeBoot.GetNode() {
+			nodes[g] = 0
 		}
 		g.Count++
 		g.FirstMs, g.LastMs = min(g.FirstMs, t.FinishedMs), max(g.LastMs, t.FinishedMs)
@@ -522,6 +526,7 @@ func (s *State) Failures(f Filter) (Failures, error) {
 	}
 	out := Failures{More: next != nil || skipped}
 	for _, g := range groups {
+		g.Node = s.Node(nodes[g]).GetName()
 		out.Groups = append(out.Groups, *g)
 	}
 	slices.SortFunc(out.Groups, func(a, b FailureGroup) int {

@@ -90,12 +90,22 @@ type NodeStatus struct {
 	UntilResumed bool `json:"until_resumed" doc:"The node drains until it is resumed, even after a restart."`
 	Drained      bool `json:"drained" doc:"The node drains until it is resumed, and no task runs there any more."`
 
+	Sick []Sickness `json:"sick,omitempty" doc:"What the node fails while other nodes finish it. At most 50 in the whole cluster."`
+
 	StartedAt  *time.Time `json:"started_at" doc:"When the node's process started. Null if the node does not answer."`
 	FreeDisk   *int64     `json:"free_disk" doc:"Free space for the node's data, in bytes. Null if the node does not answer."`
 	FreeMemory *int64     `json:"free_memory" doc:"Memory of the machine that programs can still use, in bytes. Null if unknown."`
 	Checks     []Check    `json:"-"` // nil if the node does not answer; Health explains those that fail
 
 	ClockOffset time.Duration `json:"-"` // how far the node's clock is ahead of the answering node's; 0 if unknown
+}
+
+// Sickness is a type of task of which a node gets only probes.
+type Sickness struct {
+	Type     string `json:"type"`
+	Owner    string `json:"owner,omitempty" doc:"The user whose tasks fail. Those of other users are counted apart."`
+	Failures int    `json:"failures" doc:"How many of them have failed in a row."`
+	Error    Cause  `json:"error" doc:"The beginning of the last error."`
 }
 
 // Resources are amounts of what tasks need.

@@ -308,6 +308,7 @@ type FailureGroup struct {
 	FirstAt time.Time `json:"first_at" doc:"When the first of these tasks failed."`
 	LastAt  time.Time `json:"last_at"`
 	Task    string    `json:"task" doc:"The id of the newest of these tasks."`
+	Node    string    `json:"node,omitempty" doc:"The node on which all of these tasks failed; absent if there are several."`
 }
 
 // Cause is the error that a group of failed tasks has in common.

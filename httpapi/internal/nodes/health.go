@@ -37,6 +37,7 @@ func checkHealth(s *wire.ClusterStatus) healthReport {
 	h.checkDraining(s.Nodes)
 	h.checkSilent(settled.Nodes)
 	h.checkReports(&settled)
+	h.checkSick(s.Nodes)
 	h.checkClocks(settled.Nodes)
 	h.describeIsolation(settled.Nodes)
 	slices.SortStableFunc(h.Problems, func(a, b wire.HealthProblem) int {
@@ -162,6 +163,26 @@ func (h *healthReport) checkReachable(nodes []wire.NodeStatus) {
 		"A machine that can only connect out needs --temporary."
 	if names := namesOf(nodes, isCutOff); len(names) > 0 {
 		h.problemOf(names, nodes, fix, "No tasks go to "+listNodes(names)+", which other nodes cannot connect to.")
+	}
+}
+
+// checkSick names the nodes that fail tasks which others finish. That is only a warning, because any user's code can
+// cause it.
+func (h *healthReport) checkSick(nodes []wire.NodeStatus) {
+	for _, n := range nodes {
+		if len(n.Sick) == 0 {
+			continue
+		}
+		s, more := n.Sick[0], ""
+		if len(n.Sick) > 1 {
+			more = fmt.Sprintf(" It also fails %d other types or users' tasks.", len(n.Sick)-1)
+		}
+		h.Problems = append(h.Problems, wire.HealthProblem{
+			Severity: "warning", Node: n.Name,
+			Message: fmt.Sprintf("Node %s has failed %d tasks of %s in a row, which other nodes finish: %s: %s.%s",
+				n.Name, s.Failures, s.Type, s.Error.Type, strings.TrimRight(s.Error.Message, ". "), more),
+			Fix: "It gets only probes of these until one succeeds. To see the errors: pytasks task failures --node " + n.Name,
+		})
 	}
 }
 

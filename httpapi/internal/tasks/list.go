@@ -124,7 +124,7 @@ func (a *API) listFailures(c *rest.Call) (any, error) {
 func viewGroup(g *fsm.FailureGroup) wire.FailureGroup {
 	return wire.FailureGroup{
 		Cause: g.Cause, Type: g.Type, Error: wire.Cause{Type: g.Error, Message: g.Message},
-		Count: g.Count, Task: g.Newest,
+		Count: g.Count, Task: g.Newest, Node: g.Node,
 		FirstAt: time.UnixMilli(g.FirstMs).UTC(), LastAt: time.UnixMilli(g.LastMs).UTC(),
 	}
 }

@@ -48,7 +48,7 @@ type Membership interface {
 	Unreachable() string
 }
 
-// NodesConfig configures NewNodes. All fields but FreeMemory and Taken are required.
+// NodesConfig configures NewNodes. All fields but FreeMemory, Taken and Sicknesses are required.
 type NodesConfig struct {
 	ID, Name      string // of this node
 	State         *fsm.State
@@ -56,14 +56,15 @@ type NodesConfig struct {
 	Cluster       Membership
 	Disk          *storage.Disk
 	Issuer        *invite.Issuer
-	PackNames     func(*fsm.Node) []string // returns the packs of a node as users see them
-	Registered    func() bool              // reports whether this boot's registration has reached State
-	LoginWorks    func() bool              // reports whether the first user and the token keys exist
-	KeyProblem    func() string            // returns what is wrong with the token keys, or ""
-	SecretProblem func() string            // returns what is wrong with the cluster secret, or ""
-	FreeMemory    func() int64             // of the machine, in bytes; nil or 0 means unknown
-	Taken         func() fsm.Amounts       // returns what this node leaves to other people
-	Accepting     context.Context          // ends when the node stops accepting requests
+	PackNames     func(*fsm.Node) []string    // returns the packs of a node as users see them
+	Registered    func() bool                 // reports whether this boot's registration has reached State
+	LoginWorks    func() bool                 // reports whether the first user and the token keys exist
+	KeyProblem    func() string               // returns what is wrong with the token keys, or ""
+	SecretProblem func() string               // returns what is wrong with the cluster secret, or ""
+	FreeMemory    func() int64                // of the machine, in bytes; nil or 0 means unknown
+	Taken         func() fsm.Amounts          // returns what this node leaves to other people
+	Sicknesses    func() []scheduler.Sickness // of all nodes, if this one leads
+	Accepting     context.Context             // ends when the node stops accepting requests
 	Now           func() time.Time
 	Logger        *slog.Logger
 }
@@ -101,8 +102,12 @@ func (a *Nodes) CatchUp(ctx context.Context) error { return a.Cluster.CatchUp(ct
 func (a *Nodes) StatusWithReports(ctx context.Context) httpapi.ClusterStatus {
 	reports := a.reports(ctx)
 	s := a.Status()
+	leader := slices.IndexFunc(s.Nodes, func(n httpapi.NodeStatus) bool { return n.Leader })
 	for i := range s.Nodes {
 		n := &s.Nodes[i]
+		if leader >= 0 && reports[s.Nodes[leader].ID] != nil {
+			n.Sick = reports[s.Nodes[leader].ID].Sick[n.ID]
+		}
 		if r := reports[n.ID]; r != nil {
 			n.Checks, n.StartedAt, n.ClockOffset = r.Checks, r.StartedAt, r.clockOffset
 			n.FreeDisk, n.FreeMemory, n.Taken = r.FreeDisk, r.FreeMemory, r.Taken
@@ -368,7 +373,7 @@ const (
 	// reportTimeout is how long a node may take to report. Answers of the API wait for it.
 	reportTimeout = time.Second
 	// maxReport limits a report, in bytes.
-	maxReport = 64 << 10
+	maxReport = 256 << 10
 	// keepReport is how long a report is cached. Each open dashboard asks every few seconds.
 	keepReport = 3 * time.Second
 )
@@ -383,6 +388,8 @@ type report struct {
 	Load       *byte           `json:"load"` // of the machine, 0 to 255; nil if only gossip has it
 
 	Taken httpapi.Resources `json:"taken,omitzero"` // by other people
+
+	Sick map[string][]wire.Sickness `json:"sick,omitempty"` // by node id; only the leader has them
 
 	clockOffset time.Duration // Now, minus the time of the node that asks
 }
@@ -399,6 +406,14 @@ func (a *Nodes) ownReport() *report {
 	own.Load = new(a.Cluster.Load())
 	if a.Taken != nil {
 		own.Taken = httpapi.ResourcesOf(a.Taken())
+	}
+	if a.Sicknesses != nil {
+		own.Sick = map[string][]wire.Sickness{}
+		for _, s := range a.Sicknesses() {
+			own.Sick[s.Node.Id] = append(own.Sick[s.Node.Id], wire.Sickness{
+				Type: s.Type, Owner: s.Owner, Failures: s.Failures, Error: wire.Cause{Type: s.ErrorType, Message: s.Message},
+			})
+		}
 	}
 	if a.FreeMemory != nil {
 		if memory := a.FreeMemory(); memory > 0 {

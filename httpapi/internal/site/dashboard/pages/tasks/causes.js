@@ -33,7 +33,7 @@ export function causes(view) {
     }, `Show all ${count(groups.length)} causes`)));
 }
 
-function row(view, { cause, type, error, count: tasks, last_at: last }) {
+function row(view, { cause, type, error, count: tasks, last_at: last, node }) {
   const query = { ...view.query, cause };
   const retry = async () => {
     await actOnAll("retry", { ...ofGroups(query), status: "FAILURE" });
@@ -43,7 +43,7 @@ function row(view, { cause, type, error, count: tasks, last_at: last }) {
     h("td", { class: "number" }, count(tasks)),
     h("td", { class: "breakable" },
       h("a", { href: view.address(query), class: "error-text" }, [error.type, error.message].filter(Boolean).join(": ")),
-      h("div", { class: "muted" }, type)),
+      h("div", { class: "muted" }, node ? `${type}, all on node ${node}` : type)),
     h("td", { class: "wide" }, time(last)),
     h("td", {}, h("div", { class: "actions" }, view.page.can.submit && actionButton("Retry all", { "aria-label": `Retry all ${tasks} tasks with this cause` }, retry))));
 }
