@@ -175,13 +175,13 @@ func (h *healthReport) checkSick(nodes []wire.NodeStatus) {
 		}
 		s, more := n.Sick[0], ""
 		if len(n.Sick) > 1 {
-			more = fmt.Sprintf(" It also fails %d other types or users' tasks.", len(n.Sick)-1)
+			more = fmt.Sprintf(" The dashboard's page of the node shows %d more.", len(n.Sick)-1)
 		}
 		h.Problems = append(h.Problems, wire.HealthProblem{
 			Severity: "warning", Node: n.Name,
 			Message: fmt.Sprintf("Node %s has failed %d tasks of %s in a row, which other nodes finish: %s: %s.%s",
 				n.Name, s.Failures, s.Type, s.Error.Type, strings.TrimRight(s.Error.Message, ". "), more),
-			Fix: "It gets only probes of these until one succeeds. To see the errors: pytasks task failures --node " + n.Name,
+			Fix: "Repair its machine. It gets only probes of these tasks until one succeeds.",
 		})
 	}
 }

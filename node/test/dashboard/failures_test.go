@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"pytasks/node/config"
+	"pytasks/node/test/harness"
 )
 
 // TestLostNodes kills the leader, and then the node that serves the page. The page keeps working,
@@ -85,4 +86,30 @@ func TestLostFiles(t *testing.T) {
 		u.sees("Sign in")
 		u.Until(`getComputedStyle(document.querySelector("header")).display === "flex"`)
 	}
+}
+
+// TestSickNode: the overview names a node that fails what the other finishes, and its error stays text.
+func TestSickNode(t *testing.T) {
+	u := newUser(t)
+	ps := startCluster(t, nil, nil, nil)
+	sick := ps[1].Name
+	ps[0].CLI("pack", "install", harness.WriteFolder(t, "shop", "main.py", fmt.Sprintf(`import os, time
+from pytasks import task
+
+@task
+def query():
+    if os.environ["PYTASKS_NODE"] == %q:
+        raise ConnectionError("no <b>route</b>")
+    time.sleep(0.5)
+`, sick)))
+	ps.WaitPackReady("shop", 2)
+	ps.SubmitAll(harness.Repeat(`{"type":"shop.main.query","args":{}}`, 200), 4)
+	u.Goto(ps[0].URL + "/")
+	u.signIn(config.FirstUser, ps.AdminPassword())
+	u.sees("Node "+sick+" has failed", "which other nodes finish: ConnectionError: no <b>route</b>.")
+	u.Goto(ps[0].URL + "/#nodes/" + sick)
+	u.sees("Fails", "shop.main.query of admin: ConnectionError: no <b>route</b>")
+	u.Goto(ps[0].URL + "/#tasks?status=FAILURE")
+	u.sees("shop.main.query, all on node " + sick)
+	u.CheckConsoleAndRequests()
 }

@@ -54,6 +54,8 @@ function nodeCard(page, n, cluster) {
   meters(n),
   facts(
     ["Running", n.running ? h("a", { href: "#tasks?status=STARTED&node=" + n.name }, plural(n.running, "task")) : "no task"],
+    ["Fails", n.sick && n.sick.map(({ type, owner, error }) => h("div", { key: `${owner} ${type}`, class: "breakable" },
+      type, owner && ` of ${owner}`, ": ", h("span", { class: "error-text" }, `${error.type}: ${error.message}`)))],
     ["Role", n.temporary ? "Temporary: is forgotten when it is gone" : roles[n.role]],
     ["Connection", n.attached && "Outgoing only" + (n.invited ? ", with an invitation" : "")],
     ["Labels", labels.join(", ") || "none"],
