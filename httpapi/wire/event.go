@@ -32,6 +32,13 @@ type Event struct {
 	Reason   string          `json:"reason,omitempty" doc:"Why the task or the attempt ended without a result."`
 	Error    *Failure        `json:"error,omitempty"`
 	Result   json.RawMessage `json:"result,omitempty" doc:"The result after SUCCESS, if it has at most 4 KiB. Otherwise, get it with GET /task/{id}."`
+	Progress *Progress       `json:"progress,omitempty" doc:"Only in server-sent events of the type progress."`
+}
+
+// Ticket is the answer to POST /task/:id/ticket.
+type Ticket struct {
+	Ticket    string    `json:"ticket" doc:"Send it as ?ticket=. It needs no quoting."`
+	ExpiresAt time.Time `json:"expires_at"`
 }
 
 // Encode returns the event as JSON on one line.

@@ -15,8 +15,6 @@ import (
 	"pytasks/httpapi/internal/jsonbuf"
 	"pytasks/httpapi/internal/problem"
 	"pytasks/httpapi/internal/rest"
-	"pytasks/httpapi/internal/tasks"
-	"pytasks/httpapi/wire"
 )
 
 // Events are the changes of tasks and workflows, as this node has applied them. Positions are the
@@ -35,14 +33,6 @@ type Events interface {
 	Since(at time.Time) (fsm.EventID, error)
 	// End returns the position after all events.
 	End() fsm.EventID
-}
-
-// TaskWatcher is an optional part of Events. Without it, a caller who follows one task reads the events
-// of all tasks.
-type TaskWatcher interface {
-	// WatchTask follows the changes of a task until stop is called. wait returns true when this node's
-	// record may have changed since the last call, and false when ctx ends. Its errors are those of Next.
-	WatchTask(task fsm.Key) (wait func(ctx context.Context) (changed bool, err error), stop func())
 }
 
 // EventFollower is an optional part of Events. Without it, each caller reads and filters all events.
@@ -74,7 +64,7 @@ func (a *API) events(c *rest.Call) (any, error) {
 		}
 		after, matching = reached, make([]sentEvent, len(events))
 		for i, e := range events {
-			matching[i] = sentEvent{e.ID, e.JSON}
+			matching[i] = sentEvent{id: e.ID, json: e.JSON}
 		}
 		return matching, false, nil
 	}
@@ -164,90 +154,6 @@ func eventsGone() *problem.Problem {
 	}
 }
 
-// taskEvents is GET /task/:id/events: the history of a task, then its changes until it is finished.
-func (a *API) taskEvents(c *rest.Call) (any, error) {
-	id := c.Param("id")
-	last, hasLast := event.Step{}, lastEventID(c) != ""
-	if hasLast {
-		var ok bool
-		if last, ok = event.ParseStep(lastEventID(c)); !ok {
-			return nil, problem.BadRequest("the id of an event of a task looks like 1-STARTED: take it from the event")
-		}
-	}
-	after := a.Events.End() // before reading the record, so that no change is missed
-	t, err := tasks.Visible(c, a.Tasks, id)
-	if err != nil {
-		return nil, err
-	}
-	if hasLast && t.Status.Final() && last.Status.Final() && !c.Query.Has("wait") {
-		return c.Raw(http.StatusNoContent, nil, nil), nil // after any other answer, a browser would connect again
-	}
-	ctx := c.Context()
-	if err := a.Events.Check(ctx, after); err != nil {
-		return nil, failEvents(err)
-	}
-	awaitChange, stop := a.watchTask(fsm.Key(t.Key), after)
-	defer stop()
-	next := func(ctx context.Context) (changes []sentEvent, end bool, err error) {
-		for {
-			for _, v := range event.History(t, a.Events) {
-				step, _ := event.ParseStep(v.ID)
-				if hasLast && step.Compare(last) <= 0 {
-					continue
-				}
-				text, err := v.Encode()
-				if err != nil {
-					return nil, false, err
-				}
-				changes = append(changes, sentEvent{v.ID, text})
-				last, hasLast = step, true
-			}
-			if len(changes) > 0 || t.Status.Final() || ctx.Err() != nil {
-				return changes, t.Status.Final(), nil
-			}
-			if changed, err := awaitChange(ctx); err != nil || !changed {
-				return nil, false, err
-			}
-			t, err = a.Tasks.Task(c.Request.Context(), id, rest.Stale)
-			if err != nil { // a user may have deleted the task
-				return nil, problem.CodeOf(err) == wire.CodeNotFound, ignoreNotFound(err)
-			}
-		}
-	}
-	return a.sendEvents(c, next, func() string {
-		if !hasLast {
-			return "" // without an id, a client gets the whole history
-		}
-		return last.String()
-	})
-}
-
-// watchTask is TaskWatcher.WatchTask for any Events. after is a position from before the caller read the task.
-func (a *API) watchTask(task fsm.Key, after fsm.EventID) (wait func(context.Context) (bool, error), stop func()) {
-	if watcher, ok := a.Events.(TaskWatcher); ok {
-		return watcher.WatchTask(task)
-	}
-	return func(ctx context.Context) (changed bool, err error) {
-		for ctx.Err() == nil && !changed && err == nil {
-			var events []*event.Item
-			events, after, err = a.Events.Next(ctx, after)
-			if errors.Is(err, fsm.ErrEventsGone) { // the task's record shows what was missed
-				after = a.Events.End()
-				return true, nil
-			}
-			changed = slices.ContainsFunc(events, func(e *event.Item) bool { return e.Key == task })
-		}
-		return changed, err
-	}, func() {}
-}
-
-func ignoreNotFound(err error) error {
-	if problem.CodeOf(err) == wire.CodeNotFound {
-		return nil
-	}
-	return err
-}
-
 // This section sends events, which are the changes of tasks and workflows. An answer is a stream of
 // server-sent events, a stream of JSON lines, or with ?wait=, one JSON object with a list.
 
@@ -263,8 +169,9 @@ type eventSource func(ctx context.Context) (events []sentEvent, end bool, err er
 
 // sentEvent is an event as JSON on one line.
 type sentEvent struct {
-	id   string
-	json []byte
+	id         string
+	json       []byte
+	isProgress bool // it has no id, because only the latest progress counts
 }
 
 // sendEvents answers with events, in the form that the caller wants. reached returns the id after
@@ -333,9 +240,12 @@ func (a *API) writeEvents(out *rest.Stream, events []sentEvent, asLines bool) er
 	defer a.buffers.Put(shared)
 	b := (*shared)[:0]
 	for i, e := range events {
-		if asLines {
+		switch {
+		case asLines:
 			b = append(append(b, e.json...), '\n')
-		} else {
+		case e.isProgress: // with a type of its own, it does not reach a page's onmessage
+			b = append(append(append(b, "event: progress\ndata: "...), e.json...), "\n\n"...)
+		default:
 			b = append(append(b, "id: "...), e.id...)
 			b = append(append(append(b, "\ndata: "...), e.json...), "\n\n"...)
 		}

@@ -20,7 +20,8 @@ type API struct {
 	Tasks    tasks.TaskReader
 	Streams  prometheus.Gauge // open streams of events
 
-	buffers sync.Pool // of *[]byte, see writeEvents
+	buffers  sync.Pool // of *[]byte, see writeEvents
+	progress sync.Map  // of func() []byte, see sharedProgress
 }
 
 // Routes returns the operations of this package.
@@ -29,10 +30,17 @@ func (a *API) Routes() []rest.Route {
 		{
 			Method: "GET", Pattern: "/task/:id/events", Needs: rest.TokenOrSubmit, Handle: a.taskEvents, FollowsLog: true,
 			ID: "getTaskEvents", Summary: "Get the history of a task, then its changes until it is finished",
-			Doc:    eventsDoc,
+			Doc:    eventsDoc + " While the task runs, server-sent events of the type `progress` have its latest report.",
 			Params: []openapi.Param{lastEventParam, afterParam, eventWaitParam},
 			Answer: wire.EventPage{}, Streams: true, OtherAnswers: noMoreEvents,
 			Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "upgrade_needed"),
+		},
+		{
+			Method: "POST", Pattern: "/task/:id/ticket", Needs: rest.TokenOrSubmit, Handle: a.ticket, Reads: true,
+			ID: "createTicket", Summary: "Get a ticket with which a web page can follow this task",
+			Doc: "With `?ticket=`, anyone can read the task, its events and its files, at any node. The ticket is valid " +
+				"for 24 hours, and ends earlier if your user or API key is revoked.",
+			Answer: wire.Ticket{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound, "upgrade_needed"),
 		},
 		{
 			Method: "GET", Pattern: "/events", Needs: rest.TokenOrRead, Handle: a.events, FollowsLog: true,

@@ -112,7 +112,7 @@ func New(o Options, registry prometheus.Registerer) *Server {
 		a.rates = auth.NewLimiter(float64(o.RateLimit), 2*o.RateLimit, o.Now)
 	}
 	// The CORS headers come first, so that pages can read why their requests fail.
-	a.Handler = a.cors.wrap(a.requireTLS(a.resolveProxies(a.limitRate(a.router))))
+	a.Handler = a.cors.wrap(keepPagesTrying(a.requireTLS(a.resolveProxies(a.limitRate(a.router)))))
 	return a
 }
 
@@ -122,6 +122,9 @@ func (a *Server) Add(resources ...interface{ Routes() []Route }) {
 		for _, rt := range resource.Routes() {
 			if rt.CatchUp {
 				rt.Params = append(slices.Clone(rt.Params), ConsistencyParam)
+			}
+			if rt.takesTicket() {
+				rt.Params = append(slices.Clone(rt.Params), ticketParam)
 			}
 			a.Routes = append(a.Routes, rt)
 			a.router.Handle(rt.Method, rt.Pattern, a.serve(&rt, a.Metrics.route(rt.Pattern, rt.Method)))
@@ -177,6 +180,7 @@ func (a *Server) takeRate(w http.ResponseWriter, r *http.Request, client string)
 
 // serve returns the router's handler for a route.
 func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
+	takesTicket := rt.takesTicket()
 	return func(w http.ResponseWriter, r *http.Request, ps httprouter.Params) {
 		start := a.Now()
 		c := a.calls.Get().(*Call)
@@ -191,7 +195,11 @@ func (a *Server) serve(rt *Route, m *routeMetrics) httprouter.Handle {
 				m.done(http.StatusInternalServerError, a.Now().Sub(start))
 			}
 		}()
-		c.handle(rt)
+		if takesTicket && hasTicket(r) {
+			c.handleWithTicket(*rt)
+		} else {
+			c.handle(rt)
+		}
 		finished = true
 		c.ReleaseBody()
 		if c.Entrance == nil { // otherwise, sums over all nodes would have the request twice
