@@ -63,9 +63,8 @@ func (c *Call) NewTicket(task *fsm.Task) (*wire.Ticket, error) {
 	}
 	payload, _ := json.Marshal(t) // never fails
 	text, err := c.Server.Keys.Set().SignTicket(payload)
-	if errors.Is(err, auth.ErrNoKeys) {
-		return nil, problem.New(wire.CodeNoKeys, "This node has no key that can sign tickets. If the nodes have "+
-			"--jwt-public-key, they also need --jwt-private-key. Otherwise, try again in a moment.")
+	if refused, ok := errors.AsType[*auth.Error](err); ok {
+		return nil, problem.New(refused.Code(), refused.Error())
 	}
 	return &wire.Ticket{Ticket: text, ExpiresAt: time.Unix(t.Expires, 0).UTC()}, err
 }

@@ -106,7 +106,7 @@ func TestWhoGetsTickets(t *testing.T) {
 	public, _ := apitest.TestKey().PKIX()
 	verifies, _ := auth.ParseKey(public, nil)
 	s.Accounts.Keys = auth.NewKeySet(auth.Rules{External: true}, verifies)
-	if w := s.Do("POST", "/task/job/ticket", "", "Authorization", outsider); !strings.Contains(w.Body.String(), "--jwt-private-key") {
+	if w := s.Do("POST", "/task/job/ticket", "", "Authorization", outsider); w.Code != 403 || !strings.Contains(w.Body.String(), "--jwt-private-key") {
 		t.Errorf("without a private key: got %d %s", w.Code, w.Body)
 	}
 }
