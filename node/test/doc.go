@@ -38,6 +38,7 @@
 //	security   users, tokens, secrets, certificates, attacks from outside
 //	isolation  attacks from inside a task on the node that runs it
 //	upgrade    rolling upgrades, and the data, interfaces and programs of earlier releases
+//	webpage    the page of the guide that follows a task, in a browser
 //	deploy     the files in deploy/, monitoring, and the commands in the docs
 //
 // These search for faults that nobody has thought of:
