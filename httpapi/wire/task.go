@@ -211,7 +211,7 @@ type File struct {
 type TaskFile struct {
 	File
 	In  string `json:"in" enum:"args,result" doc:"Where the task refers to it."`
-	URL string `json:"url" doc:"Where to download it."`
+	URL string `json:"url" doc:"Where to download it: a path to append to the address of the API."`
 }
 
 // TaskFileList is the answer to GET /task/:id/files.

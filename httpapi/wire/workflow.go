@@ -77,7 +77,7 @@ type Step struct {
 	Reason     string          `json:"reason" optional:"true" doc:"Why the step did not succeed, as in a task."`
 	Error      *TaskError      `json:"error" optional:"true"`
 	Result     json.RawMessage `json:"result" optional:"true" doc:"The return value. For a step with each, the list of the return values of all parts."`
-	ResultAt   string          `json:"result_at" optional:"true" doc:"Where to get a result that is too large for this answer."`
+	ResultAt   string          `json:"result_at" optional:"true" doc:"Where to get a result that is too large for this answer: a path to append to the address of the API."`
 }
 
 // Finished reports whether the step has ended.

@@ -98,10 +98,36 @@ func MayRetry(code string) bool {
 // codeAliases maps codes of package cluster to the codes that callers get for them.
 var codeAliases = map[string]string{
 	"outcome_unknown": wire.CodeUnknown,
+	"closed":          wire.CodeUnknown, // the node may have stopped in the middle of the change
+	"unknown_member":  wire.CodeNotFound,
+	"blob_not_here":   wire.CodeNoBlob,
+	"no_method":       wire.CodeUpgradeNeeded,
+	"outdated":        wire.CodeUpgradeNeeded,
+	"too_early":       wire.CodeUpgradeNeeded,
+
+	// The request has not reached a node that could carry it out.
 	"not_leader":      wire.CodeNoLeader,
 	"unreachable":     wire.CodeNoLeader,
 	"refused":         wire.CodeNoLeader,
-	"unknown_member":  wire.CodeNotFound,
+	"replaced":        wire.CodeNoLeader,
+	"stopped":         wire.CodeNoLeader,
+	"removed":         wire.CodeNoLeader,
+	"foreign_cluster": wire.CodeNoLeader,
+	"wrong_authority": wire.CodeNoLeader,
+	"no_gateway":      wire.CodeNoLeader,
+	"no_role":         wire.CodeNoLeader,
+}
+
+// ForCallers returns the code of package wire for a result of CodeOf. The two differ for some refusals of package
+// fsm, which handlers can still tell apart to explain them better.
+func ForCallers(code string) string {
+	switch code {
+	case "misfit":
+		return wire.CodeBadRequest
+	case "stale", "name_taken":
+		return wire.CodeConflict
+	}
+	return code
 }
 
 // codedError is an error with a code for programs.

@@ -36,7 +36,7 @@ func TestRun(t *testing.T) {
 		w := s.Do("POST", tt.target, tt.body)
 		apitest.WantStatus(t, w, 200)
 		got := s.Tasks.Last(t)
-		if a := apitest.Decode(t, w); a.ID != tasks.IDsOf([]*fsm.NewTask{got})[0] || a.Status != "PENDING" || a.Type != got.Type || w.Header().Get("Location") != "/task/"+a.ID {
+		if a := apitest.Decode(t, w); a.ID != tasks.IDsOf([]*fsm.NewTask{got})[0] || a.Status != "PENDING" || a.Type != got.Type || w.Header().Get("Location") != "../task/"+a.ID {
 			t.Errorf("%s: %s %v", tt.target, w.Body, w.Header())
 		}
 		apitest.WantStatus(t, s.Do("POST", "/task", tt.same), 200)
@@ -44,6 +44,32 @@ func TestRun(t *testing.T) {
 		got.Key, want.Key = nil, nil
 		if !proto.Equal(got, want) {
 			t.Errorf("%s: queued %v, want %v", tt.target, got, want)
+		}
+	}
+}
+
+// TestRunSucceededAtOnce: the document says that SUCCESS comes with a result, also without ?wait=.
+func TestRunSucceededAtOnce(t *testing.T) {
+	s := apitest.New()
+	s.Tasks.OnSubmit = func(context.Context, *fsm.Submit) (*fsm.Outcome, error) {
+		return &fsm.Outcome{Ids: []string{"a"}, Status: fsm.Status_SUCCESS}, nil
+	}
+	s.Tasks.OnWait = func(context.Context, string) (*fsm.Task, error) {
+		return &fsm.Task{
+			CustomId: "a", Type: "test.main.hypot", Args: []byte("{}"), Status: fsm.Status_SUCCESS, Result: []byte("5"),
+			CreatedMs: apitest.Created,
+		}, nil
+	}
+	w := s.Do("POST", "/run/test.main.hypot", `{"x":3,"y":4}`)
+	if a := apitest.Decode(t, w); w.Code != 200 || string(a.Result) != "5" {
+		t.Errorf("got %d %s, want the result 5", w.Code, w.Body)
+	}
+
+	s.Tasks.OnWait = func(context.Context, string) (*fsm.Task, error) { return nil, fsm.ErrNoLeader }
+	for _, query := range []string{"", "?wait=1s"} {
+		w = s.Do("POST", "/run/test.main.hypot"+query, `{"x":3,"y":4}`)
+		if a := apitest.Decode(t, w); w.Code != 503 || a.ID != "a" {
+			t.Errorf("%q without a leader: got %d %s, want 503 with the id", query, w.Code, w.Body)
 		}
 	}
 }

@@ -162,7 +162,7 @@ func lacksLog(err error) bool {
 // mayBeRetried reports whether a light node has to show a finished task of an earlier request. Only the log
 // says whether that was retried since.
 func mayBeRetried(c *rest.Call, out *fsm.Outcome, n *fsm.NewTask, k idempotencyKey) bool {
-	return c.Wait > 0 && out.Status.Final() && c.Server.IsLight() &&
+	return (c.Wait > 0 || owesResult(c, out)) && out.Status.Final() && c.Server.IsLight() &&
 		(n.CustomId != "" || k.Key != "" && out.Ids[0] != fsm.Key(n.Key).String())
 }
 
@@ -272,17 +272,30 @@ func IDsOf(tasks []*fsm.NewTask) []string {
 	return ids
 }
 
+// owesResult reports whether the answer needs the result even without ?wait=. POST /run/:type promises generated
+// clients that the status SUCCESS comes with it. A task has that status at once if it is cached or repeated.
+func owesResult(c *rest.Call, out *fsm.Outcome) bool {
+	return out.Status == fsm.Status_SUCCESS && c.Param("type") != ""
+}
+
 // SendQueued answers a submission: with the task and its result if it finishes within ?wait=,
 // otherwise with its id.
 func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string) (any, error) {
 	id := out.Ids[0]
-	c.Header()["Location"] = []string{"/task/" + id}
+	c.SetLocation("/task/" + id)
 	status := http.StatusOK
+	if owesResult(c, out) {
+		c.Wait = max(c.Wait, c.Server.WriteTimeout) // this node may have to catch up
+	}
 	if c.Wait > 0 {
 		if t, err := a.waitFor(c, id); err == nil {
 			if v, err := a.sendTask(c, t, waitStatus(t), true); err == nil || c.Began() {
 				return v, err
 			}
+		}
+		if owesResult(c, out) {
+			return nil, problem.OfStatus(wire.CodeTimeout, id, out.Status,
+				"The task has succeeded, but this node cannot read its result right now. Try again.")
 		}
 		status = http.StatusAccepted // the task is queued, so the caller must get its id even if waiting failed
 	}

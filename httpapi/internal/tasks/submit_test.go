@@ -24,7 +24,7 @@ func TestSubmit(t *testing.T) {
 	if want := fmt.Sprintf(`{"id":"%s","type":"test.main.add","status":"PENDING","warnings":["ignored the unknown field other"]}`+"\n", a.ID); w.Body.String() != want {
 		t.Errorf("body: got %s, want %s", w.Body, want)
 	}
-	if got, want := w.Header().Get("Location"), "/task/"+a.ID; got != want {
+	if got, want := w.Header().Get("Location"), "task/"+a.ID; got != want {
 		t.Errorf("Location: got %q, want %q", got, want)
 	}
 	n := s.Tasks.Last(t)
@@ -138,7 +138,7 @@ func TestSubmitErrors(t *testing.T) {
 		{fmt.Errorf("forward to 10.0.0.1: %w", fsm.ErrUnknown), 503, "unknown", true, true},
 		{context.DeadlineExceeded, 503, "unknown", true, true},
 		{errors.New("disk /var/x is broken"), 500, "internal", false, false},
-		{fsm.ErrStale, 500, "internal", false, false},
+		{fmt.Errorf("forward to 10.0.0.1: %w", fsm.ErrInvalid), 400, "bad_request", false, false},
 	} {
 		t.Run(tt.code, func(t *testing.T) {
 			s := apitest.New()
@@ -225,7 +225,7 @@ func TestRepeatInvalid(t *testing.T) {
 		want             string
 	}{
 		{"a task", "/task", one, accepted, 200, `{"id":"first","type":"gone.main.f","status":"SUCCESS"}`},
-		{"run", "/run/gone.main.f", `{}`, accepted, 200, `{"id":"first","type":"gone.main.f","status":"SUCCESS"}`},
+		{"run", "/run/gone.main.f", `{}`, accepted, 200, `{"id":"first","status":"SUCCESS","result":7,`},
 		{"a batch", "/tasks/batch", `{"tasks":[` + one + `]}`, accepted, 200, `{"ids":["first"]}`},
 		{"a workflow", "/workflows", `{"name":"w","steps":[{"name":"a","type":"gone.main.f"}]}`, accepted, 200,
 			`{"id":"first","status":"SUCCESS"}`},
@@ -237,6 +237,9 @@ func TestRepeatInvalid(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			s := apitest.New()
 			s.Tasks.Again = tt.earlier
+			s.Tasks.OnWait = func(_ context.Context, id string) (*fsm.Task, error) {
+				return &fsm.Task{CustomId: id, Args: []byte("{}"), Status: fsm.Status_SUCCESS, Result: []byte("7")}, nil
+			}
 			s.Tasks.Tasks = map[string]*fsm.Task{
 				"old": {CustomId: "old", Type: "gone.main.f", Args: []byte("{}"), Status: fsm.Status_FAILURE},
 			}
