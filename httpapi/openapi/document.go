@@ -105,7 +105,7 @@ func Document(info Info, ops []Operation, schemas *Schemas) ([]byte, error) {
 	return marshal(Object{
 		{"openapi", "3.1.0"},
 		{"info", writeInfo(info)},
-		{"servers", []any{Object{{"url", "/"}}}},
+		{"servers", []any{Object{{"url", "."}}}}, // the folder of the document, because a proxy may add a path
 		{"tags", writeTags(info)},
 		{"paths", paths},
 		{"components", Object{
@@ -371,7 +371,7 @@ func objectToSwagger(schema Object) Object {
 	o := Object{}
 	for _, m := range schema {
 		switch m.Name {
-		case "$schema", "const", "examples", "contentEncoding", "contentMediaType":
+		case "$schema", "const", "oneOf", "examples", "contentEncoding", "contentMediaType":
 		case "$ref":
 			o = o.With("$ref", strings.Replace(m.Value.(string), schemaPath, "#/definitions/", 1))
 		case "type":
@@ -442,7 +442,7 @@ func (s *Schemas) of(t reflect.Type, request bool) any {
 	if ref := s.refer(t, request); ref != "" {
 		return Object{{"$ref", ref}}
 	}
-	return toObject(s.expand(t, request))
+	return toObject(s.expand(t, request), request)
 }
 
 // refer returns the path of the schema of a named struct, and writes the schema if it does not exist
@@ -463,7 +463,7 @@ func (s *Schemas) refer(t reflect.Type, request bool) string {
 		s.types[name] = t
 		i := len(s.named)
 		s.named = s.named.With(name, nil) // keeps t before the structs that it contains
-		schema := toObject(s.expand(t, request))
+		schema := toObject(s.expand(t, request), request)
 		s.named[i].Value = schema
 	case known != t:
 		panic(fmt.Sprintf("%s and %s would both be called %s", known, t, name))
@@ -552,10 +552,13 @@ func literal(object any) *jsonschema.Schema {
 }
 
 // toObject returns a schema in the form that the rest of the document has.
-func toObject(schema *jsonschema.Schema) any {
+func toObject(schema *jsonschema.Schema, request bool) any {
 	text, err := json.Marshal(schema)
 	if err != nil {
 		panic(err) // it consists of JSON values
 	}
-	return MustParse(string(text))
+	if request {
+		return ForRequest(MustParse(string(text)))
+	}
+	return ForAnswer(MustParse(string(text)))
 }

@@ -18,7 +18,7 @@ type Option struct {
 	In       Place
 
 	Example string // a value, as JSON; a test sends it through every place
-	Default string // as JSON, for OpenAPI and the flag; may be empty
+	Default string // as JSON, for the flag and the form; may be empty
 	Rules   string // members of a JSON Schema, in addition to those of the kind
 	Doc     string // for OpenAPI, Python and the reference page
 	Without string // what applies if nobody sets it, for the reference page
@@ -182,7 +182,7 @@ func (o *Option) Schema() string {
 	if o.In&anyType != 0 && o.IsField() {
 		description += " The task type can have its own default."
 	}
-	return schemaOf(kinds[o.Kind].schema, o.Rules, o.Default, fmt.Sprintf(`"description":%q`, description))
+	return schemaOf(kinds[o.Kind].schema, o.Rules, o.FixedDefault(), fmt.Sprintf(`"description":%q`, description))
 }
 
 // QuerySchema returns the JSON Schema of the query parameter, or of one of them if it repeats.
@@ -304,7 +304,7 @@ var OptionTable = []Option{
 		Rules: `"minimum":0,"maximum":9`,
 		Doc: "0 to 9. Tasks with a higher priority start first. Within a priority, users take turns, and the tasks " +
 			"of each start in order. Every 16th task to start is the oldest one, so that none waits forever. " +
-			"If another task submits this one, the default is one more than the priority of that task.",
+			"The default is 5. If another task submits this one, it is one more than the priority of that task.",
 		Without: "5",
 		Usage:   "0 to 9; higher priorities run first",
 		Label:   "Priority", Hint: "0 to 9. Higher ones start first; the default is 5",
@@ -591,11 +591,12 @@ const retryOnDoc = "Retry only after these failures: exceptions, such as Connect
 	"the task is also retried after its process or its node has died. With an empty list, it never runs twice."
 
 var retryRules = fmt.Sprintf(`"additionalProperties":false,"properties":{
-	"max_attempts":{"type":"integer","minimum":1,"maximum":%d,"default":%d},
+	"max_attempts":{"type":"integer","minimum":1,"maximum":%d,
+		"description":"Including the first attempt. The default is that of the task type, or else %d."},
 	"on":{"type":"array","items":{"type":"string"},"maxItems":%d,"description":%q},
 	"initial":{%s,"default":"1s","description":"Wait before the second attempt. In seconds, or with a unit."},
 	"factor":{"type":"number","minimum":1,"maximum":%d,"default":2},
-	"max":{%[5]s,"default":"5m0s","description":"Longest wait. In seconds, or with a unit."},
+	"max":{%[5]s,"description":"Longest wait. In seconds, or with a unit. The default is 5m0s, or initial if that is longer."},
 	"jitter":{"type":"number","minimum":0,"maximum":1,"default":0.2}}`,
 	MaxAttempts, DefaultAttempts, MaxRetryOn, retryOnDoc, numberOrText, MaxFactor)
 

@@ -148,13 +148,13 @@ func typeOperation(run openapi.Operation, spec *taskpacks.Spec, taken map[string
 		op.Doc = spec.Doc
 	}
 	op.Params = op.Params[1:] // without the type
-	op.Body = &openapi.Body{Contents: jsonContent(body)}
+	op.Body = &openapi.Body{Contents: jsonContent(openapi.ForRequest(body))}
 	if spec.Returns != nil {
 		result, err := openapi.Parse(spec.Returns.Schema())
 		if err != nil {
 			return op, fmt.Errorf("schema of the result of %s: %w", spec.Name, err)
 		}
-		op.Answers = withResult(op.Answers, result)
+		op.Answers = withResult(op.Answers, openapi.ForAnswer(result))
 	}
 	if spec.RunsCode {
 		op.Anonymous = false
@@ -168,17 +168,24 @@ func typeOperation(run openapi.Operation, spec *taskpacks.Spec, taken map[string
 }
 
 // withResult returns the answers of the operation POST /run/:type for a task type whose results have
-// this schema.
+// this schema. They are a union on the status, so that a compiler knows the result's type after a check of it.
 func withResult(answers []openapi.Answer, result any) []openapi.Answer {
-	none := openapi.MustParse(`{"type":"object","maxProperties":0,"description":"The task has not succeeded."}`)
-	typed := openapi.Object{{Name: "properties", Value: openapi.Object{
-		{Name: "result", Value: openapi.Object{{Name: "anyOf", Value: []any{result, none}}}},
-	}}}
+	succeeded := openapi.Object{
+		{Name: "properties", Value: openapi.Object{
+			{Name: "status", Value: openapi.MustParse(`{"type":"string","const":"SUCCESS"}`)}, {Name: "result", Value: result},
+		}},
+		{Name: "required", Value: []any{"status", "result"}},
+	}
+	other := openapi.MustParse(`{"properties":{
+		"status":{"type":"string","enum":["SCHEDULED","PENDING","STARTED","RETRY","FAILURE","REVOKED"]},
+		"result":{"type":"object","maxProperties":0,"description":"The task has not succeeded."}},"required":["status"]}`)
 	answers = slices.Clone(answers)
 	for i := range answers {
 		if a := &answers[i]; a.Status == http.StatusOK || a.Status == http.StatusAccepted {
 			a.Name = "" // the answer is not the same as that of other operations
-			a.Content = jsonContent(openapi.Object{{Name: "allOf", Value: []any{a.Content[0].Schema, typed}}})
+			a.Content = jsonContent(openapi.Object{
+				{Name: "allOf", Value: []any{a.Content[0].Schema}}, {Name: "oneOf", Value: []any{succeeded, other}},
+			})
 		}
 	}
 	return answers

@@ -161,12 +161,11 @@ func TestDocumentTypes(t *testing.T) {
 	}
 }
 
-// TestDocumentResult: the OpenAPI document has the type of each task's result. It also allows an empty
-// object, which the API sends until there is a result.
+// TestDocumentResult: the OpenAPI document has the type of each task's result, for the status SUCCESS.
 func TestDocumentResult(t *testing.T) {
 	text := apitest.New().Do("GET", "/openapi.json", "").Body.String()
-	want := `"allOf":[{"$ref":"#/components/schemas/Task"},{"properties":{"result":{"anyOf":[{"type":"number"},` +
-		`{"type":"object","maxProperties":0,`
+	want := `"allOf":[{"$ref":"#/components/schemas/Task"}],"oneOf":[{"properties":{` +
+		`"status":{"type":"string","const":"SUCCESS"},"result":{"type":"number"}},"required":["status","result"]}`
 	if n := strings.Count(text, want); n != 2 { // for the statuses 200 and 202 of test.main.hypot
 		t.Errorf("the document has %d typed results, want 2", n)
 	}

@@ -79,7 +79,9 @@ func (o object) resolve(value any) object {
 func (o object) choices(value any) (choices []object) {
 	schema := o.resolve(value)
 	for _, choice := range slices.Concat(schema.list("anyOf"), schema.list("oneOf")) {
-		choices = append(choices, o.choices(choice)...)
+		for _, one := range o.choices(choice) {
+			choices = append(choices, narrowed(schema, one))
+		}
 	}
 	if choices != nil {
 		return choices
@@ -93,6 +95,19 @@ func (o object) choices(value any) (choices []object) {
 		return []object{schema}
 	}
 	return choices
+}
+
+// narrowed returns one alternative of an object's schema, together with what all alternatives have in common.
+func narrowed(common, one object) object {
+	if common["properties"] == nil {
+		return one
+	}
+	properties := maps.Clone(common.object("properties"))
+	maps.Copy(properties, one.object("properties"))
+	return object{
+		"type": common["type"], "properties": map[string]any(properties),
+		"required": slices.Concat(common.list("required"), one.list("required")),
+	}
 }
 
 // apiDiff compares two OpenAPI documents. Its methods return a line for each change that can break
