@@ -5,6 +5,9 @@
     NAME           makes the environment of .ci/NAME.lock, and prints the path of its Python, such as poetry or site
     lock NAME      writes the newest releases of .ci/NAME.in into that file
 
+NAME can also be a folder in .ci with a package.json, such as typescript. Then npm does the work, and the printed path
+is that of node_modules.
+
 Everything is in pytasks-test in the user's cache folder. A Python that the machine lacks comes from conda-forge if
 micromamba is installed, and from uv otherwise.
 """
@@ -121,6 +124,21 @@ def lock_newest(pins: Path, wanted: Path = WANTED, minor: int = LIBRARY_PYTHON) 
         "--python", python(minor).path, "--output-file", pins, wanted)
 
 
+def npm(folder: Path, *command: str) -> None:
+    run("npm", *command, "--prefix", folder, "--ignore-scripts", "--no-audit", "--no-fund", "--loglevel", "error")
+
+
+def node_modules(name: str) -> Path:
+    """Returns a folder that has exactly the npm packages of .ci/NAME/package-lock.json."""
+    folder, source = CACHE / name, (CI / name / "package-lock.json").read_text(encoding="utf-8")
+    if not is_current(folder, source):
+        print("installing the packages into", folder, file=sys.stderr)
+        shutil.copytree(CI / name, folder, dirs_exist_ok=True)
+        npm(folder, "ci")
+        mark_current(folder, source)
+    return folder / "node_modules"
+
+
 def main(arguments: List[str]) -> None:
     CACHE.mkdir(parents=True, exist_ok=True)
     with open(CACHE / "installing", "w") as turn:
@@ -133,6 +151,10 @@ def main(arguments: List[str]) -> None:
             lock_newest(LOCK)
         elif arguments == [name] and (CI / f"{name}.lock").exists():
             print(environment(name, CI / f"{name}.lock"))
+        elif arguments == [name] and (CI / name / "package.json").exists():
+            print(node_modules(name))
+        elif arguments == ["lock", name] and (CI / name / "package.json").exists():
+            npm(CI / name, "update", "--package-lock-only", "--omit-lockfile-registry-resolved")
         elif arguments == ["lock", name]:
             lock_newest(CI / f"{name}.lock", CI / f"{name}.in")
         else:
