@@ -182,6 +182,9 @@ func (o *Option) Schema() string {
 	if o.In&anyType != 0 && o.IsField() {
 		description += " The task type can have its own default."
 	}
+	if o.Default != o.FixedDefault() {
+		description += " Otherwise, it is " + o.Default + "."
+	}
 	return schemaOf(kinds[o.Kind].schema, o.Rules, o.FixedDefault(), fmt.Sprintf(`"description":%q`, description))
 }
 
@@ -304,7 +307,7 @@ var OptionTable = []Option{
 		Rules: `"minimum":0,"maximum":9`,
 		Doc: "0 to 9. Tasks with a higher priority start first. Within a priority, users take turns, and the tasks " +
 			"of each start in order. Every 16th task to start is the oldest one, so that none waits forever. " +
-			"The default is 5. If another task submits this one, it is one more than the priority of that task.",
+			"If another task submits this one, the default is one more than the priority of that task.",
 		Without: "5",
 		Usage:   "0 to 9; higher priorities run first",
 		Label:   "Priority", Hint: "0 to 9. Higher ones start first; the default is 5",

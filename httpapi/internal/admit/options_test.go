@@ -253,7 +253,7 @@ func TestOptionsRefused(t *testing.T) {
 // TestTableAgreesWithFSM checks the numbers that package wire repeats, because it must not import fsm.
 func TestTableAgreesWithFSM(t *testing.T) {
 	for option, wants := range map[int][]string{
-		wire.OptionPriority: {fmt.Sprintf(`"maximum":%d,`, fsm.MaxPriority), fmt.Sprintf("The default is %d.", fsm.DefaultPriority)},
+		wire.OptionPriority: {fmt.Sprintf(`"maximum":%d,`, fsm.MaxPriority), fmt.Sprintf("Otherwise, it is %d.", fsm.DefaultPriority)},
 		wire.OptionWhere:    {fmt.Sprintf(`"maxProperties":%d,`, fsm.MaxWhere)},
 		wire.OptionGPU:      {fmt.Sprintf(`"maximum":%d,`, fsm.MaxGPUs)},
 		wire.OptionRetry: {

@@ -1,6 +1,7 @@
 package site_test
 
 import (
+	"net/http"
 	"net/http/httptest"
 	"strconv"
 	"strings"
@@ -20,10 +21,10 @@ func TestDocsInBrowser(t *testing.T) {
 	}
 	s := apitest.New(func(o *httpapi.Options) { o.Anonymous, o.LoopbackOnly = access.AnonymousNone, true })
 	token := s.Accounts.Add(t, "ann", nil, []string{"test.main.secret"})
-	server := httptest.NewServer(s)
+	server := httptest.NewServer(http.StripPrefix("/tools/pytasks", s)) // as behind a proxy
 	defer server.Close()
 	p := browser.Open(t)
-	p.Goto(server.URL + "/docs")
+	p.Goto(server.URL + "/tools/pytasks/docs")
 	if got, want := p.Until(`document.querySelectorAll(".opblock").length`), len(apitest.New().Routes()); got != strconv.Itoa(want) {
 		t.Errorf("the page shows %s operations, want %d", got, want)
 	}
