@@ -95,7 +95,8 @@ func MayRetry(code string) bool {
 	return e.Retry
 }
 
-// codeAliases maps codes of package cluster to the codes that callers get for them.
+// codeAliases maps codes of package cluster to the codes that callers get for them. Every code of cluster and fsm
+// must be here, in ForCallers or in wire.ErrorCodes, because any other is a 500.
 var codeAliases = map[string]string{
 	"outcome_unknown": wire.CodeUnknown,
 	"closed":          wire.CodeUnknown, // the node may have stopped in the middle of the change
