@@ -353,19 +353,7 @@ func contentTypes(list []Content) []string {
 }
 
 // toSwagger converts a JSON Schema to Swagger 2.0, and leaves out what Swagger 2.0 cannot express.
-func toSwagger(schema any) any {
-	switch v := schema.(type) {
-	case []any:
-		list := make([]any, len(v))
-		for i := range v {
-			list[i] = toSwagger(v[i])
-		}
-		return list
-	case Object:
-		return objectToSwagger(v)
-	}
-	return schema
-}
+func toSwagger(schema any) any { return rewrite(schema, objectToSwagger) }
 
 func objectToSwagger(schema Object) Object {
 	o := Object{}
@@ -387,20 +375,12 @@ func objectToSwagger(schema Object) Object {
 			if len(list) == 2 && isNull(list[1]) {
 				o = append(o, objectToSwagger(list[0].(Object))...).With("x-nullable", true)
 			}
-		case "properties": // its members are names of fields, not keywords
-			properties := Object{}
-			for _, p := range m.Value.(Object) {
-				properties = properties.With(p.Name, toSwagger(p.Value))
-			}
-			o = o.With("properties", properties)
 		case "required":
 			if list, ok := m.Value.([]any); !ok || len(list) > 0 { // Swagger 2.0 does not allow an empty list
 				o = o.With("required", m.Value)
 			}
-		case "default", "enum":
-			o = o.With(m.Name, m.Value)
 		default:
-			o = o.With(m.Name, toSwagger(m.Value))
+			o = append(o, m)
 		}
 	}
 	return o

@@ -39,7 +39,8 @@ func describeDefault(schema Object) Object {
 	return schema.With("description", description).With("examples", []any{value})
 }
 
-// rewrite returns a copy of a schema, or of a list of them, after change has seen each schema in it.
+// rewrite returns a copy of a schema, or of a list of them, in which change has replaced each schema.
+// It begins with the outermost.
 func rewrite(schema any, change func(Object) Object) any {
 	switch v := schema.(type) {
 	case []any:
@@ -50,7 +51,7 @@ func rewrite(schema any, change func(Object) Object) any {
 		return list
 	case Object:
 		o := Object{}
-		for _, m := range v {
+		for _, m := range change(slices.Clone(v)) {
 			switch m.Name {
 			case "items", "additionalProperties", "allOf", "anyOf", "oneOf":
 				m.Value = rewrite(m.Value, change)
@@ -63,7 +64,7 @@ func rewrite(schema any, change func(Object) Object) any {
 			}
 			o = append(o, m)
 		}
-		return change(o)
+		return o
 	}
 	return schema
 }
