@@ -97,6 +97,7 @@ test-variants: test-deps ## repeat some tests on light nodes, and on the oldest 
 test-deps: ## install what the tests of CI need; without root, list the Debian packages among that
 	@.ci/install
 	@python3 -B .ci/tools.py install
+	@for name in typescript schemathesis; do python3 -B .ci/tools.py $$name > /dev/null || exit; done
 	@python3 -B .ci/laptops.py install
 
 # To select: make test-pythons PYTHONS="3.8 3.14". SELECTION=quick runs only a few tests.
