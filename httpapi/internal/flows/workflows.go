@@ -246,7 +246,7 @@ func (a *API) startWorkflow(c *rest.Call) (any, error) {
 			"GET /workflows lists it if it was started. With an Idempotency-Key, you can send it again.")
 	}
 	id := out.Ids[0]
-	c.SetLocation("/workflows/" + id)
+	c.Header()["Location"] = []string{"/workflows/" + id}
 	a.WarnIfNoNode(c, tasksOf(w))
 	a.WarnOfLimits(c, tasksOf(w))
 	return a.SendStarted(c, id, out.Status)

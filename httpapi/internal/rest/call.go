@@ -181,15 +181,6 @@ func (c *Call) ExtendDeadline(work time.Duration) {
 // answer themselves.
 func (c *Call) Header() http.Header { return c.Writer.Header() }
 
-// SetLocation sets the header Location to a path of the API, such as /task/ID. The link is relative to the
-// request, because a proxy may add a path. A light node gets the path itself, which it needs to wait for the task.
-func (c *Call) SetLocation(path string) {
-	if c.Entrance == nil {
-		path = strings.Repeat("../", strings.Count(c.Request.URL.EscapedPath(), "/")-1) + path[1:]
-	}
-	c.Writer.Header()["Location"] = []string{path}
-}
-
 // WriteHeader sends the status and the headers.
 func (c *Call) WriteHeader(status int) {
 	c.status = cmp.Or(c.status, status)

@@ -214,9 +214,6 @@ func (p *passing) relay(answer *http.Response) error {
 		}
 		p.Header()[name] = values
 	}
-	if path := answer.Header.Get("Location"); path != "" {
-		p.SetLocation(path)
-	}
 	p.WriteHeader(answer.StatusCode)
 	if p.isEndless() && answer.StatusCode == http.StatusOK {
 		return p.relayStream(answer)

@@ -99,10 +99,7 @@ func (c *Call) readCommon() *problem.Problem {
 			return problem.BadRequest("wait must be a time from 0 to 10m, such as 10s or 1.5 (seconds)")
 		}
 	}
-	c.Consistency = Default
-	if c.Query.Has("consistency") { // also if it is empty: a script may have lost the value linearizable
-		c.Consistency = Consistency(c.Query.Get("consistency"))
-	}
+	c.Consistency = cmp.Or(Consistency(c.Query.Get("consistency")), Default)
 	if !slices.Contains([]Consistency{Default, Stale, Linearizable}, c.Consistency) {
 		return problem.BadRequest("consistency must be default, stale or linearizable")
 	}

@@ -30,7 +30,7 @@ func TestRetry(t *testing.T) {
 		apitest.WantStatus(t, w, 200)
 		n := s.Tasks.Last(t)
 		a := apitest.Decode(t, w)
-		if a.ID != fsm.RetryID("mine") || a.Type != "test.main.hypot" || a.Status != "PENDING" || w.Header().Get("Location") != "../../task/"+a.ID {
+		if a.ID != fsm.RetryID("mine") || a.Type != "test.main.hypot" || a.Status != "PENDING" || w.Header().Get("Location") != "/task/"+a.ID {
 			t.Errorf("%s: got %+v and %v", status, a, w.Header())
 		}
 		want := &fsm.NewTask{Key: n.Key, CustomId: a.ID, Type: "test.main.hypot", Args: []byte(`{"x":3,"y":4.0}`), Priority: 8, TimeoutMs: 1500, Tagged: true,

@@ -36,7 +36,7 @@ func TestRun(t *testing.T) {
 		w := s.Do("POST", tt.target, tt.body)
 		apitest.WantStatus(t, w, 200)
 		got := s.Tasks.Last(t)
-		if a := apitest.Decode(t, w); a.ID != tasks.IDsOf([]*fsm.NewTask{got})[0] || a.Status != "PENDING" || a.Type != got.Type || w.Header().Get("Location") != "../task/"+a.ID {
+		if a := apitest.Decode(t, w); a.ID != tasks.IDsOf([]*fsm.NewTask{got})[0] || a.Status != "PENDING" || a.Type != got.Type || w.Header().Get("Location") != "/task/"+a.ID {
 			t.Errorf("%s: %s %v", tt.target, w.Body, w.Header())
 		}
 		apitest.WantStatus(t, s.Do("POST", "/task", tt.same), 200)

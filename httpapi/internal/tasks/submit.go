@@ -282,7 +282,7 @@ func owesResult(c *rest.Call, out *fsm.Outcome) bool {
 // otherwise with its id.
 func (a *API) SendQueued(c *rest.Call, out *fsm.Outcome, taskType string) (any, error) {
 	id := out.Ids[0]
-	c.SetLocation("/task/" + id)
+	c.Header()["Location"] = []string{"/task/" + id}
 	status := http.StatusOK
 	if owesResult(c, out) {
 		c.Wait = max(c.Wait, c.Server.WriteTimeout) // this node may have to catch up

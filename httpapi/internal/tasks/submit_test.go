@@ -24,7 +24,7 @@ func TestSubmit(t *testing.T) {
 	if want := fmt.Sprintf(`{"id":"%s","type":"test.main.add","status":"PENDING","warnings":["ignored the unknown field other"]}`+"\n", a.ID); w.Body.String() != want {
 		t.Errorf("body: got %s, want %s", w.Body, want)
 	}
-	if got, want := w.Header().Get("Location"), "task/"+a.ID; got != want {
+	if got, want := w.Header().Get("Location"), "/task/"+a.ID; got != want {
 		t.Errorf("Location: got %q, want %q", got, want)
 	}
 	n := s.Tasks.Last(t)

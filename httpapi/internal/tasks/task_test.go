@@ -359,8 +359,7 @@ func TestListRefused(t *testing.T) {
 		"limit=0": "1 to 1000", "limit=1001": "1 to 1000", "limit=x": "1 to 1000",
 		"status=DONE": "SCHEDULED, PENDING, STARTED, RETRY, SUCCESS, FAILURE, REVOKED", "status=UNKNOWN": "PENDING",
 		"since=yesterday": "such as 1h", "until=-1h": "such as 1h", "status=FAILURE&status=x": "PENDING",
-		"consistency=x": "stale", "consistency=": "stale",
-		"cursor=x": "cursor", "fields=id,args": "fields must be any of args, result, preview and retried_as",
+		"consistency=x": "stale", "cursor=x": "cursor", "fields=id,args": "fields must be any of args, result, preview and retried_as",
 	} {
 		w := s.Do("GET", "/task?"+query, "")
 		if a := apitest.Decode(t, w); w.Code != 400 || !strings.Contains(a.Message, says) {

@@ -349,7 +349,7 @@ func (s *Setup) Start(t *testing.T, body string, headers ...string) string {
 	w := s.Do("POST", "/workflows", body, headers...)
 	WantStatus(t, w, 200)
 	a := Decode(t, w)
-	if a.Status != "STARTED" || w.Header().Get("Location") != "workflows/"+a.ID {
+	if a.Status != "STARTED" || w.Header().Get("Location") != "/workflows/"+a.ID {
 		t.Errorf("got %s, Location %s", w.Body, w.Header().Get("Location"))
 	}
 	return a.ID
