@@ -41,8 +41,8 @@ type Rules struct {
 	// Issuer is the iss claim of the cluster's own tokens.
 	Issuer string
 	// External accepts tokens that other programs make with the same key, as clients of the
-	// Python implementation do. These tokens may lack the issuer, the audience, the user and the
-	// key id, but wrong ones are refused.
+	// Python implementation do. These tokens may lack the issuer, the audience and the user, but
+	// wrong ones are refused. Their key id is ignored: the set has one key, which programs name as they like.
 	External bool
 	// NoExpiry accepts and makes tokens that never expire.
 	NoExpiry bool
@@ -73,6 +73,9 @@ func (s *KeySet) JWKS() []byte {
 // issuer, the audience and the times in c.
 func (s *KeySet) Sign(c *Claims, now time.Time, ttl time.Duration) (string, error) {
 	if len(s.keys) == 0 || !s.keys[0].Signs() {
+		if s.rules.External {
+			return "", ErrCannotSign
+		}
 		return "", ErrNoKeys
 	}
 	key := s.keys[0]
@@ -207,7 +210,7 @@ func (s *KeySet) find(h header) (*Key, error) {
 		return nil, ErrAlgorithm
 	}
 	for _, k := range s.keys {
-		if k.Algorithm() == h.algorithm && (h.key == k.ID || h.key == "" && s.rules.External) {
+		if k.Algorithm() == h.algorithm && (h.key == k.ID || s.rules.External) {
 			return k, nil
 		}
 	}
@@ -298,6 +301,12 @@ var (
 	// tokens.
 	ErrNoKeys = &Error{
 		code: "no_keys", message: "The cluster has no signing key for tokens yet. Try again in a moment.",
+	}
+	// ErrCannotSign means that the operator gave the node only a public key. Waiting does not help.
+	ErrCannotSign = &Error{
+		code: wire.CodeForbidden,
+		message: "This node cannot sign tokens, because it has only a public key (--jwt-public-key). " +
+			"Get a token from the program that has the private key, or start the nodes with --jwt-private-key.",
 	}
 )
 

@@ -152,7 +152,8 @@ func TestTokenMatrix(t *testing.T) {
 		{"expired, though exp is optional", noExpiry, sign(`{"alg":"RS256"}`, `{"exp":1}`), ErrExpired},
 		{"made by another program, by another issuer", external, sign(`{"alg":"RS256"}`, `{"iss":"x","exp":1800000060}`), ErrIssuer},
 		{"made by another program, with another audience", external, sign(`{"alg":"RS256"}`, `{"aud":"x","exp":1800000060}`), ErrAudience},
-		{"made by another program, another kid", external, sign(`{"alg":"RS256","kid":"x"}`, `{"exp":1800000060}`), ErrKey},
+		{"made by another program, another kid", external, sign(`{"alg":"RS256","kid":"x"}`, `{"exp":1800000060}`), nil},
+		{"made by another program, another kid and key", external, forge(t, other, jwt.SigningMethodRS256, `{"alg":"RS256","kid":"x"}`, `{"exp":1800000060}`), ErrSignature},
 		{"made by another program, alg none", external, none("none"), ErrAlgorithm},
 		{"no keys", NewKeySet(Rules{}), good, ErrNoKeys},
 	} {

@@ -52,6 +52,8 @@ func sign(c *rest.Call, claims *auth.Claims) (wire.Token, *problem.Problem) {
 	switch {
 	case errors.Is(err, auth.ErrNoKeys):
 		return wire.Token{}, access.Unauthorized(auth.ErrNoKeys)
+	case errors.Is(err, auth.ErrCannotSign):
+		return wire.Token{}, problem.Forbidden(err.Error())
 	case err != nil:
 		return wire.Token{}, &problem.Problem{Err: err}
 	}

@@ -162,3 +162,24 @@ func TestMetricsBounded(t *testing.T) {
 		t.Errorf("%d series became %d", before, after)
 	}
 }
+
+// TestLoginWithOnlyPublicKey: the answer says that nothing can sign, and does not advise trying again.
+func TestLoginWithOnlyPublicKey(t *testing.T) {
+	der, err := apitest.TestKey().PKIX()
+	if err != nil {
+		t.Fatal(err)
+	}
+	public, err := auth.ParseKey(der, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := apitest.New()
+	s.Accounts.Keys = auth.NewKeySet(apitest.ExternalRules, public)
+	s.WithPassword(t, "ann", "password of ann", 5)
+	for _, method := range []string{"GET", "POST"} {
+		w := s.Do(method, "/token", `{"user":"ann","password":"password of ann"}`)
+		if w.Code != 403 || w.Header().Get("Retry-After") != "" || !strings.Contains(w.Body.String(), "only a public key") {
+			t.Errorf("%s: got %d %v %s, want 403 and the reason", method, w.Code, w.Header(), w.Body)
+		}
+	}
+}

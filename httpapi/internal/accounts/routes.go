@@ -32,7 +32,7 @@ func (a *API) Routes() []rest.Route {
 			Method: "GET", Pattern: "/token", Needs: rest.Public, NoLog: true, Handle: a.token,
 			ID: "getToken", Summary: "Get a token for a user and a password in a JSON body",
 			Doc:  "Browsers cannot send a body with GET. Use POST, which does the same.",
-			Body: wire.Credentials{}, Answer: wire.Token{}, Errors: loginErrors,
+			Body: wire.Credentials{}, Answer: wire.Token{}, Errors: rest.Codes(loginErrors, wire.CodeForbidden),
 		},
 		{
 			Method: "POST", Pattern: "/token", Needs: rest.Public, NoLog: true, Handle: a.token,
