@@ -350,7 +350,7 @@ func (n *Node) openSecurity() (err error) {
 		Now: n.host.Now, ClusterTime: n.sched.Time, UserAgent: "pytasks/" + buildVersion(), Logger: n.log,
 	})
 	n.keys, err = security.NewKeys(security.KeysConfig{
-		PrivatePEM: cfg.JWTPrivatePEM, PublicPEM: cfg.JWTPublicPEM,
+		PrivatePEM: cfg.JWTPrivatePEM, PublicPEM: cfg.JWTPublicPEM, Issuers: cfg.Issuers,
 		TokenTTL: cfg.TokenTTL, NoExpiry: !cfg.TokensExpire,
 		NodeID: n.dir.ID, State: n.state, Queue: n.queue, Secrets: n.secrets, Cluster: n.link,
 		Credentials: n.host.Credentials, Now: n.host.Now, Logger: n.log,

@@ -1,9 +1,10 @@
 // Package auth checks who a caller is and what they may do: passwords, tokens, scopes, and limits
 // on login attempts.
 //
-// It knows nothing about HTTP and stores no users. Start reading with principal.go, which has the
+// It serves no requests and stores no users. Start reading with principal.go, which has the
 // permissions. The tokens (JWT, RFC 7519) are in token.go and keys.go, the passwords
-// (argon2id, RFC 9106) in password.go, and the limits in throttle.go.
+// (argon2id, RFC 9106) in password.go, and the limits in throttle.go. issuer.go checks the tokens
+// of OpenID Connect providers, whose keys discovery.go downloads.
 //
 // A token contains the permissions that its user had when it was made. A caller may do only what
 // both the token and the user's current permissions allow, so taking away a permission works at
@@ -140,6 +141,11 @@ func (p *Principal) MayRun(pattern string) bool {
 // MaySubmit reports whether the principal may submit a task that is not protected.
 func (p *Principal) MaySubmit(taskType string) bool {
 	return p.Submits || p.all(func(r *Rights) bool { return r.has(TasksWrite) || r.mayRun(taskType) })
+}
+
+// SubmitsSome reports whether the principal has the right to submit some task. Anonymous access does not count.
+func (p *Principal) SubmitsSome() bool {
+	return p.all(func(r *Rights) bool { return r.has(TasksWrite) || len(r.Allowed) > 0 })
 }
 
 // Missing returns the first of these scopes and allowed tasks that the principal does not have, or

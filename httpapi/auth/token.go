@@ -2,6 +2,7 @@ package auth
 
 import (
 	"bytes"
+	"crypto"
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/base64"
@@ -46,6 +47,8 @@ type Rules struct {
 	External bool
 	// NoExpiry accepts and makes tokens that never expire.
 	NoExpiry bool
+	// Issuers are the providers whose tokens VerifyAny also accepts.
+	Issuers []*Issuer
 }
 
 // KeySet signs and verifies tokens. It signs with the first key, and verifies with any of them.
@@ -177,7 +180,7 @@ func (s *KeySet) Verify(token string, now time.Time) (*Claims, error) {
 	case errors.Is(err, errNotObject):
 		return nil, withCause(ErrMalformed, err)
 	case errors.Is(err, errIssuedString):
-		return nil, &Error{ErrClaims.code, textUnexpected, err}
+		return nil, &Error{code: ErrClaims.code, message: textUnexpected, cause: err}
 	case err != nil:
 		return nil, withCause(ErrClaims, err)
 	}
@@ -191,6 +194,9 @@ func (s *KeySet) Verify(token string, now time.Time) (*Claims, error) {
 // Recheck returns an error if a token that an earlier Verify accepted has expired since, or if its
 // key is gone. It does not check the signature again, so it is cheap. Its errors are *Error.
 func (s *KeySet) Recheck(c *Claims, now time.Time) error {
+	if c.FromIssuer() {
+		return c.issuer.recheck(c, now)
+	}
 	if c.Expires != nil && !now.Before(c.Expires.Time) {
 		return ErrExpired
 	}
@@ -242,7 +248,8 @@ func (s *KeySet) checkClaims(c *Claims, now time.Time) error {
 type Error struct {
 	code    string // stable, for programs
 	message string
-	cause   error // for logs; may be nil
+	advice  string // may be empty
+	cause   error  // for logs; may be nil
 }
 
 // Error returns the message.
@@ -250,6 +257,9 @@ func (e *Error) Error() string { return e.message }
 
 // Code returns the code for programs.
 func (e *Error) Code() string { return e.code }
+
+// Advice says how to get a valid token. It is empty if a login does that.
+func (e *Error) Advice() string { return e.advice }
 
 // Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.cause }
@@ -260,7 +270,9 @@ func (e *Error) Is(target error) bool {
 	return ok && other.code == e.code
 }
 
-func withCause(e *Error, cause error) *Error { return &Error{e.code, e.message, cause} }
+func withCause(e *Error, cause error) *Error {
+	return &Error{code: e.code, message: e.message, cause: cause}
+}
 
 // The Python implementation's messages, except that its first one calls the header
 // Authentication.
@@ -329,6 +341,9 @@ type Claims struct {
 	TasksGiven bool
 	// key is the id of the key that signed a verified token.
 	key string
+	// issuer and issuerKey take the place of key if an Issuer made the token.
+	issuer    *Issuer
+	issuerKey crypto.PublicKey
 	// Text is the payload as it was sent. It is nil for a token that is not signed yet.
 	Text []byte
 }
@@ -360,7 +375,10 @@ func (c *Claims) Rights() Rights {
 
 // FromCluster reports whether a verified token was made by the cluster, not by another program with
 // the same key.
-func (c *Claims) FromCluster() bool { return c.Issuer != "" }
+func (c *Claims) FromCluster() bool { return c.Issuer != "" && !c.FromIssuer() }
+
+// FromIssuer reports whether a verified token was made by an Issuer. c may be nil.
+func (c *Claims) FromIssuer() bool { return c != nil && c.issuer != nil }
 
 // MarshalJSON writes the payload of a token. Times are numbers, and allowed_tasks is a map, as in
 // the Python implementation.

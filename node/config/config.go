@@ -218,6 +218,8 @@ type Config struct {
 	// creates the tokens, set only the public key. All nodes need the same keys. Default: the
 	// cluster creates its own.
 	JWTPrivateKey, JWTPublicKey string
+	// Issuers are the OpenID Connect providers whose tokens the node accepts. All nodes need the same. Default: none.
+	Issuers Issuers
 	// KeepAudit is how long to keep audit log entries. Default: 90 days.
 	KeepAudit time.Duration
 	// MaxAuditBytes limits the size of the audit log, separately for submissions and for everything

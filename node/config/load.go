@@ -136,6 +136,8 @@ func Options(c *Config) []Option {
 		{"jwt-public-key", "",
 			"PEM file with the key that verifies tokens, the same on all nodes; or set JWT_PUBLIC_PEM",
 			&c.JWTPublicKey},
+		{"issuers", "", "OpenID Connect providers whose tokens to accept, as a list in YAML; the same on all nodes",
+			&c.Issuers},
 		{"keep-audit", "", "how long to keep audit log entries", &c.KeepAudit},
 		{"max-audit-bytes", "", "size limit for the audit log, separately for submissions and for everything else",
 			&c.MaxAuditBytes},
@@ -251,9 +253,12 @@ func readConfigFile(path string) (values map[string][]string, lines map[string]i
 			return nil, nil, fmt.Errorf("%s:%d: %w", path, key.Line, options.SetTwice(name))
 		}
 		line := value.Line
-		if name == "fleets" {
-			values[name], line, err = poolsInFile(value)
-		} else {
+		switch {
+		case name == "fleets":
+			values[name], line, err = listInFile(value, parsePools)
+		case name == "issuers" && value.Kind != yaml.ScalarNode: // `pytasks up` writes the list as a text
+			values[name], line, err = listInFile(value, parseIssuers)
+		default:
 			values[name], err = yamlValues(value)
 		}
 		if !known[name].isList() && len(values[name]) > 1 {
@@ -330,7 +335,9 @@ func Write(w io.Writer, cfg *Config) error {
 				comments += fmt.Sprintf("# %s %s\n", o.Name, entry)
 			}
 		case *Pools:
-			plain = p.public()
+			plain = publicList(string(*p))
+		case *Issuers:
+			plain = publicList(string(*p))
 		case *bool:
 			plain = *p
 		case *int:
@@ -392,6 +399,13 @@ func (v *setting) Set(text string) error {
 		} else if pools == nil {
 			*p = ""
 		}
+	case *Issuers:
+		*p = Issuers(text)
+		if issuers, err := p.Parse(); err != nil {
+			return fmt.Errorf("is not a list of issuers: %w", err)
+		} else if issuers == nil {
+			*p = ""
+		}
 	case *[]string:
 		if !v.changed {
 			*p = nil
@@ -417,6 +431,8 @@ func (v *setting) String() string {
 	case *string:
 		return *p
 	case *Pools:
+		return string(*p)
+	case *Issuers:
 		return string(*p)
 	case *bool:
 		return strconv.FormatBool(*p)

@@ -3,7 +3,6 @@ package config
 import (
 	"errors"
 	"fmt"
-	"maps"
 	"regexp"
 	"slices"
 	"strings"
@@ -12,7 +11,6 @@ import (
 	"go.yaml.in/yaml/v3"
 
 	"pytasks/node/internal/yamlfile"
-	"pytasks/taskpacks/typo"
 )
 
 // Pools is a list of pools in YAML or JSON.
@@ -54,43 +52,20 @@ func (p Pools) Parse() ([]Pool, error) {
 	return pools, err
 }
 
-// public returns the pools for Write.
-func (p Pools) public() any {
-	if list, err := yamlfile.Parse([]byte(p)); err == nil && list != nil {
-		return list
-	}
-	return []string{}
-}
-
-// poolsInFile returns the value of the key fleets as text, or an error and its line.
-func poolsInFile(list *yaml.Node) (values []string, line int, err error) {
-	if _, line, err = parsePools(list); err != nil {
-		return nil, line, err
-	}
-	text, err := yaml.Marshal(list)
-	return []string{string(text)}, list.Line, err
-}
-
 // parsePools also returns the line of an error.
 func parsePools(list *yaml.Node) (pools []Pool, line int, err error) {
-	if list.Tag == "!!null" {
-		return nil, 0, nil
-	}
-	isOther := func(n *yaml.Node) bool { return n.Kind != yaml.MappingNode }
-	if list.Kind != yaml.SequenceNode || len(list.Content) > maxPools || slices.ContainsFunc(list.Content, isOther) {
+	if !isListOfMaps(list, maxPools) {
 		return nil, list.Line, fmt.Errorf("write a list of at most %d fleets, each beginning with `- name: NAME`", maxPools)
 	}
 	for _, item := range list.Content {
 		p := Pool{IdleExit: 5 * time.Minute, StartTimeout: 15 * time.Minute}
-		seen := map[string]bool{}
-		for pair := range slices.Chunk(item.Content, 2) {
-			key := strings.ReplaceAll(pair[0].Value, "_", "-")
-			if seen[key] {
-				return nil, pair[0].Line, fmt.Errorf("%q is set twice; keep one of the two", key)
-			}
-			if seen[key], err = true, p.set(key, pair[1]); err != nil {
-				return nil, pair[0].Line, err
-			}
+		fields := map[string]any{
+			"name": &p.Name, "command": (*command)(&p.Command), "cancel": (*command)(&p.Cancel), "max": &p.Max,
+			"cpus": &p.CPUs, "memory": &p.Memory, "gpus": &p.GPUs, "labels": &p.Labels,
+			"idle-exit": &p.IdleExit, "time-limit": &p.TimeLimit, "start-timeout": &p.StartTimeout,
+		}
+		if line, err := setFields("a fleet", item, fields); err != nil {
+			return nil, line, err
 		}
 		if slices.ContainsFunc(pools, func(other Pool) bool { return other.Name == p.Name }) {
 			return nil, item.Line, fmt.Errorf("two fleets have the name %s; rename one", p.Name)
@@ -101,42 +76,6 @@ func parsePools(list *yaml.Node) (pools []Pool, line int, err error) {
 		pools = append(pools, p)
 	}
 	return pools, 0, nil
-}
-
-func (p *Pool) set(key string, value *yaml.Node) error {
-	fields := map[string]any{
-		"name": &p.Name, "command": &p.Command, "cancel": &p.Cancel, "max": &p.Max,
-		"cpus": &p.CPUs, "memory": &p.Memory, "gpus": &p.GPUs, "labels": &p.Labels,
-		"idle-exit": &p.IdleExit, "time-limit": &p.TimeLimit, "start-timeout": &p.StartTimeout,
-	}
-	field := &setting{ptr: fields[key]}
-	if field.ptr == nil {
-		return fmt.Errorf("a fleet has no key %q%s", key, typo.Hint(key, slices.Sorted(maps.Keys(fields))))
-	}
-	texts, err := yamlValues(value)
-	list, isList := field.ptr.(*[]string)
-	switch {
-	case err != nil:
-		return fmt.Errorf("%s: %w", key, err)
-	case value.Kind == yaml.AliasNode:
-		return fmt.Errorf("%s: write the value itself instead of an alias", key)
-	case !isList && value.Kind != yaml.ScalarNode:
-		return fmt.Errorf("%s: write a single value", key)
-	case key == "command" || key == "cancel":
-		if len(texts) == 0 || strings.TrimSpace(texts[0]) == "" {
-			return fmt.Errorf("%s is empty; write a line for the shell, or a list of a program and its arguments", key)
-		}
-		if *list = texts; value.Kind == yaml.ScalarNode {
-			*list = []string{"/bin/sh", "-c", texts[0]}
-		}
-		return nil
-	}
-	for _, text := range texts {
-		if err := field.Set(text); err != nil {
-			return fmt.Errorf("%s: %q %w", key, text, err)
-		}
-	}
-	return nil
 }
 
 func (p *Pool) check() error {

@@ -2,9 +2,11 @@ package security
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"log/slog"
+	"net/http"
 	"slices"
 	"strings"
 	"sync"
@@ -17,6 +19,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/httpapi"
 	"pytasks/httpapi/auth"
+	"pytasks/node/config"
 	"pytasks/node/internal/loops"
 )
 
@@ -37,9 +40,10 @@ type Cluster interface {
 
 // KeysConfig is what NewKeys needs.
 type KeysConfig struct {
-	PrivatePEM, PublicPEM []byte        // the operator's key; if both are empty, the cluster creates its own
-	TokenTTL              time.Duration // how long a token is valid
-	NoExpiry              bool          // tokens are valid forever
+	PrivatePEM, PublicPEM []byte         // the operator's key; if both are empty, the cluster creates its own
+	TokenTTL              time.Duration  // how long a token is valid
+	NoExpiry              bool           // tokens are valid forever
+	Issuers               config.Issuers // whose tokens are valid, too
 
 	NodeID      string
 	State       *fsm.State
@@ -58,6 +62,10 @@ type Keys struct {
 	log   *slog.Logger
 	given *auth.Key // nil if the cluster creates its own keys
 
+	issuers []*auth.Issuer
+	// givenID tells the given key and the issuers from those of other nodes. It is empty if there are none.
+	givenID string
+
 	// otherKeys has the names of the nodes that were given another key, nil if there are none.
 	otherKeys atomic.Pointer[string]
 
@@ -70,12 +78,23 @@ type Keys struct {
 // NewKeys returns the keys of this node.
 func NewKeys(cfg KeysConfig) (*Keys, error) {
 	k := &Keys{cfg: cfg, log: cfg.Logger.With("component", "keys")}
-	if len(cfg.PrivatePEM)+len(cfg.PublicPEM) == 0 {
-		return k, nil
+	issuers, err := cfg.Issuers.Parse()
+	if err != nil {
+		return nil, fmt.Errorf("--issuers: %w", err)
 	}
-	var err error
-	k.given, err = auth.ParsePEM(cfg.PrivatePEM, cfg.PublicPEM)
-	return k, err
+	if len(cfg.PrivatePEM)+len(cfg.PublicPEM) > 0 {
+		if k.given, err = auth.ParsePEM(cfg.PrivatePEM, cfg.PublicPEM); err != nil {
+			return nil, err
+		}
+		k.givenID = k.given.ID
+	}
+	// A new connection for each refresh cannot have gone stale, and needs no closing.
+	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
+	for _, issuer := range issuers {
+		k.issuers = append(k.issuers, auth.NewIssuer(issuer, transport, k.log))
+		k.givenID += fmt.Sprintf(" %x", sha256.Sum256(fmt.Appendf(nil, "%q", issuer)))
+	}
+	return k, nil
 }
 
 // Set returns the keys that sign and verify tokens now.
@@ -92,7 +111,8 @@ func (k *Keys) Set() *auth.KeySet {
 	} else {
 		keys = k.open(current)
 	}
-	k.set = auth.NewKeySet(auth.Rules{Issuer: issuer, External: k.given != nil, NoExpiry: k.cfg.NoExpiry}, keys...)
+	rules := auth.Rules{Issuer: issuer, External: k.given != nil, NoExpiry: k.cfg.NoExpiry, Issuers: k.issuers}
+	k.set = auth.NewKeySet(rules, keys...)
 	k.from, k.issuer = current, issuer
 	return k.set
 }
@@ -217,16 +237,21 @@ func RealCredentials() Credentials {
 }
 
 const (
-	methodTokenKey = "tokenkey" // nothing -> id of the key that a node was given, empty if none
+	methodTokenKey = "tokenkey" // nothing -> Keys.givenID
 
 	compareKeysEvery   = 30 * time.Second
 	retryCompare       = time.Second // after a node did not answer, or if there was no other node
 	compareKeysTimeout = 2 * time.Second
 )
 
-// Run compares the key given to this node with those of the other nodes until ctx ends. Nodes with
-// different keys reject each other's tokens.
+// Run refreshes the keys of the issuers until ctx ends. It also compares the key and the issuers given to
+// this node with those of the other nodes. Nodes with different keys reject each other's tokens.
 func (k *Keys) Run(ctx context.Context) error {
+	var refreshing sync.WaitGroup
+	defer refreshing.Wait()
+	for _, issuer := range k.issuers {
+		refreshing.Go(func() { issuer.Run(ctx) })
+	}
 	for {
 		wait := retryCompare
 		if k.compare(ctx) {
@@ -254,7 +279,7 @@ func (k *Keys) compare(ctx context.Context) (all bool) {
 		case errors.Is(err, cluster.ErrNoMethod): // an older release
 		case err != nil:
 			failed = true
-		case string(id) != k.givenID():
+		case string(id) != k.givenID:
 			names = append(names, m.Name)
 		}
 	}
@@ -284,16 +309,9 @@ func (k *Keys) partners() []cluster.Member {
 	return slices.DeleteFunc(members, func(m cluster.Member) bool { return !m.Leader })
 }
 
-func (k *Keys) givenID() string {
-	if k.given == nil {
-		return ""
-	}
-	return k.given.ID
-}
-
 // answerGivenID handles methodTokenKey.
 func (k *Keys) answerGivenID(context.Context, string, []byte) ([]byte, error) {
-	return []byte(k.givenID()), nil
+	return []byte(k.givenID), nil
 }
 
 // Problem says which nodes have another key, and what to do about it. It returns "" if there are
@@ -305,5 +323,5 @@ func (k *Keys) Problem() string {
 	}
 	return fmt.Sprintf("this node and %s have different keys and refuse each other's tokens: "+
 		"start all nodes with the same --jwt-private-key and --jwt-public-key (JWT_PRIVATE_PEM and JWT_PUBLIC_PEM), "+
-		"or without any", *names)
+		"or without any, and with the same --issuers", *names)
 }

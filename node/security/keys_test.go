@@ -9,6 +9,7 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/httpapi/auth"
+	"pytasks/node/config"
 )
 
 // testCluster answers calls with the token key ids of other nodes. "old release" and "down" are
@@ -53,7 +54,7 @@ func TestCompareKeys(t *testing.T) {
 	}
 	nodes := testCluster{"a": key.ID, "b": "", "c": key.ID, "d": "old release", "e": "down"}
 	var log bytes.Buffer
-	k := &Keys{cfg: KeysConfig{NodeID: "a", Cluster: nodes}, given: key, log: slog.New(slog.NewTextHandler(&log, nil))}
+	k := &Keys{cfg: KeysConfig{NodeID: "a", Cluster: nodes}, givenID: key.ID, log: slog.New(slog.NewTextHandler(&log, nil))}
 	for range 2 {
 		if k.compare(t.Context()) {
 			t.Error("compare returned true although a node did not answer")
@@ -73,8 +74,31 @@ func TestCompareKeys(t *testing.T) {
 	if !k.compare(t.Context()) || k.Problem() != "" {
 		t.Errorf("same keys: got problem %q, want none", k.Problem())
 	}
-	k.given = nil
+	k.givenID = ""
 	if k.compare(t.Context()); !strings.Contains(k.Problem(), "node-") {
 		t.Errorf("node without a given key: got problem %q, want one about the others", k.Problem())
+	}
+}
+
+// TestCompareIssuers: nodes with other issuers or grants are named, but the layout of the YAML does not matter.
+func TestCompareIssuers(t *testing.T) {
+	nodes := testCluster{}
+	open := func(issuers string) *Keys {
+		k, err := NewKeys(KeysConfig{
+			Issuers: config.Issuers(issuers), NodeID: "a", Cluster: nodes, Logger: slog.New(slog.DiscardHandler),
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		return k
+	}
+	const issuers = "[{name: corp, url: 'http://127.0.0.1:1', audience: a, grants: [{claim: c, value: v, allow: p.*}]}]"
+	k := open(issuers)
+	nodes["a"], nodes["b"] = k.givenID, open(strings.ReplaceAll(issuers, ", ", ",\n ")).givenID
+	for _, other := range []string{"", strings.Replace(issuers, "p.*", "q.*", 1)} {
+		nodes["c"] = open(other).givenID
+		if k.compare(t.Context()); !strings.Contains(k.Problem(), "this node and node-c have") {
+			t.Errorf("%q: got the problem %q, want only node-c named", other, k.Problem())
+		}
 	}
 }

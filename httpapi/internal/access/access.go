@@ -2,6 +2,7 @@
 package access
 
 import (
+	"cmp"
 	"errors"
 	"slices"
 
@@ -63,6 +64,10 @@ func ReachesTasks(key *fsm.ApiKey) bool {
 		has.May(auth.TasksRead) || has.May(auth.TasksWrite) || has.May(auth.PacksWrite)
 }
 
+// HowToGetGrant is the advice for a caller with the token of an issuer who lacks a right.
+const HowToGetGrant = "The rights of this token come from the grants in the node's --issuers. " +
+	"GET /protected shows its claims, and GET /whoami what they allow."
+
 const howToGetToken = "If you run this node on your own machine, get a token with " +
 	"`export PYTASKS_TOKEN=$(pytasks token)`. Otherwise, add --user NAME, or send a user and a password to " +
 	"POST /token. Then send the header `Authorization: Bearer $PYTASKS_TOKEN`."
@@ -72,7 +77,8 @@ const howToCallLocally = "Commands on that machine need no token: run `unset PYT
 
 // Unauthorized is the answer to a missing or invalid token.
 func Unauthorized(reason *auth.Error) *problem.Problem {
-	p := &problem.Problem{Code: reason.Code(), Message: reason.Error(), Detail: howToGetToken, Challenge: "Bearer"}
+	p := &problem.Problem{Code: reason.Code(), Message: reason.Error(), Challenge: "Bearer"}
+	p.Detail = cmp.Or(reason.Advice(), howToGetToken)
 	switch {
 	case errors.Is(reason, auth.ErrNoKeys):
 		p.Detail, p.Challenge = "", ""
@@ -104,6 +110,20 @@ type Sender struct {
 	Warnings []string // for the answer
 }
 
+// ReachesTasks reports whether the caller may use the routes for tasks. Users always may, to see what they own. API
+// keys and the tokens of issuers need a right to tasks: an issuer may give a token to anybody.
+func (s *Sender) ReachesTasks() bool {
+	if s.Claims.FromIssuer() {
+		return ReachesTasks(&fsm.ApiKey{Scopes: s.Claims.Scopes, AllowedTasks: s.Claims.Allowed})
+	}
+	return s.APIKey == nil || ReachesTasks(s.APIKey)
+}
+
+// MayStore reports whether the caller may store things beside tasks, such as files and ledgers. That needs the right
+// to submit some task, in the key or the token and also in its user. The tasks of a pack's schedules belong to the
+// user who has installed it, so for a running task it is enough if its owner may send code.
+func (s *Sender) MayStore() bool { return s.Caller.SubmitsSome() || s.Task != nil && s.OwnerSendsCode }
+
 // Warn adds a warning to the answer of a submission.
 func (s *Sender) Warn(text string) {
 	if len(s.Warnings) < maxWarnings && !slices.Contains(s.Warnings, text) {
@@ -132,16 +152,20 @@ func (s *Sender) CheckOwner(owner, kind, verb string) *problem.Problem {
 }
 
 // covers reports whether the caller's key or token leaves them what they may do as the owner of their tasks.
-// A key must pass the test. A token must pass it if its user does: otherwise it was made to allow less.
+// A key or the token of an issuer must pass the test. Another token must pass it if its user does: otherwise it was
+// made to allow less.
 func (s *Sender) covers(test func(auth.Principal) bool) bool {
 	rights := s.Caller.Rights // those of the key or the token, and those of its user
+	if s.Claims.FromIssuer() {
+		return test(auth.Principal{Rights: rights})
+	}
 	return len(rights) < 2 || test(auth.Principal{Rights: rights[:1]}) ||
 		s.APIKey == nil && !test(auth.Principal{Rights: rights[1:]})
 }
 
 // CoversSomeType reports whether CheckCovers accepts any task type.
 func (s *Sender) CoversSomeType() bool {
-	return s.covers(func(p auth.Principal) bool { return p.May(auth.TasksWrite) || len(p.Rights[0].Allowed) > 0 })
+	return s.covers(func(p auth.Principal) bool { return p.SubmitsSome() })
 }
 
 // CheckCovers returns a problem unless the caller's key or token may delete or change the tasks of a type, and the

@@ -243,6 +243,9 @@ func renewedToken(c *rest.Call) (wire.Token, *problem.Problem) {
 		old = &auth.Claims{
 			Sub: access.LocalAdmin.Sub, Scopes: rights.Scopes, Allowed: rights.Allowed, LoggedIn: jwt.NewNumericDate(now),
 		}
+	case old.FromIssuer():
+		return wire.Token{}, problem.Forbidden("The token of an issuer cannot be renewed or exchanged here. " +
+			"Use it as it is, or get a new one from " + old.Issuer)
 	case !now.Before(renewUntil(c)):
 		return wire.Token{}, problem.Forbidden("This token cannot be renewed. Log in with your password.")
 	}
@@ -267,7 +270,7 @@ func (a *API) whoami(c *rest.Call) (any, error) {
 	v := wire.Whoami{
 		User: who.Sub, Anonymous: c.Claims == nil && who.Sub == "", Scopes: []string{}, AllowedTasks: allowedTasks(c),
 		Can: wire.Can{
-			SubmitAll: who.MaySubmit("") && (c.APIKey == nil || c.CoversSomeType()),
+			SubmitAll: who.MaySubmit("") && c.ReachesTasks() && (c.APIKey == nil || c.CoversSomeType()),
 			Read:      who.May(auth.TasksRead), Cancel: who.May(auth.TasksWrite), Packs: who.May(auth.PacksWrite),
 			Nodes: who.May(auth.NodesWrite), Users: who.May(auth.UsersWrite), Audit: who.May(auth.AuditRead),
 			Admin: who.May(auth.Admin),

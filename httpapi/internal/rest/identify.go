@@ -62,8 +62,13 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 		c.Caller, c.TokenProblem = c.anonymous(), p
 		c.Warn("ignored the token, so the task has no owner: " + p.Message)
 	}
-	if (needed == TokenOrSubmit || needed == TokenOrRead) && c.APIKey != nil && !access.ReachesTasks(c.APIKey) {
-		return problem.Forbidden("This API key has no rights to tasks.")
+	if (needed == TokenOrSubmit || needed == TokenOrRead) && !c.ReachesTasks() {
+		if c.APIKey != nil {
+			return problem.Forbidden("This API key has no rights to tasks.")
+		}
+		return &problem.Problem{
+			Code: wire.CodeForbidden, Message: "This token has no rights to tasks.", Detail: access.HowToGetGrant,
+		}
 	}
 	allowed := false
 	switch needed {
@@ -82,15 +87,27 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 	case allowed:
 		return nil
 	case c.Claims == nil && c.Caller.Sub == "":
-		return NeedsToken(needed)
+		p := NeedsToken(needed)
+		if c.Server.Keys.Set().HasIssuers() {
+			p.Detail = "You can send a token of one of the node's --issuers. Tasks that were submitted with one get " +
+				"no token, so submit them as a user if they need to call the cluster. " + p.Detail
+		}
+		return p
 	}
-	p := access.LacksScope(string(needed))
-	if c.APIKey != nil {
+	return c.lacksScope(string(needed))
+}
+
+// lacksScope is the answer to a known caller who lacks a scope. It says how to get it.
+func (c *Call) lacksScope(needed string) *problem.Problem {
+	p := access.LacksScope(needed)
+	if c.Claims.FromIssuer() {
+		p.Detail = access.HowToGetGrant
+	} else if c.APIKey != nil {
 		p.Detail = "Both the API key and its user need it. `pytasks apikey add` creates another key."
 	} else if u := c.Server.Users.User(c.Caller.Sub); u != nil && c.Task == nil {
 		p.Detail = "Get a new token."
-		if !slices.Contains(u.Scopes, string(needed)) {
-			scopes := append(slices.Clone(u.Scopes), string(needed))
+		if !slices.Contains(u.Scopes, needed) {
+			scopes := append(slices.Clone(u.Scopes), needed)
 			p.Detail = fmt.Sprintf("Ask an administrator to run `pytasks user allow %s --scopes %s`. "+
 				"Then get a new token.", u.Name, strings.Join(scopes, ","))
 		}
@@ -98,17 +115,17 @@ func (c *Call) Authorize(needed Permission) *problem.Problem {
 	return p
 }
 
-// checkChange limits keys and tokens on the routes that need no scope, where it is enough to own a record. Every
-// such route that does not say otherwise needs the right to submit tasks.
+// checkChange limits all kinds of credentials on the routes that need no scope, where it is enough to own a record.
+// Every such route that does not say otherwise needs the right to submit tasks.
 func (c *Call) checkChange(rt *Route) *problem.Problem {
 	switch {
 	case c.Task != nil && rt.Needs == auth.PacksWrite && !rt.SendsScripts:
 		return problem.Forbidden(OnlyScripts)
-	case rt.reads(), rt.Revokes:
+	case rt.reads(), rt.Revokes, rt.Needs == Public:
 		return nil
 	case c.APIKey.GetReadOnly():
 		return problem.Forbidden("This API key can only read.")
-	case c.CoversSomeType(), rt.Cancels, rt.Needs.isScope():
+	case c.MayStore(), rt.Cancels, rt.Needs.isScope(), rt.checksEachTask() && c.CoversSomeType():
 		return nil
 	case rt.Needs == AnyToken && (c.APIKey == nil || c.Caller.May(auth.UsersWrite)): // passwords and login codes
 		return nil
@@ -118,9 +135,15 @@ func (c *Call) checkChange(rt *Route) *problem.Problem {
 	case c.Caller.Submits: // tokens of the Python implementation list only protected tasks
 		return nil
 	}
-	p := access.LacksScope(auth.TasksWrite)
-	p.Detail = "Get a new token."
-	return p
+	return c.lacksScope(auth.TasksWrite)
+}
+
+// checksEachTask reports whether a route stores nothing for a caller who may submit nothing. Either it deletes, which
+// owners may still do after they have lost their rights. Or it submits, and then names the type that it refuses, in
+// the words that clients of the Python implementation know.
+func (rt *Route) checksEachTask() bool {
+	return rt.Method == http.MethodDelete || strings.HasSuffix(rt.Pattern, "/delete") ||
+		slices.Contains([]string{"/task", "/run/:type", "/tasks/batch", "/tasks/retry"}, rt.Pattern)
 }
 
 // isScope reports whether a permission is a scope of package auth.
@@ -179,7 +202,7 @@ func (c *Call) identify(needed Permission) *problem.Problem {
 
 // verify checks a token and returns its claims and its caller. Programs that have the signing key
 // can make their own tokens, as with the Python implementation. If such a token names a user of
-// the cluster, it allows only what this user may do.
+// the cluster, it allows only what this user may do. The token of an issuer never names one.
 func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 	if t, ok := c.taskOf()(token); ok {
 		return c.verifyTask(t)
@@ -190,13 +213,10 @@ func (c *Call) verify(token string) (*auth.Claims, *auth.Principal, error) {
 	if user, hash, ok := auth.ParseAPIKey(token); ok {
 		return c.verifyAPIKey(user, hash)
 	}
-	keys := c.Server.Keys.Set()
-	claims, err := keys.Verify(token, c.Server.Now())
-	if errors.Is(err, auth.ErrKey) { // this node may not have the newest key yet
-		if c.Server.CatchUp(c.Context()) == nil {
-			keys = c.Server.Keys.Set()
-			claims, err = keys.Verify(token, c.Server.Now())
-		}
+	claims, err := c.Server.Keys.Set().VerifyAny(c.Context, token, c.Server.Now())
+	// This node may not have the cluster's newest key yet. Errors about an issuer's key only have the same code.
+	if err == auth.ErrKey && c.Server.CatchUp(c.Context()) == nil {
+		claims, err = c.Server.Keys.Set().VerifyAny(c.Context, token, c.Server.Now())
 	}
 	if err != nil {
 		return nil, nil, err

@@ -82,6 +82,7 @@ func types() map[string]string {
 		"token-ttl":               "duration",
 		"jwt-private-key":         "string",
 		"jwt-public-key":          "string",
+		"issuers":                 "string",
 		"keep-audit":              "duration",
 		"max-audit-bytes":         "size",
 		"pprof":                   "bool",
