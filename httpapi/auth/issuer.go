@@ -69,7 +69,8 @@ func (s *KeySet) HasIssuers() bool { return len(s.rules.Issuers) > 0 }
 func (s *KeySet) VerifyAny(ctx func() context.Context, token string, now time.Time) (*Claims, error) {
 	c, err := s.Verify(token, now)
 	if err == nil {
-		if slices.ContainsFunc(s.rules.Issuers, func(i *Issuer) bool { return strings.HasPrefix(c.Sub, i.cfg.Name+":") }) {
+		ownsName := func(i *Issuer) bool { return strings.HasPrefix(c.Sub, i.cfg.Name+":") }
+		if slices.ContainsFunc(s.rules.Issuers, ownsName) {
 			return nil, withCause(ErrClaims, errors.New("sub names the caller of an issuer"))
 		}
 		return c, nil

@@ -33,7 +33,8 @@ func (i Issuers) Parse() ([]auth.IssuerConfig, error) {
 // parseIssuers also returns the line of an error.
 func parseIssuers(list *yaml.Node) (issuers []auth.IssuerConfig, line int, err error) {
 	if !isListOfMaps(list, maxIssuers) {
-		return nil, list.Line, fmt.Errorf("write a list of at most %d issuers, each beginning with `- name: NAME`", maxIssuers)
+		return nil, list.Line,
+			fmt.Errorf("write a list of at most %d issuers, each beginning with `- name: NAME`", maxIssuers)
 	}
 	for _, item := range list.Content {
 		var i auth.IssuerConfig
@@ -42,15 +43,16 @@ func parseIssuers(list *yaml.Node) (issuers []auth.IssuerConfig, line int, err e
 		if line, err := setFields("an issuer", item, fields); err != nil {
 			return nil, line, err
 		}
+		isSame := func(other auth.IssuerConfig) bool { return other.Name == i.Name || other.URL == i.URL }
 		switch {
 		case !issuerName.MatchString(i.Name):
 			err = errors.New("name needs 1 to 16 lower-case letters, digits and dashes, such as `name: corp`")
-		case slices.ContainsFunc(issuers, func(other auth.IssuerConfig) bool { return other.Name == i.Name || other.URL == i.URL }):
+		case slices.ContainsFunc(issuers, isSame):
 			err = errors.New("another issuer has the same name or url; each needs its own")
 		case i.Audience == "":
 			err = errors.New("audience is missing; it is the aud claim of the tokens for this cluster")
 		case len(grants.Content) == 0 || !isListOfMaps(&grants, maxGrants):
-			err = fmt.Errorf("grants must list 1 to %d entries, such as `- {claim: groups, value: lab, scopes: tasks:write}`",
+			err = fmt.Errorf("grants must list 1 to %d entries, such as `- {claim: groups, value: lab, allow: p.*}`",
 				maxGrants)
 		}
 		if err := cmp.Or(err, auth.CheckIssuerURL(i.URL)); err != nil {

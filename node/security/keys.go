@@ -89,7 +89,9 @@ func NewKeys(cfg KeysConfig) (*Keys, error) {
 		k.givenID = k.given.ID
 	}
 	// A new connection for each refresh cannot have gone stale, and needs no closing.
-	transport := &http.Transport{Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10}
+	transport := &http.Transport{
+		Proxy: http.ProxyFromEnvironment, DisableKeepAlives: true, MaxResponseHeaderBytes: 64 << 10,
+	}
 	for _, issuer := range issuers {
 		k.issuers = append(k.issuers, auth.NewIssuer(issuer, transport, k.log))
 		k.givenID += fmt.Sprintf(" %x", sha256.Sum256(fmt.Appendf(nil, "%q", issuer)))
