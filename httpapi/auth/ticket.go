@@ -7,25 +7,18 @@ import (
 	"strings"
 
 	"github.com/golang-jwt/jwt/v5"
-
-	"pytasks/httpapi/wire"
 )
 
 // ticketPrefix begins every ticket, and is signed with it. No JWT can begin like that, so no program that trusts
 // these keys can be made to take a ticket for a token.
 const ticketPrefix = "ptt_"
 
-// ErrNoTickets means that the operator gave the node only a public key.
-var ErrNoTickets = &Error{
-	code: wire.CodeForbidden, message: "This node has no key that signs tickets. Start the nodes with --jwt-private-key.",
-}
-
 // SignTicket returns a payload and its signature, as a text that needs no quoting in a URL. The error is ErrNoKeys
-// if the set cannot sign yet, and ErrNoTickets if it never can.
+// if the set cannot sign yet, and ErrCannotSign if it never can.
 func (s *KeySet) SignTicket(payload []byte) (string, error) {
 	if len(s.keys) == 0 || !s.keys[0].Signs() {
 		if s.rules.External {
-			return "", ErrNoTickets
+			return "", ErrCannotSign
 		}
 		return "", ErrNoKeys
 	}

@@ -70,6 +70,10 @@ func (s *Submitter) mayRun(spec *taskpacks.Spec, release string) *problem.Proble
 	switch {
 	case !spec.Protected && s.Caller.MaySubmit(spec.Name), spec.Protected && s.Caller.MayRun(spec.Name):
 		return nil
+	case s.Claims.FromIssuer():
+		return &problem.Problem{
+			Code: wire.CodeForbidden, Message: "This token cannot submit " + spec.Name + ".", Detail: access.HowToGetGrant,
+		}
 	case !spec.Protected:
 		return problem.Forbidden("This token cannot submit " + spec.Name + ". Ask an administrator to allow this task " +
 			"(`pytasks user allow NAME " + spec.Name + "`) or all tasks (the scope `" + auth.TasksWrite + "`). " +
