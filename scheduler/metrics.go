@@ -15,7 +15,9 @@ import (
 // metrics are the leader's metrics. Followers do not change them, so that a sum over all nodes
 // counts everything once.
 type metrics struct {
-	types map[string]*typeMetrics // by task type; only the goroutine that applies the log uses it
+	// Only the goroutine that applies the log uses these two.
+	types    map[string]*typeMetrics // by task type
+	declared map[string]bool         // the types that have series even without tasks
 
 	enqueued *prometheus.CounterVec // type
 	finished *prometheus.CounterVec // type, status
@@ -116,8 +118,9 @@ type typeMetrics struct {
 	removable bool // its pack can be removed, because it is not compiled into the nodes
 }
 
-// maxTypes limits the task types with their own time series, about 50 for each type. All further
-// types share the series of otherType.
+// maxTypes limits the task types with their own time series, about 50 for each type. It applies to
+// the declared types, and separately to those that get series with their first task, so that neither
+// kind can crowd out the other. All further types share the series of otherType.
 const (
 	maxTypes  = 500
 	otherType = "other"
@@ -126,23 +129,61 @@ const (
 // forType returns the metrics of a task type. removable is as in typeMetrics.
 func (m *metrics) forType(taskType string, removable bool) *typeMetrics {
 	t := m.types[taskType]
-	if t == nil && len(m.types) >= maxTypes {
+	if t == nil && len(m.types)-len(m.declared) >= maxTypes {
 		taskType, t = otherType, m.types[otherType]
 	}
 	if t == nil {
-		t = &typeMetrics{
-			enqueued: m.enqueued.WithLabelValues(taskType), retries: m.retries.WithLabelValues(taskType),
-			cached: m.cached.WithLabelValues(taskType),
-			wait:   m.wait.WithLabelValues(taskType), run: m.run.WithLabelValues(taskType),
-			total: m.total.WithLabelValues(taskType),
-		}
-		for s := fsm.Status_SUCCESS; s <= fsm.Status_REVOKED; s++ {
-			t.finished[s] = m.finished.WithLabelValues(taskType, s.String())
-		}
-		m.types[strings.Clone(taskType)] = t
+		t = m.addType(taskType)
 	}
 	t.removable = removable
 	return t
+}
+
+// addType creates the series of a task type, at 0.
+func (m *metrics) addType(taskType string) *typeMetrics {
+	t := &typeMetrics{
+		enqueued: m.enqueued.WithLabelValues(taskType), retries: m.retries.WithLabelValues(taskType),
+		cached: m.cached.WithLabelValues(taskType),
+		wait:   m.wait.WithLabelValues(taskType), run: m.run.WithLabelValues(taskType),
+		total: m.total.WithLabelValues(taskType),
+	}
+	for s := fsm.Status_SUCCESS; s <= fsm.Status_REVOKED; s++ {
+		t.finished[s] = m.finished.WithLabelValues(taskType, s.String())
+	}
+	m.types[strings.Clone(taskType)] = t
+	return t
+}
+
+// deleteType deletes the series of a task type.
+func (m *metrics) deleteType(taskType string) {
+	delete(m.types, taskType)
+	for _, vec := range []interface{ DeletePartialMatch(prometheus.Labels) int }{
+		m.enqueued, m.finished, m.cached, m.retries, m.wait, m.run, m.total,
+	} {
+		vec.DeletePartialMatch(prometheus.Labels{"type": taskType})
+	}
+}
+
+// DeclareTypes gives the first 500 of these task types their series before they have tasks, and
+// deletes the series of types that only the previous call named. Prometheus counts only increases
+// between two samples, so it would miss the first tasks of a series that does not start at 0.
+// Followers need the series too, because they may lead before the next scrape.
+//
+// Calls must not overlap with each other or with Observe.
+func (s *Scheduler) DeclareTypes(names []string) {
+	m, declared := s.metrics, map[string]bool{}
+	for _, name := range names[:min(len(names), maxTypes)] {
+		declared[name] = true
+		if m.types[name] == nil {
+			m.addType(name)
+		}
+	}
+	for name := range m.declared {
+		if !declared[name] {
+			m.deleteType(name)
+		}
+	}
+	m.declared = declared
 }
 
 // userMetrics are the metrics of one user. The first maxUsers have their own, and the others share those of
@@ -262,14 +303,8 @@ func (m *metrics) forget(packs []*fsm.Pack) {
 		installed[p.Name] = true
 	}
 	for taskType, t := range m.types {
-		if !t.removable || installed[fsm.PackOf(taskType)] {
-			continue
-		}
-		delete(m.types, taskType)
-		for _, vec := range []interface{ DeletePartialMatch(prometheus.Labels) int }{
-			m.enqueued, m.finished, m.cached, m.retries, m.wait, m.run, m.total,
-		} {
-			vec.DeletePartialMatch(prometheus.Labels{"type": taskType})
+		if t.removable && !m.declared[taskType] && !installed[fsm.PackOf(taskType)] {
+			m.deleteType(taskType)
 		}
 	}
 }

@@ -170,6 +170,50 @@ func TestTypesBounded(t *testing.T) {
 	})
 }
 
+// TestDeclaredTypes checks that a follower has series at 0 for declared types, and that these types
+// and those that only have tasks do not take each other's room.
+func TestDeclaredTypes(t *testing.T) {
+	registry := prometheus.NewRegistry()
+	s := &Scheduler{metrics: newMetrics(registry)}
+	fail := func(taskType string) {
+		s.metrics.observe(fsm.Change{New: &fsm.Task{Type: taskType, Release: "1", Status: fsm.Status_FAILURE}})
+	}
+	const none = -1
+	check := func(when string, want map[string]float64) {
+		t.Helper()
+		all := series(t, registry)
+		for taskType, want := range want {
+			got, ok := all["pytasks_tasks_finished_total FAILURE "+taskType]
+			if !ok {
+				got = none
+			}
+			if got != want {
+				t.Errorf("%s: got %v failures of %s, want %v (%v means no series)", when, got, taskType, want, none)
+			}
+		}
+	}
+	s.DeclareTypes([]string{"p.kept", "p.old"})
+	check("installed", map[string]float64{"p.kept": 0, "p.old": 0})
+	fail("p.kept")
+	s.DeclareTypes([]string{"p.kept", "p.new"})
+	check("upgraded", map[string]float64{"p.kept": 1, "p.new": 0, "p.old": none})
+	s.metrics.forget(nil) // a compiled pack with the same types takes the place of a removed one
+	check("replaced", map[string]float64{"p.kept": 1, "p.new": 0})
+
+	var many []string
+	for i := range maxTypes + 1 {
+		many = append(many, fmt.Sprint("many.", i))
+	}
+	s.DeclareTypes(many)
+	check("too many", map[string]float64{"p.kept": none, many[maxTypes-1]: 0, many[maxTypes]: none})
+	for i := range maxTypes + 1 {
+		fail(fmt.Sprint("script.", i))
+	}
+	check("scripts", map[string]float64{fmt.Sprint("script.", maxTypes-1): 1, otherType: 1})
+	s.DeclareTypes([]string{"q.f"})
+	check("installed after the scripts", map[string]float64{"q.f": 0, many[0]: none, "script.0": 1})
+}
+
 func TestCachedTasks(t *testing.T) {
 	registry := prometheus.NewRegistry()
 	m := newMetrics(registry)
