@@ -105,11 +105,21 @@ groups:
           summary: "One task in twenty waits longer than {{ $value | humanizeDuration }} for a free slot."
           description: Add nodes, or give them more slots (--cpus).
 
+      # increase() misses what a series has counted before its first sample, such as the tasks of a new script.
+      # So a series that was missing in a scrape of the last ten minutes counts in full.
+      - record: pytasks:tasks_finished:increase10m
+        expr: |
+          sum by (job, type, status) (
+            pytasks_tasks_finished_total
+              and count_over_time(pytasks_tasks_finished_total[10m]) < on (job, instance) group_left () sum_over_time(up[10m])
+            or increase(pytasks_tasks_finished_total[10m])
+          )
+
       - alert: PytasksTasksFail
         expr: |
-          sum by (job, type) (rate(pytasks_tasks_finished_total{status="FAILURE"}[10m]))
-            / sum by (job, type) (rate(pytasks_tasks_finished_total[10m])) > 0.2
-          and sum by (job, type) (increase(pytasks_tasks_finished_total{status="FAILURE"}[10m])) > 5
+          sum by (job, type) (pytasks:tasks_finished:increase10m{status="FAILURE"})
+            / sum by (job, type) (pytasks:tasks_finished:increase10m) > 0.2
+          and sum by (job, type) (pytasks:tasks_finished:increase10m{status="FAILURE"}) > 5
         for: 5m
         labels: {severity: warning}
         annotations:
@@ -142,6 +152,16 @@ groups:
 
   - name: pytasks-nodes
     rules:
+      # The minute is not in "for", which would start again whenever the error changes.
+      - alert: PytasksNodeSick
+        expr: |
+          max by (job, node, type, error) (pytasks_node_sick_info)
+          and on (job, node) min_over_time(pytasks_node_sick_types[1m]) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.node }} fails tasks of {{ $labels.type }} that other nodes finish: {{ $labels.error }}."
+          description: It gets only probes of this type until one succeeds. `pytasks cluster status` says more.
+
       - alert: PytasksDiskShort
         expr: pytasks_disk_free_bytes < pytasks_disk_floor_bytes unless on (job, instance) pytasks_node_temporary == 1
         for: 1m

@@ -221,6 +221,45 @@ tests:
               summary: 50% of the tasks of bad fail.
               description: "List them with `pytasks task ls --status FAILURE --type bad`."
 
+  - name: all tasks of a type fail between two scrapes
+    interval: 15s
+    input_series:
+      - {series: 'up{job="pytasks", instance="a"}', values: "1x200"}
+      - {series: 'pytasks_tasks_finished_total{job="pytasks", instance="a", type="installed", status="FAILURE"}', values: "0x59 200x140"}
+      - {series: 'pytasks_tasks_finished_total{job="pytasks", instance="a", type="script", status="FAILURE"}', values: "_x60 200x140"}
+      - {series: 'pytasks_tasks_finished_total{job="pytasks", instance="a", type="good script", status="FAILURE"}', values: "_x60 10x140"}
+      - {series: 'pytasks_tasks_finished_total{job="pytasks", instance="a", type="good script", status="SUCCESS"}', values: "_x60 190x140"}
+      # Old failures: Prometheus sees b for the first time, and c again after a while.
+      - {series: 'up{job="pytasks", instance="b"}', values: "_x60 1x140"}
+      - {series: 'pytasks_tasks_finished_total{job="pytasks", instance="b", type="old", status="FAILURE"}', values: "_x60 200x140"}
+      - {series: 'up{job="pytasks", instance="c"}', values: "1x9 0x49 1x140"}
+      - {series: 'pytasks_tasks_finished_total{job="pytasks", instance="c", type="old", status="FAILURE"}', values: "200x9 stale _x49 200x140"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertname="PytasksTasksFail"}', eval_time: 14m, exp_samples: []}
+      - expr: 'sum by (type) (ALERTS{alertname="PytasksTasksFail", alertstate="firing"})'
+        eval_time: 21m
+        exp_samples: [{labels: '{type="installed"}', value: 1}, {labels: '{type="script"}', value: 1}]
+      - {expr: 'ALERTS{alertname="PytasksTasksFail"}', eval_time: 26m, exp_samples: []}
+
+  - name: one node is sick for a moment; another stays sick, with changing errors, and recovers
+    interval: 15s
+    input_series:
+      - {series: 'pytasks_node_sick_types{job="pytasks", instance="a", node="n1"}', values: "0x7 1 1 0x40"}
+      - {series: 'pytasks_node_sick_info{job="pytasks", instance="a", node="n1", type="t", error="OSError"}', values: "_x8 1 1 stale"}
+      - {series: 'pytasks_node_sick_types{job="pytasks", instance="a", node="n2"}', values: "0x7 1x11 0x30"}
+      - {series: 'pytasks_node_sick_info{job="pytasks", instance="a", node="n2", type="t", error="timeout"}', values: "_x8 1 1 1 stale"}
+      - {series: 'pytasks_node_sick_info{job="pytasks", instance="a", node="n2", type="t", error="ConnectionError"}', values: "_x11 1x8 stale"}
+    alert_rule_test:
+      - {alertname: PytasksNodeSick, eval_time: 2m15s, exp_alerts: []}
+      - alertname: PytasksNodeSick
+        eval_time: 3m
+        exp_alerts:
+          - exp_labels: {severity: warning, job: pytasks, node: n2, type: t, error: ConnectionError}
+            exp_annotations:
+              summary: "n2 fails tasks of t that other nodes finish: ConnectionError."
+              description: It gets only probes of this type until one succeeds. `pytasks cluster status` says more.
+      - {alertname: PytasksNodeSick, eval_time: 5m, exp_alerts: []}
+
   - name: disks fill up, blobs cannot be exchanged, and passwords are guessed
     interval: 15s
     input_series:

@@ -1,4 +1,4 @@
-# Three nodes on Kubernetes 1.27 or later. Create the Secret first, and set your image below: see docs/operate/deploy.md.
+# Three nodes on Kubernetes 1.30 or later. Create the Secret first, and set your image below: see docs/operate/deploy.md.
 apiVersion: v1
 kind: Service
 metadata:
@@ -54,7 +54,7 @@ spec:
     metadata:
       labels: {app.kubernetes.io/name: pytasks}
     spec:
-      terminationGracePeriodSeconds: 90 # PYTASKS_DRAIN_TIMEOUT, plus time to shut down
+      terminationGracePeriodSeconds: 100 # preStop and PYTASKS_DRAIN_TIMEOUT, plus time to shut down
       automountServiceAccountToken: false
       enableServiceLinks: false # the Service pytasks would add variables that look like our options
       shareProcessNamespace: true # so that processes left behind by tasks are cleaned up
@@ -106,6 +106,11 @@ spec:
             - {name: gossip, containerPort: 7946}
             - {name: gossip-udp, containerPort: 7946, protocol: UDP}
             - {name: cluster, containerPort: 7947}
+          lifecycle:
+            # A node closes its port soon after SIGTERM, while Services and ingresses may still send it
+            # connections. Kubernetes itself sleeps, so the image needs no shell.
+            preStop:
+              sleep: {seconds: 10}
           startupProbe: # loading a large state takes a while
             httpGet: {path: /livez, port: http}
             periodSeconds: 2

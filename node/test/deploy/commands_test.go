@@ -61,7 +61,12 @@ func TestDeployOptions(t *testing.T) {
 			continue
 		}
 		d, err := time.ParseDuration(found[1] + "s")
-		if want := config.Default().DrainTimeout + beyondDrain; err != nil || d < want {
+		want := config.Default().DrainTimeout + beyondDrain
+		if file == "kubernetes.yaml" { // the pause before SIGTERM counts, too
+			pause, _ := time.ParseDuration(find(t, "deploy/"+file, `preStop:\s+sleep: \{seconds: ([1-9]\d*)\}`) + "s")
+			want += pause
+		}
+		if err != nil || d < want {
 			t.Errorf("%s gives a node %s to stop, want %s or more: %v", file, d, want, err)
 		}
 	}

@@ -3,7 +3,7 @@
 //
 //	go test ./node/test/deploy
 //
-// A test is skipped if its tool is missing, for example Docker. nginx, Caddy, Prometheus and a base
-// image for containers are downloaded from Debian and not installed. The base image stays in the
-// user's cache.
+// A test is skipped if its tool is missing, for example Docker. nginx, Prometheus and a base
+// image for containers are downloaded from Debian, and Caddy from conda-forge with micromamba. They
+// are not installed, and stay in the user's cache.
 package deploy

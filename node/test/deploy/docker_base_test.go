@@ -4,7 +4,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strings"
 	"testing"
 
 	"pytasks/node/test/harness"
@@ -77,21 +76,4 @@ func debootstrap(t *testing.T) (program, library string) {
 	}
 	root := debianPackage(t, "debootstrap")
 	return filepath.Join(root, "usr/sbin/debootstrap"), filepath.Join(root, "usr/share/debootstrap")
-}
-
-// debianPackage returns a folder with the files of a Debian package, without installing it. It
-// skips the test if the package cannot be downloaded.
-func debianPackage(t *testing.T, name string) string {
-	t.Helper()
-	if harness.Quick() {
-		t.Skipf("no %s on the PATH; make test-all downloads it", name)
-	}
-	dir := t.TempDir()
-	cmd := exec.Command("bash", "-euc", `apt-get download "$1" && dpkg-deb -x ./*.deb root`, "bash", name)
-	cmd.Dir = dir
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Skipf("no %s on the PATH, and its Debian package cannot be downloaded: %v\n%s", name, err,
-			harness.LastLines(strings.TrimSpace(string(out)), 3))
-	}
-	return filepath.Join(dir, "root")
 }

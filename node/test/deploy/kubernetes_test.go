@@ -2,9 +2,12 @@ package deploy
 
 import (
 	"encoding/json"
+	"fmt"
+	"net/http"
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -13,6 +16,7 @@ import (
 
 	"pytasks/cluster/secret"
 	"pytasks/node/test/harness"
+	"pytasks/node/test/manual"
 )
 
 // kubernetes is the module that contains the schema of the Kubernetes API. Only that one file of it
@@ -131,4 +135,90 @@ func kubernetesSchema(t *testing.T) *typed.Parser {
 		t.Fatal(err)
 	}
 	return parser
+}
+
+// monitoringFile has the objects for Prometheus's operator.
+const monitoringFile = "deploy/kubernetes-monitoring.yaml"
+
+// TestGeneratedRule checks that the PrometheusRule has the text of alerts.yml. With -update, it copies that.
+func TestGeneratedRule(t *testing.T) {
+	const marker = "spec: # copied from alerts.yml by make generate; DO NOT EDIT\n"
+	got := readPage(t, monitoringFile)
+	head, _, ok := strings.Cut(got, marker)
+	if !ok {
+		t.Fatalf("%s lacks the line %q", monitoringFile, marker)
+	}
+	groups := find(t, "deploy/alerts.yml", `(?s)^(groups:.*)`)
+	want := head + marker + regexp.MustCompile(`(?m)^.`).ReplaceAllString(groups, "  $0")
+	if *manual.Update {
+		if err := os.WriteFile(filepath.Join(harness.Repository(t), monitoringFile), []byte(want), 0o644); err != nil {
+			t.Fatal(err)
+		}
+	} else if got != want {
+		t.Errorf("%s is out of date; run make generate", monitoringFile)
+	}
+}
+
+// TestPodMonitor checks that the PodMonitor finds the pods' API, and gives them the job that the alerts expect.
+func TestPodMonitor(t *testing.T) {
+	const pods = "deploy/kubernetes.yaml"
+	labels := find(t, pods, `template:\s+metadata:\s+labels: (.*)`)
+	if got := find(t, monitoringFile, `matchLabels: (.*)`); got != labels {
+		t.Errorf("it selects %s, want %s", got, labels)
+	}
+	job := find(t, monitoringFile, `jobLabel: (\S+)`) + ": " + find(t, "deploy/alerts.yml", `job="(\w+)"`)
+	if !regexp.MustCompile(`[{ ]` + regexp.QuoteMeta(job) + `[,}]`).MatchString(labels) {
+		t.Errorf("the pods have the labels %s, want %s", labels, job)
+	}
+	if got, want := find(t, monitoringFile, `- port: (\S+)`), find(t, pods, `name: (\w+), containerPort: 8080`); got != want {
+		t.Errorf("it scrapes the port %s, want %s", got, want)
+	}
+}
+
+// kubectlMock stands in for kubectl, because no pod can run here. A command in a pod runs without the
+// reader's variables. The real kubectl writes each Secret to a file.
+const kubectlMock = `kubectl() {
+	[ "$1" != -n ] || shift 2
+	case $1 in
+	exec) env -u PYTASKS_TOKEN PYTASKS_ADDR="$POD" "${@:4}" ;;
+	apply) test -f "$REPOSITORY/$3" ;;
+	create) KUBECONFIG=/dev/null command kubectl "$@" --dry-run=client -o json > "$OBJECTS/${4:-namespace}" ;;
+	rollout) ;;
+	*) false ;;
+	esac
+}
+`
+
+// TestKubernetesSteps follows the manual from new nodes to the first task and scrape. The commands in the
+// pod reach one node, and the reader's commands another one, as they may through the Service.
+func TestKubernetesSteps(t *testing.T) {
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	if _, err := exec.LookPath("kubectl"); err != nil {
+		t.Skip("no kubectl on the PATH")
+	}
+	ps, objects := harness.StartCluster(t, 3, "--anonymous", "none"), t.TempDir()
+	script := strings.Join(append(commandsOf(t, deployPage, "Kubernetes"),
+		commandsOf(t, "docs/operate/monitoring.md", "On Kubernetes")...), "\n")
+	harness.CheckContains(t, script, "export PYTASKS_TOKEN", "http://127.0.0.1:8080", "pack install", monitoringFile)
+	cache, err := os.UserCacheDir() // where the nodes have left the tokens for their own user
+	if err != nil {
+		t.Fatal(err)
+	}
+	harness.RunScript(t, ps[0].Program, kubectlMock+strings.ReplaceAll(script, "http://127.0.0.1:8080", ps[1].URL),
+		"POD="+ps[0].URL, "OBJECTS="+objects, "REPOSITORY="+harness.Repository(t), "XDG_CACHE_HOME="+cache)
+
+	var login []string
+	for _, field := range []string{"username", "password"} {
+		name, key, _ := strings.Cut(find(t, monitoringFile, fmt.Sprintf(`%s: \{name: (.*)\}`, field)), ", key: ")
+		var object struct{ Data map[string][]byte }
+		text, err := os.ReadFile(filepath.Join(objects, name))
+		if err != nil || json.Unmarshal(text, &object) != nil {
+			t.Fatalf("the manual creates no Secret %s: %v", name, err)
+		}
+		login = append(login, string(object.Data[key]))
+	}
+	r := http.Request{Header: http.Header{}}
+	r.SetBasicAuth(login[0], login[1])
+	ps[2].Request(http.StatusOK, http.MethodGet, "/metrics", "", "Authorization", r.Header.Get("Authorization"))
 }

@@ -73,7 +73,7 @@ func TestMetrics(t *testing.T) {
 				t.Errorf("%s has %d metrics: does metricsIn still understand it?", file, len(names))
 			}
 			for _, name := range names {
-				if _, ok := shown[name]; !ok && !(name == workersMetric && !hasPython()) {
+				if _, ok := shown[name]; !ok && name != sickMetric && !(name == workersMetric && !hasPython()) {
 					t.Errorf("%s uses %s, which no node has", file, name)
 				}
 			}
@@ -98,6 +98,9 @@ func TestMetrics(t *testing.T) {
 
 // workersMetric exists only if there are Python packs.
 const workersMetric = "pytasks_node_workers"
+
+// sickMetric exists only while a node is sick. makeNodeSick checks it.
+const sickMetric = "pytasks_node_sick_info"
 
 func hasPython() bool {
 	_, err := exec.LookPath("python3")
@@ -181,6 +184,8 @@ var metricGroups = []struct{ title, pattern, note string }{
 		"Only the leader exports these."},
 	{"Disks and backups", `^pytasks_(state_bytes|raft_(log|snapshot)_bytes|blob|folder|intermediate|backup|disk)`,
 		"The metrics of backups exist only with `--backup-every`."},
+	{"Sick nodes", `^pytasks_node_sick_`, "Only the leader exports these. While a node is sick for a task type, " +
+		"there is also `" + sickMetric + "`, which is 1 and has the labels `node`, `type` and `error`."},
 	{"Nodes", `^pytasks_(build|node)_`, "`" + workersMetric + "` exists only if there are Python packs."},
 	{"GPUs", `^pytasks_gpu_`, "These exist only on nodes with GPUs, and need `nvidia-smi`."},
 	{"The cluster", `^pytasks_(cluster|raft|state)_`, "Each node reports what it sees."},
@@ -193,8 +198,9 @@ func metricsPage(t *testing.T, shown map[string]*dto.MetricFamily) string {
 	page := "# Metrics\n\nEvery node serves these at `/metrics`, and the usual `go_*` and `process_*` metrics. " +
 		"[Monitoring](../operate/monitoring.md) sets up Prometheus.\n\n" +
 		"Counters start at 0 when a node starts. To add them up over all nodes and changes of the leader, use for " +
-		"example `sum by (type) (rate(pytasks_tasks_finished_total[5m]))`. A task type has its own series while its " +
-		"pack is installed. Types beyond the 500th are counted together as `other`.\n"
+		"example `sum by (type) (rate(pytasks_tasks_finished_total[5m]))`. The first 500 types of installed packs " +
+		"have their series on every node, also without tasks. Up to 500 more, such as those of scripts, get them with " +
+		"their first task. Further types are counted together as `other`. Removing a pack deletes its series.\n"
 	left := maps.Clone(shown)
 	for _, group := range metricGroups {
 		page += "\n## " + group.title + "\n\n" + group.note + "\n" + manual.Head("metric", "type", "labels", "meaning")
@@ -286,33 +292,6 @@ func TestDashboard(t *testing.T) {
 				}
 				taken[cell] = cmp.Or(p.Title, "panel")
 			}
-		}
-	}
-}
-
-// TestAlerts checks that docs/operate/monitoring.md lists every alert with its severity, and that
-// promtool has a test for each.
-func TestAlerts(t *testing.T) {
-	texts := map[string]string{"monitoring.md": readPage(t, "docs/operate/monitoring.md")}
-	for _, name := range []string{"alerts.yml", "alerts_test.yml"} {
-		texts[name] = deployFile(t, name)
-	}
-	found := func(name, pattern string) (all []string) {
-		for _, m := range regexp.MustCompile(pattern).FindAllStringSubmatch(texts[name], -1) {
-			all = append(all, m[1]+" "+m[2])
-		}
-		slices.Sort(all)
-		return all
-	}
-	alerts := found("alerts.yml", `(?s)- alert: (\w+)\n.*?severity: (\w+)`)
-	if page := found("monitoring.md", `(?m)^\| (Pytasks\w+) \| (\w+) \|`); len(alerts) < 10 ||
-		!slices.Equal(alerts, page) {
-		t.Errorf("alerts.yml has\n%s\nand monitoring.md\n%s", strings.Join(alerts, "\n"), strings.Join(page, "\n"))
-	}
-	for _, alert := range alerts {
-		name, _, _ := strings.Cut(alert, " ")
-		if !regexp.MustCompile(`alertname(=|: )"?` + name + `\b`).MatchString(texts["alerts_test.yml"]) {
-			t.Errorf("alerts_test.yml has no test for %s", name)
 		}
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"net/http"
 	"net/url"
 	"os"
 	"os/exec"
@@ -18,45 +17,6 @@ import (
 	"pytasks/node/test/harness"
 	"pytasks/node/test/ports"
 )
-
-// needPrometheus returns the folder with prometheus and promtool, or "" if they are on the PATH.
-// Otherwise it downloads Debian's package and unpacks it without installing it, because installing
-// would start a service. It skips the test if the package cannot be downloaded.
-func needPrometheus(t *testing.T) (dir string) {
-	t.Helper()
-	_, err := exec.LookPath("prometheus")
-	if _, tool := exec.LookPath("promtool"); err == nil && tool == nil {
-		return ""
-	}
-	dir = t.TempDir()
-	run := func(name string, args ...string) error {
-		cmd := exec.CommandContext(t.Context(), name, args...)
-		cmd.Dir = dir
-		if out, err := cmd.CombinedOutput(); err != nil {
-			return fmt.Errorf("%s %s: %w: %s", name, strings.Join(args, " "), err, out)
-		}
-		return nil
-	}
-	if err := run("apt-get", "download", "prometheus"); err != nil {
-		if os.Geteuid() != 0 {
-			t.Skipf("no prometheus on the PATH: %v", err)
-		}
-		if err = run("apt-get", "update"); err == nil {
-			err = run("apt-get", "download", "prometheus")
-		}
-		if err != nil {
-			t.Skipf("no prometheus on the PATH: %v", err)
-		}
-	}
-	found, _ := filepath.Glob(filepath.Join(dir, "*.deb"))
-	if len(found) != 1 {
-		t.Fatalf("apt-get has downloaded %v", found)
-	}
-	if err := run("dpkg-deb", "-x", found[0], "."); err != nil {
-		t.Skip(err)
-	}
-	return filepath.Join(dir, "usr", "bin")
-}
 
 // prom is a Prometheus server that monitors a cluster.
 type prom struct {
@@ -83,9 +43,9 @@ func deployFile(t *testing.T, name string, replace ...string) string {
 	return out
 }
 
-// startPrometheus starts Prometheus with the files of deploy/, but with shorter intervals and the
-// addresses of these nodes.
-func startPrometheus(t *testing.T, program string, ps harness.Cluster, password string) *prom {
+// startPrometheus starts Prometheus with the files of deploy/, but with shorter intervals and
+// delays, and the addresses of these nodes.
+func startPrometheus(t *testing.T, ps harness.Cluster, password string) *prom {
 	t.Helper()
 	dir := t.TempDir()
 	var targets []string
@@ -98,33 +58,17 @@ func startPrometheus(t *testing.T, program string, ps harness.Cluster, password 
 		"prometheus.yml": deployFile(t, "prometheus.yml", "/run/secrets/prometheus_password", secret,
 			"(?s)    dns_sd_configs:.*?refresh_interval: 15s\n", "    static_configs:\n      - targets: ["+strings.Join(targets, ", ")+"]\n",
 			"_interval: 15s", "_interval: 500ms"),
-		"alerts.yml": deployFile(t, "alerts.yml", "for: (30s|1m|2m)", "for: 1s"),
+		"alerts.yml": deployFile(t, "alerts.yml", `for: \w+`, "for: 1s", `sick_types\[1m\]`, "sick_types[2s]",
+			`(oldest_waiting_seconds\)|wait_seconds_bucket.*|last_contact_seconds) > \d+`, "$1 > 2"),
 	} {
 		if err := os.WriteFile(filepath.Join(dir, path), []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
 	addr := ports.Free(t, 1)[0]
-	log, err := os.Create(filepath.Join(dir, "log"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer log.Close()
-	cmd := exec.Command(program, "--config.file", filepath.Join(dir, "prometheus.yml"), "--storage.tsdb.path",
-		filepath.Join(dir, "data"),
-		"--web.listen-address", addr)
-	cmd.Stdout, cmd.Stderr = log, log
-	if err := cmd.Start(); err != nil {
-		t.Fatal(err)
-	}
-	t.Cleanup(func() {
-		_ = cmd.Process.Kill()
-		_ = cmd.Wait()
-		if t.Failed() {
-			text, _ := os.ReadFile(log.Name())
-			t.Logf("the log of prometheus:\n%s", harness.LastLines(string(text), 30))
-		}
-	})
+	serve(t, addr, filepath.Join(dir, "log"), exec.Command(needProgram(t, "prometheus", "usr/bin/prometheus"),
+		"--config.file", filepath.Join(dir, "prometheus.yml"), "--storage.tsdb.path", filepath.Join(dir, "data"),
+		"--web.listen-address", addr))
 	return &prom{t, "http://" + addr}
 }
 
@@ -174,29 +118,24 @@ func (p *prom) waitValue(expr, want string) {
 	})
 }
 
-// firing returns the names of the firing alerts.
-func (p *prom) firing() map[string]bool {
+// waitFiring waits until alerts fire. Each is a name, and optionally a comma and matchers for its labels.
+func (p *prom) waitFiring(alerts ...string) {
 	p.t.Helper()
-	got, err := p.query(`ALERTS{alertstate="firing"}`)
-	if err != nil {
-		p.t.Fatal(err)
+	for _, alert := range alerts {
+		name, labels, _ := strings.Cut(alert, ",")
+		p.waitValue(fmt.Sprintf(`count(ALERTS{alertstate="firing", alertname=%q, %s}) > bool 0`, name, labels), "1")
 	}
-	names := map[string]bool{}
-	for _, s := range got {
-		names[s.Metric["alertname"]] = true
-	}
-	return names
 }
 
-// testPrometheus monitors a cluster with a real Prometheus and the files of deploy/, and then kills
-// a node.
+// testPrometheus monitors a cluster with a real Prometheus and the files of deploy/, and then breaks
+// the cluster.
 func testPrometheus(t *testing.T, ps harness.Cluster, password string) {
-	bin := needPrometheus(t)
+	bin := filepath.Dir(needProgram(t, "prometheus", "usr/bin/promtool"))
 	ps.ReportTo(t)
 	var page sync.WaitGroup
 	defer page.Wait()
 	page.Go(func() { testMonitoringPage(t, bin, ps[0]) })
-	p := startPrometheus(t, filepath.Join(bin, "prometheus"), ps, password)
+	p := startPrometheus(t, ps, password)
 	p.waitValue(`count(up{job="pytasks"} == 1)`, "3")
 	p.waitValue("max(pytasks_cluster_voters_alive)", "3")
 	p.waitValue("sum(pytasks_raft_leader)", "1")
@@ -216,34 +155,28 @@ func testPrometheus(t *testing.T, ps harness.Cluster, password string) {
 	}
 	p.waitValue(`sum(rate(pytasks_tasks_enqueued_total[1m])) > bool 0`, "1")
 
-	// There are six slots, so the seventh task waits.
-	var running []string
-	for range 7 {
-		running = append(running, ps[0].Submit(`{"type":"test.main.sleep","args":{"seconds":60}}`))
-	}
-	p.waitValue("max(pytasks_tasks_oldest_waiting_seconds) > bool 1", "1")
-	p.waitValue("sum(pytasks_node_slots_busy)", "6")
-	for _, id := range running {
-		ps[1].Request(http.StatusOK, http.MethodPost, "/task/"+id+"/cancel", "")
-	}
-	p.waitValue("max(pytasks_tasks_oldest_waiting_seconds)", "0")
-
 	p.checkRules()
+	// Alerts fire after 1 s here, so a busy machine may cause some for a moment. Other tests fill the disk.
+	p.waitValue(`count(ALERTS{alertstate="firing", alertname!="PytasksDiskFillsUp"}) or vector(0)`, "0")
 	p.checkDashboard()
-	// An alert fires after 1 s here, so a busy machine may cause some for a moment.
-	harness.Eventually(t, 30*time.Second, "no alert fires while nothing is wrong", func() error {
-		if got := p.firing(); len(got) > 0 {
-			return fmt.Errorf("got %v", got)
-		}
-		return nil
-	})
-	dead := ps[2]
-	dead.Kill()
-	p.waitValue(fmt.Sprintf(`count(ALERTS{alertname="PytasksNodeDown", alertstate="firing", instance=%q})`,
-		strings.TrimPrefix(dead.URL, "http://")), "1")
-	p.waitValue(`count(ALERTS{alertname="PytasksQuorumAtRisk", alertstate="firing"})`, "1")
-	ps[0].CheckResult("test.main.add", `{"x":1,"y":2}`, "3")
-	p.waitValue(`count(ALERTS{alertname="PytasksNoLeader", alertstate="firing"}) or vector(0)`, "0")
+
+	token := ps[0].Login("admin", ps.AdminPassword())
+	for _, node := range ps {
+		node.Token = token
+	}
+	for _, fault := range []struct {
+		name  string
+		cause func(*testing.T, harness.Cluster, *prom)
+	}{
+		{"full queue", fillQueue}, {"first failures", failFirstTasks}, {"sick node", makeNodeSick},
+		{"removed pack", removeScheduledPack}, {"strangers", letStrangersTry}, {"broken machine", breakMachine},
+		{"lost nodes", loseNodes},
+	} {
+		t.Run(fault.name, func(t *testing.T) {
+			ps.ReportTo(t)
+			fault.cause(t, ps, &prom{t, p.url})
+		})
+	}
 }
 
 // testMonitoringPage runs the commands of docs/operate/monitoring.md. It creates a different user,
@@ -268,7 +201,7 @@ func testMonitoringPage(t *testing.T, bin string, p *harness.Process) {
 // checkRules waits until every alert has been evaluated without an error.
 func (p *prom) checkRules() {
 	p.t.Helper()
-	want := strings.Count(deployFile(p.t, "alerts.yml"), "- alert: ")
+	want := len(alertRules(p.t))
 	harness.Eventually(p.t, 10*time.Second, "the rules are evaluated", func() error {
 		var data struct {
 			Groups []struct {

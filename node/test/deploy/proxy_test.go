@@ -14,7 +14,9 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -25,151 +27,209 @@ import (
 	"pytasks/node/test/ports"
 )
 
-// backends are three nodes behind a proxy: one works, one answers 503 because it has no leader, and
-// one is down.
-type backends struct {
-	good, busy *httptest.Server
-	down       string        // address of the node that is down
-	posts      atomic.Int32  // POST requests that reached good or busy
-	wrong      atomic.Value  // string: what is wrong with a request that arrived
-	read       chan struct{} // receives a value when the client has read a line of the log
-	host       string        // address of the proxy
+// proxy is a running nginx or Caddy with its file of deploy/.
+type proxy struct {
+	host   string // its address
+	url    string // under which it serves the nodes, without a last slash
+	plain  string // the same without TLS, for a browser, which does not trust cert; only nginx has it
+	cert   string // file with its certificate
+	trust  *x509.CertPool
+	client *http.Client
+	log    string // file with all that it logs
 }
 
-// logLines is the output of a task. Each line is sent after the client has read the one before it,
-// and the first together with the header.
-var logLines = []string{"first\n", "second\n", "third\n"}
+// forProxies runs a test for each proxy, at the same time.
+func forProxies(t *testing.T, test func(t *testing.T, program string)) {
+	for _, program := range []string{"nginx", "caddy"} {
+		t.Run(program, func(t *testing.T) {
+			t.Parallel()
+			test(t, program)
+		})
+	}
+}
 
-func newBackends(t *testing.T) *backends {
-	p := &backends{read: make(chan struct{}, 1), down: ports.Free(t, 1)[0]}
-	p.good = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p.check(r)
-		if strings.HasSuffix(r.URL.Path, "/logs") {
-			for _, line := range logLines {
-				_, _ = io.WriteString(w, line)
-				_ = http.NewResponseController(w).Flush()
-				select {
-				case <-p.read:
-				case <-time.After(10 * time.Second):
-				}
-			}
-			return
-		}
-		if size, err := io.Copy(io.Discard, r.Body); err == nil && size > 2 {
-			_, _ = io.Copy(w, io.LimitReader(zeros{}, size))
-			return
-		}
-		_, _ = io.WriteString(w, "ok")
-	}))
-	p.busy = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		p.check(r)
-		w.WriteHeader(http.StatusServiceUnavailable)
-	}))
-	t.Cleanup(p.good.Close)
-	t.Cleanup(p.busy.Close)
+// startProxy starts a proxy in front of three addresses. path is "/", or for example "/pytasks/".
+func startProxy(t *testing.T, program, path string, nodes ...string) *proxy {
+	t.Helper()
+	dir, host := t.TempDir(), ports.Free(t, 1)[0]
+	p := &proxy{host: host, url: "https://" + host + strings.TrimSuffix(path, "/"),
+		cert: filepath.Join(dir, "tasks.crt"), log: filepath.Join(dir, "log")}
+	key := filepath.Join(dir, "tasks.key")
+	p.trust = harness.WriteCertificate(t, p.cert, key, 1)
+	p.client = &http.Client{Timeout: 20 * time.Second,
+		Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: p.trust}, ForceAttemptHTTP2: true}}
+	edits := []string{`(?m)^([^#/\n]*)/(.*# PATH)$`, "${1}" + path + "${2}"} // as the files tell their readers
+	for i, addr := range nodes {
+		edits = append(edits, fmt.Sprintf(`192\.0\.2\.%d:8080`, i+1), addr)
+	}
+	if program == "nginx" {
+		plain := ports.Free(t, 1)[0]
+		p.plain = "http://" + plain + strings.TrimSuffix(path, "/")
+		serve(t, host, p.log, nginxWith(t, dir, deployFile(t, "nginx.conf", append(edits,
+			"listen 443 ", "listen "+plain+"; listen "+host+" ", "/etc/nginx/tls", dir,
+			`/var/log/nginx/\w+\.log`, p.log)...)))
+		return p
+	}
+	conf := filepath.Join(dir, "Caddyfile")
+	text := deployFile(t, "Caddyfile", append(edits, `(?m)^\{$`, "{\n\tadmin off\n\tauto_https disable_redirects",
+		`tasks\.example\.com \{`, "https://"+host+" {\n\tbind 127.0.0.1\n\ttls "+p.cert+" "+key)...)
+	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	cmd := exec.Command(needCaddy(t), "run", "--config", conf, "--adapter", "caddyfile")
+	cmd.Env = append(os.Environ(), "XDG_DATA_HOME="+dir, "XDG_CONFIG_HOME="+dir, "HOME="+dir)
+	serve(t, host, p.log, cmd)
 	return p
 }
 
-// check checks that a request arrives the way the client sent it.
-func (p *backends) check(r *http.Request) {
-	if r.Method == http.MethodPost {
-		p.posts.Add(1)
-	}
-	switch {
-	case r.URL.Path == "/readyz": // a health check of the proxy
-	case httpapi.IsLocal(r):
-		p.wrong.Store(fmt.Sprintf("the node mistakes it for a request from its own machine: %v", r.Header))
-	case r.Host != p.host:
-		p.wrong.Store(fmt.Sprintf("the host is %s, want %s", r.Host, p.host))
-	}
-}
-
-// config returns a file of deploy/ with the addresses of these nodes. words is pairs of further old
-// and new strings.
-func (p *backends) config(t *testing.T, name string, words ...string) string {
+// serve starts a server until the test ends, and waits until it listens. Its output goes to the file log.
+func serve(t *testing.T, listen, log string, cmd *exec.Cmd) {
 	t.Helper()
-	text, err := os.ReadFile(filepath.Join("../../../deploy", name))
+	out, err := os.OpenFile(log, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		t.Fatal(err)
 	}
-	for old, new := range map[string]string{"192.0.2.1:8080": p.down, "192.0.2.2:8080": p.good.Listener.Addr().String(),
-		"192.0.2.3:8080": p.busy.Listener.Addr().String()} {
-		words = append(words, old, new)
-	}
-	for i := 0; i < len(words); i += 2 {
-		if !strings.Contains(string(text), words[i]) {
-			t.Fatalf("%s has no %q", name, words[i])
-		}
-	}
-	return strings.NewReplacer(words...).Replace(string(text))
-}
-
-// serve starts a proxy, and returns a client that trusts it.
-func (p *backends) serve(t *testing.T, trust *x509.CertPool, listen string, cmd *exec.Cmd) *http.Client {
-	t.Helper()
-	var out bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &out
+	defer out.Close()
+	cmd.Stdout, cmd.Stderr = out, out
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() {
 		_ = cmd.Process.Signal(syscall.SIGTERM)
+		late := time.AfterFunc(10*time.Second, func() { _ = cmd.Process.Kill() }) // Caddy waits for open requests
+		defer late.Stop()
 		_ = cmd.Wait()
 		if t.Failed() {
-			t.Logf("%s:\n%s", cmd.Path, out.String())
+			text, _ := os.ReadFile(log)
+			t.Logf("%s:\n%.10000s", cmd.Path, harness.LastLines(string(text), 20))
 		}
 	})
-	p.host = listen
-	client := &http.Client{Transport: &http.Transport{TLSClientConfig: &tls.Config{RootCAs: trust},
-		ForceAttemptHTTP2: true}, Timeout: 20 * time.Second}
-	harness.Eventually(t, 20*time.Second, "the proxy listens", func() error {
+	harness.Eventually(t, 30*time.Second, filepath.Base(cmd.Path)+" listens", func() error {
 		conn, err := net.Dial("tcp", listen)
 		if err == nil {
 			conn.Close()
 		}
 		return err
 	})
-	return client
 }
 
-// send sends a request through the proxy, and returns the status.
-func (p *backends) send(t *testing.T, client *http.Client, method, key string) int {
-	t.Helper()
-	req, err := http.NewRequestWithContext(t.Context(), method, "https://"+p.host+"/task",
-		strings.NewReader(map[string]string{"POST": "{}"}[method]))
+// send sends a request through the proxy. headers are pairs of names and values. After an error, the
+// status is 0, and the body has the error.
+func (p *proxy) send(method, path, body string, headers ...string) harness.Response {
+	req, err := http.NewRequest(method, p.url+path, strings.NewReader(body))
 	if err != nil {
-		t.Fatal(err)
+		return harness.Response{Body: []byte(err.Error())}
 	}
-	if key != "" {
-		req.Header.Set("Idempotency-Key", key)
+	req.Header.Set("Content-Type", "application/json")
+	for i := 0; i < len(headers); i += 2 {
+		req.Header.Set(headers[i], headers[i+1])
 	}
-	resp, err := client.Do(req)
+	resp, err := p.client.Do(req)
 	if err != nil {
-		t.Fatal(err)
+		return harness.Response{Body: []byte(err.Error())}
 	}
 	defer resp.Body.Close()
-	_, _ = io.Copy(io.Discard, resp.Body)
-	return resp.StatusCode
+	text, _ := io.ReadAll(resp.Body)
+	return harness.Response{Status: resp.StatusCode, Header: resp.Header, Body: text}
 }
 
-// checkStreaming follows a log and checks that each line arrives while the task still runs.
-func (p *backends) checkStreaming(t *testing.T, client *http.Client) {
+// silence makes a free address answer no connection, like a machine without power. It fills the
+// queue of a listener, after which the kernel drops further attempts.
+func silence(t *testing.T, addr string) {
 	t.Helper()
-	resp, err := client.Get("https://" + p.host + "/task/1/logs?follow=1")
+	l, err := net.Listen("tcp", addr)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { l.Close() })
+	raw, err := l.(*net.TCPListener).SyscallConn()
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = raw.Control(func(fd uintptr) { err = syscall.Listen(int(fd), 0) })
+	if err != nil {
+		t.Fatal(err)
+	}
+	for range 200 {
+		conn, err := net.DialTimeout("tcp", addr, 200*time.Millisecond)
+		if timeout, ok := errors.AsType[net.Error](err); ok && timeout.Timeout() {
+			return
+		} else if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { conn.Close() })
+	}
+	t.Fatalf("%s still answers", addr)
+}
+
+// mockNodes makes servers that stand in for nodes, and notes the requests that they get.
+type mockNodes struct {
+	read chan struct{} // receives a value when the client has read a line of a stream
+
+	mu       sync.Mutex
+	requests []*http.Request // guarded by mu
+}
+
+func newMockNodes() *mockNodes { return &mockNodes{read: make(chan struct{}, 1)} }
+
+// start starts a node that passes health checks, and leaves other requests to answer.
+func (m *mockNodes) start(t *testing.T, answer http.HandlerFunc) net.Listener {
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Path == "/readyz" {
+			return
+		}
+		m.mu.Lock()
+		m.requests = append(m.requests, r)
+		m.mu.Unlock()
+		answer(w, r)
+	}))
+	t.Cleanup(server.Close)
+	return server.Listener
+}
+
+// got returns the requests that have reached any node with this path and query.
+func (m *mockNodes) got(uri string) []*http.Request {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return slices.DeleteFunc(slices.Clone(m.requests), func(r *http.Request) bool { return r.RequestURI != uri })
+}
+
+// logLines is the output of a task. Each line is sent after the client has read the one before it,
+// and the first together with the header.
+var logLines = []string{"first\n", "second\n", "third\n"}
+
+// work answers like a healthy node. It streams logs and events, and returns as many bytes as it gets.
+func (m *mockNodes) work(w http.ResponseWriter, r *http.Request) {
+	if kind := map[string]string{"logs": "text/plain", "events": "text/event-stream"}[filepath.Base(r.URL.Path)]; kind != "" {
+		w.Header().Set("Content-Type", kind)
+		for _, line := range logLines {
+			_, _ = io.WriteString(w, line)
+			_ = http.NewResponseController(w).Flush()
+			select {
+			case <-m.read:
+			case <-r.Context().Done():
+			}
+		}
+		return
+	}
+	size, _ := io.Copy(io.Discard, r.Body)
+	_, _ = io.Copy(w, io.LimitReader(zeros{}, size))
+}
+
+// checkStreaming follows a stream. With a proxy that buffers, no line would arrive.
+func (m *mockNodes) checkStreaming(t *testing.T, p *proxy, path string) {
+	t.Helper()
+	resp, err := p.client.Get(p.url + path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
 	lines := bufio.NewReader(resp.Body)
 	for _, want := range logLines {
-		start := time.Now()
-		if line, err := lines.ReadString('\n'); err != nil || line != want || time.Since(start) > 8*time.Second {
-			t.Fatalf("after %s a line %q, %v, want %q at once", time.Since(start), line, err, want)
+		if line, err := lines.ReadString('\n'); err != nil || line != want {
+			t.Fatalf("%s: got the line %q, %v, want %q", path, line, err, want)
 		}
-		p.read <- struct{}{}
-	}
-	if wrong := p.wrong.Load(); wrong != nil {
-		t.Error(wrong)
+		m.read <- struct{}{}
 	}
 }
 
@@ -178,32 +238,25 @@ type zeros struct{}
 func (zeros) Read(p []byte) (int, error) { clear(p); return len(p), nil }
 
 // checkLargeFile uploads a file that is larger than any --max-body, with a long URL, and gets as much back.
-// Like our clients, it repeats the request after a 503, or the 502 of a node that did not read the body.
-func (p *backends) checkLargeFile(t *testing.T, client *http.Client, route string) {
+func (p *proxy) checkLargeFile(t *testing.T, route string) {
 	t.Helper()
 	const size = 129 << 20
-	patient := &http.Client{Transport: client.Transport}
-	harness.Eventually(t, time.Minute, "the file passes through "+route, func() error {
-		resp, err := patient.Post("https://"+p.host+route+"?name="+strings.Repeat("n", 10_000),
-			"application/octet-stream", io.LimitReader(zeros{}, size))
-		if err != nil {
-			return errors.Unwrap(err) // without the URL
-		}
-		defer resp.Body.Close()
-		if got, _ := io.Copy(io.Discard, resp.Body); got != size {
-			return fmt.Errorf("got the status %d with %d bytes, want %d", resp.StatusCode, got, size)
-		}
-		return nil
-	})
+	patient := &http.Client{Transport: p.client.Transport}
+	resp, err := patient.Post(p.url+route+"?name="+strings.Repeat("n", 10_000),
+		"application/octet-stream", io.LimitReader(zeros{}, size))
+	if err != nil {
+		t.Fatalf("%s: %v", route, errors.Unwrap(err)) // without the URL
+	}
+	defer resp.Body.Close()
+	if got, _ := io.Copy(io.Discard, resp.Body); got != size {
+		t.Errorf("%s: got the status %d with %d bytes, want %d", route, resp.StatusCode, got, size)
+	}
 }
 
 // nginxWith returns the command that runs nginx in dir. config is the content of its block "http".
 func nginxWith(t *testing.T, dir, config string) *exec.Cmd {
 	t.Helper()
-	nginx, err := exec.LookPath("nginx")
-	if err != nil {
-		nginx = filepath.Join(debianPackage(t, "nginx"), "usr/sbin/nginx")
-	}
+	nginx := needProgram(t, "nginx", "usr/sbin/nginx")
 	conf := filepath.Join(dir, "nginx.conf")
 	user := ""
 	if os.Geteuid() == 0 {
@@ -241,7 +294,7 @@ func TestImpatientProxy(t *testing.T) {
 	harness.NeedPython(t)
 	node, dir, listen := harness.StartCluster(t, 1)[0], t.TempDir(), ports.Free(t, 1)[0]
 	timeouts, script := filepath.Join(dir, "errors"), filepath.Join(dir, "slow.py")
-	new(backends).serve(t, nil, listen, nginxWith(t, dir, fmt.Sprintf(
+	serve(t, listen, filepath.Join(dir, "log"), nginxWith(t, dir, fmt.Sprintf(
 		"server { listen %s; error_log %s; location / { proxy_read_timeout 1500ms; proxy_pass %s; } }\n",
 		listen, timeouts, node.URL)))
 	if err := os.WriteFile(script, []byte(slowScript), 0o600); err != nil {
@@ -264,44 +317,144 @@ func TestImpatientProxy(t *testing.T) {
 	harness.CheckContains(t, string(ended), "POST /packs", "wait=", "/logs?")
 }
 
-// TestNginx runs nginx with deploy/nginx.conf. Requests go to the working node, except for a POST
-// without an Idempotency-Key, which nginx must not repeat.
-func TestNginx(t *testing.T) {
-	p, dir, listen := newBackends(t), t.TempDir(), ports.Free(t, 1)[0]
-	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
-	trust := harness.WriteCertificate(t, cert, key, 1)
-	client := p.serve(t, trust, listen, nginxWith(t, dir, p.config(t, "nginx.conf", "listen 443 ", "listen "+listen+" ",
-		"/etc/nginx/tls/tasks.crt", cert, "/etc/nginx/tls/tasks.key", key)))
-	busy := 0
-	for i := range 12 {
-		if got := p.send(t, client, "GET", ""); got != http.StatusOK {
-			t.Errorf("GET %d: %d, want 200 from the working node", i, got)
+// TestProxyPasses checks that requests, streams and large files pass a proxy unchanged, under a path.
+func TestProxyPasses(t *testing.T) {
+	forProxies(t, func(t *testing.T, program string) {
+		m, down := newMockNodes(), ports.Free(t, 2)
+		p := startProxy(t, program, "/pytasks/", down[0], m.start(t, m.work).Addr().String(), down[1])
+		for _, method := range []string{"GET", "POST", "PUT", "DELETE"} {
+			uri := "/runs/a%2Fb%20c%25?tag=x%26y&method=" + method
+			a := p.send(method, uri, "")
+			got := m.got(uri)
+			if a.Status != http.StatusOK || len(got) != 1 {
+				t.Fatalf("%s: got %v, and the node got it %d times, want once", uri, a, len(got))
+			}
+			if httpapi.IsLocal(got[0]) {
+				t.Errorf("the node mistakes it for a request from its own machine: %v", got[0].Header)
+			}
+			if got[0].Host != p.host {
+				t.Errorf("the host is %s, want %s", got[0].Host, p.host)
+			}
 		}
-		if got := p.send(t, client, "POST", "a key"); got != http.StatusOK {
-			t.Errorf("POST %d with a key: %d, want 200 from the working node", i, got)
+		m.checkStreaming(t, p, "/task/1/logs?follow=1")
+		m.checkStreaming(t, p, "/task/1/events?ticket=abc")
+		p.checkLargeFile(t, "/files")
+		if program != "nginx" { // only nginx has limits for each route
+			return
 		}
-		before := p.posts.Load()
-		switch got := p.send(t, client, "POST", ""); got {
-		case http.StatusServiceUnavailable:
-			busy++
-		case http.StatusOK:
-		default:
-			t.Errorf("POST %d: %d, want the status that a node returned", i, got)
+		p.checkLargeFile(t, "/uploads/1")
+		p.checkLargeFile(t, "/environments/parts")
+		if got := tooLarge(t, p.trust, p.host); got != http.StatusRequestEntityTooLarge {
+			t.Errorf("a task of 129 MiB: %d, want 413", got)
 		}
-		if got := p.posts.Load() - before; got != 1 {
-			t.Errorf("POST %d without a key was sent to %d nodes, want 1", i, got)
+	})
+}
+
+// TestSilentMachine takes the power from a node that a proxy has used. No request may fail or hang.
+func TestSilentMachine(t *testing.T) {
+	forProxies(t, func(t *testing.T, program string) {
+		m := newMockNodes()
+		var off, used atomic.Bool
+		failing := m.start(t, func(w http.ResponseWriter, r *http.Request) {
+			if used.Store(true); off.Load() { // on a connection from before
+				<-t.Context().Done()
+			}
+			m.work(w, r)
+		})
+		p := startProxy(t, program, "/", failing.Addr().String(),
+			m.start(t, m.work).Addr().String(), m.start(t, m.work).Addr().String())
+		for !used.Load() {
+			if a := p.send("GET", "/ping", ""); a.Status != http.StatusOK {
+				t.Fatalf("got %v, want 200", a)
+			}
+		}
+		off.Store(true)
+		failing.Close()
+		silence(t, failing.Addr().String())
+		kinds := []string{"POST /task", "POST /token", "POST /files", "GET /task/1", "DELETE /task/1"}
+		harness.InParallel(12*len(kinds), func(i int) {
+			method, path, _ := strings.Cut(kinds[i%len(kinds)], " ")
+			uri, body := fmt.Sprint(path, "?n=", i), map[string]string{"POST": `{"x":1}`}[method]
+			a := p.send(method, uri, body)
+			if got := len(m.got(uri)); a.Status != http.StatusOK || len(a.Body) != len(body) || got != 1 {
+				t.Errorf("%s %s: got %d with %d bytes from %d nodes, want 200 with %d bytes from one",
+					method, uri, a.Status, len(a.Body), got, len(body))
+			}
+		})
+	})
+}
+
+// TestProxyRepeats sends each kind of POST to nodes that read it and then fail. A proxy may repeat only
+// a request with an Idempotency-Key, and only if its route accepts one. nginx must do that.
+func TestProxyRepeats(t *testing.T) {
+	acceptsKey := map[string]bool{}
+	for _, section := range strings.Split(readPage(t, "docs/reference/rest.md"), "\n### ") {
+		if path, ok := strings.CutPrefix(strings.SplitN(section, "\n", 2)[0], "POST "); ok {
+			path = strings.NewReplacer("{", "", "}", "").Replace(path)
+			acceptsKey[path] = strings.Contains(section, "| header `Idempotency-Key` |")
 		}
 	}
-	if busy == 0 {
-		t.Error("no request went to the busy node first, so this test proves nothing")
+	if accepts, ok := acceptsKey["/token"]; !ok || accepts || !acceptsKey["/task"] {
+		t.Fatalf("misread the reference: %v", acceptsKey)
 	}
-	p.checkStreaming(t, client)
-	for _, route := range []string{"/files", "/uploads/1", "/environments/parts"} {
-		p.checkLargeFile(t, client, route)
-	}
-	if got := tooLarge(t, trust, p.host); got != http.StatusRequestEntityTooLarge {
-		t.Errorf("a task of 129 MiB: %d, want 413", got)
-	}
+	forProxies(t, func(t *testing.T, program string) {
+		m := newMockNodes()
+		fail := func(w http.ResponseWriter, r *http.Request) {
+			_, _ = io.Copy(io.Discard, r.Body)
+			if r.URL.Query().Get("end") == "crash" {
+				panic(http.ErrAbortHandler)
+			}
+			w.WriteHeader(http.StatusServiceUnavailable)
+		}
+		p := startProxy(t, program, "/pytasks/", m.start(t, fail).Addr().String(), m.start(t, fail).Addr().String(),
+			m.start(t, fail).Addr().String())
+		for _, end := range []string{"busy", "crash"} {
+			for path, accepts := range acceptsKey {
+				if program == "caddy" && end == "crash" && path != "/task" {
+					continue // it would exclude all nodes for a while, and has no rules for routes
+				}
+				for _, key := range []string{"", "abc"} {
+					uri, want := path+"?end="+end+"&key="+key, 1
+					if accepts && key != "" && program == "nginx" {
+						want = 3
+					}
+					if a := p.send("POST", uri, "{}", "Idempotency-Key", key); len(m.got(uri)) != want {
+						t.Errorf("POST %s: got %d, after it was sent to %d nodes, want %d", uri, a.Status, len(m.got(uri)), want)
+					}
+				}
+			}
+		}
+		if p.send("GET", "/packs", ""); program == "nginx" && len(m.got("/packs")) != 3 {
+			t.Errorf("after a 503, a GET was sent to %d nodes, want 3", len(m.got("/packs")))
+		}
+	})
+}
+
+// TestProxyLogsNoTicket checks the logs of a request that succeeds, and of one that no node answers.
+func TestProxyLogsNoTicket(t *testing.T) {
+	forProxies(t, func(t *testing.T, program string) {
+		m, down := newMockNodes(), ports.Free(t, 2)
+		node := m.start(t, func(_ http.ResponseWriter, r *http.Request) {
+			if r.Method == http.MethodPost {
+				panic(http.ErrAbortHandler)
+			}
+		})
+		p := startProxy(t, program, "/", down[0], down[1], node.Addr().String())
+		for _, method := range []string{"GET", "POST"} {
+			path := "/task/" + method + "/events"
+			p.send(method, path+"?after=1&ticket=top-secret", "")
+			harness.Eventually(t, 10*time.Second, "the log has "+path, func() error {
+				log, err := os.ReadFile(p.log)
+				if bytes.Contains(log, []byte("top-secret")) {
+					t.Fatal("the log has the ticket")
+				}
+				if err == nil && !bytes.Contains(log, []byte(path)) {
+					err = errors.New("it is missing")
+				}
+				return err
+			})
+		}
+	})
 }
 
 // tooLarge announces a body of 129 MiB, sends its first byte, and returns the status.
@@ -313,42 +466,10 @@ func tooLarge(t *testing.T, trust *x509.CertPool, host string) int {
 	}
 	defer conn.Close()
 	_ = conn.SetDeadline(time.Now().Add(10 * time.Second))
-	fmt.Fprintf(conn, "POST /task HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n{", host, 129<<20)
+	fmt.Fprintf(conn, "POST /pytasks/task HTTP/1.1\r\nHost: %s\r\nContent-Length: %d\r\n\r\n{", host, 129<<20)
 	resp, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return resp.StatusCode
-}
-
-// TestCaddy runs Caddy with deploy/Caddyfile in front of the same nodes.
-func TestCaddy(t *testing.T) {
-	caddy, err := exec.LookPath("caddy")
-	if err != nil {
-		caddy = filepath.Join(debianPackage(t, "caddy"), "usr/bin/caddy")
-	}
-	p, dir, listen := newBackends(t), t.TempDir(), ports.Free(t, 1)[0]
-	cert, key := filepath.Join(dir, "tls.crt"), filepath.Join(dir, "tls.key")
-	trust := harness.WriteCertificate(t, cert, key, 1)
-	conf := filepath.Join(dir, "Caddyfile")
-	text := "{\n\tadmin off\n\tauto_https disable_redirects\n}\n" + p.config(t, "Caddyfile",
-		"tasks.example.com {", "https://"+listen+" {\n\ttls "+cert+" "+key, "health_interval 2s", "health_interval 100ms")
-	if err := os.WriteFile(conf, []byte(text), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	run := exec.Command(caddy, "run", "--config", conf, "--adapter", "caddyfile")
-	run.Env = append(os.Environ(), "XDG_DATA_HOME="+dir, "XDG_CONFIG_HOME="+dir, "HOME="+dir)
-	client := p.serve(t, trust, listen, run)
-	harness.Eventually(t, 20*time.Second, "Caddy stops using the busy node", func() error {
-		for range 12 {
-			for _, method := range []string{"GET", "POST"} {
-				if got := p.send(t, client, method, ""); got != http.StatusOK {
-					return fmt.Errorf("%s: %d", method, got)
-				}
-			}
-		}
-		return nil
-	})
-	p.checkStreaming(t, client)
-	p.checkLargeFile(t, client, "/files")
 }
