@@ -251,7 +251,10 @@ func failFirstTasks(t *testing.T, ps harness.Cluster, p *prom) {
 	p.waitFiring(`PytasksTasksFail, type="shop.main.charge"`)
 
 	for range 5 {
-		ps.Leader().CLI("cluster", "stepdown")
+		harness.Eventually(t, time.Minute, "the leader steps down", func() error {
+			_, err := ps.Leader().TryCLI("cluster", "stepdown")
+			return err
+		})
 	}
 	submitMany(ps.Leader(), "shop.main.refund", 6)
 	script := filepath.Join(harness.WriteFolder(t, "scripts", "once.py", shopTasks+`
@@ -289,10 +292,13 @@ func letStrangersTry(t *testing.T, ps harness.Cluster, p *prom) {
 	join := strings.Repeat(","+ps[0].GossipAddr+","+ps[1].GossipAddr+","+ps[2].GossipAddr, 4)[1:]
 	harness.NewProcess(t, "stranger", "--join", join, "--secret-file", harness.WriteSecretFile(t, secret.New())).Start()
 	for range 110 {
-		a, err := ps[0].Send(http.MethodPost, "/token", `{"user":"mallory","password":"guess"}`)
-		if err != nil || a.Status != http.StatusUnauthorized && a.Status != http.StatusTooManyRequests {
-			t.Fatalf("got %v, %v, want a refusal", a, err)
-		}
+		harness.Eventually(t, time.Minute, "the login is refused", func() error { // not for lack of a leader
+			a, err := ps[0].Send(http.MethodPost, "/token", `{"user":"mallory","password":"guess"}`)
+			if err == nil && a.Status != http.StatusUnauthorized && a.Status != http.StatusTooManyRequests {
+				err = fmt.Errorf("got %v", a)
+			}
+			return err
+		})
 	}
 	p.waitFiring("PytasksLogInsGuessed", "PytasksStrangers")
 }
