@@ -225,6 +225,7 @@ func (n *Node) Fail(err error) {
 func (n *Node) observe(c fsm.Changes) {
 	if c.Nodes || c.Packs {
 		n.catalog.Update(n.state.Nodes(), n.state.Packs())
+		n.sched.DeclareTypes(n.catalog.InstalledTypes())
 	}
 	if c.Packs || c.Reset {
 		n.packs.Observe()

@@ -165,6 +165,7 @@ func (n *Node) openScheduler() error {
 		MaxQueued: cfg.MaxQueued, MaxQueuedBytes: cfg.MaxQueuedBytes,
 		Now: n.host.Now, Fault: n.host.Fault, Logger: n.log.With("component", "scheduler"), Registry: n.registry,
 	})
+	n.sched.DeclareTypes(n.catalog.InstalledTypes())
 	n.leader = &leader{link: n.link, sched: n.sched, fault: n.host.Fault}
 	n.link.source = light.NewSource(n.state, n.leader.now)
 	n.queue = fsm.NewQueue(n.leader, n.log.With("component", "queue"))

@@ -248,6 +248,19 @@ func (c *Catalog) Specs() []*taskpacks.Spec {
 	return out
 }
 
+// InstalledTypes returns the sorted names of the task types of installed and compiled packs. It leaves
+// out patterns, and scripts, which come and go with each run.
+func (c *Catalog) InstalledTypes() []string {
+	var names []string
+	for name, t := range *c.types.Load() {
+		if !t.spec.IsPattern() && !taskpacks.IsScript(t.release) {
+			names = append(names, name)
+		}
+	}
+	slices.Sort(names)
+	return names
+}
+
 // infoOf returns the description of a release.
 func infoOf(r *fsm.PackRelease, pack string, log *slog.Logger) (info taskpacks.PackInfo) {
 	if err := json.Unmarshal(r.Info, &info); err != nil {
