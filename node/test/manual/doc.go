@@ -6,8 +6,9 @@
 // # How a page is run
 //
 // A page runs from top to bottom as one bash script in an empty folder, with a "pytasks dev" node of
-// its own at 127.0.0.1:8080. 127.0.0.1:9000 is free for the reader's server. Commands must not name
-// other hosts. Python can import pytasks, unless the page installs something with pip itself.
+// its own at 127.0.0.1:8080. 127.0.0.1:9000 is free for the reader's server, and 127.0.0.1:9090 for
+// Prometheus. Commands must not name other hosts. Python can import pytasks, unless the page starts
+// nodes, or installs something with pip itself.
 //
 //   - Commands are indented blocks outside lists, and "sh" fences. Each must succeed, or start with
 //     "!" and fail. "pytasks dev", "start" and "manager" never end, so only their flags are checked.

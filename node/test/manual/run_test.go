@@ -45,7 +45,7 @@ var (
 	comment      = regexp.MustCompile(` +# .*$`)
 	makeTarget   = regexp.MustCompile(`^make( [a-z-]+)( [A-Z]+=.*)?$`)
 	urlHost      = regexp.MustCompile(`\bhttps?://(?:[^/\s@]*@)?([^/\s'",;)]+)`)
-	pagePort     = regexp.MustCompile(`(127\.0\.0\.1:|localhost:|"127\.0\.0\.1", )(808\d|79\d\d|9000)\b`)
+	pagePort     = regexp.MustCompile(`(127\.0\.0\.1:|localhost:|"127\.0\.0\.1", )(808\d|79\d\d|9000|9090)\b`)
 	statusLine   = regexp.MustCompile(`(?m)^HTTP/\S+ (\d{3})`)
 )
 
@@ -158,6 +158,11 @@ func (r *reader) run(script string) error {
 	must(t, os.Symlink(r.program, filepath.Join(bin, "pytasks")))
 	must(t, os.WriteFile(filepath.Join(bin, "curl"), []byte(curlWrapper), 0o700))
 	must(t, os.WriteFile(filepath.Join(bin, "page.sh"), []byte(script), 0o600))
+	if strings.Contains(script, "\nprometheus ") {
+		server, tool := harness.Prometheus(t)
+		must(t, os.Symlink(server, filepath.Join(bin, "prometheus")))
+		must(t, os.Symlink(tool, filepath.Join(bin, "promtool")))
+	}
 	if strings.Contains(script, " deploy") || strings.Contains(script, "=deploy/") {
 		must(t, os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS(filepath.Join(harness.Repository(t), "deploy"))))
 	}
