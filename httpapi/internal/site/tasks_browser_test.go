@@ -58,3 +58,25 @@ func TestCancelWhatIsShown(t *testing.T) {
 	}
 	p.CheckConsoleAndRequests()
 }
+
+// TestListedNumbers: the list shows arguments as they were written, even if JavaScript has no such number.
+func TestListedNumbers(t *testing.T) {
+	s := apitest.New(func(o *httpapi.Options) { o.LoopbackOnly = true })
+	token := strings.TrimPrefix(s.Accounts.Add(t, "ann", []string{auth.TasksRead}, nil), "Bearer ")
+	task := apitest.EndedAs("a", func(t *fsm.Task) {
+		t.Status, t.Error, t.Args = fsm.Status_SUCCESS, nil, []byte(`{"seed":3544790567247868102,"rates":[1.0,1e400]}`)
+	})
+	s.Tasks.OnList = func(fsm.Filter) (fsm.Page, error) { return fsm.Page{Tasks: []*fsm.Task{task}}, nil }
+	s.Tasks.OnCount = func(fsm.Filter) (counts fsm.StatusCounts, err error) {
+		counts.Tasks[fsm.Status_SUCCESS] = 1
+		return counts, nil
+	}
+
+	p, server := openWithToken(t, s, token)
+	p.Goto(server.URL + "/?signed-in#tasks")
+	got := p.Until(`document.querySelector("main tbody tr").innerText.match(/seed=.*/)`)
+	if want := "seed=3544790567247868102, rates=[1.0,1e400]"; !strings.Contains(got, want) {
+		t.Errorf("got the row %q, want %q", got, want)
+	}
+	p.CheckConsoleAndRequests()
+}

@@ -29,7 +29,7 @@ export const isDefaultAddress = address === "http://127.0.0.1:8080";
 // get returns the JSON at a path, such as get("task", { status: "FAILURE" }). A query value can be a
 // list. Fields that are undefined or "" are left out.
 //
-// Options: signal ends the request. exact keeps numbers and tags as they were written, see json.js. token
+// Options: signal ends the request. exact asks for values with their tags, see json.js. token
 // replaces the session's token. retryFor is how long to retry after temporary errors, in milliseconds.
 export const get = (path, query, options) => ask("GET", path, query, options);
 
@@ -41,12 +41,12 @@ export const remove = (path, query, options) => ask("DELETE", path, query, optio
 
 async function ask(method, path, query, options = {}) {
   const answer = await request(method, path, query, { timeout: method === "GET" ? 30_000 : undefined, ...options });
-  const text = await answer.text();
-  return options.exact ? json.parse(text, { isPlain: !hasTags(answer) }) : JSON.parse(text);
+  return bodyOf(answer);
 }
 
 const valuesHeader = "Pytasks-Values";
 const hasTags = (answer) => answer.headers.has(valuesHeader);
+const bodyOf = async (answer) => json.parse(await answer.text(), { isPlain: !hasTags(answer) });
 
 // blob returns the file at a path. It throws an error instead of loading more than maxBytes.
 export async function blob(path, { maxBytes = Infinity, ...options } = {}) {
@@ -96,7 +96,7 @@ export async function* lines(path, query, options) {
     }
     const parts = (rest + chunk).split("\n");
     rest = parts.pop();
-    for (const line of parts) if (line) yield options?.exact ? json.parse(line, { isPlain }) : JSON.parse(line);
+    for (const line of parts) if (line) yield json.parse(line, { isPlain });
   }
   if (isText) yield { end: true };
 }
@@ -141,7 +141,7 @@ async function request(method, path, query, options = {}) {
     try {
       const answer = await fetchWithin(timeout, path + queryText(query), { method, headers, body, signal, credentials: "omit" });
       if (answer.ok) return answer;
-      failure = new APIError(answer.status, await answer.json().catch(() => ({})));
+      failure = new APIError(answer.status, await bodyOf(answer).catch(() => ({})));
     } catch (err) {
       if (signal?.aborted) throw err;
       failure = new Unreachable();

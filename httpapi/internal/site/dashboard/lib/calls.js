@@ -2,6 +2,7 @@
 // each comes with a short text for people.
 
 import { get } from "./api.js";
+import { parse } from "./json.js";
 
 // mayBeCall reports whether a task has the type of such tasks. Commands have it, too.
 export const mayBeCall = ({ type }) => /^[^.]+\.call\./.test(type);
@@ -28,5 +29,5 @@ const beginning = /^\{(?:"workers":"[^"]*",)?"call":("(?:[^"\\]|\\u\w{4}|\\[^u])
 // listedArgs is like previewsOf(task).args for a task of a list, which has only the beginning of its arguments.
 export function listedArgs(task) {
   const [, text, end] = (mayBeCall(task) && beginning.exec(task.preview || "")) || [];
-  return text ? JSON.parse(text + '"') + (end ? "" : "…") : null;
+  return text ? parse(text + '"', { isPlain: true }) + (end ? "" : "…") : null;
 }

@@ -1,4 +1,5 @@
 // JSON with exact values. JavaScript would change 12345678901234567890 and 1.0, and reorder keys such as "7".
+// So this is the only module that parses JSON, which TestOneJSONParser checks.
 
 // Exact is a number that JavaScript cannot represent as it was written.
 export class Exact {

@@ -9,6 +9,7 @@ import { listedArgs, loadPreviews, mayBeCall } from "./calls.js";
 import { withoutMessage } from "./celery.js";
 import { h } from "./dom.js";
 import { count, duration, plural } from "./format.js";
+import { parse, print } from "./json.js";
 import { badge, time } from "./ui.js";
 
 const partSize = 100;
@@ -171,8 +172,8 @@ export function argsInWords(task) {
   const text = withoutMessage(preview);
   if (!text) return "encoded arguments";
   try {
-    const args = Object.entries(JSON.parse(text));
-    return args.map(([name, value]) => `${name}=${JSON.stringify(value)}`).join(", ") || "no arguments";
+    const args = Object.entries(parse(text, { isPlain: true }));
+    return args.map(([name, value]) => `${name}=${print(value)}`).join(", ") || "no arguments";
   } catch {
     return text.endsWith("}") ? text.slice(1, -1) : text.slice(1) + "…"; // it has values such as inf, or was cut off
   }
