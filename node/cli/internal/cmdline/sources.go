@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks/textfile"
+	"pytasks/taskpacks/typo"
 )
 
 // MaxCommands limits the commands of one run.
@@ -398,7 +399,8 @@ func (t *Table) flagFor(separator byte) string {
 // split sets the columns of a source. It warns about the first line of each kind that is probably misread.
 func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string)) error {
 	warned := map[string]bool{}
-	start := 0
+	start, blank := 0, 0 // blank is the line of the first blank row
+	isSheet := s.File != "" && (t.separator == nil || t.header)
 	if t.separator == nil && s.File != "" && len(s.Values) > 0 {
 		if m := separatorLine.FindStringSubmatch(s.Values[0]); m != nil {
 			own := *t // other sources have their own separators
@@ -414,9 +416,6 @@ func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string))
 				warn(fmt.Sprintf("line %d of %s ", first+1, name) + fmt.Sprintf(format, args...))
 			}
 		}
-		if isBlank(s.Values[i]) && (skipBlank || t.header && s.Names == nil) {
-			continue
-		}
 		for quotes := strings.Count(s.Values[i], `"`); t.separator == nil && quotes%2 == 1 && i+1 < len(s.Values); {
 			i++
 			quotes += strings.Count(s.Values[i], `"`)
@@ -425,6 +424,16 @@ func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string))
 		cells, err := t.cells(line)
 		if err != nil {
 			return fmt.Errorf("line %d of %s: %w", first+1, name, err)
+		}
+		switch isEmpty := isBlank(line) || isSheet && isBlank(strings.Join(cells, "")) && !strings.Contains(line, `"`); {
+		case isEmpty && (skipBlank || t.header && s.Names == nil):
+			continue
+		case isEmpty && isSheet:
+			blank = cmp.Or(blank, first+1)
+			continue
+		case blank > 0: // it may end the table, and leaving it out would shift {#} and linked sources
+			return fmt.Errorf(`line %d of %s is blank, but more rows follow; add -r to leave blank rows out. To run `+
+				`a command for it, use --csv and write "" in its first column`, blank, name)
 		}
 		if !isBlank(line) && s.Width == 0 {
 			s.Width = len(cells)
@@ -443,13 +452,13 @@ func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string))
 			note(isUnsplit, "has only one column; name its separator with --colsep")
 		}
 		note(isBlank(line), "is blank, and gets a command, too; -r leaves such lines out")
-		note(!isBlank(line) && isBlank(strings.Join(cells, "")), "has only empty columns, and gets a command, too")
+		note(!isSheet && !isBlank(line) && isBlank(strings.Join(cells, "")), "has only empty columns, and gets a command, too")
 		note(!isBlank(line) && len(cells) != s.Width, "has another number of columns than the first line: %d, not %d",
 			len(cells), s.Width)
 		note(t.separator != nil && slices.ContainsFunc(cells, func(c string) bool { return strings.HasPrefix(c, `"`) }),
 			"has quotes, which are part of the arguments; to read them as in CSV, add --csv")
 		note(slices.ContainsFunc(cells, func(c string) bool { return c != strings.TrimSpace(c) }),
-			"has spaces around a column, which are part of the argument")
+			"has spaces around a column, which are part of the argument; --colsep trims them")
 		if t.header && s.Names == nil {
 			for _, name := range cells {
 				s.Names = append(s.Names, strings.TrimSpace(name))
@@ -459,6 +468,9 @@ func (t *Table) split(s *Source, name string, skipBlank bool, warn func(string))
 			note(slices.Equal(cells, s.Names), "repeats the header, and gets a command, too")
 			s.Rows = append(s.Rows, cells)
 		}
+	}
+	if blank > 0 {
+		warn(fmt.Sprintf("%s ends with blank rows, which get no commands", name))
 	}
 	return nil
 }
@@ -491,6 +503,8 @@ var (
 	// namedPlaceholder matches a text in braces that may be the name of a column, with a part such as /.
 	namedPlaceholder = regexp.MustCompile(`\$?\{([^{}]+?)(/\.|//|/|\.|)\}`)
 	columnName       = regexp.MustCompile(`^\pL[-\pL\w ]*$`)
+	awkStatement     = regexp.MustCompile(`^ *(printf?|next|nextfile|exit|getline|break|continue|delete)\b`)
+	plainSpelling    = strings.NewReplacer(" ", "", "_", "", "-", "")
 )
 
 // numberColumns replaces placeholders such as {sample/.} with those for the position of the column.
@@ -501,17 +515,49 @@ func (o Options) numberColumns(text string) string {
 		if slices.Contains(o.Names, name+part) {
 			name, part = name+part, ""
 		}
-		switch i := slices.Index(o.Names, name); {
-		case found[0] == '$' || o.Names == nil:
-		case i >= 0:
-			if slices.Contains(o.Names[i+1:], name) {
-				o.Warn("several columns have the name " + name + "; " + found + " is the first")
-			}
-			return fmt.Sprintf("{%d%s}", i+1, part)
-		case columnName.MatchString(name) && !strings.HasPrefix(name, "print"): // of awk
-			o.Warn(fmt.Sprintf("%s stays as it is, because the header has no such column: %.200q", found,
-				strings.Join(o.Names, ", ")))
+		i := slices.Index(o.Names, name)
+		if found[0] == '$' || i < 0 {
+			return found
 		}
-		return found
+		if slices.Contains(o.Names[i+1:], name) {
+			o.Warn("several columns have the name " + name + "; " + found + " is the first")
+		}
+		return fmt.Sprintf("{%d%s}", i+1, part)
 	})
+}
+
+// checkNames looks at each {NAME} that numberColumns has left in a command. It refuses one that was meant as a column.
+// It only warns about the others, because programs such as jq and xargs have their own uses for braces.
+func (o Options) checkNames(command string) error {
+	unused := slices.Clone(o.Names)
+	for _, m := range placeholderText.FindAllStringSubmatch(command, -1) {
+		if n, _ := strconv.Atoi(m[1]); n > 0 && n <= len(unused) {
+			unused[n-1] = ""
+		}
+	}
+	if slices.Equal(unused, o.Names) { // the real names may be below a title, or --header is missing
+		unused = append(unused, o.FirstCells...)
+	}
+	script, err := parse(command)
+	onlyText := err == nil && !mayRunText(script)
+	bare, _, _ := strings.Cut(innerString.ReplaceAllString(command, ""), "<<") // not in quotes or a here-document
+	for _, m := range namedPlaceholder.FindAllStringSubmatch(command, -1) {
+		found, name := m[0], plainSpelling.Replace(m[1])
+		if found[0] == '$' || HasPlaceholder(found) || name == "" || strings.Contains(command, "%"+found) || // of curl -w
+			awkStatement.MatchString(m[1]) && strings.Contains(command, "awk") {
+			continue
+		}
+		isSame := func(cell string) bool { return strings.EqualFold(plainSpelling.Replace(cell), name) }
+		isName := o.Names != nil && columnName.MatchString(m[1])
+		isBare := isName && !o.Quote && strings.Contains(bare, found)
+		isTypo := len(name) > 2 && typo.Closest(name, unused[:len(o.Names)]) != ""
+		header := fmt.Sprintf("%.200q", strings.Join(o.Names, ", "))
+		if slices.ContainsFunc(unused, isSame) || isBare && (onlyText || isTypo || slices.ContainsFunc(o.Names, isSame)) {
+			return fmt.Errorf(`%s is not a column of the header %s; write the name exactly as in the first line, and use `+
+				`--header :. If it is text, write {''%s, or {""%[3]s in double quotes, without -q`, found, header, found[1:])
+		} else if isName {
+			o.Warn(found + " stays as it is, because the header has no such column: " + header)
+		}
+	}
+	return nil
 }

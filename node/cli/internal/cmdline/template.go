@@ -16,6 +16,8 @@ type Options struct {
 	Replace string   // stands for the argument, instead of {}
 	Names   []string // of the columns, for placeholders such as {sample}
 	Warn    func(string)
+
+	FirstCells []string // of the first rows, where the names are if a title was taken for the header
 }
 
 // Template is a command with placeholders.
@@ -70,6 +72,9 @@ func Parse(words []string, o Options) (*Template, error) {
 	words = slices.Clone(words)
 	for i := range words {
 		words[i] = o.numberColumns(words[i])
+	}
+	if err := o.checkNames(strings.Join(words, " ")); err != nil {
+		return nil, err
 	}
 	o.Names = nil
 	if o.Quote {

@@ -367,6 +367,7 @@ func (o *execOptions) readRows(sources []cmdline.Source, stdin io.Reader, option
 		}
 		options.Sources += width * min(o.run.MaxArgs, cmdline.MaxCommands)
 		options.Names = append(options.Names, s.Names...)
+		options.FirstCells = append(options.FirstCells, slices.Concat(s.Rows[:min(10, len(s.Rows))]...)...)
 	}
 	o.run.Single = len(sources) == 0
 	o.run.Rows, err = cmdline.Combine(sources, o.link, options.Warn)
