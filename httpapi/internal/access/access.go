@@ -73,7 +73,7 @@ const howToGetToken = "If you run this node on your own machine, get a token wit
 	"POST /token. Then send the header `Authorization: Bearer $PYTASKS_TOKEN`."
 
 const howToCallLocally = "Commands on that machine need no token: run `unset PYTASKS_TOKEN`. For other programs, " +
-	"`pytasks token` prints a new one."
+	"`pytasks token --user NAME` prints one that works on every node."
 
 // Unauthorized is the answer to a missing or invalid token.
 func Unauthorized(reason *auth.Error) *problem.Problem {

@@ -74,6 +74,6 @@ func debootstrap(t *testing.T) (program, library string) {
 	if program, err := exec.LookPath("debootstrap"); err == nil {
 		return program, "/usr/share/debootstrap"
 	}
-	root := debianPackage(t, "debootstrap")
+	root := harness.DebianPackage(t, "debootstrap")
 	return filepath.Join(root, "usr/sbin/debootstrap"), filepath.Join(root, "usr/share/debootstrap")
 }

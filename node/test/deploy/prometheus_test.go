@@ -66,7 +66,7 @@ func startPrometheus(t *testing.T, ps harness.Cluster, password string) *prom {
 		}
 	}
 	addr := ports.Free(t, 1)[0]
-	serve(t, addr, filepath.Join(dir, "log"), exec.Command(needProgram(t, "prometheus", "usr/bin/prometheus"),
+	serve(t, addr, filepath.Join(dir, "log"), exec.Command(harness.NeedProgram(t, "prometheus", "usr/bin/prometheus"),
 		"--config.file", filepath.Join(dir, "prometheus.yml"), "--storage.tsdb.path", filepath.Join(dir, "data"),
 		"--web.listen-address", addr))
 	return &prom{t, "http://" + addr}
@@ -130,7 +130,7 @@ func (p *prom) waitFiring(alerts ...string) {
 // testPrometheus monitors a cluster with a real Prometheus and the files of deploy/, and then breaks
 // the cluster.
 func testPrometheus(t *testing.T, ps harness.Cluster, password string) {
-	bin := filepath.Dir(needProgram(t, "prometheus", "usr/bin/promtool"))
+	bin := filepath.Dir(harness.NeedProgram(t, "prometheus", "usr/bin/promtool"))
 	ps.ReportTo(t)
 	var page sync.WaitGroup
 	defer page.Wait()

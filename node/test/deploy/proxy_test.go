@@ -256,7 +256,7 @@ func (p *proxy) checkLargeFile(t *testing.T, route string) {
 // nginxWith returns the command that runs nginx in dir. config is the content of its block "http".
 func nginxWith(t *testing.T, dir, config string) *exec.Cmd {
 	t.Helper()
-	nginx := needProgram(t, "nginx", "usr/sbin/nginx")
+	nginx := harness.NeedProgram(t, "nginx", "usr/sbin/nginx")
 	conf := filepath.Join(dir, "nginx.conf")
 	user := ""
 	if os.Geteuid() == 0 {
@@ -472,4 +472,12 @@ func tooLarge(t *testing.T, trust *x509.CertPool, host string) int {
 		t.Fatal(err)
 	}
 	return resp.StatusCode
+}
+
+// needCaddy returns the path of conda-forge's Caddy. Debian's is older than deploy/Caddyfile allows.
+func needCaddy(t *testing.T) string {
+	t.Helper()
+	version := find(t, "deploy/Caddyfile", `Caddy ([\d.]+) or later`)
+	return filepath.Join(harness.Download(t, "caddy-"+version,
+		`micromamba create -q -y -p "$PWD/root" -c conda-forge --override-channels caddy=`+version), "bin/caddy")
 }

@@ -159,9 +159,9 @@ func (r *reader) run(script string) error {
 	must(t, os.WriteFile(filepath.Join(bin, "curl"), []byte(curlWrapper), 0o700))
 	must(t, os.WriteFile(filepath.Join(bin, "page.sh"), []byte(script), 0o600))
 	if strings.Contains(script, "\nprometheus ") {
-		server, tool := harness.Prometheus(t)
-		must(t, os.Symlink(server, filepath.Join(bin, "prometheus")))
-		must(t, os.Symlink(tool, filepath.Join(bin, "promtool")))
+		for _, name := range []string{"prometheus", "promtool"} {
+			must(t, os.Symlink(harness.NeedProgram(t, "prometheus", "usr/bin/"+name), filepath.Join(bin, name)))
+		}
 	}
 	if strings.Contains(script, " deploy") || strings.Contains(script, "=deploy/") {
 		must(t, os.CopyFS(filepath.Join(dir, "deploy"), os.DirFS(filepath.Join(harness.Repository(t), "deploy"))))
