@@ -225,7 +225,7 @@ func (n *Node) openAPI() error {
 	if cfg.Pprof {
 		options.Debug = debugHandler(n.state)
 	}
-	upstream := light.NewUpstream(n.cluster, n.state)
+	upstream := light.NewUpstream(n.cluster, n.state, &n.link.confirmed)
 	options.Upstream, options.Node = upstream, cfg.Name
 	options.OnStop = func(f func()) func() bool { return context.AfterFunc(n.accepting, f) }
 	api := httpapi.New(options)
@@ -239,7 +239,7 @@ func (n *Node) openAPI() error {
 		IdleTimeout:       cfg.IdleTimeout(),
 	}
 	authority.ShowTLS(n.server)
-	n.tunnelServer = light.NewServer(n.server, httpapi.ForLightNodes(api))
+	n.tunnelServer = light.NewServer(n.server, n.link.confirmed.Serve(httpapi.ForLightNodes(api)))
 	n.tunnelServer.ConnContext = func(ctx context.Context, conn net.Conn) context.Context {
 		if id, ok := cluster.InvitedCaller(conn); ok {
 			return httpapi.FromInvitedNode(ctx, id, n.state)

@@ -36,7 +36,11 @@ type leader struct {
 // Do executes commands on the leader; see fsm.Log.
 func (l *leader) Do(ctx context.Context, cmds []*fsm.Command) ([]*fsm.Outcome, error) {
 	if l.link.IsLeader() {
-		return l.sched.Do(ctx, cmds)
+		outs, err := l.sched.Do(ctx, cmds)
+		if err == nil {
+			l.link.confirmed.Note(cmds, l.link.state.Applied())
+		}
+		return outs, err
 	}
 	body, err := (&fsm.Batch{Commands: cmds}).MarshalVT()
 	if err != nil {
@@ -51,6 +55,12 @@ func (l *leader) Do(ctx context.Context, cmds []*fsm.Command) ([]*fsm.Outcome, e
 	if err := outs.UnmarshalVT(answer); err != nil {
 		return nil, fmt.Errorf("decode outcomes: %w", err)
 	}
+	if outs.Index == 0 && l.link.confirmed.Counts(cmds) { // an older leader does not send it
+		if outs.Index, err = l.link.ReadIndex(ctx); err != nil {
+			return nil, fsm.ErrUnknown // the queue sends the commands again
+		}
+	}
+	l.link.confirmed.Note(cmds, outs.Index)
 	return outs.Outcomes, nil
 }
 
@@ -132,7 +142,7 @@ func (l *leader) handlers(acceptNotice func(*fsm.AssignmentNotice)) map[string]c
 			if err != nil {
 				return nil, err
 			}
-			return (&fsm.Outcomes{Outcomes: outs}).MarshalVT()
+			return (&fsm.Outcomes{Outcomes: outs, Index: l.link.state.Applied()}).MarshalVT()
 		},
 		methodHeartbeat: func(_ context.Context, from string, body []byte) ([]byte, error) {
 			h := new(fsm.Heartbeat)

@@ -6,12 +6,16 @@ import (
 	"errors"
 	"math/rand/v2"
 	"slices"
+	"strconv"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/singleflight"
 
 	"pytasks/cluster"
 	"pytasks/fsm"
 	"pytasks/node/internal/backend"
+	"pytasks/node/internal/confirmed"
 	"pytasks/node/internal/light"
 	"pytasks/scheduler"
 )
@@ -21,6 +25,8 @@ const (
 	noticeTimeout = time.Second
 	// visibleTimeout bounds how long an administrative change waits until all nodes show it.
 	visibleTimeout = time.Second
+	// ownVisibleTimeout bounds how long it then waits for the node that confirms it.
+	ownVisibleTimeout = 5 * time.Second
 )
 
 // link is how the parts of a node reach the other nodes. It exists before the cluster does: the
@@ -33,6 +39,8 @@ type link struct {
 	state            *fsm.State
 	self             string        // id of this node
 	source           *light.Source // of updates for light nodes
+	confirmed        confirmed.Writes
+	showing          singleflight.Group // of waitVisible, by log index
 
 	mu       sync.Mutex
 	watching time.Time            // when watchMembers began; guarded by mu
@@ -266,25 +274,30 @@ func (l *link) watchMembers(ctx context.Context, suspect func(id string)) error 
 	}
 }
 
-// waitVisible waits until all nodes show what was committed before. It does not wait for nodes that
+// waitVisible waits until all nodes show what was committed before. It does not wait for other nodes that
 // cannot be reached or take longer than visibleTimeout: they catch up by themselves.
 func (l *link) waitVisible(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, visibleTimeout)
+	own := l.confirmed.For(context.Background()).All
+	others, cancel := context.WithTimeout(context.WithoutCancel(ctx), visibleTimeout)
 	defer cancel()
-	index, err := l.ReadIndex(ctx)
-	if err != nil {
-		return
+	if index, err := l.ReadIndex(others); err == nil {
+		// A request may delete a thousand tasks at once.
+		_, _, _ = l.showing.Do(strconv.FormatUint(index, 10), func() (any, error) {
+			var wg sync.WaitGroup
+			for _, m := range l.Members() {
+				if m.ID != l.self && m.Status == cluster.Alive && !m.Invited { // it answers no request itself
+					wg.Go(func() {
+						_, _ = l.Call(others, m.ID, methodWaitApplied, binary.BigEndian.AppendUint64(nil, index))
+					})
+				}
+			}
+			wg.Wait()
+			return nil, nil
+		})
 	}
-	var wg sync.WaitGroup
-	for _, m := range l.Members() {
-		if m.ID != l.self && m.Status == cluster.Alive && !m.Invited { // it answers no request itself
-			wg.Go(func() {
-				_, _ = l.Call(ctx, m.ID, methodWaitApplied, binary.BigEndian.AppendUint64(nil, index))
-			})
-		}
-	}
-	_ = l.state.WaitApplied(ctx, index)
-	wg.Wait()
+	ctx, stop := context.WithTimeout(ctx, ownVisibleTimeout)
+	defer stop()
+	_ = l.state.WaitApplied(ctx, own)
 }
 
 // acceptsTasks reports whether a node is up and not drained.

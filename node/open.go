@@ -455,7 +455,7 @@ func (n *Node) resources() *fsm.Resources {
 func (n *Node) openBackend() error {
 	n.taskAPI = backend.NewTasks(backend.TasksConfig{
 		Queue: n.tasks, State: n.state, Cluster: n.link, Scheduler: n.sched, Executor: n.exec, Accepting: n.accepting,
-		PoolFailure: n.pools.FailureFor,
+		PoolFailure: n.pools.FailureFor, Confirmed: &n.link.confirmed,
 	})
 	n.nodeAPI = backend.NewNodes(backend.NodesConfig{
 		ID: n.dir.ID, Name: n.cfg.Name, State: n.state, Queue: n.queue, Cluster: n.link, Disk: n.disk,

@@ -71,11 +71,11 @@ var Kinds = [...]Kind{
 	32: {Level: Level2, Sender: ByLeader, Action: "schedule.run", ForTasks: true},
 	33: {Level: Level2, Sender: ByUser, Visible: true, Action: "limit.put"},
 	34: {Level: Level2, Sender: ByUser, Visible: true, Removes: true, Action: "limit.remove"},
-	35: {Level: Level2, Sender: ByUser, Removes: true, Action: "delete", ForTasks: true},
+	35: {Level: Level2, Sender: ByUser, Visible: true, Removes: true, Action: "delete", ForTasks: true},
 	36: {Level: Level2, Sender: ByUser, Visible: true, Action: "webhook.put"},
 	37: {Level: Level2, Sender: ByUser, Visible: true, Removes: true, Action: "webhook.remove"},
 	38: {Level: Level2, Sender: ByLeader}, // WebhookAck
-	39: {Level: Level3, Sender: ByUser, Removes: true, Action: "workflow.delete", ForTasks: true},
+	39: {Level: Level3, Sender: ByUser, Visible: true, Removes: true, Action: "workflow.delete", ForTasks: true},
 	40: {Level: Level3, Sender: ByUser, Visible: true, Action: "apikey.add"},
 	41: {Level: Level3, Sender: ByUser, Visible: true, Removes: true, Action: "apikey.revoke"},
 	42: {Level: Level3, Sender: ByNode}, // ApiKeyUse

@@ -8298,6 +8298,7 @@ func (x *Batch) GetCommands() []*Command {
 type Outcomes struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Outcomes      []*Outcome             `protobuf:"bytes,1,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	Index         uint64                 `protobuf:"varint,2,opt,name=index,proto3" json:"index,omitempty"` // a log index that includes the commands; 0 from a leader of 0.5.0, and for invited nodes
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -8337,6 +8338,13 @@ func (x *Outcomes) GetOutcomes() []*Outcome {
 		return x.Outcomes
 	}
 	return nil
+}
+
+func (x *Outcomes) GetIndex() uint64 {
+	if x != nil {
+		return x.Index
+	}
+	return 0
 }
 
 // Task is the record of one task. A record in the state never changes: each change makes a new one.
@@ -13584,9 +13592,10 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\ttoo_large\x18\a \x01(\bR\btooLarge\x12\x16\n" +
 	"\x06owners\x18\b \x03(\tR\x06owners\"9\n" +
 	"\x05Batch\x120\n" +
-	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"<\n" +
+	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"R\n" +
 	"\bOutcomes\x120\n" +
-	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\"\xb9\x12\n" +
+	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\x12\x14\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xb9\x12\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +

@@ -31,8 +31,8 @@ type Consistency string
 
 // The consistencies that callers can choose.
 const (
-	// Default returns finished tasks from this node's data. For other tasks it asks the leader, and
-	// returns this node's data if the leader does not answer.
+	// Default includes every write that this node has confirmed. If the leader answers, it normally
+	// includes those of other nodes, too.
 	Default Consistency = "default"
 	// Stale always returns this node's data.
 	Stale Consistency = "stale"

@@ -169,7 +169,7 @@ var (
 		"Wait up to this time for the result: seconds, or with a unit (`10s`). "+
 			"The status is 202 if the task is not finished by then."))
 	ConsistencyParam = InQuery("consistency",
-		"`stale` returns the data of this node. "+
+		"`stale` returns the data of this node, which may lack even its own last writes. "+
 			"`linearizable` includes every change that was confirmed before the request.",
 		`{"type":"string","enum":["default","stale","linearizable"]}`)
 	CursorParam = Text("cursor", "The `next_cursor` of the previous page.")

@@ -2,6 +2,7 @@
 // and asks other nodes for what this one does not know.
 //
 //	tasks.go      Tasks: records, lists and counts, as fresh as the caller wants them
+//	fresh.go      when this node's own state may answer a read
 //	streams.go    waiting for many tasks
 //	logs.go       output, stack traces and progress, from the node that runs an attempt
 //	results.go    results, and the items that a task yields

@@ -62,7 +62,7 @@ func (t *Tasks) newLogReader(id string, follow bool, out func([]byte) error) *lo
 		// There is no second look, and the caller may know from another node that the task has finished. With an
 		// old record, the log would lack its end.
 		if task, err := t.State.Task(id); err == nil && task.Status.Final() {
-			return task, nil
+			return t.record(ctx, id, httpapi.Default)
 		}
 		return t.fromLeader(ctx, methodTask, id)
 	}

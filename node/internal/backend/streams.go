@@ -1,6 +1,7 @@
 package backend
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -40,7 +41,7 @@ func (t *Tasks) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRece
 	defer cancel()
 	s := &taskStream{
 		Tasks: t, out: out, watch: t.State.WatchFinished(), ids: ids, left: make(map[string]struct{}, len(ids)),
-		hidden: map[string]bool{},
+		hidden: map[string]bool{}, own: t.ownState(ctx),
 	}
 	defer s.watch.Close()
 	if r, ok := out.(interface{ WaitsForMissing() bool }); ok {
@@ -57,6 +58,7 @@ func (t *Tasks) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRece
 	lastLeader := time.Now()
 	var newer chan error            // the answer of awaitNewer; nil if it is not running
 	var fromLeader chan []*fsm.Task // the answer of finishedAtLeader; nil if it is not running
+	var checked chan error          // the answer of check; nil if it has not begun
 	catchUp := false                // the argument of awaitNewer
 	for {
 		if err := out.Flush(); err != nil || len(s.left) == 0 {
@@ -65,6 +67,10 @@ func (t *Tasks) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRece
 		if s.missing && newer == nil {
 			newer = make(chan error, 1)
 			go func() { newer <- t.awaitNewer(ctx, catchUp) }()
+		}
+		if s.doubts && checked == nil {
+			checked = make(chan error, 1)
+			go func() { checked <- s.check(ctx) }()
 		}
 		if fromLeader == nil && len(s.left) <= maxAsked && !t.Cluster.IsLeader() {
 			fromLeader = make(chan []*fsm.Task, 1)
@@ -87,6 +93,10 @@ func (t *Tasks) WaitEach(ctx context.Context, ids []string, out httpapi.TaskRece
 			if err == nil {
 				err = s.look(ctx, catchUp)
 				catchUp = !catchUp
+			}
+		case err = <-checked:
+			if s.checked = true; err == nil {
+				err = s.look(ctx, false)
 			}
 		case <-pulse.C:
 			if _, known := t.Cluster.Leader(); known {
@@ -126,6 +136,10 @@ type taskStream struct {
 	left    map[string]struct{} // ids of the tasks that out has not received yet
 	missing bool                // this node has no record of some of them
 
+	own     ownState // when the stream began
+	doubts  bool     // it has held back a record that own does not trust
+	checked bool     // the state has caught up since, so all its records count
+
 	patient bool // it waits for tasks that do not exist yet, or that the caller may not see
 	// hidden has the ids of the latter. The leader is not asked for them, because it would answer at once
 	// each time.
@@ -159,7 +173,7 @@ func (s *taskStream) look(ctx context.Context, caughtUp bool) error {
 		}
 		switch {
 		case task != nil && task.ID() == id:
-			err = s.pass(ctx, task)
+			err = s.passOwn(ctx, task)
 		case caughtUp:
 			delete(s.left, id)
 			err = s.out.NotFound(id)
@@ -183,7 +197,7 @@ func (s *taskStream) lookByID(ctx context.Context, id string) error {
 	if err != nil {
 		return err
 	}
-	return s.pass(ctx, task)
+	return s.passOwn(ctx, task)
 }
 
 // lookAtChanged passes on the tasks that have finished since the last call.
@@ -201,12 +215,30 @@ func (s *taskStream) lookAtChanged(ctx context.Context) error {
 		case task == nil: // its record may have been removed since
 			s.missing = true
 		default:
-			if err := s.pass(ctx, task); err != nil {
+			if err := s.passOwn(ctx, task); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// passOwn is pass for a record from this node's state.
+func (s *taskStream) passOwn(ctx context.Context, task *fsm.Task) error {
+	if !s.checked && !s.own.trusts(task) {
+		s.doubts = true
+		return nil
+	}
+	return s.pass(ctx, task)
+}
+
+// check waits until the state has the writes from before the stream began. One check serves all tasks.
+func (s *taskStream) check(ctx context.Context) error {
+	if s.followLeader(ctx) == nil {
+		return nil
+	}
+	err := s.catchUpOrSettle(ctx, s.own.needs)
+	return cmp.Or(context.Cause(ctx), err)
 }
 
 // pass passes on a task if it is finished, or if the caller may not see it.

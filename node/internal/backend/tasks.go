@@ -13,6 +13,7 @@ import (
 	"pytasks/cluster"
 	"pytasks/fsm"
 	"pytasks/httpapi"
+	"pytasks/node/internal/confirmed"
 	"pytasks/node/storage"
 )
 
@@ -20,6 +21,7 @@ import (
 type TasksConfig struct {
 	*storage.Queue // sends commands to the leader
 	State          *fsm.State
+	Confirmed      *confirmed.Writes // of this node
 	Cluster        Cluster
 	Scheduler      Scheduler
 	Executor       Executor
@@ -100,24 +102,35 @@ func (t *Tasks) record(ctx context.Context, id string, c httpapi.Consistency) (*
 		}
 		return t.State.Task(id)
 	}
+	if c == httpapi.Stale {
+		return t.State.Task(id)
+	}
+	own := t.ownState(ctx)
 	task, err := t.State.Task(id)
 	switch {
-	case c == httpapi.Stale:
-		return task, err
 	case errors.Is(err, fsm.ErrNotFound):
 		return t.fromLeader(ctx, methodTask, id)
-	case err != nil || task.Status.Final():
+	case err != nil || task.Status.Final() && own.trusts(task):
 		return task, err
-	case t.Cluster.IsLeader():
+	case own.leads:
 		return t.withDetails(task), nil
 	}
-	// The leader may know a newer status. If it does not answer, this node's record is good enough.
-	ctx, cancel := context.WithTimeout(ctx, FreshTimeout)
+	quick, cancel := context.WithTimeout(ctx, FreshTimeout)
 	defer cancel()
-	if fresh, err := t.tryLeader(ctx, methodTask, id); err == nil {
-		return fresh, nil
+	fresh, err := t.tryLeader(quick, methodTask, id)
+	switch {
+	case err == nil || errors.Is(err, fsm.ErrNotFound):
+		return fresh, err
+	case !task.Status.Final() && !own.behind:
+		return task, nil // at worst, the caller has to ask again
 	}
-	return task, nil
+	if err := t.catchUpOrSettle(ctx, own.needs); err != nil {
+		return nil, err
+	}
+	if task, err = t.State.Task(id); errors.Is(err, fsm.ErrNotFound) { // its id may have been used again
+		return t.fromLeader(ctx, methodTask, id)
+	}
+	return task, err
 }
 
 // fromLeader gets a task from the leader. method is methodTask or methodWait. If there is no
@@ -209,8 +222,14 @@ func (t *Tasks) localWait(ctx context.Context, id string) (*fsm.Task, error) {
 // Wait waits until a task is finished. If ctx ends first, or the node shuts down, it returns the
 // latest record. It watches this node's state and asks the leader, which knows the result sooner.
 func (t *Tasks) Wait(ctx context.Context, id string) (*fsm.Task, error) {
+	own := t.ownState(ctx)
 	if task, err := t.State.Task(id); err == nil && task.Status.Final() {
-		return task, nil
+		if own.trusts(task) {
+			return task, nil
+		}
+		if task, err := t.latest(ctx, id); err == nil && task.Status.Final() {
+			return task, nil
+		}
 	}
 	waitCtx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -229,7 +248,7 @@ func (t *Tasks) Wait(ctx context.Context, id string) (*fsm.Task, error) {
 	answers := make(chan answer, 2)
 	go func() {
 		task, err := t.State.WaitFinished(waitCtx, id)
-		if err == nil {
+		if err == nil && own.trusts(task) {
 			answers <- answer{task, nil}
 		}
 	}()
@@ -249,7 +268,7 @@ func (t *Tasks) Wait(ctx context.Context, id string) (*fsm.Task, error) {
 
 // latest returns the latest record of a task, even if ctx has ended.
 func (t *Tasks) latest(ctx context.Context, id string) (*fsm.Task, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), time.Second)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), latestTimeout)
 	defer cancel()
 	return t.Task(ctx, id, httpapi.Default)
 }
@@ -257,10 +276,8 @@ func (t *Tasks) latest(ctx context.Context, id string) (*fsm.Task, error) {
 // List returns tasks. Unless c is Stale, the first page includes every change that the leader
 // confirmed before the call.
 func (t *Tasks) List(ctx context.Context, f fsm.Filter, c httpapi.Consistency) (fsm.Page, error) {
-	if c != httpapi.Default || f.Cursor == "" {
-		if err := t.refresh(ctx, c); err != nil {
-			return fsm.Page{}, err
-		}
+	if err := t.refreshPage(ctx, c, f.Cursor); err != nil {
+		return fsm.Page{}, err
 	}
 	return t.State.List(f)
 }
@@ -290,34 +307,6 @@ func scan[R any](ctx context.Context, t *Tasks, c httpapi.Consistency, read func
 	}
 	defer t.counts.Release(1)
 	return read()
-}
-
-// refresh waits until this node's state is fresh enough for c.
-func (t *Tasks) refresh(ctx context.Context, c httpapi.Consistency) error {
-	switch c {
-	case httpapi.Linearizable:
-		return t.Cluster.CatchUp(ctx)
-	case httpapi.Default:
-		_ = t.followLeader(ctx) // after a timeout, slightly old data is fine
-	}
-	return nil
-}
-
-// followLeader waits until this node has applied everything that the leader has applied, for at
-// most FreshTimeout. Followers learn about commits up to 200 ms late. Unlike CatchUp, followLeader
-// does not ask a majority, so the answer may come from a leader that has just been replaced and
-// does not know it yet. The error is fsm.ErrNoLeader if no leader has answered.
-func (t *Tasks) followLeader(ctx context.Context) error {
-	if t.Cluster.IsLeader() {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, FreshTimeout)
-	defer cancel()
-	answer, err := t.Cluster.CallLeader(ctx, methodAppliedIndex, nil)
-	if err != nil || len(answer) != 8 {
-		return fsm.ErrNoLeader
-	}
-	return t.State.WaitApplied(ctx, binary.BigEndian.Uint64(answer))
 }
 
 // NodeName returns the name of a node, "" if there is no such node.

@@ -3,7 +3,6 @@ package backend
 import (
 	"context"
 	"errors"
-	"time"
 
 	"pytasks/fsm"
 	"pytasks/httpapi"
@@ -26,10 +25,6 @@ func (t *Tasks) RerunWorkflow(ctx context.Context, r *fsm.WorkflowRerun) (*fsm.O
 // Workflow returns the record of a workflow from this node's state, which may be slightly out of date.
 func (t *Tasks) Workflow(id string) (*fsm.Workflow, error) { return t.State.Workflow(id) }
 
-// electionTime is how long the read of a finished workflow waits for a leader. After that, it returns this
-// node's copy, so that results can be read without a majority.
-const electionTime = 1500 * time.Millisecond
-
 // ReadWorkflow returns a workflow and the state of its steps. With httpapi.Default, an unfinished workflow may be
 // slightly out of date, and a finished one only if this node reaches no leader.
 func (t *Tasks) ReadWorkflow(ctx context.Context, id string, c httpapi.Consistency) (*fsm.WorkflowState, error) {
@@ -39,21 +34,20 @@ func (t *Tasks) ReadWorkflow(ctx context.Context, id string, c httpapi.Consisten
 		}
 		return t.State.WorkflowState(id)
 	}
+	own := t.ownState(ctx)
 	behind := t.followLeader(ctx)
 	state, err := t.State.WorkflowState(id)
 	if errors.Is(err, fsm.ErrNotFound) { // perhaps the leader did not answer in time
 		return t.ReadWorkflow(ctx, id, httpapi.Linearizable)
 	}
-	if err != nil || behind == nil || !state.Status.Final() {
+	if err != nil || behind == nil || !state.Status.Final() && !own.behind {
 		return state, err
 	}
 	// This node may have missed a rerun, and the caller would take the earlier results for the new ones.
 	if !errors.Is(behind, fsm.ErrNoLeader) {
 		return t.ReadWorkflow(ctx, id, httpapi.Linearizable)
 	}
-	ctx, cancel := context.WithTimeout(ctx, electionTime)
-	defer cancel()
-	if err := t.Cluster.CatchUp(ctx); err != nil && !errors.Is(err, fsm.ErrNoLeader) {
+	if err := t.catchUpOrSettle(ctx, own.needs); err != nil {
 		return nil, err
 	}
 	return t.State.WorkflowState(id)
@@ -79,9 +73,6 @@ func (t *Tasks) WaitWorkflow(ctx context.Context, id string) (*fsm.WorkflowState
 	}
 }
 
-// latestTimeout bounds latestWorkflow. It leaves time to catch up after FreshTimeout has passed.
-const latestTimeout = FreshTimeout + 2*time.Second
-
 // latestWorkflow returns the latest state of a workflow, even if ctx has ended.
 func (t *Tasks) latestWorkflow(ctx context.Context, id string) (*fsm.WorkflowState, error) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), latestTimeout)
@@ -93,10 +84,8 @@ func (t *Tasks) latestWorkflow(ctx context.Context, id string) (*fsm.WorkflowSta
 func (t *Tasks) ListWorkflows(
 	ctx context.Context, f fsm.WorkflowFilter, c httpapi.Consistency,
 ) (fsm.WorkflowPage, error) {
-	if c != httpapi.Default || f.Cursor == "" {
-		if err := t.refresh(ctx, c); err != nil {
-			return fsm.WorkflowPage{}, err
-		}
+	if err := t.refreshPage(ctx, c, f.Cursor); err != nil {
+		return fsm.WorkflowPage{}, err
 	}
 	return t.State.ListWorkflows(f)
 }

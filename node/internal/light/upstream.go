@@ -11,6 +11,7 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/fsm"
+	"pytasks/node/internal/confirmed"
 )
 
 const (
@@ -51,18 +52,24 @@ func NewServer(own *http.Server, handler http.Handler) *http.Server {
 // Upstream sends requests of the API to nodes that hold the log. It implements httpapi.Upstream.
 type Upstream struct {
 	*http.Transport
+	writes  *confirmed.Writes
 	cluster *cluster.Cluster
 	state   *fsm.State
 }
 
 // NewUpstream returns the upstream of a node.
-func NewUpstream(c *cluster.Cluster, state *fsm.State) *Upstream {
-	u := &Upstream{cluster: c, state: state}
+func NewUpstream(c *cluster.Cluster, state *fsm.State, writes *confirmed.Writes) *Upstream {
+	u := &Upstream{cluster: c, state: state, writes: writes}
 	u.Transport = &http.Transport{
 		DialContext: u.dial, DisableCompression: true, IdleConnTimeout: idleTunnel, ExpectContinueTimeout: continueTimeout,
 	}
 	u.Protocols, u.HTTP2 = tunnelProtocol()
 	return u
+}
+
+// RoundTrip sends a request to the node whose id is the host of the URL.
+func (u *Upstream) RoundTrip(r *http.Request) (*http.Response, error) {
+	return u.writes.Pass(u.Transport, r)
 }
 
 func (u *Upstream) dial(ctx context.Context, _, addr string) (net.Conn, error) {

@@ -52,6 +52,8 @@ func TestMajority(t *testing.T) {
 
 	followers[0].Kill()
 	known := addAtEach(ps.Running())
+	// A node that lacks its own last write would refuse to list tasks.
+	followers[1].Request(http.StatusOK, http.MethodGet, "/task?limit=1&consistency=linearizable", "")
 	leader.Kill() // the other follower is left
 	checkMinority(t, followers[1], known[0])
 	harness.StartAll(leader, followers[0])

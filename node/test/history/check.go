@@ -17,6 +17,9 @@ type Options struct {
 	// their leases, such as a stopped process. Then two attempts of a task may run at the same time, and
 	// are only counted. Otherwise they are violations.
 	LeaseFaults bool
+	// Connected reports whether every node was in contact with the current leader all the time. Then no node may show a
+	// task that another one has deleted.
+	Connected bool
 	// Gone are nodes that were removed from the cluster or stay broken. They do not need to have
 	// all tasks in the end.
 	Gone []string
@@ -41,6 +44,7 @@ func Check(h *History, journal []Entry, o Options) *Report {
 	for _, check := range []func(*view, Options) []string{
 		checkLoad, checkAcked, checkEnds, checkFinal, checkOwnState, checkDenied, checkKeys, checkLists,
 		checkRuns, checkLimits, checkCommitted, checkStopped, checkLeases, checkCheckpoints, checkOrder, checkGraphs,
+		checkChains,
 	} {
 		r.Violations = append(r.Violations, check(v, o)...)
 	}

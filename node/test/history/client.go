@@ -33,6 +33,7 @@ type client struct {
 	http    *http.Client
 	timeout time.Duration // of one request
 	rec     *Recorder
+	chain   int // of its operations; see Op.Chain
 }
 
 // response is the result of a request.
@@ -111,7 +112,7 @@ func (a *response) outcome() Outcome {
 
 // begin starts an operation. end records it.
 func (c *client) begin(k Kind, n Node) Op {
-	return Op{Client: c.number, Kind: k, Node: n.Name, Call: c.rec.Now()}
+	return Op{Client: c.number, Kind: k, Node: n.Name, Chain: c.chain, Call: c.rec.Now()}
 }
 
 func (c *client) end(op *Op, a response) {
@@ -214,12 +215,13 @@ func decodeRecord(body []byte) *Record {
 		Attempt                  int
 		Result                   json.RawMessage
 		Attempts                 []Past
+		Args                     struct{ N int }
 	}
 	if json.Unmarshal(body, &got) != nil || got.ID == "" || got.Status == "" {
 		return nil
 	}
 	r := &Record{
-		Status: got.Status, Attempt: got.Attempt, Node: got.Node,
+		Status: got.Status, N: got.Args.N, Attempt: got.Attempt, Node: got.Node,
 		Reason: got.Reason, Past: got.Attempts, Sum: checksum(body),
 	}
 	if got.Status == "SUCCESS" {

@@ -26,12 +26,19 @@ func (v *view) rate() float64 {
 func (v *view) count() *Report {
 	r := &Report{Ops: map[Kind]map[Outcome]int{}, Ends: map[string]int{}, Rate: v.rate(),
 		Duration: time.Duration(v.end)}
-	for i := range v.h.Ops {
-		op := &v.h.Ops[i]
+	count := func(op *Op) {
 		if r.Ops[op.Kind] == nil {
 			r.Ops[op.Kind] = map[Outcome]int{}
 		}
 		r.Ops[op.Kind][op.Outcome]++
+	}
+	for i := range v.h.Ops {
+		count(&v.h.Ops[i])
+	}
+	for _, ops := range v.chains {
+		for _, op := range ops {
+			count(op)
+		}
 	}
 	v.countGraphs(r)
 	for _, t := range v.tasks {

@@ -34,6 +34,8 @@
 //	         checkLeases     an attempt with lost_after is not given up early while its process lives
 //	         checkCheckpoints  each attempt continues from the last acknowledged checkpoint
 //	         checkGraphs     graphs give the local result, and never mix two versions of a value
+//	         checkChains     after a delete, its node never shows the task, nor gives its result for a
+//	                         new task with the same id; no node does while all reach the leader
 //	         checkLoad       enough happened to prove something
 //
 // A final record is final in every read. But a default or stale read may show an unfinished record

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
+	"slices"
 	"sync"
 	"testing"
 	"time"
@@ -22,12 +23,13 @@ type fake struct {
 	fault fakeFault
 	slots chan struct{} // taken by running tasks with a limit
 
-	mu    sync.Mutex
-	seen  int                   // requests; guarded by mu
-	tasks map[string]*fakeTask  // guarded by mu
-	order []string              // guarded by mu
-	keys  map[string]fakeAnswer // guarded by mu
-	wg    sync.WaitGroup
+	mu     sync.Mutex
+	seen   int                   // requests; guarded by mu
+	queued int                   // tasks; guarded by mu
+	tasks  map[string]*fakeTask  // guarded by mu
+	order  []string              // guarded by mu
+	keys   map[string]fakeAnswer // guarded by mu
+	wg     sync.WaitGroup
 }
 
 // fakeFault is a promise that the fake breaks from time to time.
@@ -40,6 +42,7 @@ const (
 	repeats           // runs attempts twice
 	revives           // finishes cancelled tasks
 	crowds            // ignores limits
+	keeps             // shows deleted tasks
 )
 
 type fakeTask struct {
@@ -72,6 +75,7 @@ func newFake(t *testing.T, j Journal, fault fakeFault) http.Handler {
 	mux.HandleFunc("GET /task/{id}", f.get)
 	mux.HandleFunc("GET /task", f.list)
 	mux.HandleFunc("POST /task/{id}/cancel", f.flaky(f.cancel))
+	mux.HandleFunc("DELETE /task/{id}", f.flaky(f.delete))
 	return mux
 }
 
@@ -161,8 +165,9 @@ func (f *fake) submit(w http.ResponseWriter, r *http.Request, single bool) {
 // queue adds a task and runs it. The caller holds mu.
 func (f *fake) queue(b taskBody) string {
 	if b.ID == "" {
-		b.ID = fmt.Sprintf("fake-%d", len(f.order))
+		b.ID = fmt.Sprintf("fake-%d", f.queued)
 	}
+	f.queued++
 	ctx, stop := context.WithCancel(f.ctx)
 	t := &fakeTask{body: b, status: "PENDING", done: make(chan struct{}), stop: stop}
 	if b.Delay > 0 {
@@ -246,6 +251,7 @@ func (f *fake) show(w http.ResponseWriter, status int, id string) {
 		return
 	}
 	v := map[string]any{"id": id, "status": t.status, "attempt": t.attempt, "result": struct{}{}, "node": "n1"}
+	v["args"] = t.body.Args
 	if t.status == "SUCCESS" {
 		v["result"] = t.result
 	}
@@ -289,6 +295,17 @@ func (f *fake) cancel(w http.ResponseWriter, r *http.Request) {
 		t.stop()
 		reply(w, http.StatusOK, map[string]any{"id": id, "status": t.status})
 	}
+}
+
+func (f *fake) delete(w http.ResponseWriter, r *http.Request) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	id := r.PathValue("id")
+	if f.fault != keeps {
+		delete(f.tasks, id)
+		f.order = slices.DeleteFunc(f.order, func(other string) bool { return other == id })
+	}
+	reply(w, http.StatusOK, map[string]any{"id": id, "status": "DELETED"})
 }
 
 func (f *fake) list(w http.ResponseWriter, r *http.Request) {

@@ -10,6 +10,7 @@ const (
 	Read   Kind = "read"   // GET /task/<id>
 	Wait   Kind = "wait"   // GET /task/<id>?wait
 	Cancel Kind = "cancel" // POST /task/<id>/cancel
+	Delete Kind = "delete" // DELETE /task/<id>
 	List   Kind = "list"   // GET /task, all pages
 )
 
@@ -40,6 +41,8 @@ type Op struct {
 	Return  int64   `json:"return"` // ns since the recorder's start
 	Outcome Outcome `json:"outcome"`
 
+	// Chain numbers the ids that a client deletes and uses again, from 1; see reuse.go. It is 0 for all others.
+	Chain int `json:"chain,omitempty"`
 	// Code is the error code of the response, "io" if there was no complete response, or "" after
 	// a success. A read that finds no task is OK, with the code not_found.
 	Code string `json:"code,omitempty"`
@@ -76,7 +79,8 @@ type Task struct {
 
 // Record is a task as a node returned it.
 type Record struct {
-	Status  string `json:"status"` // Absent if the node does not know the task
+	Status  string `json:"status"`      // Absent if the node does not know the task
+	N       int    `json:"n,omitempty"` // from its arguments
 	Attempt int    `json:"attempt,omitempty"`
 	Node    string `json:"node,omitempty"` // the node that ran it last
 	Result  string `json:"result,omitempty"`

@@ -5,13 +5,17 @@ import (
 	"time"
 )
 
-// readRandom reads a random task with a random consistency.
+// readRandom reads a random task.
 func (k *worker) readRandom(ctx context.Context) {
 	id := k.load.ids.random(k.rng)
 	if id == "" {
 		return
 	}
-	n := k.node()
+	k.readAnyhow(ctx, k.node(), id)
+}
+
+// readAnyhow reads a task with a random consistency.
+func (k *worker) readAnyhow(ctx context.Context, n Node, id string) {
 	var a response
 	switch p := k.rng.IntN(10); {
 	case p < 3:

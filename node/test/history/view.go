@@ -8,12 +8,13 @@ import (
 
 // view is a history grouped by task.
 type view struct {
-	h     *History
-	tasks map[string]*task
-	ids   []string           // of tasks, sorted
-	lists []*Op              // successful lists
-	down  map[string][]int64 // times when the processes of a node ended, in order
-	end   int64              // when the last operation ended
+	h      *History      // without the operations of chains
+	chains map[int][]*Op // those, in order
+	tasks  map[string]*task
+	ids    []string           // of tasks, sorted
+	lists  []*Op              // successful lists
+	down   map[string][]int64 // times when the processes of a node ended, in order
+	end    int64              // when the last operation ended
 }
 
 // task is everything about one task id.
@@ -36,7 +37,9 @@ type run struct {
 }
 
 func newView(h *History, journal []Entry) *view {
-	v := &view{h: h, tasks: map[string]*task{}, down: map[string][]int64{}}
+	v := &view{tasks: map[string]*task{}, down: map[string][]int64{}, chains: map[int][]*Op{}}
+	h, journal = v.takeChains(*h, journal)
+	v.h = h
 	numbers := v.numbers()
 	for i := range h.Ops {
 		v.add(&h.Ops[i], numbers)
@@ -57,6 +60,19 @@ func newView(h *History, journal []Entry) *view {
 	}
 	slices.Sort(v.ids)
 	return v
+}
+
+// takeChains fills v.chains, and returns the history and the journal without them.
+func (v *view) takeChains(h History, journal []Entry) (*History, []Entry) {
+	chained := map[int]bool{} // numbers of tasks
+	for i := range h.Ops {
+		if op := &h.Ops[i]; op.Chain != 0 {
+			v.chains[op.Chain] = append(v.chains[op.Chain], op)
+			chained[op.Tasks[0].N] = op.Kind == Submit
+		}
+	}
+	h.Ops = slices.DeleteFunc(slices.Clone(h.Ops), func(op Op) bool { return op.Chain != 0 })
+	return &h, slices.DeleteFunc(slices.Clone(journal), func(e Entry) bool { return chained[e.N] })
 }
 
 // numbers returns the ids of the tasks with each number, as far as clients know them.

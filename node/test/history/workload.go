@@ -25,7 +25,7 @@ type Config struct {
 	Readers    int // clients that read; 0 means 2
 	Cancellers int // clients that cancel; 0 means 1
 	// Rate is the maximum number of requests per second of each client, and a tenth of that for
-	// clients that cancel. 0 means 20.
+	// clients that cancel. A further client starts a fifth as many chains; see reuse.go. 0 means 20.
 	Rate float64
 	// LongShare is the share of tasks that take 20 to 80 s, from 0 to 1. Some have checkpoints or a
 	// lost_after, so the cluster must be at level 3.
@@ -97,6 +97,7 @@ func (w *Workload) Run(ctx context.Context) {
 	if w.cfg.GraphRate > 0 {
 		drive(1, w.cfg.GraphRate, func(ctx context.Context, k *worker) { k.submitGraph(ctx) })
 	}
+	drive(1, w.cfg.Rate/5, func(ctx context.Context, k *worker) { k.reuseID(ctx) })
 	wg.Wait()
 }
 

@@ -54,7 +54,7 @@ func TestWorkload(t *testing.T) {
 	if len(r.Violations) > 0 {
 		t.Errorf("got %v", r)
 	}
-	for _, k := range []Kind{Submit, Batch, Read, Wait, Cancel, List} {
+	for _, k := range []Kind{Submit, Batch, Read, Wait, Cancel, Delete, List} {
 		if r.Ops[k][OK] == 0 {
 			t.Errorf("no %s was acknowledged: %v", k, r)
 		}
@@ -77,6 +77,7 @@ func TestWorkloadFinds(t *testing.T) {
 		doubles: "stands for",
 		repeats: "ran an attempt twice",
 		revives: "has two final records",
+		keeps:   "shows a deleted task",
 		crowds:  "the limit of 3 was exceeded",
 	} {
 		t.Run(want, func(t *testing.T) {
@@ -112,7 +113,7 @@ func TestWorkloadStops(t *testing.T) {
 			t.Errorf("Run took %s, want 10s", took)
 		}
 		h := rec.History()
-		if n := len(h.Ops); n == 0 || n > 500 { // by four writers and one client that cancels
+		if n := len(h.Ops); n == 0 || n > 500 { // by four writers, one client that cancels, and one that reuses ids
 			t.Errorf("got %d requests, want at most 500", n)
 		}
 		if r := Check(h, nil, Options{Faults: 1}); len(r.Violations) == 0 {

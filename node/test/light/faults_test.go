@@ -209,7 +209,7 @@ func (s *site) staleReads(t *testing.T) {
 	}
 	behind.Start()
 	harness.Eventually(t, time.Minute, "the voter answers the light node", func() error {
-		return s.a.GetJSON("/task", new(any), "Authorization", "")
+		return s.a.GetJSON("/nodes", new(any), "Authorization", "")
 	})
 	s.a.Request(503, "GET", path, "", "Authorization", "")
 	harness.StartAll(s.voters.Without(behind)...)
