@@ -109,6 +109,8 @@ type Options struct {
 	// Started reports whether State has everything that was committed before this process started. Until then,
 	// changes wait for Cluster.CatchUp. nil means that it has.
 	Started func() bool
+	// Leader returns the leader that this node knows. Without one, reads of tasks are marked as stale. nil means never.
+	Leader func() (id string, known bool)
 	// Debug serves the paths below /debug/, for programs on this machine that may read everything.
 	// nil means that there are none.
 	Debug http.Handler
@@ -186,7 +188,8 @@ func New(o Options) http.Handler {
 		level = o.State.Level
 	}
 	s := rest.New(rest.Options{
-		Users: o.Users, Keys: o.Keys, CatchUp: o.Cluster.CatchUp, TaskOf: o.TaskOf, LendCPUs: o.LendCPUs,
+		Leader: o.Leader,
+		Users:  o.Users, Keys: o.Keys, CatchUp: o.Cluster.CatchUp, TaskOf: o.TaskOf, LendCPUs: o.LendCPUs,
 		Anonymous: o.Anonymous, LoopbackOnly: o.LoopbackOnly, LocalToken: o.LocalToken, TokenTTL: o.TokenTTL,
 		RateLimit: o.RateLimit, TrustedProxies: o.TrustedProxies, CORSOrigins: o.CORSOrigins,
 		MaxBody: o.MaxBody, MaxLargeBodies: o.MaxLargeBodies, WorkDir: o.WorkDir, CheckSpace: o.CheckSpace,

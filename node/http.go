@@ -207,7 +207,7 @@ func (n *Node) openAPI() error {
 		Tasks: n.taskAPI, Workflows: n.taskAPI, Runs: n.taskAPI, Cluster: n.nodeAPI, State: n.state, Do: n.queue.Do,
 		Ledgers:    n.state,
 		KeepRuns:   max(n.cfg.KeepRuns, n.cfg.KeepFinished),
-		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered,
+		CatchUpEnv: n.link.catchUpEnv, Started: n.registration.registered, Leader: n.cluster.Leader,
 		Files: apiFiles{taskFiles{n.files, n.link}}, Events: n.events, Webhooks: n.webhooks,
 		Schedules: stateAndQueue{n.state, n.queue}, Planner: n.planner,
 		Libraries: n.runtime.Libraries,

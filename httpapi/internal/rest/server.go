@@ -35,6 +35,7 @@ type Options struct {
 	Keys     interface{ Set() *auth.KeySet }
 	CatchUp  func(context.Context) error
 	Started  func() bool
+	Leader   func() (id string, known bool)
 	Level    func() uint32 // returns the cluster level; nil means the highest
 	Do       func(context.Context, *fsm.Command) (*fsm.Outcome, error)
 	TaskOf   func(token string) (t *fsm.Task, ok bool)

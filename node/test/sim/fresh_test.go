@@ -112,6 +112,10 @@ func TestCutOffAfterWrite(t *testing.T) {
 			l.expect("after a submit", l.slow, path, http.StatusOK)
 		}
 
+		if a := l.slow.send(l.t.Context(), http.MethodGet, chosen, "", l.token); a.Header().Get("Pytasks-Stale") != "true" {
+			l.t.Errorf("cut off: got the headers %v, want Pytasks-Stale", a.Header())
+		}
+
 		cutOffAfter(waiting+"/cancel", "")
 		l.expect("after a cancel", l.slow, waiting, http.StatusServiceUnavailable)
 		l.expect("after a cancel", l.slow, waiting+"?consistency=stale", http.StatusOK)
