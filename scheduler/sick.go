@@ -22,6 +22,19 @@ func (s *Scheduler) Sicknesses() []Sickness {
 	return all[:min(len(all), maxSicknesses)]
 }
 
+// logSickNodes warns of the nodes that have become sick since its last call. Messages of errors may contain users'
+// data, so it logs only their types.
+func (t *term) logSickNodes() {
+	before := t.sickNodes
+	t.sickNodes = map[uint32]bool{}
+	for _, s := range t.placer.Sicknesses() {
+		if number := s.Node.Number; !before[number] && !t.sickNodes[number] {
+			t.log.Warn("node is sick: it fails tasks that others finish", "node", s.Node.Name, "type", s.Type, "error", s.ErrorType)
+		}
+		t.sickNodes[s.Node.Number] = true
+	}
+}
+
 var (
 	sickTypesDesc = prometheus.NewDesc("pytasks_node_sick_types",
 		"Types of tasks that a node fails while other nodes finish them, so that it gets only probes."+leaderOnly,

@@ -264,6 +264,27 @@ func TestTasksToBlame(t *testing.T) {
 	}
 }
 
+// TestBadArgumentsWhileOthersAreBusy: no node has finished such tasks, so the good ones behind them wait only briefly.
+func TestBadArgumentsWhileOthersAreBusy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWard(t, 1, 1, 1)
+		w.behave = func(_ uint32, task *fsm.Task) (time.Duration, string) {
+			if n, _ := strconv.Atoi(string(task.Args)); task.Type == "p.long" {
+				return time.Hour, ""
+			} else if n < 22 {
+				return time.Millisecond, fsm.ReasonError
+			}
+			return time.Millisecond, ""
+		}
+		w.send("ann", 2, func(n *fsm.NewTask) { n.Type = "p.long" })
+		w.send("ann", 100)
+		w.runUntil("the good tasks have ended", 15*time.Second, func() bool { return w.succeeded == 80 })
+		if w.wasReported {
+			t.Error("a node was reported as sick")
+		}
+	})
+}
+
 func TestSicknessIsOfOneUserAndType(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWard(t, 2, 2, 2)

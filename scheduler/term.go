@@ -48,7 +48,8 @@ type term struct {
 	workflows    *workflows.Driver
 	flight       *inFlight
 	agenda       *schedules.Agenda
-	probedSilent time.Time // when checkLeases last probed the silent nodes; used by run only
+	sickNodes    map[uint32]bool // see logSickNodes; used by run only
+	probedSilent time.Time       // when checkLeases last probed the silent nodes; used by run only
 
 	applied      []appliedAt               // of the last keepFresh; see nextDiskPurge
 	floodBytes   atomic.Int64              // more finished tasks than this do not fit the smallest disk; 0 if unknown
@@ -478,6 +479,7 @@ func (t *term) upkeep(ctx context.Context) {
 			}
 		})
 	}
+	t.logSickNodes()
 	t.workflows.LookForRoom()
 	t.checkLeases(ctx)
 	t.startPurges(ctx)

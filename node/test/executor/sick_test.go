@@ -41,6 +41,9 @@ func TestSickNode(t *testing.T) {
 		}
 		return nil
 	})
+	if log := nodes.Leader().Log(); !strings.Contains(log, "node is sick") {
+		t.Errorf("the leader's log does not name the sick node: %s", log)
+	}
 	if out := other.CLI("cluster", "status"); !strings.Contains(out, "! Node "+sick+" has failed ") {
 		t.Errorf("got the status %s, want a warning about %s", out, sick)
 	}

@@ -67,6 +67,7 @@ type standing struct {
 	errorType                         string        // of the last one
 	message                           string
 
+	isAlone  bool // all other nodes are busy, and none has tried such tasks
 	probe    fsm.Key
 	probedAt time.Time // zero if no probe runs
 }
@@ -162,6 +163,7 @@ type witnesses struct {
 	standings []*standing
 	running   int  // nodes without an outcome on which such tasks run
 	hasOthers bool // there is a node that has neither
+	prepares  bool // another node still prepares their release
 }
 
 func (p *Placer) witnesses(h *history, task *fsm.Task, workers []Worker) (seen witnesses) {
@@ -170,7 +172,7 @@ func (p *Placer) witnesses(h *history, task *fsm.Task, workers []Worker) (seen w
 	for i := range workers {
 		switch w := &workers[i]; {
 		case w.prepares(queue, task.Owner):
-			seen.hasOthers = true
+			seen.prepares = true
 		case !w.Alive || !w.canRun(queue) || !w.serves(task.Owner):
 		case h.on(w) != nil:
 			seen.standings = append(seen.standings, h.on(w))
@@ -194,9 +196,10 @@ func (h *history) judge(seen witnesses, failed *standing, isNews bool) {
 		expected := 1.0 // the only node is never to blame
 		if others > 0 {
 			expected = (sum - s.rate) / float64(others)
-		} else if seen.hasOthers {
+		} else if seen.hasOthers || seen.prepares {
 			expected = unknownRate
 		}
+		s.isAlone = others == 0 && !seen.prepares
 		if likelihood := math.Pow(expected, float64(s.failures)); s == failed && isNews || likelihood > s.likelihood {
 			s.likelihood = likelihood
 		}

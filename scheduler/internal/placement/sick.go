@@ -13,6 +13,8 @@ import (
 const (
 	// The pause before a probe starts at firstProbeAfter, and grows fourfold with each failed one.
 	firstProbeAfter, maxProbeAfter = 100 * time.Millisecond, 40 * time.Second
+	// Until another node has tried the tasks, bad arguments are as likely, and good ones may wait behind them.
+	maxProbeAfterAlone = time.Second
 	// A probe that would also have room elsewhere waits until other nodes have finished some tasks. Their number
 	// doubles up to maxProbeGap, so probes are few, and do not fall in step with a pattern in the arguments.
 	maxProbeGap = 50
@@ -104,8 +106,11 @@ func (a *assigner) candidates(queue fsm.QueueKey, p pace, want wishes) (workers 
 
 // wantsProbe reports whether an excluded node gets a task now. wouldWait says that no other node has room for it.
 func (s *standing) wantsProbe(now time.Time, successes int, wouldWait bool) bool {
-	n := min(s.failedProbes, 8)
-	return s.probedAt.IsZero() && now.Sub(s.failedAt) >= min(firstProbeAfter<<(2*n), maxProbeAfter) &&
+	n, longest := min(s.failedProbes, 8), maxProbeAfter
+	if s.isAlone {
+		longest = maxProbeAfterAlone
+	}
+	return s.probedAt.IsZero() && now.Sub(s.failedAt) >= min(firstProbeAfter<<(2*n), longest) &&
 		(wouldWait || successes-s.successesAtLast >= min(1<<n, maxProbeGap))
 }
 
