@@ -93,6 +93,13 @@ func (i *Issuer) knownKeys() []jose.JSONWebKey {
 	return i.keys
 }
 
+// LacksKeys returns the issuer's URL, and whether all refreshes so far have failed.
+func (i *Issuer) LacksKeys() (url string, lacks bool) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.cfg.URL, i.failed && i.keys == nil
+}
+
 // askForKeys waits for a refresh, unless there were too many. It reports whether the last one has worked.
 func (i *Issuer) askForKeys(ctx context.Context) bool {
 	i.mu.Lock()

@@ -274,12 +274,19 @@ func TestIssuerDown(t *testing.T) {
 		p.hangs = true
 		s := p.trust(t)
 		wantError(t, s, "down since the start", sign(nil), ErrNoKeys)
+		time.Sleep(refreshTimeout)
+		if _, lacks := s.rules.Issuers[0].LacksKeys(); !lacks {
+			t.Error("down since the start: LacksKeys is false")
+		}
 		p.change(func() { p.hangs = false })
 		time.Sleep(refreshTimeout)
 		wantError(t, s, "up", sign(nil), nil)
 
 		p.change(func() { p.hangs = true })
 		time.Sleep(time.Hour)
+		if _, lacks := s.rules.Issuers[0].LacksKeys(); lacks {
+			t.Error("down later: LacksKeys is true")
+		}
 		var waiting sync.WaitGroup
 		waiting.Go(func() { wantError(t, s, "an unknown key", signUnknown(nil), ErrNoKeys) })
 		synctest.Wait()

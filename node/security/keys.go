@@ -316,14 +316,18 @@ func (k *Keys) answerGivenID(context.Context, string, []byte) ([]byte, error) {
 	return []byte(k.givenID), nil
 }
 
-// Problem says which nodes have another key, and what to do about it. It returns "" if there are
-// none.
+// Problem says why this node refuses tokens that should work, and what to do about it. It returns "" if it knows of
+// no reason.
 func (k *Keys) Problem() string {
-	names := k.otherKeys.Load()
-	if names == nil {
-		return ""
+	if names := k.otherKeys.Load(); names != nil {
+		return fmt.Sprintf("this node and %s have different keys or issuers, so they accept different tokens: "+
+			"start all nodes with the same --issuers, --jwt-private-key and --jwt-public-key "+
+			"(JWT_PRIVATE_PEM and JWT_PUBLIC_PEM), or without any", *names)
 	}
-	return fmt.Sprintf("this node and %s have different keys and refuse each other's tokens: "+
-		"start all nodes with the same --jwt-private-key and --jwt-public-key (JWT_PRIVATE_PEM and JWT_PUBLIC_PEM), "+
-		"or without any, and with the same --issuers", *names)
+	for _, issuer := range k.issuers {
+		if url, lacks := issuer.LacksKeys(); lacks {
+			return "no token of " + url + " works, because this node cannot get its keys; the log says why"
+		}
+	}
+	return ""
 }
