@@ -54,7 +54,7 @@ func TestFailureGroups(t *testing.T) {
 	first := got.Groups[0]
 	want := FailureGroup{
 		Cause: first.Cause, Type: "p.pay", Error: "Refused", Message: "order … was refused", Count: 3,
-		FirstMs: startClock, LastMs: startClock + 5000, Newest: k(6).String(),
+		FirstMs: startClock, LastMs: startClock + 5000, Newest: k(6).String(), Node: "alpha",
 	}
 	if first != want || len(first.Cause) != 12 {
 		t.Errorf("the largest group is %+v, want %+v", first, want)

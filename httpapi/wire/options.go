@@ -376,7 +376,7 @@ var OptionTable = []Option{
 	OptionRetry: {
 		Name: "retry", Kind: KindObject, In: InBody | InPython | anyPlan | InRetry,
 		Example: `{"initial":2,"factor":3,"max":60,"jitter":0.5}`, Rules: retryRules,
-		Doc: "Retry failed attempts, on another node if possible. The wait starts at `initial`, " +
+		Doc: "Retry failed attempts, on another node if one can run the task. The wait starts at `initial`, " +
 			"grows by `factor` after each attempt up to `max`, and varies randomly by ±`jitter`.",
 		Without: "`initial` 1 s, `factor` 2, `max` 5 min, `jitter` 0.2",
 	},
