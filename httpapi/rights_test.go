@@ -27,10 +27,9 @@ func trustIssuer(t *testing.T, s *apitest.Setup, grants ...auth.Grant) (url stri
 	}))
 	t.Cleanup(server.Close)
 	cfg := auth.IssuerConfig{Name: "corp", URL: server.URL, Audience: "api", Grants: grants}
-	issuer, rules := auth.NewIssuer(cfg, server.Client().Transport, slog.New(slog.DiscardHandler)), apitest.ExternalRules
+	issuer := auth.NewIssuer(cfg, server.Client().Transport, slog.New(slog.DiscardHandler))
 	go issuer.Run(t.Context())
-	rules.Issuers = []*auth.Issuer{issuer}
-	s.Accounts.Keys = auth.NewKeySet(rules, apitest.TestKey())
+	s.Accounts.Keys = auth.NewKeySet(apitest.ExternalRules, apitest.TestKey()).WithIssuers(issuer)
 	return server.URL
 }
 

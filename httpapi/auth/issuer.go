@@ -61,8 +61,11 @@ func (g *Grant) matches(claims map[string]any, path string) bool {
 	return false
 }
 
+// WithIssuers returns a copy of the set in which VerifyAny also accepts the tokens of these issuers.
+func (s *KeySet) WithIssuers(issuers ...*Issuer) *KeySet { return &KeySet{s.keys, s.rules, issuers} }
+
 // HasIssuers reports whether VerifyAny accepts the tokens of any issuer.
-func (s *KeySet) HasIssuers() bool { return len(s.rules.Issuers) > 0 }
+func (s *KeySet) HasIssuers() bool { return len(s.issuers) > 0 }
 
 // VerifyAny is Verify for a token that may also be from one of the issuers. If that token has a new
 // key, it waits for the issuer, at most until ctx ends. It calls ctx only then.
@@ -70,7 +73,7 @@ func (s *KeySet) VerifyAny(ctx func() context.Context, token string, now time.Ti
 	c, err := s.Verify(token, now)
 	if err == nil {
 		ownsName := func(i *Issuer) bool { return strings.HasPrefix(c.Sub, i.cfg.Name+":") }
-		if slices.ContainsFunc(s.rules.Issuers, ownsName) {
+		if slices.ContainsFunc(s.issuers, ownsName) {
 			return nil, withCause(ErrClaims, errors.New("sub names the caller of an issuer"))
 		}
 		return c, nil
@@ -86,7 +89,7 @@ func (s *KeySet) VerifyAny(ctx func() context.Context, token string, now time.Ti
 	if unreadable != nil || !strings.Contains(from, "://") {
 		return nil, err
 	}
-	for _, i := range s.rules.Issuers {
+	for _, i := range s.issuers {
 		if i.cfg.URL != from {
 			continue
 		}

@@ -81,7 +81,7 @@ func (p *provider) trust(t *testing.T, grants ...Grant) *KeySet {
 	i := NewIssuer(cfg, p, slog.New(slog.DiscardHandler))
 	go i.Run(t.Context())
 	synctest.Wait()
-	return NewKeySet(Rules{Issuer: "pytasks/here", External: true, Issuers: []*Issuer{i}}, keys()[1])
+	return NewKeySet(Rules{Issuer: "pytasks/here", External: true}, keys()[1]).WithIssuers(i)
 }
 
 // issued returns a token of the provider. more changes its claims, and removes those that are nil.
@@ -275,7 +275,7 @@ func TestIssuerDown(t *testing.T) {
 		s := p.trust(t)
 		wantError(t, s, "down since the start", sign(nil), ErrNoKeys)
 		time.Sleep(refreshTimeout)
-		if _, lacks := s.rules.Issuers[0].LacksKeys(); !lacks {
+		if _, lacks := s.issuers[0].LacksKeys(); !lacks {
 			t.Error("down since the start: LacksKeys is false")
 		}
 		p.change(func() { p.hangs = false })
@@ -284,7 +284,7 @@ func TestIssuerDown(t *testing.T) {
 
 		p.change(func() { p.hangs = true })
 		time.Sleep(time.Hour)
-		if _, lacks := s.rules.Issuers[0].LacksKeys(); lacks {
+		if _, lacks := s.issuers[0].LacksKeys(); lacks {
 			t.Error("down later: LacksKeys is true")
 		}
 		var waiting sync.WaitGroup

@@ -47,18 +47,17 @@ type Rules struct {
 	External bool
 	// NoExpiry accepts and makes tokens that never expire.
 	NoExpiry bool
-	// Issuers are the providers whose tokens VerifyAny also accepts.
-	Issuers []*Issuer
 }
 
 // KeySet signs and verifies tokens. It signs with the first key, and verifies with any of them.
 type KeySet struct {
-	keys  []*Key
-	rules Rules
+	keys    []*Key
+	rules   Rules
+	issuers []*Issuer
 }
 
 // NewKeySet returns a set of keys. The first one signs if it has a private half.
-func NewKeySet(rules Rules, keys ...*Key) *KeySet { return &KeySet{keys, rules} }
+func NewKeySet(rules Rules, keys ...*Key) *KeySet { return &KeySet{keys: keys, rules: rules} }
 
 // JWKS returns the public halves as a JSON Web Key Set (RFC 7517).
 func (s *KeySet) JWKS() []byte {

@@ -113,8 +113,8 @@ func (k *Keys) Set() *auth.KeySet {
 	} else {
 		keys = k.open(current)
 	}
-	rules := auth.Rules{Issuer: issuer, External: k.given != nil, NoExpiry: k.cfg.NoExpiry, Issuers: k.issuers}
-	k.set = auth.NewKeySet(rules, keys...)
+	rules := auth.Rules{Issuer: issuer, External: k.given != nil, NoExpiry: k.cfg.NoExpiry}
+	k.set = auth.NewKeySet(rules, keys...).WithIssuers(k.issuers...)
 	k.from, k.issuer = current, issuer
 	return k.set
 }
