@@ -358,6 +358,24 @@ func TestRetryWaitsForAnotherNode(t *testing.T) {
 	})
 }
 
+// TestRetryDoesNotWaitForEver: the task that fills the other node may be waiting for this one.
+func TestRetryDoesNotWaitForEver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWard(t, 1, 1)
+		w.behave = func(_ uint32, task *fsm.Task) (time.Duration, string) {
+			if task.Retry == nil {
+				return time.Hour, ""
+			}
+			return time.Second, map[uint32]string{1: fsm.ReasonError}[task.Attempt]
+		}
+		w.send("ann", 1)
+		w.send("ann", 1, retries(fsm.NewRetry(2)))
+		if took := w.runUntil("the retry ends", 11*time.Minute, func() bool { return w.succeeded == 1 }); took < 10*time.Minute {
+			t.Errorf("the retry has ended after %v, want ten minutes", took)
+		}
+	})
+}
+
 // TestSickNodeHasThePackFirst: tasks wait for a node that still prepares their release, but not for one that refuses it.
 func TestSickNodeHasThePackFirst(t *testing.T) {
 	for name, refused := range map[string][]string{"preparing": nil, "refused": {"p@1"}} {

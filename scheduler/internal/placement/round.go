@@ -298,7 +298,7 @@ type wishes struct {
 // wishesOf returns the wishes of a task's next attempt.
 func (r *Round) wishesOf(task *fsm.Task) wishes {
 	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
-	w.avoid, w.risk, w.inputs = task.NodeBoot.GetNode(), riskOf(task), r.locality.inputsOf(task)
+	w.avoid, w.risk, w.inputs = task.NodeBoot.GetNode(), r.riskOf(task), r.locality.inputsOf(task)
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {
 		if past.Reason != fsm.ReasonDrain {

@@ -18,6 +18,8 @@ const (
 	// A probe that would also have room elsewhere waits until other nodes have finished some tasks. Their number
 	// doubles up to maxProbeGap, so probes are few, and do not fall in step with a pattern in the arguments.
 	maxProbeGap = 50
+	// maxRetryWait is how long a retry waits for another node. The tasks there may never end, or may wait for it.
+	maxRetryWait = 10 * time.Minute
 )
 
 // hasFailed reports whether an earlier attempt of a task has failed, or has asked to run again.
@@ -34,10 +36,10 @@ type risk struct {
 	hasFailed bool   // so it is no probe
 }
 
-func riskOf(task *fsm.Task) risk {
+func (a *assigner) riskOf(task *fsm.Task) risk {
 	r := risk{kind: kindOf(task), hasFailed: hasFailed(task)}
 	for _, past := range task.PastAttempts {
-		if isFailure(past.Reason) {
+		if isFailure(past.Reason) && a.now.Sub(time.UnixMilli(task.DueMs)) < maxRetryWait {
 			r.failedOn = past.Node
 		} else if past.Reason == fsm.ReasonAgain {
 			r.failedOn = 0
@@ -73,7 +75,8 @@ func (a *assigner) trusted(able []*Worker, queue fsm.QueueKey, r risk, h *histor
 func (a *assigner) trustedFor(queue fsm.QueueKey, task *fsm.Task) []*Worker {
 	a.outcomes.mu.Lock()
 	defer a.outcomes.mu.Unlock()
-	return a.trusted(a.ableFor(queue, task.Owner, task.TimeoutMs), queue, riskOf(task), a.outcomes.doubted[kindOf(task)])
+	able := a.ableFor(queue, task.Owner, task.TimeoutMs)
+	return a.trusted(able, queue, a.riskOf(task), a.outcomes.doubted[kindOf(task)])
 }
 
 // candidates returns the workers among which to choose for a task now. If the task is to be a probe, that is only one,
@@ -126,7 +129,7 @@ func (a *assigner) hasCandidate(pending fsm.PendingTask, task *fsm.Task) bool {
 		return true
 	}
 	p := a.paceOf(task.Type).withPriority(pending.Priority)
-	want := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, risk: riskOf(task)}
+	want := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, risk: a.riskOf(task)}
 	workers, _ := a.candidates(pending.Queue, p, want)
 	return slices.ContainsFunc(workers, func(w *Worker) bool { return w.hasRoom(pending.Queue, p) })
 }
