@@ -29,7 +29,8 @@ func (t *term) logSickNodes() {
 	t.sickNodes = map[uint32]bool{}
 	for _, s := range t.placer.Sicknesses() {
 		if number := s.Node.Number; !before[number] && !t.sickNodes[number] {
-			t.log.Warn("node is sick: it fails tasks that others finish", "node", s.Node.Name, "type", s.Type, "error", s.ErrorType)
+			t.log.Warn("node is sick: it fails tasks that others finish",
+				"node", s.Node.Name, "type", s.Type, "error", s.ErrorType)
 		}
 		t.sickNodes[s.Node.Number] = true
 	}

@@ -236,8 +236,8 @@ func (c *Call) BeginAnswer(status int, contentType []string) {
 	h := c.Writer.Header()
 	h["Content-Type"] = contentType
 	h["X-Content-Type-Options"] = NoSniff
-	if leader, rt := c.Server.Leader, c.route; leader != nil && rt != nil && rt.reads() && strings.HasPrefix(rt.Pattern, "/task") {
-		if _, known := leader(); !known { // other nodes may have deleted a task, and given its id to another one
+	if rt := c.route; rt != nil && rt.reads() && c.Server.Leader != nil && strings.HasPrefix(rt.Pattern, "/task") {
+		if _, known := c.Server.Leader(); !known { // other nodes may have deleted a task, and given its id to another one
 			h[wire.StaleHeader] = []string{"true"}
 		}
 	}
