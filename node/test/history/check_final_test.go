@@ -29,6 +29,11 @@ func TestCheckOwnState(t *testing.T) {
 			s.read("n2", Stale, 30, 31, "a", unfinished("STARTED", 1))
 			s.read("n2", Stale, 40, 41, "a", success(1, 1))
 		}, Options{}, ""},
+		{"given back", func(s *testHistory) {
+			s.oneTask()
+			s.read("n2", Stale, 30, 31, "a", unfinished("STARTED", 1))
+			s.read("n2", Stale, 32, 33, "a", unfinished("PENDING", 0))
+		}, Options{}, ""},
 		{"an older record", func(s *testHistory) {
 			s.oneTask()
 			s.read("n2", Stale, 40, 41, "a", success(1, 1))
@@ -36,7 +41,7 @@ func TestCheckOwnState(t *testing.T) {
 		}, Options{}, "n2 forgot what it had shown"},
 		{"an earlier attempt", func(s *testHistory) {
 			s.oneTask()
-			s.read("n2", Linearizable, 24, 25, "a", unfinished("PENDING", 1))
+			s.read("n2", Linearizable, 24, 25, "a", unfinished("RETRY", 1))
 			s.read("n2", Default, 26, 27, "a", unfinished("STARTED", 1))
 		}, Options{}, "n2 forgot what it had shown"},
 		{"an older record at another node", func(s *testHistory) {

@@ -43,7 +43,7 @@ func TestCheckOrder(t *testing.T) {
 		}), Options{}, ""},
 		{"older than a stale read", with(func(s *testHistory) {
 			s.read("n2", Stale, 11, 12, "a", unfinished("STARTED", 1))
-			s.read("n1", Linearizable, 13, 14, "a", unfinished("PENDING", 0))
+			s.read("n1", Linearizable, 13, 14, "a", unfinished("SCHEDULED", 0))
 		}), Options{}, "no order"},
 		{"running again after its end", with(func(s *testHistory) {
 			s.read("n2", Linearizable, 31, 32, "a", success(1, 1))
