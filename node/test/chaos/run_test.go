@@ -213,14 +213,18 @@ func (r *run) verify() {
 // checkNoRerun finds tasks that ran again although an attempt had succeeded.
 func (r *run) checkNoRerun(entries []history.Entry) {
 	r.Helper()
-	ended := map[string]history.Entry{}
+	type task struct { // an id may be used again
+		id string
+		n  int
+	}
+	ended := map[task]history.Entry{}
 	for _, e := range entries { // entries of all nodes, so they are not in order of time
-		if first, ok := ended[e.Task]; e.End == history.EndOK && (!ok || e.At < first.At) {
-			ended[e.Task] = e
+		if first, ok := ended[task{e.Task, e.N}]; e.End == history.EndOK && (!ok || e.At < first.At) {
+			ended[task{e.Task, e.N}] = e
 		}
 	}
 	for _, e := range entries {
-		if first, ok := ended[e.Task]; ok && e.End == "" && e.At > first.At {
+		if first, ok := ended[task{e.Task, e.N}]; ok && e.End == "" && e.At > first.At {
 			r.Errorf("task %s started attempt %d on %s after attempt %d had succeeded on %s", e.Task, e.Attempt, e.Node,
 				first.Attempt, first.Node)
 		}
