@@ -37,6 +37,9 @@ func (c *chain) apply(op *Op, connected bool) string {
 	if r == nil || len(c.writes) == 0 {
 		return ""
 	}
+	if op.Kind == Submit && r.N == 0 && r.Result == "" { // the node could not wait, and has sent only id and status
+		return ""
+	}
 	last := c.writes[len(c.writes)-1]
 	if r.Status == Absent {
 		if last.Kind == Submit && op.Consistency != Stale {
