@@ -19,7 +19,20 @@ def failures(count, seconds, **options):
         return sum(call.exception() is not None for call in calls)
 
 
+def short_query(sick):
+    query(sick, 0.001)
+
+
+def failures_in_chunks():
+    """The node falls sick when short calls already share their tasks."""
+    with pytasks.Executor() as pool:
+        for sick in "", sys.argv[1]:
+            calls = [pool.submit(short_query, sick) for _ in range(3000)]
+            failed = sum(call.exception() is not None for call in calls)
+    return failed
+
+
 if __name__ == "__main__":
-    slow, short, twice = failures(120, 0.15), failures(3000, 0.001), failures(30, 0.15, max_attempts=2)
-    print("failed:", slow, short, twice)
-    assert 0 < slow <= 30 and short <= 90 and twice == 0
+    slow, twice, short = failures(120, 0.15), failures(30, 0.15, max_attempts=2), failures_in_chunks()
+    print("failed:", slow, twice, short)
+    assert 0 < slow <= 30 and twice == 0 and short <= 90
