@@ -4,13 +4,13 @@ import (
 	"bytes"
 	"context"
 	"errors"
-	"maps"
 	"os"
 	"slices"
 	"syscall"
 	"time"
 
 	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/internal/procgroup"
 	"pytasks/taskpacks/machine"
 )
 
@@ -30,7 +30,7 @@ func (h *Host) WatchGPUs(ctx context.Context, names []string, report func([]mach
 	send := func(cards []machine.Card) {
 		for _, g := range h.gpuGroups() {
 			for i := range cards {
-				cards[i].Own += int64(g.cards.sizeOn(cards[i].Name))
+				cards[i].Own += int64(g.Resources.SizeOn(cards[i].Name))
 			}
 		}
 		report(cards)
@@ -54,8 +54,8 @@ func (h *Host) WatchGPUs(ctx context.Context, names []string, report func([]mach
 			failures = 0
 			users.judge(cards, append(before, h.gpuGroups()...))
 			send(cards)
-			h.removeIdle(func(w *worker) bool {
-				return slices.ContainsFunc(cards, func(c machine.Card) bool { return c.Taken && w.group.cards.sizeOn(c.Name) > 0 })
+			h.keeper.removeIdle(func(w *worker) bool {
+				return slices.ContainsFunc(cards, func(c machine.Card) bool { return c.Taken && w.Resources.SizeOn(c.Name) > 0 })
 			})
 		}
 		select {
@@ -98,10 +98,8 @@ func readCards(ctx context.Context, names []string, timeout time.Duration, fail 
 }
 
 // gpuGroups returns the groups that have GPUs.
-func (h *Host) gpuGroups() []*group {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.DeleteFunc(slices.Collect(maps.Keys(h.groups)), func(g *group) bool { return g.cards.gpus == "" })
+func (h *Host) gpuGroups() []*procgroup.Group {
+	return slices.DeleteFunc(h.groups.Groups(), func(g *procgroup.Group) bool { return g.Resources.GPUs == "" })
 }
 
 // cardUsers remembers whose the processes in the last sample were.
@@ -130,10 +128,10 @@ const (
 //
 // A process that we cannot see has ended, is hidden by hidepid, or has an id of our container's host. In the last case it
 // may be ours. So it counts only if we have nothing on its card, or if the ids are known to be the same.
-func (u *cardUsers) judge(cards []machine.Card, groups []*group) {
+func (u *cardUsers) judge(cards []machine.Card, groups []*procgroup.Group) {
 	known := map[cardUser]verdict{}
 	for i, c := range cards {
-		isVacant := !slices.ContainsFunc(groups, func(g *group) bool { return g.cards.sizeOn(c.Name) > 0 })
+		isVacant := !slices.ContainsFunc(groups, func(g *procgroup.Group) bool { return g.Resources.SizeOn(c.Name) > 0 })
 		pids := c.PIDs
 		if len(pids) == 0 && isVacant && c.Memory > c.TotalMemory/2 { // more than a desktop takes
 			pids = []int{unlisted}
@@ -160,13 +158,13 @@ func (u *cardUsers) judge(cards []machine.Card, groups []*group) {
 }
 
 // isOurs reports whether a process is the node, or descends from it or from one of the groups.
-func (u *cardUsers) isOurs(pid int, groups []*group) bool {
+func (u *cardUsers) isOurs(pid int, groups []*procgroup.Group) bool {
 	if bytes.Contains(procfs.Read(pid, "environ"), []byte("="+u.dir+"/")) { // a daemon still has the HOME of its task
 		return true
 	}
 	for ; pid > 0; pid = procfs.Parent("/proc", pid) {
 		leader, _ := syscall.Getpgid(pid) // it stays when the parent ends
-		if pid == os.Getpid() || slices.ContainsFunc(groups, func(g *group) bool { return g.pid == pid || g.pid == leader }) {
+		if pid == os.Getpid() || slices.ContainsFunc(groups, func(g *procgroup.Group) bool { return g.PID == pid || g.PID == leader }) {
 			return true
 		}
 	}

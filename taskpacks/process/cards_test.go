@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/procgroup"
 	"pytasks/taskpacks/machine"
 )
 
@@ -65,20 +66,20 @@ func TestWhoUsesACard(t *testing.T) {
 	daemon, _ := strconv.Atoi(strings.TrimSpace(string(out)))
 	defer syscall.Kill(daemon, syscall.SIGKILL)
 	const hidden = 1 << 23 // above all ids of Linux
-	worker := []*group{{pid: hidden + 1, cards: resources{gpus: "0"}}}
+	worker := []*procgroup.Group{{PID: hidden + 1, Resources: procgroup.Resources{GPUs: "0"}}}
 	type sample struct {
 		pids   []int
 		memory int64
-		groups []*group
+		groups []*procgroup.Group
 		taken  bool
 	}
 	for name, samples := range map[string][]sample{
 		"a colleague":               {{}, {pids: []int{os.Getppid()}, groups: worker, taken: true}, {}},
-		"our worker and a daemon":   {{pids: []int{worker[0].pid, daemon, os.Getpid()}, groups: worker}},
-		"our worker, while it ends": {{pids: []int{worker[0].pid}, groups: worker}, {pids: []int{worker[0].pid}}, {pids: []int{worker[0].pid}}},
+		"our worker and a daemon":   {{pids: []int{worker[0].PID, daemon, os.Getpid()}, groups: worker}},
+		"our worker, while it ends": {{pids: []int{worker[0].PID}, groups: worker}, {pids: []int{worker[0].PID}}, {pids: []int{worker[0].PID}}},
 		"a command that has ended":  {{}, {pids: []int{hidden}}, {}},
 		"hidden from the start":     {{pids: []int{hidden}, taken: true}, {pids: []int{hidden}, groups: worker, taken: true}},
-		"hidden beside our worker":  {{pids: []int{worker[0].pid, hidden}, groups: worker}, {pids: []int{hidden}, groups: worker, taken: true}},
+		"hidden beside our worker":  {{pids: []int{worker[0].PID, hidden}, groups: worker}, {pids: []int{hidden}, groups: worker, taken: true}},
 		"ids of the host":           {{pids: []int{hidden}, groups: worker}, {pids: []int{hidden}, groups: worker}, {pids: []int{hidden}}, {pids: []int{hidden}, taken: true}},
 		"no list, only memory":      {{memory: 30}, {memory: 90, groups: worker}, {memory: 90}, {memory: 90, taken: true}, {memory: 30}},
 	} {

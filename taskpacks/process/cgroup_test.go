@@ -13,6 +13,7 @@ import (
 
 	"pytasks/taskpacks/internal/cgroup"
 	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/internal/procgroup"
 )
 
 const cgroupLimit = 512 << 20
@@ -33,7 +34,7 @@ func cgroupHost(t *testing.T, cfg Config) *Host {
 // h.
 func cgroupsOf(t *testing.T, h *Host, dir string) []string {
 	t.Helper()
-	paths, err := filepath.Glob(filepath.Join(h.cgroups.Dir, cgroupPrefix(dir)+"*"))
+	paths, err := filepath.Glob(filepath.Join(h.groups.Cgroups.Dir, procgroup.CgroupPrefix(dir)+"*"))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,27 +143,11 @@ func fakeGroup(t *testing.T, base string) *cgroup.Group {
 	return g
 }
 
-// TestThreadLimitInError checks that only the call which reached the limit is told about it.
-func TestThreadLimitInError(t *testing.T) {
-	base := t.TempDir()
-	g := &group{cgroup: fakeGroup(t, base)}
-	for _, tt := range []struct {
-		events string
-		want   bool
-	}{{"max 0\n", false}, {"max 3\n", true}, {"max 3\n", false}} {
-		writeFiles(t, base, map[string]string{"task1/pids.events": tt.events})
-		err := g.taskError(&failure{Type: "RuntimeError", Message: "can't start new thread"})
-		if strings.Contains(err.Error(), "limit of 512 processes and threads") != tt.want {
-			t.Errorf("%q: got %v, want the limit in it: %t", tt.events, err, tt.want)
-		}
-	}
-}
-
 // TestLateCgroup checks a node that may not call clone3, and moves each process after its start.
 func TestLateCgroup(t *testing.T) {
 	base := t.TempDir()
 	h := openHost(t, Config{}, t.TempDir())
-	h.cgroups = &cgroup.Parent{Dir: base, Prefix: "pytasks-ab-", Pids: 99, Late: true}
+	h.groups.Cgroups = &cgroup.Parent{Dir: base, Prefix: "pytasks-ab-", Pids: 99, Late: true}
 	pid := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
 	wantFile(t, base+"/pytasks-ab-1/cgroup.procs", pid)
 }
@@ -174,7 +159,7 @@ func TestAdoptChildren(t *testing.T) {
 	p := h.NewPool(testProgram(t, "worker"))
 	stranger := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
 	o := observe(t.Context())
-	h.wg.Go(func() { p.Call(o, Request{Task: "stubborn", Args: []byte(`{"setsid":true}`)}) })
+	h.groups.Go(func() { p.Call(o, Request{Task: "stubborn", Args: []byte(`{"setsid":true}`)}) })
 	child := strings.TrimPrefix(<-o.progress, "0 ")
 	pid, _ := strconv.Atoi(child)
 	defer slay(pid)

@@ -26,9 +26,9 @@ func eventually(t *testing.T, what string, reached func() bool) {
 }
 
 func waitingStarts(h *Host) int {
-	h.starts.mu.Lock()
-	defer h.starts.mu.Unlock()
-	return len(h.starts.waiting)
+	h.keeper.starts.mu.Lock()
+	defer h.keeper.starts.mu.Unlock()
+	return len(h.keeper.starts.waiting)
 }
 
 func TestStartGate(t *testing.T) {
@@ -71,7 +71,7 @@ func TestStartGate(t *testing.T) {
 // starts two at a time. They end with the test, or when cancel is called.
 func startImports(t *testing.T, script string) (h *Host, started func() int, cancel func()) {
 	h = newHost(t, Config{})
-	h.starts.limit = 2
+	h.keeper.starts.limit = 2
 	ctx, stop := context.WithCancel(t.Context())
 	o, p := observe(ctx), h.NewPool(Program{Argv: []string{"/bin/sh", "-c", "echo importing; " + script}})
 	var calls sync.WaitGroup
@@ -111,12 +111,12 @@ func TestSleepingImports(t *testing.T) {
 // time for the start has not run out by then.
 func TestWaitForTurn(t *testing.T) {
 	h := newHost(t, Config{})
-	h.starts.limit = 1
+	h.keeper.starts.limit = 1
 	p := h.NewPool(testProgram(t, "worker"))
 	first := call(t, p, "pid", nil)
 	busy, _ := p.take(kind{})
-	h.cfg.Start = time.Nanosecond
-	other := h.starts.request(p)
+	h.keeper.workers.Ready = time.Nanosecond
+	other := h.keeper.starts.request(p)
 	answer := make(chan string)
 	go func() {
 		pid, err := p.Call(t.Context(), Request{Task: "pid"})
@@ -149,61 +149,4 @@ func TestPriority(t *testing.T) {
 	if leader, _ := strconv.Atoi(pid); nice(leader) != want || nice(os.Getpid()) != own {
 		t.Errorf("the task is nice by %d and the node by %d, want %d and %d", nice(leader), nice(os.Getpid()), want, own)
 	}
-}
-
-func TestNiceFor(t *testing.T) {
-	for busy, want := range map[int]int{0: 0, 8: 0, 9: 5, 24: 5, 25: 10, 200: 15, 10_000: 19} {
-		if got := (&autogroups{crowd: 8}).niceFor(busy); got != want {
-			t.Errorf("%d busy groups: got %d, want %d", busy, got, want)
-		}
-	}
-}
-
-// TestCountBusy checks that sleeping tasks are no crowd, and that the work of a child counts.
-func TestCountBusy(t *testing.T) {
-	h := newHost(t, Config{})
-	ctx, cancel := context.WithCancel(t.Context())
-	o := observe(ctx)
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	defer cancel()
-	for _, work := range []string{"sleep 1000", "sleep 1000", "while :; do :; done"} {
-		calls.Go(func() {
-			h.RunOnce(o, Program{Argv: []string{"/bin/sh", "-c", "(echo works; " + work + ") & wait"}}, nil)
-		})
-	}
-	eventually(t, "one of three groups is busy", func() bool {
-		groups := map[int]*group{}
-		h.mu.Lock()
-		for g := range h.groups {
-			groups[g.pid] = g
-		}
-		h.mu.Unlock()
-		return strings.Count(o.printed(), "works") == 3 && len(groups) == 3 && countBusy(groups) == 1
-	})
-}
-
-// TestCrowd checks that tasks get a smaller share of the CPUs while many of them are busy.
-func TestCrowd(t *testing.T) {
-	if _, err := os.Stat("/proc/self/autogroup"); err != nil {
-		t.Skip("the kernel has no autogroups")
-	}
-	h := newHost(t, Config{})
-	h.autogroups.crowd = 1
-	pid := call(t, h.NewPool(testProgram(t, "worker")), "pid", nil)
-	isNice := func(want string) func() bool {
-		return func() bool {
-			text, _ := os.ReadFile("/proc/" + pid + "/autogroup")
-			return strings.HasSuffix(string(text), " nice "+want+"\n")
-		}
-	}
-	ctx, cancel := context.WithCancel(t.Context())
-	var calls sync.WaitGroup
-	for range 2 {
-		calls.Go(func() { h.RunOnce(ctx, Program{Argv: []string{"/bin/sh", "-c", "while :; do :; done"}}, nil) })
-	}
-	eventually(t, "the worker has a smaller share", isNice("5"))
-	cancel()
-	calls.Wait()
-	eventually(t, "the worker has its full share again", isNice("0"))
 }

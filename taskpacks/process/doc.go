@@ -3,57 +3,7 @@
 //
 // Each process leads a process group, and gets a clean environment and an empty folder. Whatever it
 // prints goes to the task's log. A worker talks to the node on file descriptors 3 and 4 instead, and answers
-// requests for its stack trace on 5 and 6.
-//
-// They exchange frames: four bytes for the length, big endian, and then JSON. First, a worker sends
-//
-//	{"ready": true}    or    {"fatal": {"type": ..., "message": ..., "traceback": ...}}
-//
-// Then it receives requests:
-//
-//	{"id": "...", "attempt": 1, "node": "...", "task": "...",
-//	 "dir": "/empty/folder", "tmp": "/another/one", "env": {"NAME": "value"}, "args": {...}}
-//
-// dir is the working directory, tmp is for temporary files, and env has environment variables for
-// this call only. With the caller's folder, "cwd" is the working directory instead. The worker answers with any number of {"progress": [0.5, "text"]}, and then one of
-//
-//	{"result": <any JSON>}    or    {"error": {"type": ..., "message": ..., "traceback": ..., "permanent": true}}
-//
-// A progress report may have any JSON as a third element, and an error may have "again" and "aborted": see
-// taskpacks.Error.
-//
-// Before this answer, it may send {"spent": "why"}: the call has changed the process in a way that
-// cannot be reset, so the worker gets no other call. While the call waits for other tasks, they can use
-// its CPUs: the worker sends {"waiting": true} and then {"waiting": false}, and continues when it
-// receives {"resumed": true}. A worker exits when descriptor 3 is closed.
-//
-// A call that leaves a child process ends its worker, unless that is the one of the latest {"helper": PID}.
-//
-// It may also send {"usage": {...}}, with what only it can know about the call: see the type workerUsage.
-//
-// A request has "saved": true if the task has a checkpoint. During a call, the worker may send {"checkpoint": {...}}
-// to read or replace that, and gets one reply for each: see the type question. After {"move": true}, the task continues
-// on another node, whatever the answer is.
-//
-// At any time, even during a call, the node may send a byte on descriptor 5 to ask for a stack
-// trace. The worker answers on descriptor 6 with the text and a zero byte.
-//
-// A worker for calls with a Request.Concurrency finds that number in the variable _PYTASKS_CONCURRENCY. After it is
-// ready, each frame in either direction has five more bytes in front: the number of the call, big endian, and a kind.
-//
-//	r   a request; dir, tmp and env, except for PYTASKS_TOKEN, are the same in all of them
-//	m   to the worker: {"stop": true}, {"resumed": true}, {"stack": true}, {"node_stopping": true} or a reply
-//	m   from it: the frames above that come before an answer, and
-//	      {"started": THREAD, "on_loop": false}   before any code of the call runs
-//	      {"stopping": true, "held_up": false}    after "stop"; held_up blames other calls for a timeout
-//	      {"keeps_files": true}                   later calls need the files in the arguments
-//	      {"stack": "text"}
-//	l   bytes for the call's log
-//	e   the answer; after "stop", only when nothing that the call has started still runs
-//	M, E   like m and e, but the bytes after the length come on descriptor 6
-//
-// Such a worker gets no signals, and does not use descriptor 5. If a call does not stop, its worker gets no
-// new calls, and is killed when the others have finished. A stopped call returns when it has ended in either way.
+// requests for its stack trace on 5 and 6. Package workers describes what they send.
 //
 // A worker is started for a number of threads, a memory limit and certain GPUs, and runs only calls that
 // may use the same: see the type kind.
@@ -70,20 +20,20 @@
 // This package knows nothing about languages. It does not retry calls, with one exception: if a
 // worker dies before it has read a request, another worker gets the request.
 //
+// This package keeps workers. Each of these packages in taskpacks/internal uses only those below it:
+//
+//	workers     speaks to a worker: frames, the files of calls, and when it should be replaced
+//	launch      starts a process: its pipes, environment and sandbox, and the folder of its caller
+//	procgroup   owns a process and its descendants: signals, memory, CPUs, and their end
+//	scratch     the folders of running calls
+//
 // Start reading in host.go. The other files are:
 //
-//	pool.go, worker.go    which worker gets a call, how it runs it, and when it is replaced
-//	mux.go, mux_call.go   a worker that runs many calls at once, and one of those calls
-//	warm.go, kept.go      the idle workers that stay: for an application, or for the next start of a program
-//	frame.go              what a worker and the node send each other
-//	once.go               programs
-//	start.go, group.go    how processes start and end, and their pipes; see also system_linux.go
-//	                      and package cgroup
-//	files.go, folders.go  the files in arguments and results, and the folders of calls
-//	callerfolder.go       the folder of the caller
-//	cache.go              ~/.cache; see package caches
-//	resources.go          the threads and GPUs of a worker
-//	cards.go              which GPUs other people use
-//	cpu.go, memory.go     keep tasks from taking what the node needs
-//	usage.go              what a call has used
+//	pool.go, kind.go    which worker gets a call
+//	warm.go, kept.go    the idle workers that stay: for an application, or for the next start of a program
+//	keeper.go, gate.go  what all pools have in common: who gives way, and who may start
+//	once.go             programs
+//	folders.go          their folders
+//	cache.go            ~/.cache; see package caches
+//	cards.go            which GPUs other people use
 package process

@@ -6,19 +6,27 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"os"
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
-	"pytasks/taskpacks"
-	"pytasks/taskpacks/internal/cgroup"
-	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/internal/launch"
+	"pytasks/taskpacks/internal/procgroup"
+	"pytasks/taskpacks/internal/scratch"
+	"pytasks/taskpacks/internal/workers"
 	"pytasks/taskpacks/machine"
 	"pytasks/taskpacks/sandbox"
+)
+
+type (
+	// Program is a program to start.
+	Program = launch.Program
+	// Request is a call of a task.
+	Request = workers.Request
+	// StartError means that the system could not start a program.
+	StartError = launch.StartError
 )
 
 // Config configures a Host.
@@ -81,35 +89,11 @@ func (c *Config) validate() error {
 type Host struct {
 	cfg     Config
 	log     *slog.Logger
-	null    *os.File // /dev/null
-	loadavg *os.File // read by lastPID
-	proc    string   // where the kernel describes processes
-	folders atomic.Uint64
-
-	cgroups    *cgroup.Parent // limits memory; nil if the node cannot use cgroups
-	cgroupsErr error          // why the node cannot use cgroups
-	watcher    *memoryWatcher // limits memory where cgroups do not
-	oomScore   int            // of the node
-
-	caches      *Caches // nil without KeepCaches
-	starts      *startGate
-	nice        int // of tasks
-	autogroups  *autogroups
-	crowding    crowding
-	tmpLink     tmpLink
-	hideGPUs    bool          // calls see only the GPUs that they asked for
-	closing     chan struct{} // closed by Close
-	warmChanged chan struct{} // wakes keepWarm; capacity 1
-
-	gpuStart       sync.Mutex   // held while a process with GPUs starts; see freeGPUs
-	orphanKiller   orphanKiller // starts with the first process
-	warnKillOnExit sync.Once    // logs only once that newKillOnExit fails
-
-	mu     sync.Mutex
-	closed bool                // guarded by mu
-	groups map[*group]struct{} // the groups that may still have processes; guarded by mu
-	pools  map[*Pool]struct{}  // guarded by mu
-	wg     sync.WaitGroup      // calls, and goroutines for groups; added to under mu while not closed
+	space   *scratch.Space
+	groups  *procgroup.Owner
+	starter *launch.Starter
+	keeper  *keeper
+	close   sync.Once
 }
 
 // New returns a Host. Two Hosts must not share cfg.Dir. If an earlier Host was killed with its
@@ -126,7 +110,7 @@ func open(cfg Config, proc string) (*Host, error) {
 	if err := os.MkdirAll(cfg.Dir, 0o700); err != nil {
 		return nil, fmt.Errorf("process: make scratch folder: %w", err)
 	}
-	dir, err := RealPath(cfg.Dir)
+	dir, err := scratch.RealPath(cfg.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("process: scratch folder: %w", err)
 	}
@@ -138,53 +122,59 @@ func open(cfg Config, proc string) (*Host, error) {
 	if err != nil {
 		return nil, fmt.Errorf("process: %w", err)
 	}
-	h := &Host{
-		cfg: cfg, log: cfg.Logger.With("component", "process"), null: null, proc: proc,
-		groups: map[*group]struct{}{}, pools: map[*Pool]struct{}{}, closing: make(chan struct{}),
-		oomScore: ownOOMScore(), starts: newStartGate(max(2, machine.CPUs())),
-		nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(), warmChanged: make(chan struct{}, 1),
+	log := cfg.Logger.With("component", "process")
+	if err := scratch.CheckExecutable(dir); err != nil {
+		log.Warn("command packs and Python packages with native code will not work", "err", err)
 	}
-	if cfg.Guest {
-		h.oomScore = oomIdle
+	k := &keeper{
+		idle: cfg.Idle, log: log, pools: map[*Pool]struct{}{}, starts: newStartGate(max(2, machine.CPUs())),
+		warmChanged: make(chan struct{}, 1),
 	}
-	h.crowding.last = procfs.ReadCPUTimes(proc)
-	h.loadavg, _ = os.Open("/proc/loadavg") // nil if there is none
+	k.groups = procgroup.NewOwner(procgroup.Config{
+		Dir: dir, MaxMemory: cfg.MaxMemory, Memory: cfg.Memory, Soft: cfg.Soft, Term: cfg.Term, Guest: cfg.Guest,
+		Log: log, Proc: proc, EndIdle: k.endIdle,
+	})
+	space := &scratch.Space{Dir: dir, Sandbox: cfg.Sandbox, Log: log}
 	_, chosen := os.LookupEnv("CUDA_VISIBLE_DEVICES")
-	h.hideGPUs = cfg.GPUs > 0 || chosen || len(machine.GPUs()) > 0
-	if err := CheckExecutable(dir); err != nil {
-		h.log.Warn("command packs and Python packages with native code will not work", "err", err)
+	starter := &launch.Starter{
+		Groups: k.groups, Space: space, Null: null, Env: cfg.Env, Cluster: cfg.Cluster,
+		HideGPUs: cfg.GPUs > 0 || chosen || len(machine.GPUs()) > 0, FreeGPUs: k.freeGPUs,
 	}
-	h.limitMemory(proc)
-	h.wg.Go(func() { h.keepWarm(proc) })
-	return h, nil
+	k.workers = &workers.Config{
+		Starter: starter, Ready: cfg.Start, MaxCalls: cfg.MaxCalls, MaxRSS: cfg.MaxRSS, MaxResult: cfg.MaxResult,
+		Soft: cfg.Soft, Term: cfg.Term, Log: log,
+	}
+	k.groups.Go(k.keepWarm)
+	return &Host{cfg: cfg, log: log, space: space, groups: k.groups, starter: starter, keeper: k}, nil
 }
 
 // Close closes all pools, kills all processes and waits until they are gone. Running calls return
 // taskpacks.ErrClosed.
-func (h *Host) Close() error {
-	h.mu.Lock()
-	if h.closed {
-		h.mu.Unlock()
-		h.wg.Wait()
-		return nil
-	}
-	h.closed = true
-	close(h.closing)
-	pools := slices.Collect(maps.Keys(h.pools))
-	groups := slices.Collect(maps.Keys(h.groups))
-	h.mu.Unlock()
+func (h *Host) Close() (err error) {
+	h.close.Do(func() {
+		h.groups.Stop()
+		for _, p := range h.keeper.allPools() {
+			p.Close()
+		}
+		h.groups.Close()
+		h.space.Close()
+		err = h.starter.Null.Close()
+	})
+	return err
+}
 
-	for _, g := range groups {
-		g.kill()
-	}
-	for _, p := range pools {
-		p.Close()
-	}
-	h.wg.Wait()
-	h.orphanKiller.stop()
-	h.tmpLink.remove()
-	h.loadavg.Close()
-	return h.null.Close()
+// NewPool returns a Pool. It starts the first worker with the first call.
+func (h *Host) NewPool(program Program) *Pool { return h.keeper.newPool(program) }
+
+// MemoryLimiter returns how the memory of calls is limited: "cgroup" (by the kernel), "polling" (by
+// measuring at least ten times a second), or "" if this system cannot do it. The error says why it is not
+// "cgroup".
+func (h *Host) MemoryLimiter() (by string, err error) { return h.groups.MemoryLimiter() }
+
+// Yield leaves the machine to other people until ctx ends. It is for a Host with Config.Guest. Every second, it
+// reports how many of the node's cpus, and how many bytes of Config.Memory, tasks must leave to them.
+func (h *Host) Yield(ctx context.Context, cpus int, report func(cpus int, memory int64)) {
+	h.groups.Yield(ctx, cpus, report)
 }
 
 // Env returns Config.Env.
@@ -199,7 +189,7 @@ func (h *Host) NewUser() sandbox.User { return h.cfg.Sandbox.NewUser() }
 // Share lets programs read a folder of the node, whatever user they run as. No program may be able
 // to write to it.
 func (h *Host) Share(dir string) error {
-	real, err := RealPath(dir)
+	real, err := scratch.RealPath(dir)
 	if err == nil {
 		err = h.cfg.Sandbox.Share(real)
 	}
@@ -207,36 +197,4 @@ func (h *Host) Share(dir string) error {
 		return fmt.Errorf("let tasks read %s: %w", dir, err)
 	}
 	return nil
-}
-
-// beginCall makes Close wait until the caller calls endCall.
-func (h *Host) beginCall() error {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	if h.closed {
-		return taskpacks.ErrClosed
-	}
-	h.wg.Add(1)
-	h.autogroups.addCalls(h, 1)
-	return nil
-}
-
-func (h *Host) endCall() {
-	h.autogroups.addCalls(h, -1)
-	h.wg.Done()
-}
-
-func (h *Host) isClosed() bool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return h.closed
-}
-
-// stoppedError is the error of a call that was stopped because ctx ended. codeErr is the error that
-// the code returned then, if any.
-func stoppedError(ctx context.Context, codeErr error) error {
-	if codeErr != nil {
-		return fmt.Errorf("the code was stopped: %w: %w", ctx.Err(), codeErr)
-	}
-	return fmt.Errorf("the code was stopped: %w", ctx.Err())
 }

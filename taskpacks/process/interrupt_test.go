@@ -11,6 +11,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"pytasks/taskpacks/internal/procfs"
 )
 
 type onWrite func(text string)
@@ -48,7 +50,9 @@ start(lambda: (signal.sigwait([signal.SIGINT]), os._exit(7)))`,
 				}, Streams{
 					Stdout: onWrite(func(text string) {
 						pid, _ := strconv.Atoi(text)
-						awaitIdle(time.Minute, pid) // until it sleeps
+						for procfs.IsBusy(pid) { // until it sleeps
+							time.Sleep(time.Millisecond)
+						}
 						cancel()
 					}),
 					BeforeInterrupt: func([]int) { calls++ },

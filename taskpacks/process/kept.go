@@ -6,7 +6,6 @@ import (
 	"slices"
 	"time"
 
-	"pytasks/taskpacks/internal/procfs"
 	"pytasks/taskpacks/machine"
 )
 
@@ -82,12 +81,12 @@ func idleKept(pools []*Pool, rested time.Duration) []*worker {
 
 // trimKept ends the workers of idleKept while room is negative, or while there are too many. It returns the number
 // of bytes that are left then.
-func (h *Host) trimKept(pools []*Pool, rested time.Duration, room int64) int64 {
+func (kp *keeper) trimKept(pools []*Pool, rested time.Duration, room int64) int64 {
 	idle := idleKept(pools, rested)
 	for ; len(idle) > 0 && (room < 0 || len(idle) > max(leastKept, keptPerCPU*machine.CPUs())); idle = idle[1:] {
-		size := procfs.Resident(idle[0].pid)
-		if len(h.removeIdle(func(w *worker) bool { return w == idle[0] })) > 0 {
-			h.log.Debug("a kept worker gives way", "bytes", size)
+		size := idle[0].Size()
+		if len(kp.removeIdle(func(w *worker) bool { return w == idle[0] })) > 0 {
+			kp.log.Debug("a kept worker gives way", "bytes", size)
 			room += size
 		}
 	}
@@ -95,8 +94,8 @@ func (h *Host) trimKept(pools []*Pool, rested time.Duration, room int64) int64 {
 }
 
 // makeRoom ends kept workers whose memory a new worker may need. asked is its limit in bytes, or 0.
-func (h *Host) makeRoom(asked int64) {
-	if pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return p.Models() == 0 }); len(pools) > 0 {
-		h.trimKept(pools, minIdleToFree, h.spareMemory(h.proc)-asked)
+func (kp *keeper) makeRoom(asked int64) {
+	if pools := slices.DeleteFunc(kp.allPools(), func(p *Pool) bool { return p.Models() == 0 }); len(pools) > 0 {
+		kp.trimKept(pools, minIdleToFree, kp.groups.SpareMemory()-asked)
 	}
 }

@@ -66,7 +66,7 @@ func TestKeptWorkerGivesWay(t *testing.T) {
 		defer close(done)
 		h.RunOnce(ctx, Program{Argv: []string{"/bin/sleep", "3600"}}, nil)
 	}()
-	eventually(t, "the worker has ended", func() bool { wake(h); return !alive(first) && p.Models() == 0 })
+	eventually(t, "the worker has ended", func() bool { h.keeper.checkSoon(); return !alive(first) && p.Models() == 0 })
 	stop()
 	<-done
 }

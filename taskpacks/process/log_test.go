@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/launch"
 )
 
 func TestLogBelongsToItsCall(t *testing.T) {
@@ -35,8 +36,8 @@ func TestPrintedBetweenCalls(t *testing.T) {
 	<-printed.first
 	call(t, p, "pid", nil)
 	h.Close()
-	if n := printed.size(); n == 0 || n > maxIdleLog {
-		t.Errorf("the node's log reports %d bytes, want some and %d at most", n, maxIdleLog)
+	if n := printed.size(); n == 0 || n > launch.MaxIdleLog {
+		t.Errorf("the node's log reports %d bytes, want some and %d at most", n, launch.MaxIdleLog)
 	}
 }
 
@@ -66,8 +67,10 @@ type recorder struct {
 }
 
 func (r *recorder) Enabled(context.Context, slog.Level) bool { return true }
-func (r *recorder) WithAttrs([]slog.Attr) slog.Handler       { return r }
-func (r *recorder) WithGroup(string) slog.Handler            { return r }
+
+func (r *recorder) WithAttrs([]slog.Attr) slog.Handler { return r }
+
+func (r *recorder) WithGroup(string) slog.Handler { return r }
 
 func (r *recorder) Handle(_ context.Context, rec slog.Record) error {
 	r.mu.Lock()

@@ -13,7 +13,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"runtime/debug"
 	"strings"
 	"syscall"
 	"testing"
@@ -21,6 +20,8 @@ import (
 
 	"go.uber.org/goleak"
 	"golang.org/x/sys/unix"
+
+	"pytasks/taskpacks/internal/procgroup"
 )
 
 // roleKey is an environment variable. If it is set, the test binary acts as a process of a task.
@@ -232,9 +233,9 @@ func allocate(n int) []byte {
 
 // use takes n bytes of memory and ms milliseconds of CPU time, however busy the machine is.
 func use(n, ms int) {
-	end := cpuTime(os.Getpid()) + time.Duration(ms)*time.Millisecond
+	end := procgroup.CPUTime(os.Getpid()) + time.Duration(ms)*time.Millisecond
 	defer unix.Munmap(allocate(max(1, n)))
-	for cpuTime(os.Getpid()) < end {
+	for procgroup.CPUTime(os.Getpid()) < end {
 	}
 }
 
@@ -293,18 +294,6 @@ func child(args []string) {
 		var n, ms int
 		fmt.Sscan(args[1], &n, &ms)
 		use(n, ms)
-	case "map": // writes to the shared memory of descriptor 3
-		var n int
-		fmt.Sscan(args[1], &n)
-		b, err := unix.Mmap(3, 0, n, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
-		if err != nil {
-			panic(err)
-		}
-		for i := 0; i < n; i += 4096 {
-			b[i] = 1
-		}
-		fmt.Println("mapped")
-		time.Sleep(time.Hour)
 	}
 }
 
@@ -355,17 +344,6 @@ func once(what string, args []string) {
 		fmt.Print(spawn("child", args[0] == "setsid", args[1:]...))
 	case "listen":
 		fmt.Fprint(os.Stderr, listen(os.TempDir()))
-	case "share": // args are a number of bytes, and how many children share them
-		var n, children int
-		fmt.Sscan(args[0]+" "+args[1], &n, &children)
-		fd, _ := unix.MemfdCreate("shared", 0)
-		unix.Ftruncate(fd, int64(n))
-		unix.Dup3(fd, 3, 0)
-		debug.SetGCPercent(-1) // it would close the descriptors that spawn wraps
-		for range children {
-			spawn("child", false, "map", args[0])
-		}
-		time.Sleep(time.Hour)
 	case "endless":
 		for {
 			os.Stdout.Write(make([]byte, 1<<16))

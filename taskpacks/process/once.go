@@ -10,6 +10,9 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/launch"
+	"pytasks/taskpacks/internal/procgroup"
+	"pytasks/taskpacks/internal/workers"
 )
 
 // keepStderr limits Output.Stderr, in bytes.
@@ -66,27 +69,26 @@ func (h *Host) RunOnce(ctx context.Context, p Program, stdin []byte) (Output, er
 
 // RunStreams is RunOnce for input and output of any size. Standard error also goes to the log. If a
 // writer has failed, RunStreams returns its error.
-func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, error) {
-	if err := h.beginCall(); err != nil {
+func (h *Host) RunStreams(ctx context.Context, program Program, s Streams) (Output, error) {
+	if err := h.groups.BeginCall(); err != nil {
 		return Output{}, err
 	}
-	defer h.endCall()
+	defer h.groups.EndCall()
 	if ctx.Err() != nil {
-		return Output{}, stoppedError(ctx, nil)
+		return Output{}, workers.StoppedError(ctx, nil)
 	}
 	began, used := time.Now(), taskpacks.UsageFrom(ctx)
-	call, _ := taskpacks.CallFrom(ctx)
-	p.resources, p.outside = resourcesOf(ctx), call.Outside
+	p := launch.NewSpec(ctx, program)
 	var err error
-	if p.cache, err = h.caches.Hold(ctx, p.Cache, p.Cache.AccountOf(ctx, false)); err != nil {
+	if p.Hold, err = h.starter.Caches.Hold(ctx, p.Cache, p.Cache.AccountOf(ctx, false)); err != nil {
 		return Output{}, err
 	}
-	defer p.cache.Release()
+	defer p.Hold.Release()
 	var owner string
 	if len(p.Argv) > 0 {
 		owner = p.Argv[0]
 	}
-	turn, err := h.awaitTurn(ctx, owner)
+	turn, err := h.keeper.starts.awaitTurn(ctx, owner, h.groups.Closing)
 	if err != nil {
 		return Output{}, err
 	}
@@ -94,44 +96,43 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 	if p.User == 0 {
 		p.User = h.cfg.Sandbox.NewTaskUser()
 	}
-	dir, err := h.newFolder(h.cfg.Dir, p.User)
-	if err != nil {
+	if p.Home, err = h.space.MakeFolder(h.cfg.Dir, p.User); err != nil {
 		return Output{}, err
 	}
-	defer h.removeFolder(dir)
-	p.Write = append(slices.Clip(p.Write), dir)
+	defer h.space.Remove(p.Home)
+	p.Write = append(slices.Clip(p.Write), p.Home)
 	if p.NamesLost {
-		if p.tmp, err = h.newFolder(h.cfg.Dir, p.User); err != nil {
+		if p.Tmp, err = h.space.MakeFolder(h.cfg.Dir, p.User); err != nil {
 			return Output{}, err
 		}
-		defer h.removeFolder(p.tmp)
-		p.Write = append(p.Write, p.tmp)
+		defer h.space.Remove(p.Tmp)
+		p.Write = append(p.Write, p.Tmp)
 	}
 
 	// The child* files are the program's ends of the pipes.
-	var pipes pipeSet
-	childStdin, stdinWriter := pipes.toProcess()
-	stderrReader, childStderr := pipes.fromProcess()
-	fd4Reader, childFD4 := pipes.fromProcess()
-	var stdoutReader *outputReader
+	var pipes launch.Pipes
+	childStdin, stdinWriter := pipes.ToProcess()
+	stderrReader, childStderr := pipes.FromProcess()
+	fd4Reader, childFD4 := pipes.FromProcess()
+	var stdoutReader *launch.Reader
 	childStdout := childStderr
 	if p.Stdout || s.Stdout != nil {
-		stdoutReader, childStdout = pipes.fromProcess()
+		stdoutReader, childStdout = pipes.FromProcess()
 	}
-	g, err := h.start(p, dir, &pipes, childStdin, childStdout, childStderr, h.null, childFD4)
+	g, err := h.starter.Start(p, &pipes, childStdin, childStdout, childStderr, h.starter.Null, childFD4)
 	turn.end() // what follows is the task's own work, for which it has a CPU
 	if err != nil {
 		return Output{}, err
 	}
 	started := time.Now()
 	if p.Background {
-		_ = g.setAutogroup(backgroundNice) // the kernel may have none
+		g.SetBackground()
 	}
-	h.watcher.add(g)
-	log := newLogPipe(stderrReader, keepStderr, nil)
+	g.WatchMemory()
+	log := launch.NewLogPipe(stderrReader, keepStderr, nil)
 	stdout, stderr := &killingWriter{g: g, to: s.Stdout}, &killingWriter{g: g, to: s.Stderr}
-	log.startCall(io.MultiWriter(stderr, taskpacks.Log(ctx)))
-	h.wg.Go(log.run)
+	log.StartCall(io.MultiWriter(stderr, taskpacks.Log(ctx)))
+	h.groups.Go(log.Run)
 	var copying sync.WaitGroup
 	copying.Go(func() {
 		defer stdinWriter.Close()
@@ -139,76 +140,76 @@ func (h *Host) RunStreams(ctx context.Context, p Program, s Streams) (Output, er
 			io.Copy(stdinWriter, s.Stdin) // fails if the program does not read its input, which is fine
 		}
 	})
-	fd4, printed := &capture{g: g}, &capture{g: g}
-	copying.Go(newCopier(fd4Reader, fd4).run)
-	var output *copier
+	fd4, printed := &capture{g: g, limit: h.cfg.MaxResult}, &capture{g: g, limit: h.cfg.MaxResult}
+	copying.Go(launch.NewCopier(fd4Reader, fd4).Run)
+	var output *launch.Copier
 	if stdoutReader != nil {
 		if s.Stdout == nil {
 			stdout.to = printed
 		}
-		output = newCopier(stdoutReader, stdout)
-		copying.Go(output.run)
+		output = launch.NewCopier(stdoutReader, stdout)
+		copying.Go(output.Run)
 	}
 	running, ended := context.WithCancel(context.WithoutCancel(ctx))
 	var sampled int64
-	copying.Go(func() { sampled = samplePeak(running, g.pid) })
+	copying.Go(func() { sampled = procgroup.SamplePeak(running, g.PID) })
 	if s.Started != nil {
-		s.Started(g.freeze)
+		s.Started(g.Freeze)
 	}
 	if s.During != nil {
 		copying.Go(func() {
 			s.During(running, func(f func([]byte)) {
 				if output != nil {
-					output.hold()
-					defer output.mu.Unlock()
+					output.Hold()
+					defer output.Release()
 				}
-				log.hold()
-				defer log.mu.Unlock()
+				log.Hold()
+				defer log.Release()
 				f(printed.kept)
 			})
 		})
 	}
 
-	g.beforeInterrupt = s.BeforeInterrupt
-	release := g.stopWith(ctx, 1)
-	<-g.done
+	g.BeforeInterrupt = s.BeforeInterrupt
+	release := g.StopWith(ctx, 1)
+	<-g.Done
 	ended()
 	finished := release()
-	h.watcher.remove(g)
+	g.UnwatchMemory()
 	stdinWriter.Close() // a process outside the group may hold the other end
 	copying.Wait()
-	<-log.ended
+	<-log.Ended
 	used.Import += started.Sub(began)
 	used.Compute += time.Since(started)
-	used.CPU, used.Memory = used.CPU+g.cpu, max(used.Memory, g.peak, sampled)
-	g.describeOutside(ctx, true)
-	used.Crowded = g.cpu >= rereadAfter && h.isCrowded()
-	out := Output{Exit: g.status.ExitStatus(), Stderr: []byte(log.finishCall()), CutShort: g.cutShort}
-	if g.status.Signaled() {
-		out.Signal = int(g.status.Signal())
+	used.CPU, used.Memory = used.CPU+g.CPU, max(used.Memory, g.Peak, sampled)
+	g.DescribeOutside(ctx, true)
+	used.Crowded = g.CPU >= procgroup.RereadAfter && h.groups.IsCrowded()
+	out := Output{Exit: g.Status.ExitStatus(), Stderr: []byte(log.FinishCall()), CutShort: g.CutShort}
+	if g.Status.Signaled() {
+		out.Signal = int(g.Status.Signal())
 	}
 	out.FD4, out.Stdout = fd4.kept, printed.kept
 	if p.NamesLost {
-		out.Lost = h.lostFiles(&p, dir)
+		out.Lost = p.LostFiles()
 	}
 	longest := max(fd4.size, printed.size)
 
 	switch {
 	case !finished:
-		return out, stoppedError(ctx, nil)
+		return out, workers.StoppedError(ctx, nil)
 	case stdout.err != nil || stderr.err != nil:
 		return out, cmp.Or(stdout.err, stderr.err)
 	case longest > h.cfg.MaxResult:
-		return out, tooLarge(longest, h.cfg.MaxResult)
-	case g.overMemory.Load() != nil || g.status.Signaled() || h.isClosed():
-		return out, g.crashError(string(out.Stderr))
+		return out, workers.TooLarge(longest, h.cfg.MaxResult)
+	case g.WasOverMemory() || g.Status.Signaled() || h.groups.IsClosed():
+		return out, g.CrashError(string(out.Stderr))
 	}
 	return out, nil
 }
 
 // killingWriter passes the output of a program on. If that fails, it kills the program and discards the rest.
 type killingWriter struct {
-	g   *group
+	g   *launch.Process
 	to  io.Writer // nil discards the output
 	err error
 }
@@ -216,7 +217,7 @@ type killingWriter struct {
 func (w *killingWriter) Write(p []byte) (int, error) {
 	if w.to != nil && w.err == nil {
 		if _, w.err = w.to.Write(p); w.err != nil {
-			w.g.kill()
+			w.g.Kill()
 		}
 	}
 	return len(p), nil
@@ -224,16 +225,17 @@ func (w *killingWriter) Write(p []byte) (int, error) {
 
 // capture holds the output that is a program's result.
 type capture struct {
-	g    *group
-	kept []byte
-	size int64 // bytes so far; it stops counting beyond Config.MaxResult
+	g     *launch.Process
+	limit int64 // Config.MaxResult
+	kept  []byte
+	size  int64 // bytes so far; it stops counting beyond Config.MaxResult
 }
 
 // Write kills the program if the result is longer than Config.MaxResult.
 func (c *capture) Write(p []byte) (int, error) {
-	if limit := c.g.host.cfg.MaxResult; c.size <= limit {
-		if c.size += int64(len(p)); c.size > limit {
-			c.g.kill()
+	if c.size <= c.limit {
+		if c.size += int64(len(p)); c.size > c.limit {
+			c.g.Kill()
 		} else {
 			c.kept = append(c.kept, p...)
 		}

@@ -47,7 +47,7 @@ func TestSocketInTmp(t *testing.T) {
 		t.Errorf("the temporary files are in %s, %v, want them below %s", real, err, h.cfg.Dir)
 	}
 
-	link := h.tmpLink.path
+	link := filepath.Dir(filepath.Dir(request.Tmp))
 	if err := os.Remove(link); err != nil { // as the system does with old files
 		t.Fatal(err)
 	}

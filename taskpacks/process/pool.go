@@ -5,14 +5,13 @@ import (
 	"encoding/json"
 	"errors"
 	"io"
-	"maps"
 	"slices"
-	"strconv"
-	"strings"
 	"sync"
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/launch"
+	"pytasks/taskpacks/internal/workers"
 )
 
 // maxOthers limits the idle workers of a pool whose resources or owner differ from those of the next call. If
@@ -23,12 +22,18 @@ const maxOthers = 8
 // it before and after each call would take longer than a short call.
 const spareAfter = 50 * time.Millisecond
 
+var errSharedFolder = taskpacks.Permanent(&taskpacks.Error{
+	Reason: taskpacks.ReasonError, Type: "FileError", Aborted: true,
+	Message: "calls that share a process cannot have a folder, because the node could not tell whose files are whose: " +
+		"remove the option concurrency, or call the task with options(folder=False)",
+})
+
 // Pool keeps worker processes for one program. It starts a worker when a call finds none idle, a few
 // at a time, until there are as many as there are calls. If a call leaves child processes, they are
 // killed together with the worker, so code that always does this gets a new worker for each call. A
 // Pool is safe for concurrent use. Calls with a Request.Concurrency share their workers.
 type Pool struct {
-	host    *Host
+	keeper  *keeper
 	program Program
 
 	mu     sync.Mutex
@@ -37,18 +42,6 @@ type Pool struct {
 	busy   map[kind]int // the number of running calls that do not share their worker; guarded by mu
 	warm   *warmth      // nil unless it keeps a worker warm; guarded by mu
 	closed bool         // guarded by mu
-}
-
-// NewPool returns a Pool. It starts the first worker with the first call.
-func (h *Host) NewPool(program Program) *Pool {
-	p := &Pool{host: h, program: program, busy: map[kind]int{}}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	p.closed = h.closed
-	if !p.closed {
-		h.pools[p] = struct{}{}
-	}
-	return p
 }
 
 // Call runs a request in an idle worker, or starts a new one, and returns the result. The worker's
@@ -70,12 +63,12 @@ func (p *Pool) Call(ctx context.Context, req Request) (json.RawMessage, error) {
 // CallFor is Call for a request that must not share its process with those of other owners. A worker
 // only runs calls for the owner of its first one.
 func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.RawMessage, error) {
-	if err := p.host.beginCall(); err != nil {
+	if err := p.keeper.groups.BeginCall(); err != nil {
 		return nil, err
 	}
-	defer p.host.endCall()
+	defer p.keeper.groups.EndCall()
 	if ctx.Err() != nil {
-		return nil, stoppedError(ctx, nil)
+		return nil, workers.StoppedError(ctx, nil)
 	}
 	kind := kindOf(ctx, owner, &req)
 	kind.account = p.program.Cache.AccountOf(ctx, req.RunsCode)
@@ -98,63 +91,17 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 			return nil, err
 		}
 		isNew, sent := w.idleAt.IsZero(), req // call changes the request
-		result, err := w.call(ctx, log, &sent, used)
+		result, err := w.Call(ctx, log, &sent, used)
 		p.put(w)
 		switch {
 		case errors.Is(err, taskpacks.ErrOldFile) && !isNew: // no code has run, and the worker is gone
 			kind.explainOldFile(log)
-		case !errors.Is(err, errUnread):
+		case !errors.Is(err, workers.ErrUnread):
 			return result, err
 		case isNew:
-			return nil, w.crashError("")
+			return nil, w.CrashError("")
 		}
 	}
-}
-
-// kind is what a worker was started for. It runs only calls of the same kind.
-type kind struct {
-	resources
-	owner       string // see Pool.CallFor
-	account     string // whose ~/.cache it has; "" unless each user has their own
-	startEnv    string // Request.StartEnv, each followed by a zero byte
-	concurrency int    // 0 if it runs one call at a time
-	folder      string // taskpacks.Folder.Group; "" without one
-	family      string // taskpacks.Folder.Family; "" without one
-	callEnv     string // what all Request.Env of a shared or kept worker have in common
-	start       string // Request.Start
-	watchedFor  string // taskpacks.Outside.Group; "" without one
-	isKept      bool   // Request.Keep
-}
-
-func kindOf(ctx context.Context, owner string, req *Request) kind {
-	k := kind{resources: resourcesOf(ctx), owner: owner, start: req.Start, isKept: req.Keep}
-	if req.Keep { // it may have loaded something with a secret
-		k.callEnv = commonEnv(req)
-	}
-	call, _ := taskpacks.CallFrom(ctx)
-	if call.Folder != nil {
-		k.folder, k.family = call.Folder.Group(), call.Folder.Family()
-	}
-	if call.Outside != nil {
-		k.watchedFor = call.Outside.Group
-	}
-	if len(req.StartEnv) > 0 {
-		k.startEnv = strings.Join(slices.Sorted(slices.Values(req.StartEnv)), "\x00") + "\x00"
-	}
-	return k
-}
-
-// env returns the variables that a worker of this kind has from its start.
-func (k kind) env() []string {
-	return strings.FieldsFunc(k.startEnv, func(r rune) bool { return r == 0 })
-}
-
-// replaces reports whether k has the same variables as old, but with other values.
-func (k kind) replaces(old kind) bool {
-	return k.startEnv != old.startEnv && k.owner == old.owner && slices.EqualFunc(k.env(), old.env(), func(a, b string) bool {
-		name, _, _ := strings.Cut(a, "=")
-		return strings.HasPrefix(b, name+"=")
-	})
 }
 
 // get returns an idle worker, or else a new one.
@@ -171,7 +118,7 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 			return w, err
 		}
 	}
-	turn, err := p.host.awaitTurn(ctx, p)
+	turn, err := p.keeper.starts.awaitTurn(ctx, p, p.keeper.groups.Closing)
 	if err != nil {
 		return nil, err
 	}
@@ -179,12 +126,27 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 	if w, err := p.take(k); w != nil || err != nil { // another call may have finished in the meantime
 		return w, err
 	}
-	p.host.freeFolder(ctx)
-	p.host.makeRoom(k.memory)
+	p.keeper.freeFolder(ctx)
+	p.keeper.makeRoom(k.Memory)
 	if k.isKept {
-		p.host.checkSoon()
+		p.keeper.checkSoon()
 	}
 	return p.newWorker(ctx, log, turn, k)
+}
+
+// newWorker starts a worker and waits until it is ready. Its output goes to log. It ends the turn
+// early if the worker is slow.
+func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind) (*worker, error) {
+	spec := workers.Spec{
+		Spec: launch.NewSpec(ctx, p.program), Account: k.account, Concurrency: k.concurrency, Loading: turn.holdWhileBusy,
+	}
+	spec.Resources = k.Resources
+	spec.Env = slices.Concat(k.env(), spec.Env) // the runner's own variables, such as PATH, count more
+	w, err := workers.Start(ctx, p.keeper.workers, spec, log)
+	if err != nil {
+		return nil, err
+	}
+	return &worker{Worker: w, kind: k}, nil
 }
 
 // Close ends each worker as soon as its call has finished, and does not wait for that. Later calls
@@ -197,11 +159,11 @@ func (p *Pool) Close() error {
 	p.idle = nil
 	p.mu.Unlock()
 	for _, w := range idle {
-		w.retire()
+		w.Retire()
 	}
-	p.host.mu.Lock()
-	defer p.host.mu.Unlock()
-	delete(p.host.pools, p)
+	p.keeper.mu.Lock()
+	defer p.keeper.mu.Unlock()
+	delete(p.keeper.pools, p)
 	return nil
 }
 
@@ -217,7 +179,7 @@ func (p *Pool) take(k kind) (*worker, error) {
 		p.idle = slices.Delete(p.idle, n, n+1)
 		if w.spare {
 			w.spare = false
-			w.setIdle(false)
+			w.SetIdle(false)
 		}
 		if p.warm != nil && p.warm.startsLike(k) {
 			p.warm.pause, p.warm.notBefore = 0, time.Time{}
@@ -225,10 +187,10 @@ func (p *Pool) take(k kind) (*worker, error) {
 		if w.kind != k {
 			w.moveTo(k)
 		}
-		if w.version == p.host.cfg.Sandbox.Version() {
+		if !w.IsOutdated() {
 			return w, nil
 		}
-		w.retire()
+		w.Retire()
 	}
 	if len(p.idle) >= maxOthers {
 		if n := slices.IndexFunc(p.idle, func(w *worker) bool { return !p.keeps(w) }); n >= 0 {
@@ -244,7 +206,7 @@ func (p *Pool) findIdle(k kind) int {
 	var other *worker
 	for n := len(p.idle) - 1; n >= 0; n-- {
 		w := p.idle[n]
-		if w.isUnused() && w.startsLike(k) && w.kind.folder == k.folder && w.watchedFor == k.watchedFor {
+		if w.IsUnused() && w.startsLike(k) && w.kind.folder == k.folder && w.watchedFor == k.watchedFor {
 			w.kind = k
 		}
 		switch {
@@ -264,36 +226,16 @@ func (p *Pool) removeIdle(i int) *worker {
 	w := p.idle[i]
 	p.idle = slices.Delete(p.idle, i, i+1)
 	w.idle.Stop()
-	w.retire()
+	w.Retire()
 	return w
-}
-
-// removeIdle retires the idle workers of all pools that match, and returns them.
-func (h *Host) removeIdle(match func(*worker) bool) (ended []*worker) {
-	for _, p := range h.allPools() {
-		p.mu.Lock()
-		for i := len(p.idle) - 1; i >= 0; i-- {
-			if match(p.idle[i]) {
-				ended = append(ended, p.removeIdle(i))
-			}
-		}
-		p.mu.Unlock()
-	}
-	return ended
-}
-
-func (h *Host) allPools() []*Pool {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	return slices.Collect(maps.Keys(h.pools))
 }
 
 // put returns a worker to the pool after a call, or retires it if it should not run another one.
 func (p *Pool) put(w *worker) {
-	if !w.reusable {
+	if !w.Reusable {
 		return // call has already ended it
 	}
-	p.keep(w, w.spent || w.calls == p.host.cfg.MaxCalls || w.isTooLarge() || w.isLeaking())
+	p.keep(w, w.IsDone())
 }
 
 // keep makes a worker idle, or retires it if it is done.
@@ -301,12 +243,12 @@ func (p *Pool) keep(w *worker, done bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.closed || done {
-		w.retire()
+		w.Retire()
 		return
 	}
 	w.idleAt = time.Now()
 	p.idle = append(p.idle, w)
-	if wait := min(spareAfter, p.host.cfg.Idle); w.idle == nil {
+	if wait := min(spareAfter, p.keeper.idle); w.idle == nil {
 		w.idle = time.AfterFunc(wait, func() { p.expire(w) })
 	} else {
 		w.idle.Reset(wait)
@@ -336,28 +278,21 @@ func (p *Pool) Workers() (idle, busy int) {
 func (p *Pool) expire(w *worker) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	switch i, left := slices.Index(p.idle, w), p.host.cfg.Idle-time.Since(w.idleAt); {
+	switch i, left := slices.Index(p.idle, w), p.keeper.idle-time.Since(w.idleAt); {
 	case i < 0:
 	case p.isUnwanted(w):
 		p.removeIdle(i)
 	default:
 		w.spare = true
-		w.setIdle(true)
+		w.SetIdle(true)
 		if left > 0 {
 			w.idle.Reset(left)
 		}
 	}
 }
 
-const (
-	// tokenVariable is the only entry of Request.Env that may differ between the calls of a shared or kept worker.
-	tokenVariable = "PYTASKS_TOKEN="
-	// maxUnread is how many workers may die before they begin a call, until the call fails.
-	maxUnread = 3
-)
-
-// errNoSeat means that a call must look for another worker. It has not been sent to this one.
-var errNoSeat = errors.New("the worker takes no more calls")
+// maxUnread is how many workers may die before they begin a call, until the call fails.
+const maxUnread = 3
 
 // lease is the use of a worker by the calls of one reservation. It lasts from the first call, which gets the
 // worker, until no call is left. Then the worker is idle like any other.
@@ -367,30 +302,8 @@ type lease struct {
 	calls       int // guarded by the pool's mu
 
 	ready chan struct{} // closed when one of the following is set
-	mux   *mux          // set under the pool's mu
+	w     *worker       // set under the pool's mu
 	err   error         // why there is no worker
-}
-
-// sharedKind returns the kind of a worker that many calls share. They also share its environment.
-func sharedKind(k kind, req *Request) kind {
-	k.concurrency, k.callEnv = req.Concurrency, commonEnv(req)
-	return k
-}
-
-// commonEnv returns the entries of Request.Env that do not differ for each call.
-func commonEnv(req *Request) string {
-	env := slices.DeleteFunc(slices.Clone(req.Env), func(v string) bool { return strings.HasPrefix(v, tokenVariable) })
-	slices.Sort(env)
-	return strings.Join(env, "\x00")
-}
-
-// sharedEnv returns the variables that a worker needs to run many calls at once.
-func sharedEnv(concurrency int) []string {
-	if concurrency == 0 {
-		return nil
-	}
-	// By default, the C library has eight heaps for each CPU, and none uses what another has freed.
-	return []string{"_PYTASKS_CONCURRENCY=" + strconv.Itoa(concurrency), "MALLOC_ARENA_MAX=2"}
 }
 
 // callShared runs a request in a worker that other calls use at the same time.
@@ -398,13 +311,13 @@ func (p *Pool) callShared(ctx context.Context, k kind, req *Request) (json.RawMe
 	for unread := 0; ; {
 		result, err := p.callOnLease(ctx, k, *req)
 		switch {
-		case errors.Is(err, errUnread) && unread < maxUnread:
+		case errors.Is(err, workers.ErrUnread) && unread < maxUnread:
 			unread++
-		case !errors.Is(err, errNoSeat):
+		case !errors.Is(err, workers.ErrNoSeat):
 			return result, err
 		}
 		if ctx.Err() != nil {
-			return nil, stoppedError(ctx, nil)
+			return nil, workers.StoppedError(ctx, nil)
 		}
 	}
 }
@@ -425,15 +338,15 @@ func (p *Pool) callOnLease(ctx context.Context, k kind, req Request) (json.RawMe
 	select {
 	case <-l.ready:
 	case <-ctx.Done():
-		return nil, stoppedError(ctx, nil)
+		return nil, workers.StoppedError(ctx, nil)
 	}
 	used.Import += time.Since(began)
 	if l.err != nil {
-		return nil, copyError(l.err)
+		return nil, workers.CopyError(l.err)
 	}
-	result, err := l.mux.call(ctx, &req, used)
-	l.mux.w.measure(used)
-	if why := l.mux.afterCall(err != nil); why != "" {
+	result, err := l.w.Mux.Call(ctx, &req, used)
+	l.w.Measure(used)
+	if why := l.w.Mux.AfterCall(err != nil); why != "" {
 		p.replace(l, why)
 	}
 	return result, err
@@ -446,9 +359,8 @@ func (p *Pool) join(k kind, reservation uint64) (l *lease, isFirst bool, err err
 	if p.closed {
 		return nil, false, taskpacks.ErrClosed
 	}
-	version := p.host.cfg.Sandbox.Version()
 	for _, l := range p.leases {
-		isUsable := l.mux == nil || !l.mux.draining.Load() && l.mux.w.version == version
+		isUsable := l.w == nil || !l.w.Mux.Draining.Load() && !l.w.IsOutdated()
 		if l.kind == k && l.reservation == reservation && l.calls < k.concurrency && isUsable {
 			l.calls++
 			return l, false, nil
@@ -465,19 +377,19 @@ func (p *Pool) begin(ctx context.Context, l *lease) error {
 	defer close(l.ready)
 	w, err := p.get(ctx, taskpacks.Log(ctx), l.kind)
 	if err == nil {
-		if w.mux == nil {
-			w.mux = newMux(w)
+		if w.Mux == nil {
+			w.Share()
 		}
-		p.host.watcher.add(w.group)
+		w.WatchMemory()
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if err == nil {
-		l.mux = w.mux
+		l.w = w
 		return nil
 	}
-	if l.err = copyError(err); ctx.Err() != nil {
-		l.err = errNoSeat
+	if l.err = workers.CopyError(err); ctx.Err() != nil {
+		l.err = workers.ErrNoSeat
 	}
 	p.removeLease(l)
 	return err
@@ -491,11 +403,11 @@ func (p *Pool) leave(l *lease) {
 	if isLast {
 		p.removeLease(l)
 	}
-	m := l.mux
+	w := l.w
 	p.mu.Unlock()
-	if isLast && m != nil {
-		p.host.watcher.remove(m.w.group)
-		p.keep(m.w, m.draining.Load())
+	if isLast && w != nil {
+		w.UnwatchMemory()
+		p.keep(w, w.Mux.Draining.Load())
 	}
 }
 
@@ -510,22 +422,10 @@ func (p *Pool) replace(l *lease, why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	isEnding := func(other *lease) bool {
-		return other.kind == l.kind && other.reservation == l.reservation && other.mux != nil && other.mux.draining.Load()
+		return other.kind == l.kind && other.reservation == l.reservation && other.w != nil && other.w.Mux.Draining.Load()
 	}
 	if !slices.ContainsFunc(p.leases, isEnding) {
-		p.host.log.Debug("a worker is replaced", "why", why)
-		l.mux.draining.Store(true)
+		p.keeper.log.Debug("a worker is replaced", "why", why)
+		l.w.Mux.Draining.Store(true)
 	}
-}
-
-// copyError returns an error for one of several calls. Their callers may add to its message.
-func copyError(err error) error {
-	failed, ok := errors.AsType[*taskpacks.Error](err)
-	switch {
-	case !ok:
-		return err
-	case taskpacks.IsPermanent(err):
-		return taskpacks.Permanent(new(*failed))
-	}
-	return new(*failed)
 }

@@ -100,14 +100,8 @@ func TestIdleWorkerEnds(t *testing.T) {
 	h := newHost(t, Config{Idle: 10 * time.Millisecond})
 	p := h.NewPool(testProgram(t, "worker"))
 	first := call(t, p, "pid", nil)
-	h.mu.Lock()
-	var done chan struct{}
-	for g := range h.groups {
-		done = g.done
-	}
-	h.mu.Unlock()
-	if done != nil { // it is still running
-		<-done
+	for _, g := range h.groups.Groups() { // it may still be running
+		<-g.Done
 	}
 	if again := call(t, p, "pid", nil); again == first {
 		t.Errorf("worker %s ran again, want that it ended when it was idle", first)
@@ -251,7 +245,7 @@ func TestUnreadRequestIsGivenToAnother(t *testing.T) {
 	}
 	w := p.idle[0]
 	go func() {
-		for w.unread() == 0 { // until the request has been sent
+		for w.Unread() == 0 { // until the request has been sent
 			runtime.Gosched()
 		}
 		syscall.Kill(first, syscall.SIGKILL)

@@ -69,7 +69,7 @@ func TestVariablesOfPrograms(t *testing.T) {
 		"a task on a node of AMD GPUs": {task, 0, false, "2 unset"},
 	} {
 		h := newHost(t, Config{})
-		h.hideGPUs = tt.hideGPUs
+		h.starter.HideGPUs = tt.hideGPUs
 		out, err := h.RunOnce(tt.ctx, Program{
 			Argv:    []string{"/bin/sh", "-c", `printf "${OPENBLAS_NUM_THREADS-unset} ${CUDA_VISIBLE_DEVICES-unset}"`},
 			Threads: tt.threads, Stdout: true,
@@ -124,9 +124,10 @@ func TestGPUIsFree(t *testing.T) {
 // TestOOMScore checks which processes the kernel kills first if the machine runs out of memory.
 func TestOOMScore(t *testing.T) {
 	h := newHost(t, Config{})
-	h.oomScore += 200 // as in a desktop session
-	for memory, more := range map[int64]int{0: oomNotAsked, 1 << 30: oomAsked} {
-		want := strconv.Itoa(min(ownOOMScore()+200+more, 1000))
+	text, _ := os.ReadFile("/proc/self/oom_score_adj")
+	own, _ := strconv.Atoi(strings.TrimSpace(string(text)))
+	for memory, more := range map[int64]int{0: 600, 1 << 30: 100} {
+		want := strconv.Itoa(min(max(0, own)+more, 1000))
 		p := h.NewPool(testProgram(t, "worker"))
 		ctx := taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1, Memory: memory})
 		for range 2 { // a new worker, and one that was idle

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/workers"
 )
 
 func TestStartEnv(t *testing.T) {
@@ -100,7 +101,7 @@ func TestSharedWorkerOutlastsItsFirstCall(t *testing.T) {
 	}
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
-	if err := p.begin(ctx, l); !errors.Is(err, context.Canceled) || !errors.Is(l.err, errNoSeat) {
+	if err := p.begin(ctx, l); !errors.Is(err, context.Canceled) || !errors.Is(l.err, workers.ErrNoSeat) {
 		t.Errorf("the first call has the error %v, and the second %v; want it to try again", err, l.err)
 	}
 	if _, isFirst, _ := p.join(k, 1); !isFirst {

@@ -16,6 +16,7 @@ import (
 
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/internal/scratch"
 )
 
 func TestSoftStop(t *testing.T) {
@@ -77,7 +78,8 @@ func TestLeftChildrenEnd(t *testing.T) {
 				t.Fatal(err)
 			}
 			call(t, p, "spawn", arg{"argv": argv})
-			if left := members(worker); len(left) > 0 {
+			isOther := func(pid int) bool { of, _ := syscall.Getpgid(pid); return of != worker || !alive(pid) }
+			if left := slices.DeleteFunc(procfs.IDs("/proc"), isOther); len(left) > 0 {
 				t.Errorf("after the call processes %v of the group %d are alive, want none", left, worker)
 			}
 			call(t, p, "pid", nil)
@@ -146,7 +148,7 @@ func TestClearAfterKill(t *testing.T) {
 	node, worker, child := startNode(t, dir)
 	killer := 0
 	for _, pid := range procfs.IDs("/proc") {
-		if slices.Contains(procfs.Environ(pid), "HOME="+dir+"/orphans/"+folderPrefix+"0") {
+		if slices.Contains(procfs.Environ(pid), "HOME="+dir+"/orphans/"+scratch.Prefix+"0") {
 			killer = pid
 		}
 	}

@@ -130,16 +130,3 @@ func TestReportedUsage(t *testing.T) {
 		}
 	}
 }
-
-// TestCrowdElsewhere checks that the load on the CPUs of other jobs does not make a node crowded.
-func TestCrowdElsewhere(t *testing.T) {
-	for allowed, want := range map[string]bool{"0": true, "1": false, "0-1": false} {
-		proc := t.TempDir()
-		writeFiles(t, proc, map[string]string{
-			"self/status": "Cpus_allowed_list:\t" + allowed + "\n", "stat": "cpu0 20 0 5 75 0\ncpu1 90 0 10 0 0\n",
-		})
-		if got := new(crowding).isElsewhere(proc); got != want {
-			t.Errorf("on the CPUs %s: got %v, want %v", allowed, got, want)
-		}
-	}
-}

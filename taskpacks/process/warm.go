@@ -4,14 +4,10 @@ import (
 	"context"
 	"io"
 	"maps"
-	"math"
-	"os"
-	"path/filepath"
 	"slices"
 	"time"
 
 	"pytasks/taskpacks"
-	"pytasks/taskpacks/internal/procfs"
 )
 
 const (
@@ -72,20 +68,20 @@ func (p *Pool) KeepWarm(want *Warm) {
 	p.warm = next
 	p.removeUnwanted()
 	p.mu.Unlock()
-	p.host.checkSoon()
+	p.keeper.checkSoon()
 }
 
 // checkSoon wakes keepWarm.
-func (h *Host) checkSoon() {
+func (kp *keeper) checkSoon() {
 	select {
-	case h.warmChanged <- struct{}{}:
+	case kp.warmChanged <- struct{}{}:
 	default:
 	}
 }
 
 // startsLike reports whether workers of both kinds are the same until their first call.
 func (k kind) startsLike(other kind) bool {
-	return k.resources == other.resources && k.startEnv == other.startEnv && k.concurrency == other.concurrency &&
+	return k.Resources == other.Resources && k.startEnv == other.startEnv && k.concurrency == other.concurrency &&
 		k.account == other.account
 }
 
@@ -93,9 +89,6 @@ func (k kind) startsLike(other kind) bool {
 func (m *warmth) covers(k kind) bool {
 	return m != nil && k.owner == "" && m.startsLike(k)
 }
-
-// isUnused reports whether an idle worker has never had a call.
-func (w *worker) isUnused() bool { return w.mux == nil && w.calls == 0 }
 
 // warmWorker returns the idle worker that the pool keeps, or nil. mu is held.
 func (p *Pool) warmWorker() *worker {
@@ -110,11 +103,11 @@ func (p *Pool) warmWorker() *worker {
 // isUnwanted reports whether an idle worker should end. mu is held.
 func (p *Pool) isUnwanted(w *worker) bool {
 	select {
-	case <-w.exited:
+	case <-w.Exited:
 		return true
 	default:
-		return w.version != p.host.cfg.Sandbox.Version() ||
-			(w.isUnused() || time.Since(w.idleAt) >= p.host.cfg.Idle) && !p.keeps(w)
+		return w.IsOutdated() ||
+			(w.IsUnused() || time.Since(w.idleAt) >= p.keeper.idle) && !p.keeps(w)
 	}
 }
 
@@ -153,20 +146,20 @@ func (p *Pool) awaitWarm(ctx context.Context, k kind) bool {
 
 // keepWarm looks after the warm workers of all pools, and the kept ones, until the Host is closed. It sleeps while
 // there are none.
-func (h *Host) keepWarm(proc string) {
+func (kp *keeper) keepWarm() {
 	var tick <-chan time.Time
 	for {
 		select {
-		case <-h.closing:
+		case <-kp.groups.Closing:
 			return
-		case <-h.warmChanged:
+		case <-kp.warmChanged:
 		case <-tick:
 		}
-		pools := slices.DeleteFunc(h.allPools(), func(p *Pool) bool { return !p.wantsWarm() && p.Models() == 0 })
+		pools := slices.DeleteFunc(kp.allPools(), func(p *Pool) bool { return !p.wantsWarm() && p.Models() == 0 })
 		if tick = nil; len(pools) == 0 {
 			continue
 		}
-		room := h.trimKept(pools, h.cfg.Idle, h.spareMemory(proc))
+		room := kp.trimKept(pools, kp.idle, kp.groups.SpareMemory())
 		for _, p := range pools {
 			room -= p.checkWarm(room)
 		}
@@ -178,37 +171,6 @@ func (p *Pool) wantsWarm() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.warm != nil
-}
-
-// spareMemory returns how many more bytes warm workers may use. It is negative if they must give some back. A running
-// call counts with what it has asked for, because it may use that at any moment.
-func (h *Host) spareMemory(proc string) int64 {
-	room := int64(math.MaxInt64 / 2)
-	if h.cfg.Memory > 0 {
-		h.mu.Lock()
-		groups := slices.Collect(maps.Keys(h.groups))
-		h.mu.Unlock()
-		room = h.cfg.Memory
-		for _, g := range groups {
-			used := procfs.Resident(g.pid)
-			if !g.isIdle.Load() {
-				used = max(used, g.asked)
-			}
-			room -= used
-		}
-	}
-	// Child processes of tasks, and other programs, show only here.
-	info, _ := os.ReadFile(filepath.Join(proc, "meminfo")) // other systems have none
-	if free, ok := procfs.Number(info, "MemAvailable"); ok {
-		total, _ := procfs.Number(append([]byte("\n"), info...), "MemTotal") // the first line
-		room = min(room, free<<10-reserveOf(total<<10))
-	}
-	if container := h.watcher.container; container != nil {
-		if free, limit := container.Room(); limit > 0 {
-			room = min(room, free-reserveOf(limit))
-		}
-	}
-	return room
 }
 
 // checkWarm starts the warm worker if it is missing and fits into room, and gives it up if room is negative. It returns
@@ -226,7 +188,7 @@ func (p *Pool) checkWarm(room int64) int64 {
 	p.mu.Unlock()
 	var size int64
 	if w != nil {
-		size = procfs.Resident(w.pid)
+		size = w.Size()
 	}
 
 	p.mu.Lock()
@@ -246,7 +208,7 @@ func (p *Pool) checkWarm(room int64) int64 {
 	case room >= m.size && !time.Now().Before(m.notBefore) && !p.hasWorkerFor(m):
 		ctx, cancel := context.WithCancel(context.Background())
 		m.start = &warmStart{cancel: cancel, done: make(chan struct{})}
-		p.host.wg.Go(func() { p.startWarm(ctx, m) })
+		p.keeper.groups.Go(func() { p.startWarm(ctx, m) })
 		return m.size
 	}
 	return 0
@@ -261,7 +223,7 @@ func (p *Pool) hasWorkerFor(m *warmth) bool {
 // startWarm starts a worker and makes it idle. If that fails, the next call starts its own, and gets the error.
 func (p *Pool) startWarm(ctx context.Context, m *warmth) {
 	var w *worker
-	turn, err := p.host.awaitTurn(ctx, p.host) // one owner for all pools, so that calls get their turns first
+	turn, err := p.keeper.starts.awaitTurn(ctx, p.keeper, p.keeper.groups.Closing) // one owner for all pools, so that calls get their turns first
 	if err == nil {
 		w, err = p.newWorker(ctx, io.Discard, turn, m.kind)
 		turn.end()
@@ -272,10 +234,10 @@ func (p *Pool) startWarm(ctx context.Context, m *warmth) {
 	m.notBefore = time.Now().Add(pause)
 	p.mu.Unlock()
 	if err == nil {
-		w.log.finishCall()
+		w.DetachLog()
 		p.keep(w, false)
-	} else if ctx.Err() == nil && !p.host.isClosed() { // the error is not logged: it may show the pack's variables
-		p.host.log.Warn("could not start a warm worker, will retry", "pack", p.program.Name, "in", pause)
+	} else if ctx.Err() == nil && !p.keeper.groups.IsClosed() { // the error is not logged: it may show the pack's variables
+		p.keeper.log.Warn("could not start a warm worker, will retry", "pack", p.program.Name, "in", pause)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

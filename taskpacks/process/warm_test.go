@@ -11,23 +11,15 @@ import (
 	"pytasks/taskpacks"
 )
 
-// wake makes the Host look at its warm workers now, instead of within a second.
-func wake(h *Host) {
-	select {
-	case h.warmChanged <- struct{}{}:
-	default:
-	}
-}
-
 // warmPID waits for a warm worker other than old.
 func warmPID(t *testing.T, p *Pool, old int) (pid int) {
 	t.Helper()
 	eventually(t, "there is a new warm worker", func() bool {
-		wake(p.host)
+		p.keeper.checkSoon()
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		if w := p.warmWorker(); w != nil && w.spare {
-			pid = w.pid
+			pid = w.PID
 		}
 		return pid != 0 && pid != old
 	})
@@ -73,8 +65,8 @@ func TestCallWaitsForWarmWorker(t *testing.T) {
 	h := newHost(t, Config{})
 	p := h.NewPool(testProgram(t, "worker"))
 	var turns []*turn // hold up the start
-	for range h.starts.limit {
-		turns = append(turns, h.starts.request(h))
+	for range h.keeper.starts.limit {
+		turns = append(turns, h.keeper.starts.request(h.keeper))
 	}
 	p.KeepWarm(&Warm{CPU: 1})
 	eventually(t, "the start waits", func() bool { return waitingStarts(h) == 1 })
@@ -108,11 +100,11 @@ func TestWarmWorkerGivesWay(t *testing.T) {
 		defer close(done)
 		h.RunOnce(ctx, Program{Argv: []string{"/bin/sleep", "3600"}}, nil)
 	}()
-	eventually(t, "the warm worker has ended", func() bool { wake(h); return !alive(first) })
+	eventually(t, "the warm worker has ended", func() bool { h.keeper.checkSoon(); return !alive(first) })
 	p.mu.Lock()
 	p.warm.notBefore = time.Time{}
 	p.mu.Unlock()
-	if got := p.checkWarm(h.spareMemory("/proc")); got != 0 {
+	if got := p.checkWarm(h.groups.SpareMemory()); got != 0 {
 		t.Errorf("a worker took %d bytes that a task has asked for", got)
 	}
 	stop()
@@ -125,7 +117,7 @@ func TestFailingWarmWorkerPauses(t *testing.T) {
 	p.KeepWarm(&Warm{CPU: 1})
 	for _, want := range []time.Duration{firstWarmPause, 2 * firstWarmPause, 4 * firstWarmPause} {
 		eventually(t, "the pause is "+want.String(), func() bool {
-			wake(p.host)
+			p.keeper.checkSoon()
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			if p.warm.pause < want || p.warm.start != nil {

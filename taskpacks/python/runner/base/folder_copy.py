@@ -1,4 +1,4 @@
-"""The caller's folder, as a worker sees it. taskpacks/process/callerfolder.go sets the variables."""
+"""The caller's folder, as a worker sees it. taskpacks/internal/launch/callerfolder.go sets the variables."""
 
 from __future__ import annotations
 

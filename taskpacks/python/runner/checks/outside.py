@@ -1,4 +1,4 @@
-"""Finds what a call has written outside of its folder. taskpacks/process/outside.go is the node's part."""
+"""Finds what a call has written outside of its folder. taskpacks/internal/launch/outside.go is the node's part."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-package process
+package workers
 
 import (
 	"cmp"
@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/launch"
+	"pytasks/taskpacks/internal/scratch"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -183,7 +185,7 @@ func (c *callFiles) save(what string, f taskpacks.File) (taskpacks.File, error) 
 		return refuse("which cannot be read: %v", err)
 	case !info.Mode().IsRegular():
 		return refuse("which is not a regular file")
-	case c.host.isForeign(info, c.user):
+	case c.space.IsForeign(info, c.user):
 		return refuse("which belongs to another user")
 	}
 	var content io.Reader = file
@@ -240,7 +242,7 @@ type linkable interface {
 //
 // The files of a call stay for the next one, which often has the same, unless the call has changed them.
 type inputs struct {
-	host     *Host
+	space    *scratch.Space
 	base     string       // contains all other folders of the worker
 	user     sandbox.User // who runs the worker
 	readOnly string       // a folder next to base that the worker can only read; "" if it has none
@@ -262,9 +264,9 @@ type input struct {
 }
 
 // newInputs returns the inputs of a worker that is about to start, and lets its program read them.
-func (h *Host) newInputs(base string, program *Program) *inputs {
-	in := &inputs{host: h, base: base, user: program.User, placed: map[inputKey]*input{}, folders: new(atomic.Int64)}
-	if dir := base + "-values"; in.user == 0 && h.cfg.Sandbox.Holds() && os.Mkdir(dir, 0o700) == nil {
+func newInputs(space *scratch.Space, base string, program *launch.Program) *inputs {
+	in := &inputs{space: space, base: base, user: program.User, placed: map[inputKey]*input{}, folders: new(atomic.Int64)}
+	if dir := base + "-values"; in.user == 0 && space.Sandbox.Holds() && os.Mkdir(dir, 0o700) == nil {
 		in.readOnly = dir
 		program.Read = append(slices.Clip(program.Read), dir)
 	}
@@ -281,7 +283,7 @@ func (in *inputs) sibling() *inputs {
 // remove removes the files that are not below base. Call it when the worker has ended.
 func (in *inputs) remove() {
 	if in.readOnly != "" {
-		in.host.removeFolder(in.readOnly)
+		in.space.Remove(in.readOnly)
 	}
 }
 
@@ -296,7 +298,7 @@ func (in *inputs) keepOnly(keys map[inputKey]bool) {
 
 func (in *inputs) drop(key inputKey) {
 	if old := in.placed[key]; old != nil {
-		in.host.removeFolder(filepath.Dir(old.path))
+		in.space.Remove(filepath.Dir(old.path))
 		delete(in.placed, key)
 	}
 }
@@ -333,19 +335,19 @@ func (in *inputs) place(key inputKey, content io.Reader) (*input, error) {
 		err = file.remember(root, name)
 	}
 	if err != nil {
-		in.host.removeFolder(filepath.Dir(file.path))
+		in.space.Remove(filepath.Dir(file.path))
 		return nil, err
 	}
 	in.placed[key] = file
 	return file, nil
 }
 
-// makeFolder creates a folder that no other worker can enter.
+// MakeFolder creates a folder that no other worker can enter.
 func (in *inputs) makeFolder(root *os.Root, name string) error {
 	if err := root.Mkdir(name, 0o700); err != nil || in.user == 0 {
 		return err
 	}
-	_, gid := in.host.cfg.Sandbox.Owner(in.user)
+	_, gid := in.space.Sandbox.Owner(in.user)
 	if err := errors.Join(root.Lchown(name, -1, gid), root.Chmod(name, 0o750)); err != nil {
 		return fmt.Errorf("let the task enter the folder: %w", err)
 	}
@@ -364,7 +366,7 @@ func copyInput(root *os.Root, name string, content io.Reader) error {
 // remember records the state of a new file and its folder. It first moves their times into the past, so
 // that every write changes them.
 func (i *input) remember(root *os.Root, name string) (err error) {
-	past := time.Now().Add(-timestampSlack)
+	past := time.Now().Add(-scratch.TimestampSlack)
 	if !i.linked {
 		err = root.Chtimes(name, past, past)
 	}
@@ -383,7 +385,7 @@ func (i *input) unchanged() bool {
 		now, err := os.Lstat(path)
 		return err == nil && os.SameFile(now, was) && now.Mode() == was.Mode() && now.Size() == was.Size() &&
 			now.ModTime().Equal(was.ModTime()) &&
-			(i.linked || changeTime(now) == changeTime(was)) // each new link changes that time
+			(i.linked || scratch.ChangeTime(now) == scratch.ChangeTime(was)) // each new link changes that time
 	}
 	return same(filepath.Dir(i.path), i.folder) && same(i.path, i.file)
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package process
+package procgroup
 
 import (
 	"bytes"
@@ -9,10 +9,8 @@ import (
 	"maps"
 	"slices"
 	"strconv"
-	"sync"
 	"testing"
 
-	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/others"
 	"pytasks/taskpacks/internal/procfs"
 )
@@ -42,9 +40,9 @@ func TestTakenMemory(t *testing.T) {
 }
 
 func TestDivideCPUs(t *testing.T) {
-	first, wide, last, asleep := new(group), new(group), new(group), new(group)
+	first, wide, last, asleep := new(Group), new(Group), new(Group), new(Group)
 	claims := []claim{{first, 1}, {wide, 100}, {last, 1}, {asleep, 0}}
-	for wanted, want := range map[int]map[*group]float64{0: {}, 1: {wide: 0.5, last: 0}, 4: {first: 0, wide: 0, last: 0}} {
+	for wanted, want := range map[int]map[*Group]float64{0: {}, 1: {wide: 0.5, last: 0}, 4: {first: 0, wide: 0, last: 0}} {
 		if got := divideCPUs(claims, others.Load{CPUs: 4, Wanted: wanted}); !maps.Equal(got, want) {
 			t.Errorf("others want %d of 4 CPUs: got %v, want %v", wanted, got, want)
 		}
@@ -52,14 +50,10 @@ func TestDivideCPUs(t *testing.T) {
 }
 
 func TestGuestPriority(t *testing.T) {
-	h := newHost(t, Config{Guest: true})
-	ctx, cancel := context.WithCancel(taskpacks.WithCall(t.Context(), taskpacks.Call{CPU: 1}))
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	defer cancel()
-	calls.Go(func() { h.RunOnce(ctx, Program{Argv: []string{"/bin/sh", "-c", "sleep 1000 & wait"}}, nil) })
+	o := newOwner(t, Config{Guest: true})
+	shell(t, o, Spec{Resources: Resources{Threads: 1}}, "sleep 1000 & wait")
 	eventually(t, "a task and its child have the lowest priority", func() bool {
-		_, _, claims := h.measureGroups(map[*group]int{})
+		_, _, claims := o.measureGroups(map[*Group]int{})
 		if len(claims) == 0 {
 			return false
 		}
@@ -71,23 +65,17 @@ func TestGuestPriority(t *testing.T) {
 
 // TestPause checks that a pause and its end also reach a child in another session.
 func TestPause(t *testing.T) {
-	h := newHost(t, Config{Guest: true})
-	ctx, cancel := context.WithCancel(t.Context())
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	defer cancel()
-	calls.Go(func() {
-		h.RunOnce(ctx, Program{Argv: []string{"/bin/sh", "-c", `setsid sh -c "while kill -0 $$; do :; done" & wait`}}, nil)
-	})
+	o := newOwner(t, Config{Guest: true})
+	shell(t, o, Spec{}, `setsid sh -c "while kill -0 $$ 2>&-; do :; done" & wait`)
 	var claims []claim
 	eventually(t, "the child wants a CPU", func() bool {
-		_, _, claims = h.measureGroups(map[*group]int{})
+		_, _, claims = o.measureGroups(map[*Group]int{})
 		return len(claims) == 1 && claims[0].cpus >= 1 && len(claims[0].group.family()) == 2
 	})
 	g := claims[0].group
 	runs := func(pid int) bool { return !bytes.Contains(procfs.Read(pid, "stat"), []byte(") T ")) }
-	period, end := context.WithCancel(ctx)
-	calls.Go(func() { g.pauseAfter(period, 0, 0) })
+	period, end := context.WithCancel(t.Context())
+	o.Go(func() { g.pauseAfter(period, 0, 0) })
 	pids := g.family()
 	eventually(t, "both are paused", func() bool { return !slices.ContainsFunc(pids, runs) })
 	if got := procfs.ReadStat("/proc", pids[0]).Ticks + procfs.ReadStat("/proc", pids[1]).Ticks; got < setupTicks {

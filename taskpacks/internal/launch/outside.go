@@ -1,7 +1,6 @@
-package process
+package launch
 
 import (
-	"context"
 	"io/fs"
 	"os"
 	"path"
@@ -9,7 +8,6 @@ import (
 	"strings"
 	"sync"
 
-	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -47,7 +45,7 @@ type outsideWrites struct {
 }
 
 // watchOutside starts to collect the lost writes of a process that is about to start.
-func (f *callerFolder) watchOutside(a *sandbox.Access, box *sandbox.Sandbox) {
+func (f *CallerFolder) watchOutside(a *sandbox.Access, box *sandbox.Sandbox) {
 	o := &f.outside
 	o.home, o.own = a.Home, ownPaths(a)
 	o.shared, o.hasSandbox = sync.OnceValue(box.Shared), box != nil
@@ -121,8 +119,9 @@ func (o *outsideWrites) take() (paths []string) {
 	return paths
 }
 
-// shareWith creates outsideFile in the folder of a worker that has not started.
-func (o *outsideWrites) shareWith(base string, user sandbox.User, box *sandbox.Sandbox) (err error) {
+// ShareOutside creates outsideFile in the folder of a worker that has not started.
+func (f *CallerFolder) ShareOutside(base string, user sandbox.User, box *sandbox.Sandbox) (err error) {
+	o := &f.outside
 	o.file, err = os.OpenFile(base+outsideFile, os.O_WRONLY|os.O_APPEND|os.O_CREATE|os.O_EXCL, 0o400)
 	if err == nil && user != 0 {
 		err = o.file.Chown(box.Owner(user))
@@ -130,11 +129,11 @@ func (o *outsideWrites) shareWith(base string, user sandbox.User, box *sandbox.S
 	return err
 }
 
-// lostFiles returns Output.Lost for a program that has ended.
-func (h *Host) lostFiles(p *Program, home string) (names []string) {
-	if root, err := os.OpenRoot(home); err == nil {
+// LostFiles returns Output.Lost for a program that has ended.
+func (p *Spec) LostFiles() (names []string) {
+	if root, err := os.OpenRoot(p.Home); err == nil {
 		defer root.Close()
-		_ = (&Folder{Root: root, host: h, user: p.User}).Walk(func(name string, info fs.FileInfo) error {
+		_ = (&Folder{Root: root, user: p.User}).Walk(func(name string, info fs.FileInfo) error {
 			switch {
 			case len(names) == maxLost:
 				return fs.SkipAll
@@ -146,22 +145,9 @@ func (h *Host) lostFiles(p *Program, home string) (names []string) {
 			return nil
 		})
 	}
-	if p.folder != nil {
-		names = append(names, p.folder.outside.take()...)
+	if p.Folder != nil {
+		names = append(names, p.Folder.outside.take()...)
 	}
 	slices.Sort(names)
 	return slices.Compact(names)
-}
-
-// hasOldReads reports whether the processes may remember a file on the node's disks that has changed.
-func (g *group) hasOldReads(ctx context.Context) bool {
-	call, _ := taskpacks.CallFrom(ctx)
-	return g.outside != nil && g.outside.IsOutdated(call.Outside.Start)
-}
-
-// describeOutside adds what the processes have read to the usage of a call that has ended.
-func (g *group) describeOutside(ctx context.Context, hasSucceeded bool) {
-	if call, _ := taskpacks.CallFrom(ctx); g.outside != nil {
-		taskpacks.UsageFrom(ctx).Outside = g.outside.Describe(call.ID, hasSucceeded && ctx.Err() == nil)
-	}
 }

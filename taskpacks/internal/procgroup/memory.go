@@ -1,11 +1,13 @@
-package process
+package procgroup
 
 import (
 	"bytes"
 	"crypto/sha256"
 	"fmt"
 	"maps"
+	"math"
 	"os"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"sync"
@@ -20,21 +22,21 @@ import (
 
 // limitMemory chooses how to limit the memory of calls: with cgroups if the node can use them,
 // otherwise with a memoryWatcher. proc is the folder where the kernel describes processes.
-func (h *Host) limitMemory(proc string) {
-	h.cgroups, h.cgroupsErr = cgroup.Open(proc, cgroupPrefix(h.cfg.Dir))
-	h.watcher = &memoryWatcher{
-		host: h, polls: h.cgroups == nil, container: machine.FindMemoryLimits(proc), groups: map[int]*group{},
+func (o *Owner) limitMemory(proc string) {
+	o.Cgroups, o.cgroupsErr = cgroup.Open(proc, CgroupPrefix(o.cfg.Dir))
+	o.watcher = &memoryWatcher{
+		owner: o, polls: o.Cgroups == nil, container: machine.FindMemoryLimits(proc), groups: map[int]*Group{},
 	}
 }
 
 // MemoryLimiter returns how the memory of calls is limited: "cgroup" (by the kernel), "polling" (by
 // measuring at least ten times a second), or "" if this system cannot do it. The error says why it is not
 // "cgroup".
-func (h *Host) MemoryLimiter() (by string, err error) {
-	if h.cgroups != nil {
+func (o *Owner) MemoryLimiter() (by string, err error) {
+	if o.Cgroups != nil {
 		return "cgroup", nil
 	}
-	return polling, h.cgroupsErr
+	return polling, o.cgroupsErr
 }
 
 // memoryLimit is how much memory the processes of a group may use together.
@@ -44,16 +46,28 @@ type memoryLimit struct {
 }
 
 // memoryLimit returns the limit for a program.
-func (h *Host) memoryLimit(p *Program) memoryLimit {
-	asked := p.resources.memory
+func (o *Owner) memoryLimit(p *Spec) memoryLimit {
+	asked := p.Resources.Memory
 	switch {
 	case p.Unlimited:
 		return memoryLimit{}
-	case asked > 0 && (asked < h.cfg.MaxMemory || h.cfg.MaxMemory == 0):
+	case asked > 0 && (asked < o.cfg.MaxMemory || o.cfg.MaxMemory == 0):
 		return memoryLimit{asked, true}
 	}
-	return memoryLimit{h.cfg.MaxMemory, false}
+	return memoryLimit{o.cfg.MaxMemory, false}
 }
+
+// MemoryLimit returns how many bytes the processes may use together, or 0.
+func (g *Group) MemoryLimit() int64 { return g.limit.bytes }
+
+// WasOverMemory reports whether the group was killed because it used too much memory.
+func (g *Group) WasOverMemory() bool { return g.overMemory.Load() != nil }
+
+// Size returns how many bytes the process holds.
+func (g *Group) Size() int64 { return procfs.Resident(g.PID) }
+
+// IsLargerThan reports whether Size is above a limit.
+func (g *Group) IsLargerThan(limit int64) bool { return g.Size() > limit }
 
 // memoryKill says why a group was killed. The zero value means that it used more than its own limit.
 type memoryKill struct {
@@ -61,14 +75,14 @@ type memoryKill struct {
 	used      int64 // by the group at that time
 }
 
-// memoryError is the error of a call that used too much memory.
-func (g *group) memoryError(traceback string) error {
-	err := &taskpacks.Error{Reason: taskpacks.ReasonMemory, Type: "MemoryLimit", Traceback: end(traceback)}
+// MemoryError is the error of a call that used too much memory.
+func (g *Group) MemoryError(traceback string) error {
+	err := &taskpacks.Error{Reason: taskpacks.ReasonMemory, Type: "MemoryLimit", Traceback: traceback}
 	switch why := g.overMemory.Load(); {
 	case why != nil && why.container > 0:
 		err.Type = "NodeMemory"
 		advice := "say what the task needs with memory= in @task, or give the node more memory"
-		if why.used <= g.asked {
+		if why.used <= g.Resources.Memory {
 			advice = "that is within what it asked for, so give the node more memory, or a lower --memory"
 		}
 		err.Message = fmt.Sprintf("the node was about to reach its memory limit of %s, so it ended this task, which "+
@@ -112,37 +126,40 @@ func reserveOf(limit int64) int64 { return min(max(limit/16, minReserve), maxRes
 // nearly full: the kernel would kill all processes of a Kubernetes container, and systemd stops a unit
 // that has no Delegate=.
 type memoryWatcher struct {
-	host      *Host
+	owner     *Owner
 	polls     bool                  // groups have no cgroups that enforce their limits
 	container *machine.MemoryLimits // nil if the node may use the whole machine
 
 	mu      sync.Mutex
-	groups  map[int]*group // those that run a call, by process group id; guarded by mu
+	groups  map[int]*Group // those that run a call, by process group id; guarded by mu
 	running bool           // run has not ended; guarded by mu
 }
 
-// add starts to watch a group, if that is necessary. The caller must have called beginCall.
-func (w *memoryWatcher) add(g *group) {
+// WatchMemory starts to watch the group, if that is necessary. The caller must have called BeginCall.
+func (g *Group) WatchMemory() {
+	w := g.owner.watcher
 	if !w.enforces(g) && w.container == nil {
 		return
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.groups[g.pid] = g
+	w.groups[g.PID] = g
 	if !w.running {
 		w.running = true
-		w.host.wg.Go(w.run)
+		w.owner.wg.Go(w.run)
 	}
 }
 
-func (w *memoryWatcher) remove(g *group) {
+// UnwatchMemory reverts WatchMemory.
+func (g *Group) UnwatchMemory() {
+	w := g.owner.watcher
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	delete(w.groups, g.pid)
+	delete(w.groups, g.PID)
 }
 
 // enforces reports whether the watcher is responsible for the limit of a group.
-func (w *memoryWatcher) enforces(g *group) bool { return w.polls && g.limit.bytes > 0 }
+func (w *memoryWatcher) enforces(g *Group) bool { return w.polls && g.limit.bytes > 0 }
 
 // run measures until no call runs.
 func (w *memoryWatcher) run() {
@@ -171,7 +188,7 @@ const plenty = int64(maxMemoryInterval/time.Millisecond) * growthRate
 
 // killOverLimit kills the groups that use more than their limit. It returns how many bytes the one
 // that is closest to its limit has left.
-func (w *memoryWatcher) killOverLimit(groups map[int]*group) (room int64) {
+func (w *memoryWatcher) killOverLimit(groups map[int]*Group) (room int64) {
 	room = plenty
 	if !slices.ContainsFunc(slices.Collect(maps.Values(groups)), w.enforces) {
 		return room
@@ -199,7 +216,7 @@ func (w *memoryWatcher) killOverLimit(groups map[int]*group) (room int64) {
 //
 // Files in /dev/shm or other programs may keep the container inside the reserve for good. Small calls,
 // and those within what they asked for, must still run then. So they may use most of the reserve.
-func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64, killed bool) {
+func (w *memoryWatcher) protectNode(groups map[int]*Group) (room int64, killed bool) {
 	if w.container == nil {
 		return plenty, false
 	}
@@ -208,24 +225,22 @@ func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64, killed b
 	if limit == 0 || free >= reserve {
 		return min(max(0, free-reserve), plenty), false
 	}
-	if idle := w.host.removeIdle(func(*worker) bool { return true }); len(idle) > 0 {
-		var ending []*group
-		for _, worker := range idle {
-			worker.kill()
-			ending = append(ending, worker.group)
+	if idle := w.owner.cfg.EndIdle(); len(idle) > 0 {
+		for _, g := range idle {
+			g.Kill()
 		}
-		awaitMemory(ending...)
+		awaitMemory(idle...)
 		return 0, true
 	}
 	var (
-		victim             *group
+		victim             *Group
 		used, excess, held int64
 	)
 	processes := processesByGroup(groups, true)
 	for g, pids := range processes {
 		n := sum(pids, procfs.OwnMemory)
 		held += n
-		if over := n - g.asked; victim == nil || over > excess {
+		if over := n - g.Resources.Memory; victim == nil || over > excess {
 			victim, used, excess = g, n, over
 		}
 	}
@@ -242,31 +257,31 @@ func (w *memoryWatcher) protectNode(groups map[int]*group) (room int64, killed b
 		for _, pid := range processes[victim] { // some may have left the group
 			syscall.Kill(pid, syscall.SIGKILL)
 		}
-		w.host.log.Warn("ended a task because the node is running out of memory", "limit", limit, "task_bytes", used)
+		w.owner.log.Warn("ended a task because the node is running out of memory", "limit", limit, "task_bytes", used)
 		awaitMemory(victim)
 	}
 	return 0, true
 }
 
 // kill kills a group, unless its call has ended since it was measured.
-func (w *memoryWatcher) kill(g *group, why *memoryKill) bool {
+func (w *memoryWatcher) kill(g *Group, why *memoryKill) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.groups[g.pid] != g {
+	if w.groups[g.PID] != g {
 		return false
 	}
 	g.overMemory.CompareAndSwap(nil, why)
-	g.kill()
+	g.Kill()
 	return true
 }
 
 // awaitMemory waits until killed groups have freed their memory. Otherwise, the next measurement would
 // cost another task its life. A process that is stuck in the kernel must not stop the watcher, though.
-func awaitMemory(groups ...*group) {
+func awaitMemory(groups ...*Group) {
 	late := time.After(time.Second)
 	for _, g := range groups {
 		select {
-		case <-g.done:
+		case <-g.Done:
 		case <-late:
 			return
 		}
@@ -280,9 +295,9 @@ func sum(pids []int, measure func(pid int) int64) (bytes int64) {
 	return bytes
 }
 
-// cgroupPrefix returns the start of the names of a Host's cgroups. It depends on the Host's scratch
+// CgroupPrefix returns the start of the names of a Host's cgroups. It depends on the Host's scratch
 // folder.
-func cgroupPrefix(scratch string) string {
+func CgroupPrefix(scratch string) string {
 	sum := sha256.Sum256([]byte(scratch))
 	return fmt.Sprintf("pytasks-%x-", sum[:4])
 }
@@ -304,9 +319,9 @@ func ownOOMScore() int {
 	return max(0, score)
 }
 
-// setIdle tells the kernel how important a process is when the machine runs out of memory. Idle workers
+// SetIdle tells the kernel how important a process is when the machine runs out of memory. Idle workers
 // are the least important. Children inherit this.
-func (g *group) setIdle(idle bool) {
+func (g *Group) SetIdle(idle bool) {
 	g.isIdle.Store(idle)
 	score := oomNotAsked
 	if g.limit.asked {
@@ -315,14 +330,14 @@ func (g *group) setIdle(idle bool) {
 	if idle {
 		score = oomIdle
 	}
-	score = min(g.host.oomScore+score, oomIdle)
-	os.WriteFile(procfs.Path(g.pid, "oom_score_adj"), []byte(strconv.Itoa(score)), 0)
+	score = min(g.owner.oomScore+score, oomIdle)
+	os.WriteFile(procfs.Path(g.PID, "oom_score_adj"), []byte(strconv.Itoa(score)), 0)
 }
 
 // processesByGroup returns the processes of some groups, which are given by their ids. With strays, it
 // also finds descendants that have left their group, which is much slower.
-func processesByGroup(groups map[int]*group, strays bool) map[*group][]int {
-	found := map[*group][]int{}
+func processesByGroup(groups map[int]*Group, strays bool) map[*Group][]int {
+	found := map[*Group][]int{}
 	for _, pid := range procfs.IDs("/proc") {
 		for ancestor := pid; ancestor > 1; ancestor = procfs.Parent("/proc", ancestor) {
 			if id, err := syscall.Getpgid(ancestor); err == nil && groups[id] != nil {
@@ -335,4 +350,32 @@ func processesByGroup(groups map[int]*group, strays bool) map[*group][]int {
 		}
 	}
 	return found
+}
+
+// SpareMemory returns how many more bytes warm workers may use. It is negative if they must give some back. A running
+// call counts with what it has asked for, because it may use that at any moment.
+func (o *Owner) SpareMemory() int64 {
+	room := int64(math.MaxInt64 / 2)
+	if o.cfg.Memory > 0 {
+		room = o.cfg.Memory
+		for _, g := range o.Groups() {
+			used := g.Size()
+			if !g.isIdle.Load() {
+				used = max(used, g.Resources.Memory)
+			}
+			room -= used
+		}
+	}
+	// Child processes of tasks, and other programs, show only here.
+	info, _ := os.ReadFile(filepath.Join(o.cfg.Proc, "meminfo")) // other systems have none
+	if free, ok := procfs.Number(info, "MemAvailable"); ok {
+		total, _ := procfs.Number(append([]byte("\n"), info...), "MemTotal") // the first line
+		room = min(room, free<<10-reserveOf(total<<10))
+	}
+	if container := o.watcher.container; container != nil {
+		if free, limit := container.Room(); limit > 0 {
+			room = min(room, free-reserveOf(limit))
+		}
+	}
+	return room
 }

@@ -1,4 +1,4 @@
-package process
+package procgroup
 
 import (
 	"context"
@@ -29,15 +29,15 @@ const (
 //
 // Priorities have no effect between the cgroups of users. So the processes that want more than the remaining CPUs
 // take turns, and are paused in between.
-func (h *Host) Yield(ctx context.Context, cpus int, report func(cpus int, memory int64)) {
-	meter, ticks := others.New("/proc", os.Geteuid()), map[*group]int{}
+func (o *Owner) Yield(ctx context.Context, cpus int, report func(cpus int, memory int64)) {
+	meter, ticks := others.New("/proc", os.Geteuid()), map[*Group]int{}
 	for ctx.Err() == nil {
-		own, held, claims := h.measureGroups(ticks)
+		own, held, claims := o.measureGroups(ticks)
 		load := meter.Sample(own)
 		meminfo, _ := os.ReadFile("/proc/meminfo")
-		report(takenCPUs(cpus, load), takenMemory(h.cfg.Memory, held, meminfo))
-		if h.autogroups.yields.Store(load.Present); load.Present && h.beginCall() == nil { // starts balance
-			h.endCall()
+		report(takenCPUs(cpus, load), takenMemory(o.cfg.Memory, held, meminfo))
+		if o.autogroups.yields.Store(load.Present); load.Present && o.BeginCall() == nil { // starts balance
+			o.EndCall()
 		}
 		period, cancel := context.WithTimeout(ctx, yieldEvery-settleTime)
 		var paused sync.WaitGroup
@@ -53,16 +53,16 @@ func (h *Host) Yield(ctx context.Context, cpus int, report func(cpus int, memory
 
 // claim says how many CPUs a group wants.
 type claim struct {
-	group *group
+	group *Group
 	cpus  float64
 }
 
 // measureGroups returns what the node and all groups use, the bytes that the groups hold, and their claims in random
 // order. It updates ticks, the CPU time of each group.
-func (h *Host) measureGroups(ticks map[*group]int) (own procfs.Stat, held int64, claims []claim) {
-	h.mu.Lock()
-	groups, before := slices.Collect(maps.Keys(h.groups)), maps.Clone(ticks)
-	h.mu.Unlock()
+func (o *Owner) measureGroups(ticks map[*Group]int) (own procfs.Stat, held int64, claims []claim) {
+	o.mu.Lock()
+	groups, before := slices.Collect(maps.Keys(o.groups)), maps.Clone(ticks)
+	o.mu.Unlock()
 	rand.Shuffle(len(groups), func(i, j int) { groups[i], groups[j] = groups[j], groups[i] })
 	clear(ticks)
 	own = procfs.Stat{Ticks: procfs.ReadStat("/proc", os.Getpid()).Ticks, Running: 1}
@@ -70,14 +70,14 @@ func (h *Host) measureGroups(ticks map[*group]int) (own procfs.Stat, held int64,
 		running, memory := 0, int64(0)
 		for _, pid := range g.family() {
 			s := procfs.ReadStat("/proc", pid)
-			if !s.IsIdle && g.isTask { // it was started before its parent got the policy
+			if !s.IsIdle && g.isTask() { // it was started before its parent got the policy
 				setIdlePolicy(pid)
 			}
 			kB, _ := procfs.Number(procfs.Read(pid, "status"), "RssAnon")
 			ticks[g], running, memory = ticks[g]+s.Ticks, running+procfs.RunningThreads("/proc", pid), memory+kB<<10
 		}
-		if g.asked > 0 { // forked processes count their shared pages several times
-			memory = min(memory, g.asked)
+		if g.Resources.Memory > 0 { // forked processes count their shared pages several times
+			memory = min(memory, g.Resources.Memory)
 		}
 		own.Ticks, own.Running, held = own.Ticks+ticks[g], own.Running+running, held+memory
 		claims = append(claims, claim{g, max(float64(running), float64(ticks[g]-before[g])/100)})
@@ -106,8 +106,8 @@ func takenMemory(memory, held int64, meminfo []byte) int64 {
 
 // divideCPUs gives the CPUs that other people leave to the first claims. For the other groups, it returns the share of
 // the time for which they may run.
-func divideCPUs(claims []claim, load others.Load) map[*group]float64 {
-	shares, left := map[*group]float64{}, float64(load.CPUs-load.Wanted)
+func divideCPUs(claims []claim, load others.Load) map[*Group]float64 {
+	shares, left := map[*Group]float64{}, float64(load.CPUs-load.Wanted)
 	for _, c := range claims {
 		cpus := min(c.cpus, float64(load.CPUs))
 		if load.Wanted > 0 && cpus > left {
@@ -119,15 +119,15 @@ func divideCPUs(claims []claim, load others.Load) map[*group]float64 {
 }
 
 // family returns the process of a group and its descendants, parents first.
-func (g *group) family() (pids []int) {
-	g.whileRunning(func() { pids = procfs.Family(g.pid) })
+func (g *Group) family() (pids []int) {
+	g.whileRunning(func() { pids = procfs.Family(g.PID) })
 	return pids
 }
 
 // pauseAfter lets a group run for a share of yieldEvery, and then pauses it until ctx ends. ticks is its CPU time so far.
-func (g *group) pauseAfter(ctx context.Context, share float64, ticks int) {
+func (g *Group) pauseAfter(ctx context.Context, share float64, ticks int) {
 	least := setupTicks
-	if g.isTask {
+	if g.isTask() {
 		least = taskTicks
 	}
 	var pids []int
@@ -146,7 +146,7 @@ func (g *group) pauseAfter(ctx context.Context, share float64, ticks int) {
 	}
 	defer g.pausing.Unlock()
 	// Parents stop first and continue last, so that a shell does not see its jobs stop.
-	g.signal(-g.pid, syscall.SIGSTOP)
+	g.signal(-g.PID, syscall.SIGSTOP)
 	for _, pid := range pids { // some may have left the group
 		syscall.Kill(pid, syscall.SIGSTOP)
 	}
@@ -154,5 +154,5 @@ func (g *group) pauseAfter(ctx context.Context, share float64, ticks int) {
 	for _, pid := range slices.Backward(pids) {
 		syscall.Kill(pid, syscall.SIGCONT)
 	}
-	g.signal(-g.pid, syscall.SIGCONT)
+	g.signal(-g.PID, syscall.SIGCONT)
 }

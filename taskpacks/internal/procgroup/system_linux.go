@@ -1,16 +1,13 @@
-package process
+package procgroup
 
 import (
 	"cmp"
-	"errors"
 	"io"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"syscall"
@@ -19,10 +16,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/internal/scratch"
 	"pytasks/taskpacks/sandbox"
 )
-
-const ioctlUnread = unix.TIOCINQ // returns the unread bytes of a pipe; called FIONREAD on other systems
 
 // polling is what MemoryLimiter returns if the node does not use cgroups.
 const polling = "polling"
@@ -100,9 +96,9 @@ func waitFor(pid int, used *syscall.Rusage, ended func()) (status syscall.WaitSt
 	}
 }
 
-// cpuTime returns the user and system time of a running process, without that of its children. It takes one system
+// CPUTime returns the user and system time of a running process, without that of its children. It takes one system
 // call, and returns 0 if the process is gone.
-func cpuTime(pid int) time.Duration {
+func CPUTime(pid int) time.Duration {
 	const schedulerClock = 2 // as in clock_getcpuclockid
 	var t unix.Timespec
 	_ = unix.ClockGettime(int32(^pid<<3|schedulerClock), &t)
@@ -117,20 +113,14 @@ func members(pgid int) []int {
 	})
 }
 
-// isNoExec reports whether the file system of a path is mounted with the option noexec.
-func isNoExec(path string) bool {
-	var fs unix.Statfs_t
-	return unix.Statfs(path, &fs) == nil && fs.Flags&unix.ST_NOEXEC != 0
-}
-
-// killLeftovers kills the processes that Hosts left running when their node was killed. It finds
+// KillLeftovers kills the processes that Hosts left running when their node was killed. It finds
 // them by their folder, which is below dir and in their environment. Children inherit it, even if
 // they start their own session. If a process has a user of its own, that user owns the folder.
-func killLeftovers(dir string) {
+func KillLeftovers(dir string) {
 	users := map[sandbox.User]bool{}
-	for _, scratch := range entriesOf(dir, "") {
-		for _, base := range entriesOf(scratch, folderPrefix) {
-			for _, folder := range append(entriesOf(base, folderPrefix), base) {
+	for _, space := range scratch.Entries(dir, "") {
+		for _, base := range scratch.Entries(space, scratch.Prefix) {
+			for _, folder := range append(scratch.Entries(base, scratch.Prefix), base) {
 				var info unix.Stat_t
 				if err := unix.Lstat(folder, &info); err == nil {
 					users[sandbox.UserOf(info.Uid, info.Gid)] = true // 0 has no processes
@@ -160,7 +150,7 @@ func killLeftovers(dir string) {
 }
 
 // aFolder matches the path of a Host's folder.
-var aFolder = regexp.MustCompile(`^([^/]+/)*` + folderPrefix + `[0-9]`)
+var aFolder = regexp.MustCompile(`^([^/]+/)*` + scratch.Prefix + `[0-9]`)
 
 // namesFolder reports whether a variable of an environment is the path of a Host's folder below
 // dir.
@@ -207,16 +197,16 @@ type orphanKiller struct {
 }
 
 // start starts the shell, unless it was started before.
-func (k *orphanKiller) start(h *Host) {
+func (k *orphanKiller) start(o *Owner) {
 	if os.Getpid() == 1 {
 		return // the kernel ends all other processes of a container with the first one
 	}
 	k.once.Do(func() {
 		cgroups := ""
-		if h.cgroups != nil {
-			cgroups = filepath.Join(h.cgroups.Dir, h.cgroups.Prefix)
+		if o.Cgroups != nil {
+			cgroups = filepath.Join(o.Cgroups.Dir, o.Cgroups.Prefix)
 		}
-		folders := h.cfg.Dir + "/" + folderPrefix
+		folders := o.cfg.Dir + "/" + scratch.Prefix
 		if strings.Contains(folders, "\n") {
 			folders = "" // grep would look for each line, and find processes that are not ours
 		}
@@ -224,15 +214,15 @@ func (k *orphanKiller) start(h *Host) {
 		shell.Dir = "/"
 		// Clear finds the processes of tasks by their environment. With this HOME, it also finds and kills the
 		// shell. Otherwise, a slow shell could kill the tasks of the next node that uses this folder.
-		home := h.cfg.Dir + "/orphans/" + folderPrefix + "0"
-		shell.Env = []string{"PATH=" + cmp.Or(os.Getenv("PATH"), defaultPath), "HOME=" + home}
+		home := o.cfg.Dir + "/orphans/" + scratch.Prefix + "0"
+		shell.Env = []string{"PATH=" + cmp.Or(os.Getenv("PATH"), DefaultPath), "HOME=" + home}
 		shell.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 		pipe, err := shell.StdinPipe()
 		if err == nil {
 			err = shell.Start()
 		}
 		if err != nil {
-			h.log.Info("if this node is killed, processes that have left their task's group will keep running "+
+			o.log.Info("if this node is killed, processes that have left their task's group will keep running "+
 				"until it starts again", "err", err)
 			return
 		}
@@ -263,53 +253,4 @@ func ownNice() int {
 		return 0
 	}
 	return 20 - raw // the system call returns no negative numbers
-}
-
-// changeTime returns when the content or the attributes of a file last changed, in nanoseconds. Programs
-// cannot set this time.
-func changeTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Ctim.Nano() }
-
-// readTime returns when a file was last read, as far as the system notes that.
-func readTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Atim.Nano() }
-
-// MoveTo gives the file to the node, under a new name in a folder that tasks cannot write to. It fails if
-// a process could still change the content. The file stays open and readable in any case.
-func (f *valueFile) MoveTo(path string) error {
-	fd := int(f.Fd())
-	// By descriptor, because the worker can replace the name with a link to another file.
-	err := unix.Linkat(unix.AT_FDCWD, "/proc/self/fd/"+strconv.Itoa(fd), unix.AT_FDCWD, path, unix.AT_SYMLINK_FOLLOW)
-	if err != nil {
-		return &os.LinkError{Op: "link", Old: f.Name(), New: path, Err: err}
-	}
-	if err := f.takeOver(fd); err != nil {
-		return errors.Join(err, os.Remove(path))
-	}
-	return nil
-}
-
-var errOtherName = errors.New("the file has another name")
-
-// takeOver ends the worker's access to a file that has got its new name.
-func (f *valueFile) takeOver(fd int) error {
-	// The count is checked before the owner changes, because the file may be in use elsewhere, and again
-	// afterwards, because the worker may still be running.
-	hasOneName := func() bool {
-		var info unix.Stat_t
-		return unix.Fstat(fd, &info) == nil && info.Nlink == 1
-	}
-	if f.root.Remove(f.name) != nil || !hasOneName() {
-		return errOtherName
-	}
-	if err := errors.Join(f.Chown(os.Geteuid(), os.Getegid()), f.Chmod(0o600)); err != nil {
-		return err
-	}
-	if !hasOneName() {
-		return errOtherName
-	}
-	// The kernel refuses this lease while any process has the file open or mapped for writing.
-	if _, err := unix.FcntlInt(uintptr(fd), unix.F_SETLEASE, unix.F_RDLCK); err != nil {
-		return err
-	}
-	_, err := unix.FcntlInt(uintptr(fd), unix.F_SETLEASE, unix.F_UNLCK)
-	return err
 }

@@ -1,4 +1,4 @@
-package process
+package workers
 
 import (
 	"bufio"
@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/procgroup"
 )
 
 const (
@@ -189,7 +190,7 @@ func (o *callOutput) add(ctx context.Context, a *answer, collect func(json.RawMe
 			return err
 		}
 		if o.size = o.items.Add(item); o.size > o.limit {
-			return tooLarge(o.size, o.limit)
+			return TooLarge(o.size, o.limit)
 		}
 	case a.Files != nil:
 		o.files.expect(a.Files)
@@ -228,13 +229,13 @@ type failure struct {
 }
 
 // taskError converts a failure to the error of a call.
-func (g *group) taskError(f *failure) error {
-	if f.Type == "MemoryError" && f.Again == nil && g.limit.bytes > 0 { // Python raises this if an allocation exceeds the limit
-		return g.memoryError(f.Traceback)
+func (w *Worker) taskError(f *failure) error {
+	if f.Type == "MemoryError" && f.Again == nil && w.MemoryLimit() > 0 { // Python raises this if an allocation exceeds the limit
+		return w.MemoryError(end(f.Traceback))
 	}
 	err := error(&taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: head(f.Type), Traceback: end(f.Traceback),
-		Message: head(f.Message) + threadLimitHint(g.cgroup.ThreadLimitHit()),
+		Message: head(f.Message) + procgroup.ThreadLimitHint(w.Cgroup.ThreadLimitHit()),
 		Classes: f.Classes, Exception: f.exception(), Again: f.Again, Aborted: f.Aborted,
 	})
 	if f.Permanent {
@@ -269,7 +270,7 @@ func readAnswer(r *bufio.Reader, maxResult int64) (a answer, err error) {
 	}
 	n := int64(binary.BigEndian.Uint32(length[:]))
 	if n > maxResult+frameSlack {
-		return a, tooLarge(n, maxResult)
+		return a, TooLarge(n, maxResult)
 	}
 	text := make([]byte, n)
 	if _, err := io.ReadFull(r, text); err != nil {
@@ -288,7 +289,7 @@ func parseAnswer(text []byte, maxResult int64) (a answer, err error) {
 		}
 	}
 	if int64(len(a.Result)) > maxResult {
-		return a, tooLarge(int64(len(a.Result)), maxResult)
+		return a, TooLarge(int64(len(a.Result)), maxResult)
 	}
 	if !utf8.Valid(a.Result) || !utf8.Valid(a.Item) {
 		return a, badFrame("the result is not UTF-8: encode bytes as text, for example in base64")
@@ -315,7 +316,8 @@ func badFrame(format string, args ...any) error {
 	})
 }
 
-func tooLarge(n, limit int64) error {
+// TooLarge is the error of a call whose result has n bytes.
+func TooLarge(n, limit int64) error {
 	return taskpacks.Permanent(&taskpacks.Error{
 		Reason: taskpacks.ReasonError, Type: "ResultTooLarge", Aborted: true,
 		Message: fmt.Sprintf("the result has %d bytes, but the limit is %d: "+
@@ -393,4 +395,13 @@ func (q *question) begin(ctx context.Context, files *callFiles) (finish func() [
 		text, _ := json.Marshal(r) // cannot fail, because State is valid
 		return append(binary.BigEndian.AppendUint32(nil, uint32(len(text))), text...)
 	}
+}
+
+// StoppedError is the error of a call that was stopped because ctx ended. codeErr is the error that
+// the code returned then, if any.
+func StoppedError(ctx context.Context, codeErr error) error {
+	if codeErr != nil {
+		return fmt.Errorf("the code was stopped: %w: %w", ctx.Err(), codeErr)
+	}
+	return fmt.Errorf("the code was stopped: %w", ctx.Err())
 }

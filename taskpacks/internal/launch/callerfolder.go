@@ -1,4 +1,4 @@
-package process
+package launch
 
 import (
 	"context"
@@ -6,33 +6,24 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"time"
 
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/internal/scratch"
 	"pytasks/taskpacks/sandbox"
 )
 
 // This file gives processes the folder of their caller: see taskpacks.Folder.
 
-// minIdleToFree keeps two programs that run in one folder from ending each other's workers between their calls.
-const minIdleToFree = 250 * time.Millisecond
-
-var errSharedFolder = taskpacks.Permanent(&taskpacks.Error{
-	Reason: taskpacks.ReasonError, Type: "FileError", Aborted: true,
-	Message: "calls that share a process cannot have a folder, because the node could not tell whose files are whose: " +
-		"remove the option concurrency, or call the task with options(folder=False)",
-})
-
-// callerFolder is the folder of one process.
-type callerFolder struct {
+// CallerFolder is the folder of one process.
+type CallerFolder struct {
 	taskpacks.FolderCopy
 	workDir   string // of the first call, on the caller's machine
 	isMounted bool   // the process sees the folder at the caller's path; set when it starts
 	outside   outsideWrites
 }
 
-// newCallerFolder returns the folder for the call of ctx, or nil if it has none.
-func newCallerFolder(ctx context.Context) (*callerFolder, error) {
+// NewCallerFolder returns the folder for the call of ctx, or nil if it has none.
+func NewCallerFolder(ctx context.Context) (*CallerFolder, error) {
 	call, _ := taskpacks.CallFrom(ctx)
 	if call.Folder == nil {
 		return nil, nil
@@ -41,35 +32,19 @@ func newCallerFolder(ctx context.Context) (*callerFolder, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &callerFolder{FolderCopy: own, workDir: call.Folder.WorkDir()}, nil
+	return &CallerFolder{FolderCopy: own, workDir: call.Folder.WorkDir()}, nil
 }
 
-// freeFolder ends an idle worker whose copy the folder of ctx wants, and waits until that is free.
-func (h *Host) freeFolder(ctx context.Context) {
-	call, _ := taskpacks.CallFrom(ctx)
-	if call.Folder == nil {
-		return
-	}
-	isFound := false
-	for _, w := range h.removeIdle(func(w *worker) bool {
-		isWanted := !isFound && time.Since(w.idleAt) > minIdleToFree && call.Folder.Wants(w.kind.folder)
-		isFound = isFound || isWanted
-		return isWanted
-	}) {
-		<-w.cleanedUp
-	}
-}
-
-// taskUser returns the user for a process that has a folder, which may be nil.
-func (h *Host) taskUser(f *callerFolder) sandbox.User {
+// User returns the user for a process that has this folder, which may be nil.
+func (f *CallerFolder) User(box *sandbox.Sandbox) sandbox.User {
 	if f == nil {
-		return h.cfg.Sandbox.NewTaskUser()
+		return box.NewTaskUser()
 	}
 	return sandbox.User(f.Place().User)
 }
 
 // allow adds the folder to what a process may use.
-func (f *callerFolder) allow(a *sandbox.Access) {
+func (f *CallerFolder) allow(a *sandbox.Access) {
 	place := f.Place()
 	if place.Top == "" {
 		return
@@ -79,7 +54,7 @@ func (f *callerFolder) allow(a *sandbox.Access) {
 }
 
 // adapt makes a program start in the folder. If that is not at the caller's path, it changes the path in its arguments.
-func (f *callerFolder) adapt(p *Program, isMounted bool) {
+func (f *CallerFolder) adapt(p *Spec, isMounted bool) {
 	place := f.Place()
 	f.isMounted = isMounted
 	p.Dir = f.pathOf(f.workDir)
@@ -97,15 +72,15 @@ func (f *callerFolder) adapt(p *Program, isMounted bool) {
 }
 
 // pathOf returns where the process finds a folder of the caller's machine.
-func (f *callerFolder) pathOf(dir string) string {
+func (f *CallerFolder) pathOf(dir string) string {
 	if place := f.Place(); !f.isMounted || !strings.HasPrefix(dir+"/", place.Path+"/") {
 		return place.Top + dir
 	}
 	return dir
 }
 
-// beginCall returns the working directory for the call of ctx, or "" if f is nil.
-func (f *callerFolder) beginCall(ctx context.Context, pid int) (string, error) {
+// BeginCall returns the working directory for the call of ctx, or "" if f is nil.
+func (f *CallerFolder) BeginCall(ctx context.Context, pid int) (string, error) {
 	if f == nil {
 		return "", nil
 	}
@@ -115,33 +90,33 @@ func (f *callerFolder) beginCall(ctx context.Context, pid int) (string, error) {
 }
 
 // copy returns nil if f is nil.
-func (f *callerFolder) copy() taskpacks.FolderCopy {
+func (f *CallerFolder) copy() taskpacks.FolderCopy {
 	if f == nil {
 		return nil
 	}
 	return f.FolderCopy
 }
 
-func (f *callerFolder) release() {
+// Close releases the folder, which may be nil.
+func (f *CallerFolder) Close() {
 	if f != nil {
 		f.Release()
 		f.outside.file.Close()
 	}
 }
 
-// NewFolderFor is NewFolder for the call of ctx. If that has a taskpacks.Folder, GiveTo makes a program start in there
-// instead, and SaveChanges stores what it has changed.
-func (h *Host) NewFolderFor(ctx context.Context) (*Folder, error) {
-	caller, err := newCallerFolder(ctx)
+// NewFolderFor implements process.Host.NewFolderFor.
+func NewFolderFor(ctx context.Context, space *scratch.Space) (*Folder, error) {
+	caller, err := NewCallerFolder(ctx)
 	if err != nil {
 		return nil, err
 	}
 	var f *Folder
-	if _, err = caller.beginCall(ctx, 0); err == nil {
-		f, err = h.folderFor(h.taskUser(caller))
+	if _, err = caller.BeginCall(ctx, 0); err == nil {
+		f, err = NewFolder(space, caller.User(space.Sandbox))
 	}
 	if err != nil {
-		caller.release()
+		caller.Close()
 		return nil, err
 	}
 	f.caller = caller

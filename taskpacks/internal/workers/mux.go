@@ -1,4 +1,4 @@
-package process
+package workers
 
 import (
 	"encoding/binary"
@@ -7,6 +7,7 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -28,6 +29,9 @@ const (
 	frameLongMessage, frameLongEnd = 'M', 'E'
 )
 
+// pipeSize is how many bytes a pipe can hold.
+const pipeSize = 64 << 10
+
 // Notes in the log of a call, about output that the worker has not assigned to one.
 const (
 	noteUnassigned = "pytasks: this log also gets what native code and background threads print in the shared " +
@@ -36,10 +40,10 @@ const (
 		"left out, because the process runs calls of several users.\n"
 )
 
-// mux is the connection to a worker that runs many calls at once. It is safe for concurrent use.
-type mux struct {
-	w        *worker
-	draining atomic.Bool // the worker gets no new calls
+// Mux is the connection to a worker that runs many calls at once. It is safe for concurrent use.
+type Mux struct {
+	w        *Worker
+	Draining atomic.Bool // the worker gets no new calls
 
 	mu       sync.Mutex
 	calls    map[uint32]*sharedCall // by their numbers; nil once the worker has ended; guarded by mu
@@ -67,59 +71,59 @@ type received struct {
 	isEnd bool
 }
 
-// newMux takes over a worker that has just become ready. The caller must have called beginCall.
-func newMux(w *worker) *mux {
-	m := &mux{w: w, calls: map[uint32]*sharedCall{}}
-	w.log.finishCall()
-	w.log.startCall(unassigned{m})
-	w.host.wg.Go(m.read)
-	return m
+// Share gives a worker that has just become ready its Mux. The caller must have called BeginCall.
+func (w *Worker) Share() {
+	m := &Mux{w: w, calls: map[uint32]*sharedCall{}}
+	w.log.FinishCall()
+	w.log.StartCall(unassigned{m})
+	w.Mux = m
+	w.cfg.Groups.Go(m.read)
 }
 
 // add gives a call its number. It returns false if the worker takes no more calls.
-func (m *mux) add(c *sharedCall) bool {
+func (m *Mux) add(c *sharedCall) bool {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if m.calls == nil || m.draining.Load() {
+	if m.calls == nil || m.Draining.Load() {
 		return false
 	}
 	if m.number++; m.number == 1 {
 		m.owner = c.owner
 	}
-	if m.number == uint32(m.w.host.cfg.MaxCalls) || m.number == 1<<31 {
-		m.draining.Store(true)
+	if m.number == uint32(m.w.cfg.MaxCalls) || m.number == 1<<31 {
+		m.Draining.Store(true)
 	}
 	c.number, m.calls[m.number] = m.number, c
 	m.peak, m.isMixed = max(m.peak, len(m.calls)), m.isMixed || c.owner != m.owner
 	return true
 }
 
-func (m *mux) remove(c *sharedCall) {
+func (m *Mux) remove(c *sharedCall) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	delete(m.calls, c.number)
-	if m.draining.Load() {
+	if m.Draining.Load() {
 		m.killIfStuck()
 	}
 }
 
 // send queues a frame, which begins with its length. It does not wait, because a call must be able to time out
 // while the worker reads nothing.
-func (m *mux) send(number uint32, kind byte, frame []byte) {
+func (m *Mux) send(number uint32, kind byte, frame []byte) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.outbox = append(m.outbox, append(binary.BigEndian.AppendUint32(nil, number), kind), frame)
 	if !m.writing {
 		m.writing = true
-		m.w.host.wg.Go(m.write)
+		m.w.cfg.Groups.Go(m.write)
 	}
 }
 
 // tell sends a call a message such as {"stop":true}.
-func (m *mux) tell(c *sharedCall, what string) { m.send(c.number, frameMessage, flagFrame(what)) }
+func (m *Mux) tell(c *sharedCall, what string) { m.send(c.number, frameMessage, flagFrame(what)) }
 
 // write empties the outbox. If the worker has ended, read notices that.
-func (m *mux) write() {
+func (m *Mux) write() {
 	for {
 		m.mu.Lock()
 		frames := m.outbox
@@ -143,17 +147,17 @@ func (m *mux) write() {
 }
 
 // read passes frames to their calls until the worker has ended.
-func (m *mux) read() {
+func (m *Mux) read() {
 	var err error
 	for err == nil {
 		err = m.readFrame()
 	}
-	m.draining.Store(true)
+	m.Draining.Store(true)
 	w := m.w
 	w.killAfter(err)
-	<-w.done
-	<-w.log.ended
-	printed := w.log.finishCall()
+	<-w.Done
+	<-w.log.Ended
+	printed := w.log.FinishCall()
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -170,7 +174,7 @@ func (m *mux) read() {
 }
 
 // readFrame reads one frame. The error is io.EOF if the worker has exited. Other errors concern all calls.
-func (m *mux) readFrame() error {
+func (m *Mux) readFrame() error {
 	var header [9]byte
 	if _, err := io.ReadFull(m.w.answers, header[:]); err != nil {
 		return io.EOF
@@ -188,13 +192,13 @@ func (m *mux) readFrame() error {
 	c := m.calls[binary.BigEndian.Uint32(header[:])]
 	m.mu.Unlock()
 
-	limit, r := m.w.host.cfg.MaxResult, &received{isEnd: kind == frameEnd || kind == frameLongEnd}
+	limit, r := m.w.cfg.MaxResult, &received{isEnd: kind == frameEnd || kind == frameLongEnd}
 	if c == nil || size > limit+frameSlack {
 		if _, err := io.CopyN(io.Discard, content, size); err != nil {
 			return io.EOF
 		}
 		if c != nil {
-			r.err = tooLarge(size, limit)
+			r.err = TooLarge(size, limit)
 			c.deliver(r)
 		}
 		return nil
@@ -214,7 +218,7 @@ func (m *mux) readFrame() error {
 
 // unassigned gets what a shared worker writes to its descriptors 1 and 2. Nobody knows which call that is from,
 // and the C library may have kept it for long. So it reaches a log only if all calls have had the same owner.
-type unassigned struct{ *mux }
+type unassigned struct{ *Mux }
 
 // Write passes output to the oldest call.
 func (u unassigned) Write(p []byte) (int, error) {
@@ -229,7 +233,7 @@ func (u unassigned) Write(p []byte) (int, error) {
 	u.mu.Unlock()
 	switch {
 	case oldest == nil:
-		u.w.log.logIdle(string(p))
+		u.w.log.LogIdle(string(p))
 	case isMixed:
 		oldest.note(noteLeftOut)
 	default:
@@ -241,12 +245,12 @@ func (u unassigned) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// crashError is the error of a call whose worker has died by itself.
-func (m *mux) crashError() error {
+// CrashError is the error of a call whose worker has died by itself.
+func (m *Mux) crashError() error {
 	if m.broken != nil {
-		return copyError(m.broken)
+		return CopyError(m.broken)
 	}
-	return sharedHint(m.w.crashError(m.printed), m.victims)
+	return sharedHint(m.w.CrashError(m.printed), m.victims)
 }
 
 const (
@@ -265,9 +269,9 @@ const (
 )
 
 // giveUp notes that a call does not stop. Its worker gets no new calls, and is killed when that harms nobody.
-func (m *mux) giveUp(c *sharedCall) {
+func (m *Mux) giveUp(c *sharedCall) {
 	c.note("pytasks: the call does not stop. It ends with its process, when the other calls there have finished.\n")
-	m.draining.Store(true)
+	m.Draining.Store(true)
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if c.stuckAt.IsZero() {
@@ -278,13 +282,13 @@ func (m *mux) giveUp(c *sharedCall) {
 
 // killIfStuck kills the worker if only calls that do not stop are left. It does not wait for calls that these
 // may keep from ever finishing, unless running them again is not allowed. mu is held.
-func (m *mux) killIfStuck() {
+func (m *Mux) killIfStuck() {
 	var isStuck, isOverdue, isFrozen, hasOthers bool
 	for _, c := range m.calls {
 		switch {
 		case c.stuckAt.IsZero():
 			hasOthers = true
-		case time.Since(c.stuckAt) > m.w.host.cfg.Soft+m.w.host.cfg.Term:
+		case time.Since(c.stuckAt) > m.w.cfg.Soft+m.w.cfg.Term:
 			isOverdue, isFrozen = true, isFrozen || !c.stopping
 			fallthrough
 		default:
@@ -303,18 +307,18 @@ func (m *mux) killIfStuck() {
 		}
 	}
 	m.isKilled = true
-	m.w.kill()
+	m.w.Kill()
 }
 
 // loopCall returns the number of the call whose code the event loop is running, or 0. The file is mapped into
 // the worker's memory, so this works even if the worker cannot answer.
-func (m *mux) loopCall() uint32 {
+func (m *Mux) loopCall() uint32 {
 	root, err := os.OpenRoot(m.w.base)
 	if err != nil {
 		return 0
 	}
 	defer root.Close()
-	file, err := root.OpenFile(filepath.Base(m.w.tmp.path)+"/"+loopFile, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	file, err := root.OpenFile(filepath.Base(m.w.tmp.Path)+"/"+loopFile, os.O_RDONLY|syscall.O_NONBLOCK, 0)
 	if err != nil {
 		return 0
 	}
@@ -335,16 +339,16 @@ type hog struct {
 
 // findHog returns the number of the call that keeps a worker from answering, or 0 if that is unknown. Native code
 // can keep all other threads of Python from running. Then its thread is the only one that uses a CPU.
-func (m *mux) findHog() uint32 {
+func (m *Mux) findHog() uint32 {
 	m.hog.mu.Lock()
 	defer m.hog.mu.Unlock()
 	if time.Since(m.hog.at) < 2*hogSample {
 		return m.hog.number
 	}
-	before := procfs.ThreadTicks(m.w.pid)
+	before := procfs.ThreadTicks(m.w.PID)
 	time.Sleep(hogSample)
 	var busiest, most, all int
-	for thread, ticks := range procfs.ThreadTicks(m.w.pid) {
+	for thread, ticks := range procfs.ThreadTicks(m.w.PID) {
 		used := ticks - before[thread]
 		if all += used; used > most {
 			busiest, most = thread, used
@@ -365,15 +369,15 @@ func (m *mux) findHog() uint32 {
 	return m.hog.number
 }
 
-// health is what afterCall remembers.
+// health is what AfterCall remembers.
 type health struct {
 	mu         sync.Mutex // also guards the worker's calls and leaks
 	peak       int        // of the mux when leaks began to measure; guarded by mu
 	tmpChecked time.Time  // guarded by mu
 }
 
-// afterCall returns why the worker should be replaced, or "".
-func (m *mux) afterCall(failed bool) string {
+// AfterCall returns why the worker should be replaced, or "".
+func (m *Mux) AfterCall(failed bool) string {
 	m.mu.Lock()
 	peak := m.peak
 	m.mu.Unlock()
@@ -395,7 +399,7 @@ func (m *mux) afterCall(failed bool) string {
 		return ""
 	}
 	h.tmpChecked = time.Now()
-	if isFull(w.tmp.path) {
+	if isFull(w.tmp.Path) {
 		return "its calls have left too many files in TMPDIR"
 	}
 	return ""
@@ -418,4 +422,13 @@ func isFull(folder string) bool {
 		return nil
 	})
 	return isOver()
+}
+
+// sharedEnv returns the variables that a worker needs to run many calls at once.
+func sharedEnv(concurrency int) []string {
+	if concurrency == 0 {
+		return nil
+	}
+	// By default, the C library has eight heaps for each CPU, and none uses what another has freed.
+	return []string{"_PYTASKS_CONCURRENCY=" + strconv.Itoa(concurrency), "MALLOC_ARENA_MAX=2"}
 }

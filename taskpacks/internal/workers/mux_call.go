@@ -1,4 +1,4 @@
-package process
+package workers
 
 import (
 	"cmp"
@@ -14,6 +14,9 @@ import (
 	"pytasks/taskpacks"
 )
 
+// ErrNoSeat means that a call must look for another worker. It has not been sent to this one.
+var ErrNoSeat = errors.New("the worker takes no more calls")
+
 // maxHeldUpAttempt is the last attempt of a task whose timeout may be blamed on its neighbours. A task that
 // never ends must not run for ever because other calls always block the event loop a little.
 const maxHeldUpAttempt = 20
@@ -23,7 +26,7 @@ const maxQuestions = 1024
 
 // sharedCall is one of the calls of a mux.
 type sharedCall struct {
-	mux        *mux
+	mux        *Mux
 	number     uint32
 	owner      string
 	repeatable bool           // see taskpacks.Call.Repeatable
@@ -52,14 +55,14 @@ type sharedCall struct {
 	replying  sync.WaitGroup
 }
 
-// call runs a request. The error is errNoSeat, or wraps errUnread, if no code has run.
-func (m *mux) call(ctx context.Context, req *Request, used *taskpacks.Usage) (json.RawMessage, error) {
+// Call runs a request. The error is ErrNoSeat, or wraps ErrUnread, if no code has run.
+func (m *Mux) Call(ctx context.Context, req *Request, used *taskpacks.Usage) (json.RawMessage, error) {
 	call, _ := taskpacks.CallFrom(ctx)
 	c := &sharedCall{
 		mux: m, owner: call.Owner, repeatable: call.Repeatable, log: taskpacks.Log(ctx), resume: func() {},
 		frames: make(chan *received, 4), stacks: make(chan string, 1), left: make(chan struct{}),
 	}
-	c.files, c.items, c.limit = m.w.inputs.sibling().forCall(ctx), taskpacks.ItemsFrom(ctx), m.w.host.cfg.MaxResult
+	c.files, c.items, c.limit = m.w.inputs.sibling().forCall(ctx), taskpacks.ItemsFrom(ctx), m.w.cfg.MaxResult
 	defer func() {
 		if c.files != nil && !c.keepsFiles {
 			c.files.keepOnly(nil)
@@ -69,18 +72,18 @@ func (m *mux) call(ctx context.Context, req *Request, used *taskpacks.Usage) (js
 	if req.Args, err = c.files.provide(req.Args); err != nil {
 		return nil, err
 	}
-	if m.w.hasOldReads(ctx) {
-		m.draining.Store(true)
+	if m.w.HasOldReads(ctx) {
+		m.Draining.Store(true)
 	}
 	if !m.add(c) {
-		return nil, errNoSeat
+		return nil, ErrNoSeat
 	}
 	defer c.leave()
 	if err := taskpacks.Ready(ctx); err != nil {
 		return nil, err
 	}
 	defer taskpacks.StackFrom(ctx).Show(c.readStack)()
-	m.send(c.number, frameRequest, req.frame(m.w.dir.path, m.w.host.shortTmp(m.w.tmp.path), c.files.paths()))
+	m.send(c.number, frameRequest, req.frame(m.w.dir.Path, m.w.cfg.Space.ShortTmp(m.w.tmp.Path), c.files.paths()))
 
 	began := time.Now()
 	end, err := c.await(ctx, call.Stopping)
@@ -94,7 +97,7 @@ func (m *mux) call(ctx context.Context, req *Request, used *taskpacks.Usage) (js
 		return nil, c.lostError(ctx)
 	}
 	result, err := c.outcome(ctx, end)
-	m.w.describeOutside(ctx, err == nil)
+	m.w.DescribeOutside(ctx, err == nil)
 	return result, err
 }
 
@@ -102,7 +105,7 @@ func (m *mux) call(ctx context.Context, req *Request, used *taskpacks.Usage) (js
 // or when one of its frames causes an error, which it then returns.
 func (c *sharedCall) await(ctx context.Context, stopping <-chan struct{}) (end *received, failed error) {
 	var (
-		cfg           = &c.mux.w.host.cfg
+		cfg           = c.mux.w.cfg
 		done          = ctx.Done()
 		silent, stuck <-chan time.Time
 	)
@@ -180,7 +183,7 @@ func (c *sharedCall) setWaiting(ctx context.Context, waiting bool) error {
 	}
 	resume := c.resume
 	c.resume = func() {}
-	c.mux.w.host.wg.Go(func() { // meanwhile, the call's other threads and asyncio tasks go on
+	c.mux.w.cfg.Groups.Go(func() { // meanwhile, the call's other threads and asyncio tasks go on
 		resume()
 		c.mux.tell(c, "resumed")
 	})
@@ -201,7 +204,7 @@ func (c *sharedCall) outcome(ctx context.Context, end *received) (result json.Ra
 	case c.mayRunAgain():
 		return nil, heldUpError("other calls kept this one from running until its timeout")
 	case ctx.Err() != nil:
-		return nil, stoppedError(ctx, c.mux.w.taskError(end.Error))
+		return nil, StoppedError(ctx, c.mux.w.taskError(end.Error))
 	}
 	return nil, c.mux.w.taskError(end.Error)
 }
@@ -223,9 +226,9 @@ func (c *sharedCall) lostError(ctx context.Context) error {
 	case c.mayRunAgain():
 		return heldUpError("other calls kept this one from running until its timeout")
 	case ctx.Err() != nil:
-		return stoppedError(ctx, nil)
+		return StoppedError(ctx, nil)
 	case c.thread == 0 && c.mux.isKilled:
-		return errNoSeat
+		return ErrNoSeat
 	case c.thread == 0:
 		return unreadError{c.mux.crashError()}
 	case c.mux.isKilled && c.repeatable:
@@ -237,7 +240,7 @@ func (c *sharedCall) lostError(ctx context.Context) error {
 // unreadError is how a worker has died before it began a call.
 type unreadError struct{ error }
 
-func (e unreadError) Unwrap() []error { return []error{e.error, errUnread} }
+func (e unreadError) Unwrap() []error { return []error{e.error, ErrUnread} }
 
 // heldUp is the error of a call that runs again because of its neighbours.
 type heldUp struct{ error }
@@ -305,7 +308,7 @@ func (c *sharedCall) note(text string) {
 func (c *sharedCall) leave() {
 	close(c.left)
 	c.finishReplies()
-	c.mux.w.log.drain()
+	c.mux.w.log.Drain()
 	c.mux.remove(c)
 	c.logMu.Lock()
 	defer c.logMu.Unlock()
@@ -318,11 +321,11 @@ func (c *sharedCall) readStack(ctx context.Context) (string, error) {
 	case <-c.stacks: // the answer to a request that gave up waiting
 	default:
 	}
-	if c.mux.w.host.beginCall() != nil {
+	if c.mux.w.cfg.Groups.BeginCall() != nil {
 		return "", nil
 	}
 	c.mux.tell(c, "stack")
-	c.mux.w.host.endCall()
+	c.mux.w.cfg.Groups.EndCall()
 	select {
 	case text := <-c.stacks:
 		return strings.ToValidUTF8(text[:min(len(text), maxStack)], ""), nil
@@ -360,4 +363,16 @@ func (c *sharedCall) finishReplies() {
 		close(c.questions)
 		c.replying.Wait()
 	}
+}
+
+// CopyError returns an error for one of several calls. Their callers may add to its message.
+func CopyError(err error) error {
+	failed, ok := errors.AsType[*taskpacks.Error](err)
+	switch {
+	case !ok:
+		return err
+	case taskpacks.IsPermanent(err):
+		return taskpacks.Permanent(new(*failed))
+	}
+	return new(*failed)
 }

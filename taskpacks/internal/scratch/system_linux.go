@@ -1,0 +1,21 @@
+package scratch
+
+import (
+	"io/fs"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+)
+
+// isNoExec reports whether the file system of a path is mounted with the option noexec.
+func isNoExec(path string) bool {
+	var fs unix.Statfs_t
+	return unix.Statfs(path, &fs) == nil && fs.Flags&unix.ST_NOEXEC != 0
+}
+
+// ChangeTime returns when the content or the attributes of a file last changed, in nanoseconds. Programs
+// cannot set this time.
+func ChangeTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Ctim.Nano() }
+
+// ReadTime returns when a file was last read, as far as the system notes that.
+func ReadTime(info fs.FileInfo) int64 { return info.Sys().(*syscall.Stat_t).Atim.Nano() }
