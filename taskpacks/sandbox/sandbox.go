@@ -55,8 +55,14 @@ type Access struct {
 	// Show is a folder in Write that the process should also see at ShowAt, if that is possible: see Plan.Shows.
 	// It must be inside of a folder in Read.
 	Show, ShowAt string
+	// ReadOnly are folders that the process may only read. If Plan.Shows is true, it also sees each at its At.
+	ReadOnly []Shown
 
 	// Cache is a folder that the process may write to, and that earlier and later processes have, too. Only the node
 	// must be able to reach it. Unless User is 0, the process sees it at CacheAt, an empty folder in one of Admit.
 	Cache, CacheAt string
 }
+
+// Shown is a folder of the node, and the clean, absolute path at which a process should see it. If At is inside of
+// another shown folder, that must have a folder there.
+type Shown struct{ Dir, At string }

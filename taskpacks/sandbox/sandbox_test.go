@@ -55,7 +55,7 @@ func run(t *testing.T, s *Sandbox, a Access, what ...string) []string {
 	OnNewThread(func() {
 		defer close(ended)
 		pid, err := plan.ForkExec(append([]string{exe}, what...), &syscall.ProcAttr{
-			Env: []string{roleKey + "=try"}, Files: []uintptr{0, w.Fd(), 2}, Sys: &syscall.SysProcAttr{Setsid: true},
+			Dir: "/", Env: []string{roleKey + "=try"}, Files: []uintptr{0, w.Fd(), 2}, Sys: &syscall.SysProcAttr{Setsid: true},
 		})
 		started <- err
 		if err == nil {

@@ -15,9 +15,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// This file implements Access.Show. A root node mounts on the thread that starts the process. Any other node needs a
-// user namespace, which a program with threads cannot enter. So it starts itself in one, as a helper that mounts,
-// applies Landlock, and then becomes the process.
+// This file implements Access.Show and Access.ReadOnly. A root node mounts on the thread that starts the process. Any
+// other node needs a user namespace, which a program with threads cannot enter. So it starts itself in one, as a helper
+// that mounts, applies Landlock, and then becomes the process.
 
 const (
 	helperName = "pytasks-show-folder"
@@ -26,15 +26,41 @@ const (
 	trialLasts = 5 * time.Second
 )
 
-// view is a folder that a process sees at another path.
+// view has the folders that a process sees at other paths.
 type view struct {
-	Dir, At string
+	Folders []viewed // each comes before those inside of it
 	Needed  []string // what the process must still be able to use
 
 	// Only for the helper:
 	UID, GID int
 	WorkDir  string
 	Ruleset  int // a descriptor, or -1
+}
+
+// viewed is a folder of a view.
+type viewed struct {
+	Shown
+	IsReadOnly bool
+}
+
+// viewedIn returns the folders of a view.
+func viewedIn(a *Access) (folders []viewed) {
+	if a.Show != "" {
+		folders = append(folders, viewed{Shown{a.Show, a.ShowAt}, false})
+	}
+	for _, folder := range a.ReadOnly {
+		folders = append(folders, viewed{folder, true})
+	}
+	slices.SortStableFunc(folders, func(a, b viewed) int { return cmp.Compare(a.At, b.At) })
+	return folders
+}
+
+// paths returns where the folders appear.
+func (v *view) paths() (all []string) {
+	for _, f := range v.Folders {
+		all = append(all, f.At)
+	}
+	return all
 }
 
 // This is the only init of the project. Every program that can run a node must also be the helper, and that includes
@@ -52,7 +78,7 @@ func init() {
 		err = v.becomeProcess(os.Args[2:])
 	}
 	if err != nil {
-		fmt.Fprintf(os.Stderr, "pytasks: show the folder at %s: %v\n", v.At, err)
+		fmt.Fprintf(os.Stderr, "pytasks: show the folder at %s: %v\n", strings.Join(v.paths(), ", "), err)
 		os.Exit(126)
 	}
 	os.Exit(0)
@@ -97,7 +123,7 @@ func (v view) startHelper(argv []string, attr syscall.ProcAttr, ruleset int) (pi
 
 // planView sets p.view if the kernel and the node's folders allow it.
 func (p *Plan) planView(a *Access) {
-	v := &view{Dir: a.Show, At: a.ShowAt}
+	v := &view{Folders: viewedIn(a)}
 	for _, place := range systemPlaces("/etc", false) {
 		v.Needed = append(v.Needed, place.path)
 	}
@@ -110,13 +136,18 @@ func (p *Plan) planView(a *Access) {
 	}
 	slices.Sort(v.Needed)
 	v.Needed = slices.Compact(v.Needed)
+	hidesNeeded := func(at string) bool {
+		return slices.ContainsFunc(v.Needed, func(path string) bool { return path != at && contains(at, path) })
+	}
 	var err error
 	switch {
-	case slices.ContainsFunc(v.Needed, func(path string) bool { return path != v.At && contains(v.At, path) }):
+	case slices.ContainsFunc(v.paths(), hidesNeeded):
 		return // such as the node's own Python, in the same project
 	case p.user != 0:
-		if len(p.mounts) > 0 && p.mounts[0].where == "/tmp" && contains("/tmp", v.At) {
-			err = makeMountPoint(cmp.Or(a.Tmp, a.Home)+strings.TrimPrefix(v.At, "/tmp"), true)
+		for _, at := range v.paths() {
+			if len(p.mounts) > 0 && p.mounts[0].where == "/tmp" && contains("/tmp", at) {
+				err = errors.Join(err, makeMountPoint(cmp.Or(a.Tmp, a.Home)+strings.TrimPrefix(at, "/tmp"), true))
+			}
 		}
 		err = errors.Join(err, runOnNewThread(func() error { return p.enterFiles(v) }))
 	case os.Geteuid() == 0 || p.s.noUserNamespaces.Load():
@@ -131,12 +162,12 @@ func (p *Plan) planView(a *Access) {
 
 // trial is the last success of tryHelper. Each command is a new process, and a trial would double its start.
 type trial struct {
-	at    string
+	paths []string
 	until time.Time
 }
 
 func (s *Sandbox) tryHelper(v *view) error {
-	if last := s.lastTrial.Load(); last != nil && last.at == v.At && time.Now().Before(last.until) {
+	if last := s.lastTrial.Load(); last != nil && slices.Equal(last.paths, v.paths()) && time.Now().Before(last.until) {
 		return nil
 	}
 	pid, err := v.startHelper(nil, syscall.ProcAttr{Sys: &syscall.SysProcAttr{}}, -1)
@@ -148,7 +179,7 @@ func (s *Sandbox) tryHelper(v *view) error {
 	if state, err := helper.Wait(); err != nil || !state.Success() {
 		return errors.Join(err, errors.ErrUnsupported)
 	}
-	s.lastTrial.Store(&trial{v.At, time.Now().Add(trialLasts)})
+	s.lastTrial.Store(&trial{v.paths(), time.Now().Add(trialLasts)})
 	return nil
 }
 
@@ -170,27 +201,58 @@ func (v *view) mount(isOpen func(dir string) bool) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return err
 	}
-	folder, err := unix.OpenTree(unix.AT_FDCWD, v.Dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
-	if err != nil {
+	var mounts []int
+	for _, f := range v.Folders { // first, because a cover may hide them
+		fd, err := unix.OpenTree(unix.AT_FDCWD, f.Dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+		if err != nil {
+			return err
+		}
+		defer unix.Close(fd)
+		mounts = append(mounts, fd)
+	}
+	for i, f := range v.Folders {
+		err := v.makeWay(f.At, isOpen)
+		if err == nil {
+			err = unix.MoveMount(mounts[i], "", unix.AT_FDCWD, f.At, unix.MOVE_MOUNT_F_EMPTY_PATH)
+		}
+		if err == nil && f.IsReadOnly {
+			err = makeReadOnly(f.At)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// makeReadOnly changes the mount at a path. mount_setattr would need Linux 5.12.
+func makeReadOnly(path string) error {
+	var info unix.Statfs_t
+	if err := unix.Statfs(path, &info); err != nil {
 		return err
 	}
-	defer unix.Close(folder)
+	const flags = unix.MS_REMOUNT | unix.MS_BIND | unix.MS_RDONLY | unix.MS_NOSUID | unix.MS_NODEV
+	return unix.Mount("", path, "", flags|uintptr(info.Flags&unix.MS_NOEXEC), "") // the helper may not drop a flag
+}
+
+// makeWay makes sure that there is a folder at a path, and that the process can get there.
+func (v *view) makeWay(at string, isOpen func(dir string) bool) error {
 	around := "/"
-	for name := range strings.SplitSeq(v.At[1:], "/") {
+	for name := range strings.SplitSeq(at[1:], "/") {
 		next := filepath.Join(around, name)
 		info, err := os.Lstat(next)
 		if err == nil && !info.IsDir() {
 			return fmt.Errorf("%s is no folder on this node", next)
 		}
-		if err != nil || next != v.At && !isOpen(next) {
-			if err := errors.Join(v.cover(around, name), makeMountPoint(v.At, true)); err != nil {
+		if err != nil || next != at && !isOpen(next) {
+			if err := v.cover(around, name); err != nil {
 				return err
 			}
-			break
+			return makeMountPoint(at, true)
 		}
 		around = next
 	}
-	return unix.MoveMount(folder, "", unix.AT_FDCWD, v.At, unix.MOVE_MOUNT_F_EMPTY_PATH)
+	return nil
 }
 
 // cover replaces a folder with one in memory, which has the same entries but one.
@@ -201,6 +263,8 @@ func (v *view) cover(dir, without string) error {
 		return err
 	case isInside(v.Needed, dir): // Landlock's rule for it would be hidden, too
 		return fmt.Errorf("tasks need all of %s", dir)
+	case isInside(v.paths(), dir): // new files would go to the cover
+		return fmt.Errorf("%s lacks the folder %s", dir, without)
 	case len(entries) > maxBeside:
 		return fmt.Errorf("%s has more than %d entries", dir, maxBeside)
 	}
@@ -257,7 +321,7 @@ func makeIn(dir int, name string, isDir bool) error {
 	return unix.Mknodat(dir, name, unix.S_IFREG|0o600, 0)
 }
 
-// Shows reports whether the process will see Access.Show at Access.ShowAt.
+// Shows reports whether the process will see Access.Show and all of Access.ReadOnly at their other paths.
 func (p *Plan) Shows() bool { return p != nil && p.view != nil }
 
 // SharedUser returns the user id of all tasks. ok is false if each has its own.

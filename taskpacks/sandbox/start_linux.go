@@ -21,7 +21,7 @@ type Plan struct {
 	mounts  []mount // in the process's own view of the file system
 	ruleset int     // -1 without Landlock
 	passwd  string  // a temporary file
-	view    *view   // nil unless it gets Access.Show
+	view    *view   // nil unless Shows is true
 
 	cache   *os.File // the mount of Access.Cache; nil unless it needs one
 	cacheAt string
@@ -36,6 +36,9 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 	system, _ := s.system.current()
 	a.Read = slices.Concat(s.withoutDetours(s.cfg.Read), a.Read)
 	a.Write = slices.Concat(s.withoutDetours(s.cfg.Write), a.Write)
+	for _, folder := range a.ReadOnly {
+		a.Read = append(a.Read, folder.Dir)
+	}
 	if a.User != 0 {
 		if err := p.prepareFiles(&a); err != nil {
 			p.Close()
@@ -53,7 +56,7 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 		}
 		p.cacheAt = a.CacheAt
 	}
-	if a.Show != "" {
+	if a.Show != "" || len(a.ReadOnly) > 0 {
 		p.planView(&a)
 	}
 	if !s.usesLandlock(p.hasOwnUser()) {
