@@ -153,10 +153,15 @@ func hasSeccomp() bool {
 	return errno == 0
 }
 
-// install applies a filter to the current thread and to the processes that it starts.
+// install applies a filter to the current thread and to the processes that it starts. Without SPEC_ALLOW,
+// Linux before 5.16 would slow them down with mitigations for the CPU.
 func install(filter []unix.SockFilter) error {
 	program := unix.SockFprog{Len: uint16(len(filter)), Filter: &filter[0]}
-	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program)))
+	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW,
+		uintptr(unsafe.Pointer(&program)))
+	if errno == unix.EINVAL { // before Linux 4.17
+		_, _, errno = unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&program)))
+	}
 	if errno != 0 {
 		return fmt.Errorf("restrict the system calls of a process: %w", errno)
 	}
