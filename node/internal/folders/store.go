@@ -86,7 +86,7 @@ func Open(cfg Config) (*Store, error) {
 	s := &Store{
 		cfg: cfg, log: cfg.Logger.With("component", "folders"), shelves: map[string]*shelf{}, wake: make(chan struct{}, 1),
 	}
-	s.noTrap.Store(!hasTrap)
+	s.noTrap.Store(checkTrap(cfg.Sandbox.NewTaskUser() != 0) != nil)
 	names, err := os.ReadDir(cfg.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("open the folders of callers: %w", err)

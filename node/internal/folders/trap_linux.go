@@ -22,13 +22,12 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/node/internal/outside"
+	"pytasks/taskpacks/sandbox"
 )
 
 // A seccomp filter makes a process wait before each call that changes a file, until the node lets it continue. See
 // seccomp_unotify(2). This needs no privileges. It is no protection either: a process that wants to can get around it,
 // and then spoils the folders of its own user.
-
-const hasTrap = true
 
 // effect is what a system call does to its paths.
 type effect int
@@ -185,14 +184,8 @@ func startTrap(t *tree, w *outside.Watch, hasOwnUser bool) (stop func(), err err
 	} else {
 		maps.DeleteFunc(tr.calls, func(_ uint32, c trapped) bool { return c.effect == looks || c.effect == asks && !hasOwnUser })
 	}
-	// Since Linux 5.6, there is openat2, and a call can continue.
-	probe, err := unix.Openat2(unix.AT_FDCWD, "/", &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC})
-	if err != nil {
-		return nil, fmt.Errorf("openat2: %w", err)
-	}
-	unix.Close(probe)
-	if err := checkTracing(hasOwnUser); err != nil {
-		return nil, fmt.Errorf("ptrace: %w", err)
+	if err := checkTrap(hasOwnUser); err != nil {
+		return nil, err
 	}
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return nil, err
@@ -219,11 +212,48 @@ func startTrap(t *tree, w *outside.Watch, hasOwnUser bool) (stop func(), err err
 	}, nil
 }
 
+// checkTrap returns nil if the trap can work. Otherwise, the error says what is missing, and what to do.
+func checkTrap(hasOwnUser bool) error {
+	const allow = "allow that system call in its service or container"
+	_, unread := process(os.Getpid()).memory(0, 1) // a wrong address is no error
+	switch err := tryListener(); {
+	case err == unix.EBUSY:
+		return errors.New("another program already watches the node with seccomp, as WSL does with mirrored networking: " +
+			"start the node outside of it")
+	case err == unix.EPERM || err == unix.EACCES:
+		return errors.New("the node may not use seccomp: " + allow)
+	case err != nil:
+		return errors.New("the kernel's seccomp cannot report system calls: use Linux 5.5 or later")
+	case unread != nil:
+		return errors.New("the node may not use process_vm_readv: " + allow)
+	}
+	return checkTracing(hasOwnUser)
+}
+
+// tryListener fails unless a filter can have a listener, and that can let a call continue.
+var tryListener = sync.OnceValue(func() error {
+	result := make(chan error)
+	sandbox.OnNewThread(func() {
+		_ = unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) // listen fails without it
+		listener, err := listen([]unix.SockFilter{{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}})
+		if err == nil {
+			r := response{flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
+			_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&r)))
+			if unix.Close(listener); errno != unix.ENOENT { // the kernel checks the flag before it looks for the call
+				err = errno
+			}
+		}
+		result <- err
+	})
+	return <-result
+})
+
 func listen(program []unix.SockFilter) (fd int, err error) {
 	text := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
+	// Without SPEC_ALLOW, Linux before 5.16 slows the process down with mitigations for the CPU.
+	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW
 	for _, more := range []uintptr{unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, 0} { // the first is from Linux 5.19
-		n, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER,
-			unix.SECCOMP_FILTER_FLAG_NEW_LISTENER|more, uintptr(unsafe.Pointer(&text)))
+		n, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags|more, uintptr(unsafe.Pointer(&text)))
 		if err = errno; errno == 0 {
 			// Since Linux 6.6, the process and the node can take turns on one CPU, which is several times as fast.
 			_ = unix.IoctlSetInt(int(n), unix.SECCOMP_IOCTL_NOTIF_SET_FLAGS, unix.SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP)
@@ -461,10 +491,9 @@ func (p process) resolve(dir int, name string, follows bool) (real string, isOpe
 		return "", false, onlyDenied(err)
 	}
 	defer unix.Close(root)
-	const maxLinks = 40
 	for range maxLinks {
 		parent, base := path.Split(strings.TrimRight(name, "/"))
-		fd, err := unix.Openat2(root, parent, &unix.OpenHow{Flags: unix.O_PATH | unix.O_CLOEXEC, Resolve: unix.RESOLVE_IN_ROOT})
+		fd, err := openInRoot(root, parent)
 		if err == unix.EAGAIN { // something was renamed at the same time
 			continue
 		} else if err == unix.EXDEV || len(parent) >= unix.PathMax { // as with /proc/self/cwd, the call may still succeed
@@ -484,6 +513,40 @@ func (p process) resolve(dir int, name string, follows bool) (real string, isOpe
 		}
 	}
 	return "", false, nil
+}
+
+// maxLinks is how many links the kernel follows in a path.
+const maxLinks = 40
+
+// openInRoot opens a path for a process with another root. It fails with EXDEV at a link such as /proc/self/cwd.
+func openInRoot(root int, name string) (int, error) {
+	const flags = unix.O_PATH | unix.O_CLOEXEC
+	fd, err := unix.Openat2(root, name, &unix.OpenHow{Flags: flags, Resolve: unix.RESOLVE_IN_ROOT})
+	if err != unix.ENOSYS && err != unix.EPERM {
+		return fd, err
+	}
+	// systemd's RestrictSUIDSGID refuses openat2, and so do old container runtimes. This way is slower.
+	real, target := "/", make([]byte, unix.PathMax)
+	for links := 0; name != ""; {
+		part, rest, _ := strings.Cut(name, "/")
+		next := path.Join(real, part)
+		switch size, err := unix.Readlinkat(root, "."+next, target); {
+		case err == unix.EINVAL: // it is no link
+			real, name = next, rest
+		case err != nil:
+			return -1, err
+		case links == maxLinks:
+			return -1, unix.ELOOP
+		case target[0] == '/' && strings.HasPrefix(next, "/proc/"):
+			return -1, unix.EXDEV
+		case target[0] == '/':
+			real = "/"
+			fallthrough
+		default:
+			name, links = string(target[:size])+"/"+rest, links+1
+		}
+	}
+	return unix.Openat(root, "."+real, flags|unix.O_DIRECTORY, 0)
 }
 
 func onlyDenied(err error) error {

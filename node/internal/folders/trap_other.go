@@ -9,7 +9,9 @@ import (
 	"pytasks/node/internal/outside"
 )
 
-const hasTrap = false
+func checkTrap(bool) error {
+	return errors.New("this system cannot report writes: use Linux on x86-64 or ARM64")
+}
 
 func startTrap(*tree, *outside.Watch, bool) (stop func(), err error) {
 	return nil, errors.ErrUnsupported

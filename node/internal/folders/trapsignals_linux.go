@@ -40,22 +40,26 @@ var ownSigaction = sync.OnceValue(func() uintptr {
 	return 0
 })
 
-// checkTracing returns an error if the node cannot trace its workers.
+// checkTracing is the part of checkTrap for tracing workers.
 func checkTracing(hasOwnUser bool) error {
 	status, _ := os.ReadFile("/proc/self/status")
 	caps, _ := strconv.ParseUint(fieldOf(status, "CapEff"), 16, 64)
 	text, _ := os.ReadFile("/proc/sys/kernel/yama/ptrace_scope")
 	scope, _ := strconv.Atoi(strings.TrimSpace(string(text)))
-	switch err := ptrace(unix.PTRACE_SEIZE, 0, 0); {
-	case err != unix.ESRCH:
-		return err
-	case scope > 2 || (scope == 2 || hasOwnUser) && caps&(1<<unix.CAP_SYS_PTRACE) == 0:
-		return unix.EPERM
+	_, noChildren := os.Stat("/proc/thread-self/children")
+	switch hasCap := caps&(1<<unix.CAP_SYS_PTRACE) != 0; {
+	case ptrace(unix.PTRACE_SEIZE, 0, 0) != unix.ESRCH:
+		return errors.New("the node may not use ptrace: allow that system call in its service or container")
+	case scope > 2 || scope == 2 && !hasCap:
+		return errors.New("the kernel forbids ptrace: set kernel.yama.ptrace_scope to 1 in /etc/sysctl.conf, and reboot")
+	case hasOwnUser && !hasCap:
+		return errors.New("the node may not trace other users: give it the capability SYS_PTRACE")
 	case ownSigaction() == 0:
-		return errors.ErrUnsupported
+		return errors.New("this program was built with an unknown Go runtime: use a release of pytasks")
+	case noChildren != nil:
+		return errors.New("the kernel does not list the children of a process: use one with CONFIG_PROC_CHILDREN")
 	}
-	_, err := os.Stat("/proc/thread-self/children")
-	return err
+	return nil
 }
 
 // noteHandler runs before a thread sets the action of a signal. action is the address of the kernel's struct sigaction.
