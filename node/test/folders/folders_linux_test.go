@@ -44,7 +44,7 @@ func (c *cluster) run(t *testing.T, env []string, classes ...string) {
 	cmd := exec.CommandContext(t.Context(), libraries.Caller("python3"), args...)
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+strings.Join(addrs, ","), "DATA_DIRS="+strings.Join(dirs, ","),
-		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"), "MACHINE="+c.name,
+		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"), "MACHINE="+c.traits(),
 		"PROGRAM="+harness.Program(t),
 		fmt.Sprint("FIRST_SEED=", *firstSeed), fmt.Sprint("SEEDS=", cmp.Or(*seedCount, seeds)))
 	env = append(env, "PYTASKS_TOKEN="+c.nodes[0].Login(config.FirstUser, c.nodes.AdminPassword()))
@@ -70,8 +70,8 @@ func (c *cluster) run(t *testing.T, env []string, classes ...string) {
 }
 
 func TestRandom(t *testing.T) {
-	for _, m := range []machine{root, user, translated, blindRoot, blindUser, blindTranslated} {
-		t.Run(m.name, func(t *testing.T) {
+	for _, m := range machines(t, root, user, translated, blindRoot, blindUser, blindTranslated) {
+		t.Run(m.Name, func(t *testing.T) {
 			if m != translated {
 				harness.SkipIfShort(t)
 			}
@@ -85,8 +85,8 @@ func TestRandom(t *testing.T) {
 }
 
 func TestStories(t *testing.T) {
-	for _, m := range []machine{user, root, blindTranslated} {
-		t.Run(m.name, func(t *testing.T) {
+	for _, m := range machines(t, user, root, blindTranslated) {
+		t.Run(m.Name, func(t *testing.T) {
 			if harness.SkipIfShort(t); m != user {
 				harness.LeaveToTestAll(t)
 			}
@@ -99,12 +99,12 @@ func TestStories(t *testing.T) {
 func TestKilledProgram(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	user.newCluster(t, 1).run(t, nil, "KilledProgram")
+	user.orChosen(t).newCluster(t, 1).run(t, nil, "KilledProgram")
 }
 
 func TestReads(t *testing.T) {
-	for _, m := range []machine{user, root, translated, blindUser} {
-		t.Run(m.name, func(t *testing.T) {
+	for _, m := range machines(t, user, root, translated, blindUser) {
+		t.Run(m.Name, func(t *testing.T) {
 			if harness.SkipIfShort(t); m != user {
 				harness.LeaveToTestAll(t)
 			}
@@ -142,12 +142,12 @@ func TestCacheWithSubtasks(t *testing.T) {
 func TestSubmit(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	user.newCluster(t, 1, "--cpus", "1").run(t, nil, "submitted.py", "Programs")
+	user.orChosen(t).newCluster(t, 1, "--cpus", "1").run(t, nil, "submitted.py", "Programs")
 }
 
 func TestRestartedProgram(t *testing.T) {
-	for _, m := range []machine{translated, root, blindUser} {
-		t.Run(m.name, func(t *testing.T) {
+	for _, m := range machines(t, translated, root, blindUser) {
+		t.Run(m.Name, func(t *testing.T) {
 			if harness.SkipIfShort(t); m != translated {
 				harness.LeaveToTestAll(t)
 			}
@@ -166,19 +166,19 @@ func TestRestartedNode(t *testing.T) {
 	if testing.Short() { // TestKilledNodes has a kill in the middle of a stage
 		tests += ".test_it_keeps_the_folder_and_mends_it"
 	}
-	user.newCluster(t, 1).run(t, nil, tests)
+	user.orChosen(t).newCluster(t, 1).run(t, nil, tests)
 }
 
 func TestKilledNodes(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	user.newCluster(t, 3).run(t, nil, "KilledNodes")
+	user.orChosen(t).newCluster(t, 3).run(t, nil, "KilledNodes")
 }
 
 func TestFullDisks(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	c, callerDisk := root.newCluster(t, 1, "--min-free-disk", "16MiB"), t.TempDir()
+	c, callerDisk := root.orChosen(t).newCluster(t, 1, "--min-free-disk", "16MiB"), t.TempDir()
 	mountSmallDisk(t, callerDisk, 32)
 	mountSmallDisk(t, c.nodes[0].DataDir(), 256)
 	c.run(t, []string{"SMALL_DISK=" + callerDisk}, "FullDisks")

@@ -7,8 +7,8 @@ import (
 )
 
 func TestWritesOutside(t *testing.T) {
-	for _, m := range []machine{root, user, translated, blindUser} {
-		t.Run(m.name, func(t *testing.T) {
+	for _, m := range machines(t, root, user, translated, blindUser) {
+		t.Run(m.Name, func(t *testing.T) {
 			if harness.SkipIfShort(t); m != root && m != translated {
 				harness.LeaveToTestAll(t)
 			}

@@ -10,7 +10,7 @@ import (
 func TestWeek(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	c, callerDisk := user.newCluster(t, 1, "--cpus", "4"), t.TempDir()
+	c, callerDisk := user.orChosen(t).newCluster(t, 1, "--cpus", "4"), t.TempDir()
 	mountSmallDisk(t, callerDisk, 64)
 	c.run(t, []string{"SMALL_DISK=" + callerDisk}, "week.py")
 }

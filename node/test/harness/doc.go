@@ -5,7 +5,8 @@
 //	ps.Leader().Kill()
 //	ps[1].WaitSucceeded(id, 10*time.Second)
 //
-// With LIGHT_NODES=1, the same tests run against nodes without the log; see LightMode.
+// With LIGHT_NODES=1, the same tests run against nodes without the log; see LightMode. With NODE_SYSTEM=rhel8,
+// they run under the limits of that system; see Systems.
 //
 // A package that uses it needs this function:
 //

@@ -86,6 +86,8 @@ type Process struct {
 
 	// Prepare changes how the process starts, for example as which user. nil changes nothing.
 	Prepare func(*exec.Cmd)
+	// System has the limits under which it runs. nil means those that NODE_SYSTEM names, or none.
+	System *System
 
 	Cmd   *exec.Cmd     // the latest start; nil before the first
 	Ended chan struct{} // closed when Cmd has ended
@@ -153,7 +155,7 @@ func (p *Process) Run(args ...string) {
 		p.Prepare(p.Cmd)
 	}
 	p.Cmd.Stdout, p.Cmd.Stderr = log, log
-	if err := p.Cmd.Start(); err != nil {
+	if err := p.startOnSystem(); err != nil {
 		p.T.Fatalf("start %s: %v", p.Name, err)
 	}
 	cmd, ended := p.Cmd, make(chan struct{})
