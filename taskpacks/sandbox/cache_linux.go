@@ -12,26 +12,25 @@ import (
 )
 
 // This file implements Access.Cache for processes that do not run as the node's user. Each has another user, but must
-// own what earlier ones have written. So all files belong to root on the disk, and an ID-mapped mount shows them as the
-// process's own.
-
-// mapperName is the name of a process that only exists so that its user namespace does.
-const mapperName = "pytasks-map-user"
+// own what earlier ones have written. So it gets a mapped mount: see owners_linux.go.
 
 // mountCache returns a mount of a cache that is not attached yet.
-func (p *Plan) mountCache(dir string) (*os.File, error) {
-	fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
-	if err != nil {
-		return nil, fmt.Errorf("mount the cache of a task: %w", err)
-	}
-	mount := os.NewFile(uintptr(fd), dir)
+func (p *Plan) mountCache(dir string) (mount *os.File, err error) {
 	if !p.s.noMappedMounts.Load() {
-		err = p.mapOwner(fd)
+		var owner *idMap
+		if owner, err = p.idMap(); err == nil {
+			mount, err = owner.mount(dir, 0)
+		}
 		p.s.noMappedMounts.Store(err == unix.EINVAL || err == unix.ENOSYS || err == unix.EPERM || err == unix.ENOSPC)
 	}
 	var top unix.Stat_t
 	switch {
-	case p.s.noMappedMounts.Load():
+	case mount == nil && p.s.noMappedMounts.Load():
+		var fd int
+		if fd, err = unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC); err != nil {
+			break
+		}
+		mount = os.NewFile(uintptr(fd), dir)
 		// The group of all tasks is the next best. Only a file that a running process keeps to itself is out of reach.
 		err = changeAll(dir, func(f *os.File, mode fs.FileMode, gid uint32) error {
 			shared := mode | mode&0o700>>3
@@ -47,39 +46,10 @@ func (p *Plan) mountCache(dir string) (*os.File, error) {
 		err = changeAll(dir, func(f *os.File, _ fs.FileMode, _ uint32) error { return f.Chown(0, 0) })
 	}
 	if err != nil {
-		return nil, errors.Join(fmt.Errorf("give a task its cache: %w", err), mount.Close())
+		mount.Close() // it may be nil
+		return nil, fmt.Errorf("give a task its cache: %w", err)
 	}
 	return mount, nil
-}
-
-// mapOwner makes a mount show the files of root as those of the process. It needs Linux 5.12, and a file system such as
-// ext4, XFS or Btrfs.
-func (p *Plan) mapOwner(mount int) error {
-	// To write the maps, Go would need a full fork, which takes longer the more memory the node has.
-	pid, err := syscall.ForkExec("/proc/self/exe", []string{mapperName}, &syscall.ProcAttr{
-		Sys: &syscall.SysProcAttr{Cloneflags: unix.CLONE_NEWUSER | unix.CLONE_VM | unix.CLONE_VFORK},
-	})
-	if err != nil {
-		return err
-	}
-	mapper, _ := os.FindProcess(pid) // cannot fail on this system
-	_ = mapper.Kill()                // its namespace stays until Wait
-	defer mapper.Wait()
-	ids, _ := p.credential()
-	dir := fmt.Sprintf("/proc/%d/", pid)
-	for file, id := range map[string]uint32{"uid_map": ids.Uid, "gid_map": ids.Gid} {
-		if err := os.WriteFile(dir+file, fmt.Appendf(nil, "0 %d 1", id), 0); err != nil {
-			return cmp.Or(errors.Unwrap(err), err)
-		}
-	}
-	users, err := unix.Open(dir+"ns/user", unix.O_RDONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	defer unix.Close(users)
-	return unix.MountSetattr(mount, "", unix.AT_EMPTY_PATH, &unix.MountAttr{
-		Attr_set: unix.MOUNT_ATTR_IDMAP | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV, Userns_fd: uint64(users),
-	})
 }
 
 // changeAll calls change for a folder, and for the files and folders in it. Tasks may be changing them, so it skips

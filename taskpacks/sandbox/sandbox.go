@@ -53,7 +53,7 @@ type Access struct {
 	Tmp         string // if it is set, this folder of Write is its /tmp instead
 
 	// Show is a folder in Write that the process should also see at ShowAt, if that is possible: see Plan.Shows.
-	// It must be inside of a folder in Read.
+	// Its path is that of a folder in Read, followed by ShowAt. For the owner of its files, see Sandbox.MapsOwners.
 	Show, ShowAt string
 	// ReadOnly are folders that the process may only read. If Plan.Shows is true, it also sees each at its At.
 	ReadOnly []Shown

@@ -27,8 +27,11 @@ type Sandbox struct {
 
 	exceptions []string // paths of Config.Read and Config.Write that are inside of private folders
 
+	noMapping error // why MapsOwners is false although processes have users of their own
+
 	noUserNamespaces atomic.Bool // the kernel has refused one
 	noMappedMounts   atomic.Bool // likewise
+	lastMap          atomic.Pointer[idMap]
 	lastTrial        atomic.Pointer[trial]
 }
 
@@ -70,6 +73,7 @@ func open(cfg Config, etc, dev string) (*Sandbox, error) {
 	// Only Landlock keeps the operator's folders read-only, and tasks from the other files of their groups.
 	s.cfg.Strict = cfg.Strict || len(cfg.Read) > 0 || len(s.users.groups) > groups
 	if s.users.enabled() {
+		s.noMapping = s.tryMapping(cfg.Dir)
 		for _, path := range slices.Concat(programFolders(), linkedSettings(etc)) {
 			_ = s.reachForAll(path, false) // if that fails, tasks cannot use these files
 		}

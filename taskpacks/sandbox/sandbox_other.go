@@ -87,6 +87,9 @@ func (p *Plan) Shows() bool { return false }
 // SharedUser returns the node's user id.
 func (s *Sandbox) SharedUser() (uid int, ok bool) { return syscall.Geteuid(), true }
 
+// MapsOwners returns false.
+func (s *Sandbox) MapsOwners() bool { return false }
+
 // Close does nothing.
 func (p *Plan) Close() {}
 

@@ -121,9 +121,24 @@ func (v view) startHelper(argv []string, attr syscall.ProcAttr, ruleset int) (pi
 	return syscall.ForkExec("/proc/self/exe", slices.Concat([]string{helperName, string(text)}, argv), &attr)
 }
 
-// planView sets p.view if the kernel and the node's folders allow it.
-func (p *Plan) planView(a *Access) {
+// planFolders prepares Access.Show and Access.ReadOnly.
+func (p *Plan) planFolders(a *Access) (err error) {
 	v := &view{Folders: viewedIn(a)}
+	if len(v.Folders) == 0 {
+		return nil
+	}
+	if p.user != 0 && p.s.MapsOwners() {
+		p.mapped = planMapping(a)
+		if p.owner, err = p.idMap(); err != nil {
+			return fmt.Errorf("give a task its folder: %w", err)
+		}
+	}
+	p.planView(v, a)
+	return nil
+}
+
+// planView sets p.view if the kernel and the node's folders allow it.
+func (p *Plan) planView(v *view, a *Access) {
 	for _, place := range systemPlaces("/etc", false) {
 		v.Needed = append(v.Needed, place.path)
 	}
@@ -186,13 +201,19 @@ func (s *Sandbox) tryHelper(v *view) error {
 // enterFiles gives the current thread the files of a process that does not run as the node's user. v may be nil.
 func (p *Plan) enterFiles(v *view) error {
 	n := p.files()
-	if err := n.enter(p.mounts...); err != nil || v == nil {
+	if err := n.enter(p.mounts...); err != nil || v == nil && p.mapped == nil {
 		return err
 	}
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return err
 	}
-	return v.mount(n.isOpen)
+	if err := p.owner.cover(p.mapped); err != nil {
+		return fmt.Errorf("give a task its folder: %w", err)
+	}
+	if v == nil {
+		return nil
+	}
+	return v.mount(n.isOpen) // its copies of those mounts are mapped, too
 }
 
 // mount changes the mount namespace of the current thread, which no other process has. isOpen reports whether the

@@ -1,6 +1,7 @@
 package sandbox
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -59,13 +60,13 @@ func shows(t *testing.T, s *Sandbox, a Access) bool {
 func TestReadOnly(t *testing.T) {
 	inEachKind(t, func(t *testing.T, cfg Config) {
 		s := mustOpen(t, cfg)
+		const project = "/pytasks-test/ann/project"
 		work, user := workFolder(t, s), s.NewTaskUser()
-		home, tree := ownFolder(t, s, user, work+"/home"), ownFolder(t, s, user, work+"/top/project")
+		home, tree := ownFolder(t, s, user, work+"/home"), folder(t, work+"/top"+project, 0o777)
 		folder(t, tree+"/inside", 0o755)
 		data := filepath.Dir(write(t, work+"/data/file"))
 		must(t, os.Chmod(data, 0o777))
 		must(t, os.Chmod(data+"/file", 0o666))
-		const project = "/pytasks-test/ann/project"
 		a := Access{Read: []string{work + "/top"}, Write: []string{home, tree}, Home: home, User: user}
 		a.Show, a.ShowAt = tree, project
 		want := map[string]bool{"write:" + project + "/new": true, "read:" + data + "/file": true}
@@ -97,4 +98,31 @@ func TestReadOnly(t *testing.T) {
 			check(t, s, a, map[string]bool{"read:" + data + "/file": true, "list:" + project: false, "list:/pytasks-other": false})
 		}
 	})
+}
+
+// TestMappedOwners checks who can use private files of root, whether or not their folders can be shown elsewhere.
+func TestMappedOwners(t *testing.T) {
+	needUsers(t)
+	for _, cfg := range []Config{{}, {MaxLandlock: NoLandlock}, {User: testAccount}, {User: testAccount, MaxLandlock: NoLandlock}} {
+		s := mustOpen(t, cfg)
+		for _, at := range []string{"/pytasks-test/project", "/etc/passwd/project"} {
+			work, user := workFolder(t, s), s.NewTaskUser()
+			top, data := folder(t, work+"/top", 0o700), folder(t, work+"/data", 0o700)
+			own, input := write(t, top+at+"/file"), write(t, data+"/file")
+			must(t, errors.Join(os.Chmod(own, 0o600), os.Chmod(input, 0o600)))
+			a := Access{Read: []string{top}, Write: []string{top + at}, User: user, Show: top + at, ShowAt: at}
+			a.ReadOnly = []Shown{{data, "/pytasks-test/data"}}
+			isShown := !strings.HasPrefix(at, "/etc")
+			check(t, s, a, map[string]bool{
+				"read:" + own: true, "append:" + own: true, "append:" + top + at + "/open": true, "append:" + at + "/file": isShown,
+				"read:" + input: true, "read:/pytasks-test/data/file": isShown,
+				"append:" + input: false, "append:/pytasks-test/data/file": false, "write:" + top + "/new": false,
+			})
+			for _, other := range []User{s.NewTaskUser(), user} { // forked workers have one user
+				check(t, s, Access{User: other}, map[string]bool{
+					"read:" + own: false, "read:" + top + at + "/open": false, "read:" + input: false, "list:" + data: false,
+				})
+			}
+		}
+	}
 }

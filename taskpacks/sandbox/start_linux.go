@@ -25,6 +25,9 @@ type Plan struct {
 
 	cache   *os.File // the mount of Access.Cache; nil unless it needs one
 	cacheAt string
+
+	mapped []viewed // the folders in which it owns the files of root
+	owner  *idMap   // for those
 }
 
 // Prepare returns the sandbox for a new process. The caller must call Close.
@@ -56,8 +59,9 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 		}
 		p.cacheAt = a.CacheAt
 	}
-	if a.Show != "" || len(a.ReadOnly) > 0 {
-		p.planView(&a)
+	if err := p.planFolders(&a); err != nil {
+		p.Close()
+		return nil, err
 	}
 	if !s.usesLandlock(p.hasOwnUser()) {
 		return p, nil
