@@ -49,6 +49,10 @@ func (s *Sandbox) findGaps(noUsers error, noUVM bool) {
 			"because the Landlock of this kernel forbids it: use Linux 5.19 or later, " +
 			"or run the node as root, without --task-user, --task-read and --isolation require")
 	}
+	if s.noMapping != nil {
+		s.addGap("each worker gets its own copy of the files in its folder that not all users may read, because the node "+
+			"cannot map the owners of files (%v): use Linux 5.12 or later, and a data directory on ext4, XFS or Btrfs", s.noMapping)
+	}
 	if noUVM {
 		s.addGap("tasks cannot use CUDA, because /dev/nvidia-uvm is missing and the node cannot load its module: " +
 			"run `nvidia-modprobe -u -c=0` as root after each boot, before the node starts")
