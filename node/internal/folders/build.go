@@ -245,6 +245,11 @@ func (sh *shelf) seal(e *entry) error {
 			return err
 		}
 	}
+	if sh.store.cfg.Sandbox.MapsOwners() { // the group may be that of an earlier task, or of the data directory
+		if err := unix.Fchownat(dir, name, 0, 0, 0); err != nil {
+			return err
+		}
+	}
 	if err := errors.Join(unix.Fchmodat(dir, name, uint32(e.mode|0o400), 0), setTime(dir, name, e.mtime)); err != nil {
 		return err
 	}

@@ -344,7 +344,7 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 	}
 	for i, o := range c.paths {
 		a, follows := accessOf(c.effect, i, flags)
-		needsCopy := a.needsCopy && tr.tree != nil && (c.effect != asks || tr.tree.user != 0)
+		needsCopy := a.needsCopy && tr.tree != nil && (c.effect != asks || !tr.tree.ownsLinks())
 		changes, isWatched := a.mark != 0 || needsCopy, tr.watchesReads()
 		if !changes && !isWatched {
 			continue

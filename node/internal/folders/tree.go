@@ -33,8 +33,8 @@ type tree struct {
 	top      string // stands for / of that machine
 	notes    string // see readAppends; it is read-only unless the tree is blind
 	root     *os.File
-	user     sandbox.User
-	uid, gid int // of the user
+	user     sandbox.User // of its worker
+	uid, gid int          // of the worker's files on the disk; a mapped mount may show others
 
 	id       string // new for each worker
 	serial   int    // of its last changes
@@ -75,15 +75,11 @@ func newTree(sh *shelf, root string) (*tree, error) {
 	s := sh.store
 	t := &tree{
 		shelf: sh, path: root, top: filepath.Join(s.cfg.TreeDir, strconv.FormatInt(s.trees.Add(1), 10)),
-		user: s.cfg.Sandbox.NewTaskUser(), uid: os.Geteuid(), gid: -1, version: new(version), isBlind: s.noTrap.Load(),
+		uid: os.Geteuid(), gid: -1, version: new(version), isBlind: s.noTrap.Load(),
 	}
 	t.notes, t.inodes = t.top+".notes", map[string]uint64{}
-	err := t.makeAround(root)
-	if t.user != 0 { // only its group lets it in, so that it cannot move the folder
-		t.uid, t.gid = s.cfg.Sandbox.Owner(t.user)
-		err = errors.Join(err, os.Chown(t.top+root, t.uid, t.gid), os.Chown(t.top, -1, t.gid), os.Chmod(t.top, 0o750))
-	}
-	if err = errors.Join(err, os.Chmod(t.top+root, 0o755)); err == nil {
+	err := errors.Join(t.makeAround(root), os.Chmod(t.top+root, 0o755))
+	if err == nil {
 		t.root, err = os.Open(t.top + root)
 	}
 	if err != nil {
@@ -111,7 +107,7 @@ func (t *tree) makeAround(dir string) error {
 }
 
 // start prepares the tree for a new worker.
-func (t *tree) start(ctx context.Context, v *version) error {
+func (t *tree) start(ctx context.Context, v *version, user sandbox.User) error {
 	t.id, t.serial, t.hasBegun, t.hasMoved, t.startedAt = rand.Text()[:16], 0, false, false, time.Now()
 	t.own, t.open, t.tasks = map[string]*ownEntry{}, nil, map[string]bool{}
 	t.marks, t.linked, t.swaps = map[string]mark{}, map[uint64]bool{}, map[string]swap{}
@@ -120,11 +116,41 @@ func (t *tree) start(ctx context.Context, v *version) error {
 		mode = 0o600
 	}
 	os.Remove(t.notes)
-	if err := errors.Join(os.WriteFile(t.notes, nil, mode), os.Chown(t.notes, t.uid, t.gid)); err != nil {
+	if err := errors.Join(os.WriteFile(t.notes, nil, mode), t.handTo(user)); err != nil {
 		return err
 	}
 	return errors.Join(t.moveTo(ctx, v), t.resetClock())
 }
+
+// handTo lets a user in, and nobody else. No process uses the tree.
+func (t *tree) handTo(user sandbox.User) error {
+	if t.user = user; user == 0 {
+		return nil
+	}
+	box, oldUID := t.shelf.store.cfg.Sandbox, t.uid
+	uid, gid := box.Owner(user)
+	err, mode := os.Chown(t.notes, uid, gid), fs.FileMode(0o750) // only its group lets it in, so that it cannot move the folder
+	if box.MapsOwners() {
+		uid, gid, mode = 0, 0, 0o700
+	}
+	t.uid, t.gid = uid, gid
+	err = errors.Join(err, os.Chown(t.top, -1, gid), os.Chmod(t.top, mode), t.root.Chown(uid, gid))
+	if err != nil || uid == oldUID {
+		return err
+	}
+	c := t.cursor()
+	defer c.close()
+	return c.walk(".", func(name string, info *unix.Stat_t) error {
+		dir, base, err := c.at(name, false)
+		if err != nil || int(info.Uid) != oldUID { // the files of the shelf stay those of the node
+			return err
+		}
+		return unix.Fchownat(dir, base, uid, gid, unix.AT_SYMLINK_NOFOLLOW)
+	})
+}
+
+// ownsLinks reports whether the worker sees itself as the owner of the shelf's files. Then only the trap protects them.
+func (t *tree) ownsLinks() bool { return t.uid == os.Geteuid() }
 
 // Place implements taskpacks.FolderCopy.
 func (t *tree) Place() taskpacks.FolderPlace {
@@ -406,11 +432,11 @@ func (t *tree) create(dir int, base string, e *entry) error {
 	return t.copyTo(dir, base, source, e)
 }
 
-// mayShare reports whether the worker can use a file of the shelf. With a user of its own, it is not the owner.
+// mayShare reports whether the worker can use a file of the shelf.
 func (t *tree) mayShare(mode fs.FileMode) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return !t.isBlind && (t.user == 0 || mode>>6&0o5&^mode == 0)
+	return !t.isBlind && (t.ownsLinks() || mode>>6&0o5&^mode == 0)
 }
 
 func (t *tree) mkdir(dir int, base string, mode fs.FileMode) error {

@@ -11,6 +11,7 @@ import (
 	"pytasks/fsm"
 	"pytasks/node/internal/loops"
 	"pytasks/taskpacks"
+	"pytasks/taskpacks/sandbox"
 )
 
 // awaitPeers is how long a task asks again for a version. A node that has it may be restarting.
@@ -93,11 +94,17 @@ func (u *Use) fits(t *tree) bool { return t.shelf == u.shelf && t.path == u.vers
 // WorkDir implements taskpacks.Folder.
 func (u *Use) WorkDir() string { return u.version.head.Dir }
 
-// NewCopy implements taskpacks.Folder. An idle tree of the same folder needs only the changes since its last use.
+// NewCopy implements taskpacks.Folder.
 func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
+	return u.newCopyFor(ctx, u.shelf.store.cfg.Sandbox.NewTaskUser())
+}
+
+// newCopyFor returns the folder for a process of a user. An idle tree of the same folder needs only the changes since
+// its last use, whatever user it had then.
+func (u *Use) newCopyFor(ctx context.Context, user sandbox.User) (taskpacks.FolderCopy, error) {
 	s, root := u.shelf.store, u.version.head.Root
 	if u.version.head.Proof != "" {
-		return inPlace{Path: root, User: uint32(s.cfg.Sandbox.NewTaskUser())}, nil
+		return inPlace{Path: root, User: uint32(user)}, nil
 	}
 	var t *tree
 	s.mu.Lock()
@@ -119,7 +126,7 @@ func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
 	if t.openings = (openings{}); u.task.Program {
 		t.openings = newOpenings()
 	}
-	if err := t.start(ctx, u.version); err != nil {
+	if err := t.start(ctx, u.version, user); err != nil {
 		t.remove()
 		return nil, notCopied(err)
 	}
