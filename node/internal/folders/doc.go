@@ -23,5 +23,6 @@
 //	reads.go             what the calls of a named run have read
 //	writes.go, trap_*.go what happens before a process changes a file
 //	trapsignals_linux.go keeps signals from interrupting the calls that wait for the trap
+//	traplinks_linux.go   guards the files of the shelf that lose their name in a tree
 //	handles.go           the files that processes keep open
 package folders

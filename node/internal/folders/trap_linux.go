@@ -89,6 +89,9 @@ var calls = map[uint32]trapped{
 	unix.SYS_FCHMOD:     {alters, []operand{{0, none}}, none, 0},
 	unix.SYS_FCHMODAT:   {alters, []operand{{0, 1}}, none, 0},
 	unix.SYS_FCHMODAT2:  {alters, []operand{{0, 1}}, none, 0},
+	unix.SYS_SETXATTR:   {alters, []operand{{cwd, 0}}, none, 0}, // an ACL changes the mode
+	unix.SYS_LSETXATTR:  {alters, []operand{{cwd, 0}}, none, 0},
+	unix.SYS_FSETXATTR:  {alters, []operand{{0, none}}, none, 0},
 	unix.SYS_UTIMENSAT:  {alters, []operand{{0, 1}}, none, 0},
 	unix.SYS_FACCESSAT:  {asks, []operand{{0, 1}}, 2, unix.W_OK},
 	unix.SYS_FACCESSAT2: {asks, []operand{{0, 1}}, 2, unix.W_OK},
@@ -288,7 +291,7 @@ func (tr *trap) run(listener, stop int) {
 		if !ioctl(unix.SECCOMP_IOCTL_NOTIF_ID_VALID, unsafe.Pointer(&n.id)) {
 			continue
 		}
-		if err != nil && err != errRepeat { // the process hides its memory, or the node cannot follow a path
+		if err != nil && err != errRepeat && err != errFormerLink { // the process hides its memory, or a path cannot be followed
 			err = tr.loseSight()
 		}
 		for i := 0; i < len(accesses) && err == nil; i++ {
@@ -373,10 +376,13 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		if a.mark&(written|appended) != 0 && !a.links && !a.isOpenFile || i == 1 { // 1 is the new name of a file
 			tr.report(p, dir, string(name), a.path)
 		}
+		if tr.isFormerLink(p, dir, string(name), a) {
+			return nil, errFormerLink
+		}
 		a.thread, a.processes = int(n.pid), tr.processes
 		accesses = append(accesses, a)
 	}
-	return accesses, nil
+	return tr.withCopies(c.effect, accesses), nil
 }
 
 // report passes on a file that a call is about to write. real is its path without links, or "" if a folder is missing.

@@ -133,9 +133,22 @@ func TestTreeOnRootNode(t *testing.T) {
 					t.Errorf("after %s, the next user has %q, want %q", change, got, want)
 				}
 			}
+			for _, change := range []string{
+				"exec 3<key; rm key; echo new >/dev/fd/3", "exec 3<key; echo new >key; chmod 777 /dev/fd/3",
+				"mkdir d; mv key d; mv d sub/data $TMPDIR; echo new | tee $TMPDIR/d/key $TMPDIR/data", setACL,
+			} {
+				n.shell(change) // it may fail
+				if got := n.shell(look); got != want {
+					t.Errorf("after %s, the next user has %q, want %q", change, got, want)
+				}
+			}
 			if got := n.trees.Load(); got != 1 {
 				t.Errorf("the users had %d trees, want one", got)
 			}
 		})
 	}
 }
+
+// setACL gives a file the mode 0777, as setfacl would.
+const setACL = `python3 -Ic 'import os, struct; os.setxattr("key", "system.posix_acl_access",
+	struct.pack("<I" + "HHi" * 3, 2, 1, 7, -1, 4, 7, -1, 32, 7, -1))'`

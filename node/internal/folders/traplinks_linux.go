@@ -1,0 +1,41 @@
+//go:build amd64 || arm64
+
+package folders
+
+import (
+	"cmp"
+	"fmt"
+	"os"
+	"strconv"
+	"strings"
+
+	"golang.org/x/sys/unix"
+)
+
+// The trap knows a file of the shelf by its name in the tree. This file is about the ways to keep one without that name.
+
+// errFormerLink makes a call fail. See isFormerLink.
+var errFormerLink = fmt.Errorf("the file is one of the shelf: %w", unix.EPERM)
+
+// withCopies returns the accesses of a call. If that moves a file or folder out of the tree, they begin with a copy.
+func (tr *trap) withCopies(e effect, accesses []access) []access {
+	if e != renames || len(accesses) < 2 || accesses[1].path == "" || tr.tree.nameOf(accesses[1].path) != "" {
+		return accesses
+	}
+	return append([]access{{path: accesses[0].path, needsCopy: true, archives: true}}, accesses...)
+}
+
+// isFormerLink reports whether a call would change a file of the shelf through a descriptor, after the tree has lost its
+// name. dir and name are the call's arguments. No process has such a file open for writing.
+func (tr *trap) isFormerLink(p process, dir int, name string, a access) bool {
+	if !a.isOpenFile || !a.needsCopy || !strings.HasSuffix(a.path, " (deleted)") || tr.tree.nameOf(a.path) == "" {
+		return false
+	}
+	pid, fd := strconv.Itoa(int(p)), strconv.Itoa(dir)
+	if m := ownDescriptor.FindStringSubmatch(name); m != nil {
+		pid, fd = cmp.Or(m[1], pid), m[2]
+	}
+	var file unix.Stat_t
+	link, err := os.Lstat("/proc/" + pid + "/fd/" + fd)
+	return err == nil && link.Mode()&0o200 == 0 && unix.Stat("/proc/"+pid+"/fd/"+fd, &file) == nil && file.Nlink > 0
+}
