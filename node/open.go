@@ -204,7 +204,7 @@ func (n *Node) openPacks() (err error) {
 		WorkDir: dirs["work"], EnvDir: dirs["envs"], WASMDir: dirs["wasm"], Python: n.cfg.Python,
 		StartTimeout: n.cfg.PackTimeout, WorkerIdle: n.cfg.WorkerIdle, WorkerMaxRSS: n.cfg.WorkerMaxRSS,
 		MaxMemory: n.cfg.TaskMaxMemory, MaxResult: n.cfg.MaxResult, GPUs: n.cfg.GPUs, Memory: n.cfg.Memory,
-		Cluster: newClusterGPUs(&n.cfg, n.state),
+		CPUs: n.cfg.CPUs, Cluster: newClusterGPUs(&n.cfg, n.state),
 		Sandbox: n.sandbox, Require: n.cfg.Isolation == config.IsolationRequire, Guest: n.cfg.Guest, Logger: n.log,
 	}, env)
 	if err != nil {

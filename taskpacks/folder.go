@@ -61,6 +61,14 @@ type OutsideWatch interface {
 	Stop()
 }
 
+// Fork is a process that a template is making, and that has not run any code of a task.
+type Fork interface {
+	// Listen gives it a seccomp filter with these flags, and returns the descriptor of the listener.
+	Listen(flags uintptr, filter []byte) (listener int, err error)
+	// PID returns the id of the process, or 0 until that is known.
+	PID() int
+}
+
 // ErrBeingWritten means that a later moment would be better for a save.
 var ErrBeingWritten = errors.New("a process is in the middle of writing a file")
 

@@ -256,6 +256,7 @@ type Config struct {
 	MaxMemory    int64         // how many bytes of memory a task may use; 0 means no limit
 	MaxResult    int64         // maximum size of a result, in bytes
 
+	CPUs    int                         // how many CPUs the node gives to tasks; 0 means all of the machine
 	GPUs    int                         // how many GPUs the node gives to tasks
 	Cluster interface{ HasGPUs() bool } // see process.Config; may be nil
 	Memory  int64                       // how many bytes it gives to them; 0 means all of the machine
@@ -287,7 +288,7 @@ func NewWithEnv(cfg Config, env []string) (*Runtime, error) {
 	processes, err := process.New(process.Config{
 		Dir: filepath.Join(cfg.WorkDir, "process"), Start: cfg.StartTimeout, Idle: cfg.WorkerIdle,
 		MaxRSS: cfg.WorkerMaxRSS, MaxMemory: cfg.MaxMemory, MaxResult: cfg.MaxResult, Env: env,
-		GPUs: cfg.GPUs, Cluster: cfg.Cluster,
+		CPUs: cfg.CPUs, GPUs: cfg.GPUs, Cluster: cfg.Cluster,
 		Memory: cfg.Memory, Guest: cfg.Guest, Sandbox: cfg.Sandbox, Logger: cfg.Logger,
 	})
 	if err != nil {

@@ -45,6 +45,8 @@ type Config struct {
 	// SIGTERM, and after another Term, SIGKILL. 0 means 2 s each.
 	Soft, Term time.Duration
 
+	// CPUs is how many CPUs the node gives to tasks. 0 means those of the machine.
+	CPUs int
 	// GPUs is how many GPUs the node gives to tasks. If it has some, or the machine has NVIDIA GPUs,
 	// each call sees only its own.
 	GPUs int
@@ -142,7 +144,7 @@ func open(cfg Config, proc string) (*Host, error) {
 	}
 	k.workers = &workers.Config{
 		Starter: starter, Ready: cfg.Start, MaxCalls: cfg.MaxCalls, MaxRSS: cfg.MaxRSS, MaxResult: cfg.MaxResult,
-		Soft: cfg.Soft, Term: cfg.Term, Log: log,
+		Soft: cfg.Soft, Term: cfg.Term, Log: log, CPUs: cmp.Or(cfg.CPUs, machine.CPUs()),
 	}
 	k.groups.Go(k.keepWarm)
 	return &Host{cfg: cfg, log: log, space: space, groups: k.groups, starter: starter, keeper: k}, nil

@@ -30,7 +30,9 @@ type keeper struct {
 }
 
 func (kp *keeper) newPool(program Program) *Pool {
-	p := &Pool{keeper: kp, program: program, busy: map[kind]int{}}
+	p := &Pool{
+		keeper: kp, program: program, busy: map[kind]int{}, templates: map[kind]*template{}, reports: map[int]workers.Report{},
+	}
 	kp.mu.Lock()
 	defer kp.mu.Unlock()
 	p.closed = kp.groups.IsClosed()
@@ -60,10 +62,15 @@ func (kp *keeper) removeIdle(match func(*worker) bool) (ended []*worker) {
 	return ended
 }
 
-// endIdle retires all idle workers, and returns their groups.
+// endIdle retires all idle workers and all templates, and returns their groups.
 func (kp *keeper) endIdle() (groups []*procgroup.Group) {
 	for _, w := range kp.removeIdle(func(*worker) bool { return true }) {
 		groups = append(groups, w.Group)
+	}
+	for _, p := range kp.allPools() {
+		for _, t := range p.retireTemplates() {
+			groups = append(groups, t.Group())
+		}
 	}
 	return groups
 }

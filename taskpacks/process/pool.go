@@ -42,6 +42,9 @@ type Pool struct {
 	busy   map[kind]int // the number of running calls that do not share their worker; guarded by mu
 	warm   *warmth      // nil unless it keeps a worker warm; guarded by mu
 	closed bool         // guarded by mu
+
+	templates map[kind]*template     // guarded by mu
+	reports   map[int]workers.Report // of the last template that could not load all, by its threads; guarded by mu
 }
 
 // Call runs a request in an idle worker, or starts a new one, and returns the result. The worker's
@@ -83,7 +86,7 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 	defer p.addBusy(kind, -1)
 	for {
 		began := time.Now()
-		w, err := p.get(ctx, log, kind)
+		w, err := p.get(ctx, log, kind, &req)
 		if waited := time.Since(began); waited > time.Millisecond { // otherwise a worker was idle
 			used.Import += waited
 		}
@@ -105,7 +108,15 @@ func (p *Pool) CallFor(ctx context.Context, owner string, req Request) (json.Raw
 }
 
 // get returns an idle worker, or else a new one.
-func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) {
+func (p *Pool) get(ctx context.Context, log io.Writer, k kind, req *Request) (*worker, error) {
+	for {
+		if w, err := p.getOnce(ctx, log, k, req); err != errAgain {
+			return w, err
+		}
+	}
+}
+
+func (p *Pool) getOnce(ctx context.Context, log io.Writer, k kind, req *Request) (*worker, error) {
 	w, err := p.take(k)
 	if err != nil {
 		return nil, err
@@ -131,18 +142,24 @@ func (p *Pool) get(ctx context.Context, log io.Writer, k kind) (*worker, error) 
 	if k.isKept {
 		p.keeper.checkSoon()
 	}
-	return p.newWorker(ctx, log, turn, k)
+	return p.newWorker(ctx, log, turn, k, req)
 }
 
 // newWorker starts a worker and waits until it is ready. Its output goes to log. It ends the turn
 // early if the worker is slow.
-func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind) (*worker, error) {
+func (p *Pool) newWorker(ctx context.Context, log io.Writer, turn *turn, k kind, req *Request) (_ *worker, err error) {
 	spec := workers.Spec{
 		Spec: launch.NewSpec(ctx, p.program), Account: k.account, Concurrency: k.concurrency, Loading: turn.holdWhileBusy,
 	}
 	spec.Resources = k.Resources
 	spec.Env = slices.Concat(k.env(), spec.Env) // the runner's own variables, such as PATH, count more
-	w, err := workers.Start(ctx, p.keeper.workers, spec, log)
+	var w *workers.Worker
+	if of, ok := p.templateKind(ctx, k, req); ok {
+		w, err = p.fork(ctx, log, turn, spec, of, req)
+	}
+	if w == nil && err == nil {
+		w, err = workers.Start(ctx, p.keeper.workers, spec, log)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -161,6 +178,7 @@ func (p *Pool) Close() error {
 	for _, w := range idle {
 		w.Retire()
 	}
+	p.retireTemplates()
 	p.keeper.mu.Lock()
 	defer p.keeper.mu.Unlock()
 	delete(p.keeper.pools, p)
@@ -375,7 +393,7 @@ func (p *Pool) join(k kind, reservation uint64) (l *lease, isFirst bool, err err
 // this call was stopped.
 func (p *Pool) begin(ctx context.Context, l *lease) error {
 	defer close(l.ready)
-	w, err := p.get(ctx, taskpacks.Log(ctx), l.kind)
+	w, err := p.get(ctx, taskpacks.Log(ctx), l.kind, &Request{})
 	if err == nil {
 		if w.Mux == nil {
 			w.Share()

@@ -225,7 +225,7 @@ func (p *Pool) startWarm(ctx context.Context, m *warmth) {
 	var w *worker
 	turn, err := p.keeper.starts.awaitTurn(ctx, p.keeper, p.keeper.groups.Closing) // one owner for all pools, so that calls get their turns first
 	if err == nil {
-		w, err = p.newWorker(ctx, io.Discard, turn, m.kind)
+		w, err = p.newWorker(ctx, io.Discard, turn, m.kind, &Request{})
 		turn.end()
 	}
 	p.mu.Lock()

@@ -425,6 +425,7 @@ func (p *Pack) run(spec *taskpacks.Spec) taskpacks.Run {
 			Args: args, Env: call.Env, Tags: call.Tagged, Step: call.PassedOn, RunsCode: spec.RunsCode,
 			MaxResult: call.MaxResult, StartEnv: startEnv, Saved: len(call.Saved) > 0, Keep: keep,
 			Concurrency: call.Concurrency, Parent: call.Parent, Traceparent: call.Traceparent,
+			ForkGroup: p.forkGroup(spec, &call, group, args),
 		})
 		// An import at the top of a script may fail, and raise a RuntimeError once a call needs it.
 		if failed, ok := errors.AsType[*taskpacks.Error](err); ok && (slices.Contains(failed.Classes, "ImportError") ||
@@ -453,6 +454,27 @@ func workerGroup(spec *taskpacks.Spec, call *taskpacks.Call, args json.RawMessag
 		group = call.Owner + " start " + strconv.FormatUint(call.ProgramStart, 16)
 	}
 	return group + settingsGroup(args, call.Concurrency > 1), false
+}
+
+// forkGroup returns process.Request.ForkGroup. group is the result of workerGroup. The pools of one program name the same
+// template: see template_for in the client's _executor/workers.py.
+func (p *Pack) forkGroup(spec *taskpacks.Spec, call *taskpacks.Call, group string, args json.RawMessage) func() string {
+	if p.flags == nil || lookup(p.host.Env(), "PYTASKS_FORK") == "0" {
+		return nil
+	}
+	return func() string {
+		for key, data := range rawjson.Members(args) {
+			if !spec.RunsCode || string(key) != "data" {
+				continue
+			}
+			for key, name := range rawjson.Members(data) {
+				if string(key) == "template" {
+					return fmt.Sprintf("%s template %.64s", call.Owner, name)
+				}
+			}
+		}
+		return group
+	}
 }
 
 // poolName returns the first argument of a pool's call, "workers", as JSON: see workers.py in the client's _executor.

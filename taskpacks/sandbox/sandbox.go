@@ -61,7 +61,16 @@ type Access struct {
 	// Cache is a folder that the process may write to, and that earlier and later processes have, too. Only the node
 	// must be able to reach it. Unless User is 0, the process sees it at CacheAt, an empty folder in one of Admit.
 	Cache, CacheAt string
+
+	// Forks makes the process a template, whose forks enter sandboxes of their own: see Plan.Entrance. May be nil.
+	Forks *Forks
 }
+
+// Forks has what the forks of a process will use beyond its Access. Landlock lets them use only what the process may.
+type Forks struct{ Read, Write []string }
+
+// PasswdSuffix follows Access.Tmp, or else Access.Home, in the name of the file that a process sees as /etc/passwd.
+const PasswdSuffix = ".passwd"
 
 // Shown is a folder of the node, and the clean, absolute path at which a process should see it. If At is inside of
 // another shown folder, that must have a folder there.

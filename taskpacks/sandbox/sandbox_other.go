@@ -4,6 +4,7 @@ package sandbox
 
 import (
 	"errors"
+	"os"
 	"runtime"
 	"syscall"
 )
@@ -92,6 +93,15 @@ func (s *Sandbox) MapsOwners() bool { return false }
 
 // Close does nothing.
 func (p *Plan) Close() {}
+
+// Entrance is always empty.
+type Entrance struct{ Root, Ruleset *os.File }
+
+// Entrance returns an empty one.
+func (p *Plan) Entrance() (*Entrance, error) { return &Entrance{}, nil }
+
+// Close does nothing.
+func (e *Entrance) Close() {}
 
 // ForkExec is syscall.ForkExec.
 func (p *Plan) ForkExec(argv []string, attr *syscall.ProcAttr) (int, error) {

@@ -34,7 +34,9 @@ type view struct {
 	// Only for the helper:
 	UID, GID int
 	WorkDir  string
-	Ruleset  int // a descriptor, or -1
+	Ruleset  int  // a descriptor, or -1
+	Forks    bool // the process is a template
+	Stays    bool // see Entrance.openHelper
 }
 
 // viewed is a folder of a view.
@@ -94,10 +96,19 @@ func (v *view) becomeProcess(argv []string) error {
 			return err
 		}
 	}
-	if err := v.mount(func(dir string) bool { return unix.Access(dir, unix.X_OK) == nil }); err != nil || len(argv) == 0 {
+	if err := v.mount(func(dir string) bool { return unix.Access(dir, unix.X_OK) == nil }); err != nil {
 		return err
 	}
-	if err := errors.Join(os.Chdir(v.WorkDir), dropCaps()); err != nil {
+	drop := dropCaps
+	switch {
+	case v.Stays:
+		return stay()
+	case len(argv) == 0:
+		return nil
+	case v.Forks:
+		drop = keepChroot
+	}
+	if err := errors.Join(os.Chdir(v.WorkDir), drop()); err != nil {
 		return err
 	}
 	if v.Ruleset >= 0 {

@@ -22,6 +22,7 @@ type Plan struct {
 	ruleset int     // -1 without Landlock
 	passwd  string  // a temporary file
 	view    *view   // nil unless Shows is true
+	forks   bool    // it is a template
 
 	cache   *os.File // the mount of Access.Cache; nil unless it needs one
 	cacheAt string
@@ -35,7 +36,7 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 	if s == nil {
 		return nil, nil
 	}
-	p := &Plan{s: s, user: a.User, ruleset: -1}
+	p := &Plan{s: s, user: a.User, ruleset: -1, forks: a.Forks != nil}
 	system, _ := s.system.current()
 	a.Read = slices.Concat(s.withoutDetours(s.cfg.Read), a.Read)
 	a.Write = slices.Concat(s.withoutDetours(s.cfg.Write), a.Write)
@@ -65,6 +66,9 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 	}
 	if !s.usesLandlock(p.hasOwnUser()) {
 		return p, nil
+	}
+	if a.Forks != nil {
+		a.Read, a.Write = append(a.Read, a.Forks.Read...), append(a.Write, a.Forks.Write...)
 	}
 	var places []place
 	for _, path := range a.Read {
@@ -142,7 +146,7 @@ func (p *Plan) prepareFiles(a *Access) error {
 	if err != nil {
 		return nil // they would not find it on this system anyway
 	}
-	p.passwd = a.Home + ".passwd" // next to it, because the process may not change it
+	p.passwd = cmp.Or(a.Tmp, a.Home) + PasswdSuffix // next to it, because the process may not change it
 	home := a.Home
 	if strings.ContainsAny(home, ":\n") { // the format cannot express these
 		home = "/tmp"
@@ -182,6 +186,7 @@ func (p *Plan) ForkExec(argv []string, attr *syscall.ProcAttr) (pid int, err err
 		}
 	}
 	if p.hasHelper() {
+		p.view.Forks = p.forks
 		return p.view.startHelper(argv, *attr, p.ruleset)
 	}
 	return syscall.ForkExec(argv[0], argv, attr)
@@ -201,6 +206,9 @@ func (p *Plan) enter(attr *syscall.ProcAttr) error {
 		}
 		if err := p.attachCache(); err != nil {
 			return err
+		}
+		if p.forks {
+			attr.Sys.AmbientCaps = []uintptr{unix.CAP_SYS_CHROOT}
 		}
 		unix.Umask(umask)                 // only for this thread
 		unix.KeyctlJoinSessionKeyring("") // the node's keyring may contain passwords; fails if there are no keyrings

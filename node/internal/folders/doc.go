@@ -17,6 +17,7 @@
 //	durable.go           what new voters, repairs and backups call
 //	use.go               a version in the hands of a task
 //	tree.go, changes.go  the copy of one worker, and what a call has changed in it
+//	forks.go             the copies of the workers that a template forks
 //	saves.go             the same for a submitted program, which may continue on another node
 //	unfinished.go        the files that a save finds half written
 //	sample.go            by which files a copy of its folder can be recognized

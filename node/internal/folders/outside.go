@@ -19,7 +19,7 @@ func (w *outsideWatch) Start(folder taskpacks.FolderCopy, hasOwnUser bool) {
 	var err error
 	if t, ok := folder.(*tree); ok {
 		t.outside = w.Watch
-	} else if w.stop, err = startTrap(nil, w.Watch, hasOwnUser); err != nil {
+	} else if w.stop, err = startTrap(nil, w.Watch, hasOwnUser, nil); err != nil {
 		w.LoseSight()
 	}
 }

@@ -32,8 +32,8 @@ const (
 	keepIfShort = 10 * time.Second
 	// keepLongest limits the life of idle trees, and of files that belong to no version.
 	keepLongest = 3 * 24 * time.Hour
-	// maxIdleTrees limits the trees that wait for a worker.
-	maxIdleTrees = 256
+	// maxIdleTrees limits the trees that wait for a worker. A template reserves two for each CPU.
+	maxIdleTrees = 1024
 )
 
 // errQuota matches the errors of reserve, also from another node.

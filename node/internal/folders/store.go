@@ -77,14 +77,16 @@ type Store struct {
 	pinned          atomic.Pointer[[]fsm.Stored] // see Pin
 
 	mu      sync.Mutex
-	shelves map[string]*shelf // by the names of their folders; guarded by mu
-	idle    []*tree           // the oldest first; guarded by mu
+	shelves map[string]*shelf  // by the names of their folders; guarded by mu
+	all     map[*tree]struct{} // the trees, idle or not; guarded by mu
+	idle    []*tree            // the oldest first; guarded by mu
 }
 
 // Open returns a store. Run removes what is no longer needed.
 func Open(cfg Config) (*Store, error) {
 	s := &Store{
 		cfg: cfg, log: cfg.Logger.With("component", "folders"), shelves: map[string]*shelf{}, wake: make(chan struct{}, 1),
+		all: map[*tree]struct{}{},
 	}
 	s.noTrap.Store(checkTrap(cfg.Sandbox.NewTaskUser() != 0) != nil)
 	names, err := os.ReadDir(cfg.Dir)

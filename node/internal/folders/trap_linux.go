@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"pytasks/node/internal/outside"
+	"pytasks/taskpacks"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -169,14 +170,16 @@ type trap struct {
 	outside   *outside.Watch // nil unless its reads outside of that matter
 	isProgram bool           // it is a submitted program
 	calls     map[uint32]trapped
-	thread    int // of the node, which starts the worker and has the filter, too
+	thread    int            // of the node, which starts the worker and has the filter, too; 0 for a fork
+	fork      taskpacks.Fork // nil unless a template starts the worker
 
 	tracers sync.Map // a *tracer for each id of a thread of the node that runs one
 }
 
-// startTrap gives the current thread the filter, for good. stop ends the trap, after which such calls fail.
-func startTrap(t *tree, w *outside.Watch, hasOwnUser bool) (stop func(), err error) {
-	tr := &trap{tree: t, outside: w, calls: maps.Clone(calls), thread: unix.Gettid()}
+// startTrap gives the filter to a fork or, if that is nil, to the current thread, for good. stop ends the trap, after
+// which such calls fail. It may be called twice.
+func startTrap(t *tree, w *outside.Watch, hasOwnUser bool, fork taskpacks.Fork) (stop func(), err error) {
+	tr := &trap{tree: t, outside: w, calls: maps.Clone(calls), fork: fork}
 	maps.Copy(tr.calls, oldCalls)
 	tr.calls[unix.SYS_RT_SIGACTION], tr.calls[unix.SYS_PTRACE] = trapped{effect: handles}, trapped{effect: debugs}
 	if tr.isProgram = t != nil && t.openings.all != nil; tr.isProgram {
@@ -190,14 +193,17 @@ func startTrap(t *tree, w *outside.Watch, hasOwnUser bool) (stop func(), err err
 	if err := checkTrap(hasOwnUser); err != nil {
 		return nil, err
 	}
-	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
-		return nil, err
+	install := installHere
+	if fork != nil {
+		install = fork.Listen
+	} else {
+		tr.thread = unix.Gettid()
 	}
 	var ends [2]int
 	if err := unix.Pipe2(ends[:], unix.O_CLOEXEC); err != nil {
 		return nil, err
 	}
-	listener, err := listen(filter(tr.calls, tr.watchesReads()))
+	listener, err := listen(filter(tr.calls, tr.watchesReads()), install)
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("seccomp: %w", err), unix.Close(ends[0]), unix.Close(ends[1]))
 	}
@@ -208,11 +214,11 @@ func startTrap(t *tree, w *outside.Watch, hasOwnUser bool) (stop func(), err err
 		unix.Close(listener)
 		unix.Close(ends[0])
 	}()
-	return func() {
+	return sync.OnceFunc(func() {
 		_, _ = unix.Write(ends[1], []byte{0}) // a process that is just starting may have the pipe, too
 		<-done
 		unix.Close(ends[1])
-	}, nil
+	}), nil
 }
 
 // checkTrap returns nil if the trap can work. Otherwise, the error says what is missing, and what to do.
@@ -237,8 +243,7 @@ func checkTrap(hasOwnUser bool) error {
 var tryListener = sync.OnceValue(func() error {
 	result := make(chan error)
 	sandbox.OnNewThread(func() {
-		_ = unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) // listen fails without it
-		listener, err := listen([]unix.SockFilter{{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}})
+		listener, err := listen([]unix.SockFilter{{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}}, installHere)
 		if err == nil {
 			r := response{flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
 			_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&r)))
@@ -251,19 +256,32 @@ var tryListener = sync.OnceValue(func() error {
 	return <-result
 })
 
-func listen(program []unix.SockFilter) (fd int, err error) {
-	text := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
+// listen installs a filter, and returns its listener.
+func listen(program []unix.SockFilter, install func(flags uintptr, filter []byte) (int, error)) (fd int, err error) {
+	text, _ := binary.Append(nil, binary.NativeEndian, program) // cannot fail for this type
 	// Without SPEC_ALLOW, Linux before 5.16 slows the process down with mitigations for the CPU.
 	const flags = unix.SECCOMP_FILTER_FLAG_NEW_LISTENER | unix.SECCOMP_FILTER_FLAG_SPEC_ALLOW
-	for _, more := range []uintptr{unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, 0} { // the first is from Linux 5.19
-		n, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags|more, uintptr(unsafe.Pointer(&text)))
-		if err = errno; errno == 0 {
-			// Since Linux 6.6, the process and the node can take turns on one CPU, which is several times as fast.
-			_ = unix.IoctlSetInt(int(n), unix.SECCOMP_IOCTL_NOTIF_SET_FLAGS, unix.SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP)
-			return int(n), nil
-		}
+	if fd, err = install(flags|unix.SECCOMP_FILTER_FLAG_WAIT_KILLABLE_RECV, text); err == unix.EINVAL { // before Linux 5.19
+		fd, err = install(flags, text)
 	}
-	return 0, err
+	if err == nil {
+		// Since Linux 6.6, the process and the node can take turns on one CPU, which is several times as fast.
+		_ = unix.IoctlSetInt(fd, unix.SECCOMP_IOCTL_NOTIF_SET_FLAGS, unix.SECCOMP_USER_NOTIF_FD_SYNC_WAKE_UP)
+	}
+	return fd, err
+}
+
+// installHere is taskpacks.Fork.Listen for the current thread.
+func installHere(flags uintptr, filter []byte) (int, error) {
+	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
+		return -1, err
+	}
+	text := unix.SockFprog{Len: uint16(len(filter) / unix.SizeofSockFilter), Filter: (*unix.SockFilter)(unsafe.Pointer(&filter[0]))}
+	fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&text)))
+	if errno != 0 {
+		return -1, errno
+	}
+	return int(fd), nil
 }
 
 // run answers until no process has the filter, or something arrives on stop.
@@ -409,8 +427,14 @@ func (tr *trap) report(p process, dir int, name, real string) {
 }
 
 // processes returns the worker and its descendants.
-func (tr *trap) processes() []int {
-	return withDescendants(childrenOf(fmt.Sprintf("/proc/self/task/%d", tr.thread)))
+func (tr *trap) processes() []int { return withDescendants(tr.workers()) }
+
+// workers returns the worker, if it has started.
+func (tr *trap) workers() []int {
+	if tr.fork != nil {
+		return []int{tr.fork.PID()}
+	}
+	return childrenOf(fmt.Sprintf("/proc/self/task/%d", tr.thread))
 }
 
 // accessOf returns what a call does to its path at a position, and whether it follows a link there.

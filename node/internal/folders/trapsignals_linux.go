@@ -75,7 +75,7 @@ func (tr *trap) noteHandler(p process, signal unix.Signal, action uint64) {
 		return
 	}
 	pid, _ := strconv.Atoi(fieldOf(status, "Tgid"))
-	isWorker := slices.Contains(childrenOf(fmt.Sprintf("/proc/self/task/%d", tr.thread)), pid)
+	isWorker := slices.Contains(tr.workers(), pid)
 	if signal == unix.SIGINT {
 		// Tracing has its costs, so two handlers go without. That of a worker stops a call, whose files are then dropped.
 		// Python's first one raises KeyboardInterrupt, also in the place of EINTR.

@@ -51,6 +51,9 @@ type tree struct {
 	outside  *outside.Watch                    // of the worker; may be nil
 	report   func(path string, hasParent bool) // see ReportWrites; may be nil
 
+	reserved  []*tree // for the forks of its process; see Reserve
+	needsTrap bool    // its worker is the fork of a process that had one
+
 	startedAt, idleAt time.Time
 
 	mu      sync.Mutex
@@ -78,7 +81,7 @@ func newTree(sh *shelf, root string) (*tree, error) {
 		uid: os.Geteuid(), gid: -1, version: new(version), isBlind: s.noTrap.Load(),
 	}
 	t.notes, t.inodes = t.top+".notes", map[string]uint64{}
-	err := errors.Join(t.makeAround(root), os.Chmod(t.top+root, 0o755))
+	err := errors.Join(t.makeAround(root), os.Chmod(t.top+root, 0o755), os.WriteFile(t.notes, nil, 0o600))
 	if err == nil {
 		t.root, err = os.Open(t.top + root)
 	}
@@ -86,6 +89,9 @@ func newTree(sh *shelf, root string) (*tree, error) {
 		t.remove()
 		return nil, err
 	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.all[t] = struct{}{}
 	return t, nil
 }
 
@@ -115,8 +121,8 @@ func (t *tree) start(ctx context.Context, v *version, user sandbox.User) error {
 	if t.isBlind {
 		mode = 0o600
 	}
-	os.Remove(t.notes)
-	if err := errors.Join(os.WriteFile(t.notes, nil, mode), t.handTo(user)); err != nil {
+	// It stays the same file, because a template may have a rule for it.
+	if err := errors.Join(os.Chmod(t.notes, 0o600), os.Truncate(t.notes, 0), os.Chmod(t.notes, mode), t.handTo(user)); err != nil {
 		return err
 	}
 	return errors.Join(t.moveTo(ctx, v), t.resetClock())
@@ -214,6 +220,7 @@ func (t *tree) Release() {
 	}
 	s := t.shelf.store
 	t.open, t.stopTrap, t.report, t.outside, t.idleAt = nil, nil, nil, nil, time.Now()
+	t.reserved, t.needsTrap = nil, false
 	if t.isBroken || t.undo(s.base, true) != nil {
 		t.remove()
 		return
@@ -225,6 +232,10 @@ func (t *tree) Release() {
 }
 
 func (t *tree) remove() {
+	s := t.shelf.store
+	s.mu.Lock()
+	delete(s.all, t)
+	s.mu.Unlock()
 	t.root.Close()
 	os.Remove(t.notes)
 	if os.RemoveAll(t.top) == nil {
@@ -237,7 +248,7 @@ func (t *tree) remove() {
 		return nil
 	})
 	if err := os.RemoveAll(t.top); err != nil {
-		t.shelf.store.log.Warn("copy of a folder not removed", "err", err)
+		s.log.Warn("copy of a folder not removed", "err", err)
 	}
 }
 

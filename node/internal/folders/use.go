@@ -86,7 +86,8 @@ func (u *Use) Wants(group string) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return (count >= manyEntries || count > 0 && s.noTrap.Load()) && !slices.ContainsFunc(s.idle, u.fits)
+	isFilled := func(t *tree) bool { return u.fits(t) && t.version.text != nil }
+	return (count >= manyEntries || count > 0 && s.noTrap.Load()) && !slices.ContainsFunc(s.idle, isFilled)
 }
 
 func (u *Use) fits(t *tree) bool { return t.shelf == u.shelf && t.path == u.version.head.Root }
@@ -94,33 +95,41 @@ func (u *Use) fits(t *tree) bool { return t.shelf == u.shelf && t.path == u.vers
 // WorkDir implements taskpacks.Folder.
 func (u *Use) WorkDir() string { return u.version.head.Dir }
 
-// NewCopy implements taskpacks.Folder.
-func (u *Use) NewCopy(ctx context.Context) (taskpacks.FolderCopy, error) {
-	return u.newCopyFor(ctx, u.shelf.store.cfg.Sandbox.NewTaskUser())
-}
-
-// newCopyFor returns the folder for a process of a user. An idle tree of the same folder needs only the changes since
-// its last use, whatever user it had then.
-func (u *Use) newCopyFor(ctx context.Context, user sandbox.User) (taskpacks.FolderCopy, error) {
-	s, root := u.shelf.store, u.version.head.Root
+// NewCopy implements taskpacks.Folder. An idle tree of the same folder needs only the changes since its last use,
+// whatever user it had then.
+func (u *Use) NewCopy(ctx context.Context) (_ taskpacks.FolderCopy, err error) {
+	root, user := u.version.head.Root, u.shelf.store.cfg.Sandbox.NewTaskUser()
 	if u.version.head.Proof != "" {
 		return inPlace{Path: root, User: uint32(user)}, nil
 	}
-	var t *tree
-	s.mu.Lock()
-	for i, idle := range slices.Backward(s.idle) {
-		if u.fits(idle) {
-			t, s.idle = idle, slices.Delete(s.idle, i, i+1)
-			break
-		}
-	}
-	s.mu.Unlock()
-	var err error
+	t := u.takeIdle(u.fits)
 	if t == nil {
 		if t, err = newTree(u.shelf, root); err != nil {
 			return nil, notCopied(err)
 		}
 	}
+	if err := u.begin(ctx, t, user); err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+// takeIdle returns the last idle tree that matches, or nil.
+func (u *Use) takeIdle(matches func(*tree) bool) *tree {
+	s := u.shelf.store
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for i, idle := range slices.Backward(s.idle) {
+		if matches(idle) {
+			s.idle = slices.Delete(s.idle, i, i+1)
+			return idle
+		}
+	}
+	return nil
+}
+
+// begin prepares a tree for a new worker. After an error, the tree is gone.
+func (u *Use) begin(ctx context.Context, t *tree, user sandbox.User) error {
 	t.reads = reads{isWatched: u.task.Resume != nil, paths: map[string]reading{}, ever: map[string]reading{}}
 	t.reads.first = map[readPath]term{}
 	if t.openings = (openings{}); u.task.Program {
@@ -128,9 +137,9 @@ func (u *Use) newCopyFor(ctx context.Context, user sandbox.User) (taskpacks.Fold
 	}
 	if err := t.start(ctx, u.version, user); err != nil {
 		t.remove()
-		return nil, notCopied(err)
+		return notCopied(err)
 	}
-	return t, nil
+	return nil
 }
 
 func notCopied(err error) error {

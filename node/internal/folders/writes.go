@@ -48,7 +48,7 @@ func (t *tree) Watch() {
 	if t.blind() {
 		return
 	}
-	stop, err := startTrap(t, t.outside, t.user != 0)
+	stop, err := startTrap(t, t.outside, t.user != 0, nil)
 	if t.stopTrap = stop; err != nil {
 		if s := t.shelf.store; !s.noTrap.Swap(true) {
 			s.log.Warn("each worker gets a full copy of its folder, because the kernel cannot report writes", "err", err)

@@ -78,6 +78,14 @@ func (d *Disk) NewWatch(own []string, standsAlone bool) *Watch {
 	}
 }
 
+// Inherit gives the Watch of a fork what its template has read. That has had no call.
+func (w *Watch) Inherit(from *Watch) {
+	from.mu.Lock()
+	defer from.mu.Unlock()
+	w.stamps, w.written, w.roots = maps.Clone(from.stamps), maps.Clone(from.written), maps.Clone(from.roots)
+	w.hashes, w.isBlind = maps.Clone(from.hashes), from.isBlind
+}
+
 // Counts reports whether an absolute path without links is one of the Disk.
 func (w *Watch) Counts(real string) bool { return w.rootOf(real) != "" }
 

@@ -178,14 +178,19 @@ func (c *cache) open() (*os.Root, error) {
 	return os.OpenRoot(c.dir)
 }
 
-// Dir returns the folder of the cache.
-func (h *Hold) Dir() string { return h.dir }
+// Dir returns the folder of the cache, or "" if h is nil.
+func (h *Hold) Dir() string {
+	if h == nil {
+		return ""
+	}
+	return h.dir
+}
 
-// Link makes .cache in the HOME of a process lead to the cache. It returns where that link points, and variables for the
-// process. If the process has another user than the node, the caller must mount Dir at that place.
-func (h *Hold) Link(home string, hasOtherUser bool) (at string, env []string, err error) {
+// Place returns where .cache in the HOME of a process must point, and variables for the process.
+// If the process has another user than the node, the caller must mount Dir at that place.
+func (h *Hold) Place(hasOtherUser bool) (at string, env []string) {
 	if at = h.dir; hasOtherUser {
 		at = filepath.Join(h.caches.cfg.Dir, ownDir)
 	}
-	return at, taskpacks.ModelVariables(h.models, at), os.Symlink(at, filepath.Join(home, ".cache"))
+	return at, taskpacks.ModelVariables(h.models, at)
 }

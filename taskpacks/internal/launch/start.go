@@ -75,6 +75,10 @@ type Spec struct {
 	Home      string              // its HOME, and also its working directory if Dir is empty
 	Tmp       string              // its TMPDIR and /tmp; "" means its HOME
 
+	Forks   *sandbox.Forks  // makes it a template; may be nil
+	From    *Template       // forks it; may be nil
+	Context context.Context // with From, ends the wait for the fork
+
 	translates bool // its arguments come from the caller, and may have paths in that folder
 }
 
@@ -106,6 +110,8 @@ type Starter struct {
 type Process struct {
 	*procgroup.Group
 	outside taskpacks.OutsideWatch // may be nil
+	env     []string
+	shows   bool // see sandbox.Plan.Shows
 }
 
 // Start runs a program. files become its descriptors 0, 1, 2 and so on. Start closes the process's ends of the pipes
@@ -134,11 +140,14 @@ func (s *Starter) Start(p Spec, pipes *Pipes, files ...*os.File) (started *Proce
 	if err != nil {
 		return nil, err
 	}
-	started = &Process{Group: g}
+	started = &Process{Group: g, env: s.env(&p), shows: plan.Shows()}
 	if p.Outside != nil {
 		started.outside = p.Outside.NewWatch(ownPaths(access))
 	}
-	pid, err := started.forkExec(&p, plan, s.env(&p), files)
+	if p.From != nil {
+		return started, started.fork(&p, plan, files)
+	}
+	pid, err := started.forkExec(&p, plan, files)
 	if err != nil {
 		g.Discard()
 	} else {
@@ -163,7 +172,7 @@ func (s *Starter) prepare(p *Spec, pipes *Pipes) (*sandbox.Plan, *sandbox.Access
 	}
 	access := sandbox.Access{
 		Read: append(slices.Clip(p.Read), p.Argv[0]), Write: p.Write, User: p.User, Home: p.Home, Tmp: p.Tmp,
-		GPUs: p.Resources.GPUs != "",
+		GPUs: p.Resources.GPUs != "", Forks: p.Forks,
 	}
 	if p.Folder != nil {
 		p.Folder.allow(&access)
@@ -185,8 +194,8 @@ func (s *Starter) prepare(p *Spec, pipes *Pipes) (*sandbox.Plan, *sandbox.Access
 }
 
 // forkExec makes the process, and waits for it in the background.
-func (g *Process) forkExec(p *Spec, plan *sandbox.Plan, env []string, files []*os.File) (pid int, err error) {
-	attr := &syscall.ProcAttr{Dir: cmp.Or(p.Dir, p.Home), Env: env, Sys: g.SysProcAttr()}
+func (g *Process) forkExec(p *Spec, plan *sandbox.Plan, files []*os.File) (pid int, err error) {
+	attr := &syscall.ProcAttr{Dir: cmp.Or(p.Dir, p.Home), Env: g.env, Sys: g.SysProcAttr()}
 	for _, f := range files {
 		attr.Files = append(attr.Files, f.Fd()) // Fd makes the descriptor blocking, as programs expect
 	}
@@ -220,9 +229,11 @@ func (g *Process) forkExec(p *Spec, plan *sandbox.Plan, env []string, files []*o
 
 // linkCache gives a process that is about to start the cache that it holds.
 func (p *Spec) linkCache(access *sandbox.Access) error {
-	at, env, err := p.Hold.Link(access.Home, p.User != 0)
-	if err != nil {
-		return fmt.Errorf("prepare ~/.cache: %w", err)
+	at, env := p.Hold.Place(p.User != 0)
+	if p.From == nil { // a fork makes the link itself, because its template can already change its folders
+		if err := os.Symlink(at, filepath.Join(access.Home, ".cache")); err != nil {
+			return fmt.Errorf("prepare ~/.cache: %w", err)
+		}
 	}
 	access.Cache, access.CacheAt = p.Hold.Dir(), at
 	// Otherwise, a model would have files in a folder that other models share, and could not be removed alone.

@@ -263,10 +263,11 @@ type input struct {
 	linked       bool
 }
 
-// newInputs returns the inputs of a worker that is about to start, and lets its program read them.
-func newInputs(space *scratch.Space, base string, program *launch.Program) *inputs {
+// newInputs returns the inputs of a worker that is about to start, and lets its program read them. dir is the
+// path for readOnly; it is relative if there can be none.
+func newInputs(space *scratch.Space, base, dir string, program *launch.Program) *inputs {
 	in := &inputs{space: space, base: base, user: program.User, placed: map[inputKey]*input{}, folders: new(atomic.Int64)}
-	if dir := base + "-values"; in.user == 0 && space.Sandbox.Holds() && os.Mkdir(dir, 0o700) == nil {
+	if in.user == 0 && filepath.IsAbs(dir) && space.Sandbox.Holds() && os.Mkdir(dir, 0o700) == nil {
 		in.readOnly = dir
 		program.Read = append(slices.Clip(program.Read), dir)
 	}

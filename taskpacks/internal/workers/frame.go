@@ -59,6 +59,9 @@ type Request struct {
 	// Keep makes the worker stay past Config.Idle, for later calls with the same owner and Env. Those may bring the
 	// folder of another start of the program.
 	Keep bool
+	// ForkGroup says that the program can be a template: see package workers. It returns a text that is the same for
+	// the calls whose workers may be forked from one process. nil makes each worker start afresh.
+	ForkGroup func() string
 
 	workDir string // in the caller's folder; "" without one
 }
@@ -159,6 +162,10 @@ type answer struct {
 	Usage *workerUsage `json:"usage"`
 
 	Helper *int `json:"helper"` // the id of a child process that outlasts calls
+
+	// Only templates send these.
+	Loaded   bool    `json:"loaded"`
+	Template *Report `json:"template"`
 
 	// Only shared workers send these.
 	Started    int     `json:"started"` // the id of the thread that runs the code

@@ -9,7 +9,6 @@ import (
 	"io"
 	"log/slog"
 	"os"
-	"slices"
 	"sync"
 	"time"
 
@@ -39,14 +38,11 @@ const (
 // ErrUnread means that the worker died before it read the request, so no code has run.
 var ErrUnread = errors.New("the worker had died")
 
-// errNotReady means that a worker did not become ready within Config.Ready.
-var errNotReady = errors.New("the worker was not ready in time")
-
 // Config is what all workers of a Host have in common. The fields without a comment are those of process.Config.
 type Config struct {
 	*launch.Starter
 	Ready             time.Duration // see process.Config.Start
-	MaxCalls          int
+	MaxCalls, CPUs    int
 	MaxRSS, MaxResult int64
 	Soft, Term        time.Duration
 	Log               *slog.Logger
@@ -67,6 +63,7 @@ type Worker struct {
 	folder *launch.CallerFolder // nil unless its calls have one
 	Cache  *caches.Hold         // nil unless its program has one
 
+	origin
 	base    string       // contains all of its folders
 	user    sandbox.User // owns them
 	version uint64       // of the sandbox in which it was started
@@ -84,123 +81,6 @@ type Worker struct {
 
 	retired   chan struct{} // closed by Retire
 	CleanedUp chan struct{} // closed when its processes and folders are gone
-}
-
-// Spec describes a worker to start.
-type Spec struct {
-	launch.Spec
-	Account     string // whose ~/.cache it has; "" unless each user has their own
-	Concurrency int    // 0 if it runs one call at a time
-
-	// Loading runs in the background while the process loads its program. Its ctx ends with that.
-	Loading func(ctx context.Context, pid int)
-}
-
-// Start starts a worker and waits until it is ready. Its output goes to log.
-func Start(ctx context.Context, cfg *Config, program Spec, log io.Writer) (*Worker, error) {
-	program.Env = slices.Concat(sharedEnv(program.Concurrency), program.Env)
-	var err error
-	if program.Hold, err = cfg.Caches.Hold(ctx, program.Cache, program.Account); err != nil {
-		return nil, err
-	}
-	if program.Folder, err = launch.NewCallerFolder(ctx); err != nil {
-		program.Hold.Release()
-		return nil, err
-	}
-	w, err := startProcess(cfg, program.Spec, log)
-	if err != nil {
-		program.Folder.Close()
-		program.Hold.Release()
-		return nil, err
-	}
-	if program.Concurrency > 0 {
-		w.Cgroup.AllowThreads(program.Concurrency)
-		if err := w.makeFolders(); err != nil {
-			w.shutDown(nil)
-			return nil, err
-		}
-	}
-	startCtx, cancel := context.WithTimeoutCause(ctx, cfg.Ready, errNotReady)
-	defer cancel()
-	cfg.Groups.Go(func() { program.Loading(startCtx, w.PID) })
-	a, err := w.exchange(startCtx, nil)
-	if err == nil && a.Ready && startCtx.Err() == nil {
-		w.Reusable = true
-		return w, nil
-	}
-	printed := w.shutDown(err)
-	var fatal error
-	if a.Fatal != nil {
-		a.Fatal.Aborted = true
-		fatal = w.taskError(a.Fatal)
-		printed = end(a.Fatal.Traceback)
-	}
-	switch {
-	case ctx.Err() != nil:
-		return nil, StoppedError(ctx, fatal)
-	case startCtx.Err() != nil:
-		return nil, &taskpacks.Error{
-			Reason: taskpacks.ReasonError, Type: "StartTimeout", Traceback: printed, Aborted: true,
-			Message: fmt.Sprintf("the pack was not ready after %v: make sure that its import ends, or start the "+
-				"nodes with a higher --pack-timeout", cfg.Ready),
-		}
-	case fatal != nil:
-		return nil, fatal
-	case err == io.EOF:
-		return nil, w.CrashError(printed)
-	case err == nil:
-		return nil, badFrame("%w: the first one must report that the worker is ready", errFrame)
-	}
-	return nil, err
-}
-
-// startProcess starts the process of a worker.
-func startProcess(cfg *Config, program launch.Spec, log io.Writer) (*Worker, error) {
-	program.User = program.Folder.User(cfg.Space.Sandbox)
-	base, err := cfg.Space.MakeBase(program.User)
-	if err != nil {
-		return nil, err
-	}
-	program.Write = append(slices.Clip(program.Write), base)
-	program.Home, err = cfg.Space.MakeFolder(base, program.User)
-	if err == nil { // apart from HOME, where the runner names the files that calls leave
-		program.Tmp, err = cfg.Space.MakeFolder(base, program.User)
-	}
-	if err == nil && program.Folder != nil {
-		err = program.Folder.ShareOutside(base, program.User, cfg.Space.Sandbox)
-	}
-	if err != nil {
-		cfg.Space.Remove(base)
-		return nil, err
-	}
-	inputs := newInputs(cfg.Space, base, &program.Program)
-	w := &Worker{
-		cfg: cfg, base: base, user: program.User, version: cfg.Space.Sandbox.Version(),
-		folder: program.Folder, Cache: program.Hold, inputs: inputs,
-		retired: make(chan struct{}), CleanedUp: make(chan struct{}),
-	}
-	var pipes launch.Pipes
-	// The child* files are the worker's ends of the pipes.
-	childFD3, requests := pipes.ToProcess()
-	answers, childFD4 := pipes.FromProcess()
-	output, childOutput := pipes.FromProcess()
-	childFD5, stackRequests := pipes.ToProcess()
-	stacks, childFD6 := pipes.FromProcess()
-	w.Process, err = cfg.Start(program, &pipes, cfg.Null, childOutput, childOutput, childFD3, childFD4, childFD5, childFD6)
-	if err != nil {
-		inputs.remove()
-		cfg.Space.Remove(base)
-		return nil, err
-	}
-	w.requests, w.fd4, w.answers = requests, answers, bufio.NewReaderSize(answers, 4<<10)
-	w.stack = newStackPipes(stackRequests, stacks.File)
-	w.log = launch.NewLogPipe(output, maxCrashOutput, func(text string) {
-		cfg.Log.Debug("a worker printed between calls", "bytes", len(text)) // the text may contain API keys
-	})
-	w.log.StartCall(log)
-	cfg.Groups.Go(w.log.Run)
-	cfg.Groups.Go(w.cleanUp)
-	return w, nil
 }
 
 // Call sends a request to the worker and returns the result. If the worker cannot be used again,
@@ -456,10 +336,7 @@ func (w *Worker) cleanUp() {
 	<-w.log.Ended
 	w.fd4.File.Close()
 	w.stack.close()
-	w.inputs.remove()
-	w.folder.Close()
-	w.Cache.Release()
-	w.cfg.Space.Remove(w.base)
+	w.release()
 }
 
 // IsUnused reports whether an idle worker has never had a call.
@@ -505,6 +382,14 @@ func (s *stackPipes) close() {
 	s.requests.Close()
 	s.fd6.Close()
 }
+
+// pause ends the thread of a template that answers. Requests wait until resume.
+func (s *stackPipes) pause() {
+	s.mu.Lock()
+	_, _ = s.requests.Write([]byte{0}) // if it has died, its other pipes tell
+}
+
+func (s *stackPipes) resume() { s.mu.Unlock() }
 
 // read returns the stacks of the worker's threads as text.
 func (s *stackPipes) read(ctx context.Context) (string, error) {

@@ -15,7 +15,7 @@ from pytasks._source.exact_default import is_exact_folder
 from pytasks._values.plain import SIMPLIFIERS, to_json
 
 from .base import logs
-from .base.channel import Channel, start_stack_thread
+from .base.channel import Channel, StackThread
 from .base.errors import ArgumentError, PackError, describe_error
 from .base.timing import timing
 from .calls import protocol
@@ -40,6 +40,7 @@ class Worker(runtime.Runtime):
         self.lock = threading.Lock()  # held while a thread writes to the channel
         self.main_thread = threading.get_ident()
         self.forked = False  # True in a child process that the pack's code forked
+        self.is_forking = False  # True while a template forks a worker
 
         self.call = None  # the running call
         self.request = None  # as the node has sent it
@@ -146,6 +147,8 @@ class Worker(runtime.Runtime):
     def after_fork(self):
         """Runs in a child process that the pack's code forked. The child must not talk to the
         node."""
+        if self.is_forking:
+            return
         self.channel.close()
         self.lock = threading.Lock()  # a thread that does not exist in the child may hold the old lock
         self.wait_lock = threading.Lock()
@@ -158,8 +161,8 @@ class Worker(runtime.Runtime):
             from .shared.worker import SharedWorker
 
             return SharedWorker(self.pack, int(os.environ.pop("_PYTASKS_CONCURRENCY"))).serve()
-        self.channel = Channel(3, 4)
-        start_stack_thread(Channel(5, 6).fds, self.read_stack)
+        self.channel, self.stack_pipes = Channel(3, 4), Channel(5, 6)
+        self.stack_thread = StackThread(self.stack_pipes.fds, self.read_stack)
         os.register_at_fork(after_in_child=self.after_fork)
         _signal.signal(_signal.SIGINT, self.stop)
         process = ProcessState(self)
@@ -168,7 +171,13 @@ class Worker(runtime.Runtime):
         began = time.monotonic()
         try:
             self.is_exact = is_exact_folder(self.pack.folder, self.pack.script)
-            self.pack.load()
+            if "_PYTASKS_FORK" in os.environ:
+                from .forks import template
+
+                began += template.serve(self)
+                self.stack_thread = StackThread(self.stack_pipes.fds, self.read_stack)
+            if not self.pack.is_loaded:
+                self.pack.load()
             hooks.worker_started()
         except BaseException as err:
             self.channel.write(to_json({"fatal": describe_error(self.pack, err, "the pack's import")}))

@@ -3,6 +3,7 @@ tasks whose callers may send code anyway. A process that has run one such task r
 
 from __future__ import annotations
 
+import contextvars
 import functools
 import json
 import logging
@@ -21,7 +22,7 @@ from pytasks._executor import display
 from pytasks._executor.envelope import (
     MAX_INLINE, RECORD, REPORT, Answer, Applied, Failure, Logger, Part, Request, Setup, inputs_in, seal, unseal,
 )
-from pytasks._program import pickling
+from pytasks._program import hooks, pickling
 from pytasks._program.pickling import PROTOCOL, Incompatible, Inputs, Parcel, differences, is_atom, load, new_exception
 from pytasks._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 from pytasks._values.plain import encode
@@ -159,7 +160,7 @@ class Observer:
         self.output: List[Tuple[int, bytearray]] = []
         self.size = 0
         self.live: Optional[Live] = None
-        self.outward = translation("outward")
+        self.outward: Any = None
         for fd, stream in (1, sys.__stdout__), (2, sys.__stderr__):
             # Handlers of logging keep the stream, so replacing sys.stderr would miss them.
             patches.wrap(stream.buffer, "write", self.write, fd)
@@ -253,6 +254,8 @@ class CallTask:
         timing.since = 0.0  # only the calls themselves are computing
         if not hasattr(self.worker, "calls"):
             self.worker.calls = Process(self.worker)
+        if not self.worker.calls.number:
+            self.worker.calls.begin()
         self.worker.calls.take_number(kwargs["data"].get("worker"))
         return Batch(self.worker.calls, kwargs["data"]).run("live" in kwargs["data"])
 
@@ -274,11 +277,17 @@ class Process:
         self.before: Dict[int, Dict[str, Any]] = {}  # the variables before any code of the caller ran; see scopes
         self.own: set[Tuple[int, str]] = set()  # those that the initializer has assigned
         worker.process.keeps_changes = True
-        self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
+        self.number = 0  # until begin
         self.child: Any = None  # what multiprocessing.current_process returns
-        patches.after_import("multiprocessing.process", self.become_child)
         script = worker.pack.modules.script_module() if worker.pack.script else "__main__"
         self.loggers = Loggers(script, self.observer.add_record, "")
+        self.template_notes: Dict[str, List[str]] = {}  # for the first answer
+
+    def begin(self) -> None:
+        """Does what a template cannot do for its workers."""
+        self.number = 1 + int.from_bytes(os.urandom(4), "big") // 4  # for clients that send none
+        self.observer.outward = translation("outward")
+        patches.after_import("multiprocessing.process", self.become_child)
 
     def become_child(self, module: Any) -> None:
         """Programs ask multiprocessing whether they are the main process, to do some things only once."""
@@ -300,13 +309,8 @@ class Process:
         if setup.max_tasks is not None and self.tasks >= setup.max_tasks:
             self.worker.process.retire("it has run max_tasks_per_child tasks")
         if self.tasks == 1:
-            notes["started"] = [str(os.getpid())]
-            sys.setrecursionlimit(max(sys.getrecursionlimit(), setup.settings["recursion_limit"]))
-        notes["threads"] = self.inherited.apply(setup.settings)
-        changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
-        if changed and setup.variables is not None:
-            self.apply(unpack(setup.variables, notes)[-1], changed)
-            self.digests.update(setup.digests)
+            notes.update(self.template_notes, started=[str(os.getpid())])
+        self.inherit(setup, notes)
         if not self.is_initialized:
             initializer = unpack(setup.initializer, notes) if setup.initializer is not None else None
             self.before = {id(scope): dict(scope) for scope in self.scopes()}
@@ -316,6 +320,16 @@ class Process:
                 timing.imports = imports + time.monotonic() - began  # it is a part of the worker's start
                 self.own = self.assigned()
             self.is_initialized = True
+
+    def inherit(self, setup: Setup, notes: Dict[str, List[str]]) -> None:
+        """Takes over what the workers of a local pool would get from their parent."""
+        if self.tasks <= 1:
+            sys.setrecursionlimit(max(sys.getrecursionlimit(), setup.settings["recursion_limit"]))
+        notes.setdefault("threads", []).extend(self.inherited.apply(setup.settings))
+        changed = {name for name, digest in setup.digests.items() if self.digests.get(name) != digest}
+        if changed and setup.variables is not None:
+            self.apply(unpack(setup.variables, notes)[-1], changed)
+            self.digests.update(setup.digests)
 
     def scopes(self) -> List[Any]:
         """Returns the environment, and the variables of each module of the program."""
@@ -344,6 +358,24 @@ class Process:
             os.environ.pop(name, None)
             os.environ.update({} if value is None else {name: value})
         getattr(runtime.runtime, "pack").variables().apply(state)
+
+
+def share_variables(worker: Any, request: Dict[str, Any], check: Callable[[], str]) -> str:
+    """Gives a template the global variables of a request. Returns why its forks cannot have them, or ""."""
+    envelope = request["args"].get("data") if request.get("runs_code") else None
+    if type(envelope) is not dict or "shares" not in envelope or hooks.start_hooks:  # those run before the variables
+        return ""
+    process = worker.calls = Process(worker)
+    added = {name: value for name, value in request.get("env", {}).items() if name not in os.environ}
+    os.environ.update(added)  # for the modules that the variables import
+    try:
+        contextvars.copy_context().run(process.inherit, unseal(envelope).setup, process.template_notes)
+    except (Exception, SystemExit) as err:  # the first call tries again, and reports it
+        return "its global variables cannot be loaded before a call: " + type(err).__name__
+    finally:
+        for name in added:
+            os.environ.pop(name, None)
+    return check()
 
 
 def tensors_among(function: Any, arguments: Any) -> Optional[Callable[[Any], None]]:

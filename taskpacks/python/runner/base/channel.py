@@ -52,22 +52,33 @@ def write_all(fd, data):
         done += os.write(fd, memoryview(data)[done:])
 
 
-def start_stack_thread(fds, read_stack):
-    """Starts a thread that sends the node a stack trace when it asks for one. A signal handler could not do
+class StackThread:
+    """A thread that sends the node a stack trace when it asks for one. A signal handler could not do
     this: it does not run while the main thread is in native code, and it would interrupt system calls."""
 
-    def answer_requests():
+    def __init__(self, fds, read_stack):
+        self.running, self.id = threading.Lock(), 0
+        self.running.acquire()
+        was = threading.stack_size(1 << 20)  # the default of 8 MiB would count as memory of the task
+        try:
+            _thread.start_new_thread(self.answer, (fds, read_stack))  # not a threading.Thread, which packs would find
+        except RuntimeError:
+            self.running.release()  # tasks can still run if the system allows no more threads
+        threading.stack_size(was)
+
+    def answer(self, fds, read_stack):
         _signal.pthread_sigmask(_signal.SIG_BLOCK, _signal.valid_signals())  # they are for the pack's threads
-        while os.read(fds[0], 1):
+        while os.read(fds[0], 1).strip(b"\0"):
             try:
                 text = read_stack()
             except BaseException as err:
                 text = "The stack cannot be read: %s\n" % message_of(err)
             write_all(fds[1], text.replace("\0", "").encode(errors="replace") + b"\0")
+        self.id = _thread.get_native_id()
+        self.running.release()
 
-    was = threading.stack_size(1 << 20)  # the default of 8 MiB would count as memory of the task
-    try:
-        _thread.start_new_thread(answer_requests, ())  # not a threading.Thread, which packs would find
-    except RuntimeError:
-        pass  # tasks can still run if the system allows no more threads
-    threading.stack_size(was)
+    def join(self):
+        """Waits until the node has sent a zero byte, and Linux has removed the thread."""
+        self.running.acquire()
+        while os.path.exists("/proc/self/task/%d" % self.id):
+            os.sched_yield()

@@ -23,13 +23,28 @@ class FolderCopy:
 
     def __init__(self, pack_folder: str, settings: Dict[str, Any]) -> None:
         """settings is the field folder of the script's manifest."""
+        self.pack_folder, self.settings = pack_folder, settings
+        self.caches: Dict[str, Any] = settings.get("caches", {})  # see cache_names in the client
+        self.links: Dict[str, str] = {}  # see link_from_home
+        self.imports_from: List[str] = []  # what it has added to sys.path
+        self.notes = -1  # see note_writes
+        self.locate()
+        if sys.platform == "linux":
+            self.import_without_listing()
+        if settings.get("umask") is not None:
+            os.umask(settings["umask"])
+
+    def locate(self) -> None:
+        """Finds the copy of this process. A fork has another one than its template."""
+        pack_folder, settings = self.pack_folder, self.settings
         self.path = os.environ["_PYTASKS_FOLDER"]  # on the caller's machine
         self.top = os.environ["_PYTASKS_FOLDER_TOP"]  # stands for / of that machine; "" if the folder is used in place
         self.root = self.path if is_same(self.path, self.top + self.path) else self.top + self.path
         self.is_moved = self.root != self.path
         self.inward = moved_paths.inward(self.path, self.root) if self.is_moved else None
         prefixes = {self.top + "/": "/"} if self.top else {}  # also for the folders around it
-        prefixes.update(self.link_from_home(settings.get("from_home", "..")))
+        self.links.update(self.link_from_home(settings.get("from_home", "..")))
+        prefixes.update(self.links)
         runtime.folders.update([self.path, *prefixes])
         if "on_windows" in settings:  # with slashes, which need no escape in JSON
             from pytasks._base.conventions import to_windows
@@ -40,7 +55,6 @@ class FolderCopy:
             }}
         self.outward = moved_paths.outward(prefixes) if prefixes else None
         self.directory = ""  # in which the last call was to start
-        self.caches: Dict[str, Any] = settings.get("caches", {})  # see cache_names in the client
         self.places: Dict[str, str] = {}  # where the caller has the pack's modules, by their paths in the pack
         self.sources: Dict[str, str] = {}  # the other way around, also for their folders
         for inside, relative in settings.get("files", {}).items():
@@ -49,13 +63,17 @@ class FolderCopy:
             if is_above or os.path.exists(place):  # a task may have passed another folder than its own
                 self.places[packed] = place
                 self.sources.update({place: packed, os.path.dirname(place): os.path.dirname(packed)})
-        sys.path += [os.path.normpath(os.path.join(self.root, path)) for path in settings.get("path", ())]
-        if sys.platform == "linux":
-            self.import_without_listing()
-        if settings.get("umask") is not None:
-            os.umask(settings["umask"])
+        wanted = [os.path.normpath(os.path.join(self.root, path)) for path in settings.get("path", ())]
+        if wanted != self.imports_from:
+            sys.path[:] = [path for path in sys.path if path not in self.imports_from] + wanted
+            self.imports_from = wanted
         with contextlib.suppress(OSError):  # the file is read-only if the node sees this very call
             self.note_writes(os.open(os.environ["_PYTASKS_FOLDER_NOTES"], os.O_WRONLY | os.O_APPEND))
+
+    def has_own_paths(self) -> bool:
+        """Reports whether the program may find paths that lead only to this worker's copy."""
+        found = [self.root, os.getcwd(), *self.places.values()]
+        return bool(self.top) and any((path + "/").startswith(self.top + "/") for path in found)
 
     def import_without_listing(self) -> None:
         """Imports list the folders on sys.path. In a named run, each call would then depend on all names in there, so
@@ -105,9 +123,13 @@ class FolderCopy:
         def hook(event: str, args: Any) -> None:
             if event == "open" and args[2] & (os.O_WRONLY | os.O_RDWR) and not isinstance(args[0], int):
                 kind = b"a" if args[2] & os.O_APPEND and not args[2] & os.O_TRUNC else b"w"
-                os.write(fd, kind + os.fsencode(os.path.realpath(args[0])) + b"\0")
+                os.write(self.notes, kind + os.fsencode(os.path.realpath(args[0])) + b"\0")
 
-        if os.fstat(fd).st_mode & 0o200:  # root can open any file
+        if self.notes >= 0:  # in a fork
+            os.dup2(fd, self.notes, inheritable=False)
+            os.close(fd)
+        elif os.fstat(fd).st_mode & 0o200:  # root can open any file
+            self.notes = fd
             patches.add_audit_hook(hook)
 
     def enter(self, directory: str, keeps_own: bool) -> None:

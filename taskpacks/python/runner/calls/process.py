@@ -110,6 +110,7 @@ class ProcessState:
         self.threads = set(threading.enumerate())
         self.busy = []  # threads of the last call that are still working
         self.umask = os.umask(0o077)
+        os.umask(self.umask)
         numbers = {getattr(resource, name) for name in dir(resource) if name.startswith("RLIMIT_")}
         self.limits = {number: resource.getrlimit(number) for number in numbers}
         tempfile = sys.modules.get("tempfile")

@@ -15,7 +15,7 @@ from pytasks._base.patches import after_import
 MAX_ITEMS, MAX_DEPTH = 20, 2  # of the containers and objects that are searched
 GLOBAL = {"random": "_inst", "numpy.random": "mtrand._rand", "torch": "default_generator"}  # by module
 CLASSES = (("Random", "random"), ("RandomState", "numpy"), ("Generator", "numpy"), ("Generator", "torch"))
-WORKER = os.urandom(4).hex()
+PROCESS = os.urandom(4).hex()  # forks have the same
 
 
 class Generators:
@@ -42,7 +42,8 @@ class Generators:
             return []
         from hashlib import sha256
 
-        return ["%s %s@%s" % (name, sha256(repr(used[name]).encode()).hexdigest(), WORKER) for name in used]
+        worker = "%s-%d" % (PROCESS, os.getpid())
+        return ["%s %s@%s" % (name, sha256(repr(used[name]).encode()).hexdigest(), worker) for name in used]
 
 
 def generators_in(name: str, value: Any, depth: int = MAX_DEPTH) -> Iterator[Tuple[str, Any]]:

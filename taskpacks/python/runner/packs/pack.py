@@ -81,6 +81,7 @@ class Pack:
         self.workdir = None  # a pytasks._program.workdir.WorkingDirectory, if tasks do not start in an empty folder
         self.folder_copy = None  # a base.folder_copy.FolderCopy, if they start in the caller's folder
         self.laptop = None  # a pytasks._program.laptop.Laptop, if the caller has a Mac or Windows
+        self.template_home = ""  # the HOME that the import had, if this process is a fork
         self.is_loaded = False
         self.tasks = {}
         self.warnings = []
@@ -242,6 +243,7 @@ class Script(Pack):
         self.has_calls = bool(manifest.get("calls"))
         self.conventions = self.release.startswith("script+") and manifest.get("python_flags", {}).get("conventions")
         self.imports = manifest.get("imports", ())  # modules that register something
+        self.includes_files = bool(manifest.get("include")) and "_PYTASKS_FOLDER" not in os.environ
         self.modules.plans = manifest.get("plans", {})
         self.modules.is_run_twice = "run_twice" in manifest
         if "_PYTASKS_FOLDER" in os.environ:
@@ -265,7 +267,7 @@ class Script(Pack):
 
     def follow_caller(self):
         """Runs after the Watcher has replaced the functions of os, so that it sees the paths that are really used."""
-        if self.conventions and sys.platform == "linux":
+        if self.conventions and sys.platform == "linux" and not self.laptop:
             from pytasks._program.laptop import install
 
             self.laptop = install(self.conventions)

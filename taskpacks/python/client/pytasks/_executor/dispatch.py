@@ -227,7 +227,7 @@ class Dispatcher(Adapter):
         task.named = [input.task for input in first.inputs if input.value is None]
         place = functools.partial(self.store.place_once, ephemeral=task.has_ephemeral and not more)
         data = seal(request, self.store.format, Upload, place)
-        data.update(more, worker=task.worker)
+        data.update(more, worker=task.worker, **code.template)
         if is_repeated:
             make_durable(self.store.nodes, data["files"])
         if task.has_ephemeral and code.folder is None:  # a call whose files are here must never run again

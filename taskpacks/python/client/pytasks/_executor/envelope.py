@@ -14,7 +14,9 @@ that the cluster can compare them when it repeats the task, and the rest is smal
 
 From level 5 on, a request may have "reports". If a call is still running when the time of the task is up, the worker
 then yields an item with the values so far, and with the note "started calls": the number of calls that it runs. With
-"ephemeral", the large values of an answer without failures need only one copy: see losses.py."""
+"ephemeral", the large values of an answer without failures need only one copy: see losses.py.
+
+A request may have "template" and "shares": see workers.template_for."""
 
 from __future__ import annotations
 

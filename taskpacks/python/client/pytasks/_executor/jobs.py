@@ -28,6 +28,7 @@ class Code(NamedTuple):
     folder_key: Tuple[str, ...] = ()  # what that adds to the key of a call in a named run
     moment: Any = None  # as in a Submission
     summaries: Any = None  # in a named run, those of the setup: see resume.summarize_setup
+    template: Dict[str, Any] = {}  # for the envelope: see workers.template_for
 
 
 class Calls(Job):

@@ -407,7 +407,7 @@ class CodeTracker:
         reads_number = last is not None and last.reads_number or is_new and self.reads_number(program)
         self.read_objects = count
         if last is not None and self.digests == digests and self.markers == (program.markers, program.nans):
-            code = Code(pack, release, last.setup, reads_number, summaries=last.summaries)
+            code = Code(pack, release, last.setup, reads_number, summaries=last.summaries, template=last.template)
             return last if code == last else code
         state: Dict[str, Dict[str, Any]] = {}
         for module, name in digests:
@@ -421,7 +421,9 @@ class CodeTracker:
             setup = workers.to_keep(setup, connected.values, self.initializer_summary)
         self.digests, self.markers = digests, (program.markers, program.nans)
         summaries = resume.summarize_setup(self, setup, connected) if self.has_keys else None
-        return Code(pack, release, setup, reads_number, summaries=summaries)
+        shares = any(one.is_large or one.value is not one.original for one in variables.values())
+        template = workers.template_for(setup, shares)
+        return Code(pack, release, setup, reads_number, summaries=summaries, template=template)
 
     def place_of(self, program: Any) -> Tuple[str, str]:
         """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""

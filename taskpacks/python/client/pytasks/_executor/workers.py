@@ -4,11 +4,12 @@ from __future__ import annotations
 
 import hashlib
 import os
-from typing import Any, Mapping, Tuple
+from typing import Any, Dict, Mapping, Tuple
 
 from .._calls.options import InvalidOption
 from .._program.comparison import without_lines
 from .._runs.summary import Summary
+from .._transport.nodes import THIS_START
 from .envelope import Setup
 from .resume import summary_of
 
@@ -22,6 +23,16 @@ def read_option(keep_workers: object) -> bool:
 def random_name() -> str:
     """Nodes of 0.5.0 may hand a worker over between two names that differ only before the first dash."""
     return "pool-" + os.urandom(16).hex()
+
+
+def template_for(setup: Setup, shares: bool) -> Dict[str, Any]:
+    """Names the process from which a node may fork workers: one for all pools of this start. With shares, it also gets
+    the global variables, because some are large, or rely on what the worker's import has made. Then it serves only
+    calls with the same ones."""
+    if not shares:
+        return {"template": THIS_START}
+    digest = hashlib.sha256(ascii((THIS_START, sorted(setup.digests.items()), setup.settings)).encode())
+    return {"template": digest.hexdigest()[:32], "shares": True}
 
 
 def to_keep(setup: Setup, variables: Mapping[Tuple[str, str], Any], initializer: Summary | None) -> Setup:

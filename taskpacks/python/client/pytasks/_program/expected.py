@@ -113,6 +113,7 @@ def is_same_place(own: str, callers: str) -> bool:
     if own == callers or copy is not None and copy.to_caller(own) == callers:
         return True
     roots = [pack.folder, os.environ.get("HF_HUB_CACHE"), home + "/.cache", home, os.getcwd(), *sys.path]
+    roots += [pack.template_home + "/.cache", pack.template_home] if pack.template_home else []
     tails = (own[len(root):] for root in roots if root and root != "/" and is_inside(own, root))
     return any(map(callers.endswith, tails)) and not (copy is not None and copy.contains(own))
 
