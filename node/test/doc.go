@@ -18,6 +18,7 @@
 //	values     arguments and results of Python tasks
 //	graphs     tasks that take the results of others, and the values that nodes hold for them
 //	executor   Executor, also with the tests of CPython
+//	forks      workers that are forked from a template, also with real libraries
 //	pools      Pool and joblib, also with the tests of CPython and joblib
 //	environments  the packages and the Python of a caller, on nodes that lack them
 //	exec       pytasks exec, also beside GNU parallel

@@ -26,6 +26,9 @@ type Entrance struct {
 func (p *Plan) hasMounts() bool { return p != nil && (p.user != 0 || p.view != nil) }
 
 // Entrance replaces ForkExec. The caller must close the result when the process has ended.
+//
+// Access.Tmp must belong to the node until then, with the mode 0755. The node makes folders in it, and a link of the
+// template must not lead it elsewhere.
 func (p *Plan) Entrance() (e *Entrance, err error) {
 	e = &Entrance{}
 	switch {
@@ -41,6 +44,9 @@ func (p *Plan) Entrance() (e *Entrance, err error) {
 			p.passwd = ""
 			return errors.Join(p.attachCache(), e.open("/proc/thread-self"))
 		})
+		if uid, gid := p.s.Owner(p.user); err == nil {
+			err = errors.Join(os.Chmod(p.tmp, 0o700), os.Lchown(p.tmp, uid, gid))
+		}
 	}
 	if err != nil {
 		e.Close()

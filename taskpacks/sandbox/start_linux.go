@@ -23,6 +23,7 @@ type Plan struct {
 	passwd  string  // a temporary file
 	view    *view   // nil unless Shows is true
 	forks   bool    // it is a template
+	tmp     string  // Access.Tmp
 
 	cache   *os.File // the mount of Access.Cache; nil unless it needs one
 	cacheAt string
@@ -36,7 +37,7 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 	if s == nil {
 		return nil, nil
 	}
-	p := &Plan{s: s, user: a.User, ruleset: -1, forks: a.Forks != nil}
+	p := &Plan{s: s, user: a.User, ruleset: -1, forks: a.Forks != nil, tmp: a.Tmp}
 	system, _ := s.system.current()
 	a.Read = slices.Concat(s.withoutDetours(s.cfg.Read), a.Read)
 	a.Write = slices.Concat(s.withoutDetours(s.cfg.Write), a.Write)
@@ -136,7 +137,7 @@ func (p *Plan) prepareFiles(a *Access) error {
 	}
 	if !p.files().usesTmp() {
 		p.mounts = append(p.mounts, mount{cmp.Or(a.Tmp, a.Home), "/tmp"})
-		a.Write = append(a.Write, a.Home)
+		a.Write = append(a.Write, a.Home, cmp.Or(a.Tmp, a.Home)) // the mount hides the rules for the folders around it
 	}
 	if !p.hasOwnUser() && p.s.account.named {
 		return nil

@@ -84,9 +84,6 @@ func (f *fork) finish() error {
 			return errors.New("the fork has not become a child of the node")
 		}
 	}
-	if session, err := unix.Getsid(pid); err != nil || session != pid {
-		return errors.New("the fork has no session of its own")
-	}
 	f.pid.Store(int64(pid))
 	return nil
 }

@@ -133,10 +133,14 @@ func (s *Starter) Start(p Spec, pipes *Pipes, files ...*os.File) (started *Proce
 	}
 	defer plan.Close()
 	defer s.FreeGPUs(p.Resources)()
-	g, err := s.Groups.NewGroup(procgroup.Spec{
+	group := procgroup.Spec{
 		User: p.User, Resources: p.Resources, Threads: p.Threads, Unlimited: p.Unlimited, Linger: p.Linger,
 		Home: p.Home, Pipes: pipes.ours,
-	})
+	}
+	if p.From != nil {
+		group.Template, group.SharesUser = p.From.process.Group, true
+	}
+	g, err := s.Groups.NewGroup(group)
 	if err != nil {
 		return nil, err
 	}

@@ -55,7 +55,9 @@ type Template struct {
 // only what its template may. A rule for a folder around them would let the template replace one with a link.
 type berth struct {
 	base string
-	tmp  string // in base; "" unless it is mounted at /tmp, which hides the folders around it from Landlock
+	// tmp is in base. It is "" unless it is mounted at /tmp, which hides the folders around it from Landlock. Between
+	// forks, it belongs to the node: see sandbox.Plan.Entrance.
+	tmp string
 }
 
 // StartTemplate starts a template, and waits until it has loaded so much as stage says. req is the call that needs it.
@@ -99,8 +101,8 @@ func (t *Template) prepare(cfg *Config, p *launch.Spec, stage string) error {
 			return err
 		}
 		if p.User != 0 {
-			if b.tmp, err = cfg.Space.MakeFolder(b.base, p.User); err == nil {
-				err = os.WriteFile(b.tmp+sandbox.PasswdSuffix, nil, 0o644)
+			if b.tmp, err = cfg.Space.MakeFolder(b.base, 0); err == nil {
+				err = errors.Join(os.Chmod(b.tmp, 0o755), os.WriteFile(b.tmp+sandbox.PasswdSuffix, nil, 0o644))
 			}
 			p.Forks.Read, p.Forks.Write = append(p.Forks.Read, b.tmp+sandbox.PasswdSuffix), append(p.Forks.Write, b.tmp)
 		}
@@ -181,7 +183,8 @@ func (t *Template) take() (b berth, err error) {
 // call may follow.
 func (t *Template) release(b berth, mayBeNeeded bool) {
 	space := t.w.cfg.Space
-	isClean := empty(b.base, b.tmp, b.tmp+sandbox.PasswdSuffix) && (b.tmp == "" || empty(b.tmp))
+	isClean := empty(b.base, b.tmp, b.tmp+sandbox.PasswdSuffix) &&
+		(b.tmp == "" || os.Lchown(b.tmp, 0, 0) == nil && os.Chmod(b.tmp, 0o755) == nil && empty(b.tmp))
 	if !isClean {
 		space.Remove(b.base)
 	}
@@ -207,7 +210,7 @@ func empty(dir string, kept ...string) bool {
 		}
 	}
 	info, noInfo := os.Lstat(dir)
-	return err == nil && noInfo == nil && info.Mode().Perm()&0o766 == 0o700
+	return err == nil && noInfo == nil && info.Mode().Perm()&0o722 == 0o700
 }
 
 // Retire ends the process. Its forks go on.

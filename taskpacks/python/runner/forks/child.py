@@ -19,10 +19,11 @@ from typing import Any, Dict, List, NoReturn
 from pytasks._base import runtime
 
 from ..base.channel import move_away
+from ..calls.process import resource  # type: ignore[attr-defined]  # importing it anew would slow down each call
 
 MAX_MESSAGE, MAX_DESCRIPTORS = 1 << 16, 10
 PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, CAPABILITY_VERSION = 47, 4, 0x20080522
-LANDLOCK_RESTRICT_SELF, SECCOMP_SET_MODE_FILTER = 446, 1
+LANDLOCK_RESTRICT_SELF, SECCOMP_SET_MODE_FILTER, RLIMIT_LOCKS = 446, 1, 10
 BUSY_FOR = 2.0  # a process that the node is starting may still have the template's listener, in seconds
 
 
@@ -83,6 +84,8 @@ class Forker:
                 os._exit(0)
             self.worker.is_forking = False
             os.setsid()
+            # Linux ignores this limit, so the node uses it to know the descendants: see procgroup.Spec.SharesUser.
+            resource.setrlimit(RLIMIT_LOCKS, (os.getpid(), resource.getrlimit(RLIMIT_LOCKS)[1]))
             node.send(b"worker")
             if not node.recv(1):  # until the node has set its limits
                 os._exit(1)
