@@ -15,22 +15,22 @@ import (
 // own what earlier ones have written. So it gets a mapped mount: see owners_linux.go.
 
 // mountCache returns a mount of a cache that is not attached yet.
-func (p *Plan) mountCache(dir string) (mount *os.File, err error) {
+func (p *Plan) mountCache(dir string) (*os.File, error) {
+	fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return nil, fmt.Errorf("mount the cache of a task: %w", err)
+	}
+	mount := os.NewFile(uintptr(fd), dir)
 	if !p.s.noMappedMounts.Load() {
 		var owner *idMap
 		if owner, err = p.idMap(); err == nil {
-			mount, err = owner.mount(dir, 0)
+			err = owner.apply(fd)
 		}
 		p.s.noMappedMounts.Store(err == unix.EINVAL || err == unix.ENOSYS || err == unix.EPERM || err == unix.ENOSPC)
 	}
 	var top unix.Stat_t
 	switch {
-	case mount == nil && p.s.noMappedMounts.Load():
-		var fd int
-		if fd, err = unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC); err != nil {
-			break
-		}
-		mount = os.NewFile(uintptr(fd), dir)
+	case p.s.noMappedMounts.Load():
 		// The group of all tasks is the next best. Only a file that a running process keeps to itself is out of reach.
 		err = changeAll(dir, func(f *os.File, mode fs.FileMode, gid uint32) error {
 			shared := mode | mode&0o700>>3
@@ -46,8 +46,7 @@ func (p *Plan) mountCache(dir string) (mount *os.File, err error) {
 		err = changeAll(dir, func(f *os.File, _ fs.FileMode, _ uint32) error { return f.Chown(0, 0) })
 	}
 	if err != nil {
-		mount.Close() // it may be nil
-		return nil, fmt.Errorf("give a task its cache: %w", err)
+		return nil, errors.Join(fmt.Errorf("give a task its cache: %w", err), mount.Close())
 	}
 	return mount, nil
 }

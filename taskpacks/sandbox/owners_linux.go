@@ -34,25 +34,16 @@ func (s *Sandbox) MapsOwners() bool { return s != nil && s.users.enabled() && s.
 
 // tryMapping returns why the folders in dir cannot have mapped mounts.
 func (s *Sandbox) tryMapping(dir string) error {
-	dir, err := os.MkdirTemp(dir, "sandbox-")
-	if err != nil {
-		return err
-	}
-	defer os.Remove(dir)
 	owner, err := (&Plan{s: s, user: s.NewUser()}).idMap()
 	if err != nil {
 		return err
 	}
-	mount, err := owner.mount(dir, 0)
+	mount, err := unix.OpenTree(unix.AT_FDCWD, cmp.Or(dir, os.TempDir()), unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return err
 	}
-	defer mount.Close()
-	var info unix.Stat_t
-	if err := unix.Fstat(int(mount.Fd()), &info); err != nil || info.Uid == owner.uid {
-		return err
-	}
-	return errors.ErrUnsupported
+	defer unix.Close(mount)
+	return owner.apply(mount)
 }
 
 // idMap returns the map for the process. Its folders and its cache share one, and so do processes of one user that
@@ -86,49 +77,23 @@ func (p *Plan) idMap() (*idMap, error) {
 	return m, nil
 }
 
-// mount returns a mapped mount of a folder that is not attached yet. flags are more of its attributes.
-func (m *idMap) mount(dir string, flags uint64) (*os.File, error) {
-	fd, err := unix.OpenTree(unix.AT_FDCWD, dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
-	if err != nil {
-		return nil, err
-	}
+// apply maps a mount that is not attached yet.
+func (m *idMap) apply(mount int) error {
 	defer runtime.KeepAlive(m)
-	if err := unix.MountSetattr(fd, "", unix.AT_EMPTY_PATH, &unix.MountAttr{
-		Attr_set: unix.MOUNT_ATTR_IDMAP | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV | flags, Userns_fd: uint64(m.file.Fd()),
-	}); err != nil {
-		unix.Close(fd)
-		return nil, err
-	}
-	return os.NewFile(uintptr(fd), dir), nil
+	return unix.MountSetattr(mount, "", unix.AT_EMPTY_PATH, &unix.MountAttr{
+		Attr_set: unix.MOUNT_ATTR_IDMAP | unix.MOUNT_ATTR_NOSUID | unix.MOUNT_ATTR_NODEV, Userns_fd: uint64(m.file.Fd()),
+	})
 }
 
-// planMapping returns the folders that get mapped mounts, each before those inside of it.
-func planMapping(a *Access) (folders []viewed) {
+// planMapping sets p.mapped. It shows each folder at its own path, which must have no links.
+func (p *Plan) planMapping(a *Access) (err error) {
+	p.mapped = &view{}
 	if top, ok := strings.CutSuffix(a.Show, a.ShowAt); ok && slices.Contains(a.Read, top) {
-		folders = append(folders, viewed{Shown{Dir: top}, true})
+		p.mapped.Folders = []viewed{{Shown{top, top}, true}}
 	}
-	return append(folders, viewedIn(a)...)
-}
-
-// cover puts mapped mounts over some folders, in the mount namespace of the current thread.
-func (m *idMap) cover(folders []viewed) error {
-	var mounts []*os.File
-	for _, f := range folders { // first, because a copy of a mapped mount cannot be mapped
-		var flags uint64
-		if f.IsReadOnly {
-			flags = unix.MOUNT_ATTR_RDONLY
-		}
-		mount, err := m.mount(f.Dir, flags)
-		if err != nil {
-			return err
-		}
-		defer mount.Close()
-		mounts = append(mounts, mount)
+	for _, f := range viewedIn(a) {
+		p.mapped.Folders = append(p.mapped.Folders, viewed{Shown{f.Dir, f.Dir}, f.IsReadOnly})
 	}
-	for i, f := range folders {
-		if err := unix.MoveMount(int(mounts[i].Fd()), "", unix.AT_FDCWD, f.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
-			return err
-		}
-	}
-	return nil
+	p.mapped.owner, err = p.idMap()
+	return err
 }

@@ -30,6 +30,7 @@ const (
 type view struct {
 	Folders []viewed // each comes before those inside of it
 	Needed  []string // what the process must still be able to use
+	owner   *idMap   // unless it is nil, the mounts are mapped
 
 	// Only for the helper:
 	UID, GID int
@@ -132,24 +133,9 @@ func (v view) startHelper(argv []string, attr syscall.ProcAttr, ruleset int) (pi
 	return syscall.ForkExec("/proc/self/exe", slices.Concat([]string{helperName, string(text)}, argv), &attr)
 }
 
-// planFolders prepares Access.Show and Access.ReadOnly.
-func (p *Plan) planFolders(a *Access) (err error) {
-	v := &view{Folders: viewedIn(a)}
-	if len(v.Folders) == 0 {
-		return nil
-	}
-	if p.user != 0 && p.s.MapsOwners() {
-		p.mapped = planMapping(a)
-		if p.owner, err = p.idMap(); err != nil {
-			return fmt.Errorf("give a task its folder: %w", err)
-		}
-	}
-	p.planView(v, a)
-	return nil
-}
-
 // planView sets p.view if the kernel and the node's folders allow it.
-func (p *Plan) planView(v *view, a *Access) {
+func (p *Plan) planView(a *Access) {
+	v := &view{Folders: viewedIn(a)}
 	for _, place := range systemPlaces("/etc", false) {
 		v.Needed = append(v.Needed, place.path)
 	}
@@ -218,11 +204,10 @@ func (p *Plan) enterFiles(v *view) error {
 	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
 		return err
 	}
-	if err := p.owner.cover(p.mapped); err != nil {
-		return fmt.Errorf("give a task its folder: %w", err)
-	}
-	if v == nil {
-		return nil
+	if p.mapped != nil {
+		if err := p.mapped.mount(func(string) bool { return true }); err != nil || v == nil {
+			return err
+		}
 	}
 	return v.mount(n.isOpen) // its copies of those mounts are mapped, too
 }
@@ -240,6 +225,11 @@ func (v *view) mount(isOpen func(dir string) bool) error {
 			return err
 		}
 		defer unix.Close(fd)
+		if v.owner != nil {
+			if err := v.owner.apply(fd); err != nil {
+				return err
+			}
+		}
 		mounts = append(mounts, fd)
 	}
 	for i, f := range v.Folders {

@@ -21,15 +21,13 @@ type Plan struct {
 	mounts  []mount // in the process's own view of the file system
 	ruleset int     // -1 without Landlock
 	passwd  string  // a temporary file
+	mapped  *view   // nil unless it owns the files of root in its folders
 	view    *view   // nil unless Shows is true
 	forks   bool    // it is a template
 	tmp     string  // Access.Tmp
 
 	cache   *os.File // the mount of Access.Cache; nil unless it needs one
 	cacheAt string
-
-	mapped []viewed // the folders in which it owns the files of root
-	owner  *idMap   // for those
 }
 
 // Prepare returns the sandbox for a new process. The caller must call Close.
@@ -61,9 +59,14 @@ func (s *Sandbox) Prepare(a Access) (*Plan, error) {
 		}
 		p.cacheAt = a.CacheAt
 	}
-	if err := p.planFolders(&a); err != nil {
-		p.Close()
-		return nil, err
+	if a.Show != "" || len(a.ReadOnly) > 0 {
+		if a.User != 0 && s.MapsOwners() {
+			if err := p.planMapping(&a); err != nil {
+				p.Close()
+				return nil, fmt.Errorf("give a task its folder: %w", err)
+			}
+		}
+		p.planView(&a)
 	}
 	if !s.usesLandlock(p.hasOwnUser()) {
 		return p, nil
