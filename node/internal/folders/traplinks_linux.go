@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"path"
 	"strconv"
 	"strings"
 
@@ -19,10 +20,18 @@ var errFormerLink = fmt.Errorf("the file is one of the shelf: %w", unix.EPERM)
 
 // withCopies returns the accesses of a call. If that moves a file or folder out of the tree, they begin with a copy.
 func (tr *trap) withCopies(e effect, accesses []access) []access {
-	if e != renames || len(accesses) < 2 || accesses[1].path == "" || tr.tree.nameOf(accesses[1].path) != "" {
+	if e != renames || len(accesses) < 2 || !tr.tree.canLeave(accesses[0].path, accesses[1].path) {
 		return accesses
 	}
 	return append([]access{{path: accesses[0].path, needsCopy: true, archives: true}}, accesses...)
+}
+
+// canLeave reports whether renaming would take something out of the tree. The kernel refuses that for a mounted tree, and
+// for another disk. A copy would then cost time, and its inode could make mv take it for a file that it has just moved.
+func (t *tree) canLeave(from, to string) bool {
+	var here, there unix.Stat_t
+	return t.user == 0 && strings.HasPrefix(from, t.top+"/") && t.nameOf(to) == "" && to != "" &&
+		unix.Stat(t.top, &here) == nil && unix.Stat(path.Dir(to), &there) == nil && here.Dev == there.Dev
 }
 
 // isFormerLink reports whether a call would change a file of the shelf through a descriptor, after the tree has lost its
