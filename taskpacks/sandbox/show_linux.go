@@ -218,6 +218,11 @@ func (v *view) mount(isOpen func(dir string) bool) error {
 	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
 		return err
 	}
+	if v.UID != 0 { // this is the helper
+		if err := copySSHSettings(); err != nil {
+			return err
+		}
+	}
 	var mounts []int
 	for _, f := range v.Folders { // first, because a cover may hide them
 		fd, err := unix.OpenTree(unix.AT_FDCWD, f.Dir, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)

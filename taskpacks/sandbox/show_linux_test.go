@@ -2,6 +2,7 @@ package sandbox
 
 import (
 	"errors"
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -17,9 +18,22 @@ func inEachKind(t *testing.T, test func(t *testing.T, cfg Config)) {
 			t.Run(kind.name, func(t *testing.T) { test(t, kind.cfg) })
 		}
 	}
-	if os.Geteuid() != 0 {
-		return
+	if os.Geteuid() == 0 {
+		must(t, repeatAsUser(t).run())
 	}
+}
+
+// repetition is a command that runs the current test as an ordinary user.
+type repetition struct{ *exec.Cmd }
+
+func (r repetition) run() error {
+	if out, err := r.CombinedOutput(); err != nil {
+		return fmt.Errorf("as an ordinary user: %w\n%s", err, out)
+	}
+	return nil
+}
+
+func repeatAsUser(t *testing.T) repetition {
 	program, err := os.ReadFile("/proc/self/exe")
 	must(t, err)
 	exe := publicFolder(t) + "/test"
@@ -27,9 +41,7 @@ func inEachKind(t *testing.T, test func(t *testing.T, cfg Config)) {
 	cmd := exec.Command(exe, "-test.run=^"+t.Name()+"$")
 	cmd.Dir, cmd.Env = "/", []string{"PATH=/usr/bin:/bin"}
 	cmd.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: testUID, Gid: testGID}}
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Errorf("as an ordinary user: %v\n%s", err, out)
-	}
+	return repetition{cmd}
 }
 
 // workFolder returns a folder that processes can enter. It is not in /tmp, so they get one of their own.

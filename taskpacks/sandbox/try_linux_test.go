@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strconv"
@@ -35,6 +36,10 @@ func tryOne(verb, arg string) (err error) {
 	switch verb {
 	case "read":
 		_, err = os.ReadFile(arg)
+	case "ssh": // it prints its settings, and connects to nothing
+		if out, _ := exec.Command("/usr/bin/ssh", "-GT", "127.0.0.1").CombinedOutput(); !strings.Contains(string(out), arg) {
+			err = errors.New(string(out))
+		}
 	case "list":
 		_, err = os.ReadDir(arg)
 	case "write":
