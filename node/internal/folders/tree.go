@@ -64,6 +64,7 @@ type tree struct {
 	since   unix.Timespec   // if it is blind, the files with a later change time may have changed; guarded by mu
 
 	inodes map[string]uint64 // if it is blind, what each path was at that time; guarded by mu
+	former map[uint64]string // the names that the node has taken from inodes; guarded by mu
 }
 
 // ownEntry is what a call has left at a path.
@@ -80,7 +81,7 @@ func newTree(sh *shelf, root string) (*tree, error) {
 		shelf: sh, path: root, top: filepath.Join(s.cfg.TreeDir, strconv.FormatInt(s.trees.Add(1), 10)),
 		uid: os.Geteuid(), gid: -1, version: new(version), isBlind: s.noTrap.Load(),
 	}
-	t.notes, t.inodes = t.top+".notes", map[string]uint64{}
+	t.notes, t.inodes, t.former = t.top+".notes", map[string]uint64{}, map[uint64]string{}
 	err := errors.Join(t.makeAround(root), os.Chmod(t.top+root, 0o755), os.WriteFile(t.notes, nil, 0o600))
 	if err == nil {
 		t.root, err = os.Open(t.top + root)
@@ -404,18 +405,6 @@ func (t *tree) empty(dir int, base string) bool {
 	}
 	defer file.Close()
 	return t.truncate(file) == nil
-}
-
-func (t *tree) unlink(dir int, base, name string) error {
-	if err := unix.Unlinkat(dir, base, 0); err == nil || err == unix.ENOENT {
-		return nil
-	}
-	root, err := os.OpenRoot(t.top + t.path)
-	if err != nil {
-		return err
-	}
-	defer root.Close()
-	return root.RemoveAll(name)
 }
 
 // create makes an entry, or gives a folder that exists its mode.

@@ -156,13 +156,14 @@ func (t *tree) unshare(c *cursor, name string) error {
 	if err != nil {
 		return err
 	}
-	defer source.Close()
 	temp := t.top + ".copy"
 	defer os.Remove(temp)
 	e := &entry{mode: fs.FileMode(now.Mode).Perm(), mtime: now.Mtim.Nano(), size: now.Size}
-	if err := t.copyTo(unix.AT_FDCWD, temp, source, e); err != nil {
+	err = t.copyTo(unix.AT_FDCWD, temp, source, e)
+	if source.Close(); err != nil { // before the rename, or NFS keeps it as a leftover
 		return err
 	}
+	t.noteFormer(name, &now)
 	t.noteSwap(name, unwritten)
 	return unix.Renameat(unix.AT_FDCWD, temp, c.fd(), filepath.Base(name))
 }
@@ -318,7 +319,9 @@ func (t *tree) completeMarks(marks map[string]mark) (map[string]mark, error) {
 			}
 		})
 	}
-	maps.DeleteFunc(marks, func(name string, m mark) bool { return m == 0 || strings.Contains("/"+name+"/", "/__pycache__/") })
+	maps.DeleteFunc(marks, func(name string, m mark) bool {
+		return m == 0 || strings.Contains("/"+name+"/", "/__pycache__/") || leftover.MatchString(name)
+	})
 	return marks, nil
 }
 
