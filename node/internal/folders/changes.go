@@ -131,6 +131,31 @@ func isRacy(mtime int64) bool {
 	return mtime%1e9 == 0 || time.Since(time.Unix(0, mtime)).Abs() < racyFor
 }
 
+// tickOf returns how long after a write with this time the next one may get the same. Some disks count only every
+// second, and FAT every other one.
+func tickOf(stamp unix.Timespec) time.Duration {
+	if stamp.Nsec == 0 {
+		return 2*time.Second + racyFor
+	}
+	return racyFor
+}
+
+// storedTime gives a file of the node a time, and returns what the disk has made of that.
+func storedTime(file string, mtime int64) (int64, error) {
+	var info unix.Stat_t
+	err := errors.Join(setTime(unix.AT_FDCWD, file, mtime), unix.Stat(file, &info))
+	return info.Mtim.Nano(), err
+}
+
+// hasTime reports whether a file has the time that it gets from an entry on this disk.
+func (t *tree) hasTime(info *unix.Stat_t, e *entry) bool {
+	if info.Mtim.Nano() == e.mtime {
+		return true
+	}
+	stored, err := storedTime(t.top, e.mtime)
+	return err == nil && info.Mtim.Nano() == stored
+}
+
 // isUnchanged reports whether a path with a mark is still what lookup says.
 func (t *tree) isUnchanged(c *cursor, name string, m mark) bool {
 	var info unix.Stat_t
@@ -148,9 +173,12 @@ func (t *tree) isUnchanged(c *cursor, name string, m mark) bool {
 	case kind == kindLink:
 		target, err := t.readLink(c, name)
 		return err == nil && target == was.target
-	case info.Size != was.size || mode != was.mode || info.Mtim.Nano() != was.mtime:
+	case info.Size != was.size || mode != was.mode || !t.hasTime(&info, was):
 		return false
-	case m == appended || m&^(appended|written) == 0 && (own == nil || !own.isRacy):
+	case m == appended:
+		return true
+	case info.Mtim.Nsec == 0 && t.startedAt.Sub(time.Unix(0, was.mtime)) < clockSlack: // a write may have got that second, too
+	case m&^(appended|written) == 0 && (own == nil || !own.isRacy):
 		return true
 	}
 	file, err := t.openFile(c, name, &info)

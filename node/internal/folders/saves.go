@@ -136,7 +136,7 @@ func (w *changesWriter) planSave(unsure map[string]doubt) (list *wire.ProgramFil
 		var info unix.Stat_t
 		kind, _ := w.cursor.stat(name, &info) // writing reports the error
 		fmt.Fprint(sum, w.slotOf(name, &info), unsure[name])
-		if kind == kindFile && time.Since(time.Unix(info.Ctim.Unix())) < racyFor { // the next write may get the same time
+		if kind == kindFile && time.Since(time.Unix(info.Ctim.Unix())) < tickOf(info.Ctim) {
 			fmt.Fprint(sum, time.Now())
 		}
 		switch was := w.tree.lookup(name); {

@@ -134,7 +134,7 @@ func (w *changesWriter) findUnsure(writes taskpacks.Writes) map[string]doubt {
 			continue
 		}
 		main, mayBeCopy := mainFile(name), m&(emptied|replaced) != 0
-		isNew := w.tree.blind() && !writes.Since.IsZero() && info.Mtim.Nano() >= writes.Since.UnixNano()
+		isNew := w.tree.blind() && !writes.Since.IsZero() && writes.Since.Sub(time.Unix(info.Mtim.Unix())) < tickOf(info.Mtim)
 		isNew = (isNew || w.tree.openingOf(name).isCut) && m&^altered != appended
 		if _, isOpen := writes.Open[name]; isOpen {
 			unsure[name] = seenOpen
