@@ -43,8 +43,21 @@ func (n *Node) openFolders(work string) error {
 	if err == nil {
 		n.onClose(n.folders.Close)
 		n.blobs.Register(n.folders)
+		for _, gap := range n.folders.Gaps() {
+			n.log.Warn(gap)
+		}
 	}
 	return err
+}
+
+// gaps returns fsm.Isolation.Gaps. Only a node with neither layers nor gaps is understood to have no sandbox on purpose.
+func (n *Node) gaps() []string {
+	gaps := slices.Concat(n.sandbox.Gaps(), n.folders.Gaps())
+	if n.sandbox == nil && len(gaps) > 0 {
+		return append(gaps, "tasks can read the files and secrets of pytasks, because --isolation is off: "+
+			"restart with --isolation default")
+	}
+	return gaps
 }
 
 func (n *Node) folderOf(ctx context.Context, t *fsm.Task) (executor.Folder, error) {

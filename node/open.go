@@ -434,7 +434,7 @@ func (n *Node) nodeUp() (*fsm.NodeUp, error) {
 	}
 	level := n.state.Level()
 	if level >= fsm.Level2 {
-		up.Isolation = &fsm.Isolation{Layers: n.sandbox.Layers(), Gaps: n.sandbox.Gaps()}
+		up.Isolation = &fsm.Isolation{Layers: n.sandbox.Layers(), Gaps: n.gaps()}
 		up.Resources = n.resources()
 	}
 	if level >= fsm.Level5 {

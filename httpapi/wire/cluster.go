@@ -120,7 +120,7 @@ type Resources struct {
 // Isolation describes the sandbox of a node.
 type Isolation struct {
 	Layers []string `json:"layers" doc:"What restricts the code of tasks: landlock, seccomp, own users. Empty if nothing does."`
-	Gaps   []string `json:"gaps" doc:"What tasks can do although they should not, and how to prevent it."`
+	Gaps   []string `json:"gaps" doc:"What tasks can do although they should not, what the machine lacks for folders, and how to change that."`
 }
 
 // Check is one condition for a node to be ready. Nodes send it to each other as JSON.

@@ -374,7 +374,7 @@ func (h *healthReport) describeIsolation(nodes []wire.NodeStatus) {
 	h.describeGaps(nodes)
 }
 
-// describeGaps says what the sandboxes do not prevent.
+// describeGaps says what the sandboxes do not prevent, and what the machines lack for folders.
 func (h *healthReport) describeGaps(nodes []wire.NodeStatus) {
 	known := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool {
 		return n.Isolation == nil || n.Status != "alive"

@@ -73,6 +73,7 @@ type Store struct {
 	received, sent  atomic.Int64
 	trees           atomic.Int64 // how many there have been
 	noTrap          atomic.Bool
+	gaps            []string
 	sweeping        sync.Mutex
 	pinned          atomic.Pointer[[]fsm.Stored] // see Pin
 
@@ -88,7 +89,9 @@ func Open(cfg Config) (*Store, error) {
 		cfg: cfg, log: cfg.Logger.With("component", "folders"), shelves: map[string]*shelf{}, wake: make(chan struct{}, 1),
 		all: map[*tree]struct{}{},
 	}
-	s.noTrap.Store(checkTrap(cfg.Sandbox.NewTaskUser() != 0) != nil)
+	if err := s.findGaps(); err != nil {
+		s.log.Warn("could not try the disk for folders", "err", err) // a node starts on a full disk, too
+	}
 	names, err := os.ReadDir(cfg.Dir)
 	if err != nil {
 		return nil, fmt.Errorf("open the folders of callers: %w", err)
