@@ -30,6 +30,7 @@
 // Start reading in host.go. The other files are:
 //
 //	pool.go, kind.go    which worker gets a call
+//	templates.go        from which process a new worker is forked
 //	warm.go, kept.go    the idle workers that stay: for an application, or for the next start of a program
 //	keeper.go, gate.go  what all pools have in common: who gives way, and who may start
 //	once.go             programs

@@ -49,4 +49,8 @@
 //
 // Such a worker gets no signals, and does not use descriptor 5. If a call does not stop, its worker gets no
 // new calls, and is killed when the others have finished. A stopped call returns when it has ended in either way.
+//
+// A Template finds the variable _PYTASKS_FORK, and a socket on descriptor 7. In place of "ready", it sends {"loaded": true}.
+// It then gets a zero byte on descriptor 5, and the request of the call that needs it, which it does not run. It answers
+// {"template": {...}}: see Report. If it does not fork, it goes on like any other worker. For the socket, see package launch.
 package workers
