@@ -5,7 +5,6 @@
 package cgroup
 
 import (
-	"bytes"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -50,6 +49,7 @@ type Group struct {
 	parent   *Parent
 	path     string
 	dir      *os.File     // open until the process has started
+	isInside bool         // its process starts there
 	pids     int          // how many processes and threads it may have
 	refusals atomic.Int64 // how often the kernel had refused more of them at the last call of ThreadLimitHit
 }
@@ -121,6 +121,7 @@ func (g *Group) write(file, text string) error {
 func (g *Group) StartIn(attr *syscall.SysProcAttr) {
 	if g != nil && !g.parent.Late {
 		setCgroup(attr, g.dir)
+		g.isInside = true
 	}
 }
 
@@ -128,7 +129,7 @@ func (g *Group) StartIn(attr *syscall.SysProcAttr) {
 // home is the group's HOME. whileRunning calls its argument unless the leader has ended, and keeps other
 // processes from getting its id meanwhile.
 func (g *Group) Adopt(leader int, home string, whileRunning func(func())) (err error) {
-	if g == nil || !g.parent.Late {
+	if g == nil || g.isInside {
 		return nil
 	}
 	moved := map[int]bool{}
@@ -235,27 +236,6 @@ func removeCgroup(path string) error {
 		}
 	}
 	return unix.Rmdir(path)
-}
-
-// ReapOrphans waits for orphans from the removed cgroup, and reports whether none are left. If the
-// node is process 1 of its container, nobody else does that, and there is no other way to find
-// orphans that started their own session.
-func (g *Group) ReapOrphans() bool {
-	if g == nil || os.Getpid() != 1 {
-		return true
-	}
-	name := []byte("/" + filepath.Base(g.path))
-	none := true
-	for _, pid := range procfs.IDs("/proc") {
-		_, rest, ok := bytes.Cut(procfs.Read(pid, "cgroup"), name)
-		if !ok || rest[0] >= '0' && rest[0] <= '9' {
-			continue
-		}
-		if _, err := syscall.Wait4(pid, nil, syscall.WNOHANG, nil); err == nil {
-			none = false // it is about to end, or it has ended and may have left children
-		}
-	}
-	return none
 }
 
 // removeLeftovers kills the processes in the cgroups of an earlier Parent with the same prefix, and

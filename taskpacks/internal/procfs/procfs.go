@@ -35,15 +35,30 @@ func IDs(folder string) (ids []int) {
 func Path(pid int, file string) string { return "/proc/" + strconv.Itoa(pid) + "/" + file }
 
 // Read returns the content of the file at Path.
-func Read(pid int, file string) []byte {
-	text, _ := os.ReadFile(Path(pid, file))
-	return text
+func Read(pid int, file string) []byte { return readFile(Path(pid, file)) }
+
+// readFile takes half as many system calls as os.ReadFile.
+func readFile(path string) []byte {
+	fd, err := syscall.Open(path, syscall.O_RDONLY|syscall.O_CLOEXEC, 0)
+	if err != nil {
+		return nil
+	}
+	defer syscall.Close(fd)
+	var text []byte
+	for buf := [4096]byte{}; ; {
+		n, err := syscall.Read(fd, buf[:])
+		if n > 0 {
+			text = append(text, buf[:n]...)
+		} else if err != syscall.EINTR {
+			return text
+		}
+	}
 }
 
 // statFields returns what the kernel says about a process, from its state on: "S", its parent, and so
 // on. It returns nothing if the process is gone. proc is "/proc", or the list of a process's threads.
 func statFields(proc string, pid int) [][]byte {
-	stat, _ := os.ReadFile(proc + "/" + strconv.Itoa(pid) + "/stat")
+	stat := readFile(proc + "/" + strconv.Itoa(pid) + "/stat")
 	// The format is "17 (any name) S 1 ...". The name may contain brackets and spaces.
 	return bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
 }
@@ -104,23 +119,31 @@ func hasEnviron(pid int) bool {
 }
 
 // Tree returns a process, and up to 256 of the descendants that main threads have started.
-func Tree(pid int) []int { return tree(pid, func(pid int) []int { return []int{pid} }) }
+func Tree(pid int) []int {
+	found := []int{pid}
+	for i := 0; i < len(found) && len(found) <= 256; i++ {
+		found = append(found, Children(found[i], found[i])...)
+	}
+	return found[:min(len(found), 257)]
+}
 
-// Family is Tree with the descendants of all threads, which takes longer. Parents come before their children.
-func Family(pid int) []int { return tree(pid, func(pid int) []int { return IDs(Path(pid, "task")) }) }
-
-func tree(pid int, threads func(pid int) []int) []int {
+// Family returns a process and all of its descendants. Parents come before their children.
+func Family(pid int) []int {
 	found := []int{pid}
 	for i := 0; i < len(found); i++ {
-		for _, thread := range threads(found[i]) {
-			for _, field := range bytes.Fields(Read(found[i], "task/"+strconv.Itoa(thread)+"/children")) {
-				if child, err := strconv.Atoi(string(field)); err == nil && len(found) <= 256 {
-					found = append(found, child)
-				}
-			}
+		for _, thread := range IDs(Path(found[i], "task")) {
+			found = append(found, Children(found[i], thread)...)
 		}
 	}
 	return found
+}
+
+// Children returns the children of a thread. Not every kernel lists them.
+func Children(pid, thread int) (pids []int) {
+	for field := range bytes.FieldsSeq(Read(pid, "task/"+strconv.Itoa(thread)+"/children")) {
+		pids = append(pids, sum(string(field)))
+	}
+	return pids
 }
 
 // IsZombie reports whether a process has ended. It is still listed until its parent waits for it.
@@ -171,17 +194,28 @@ func Resident(pid int) int64 {
 	return pages * int64(os.Getpagesize())
 }
 
+// Faults returns the page faults of a process that needed no disk. Each may have copied a page that it had shared.
+func Faults(pid int) int64 {
+	const minorFaults = 7 // in statFields
+	if fields := statFields("/proc", pid); len(fields) > minorFaults {
+		return int64(sum(string(fields[minorFaults])))
+	}
+	return 0
+}
+
 // OwnMemory returns how many bytes of a process would count against the limit of a cgroup. Memory that
-// processes share is divided among them. Mapped files are left out, because the kernel can drop them.
-// If the node may not read that, OwnMemory is Resident.
-func OwnMemory(pid int) int64 {
+// processes share is divided among them, and private leaves it out. Mapped files are left out, because the kernel can
+// drop them. If the node may not read that, both are Resident. It takes longer the larger the process is.
+func OwnMemory(pid int) (own, private int64) {
 	text := Read(pid, "smaps_rollup")
 	all, ok := Number(text, "Pss")
 	if !ok {
-		return Resident(pid)
+		own = Resident(pid)
+		return own, own
 	}
 	files, _ := Number(text, "Pss_File") // since Linux 5.3
-	return (all - files) << 10
+	dirty, _ := Number(text, "Private_Dirty")
+	return (all - files) << 10, min(dirty, all-files) << 10
 }
 
 // Number returns the number in a line such as "VmRSS:  1024 kB", which is not the first of text.

@@ -104,7 +104,10 @@ func (a *autogroups) balance(o *Owner) {
 			return
 		}
 		if !yields && time.Since(counted) >= countEvery {
-			nice, counted = a.niceFor(countBusy(groups)), time.Now()
+			nice, counted = 0, time.Now()
+			if runnable, _ := o.load(); runnable > a.crowd { // counting takes a while
+				nice = a.niceFor(o.countBusy(groups))
+			}
 		}
 		for _, g := range groups {
 			nice := nice
@@ -127,8 +130,8 @@ func (a *autogroups) balance(o *Owner) {
 }
 
 // countBusy returns how many of the groups have a process that wants a CPU or a disk.
-func countBusy(groups map[int]*Group) (n int) {
-	for _, pids := range processesByGroup(groups, false) {
+func (o *Owner) countBusy(groups map[int]*Group) (n int) {
+	for _, pids := range o.processesByGroup(groups, false) {
 		if slices.ContainsFunc(pids, procfs.IsBusy) {
 			n++
 		}
@@ -146,12 +149,22 @@ func (g *Group) setAutogroup(nice int) (err error) {
 	return err
 }
 
+// load returns how many threads of the machine want to run right now, and the id of the newest one. Both are 0 if
+// that is unknown.
+func (o *Owner) load() (runnable, newest int) {
+	var b [128]byte
+	n, _ := o.loadavg.ReadAt(b[:], 0)                    // n is 0 if there is no file; a short file returns io.EOF
+	if fields := bytes.Fields(b[:n]); len(fields) == 5 { // "0.20 0.18 0.12 1/80 11206"
+		text, _, _ := bytes.Cut(fields[3], []byte("/"))
+		runnable, _ = strconv.Atoi(string(text))
+		newest, _ = strconv.Atoi(string(fields[4]))
+	}
+	return runnable, newest
+}
+
 // IsCrowded reports whether more threads want to run right now than the node has CPUs, apart from this one.
 func (o *Owner) IsCrowded() bool {
-	var b [128]byte
-	n, _ := o.loadavg.ReadAt(b[:], 0) // as in lastPID
-	text, _, _ := bytes.Cut(b[:n], []byte("/"))
-	runnable, _ := strconv.Atoi(string(text[bytes.LastIndexByte(text, ' ')+1:]))
+	runnable, _ := o.load()
 	return runnable > runtime.NumCPU()+1 && !o.crowding.isElsewhere("/proc")
 }
 

@@ -21,10 +21,10 @@ func TestNiceFor(t *testing.T) {
 func TestCountBusy(t *testing.T) {
 	o, groups := newOwner(t, Config{}), map[int]*Group{}
 	for _, work := range []string{"sleep 1000", "sleep 1000", "while :; do :; done"} {
-		g, _ := run(t, o, Spec{}, "sh", "-c", "(echo works; "+work+") & wait")
+		g := run(t, o, Spec{}, "sh", "-c", "(echo works; "+work+") & wait")
 		groups[g.PID] = g
 	}
-	eventually(t, "one of three groups is busy", func() bool { return countBusy(groups) == 1 })
+	eventually(t, "one of three groups is busy", func() bool { return o.countBusy(groups) == 1 })
 }
 
 // TestCrowd checks that tasks get a smaller share of the CPUs while many of them are busy.

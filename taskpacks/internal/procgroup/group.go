@@ -1,12 +1,10 @@
 package procgroup
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -15,6 +13,7 @@ import (
 	"pytasks/taskpacks"
 	"pytasks/taskpacks/internal/cgroup"
 	"pytasks/taskpacks/internal/procfs"
+	"pytasks/taskpacks/sandbox"
 )
 
 // Group is a process that the Host started, and the process group that it leads.
@@ -42,8 +41,8 @@ type Group struct {
 	overMemory     atomic.Pointer[memoryKill] // nil unless it was killed because it used too much memory
 	killOnExit     killOnExit                 // kills the group when the node ends
 	hitThreadLimit int                        // see cgroup.Group.ThreadLimitHit; set before Done is closed
-	forks          int                        // lastPID when the process was last known to have no children
-	forksAt        time.Time                  // when that was; zero before the first IsAlone
+	forks          int                        // the newest process of the machine when this one was last known to have no children
+	endLead        func()                     // see lead
 
 	stopping atomic.Int32 // calls of stop in progress; a guest does not pause the group while it cleans up
 	pausing  sync.Mutex   // held from a SIGSTOP until its SIGCONT
@@ -60,6 +59,9 @@ func (g *Group) isTask() bool { return g.Resources.Threads > 0 }
 func (g *Group) Wait() {
 	<-g.adopted
 	defer close(g.Exited)
+	if g.PID == 0 { // Adopt has refused it
+		return
+	}
 	var used syscall.Rusage
 	g.Status = waitFor(g.PID, &used, func() {
 		g.CutShort = g.spec.Linger > 0 && !g.awaitOthers(g.spec.Linger)
@@ -68,14 +70,15 @@ func (g *Group) Wait() {
 		g.ended = true
 		syscall.Kill(-g.PID, syscall.SIGKILL)
 	})
+	g.endLead()
 	g.CPU, g.Peak = time.Duration(used.Utime.Nano()+used.Stime.Nano()), exitPeak(int64(used.Maxrss))
 }
 
 // awaitOthers reports whether the processes of the group other than its leader have ended in time.
 func (g *Group) awaitOthers(limit time.Duration) bool {
 	end := time.Now().Add(limit)
-	isOther := func(pid int) bool { return pid != g.PID }
-	for pause := time.Millisecond; slices.ContainsFunc(members(g.PID), isOther); pause = min(2*pause, 50*time.Millisecond) {
+	isOther := func(pid int) bool { return pid != g.PID && g.inGroup(pid) }
+	for pause := time.Millisecond; len(g.find(isOther)) > 0; pause = min(2*pause, 50*time.Millisecond) {
 		if time.Now().After(end) {
 			return false
 		}
@@ -93,9 +96,9 @@ func (g *Group) reap() {
 		g.overMemory.CompareAndSwap(nil, &memoryKill{})
 	}
 	g.Cgroup.Kill()
-	began := time.Now()
-	for pause := 100 * time.Microsecond; !g.isGone(); pause = min(2*pause, 20*time.Millisecond) {
-		// Polling is the only way, because these processes are not children of the node.
+	began, isLast := time.Now(), g.owner.leaveUser(g.spec.User)
+	for pause := 100 * time.Microsecond; !g.isGone(isLast); pause = min(2*pause, 20*time.Millisecond) {
+		// Polling is the only way, because most of these processes are not children of the node.
 		time.Sleep(pause)
 		if waited := time.Since(began); waited > 10*time.Second {
 			g.owner.log.Warn("processes of a task do not die", "group", g.PID)
@@ -112,44 +115,36 @@ func (g *Group) reap() {
 	close(g.Done)
 }
 
-// isGone reports whether no process is left in the group or its cgroup. Call it only after the
-// leader has ended.
-func (g *Group) isGone() bool {
-	for { // reap orphans: if the node is process 1 of its container, it becomes their parent
+// isGone reports whether no process is left in the group or its cgroup, and kills those that it finds. isLast means that
+// no other group has its user. Call it only after the leader has ended.
+func (g *Group) isGone(isLast bool) bool {
+	for { // reap orphans
 		if pid, err := syscall.Wait4(-g.PID, nil, syscall.WNOHANG, nil); pid <= 0 && err != syscall.EINTR {
 			break
 		}
 	}
-	if syscall.Kill(-g.PID, 0) == nil && len(members(g.PID)) > 0 {
+	if syscall.Kill(-g.PID, 0) == nil && len(g.processes()) > 0 {
 		return false
 	}
-	if left := g.spec.User.Processes(); len(left) > 0 { // they have left the group
-		for _, pid := range left {
-			syscall.Kill(pid, syscall.SIGKILL)
-		}
-		return false
+	if isLast {
+		return g.sweep() && g.Cgroup.Remove()
 	}
-	return g.Cgroup.Remove() && g.Cgroup.ReapOrphans()
+	return (g.spec.User == 0 || killAll(g.find(g.hasMarked))) && g.Cgroup.Remove()
 }
 
-// members returns the running processes of the group, or of its cgroup or its user if it has one.
-func (g *Group) members() []int {
-	switch {
-	case g.Cgroup != nil:
-		return g.Cgroup.Procs()
-	case g.spec.User != 0:
-		return g.spec.User.Processes()
+// sweep kills all processes of the user, and reports whether there were none.
+func (g *Group) sweep() bool {
+	if user := g.spec.User; sandbox.IsUser(uint32(user)) {
+		return killAll(user.Processes()) // the kernel itself says when there are none, so no hostile task can hide
 	}
-	return members(g.PID)
+	return killAll(g.find(g.spec.User.Has))
 }
 
-// has reports whether a process or thread belongs to the group, or to its user if it has one.
-func (g *Group) has(pid int) bool {
-	if g.spec.User != 0 {
-		return g.spec.User.Has(pid)
+func killAll(pids []int) (wereNone bool) {
+	for _, pid := range pids {
+		syscall.Kill(pid, syscall.SIGKILL)
 	}
-	of, err := syscall.Getpgid(pid)
-	return err == nil && of == g.PID
+	return len(pids) == 0
 }
 
 // Freeze calls f while the processes are stopped.
@@ -164,7 +159,7 @@ func (g *Group) Freeze(f func(pids []int)) {
 func (g *Group) whileStopped(f func(pids []int)) {
 	g.signal(-g.PID, syscall.SIGSTOP)
 	defer g.signal(-g.PID, syscall.SIGCONT)
-	pids := members(g.PID)
+	pids := g.processes()
 	awaitIdle(time.Second, pids...)
 	f(pids)
 }
@@ -295,54 +290,4 @@ var signalHints = map[syscall.Signal]string{
 	syscall.SIGXCPU: "it has used all the CPU time that the node's ulimit -t allows",
 	syscall.SIGXFSZ: "it wrote a larger file than the node's ulimit -f allows",
 	syscall.SIGKILL: "killed; the kernel does this when the machine runs out of memory: say what the task needs with memory= in @task",
-}
-
-const (
-	// maxNewPIDs is the number of new process ids up to which checking each is cheaper than listing all processes.
-	maxNewPIDs = 64
-	// sameRound is too short for the system to use all process ids and come back to the same ones.
-	sameRound = 250 * time.Millisecond
-)
-
-// IsAlone reports whether the call has left no other processes than helper, which may be 0. Listing processes is
-// slow, so it first checks those that were started since the last time.
-func (g *Group) IsAlone(helper int) bool {
-	before, last, isRecent := g.forks, g.owner.lastPID(), time.Since(g.forksAt) < sameRound
-	g.forks, g.forksAt = last, time.Now()
-	if last != 0 && last == before {
-		return true
-	}
-	isLeft := func(pid int) bool { return pid != helper && g.has(pid) }
-	// If lastPID has changed again, a child may have started another one and ended before it was checked.
-	if isRecent && g.Cgroup == nil && areStrangers(before, last, isLeft) && g.owner.lastPID() == last {
-		return true
-	}
-	left := slices.DeleteFunc(g.members(), func(pid int) bool { return pid == helper && pid != g.PID })
-	if len(left) > 1 {
-		g.owner.log.Debug("a call left processes behind: they and their worker are ended", "processes", len(left)-1)
-	}
-	return len(left) <= 1
-}
-
-// areStrangers reports whether no process with an id after before, up to last, is a member. It returns false
-// if the ids are unknown or too many, or have started again from the lowest.
-func areStrangers(before, last int, isMember func(pid int) bool) bool {
-	if before == 0 || last < before || last-before > maxNewPIDs {
-		return false
-	}
-	for pid := before + 1; pid <= last; pid++ {
-		if isMember(pid) {
-			return false
-		}
-	}
-	return true
-}
-
-// lastPID returns the id of the newest process or thread on this system, or 0 if it is unknown.
-func (o *Owner) lastPID() int {
-	var b [128]byte
-	n, _ := o.loadavg.ReadAt(b[:], 0) // n is 0 if there is no file; a short file returns io.EOF
-	text := bytes.TrimSpace(b[:n])
-	pid, _ := strconv.Atoi(string(text[bytes.LastIndexByte(text, ' ')+1:]))
-	return pid
 }

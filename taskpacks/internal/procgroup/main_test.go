@@ -5,15 +5,19 @@ package procgroup
 import (
 	"bufio"
 	"cmp"
+	"fmt"
 	"log/slog"
 	"os"
-	"os/exec"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"syscall"
 	"testing"
 	"time"
 
 	"go.uber.org/goleak"
+
+	"pytasks/taskpacks/sandbox"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -29,37 +33,68 @@ func newOwner(t *testing.T, cfg Config) *Owner {
 	return o
 }
 
-// run starts a program that counts as a call until it ends. It returns when the program has printed a line.
-func run(t *testing.T, o *Owner, spec Spec, argv ...string) (g *Group, line string) {
+// start starts a program that counts as a call until it ends.
+func start(t *testing.T, o *Owner, spec Spec, argv ...string) *process {
 	t.Helper()
-	path, err := exec.LookPath(argv[0])
+	in, input, err := os.Pipe()
 	must(t, err)
 	r, w, err := os.Pipe()
 	must(t, err)
-	t.Cleanup(func() { r.Close() })
+	t.Cleanup(func() { r.Close(); input.Close() })
 	must(t, o.BeginCall())
-	g, err = o.NewGroup(spec)
+	g, err := o.NewGroup(spec)
 	must(t, err)
-	attr := &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, w.Fd(), 2}, Sys: g.SysProcAttr()}
-	attr.Sys.Pdeathsig = 0 // this thread does not wait
-	pid, err := syscall.ForkExec(path, argv, attr)
+	attr := &syscall.ProcAttr{Dir: "/", Env: []string{"PATH=" + DefaultPath}, Files: []uintptr{in.Fd(), w.Fd(), 2}, Sys: g.SysProcAttr()}
+	if spec.User != 0 {
+		attr.Sys.Credential = &syscall.Credential{Uid: uint32(spec.User), Gid: uint32(spec.User)}
+	}
+	started := make(chan int)
+	sandbox.OnNewThread(func() {
+		defer o.EndCall()
+		var pid int
+		pid, err = syscall.ForkExec("/usr/bin/env", append([]string{"env"}, argv...), attr)
+		if started <- pid; err == nil {
+			g.Wait()
+		}
+	})
+	pid := <-started
 	must(t, err)
 	w.Close()
-	o.Go(func() {
-		g.Wait()
-		o.EndCall()
-	})
+	in.Close()
 	must(t, g.Adopt(pid))
-	line, err = bufio.NewReader(r).ReadString('\n')
-	must(t, err)
-	return g, line[:len(line)-1]
+	return &process{g, t, input, bufio.NewReader(r)}
+}
+
+// process is a program of a test.
+type process struct {
+	*Group
+	t      *testing.T
+	input  *os.File
+	output *bufio.Reader
+}
+
+// ask sends a line, and returns the number in the answer.
+func (p *process) ask(line string) int {
+	p.t.Helper()
+	fmt.Fprintln(p.input, line)
+	answer, err := p.output.ReadString('\n')
+	must(p.t, err)
+	n, _ := strconv.Atoi(strings.TrimSpace(answer))
+	return n
+}
+
+// run is start, and returns when the program has printed a line.
+func run(t *testing.T, o *Owner, spec Spec, argv ...string) *Group {
+	t.Helper()
+	p := start(t, o, spec, argv...)
+	p.ask("")
+	return p.Group
 }
 
 // shell is run for a script that prints nothing.
 func shell(t *testing.T, o *Owner, spec Spec, script string) *Group {
 	t.Helper()
-	g, _ := run(t, o, spec, "sh", "-c", "echo; "+script)
-	return g
+	return run(t, o, spec, "sh", "-c", "echo; "+script)
 }
 
 func must(t *testing.T, err error) {

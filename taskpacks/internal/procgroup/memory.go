@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"sync"
-	"syscall"
 	"time"
 
 	"pytasks/taskpacks"
@@ -193,13 +192,13 @@ func (w *memoryWatcher) killOverLimit(groups map[int]*Group) (room int64) {
 	if !slices.ContainsFunc(slices.Collect(maps.Values(groups)), w.enforces) {
 		return room
 	}
-	for g, pids := range processesByGroup(groups, false) {
+	for g, pids := range w.owner.processesByGroup(groups, false) {
 		if !w.enforces(g) {
 			continue
 		}
 		used := sum(pids, procfs.Resident)
 		if used > g.limit.bytes { // that was quick, but counts files, and shared memory several times
-			used = sum(pids, procfs.OwnMemory)
+			used = sum(pids, proportional)
 		}
 		if used > g.limit.bytes {
 			w.kill(g, &memoryKill{})
@@ -236,9 +235,9 @@ func (w *memoryWatcher) protectNode(groups map[int]*Group) (room int64, killed b
 		victim             *Group
 		used, excess, held int64
 	)
-	processes := processesByGroup(groups, true)
+	processes := w.owner.processesByGroup(groups, true)
 	for g, pids := range processes {
-		n := sum(pids, procfs.OwnMemory)
+		n := sum(pids, proportional)
 		held += n
 		if over := n - g.Resources.Memory; victim == nil || over > excess {
 			victim, used, excess = g, n, over
@@ -254,9 +253,7 @@ func (w *memoryWatcher) protectNode(groups map[int]*Group) (room int64, killed b
 		return plenty, false
 	}
 	if w.kill(victim, &memoryKill{container: limit, used: used}) {
-		for _, pid := range processes[victim] { // some may have left the group
-			syscall.Kill(pid, syscall.SIGKILL)
-		}
+		killAll(processes[victim]) // some may have left the group
 		w.owner.log.Warn("ended a task because the node is running out of memory", "limit", limit, "task_bytes", used)
 		awaitMemory(victim)
 	}
@@ -286,6 +283,11 @@ func awaitMemory(groups ...*Group) {
 			return
 		}
 	}
+}
+
+func proportional(pid int) int64 {
+	own, _ := procfs.OwnMemory(pid)
+	return own
 }
 
 func sum(pids []int, measure func(pid int) int64) (bytes int64) {
@@ -332,24 +334,6 @@ func (g *Group) SetIdle(idle bool) {
 	}
 	score = min(g.owner.oomScore+score, oomIdle)
 	os.WriteFile(procfs.Path(g.PID, "oom_score_adj"), []byte(strconv.Itoa(score)), 0)
-}
-
-// processesByGroup returns the processes of some groups, which are given by their ids. With strays, it
-// also finds descendants that have left their group, which is much slower.
-func processesByGroup(groups map[int]*Group, strays bool) map[*Group][]int {
-	found := map[*Group][]int{}
-	for _, pid := range procfs.IDs("/proc") {
-		for ancestor := pid; ancestor > 1; ancestor = procfs.Parent("/proc", ancestor) {
-			if id, err := syscall.Getpgid(ancestor); err == nil && groups[id] != nil {
-				found[groups[id]] = append(found[groups[id]], pid)
-				break
-			}
-			if !strays {
-				break
-			}
-		}
-	}
-	return found
 }
 
 // SpareMemory returns how many more bytes warm workers may use. It is negative if they must give some back. A running

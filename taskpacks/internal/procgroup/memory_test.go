@@ -30,7 +30,7 @@ const nearlyFull, full = (1024 - 64 + 1) << 20, (1024 - 16 + 1) << 20
 // TestSharedMemory checks that memory which processes share counts once.
 func TestSharedMemory(t *testing.T) {
 	o := newOwner(t, Config{MaxMemory: 256 << 20})
-	g, _ := run(t, o, Spec{}, "python3", "-c", `
+	g := run(t, o, Spec{}, "python3", "-c", `
 import os, time
 held = b"x" * (64 << 20)
 if all(os.fork() for _ in range(5)): print(flush=True)
@@ -50,8 +50,7 @@ func hold(t *testing.T, o *Owner, asked, bytes int64, inChild bool) *Group {
 	if inChild {
 		argv = append([]string{"sh", "-c", `setsid "$@" & wait`, "sh"}, argv...)
 	}
-	g, _ := run(t, o, Spec{Resources: Resources{Threads: 1, Memory: asked}}, argv...)
-	return g
+	return run(t, o, Spec{Resources: Resources{Threads: 1, Memory: asked}}, argv...)
 }
 
 // TestOrderInFullContainer checks which processes end first.

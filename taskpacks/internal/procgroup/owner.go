@@ -37,7 +37,7 @@ type Owner struct {
 
 	cfg     Config
 	log     *slog.Logger
-	loadavg *os.File // read by lastPID
+	loadavg *os.File // see load
 
 	cgroupsErr error          // why the node cannot use cgroups
 	watcher    *memoryWatcher // limits memory where cgroups do not
@@ -46,19 +46,22 @@ type Owner struct {
 	autogroups *autogroups
 	crowding   crowding
 
+	stopAdopting   func()
 	orphanKiller   orphanKiller // starts with the first process
 	warnKillOnExit sync.Once    // logs only once that newKillOnExit fails
 
 	mu     sync.Mutex
-	closed bool                // guarded by mu
-	groups map[*Group]struct{} // the groups that may still have processes; guarded by mu
-	wg     sync.WaitGroup      // calls, and goroutines for groups; added to under mu while not closed
+	closed bool                 // guarded by mu
+	groups map[*Group]struct{}  // the groups that may still have processes; guarded by mu
+	users  map[sandbox.User]int // how many groups have each, until their leaders end; guarded by mu
+	wg     sync.WaitGroup       // calls, and goroutines for groups; added to under mu while not closed
 }
 
 // NewOwner returns an Owner. To limit memory, it moves this process to a cgroup below its current one, if it may.
 func NewOwner(cfg Config) *Owner {
 	o := &Owner{
-		cfg: cfg, log: cfg.Log, groups: map[*Group]struct{}{}, Closing: make(chan struct{}),
+		cfg: cfg, log: cfg.Log, groups: map[*Group]struct{}{}, users: map[sandbox.User]int{},
+		Closing: make(chan struct{}), stopAdopting: adoptOrphans(),
 		oomScore: ownOOMScore(), nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(),
 	}
 	if cfg.Guest {
@@ -85,6 +88,7 @@ func (o *Owner) Stop() {
 func (o *Owner) Close() {
 	o.wg.Wait()
 	o.orphanKiller.stop()
+	o.stopAdopting()
 	o.loadavg.Close()
 }
 
@@ -130,13 +134,19 @@ const taskNice, maxNice = 5, 19
 
 // Spec describes a group whose process has not been made.
 type Spec struct {
-	User      sandbox.User // runs only this group; 0 is the node's user
+	User      sandbox.User // 0 is the node's user
 	Resources Resources
 	Threads   int // see process.Program, also for the next two
 	Unlimited bool
 	Linger    time.Duration
 	Home      string     // its HOME
 	Pipes     []*os.File // the node's ends
+
+	// Template is the group from which its process is forked, or nil. The pages that they share count for the template.
+	Template *Group
+	// SharesUser means that other groups have the same User. Its process must then set its soft RLIMIT_LOCKS to its own
+	// id. Linux ignores that limit, and daemons inherit it, so it marks them. The last group of a user ends all the rest.
+	SharesUser bool
 }
 
 // NewGroup prepares a group. The caller must have called BeginCall, so that Close waits for the new group as well. It
@@ -152,10 +162,25 @@ func (o *Owner) NewGroup(p Spec) (*Group, error) {
 	if err != nil {
 		return nil, err
 	}
+	o.mu.Lock()
+	o.users[p.User]++
+	o.mu.Unlock()
+	_, newest := o.load()
 	return &Group{
-		owner: o, spec: p, Cgroup: cg, limit: limit, Resources: p.Resources, forks: o.lastPID(),
+		owner: o, spec: p, Cgroup: cg, limit: limit, Resources: p.Resources, forks: newest,
 		adopted: make(chan struct{}), Exited: make(chan struct{}), Done: make(chan struct{}),
 	}, nil
+}
+
+// leaveUser reports whether a group that has ended was the last one of a user other than the node's.
+func (o *Owner) leaveUser(user sandbox.User) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if o.users[user]--; o.users[user] > 0 {
+		return false
+	}
+	delete(o.users, user)
+	return user != 0
 }
 
 // SysProcAttr makes a new process the leader of the group.
@@ -169,12 +194,23 @@ func (g *Group) SysProcAttr() *syscall.SysProcAttr {
 func (g *Group) Discard() {
 	g.Cgroup.CloseDir()
 	g.Cgroup.Remove()
+	if g.owner.leaveUser(g.spec.User) && g.spec.Template != nil { // the template has left its sweep to this group
+		g.spec.Template.sweep()
+	}
 }
 
-// Adopt takes ownership of a child of the node that leads its own session. After an error, the process is gone.
+// Adopt takes ownership of a child of the node that leads its own session. After an error, the group is gone.
 func (g *Group) Adopt(pid int) error {
 	o := g.owner
-	g.PID = pid
+	if g.spec.Template != nil {
+		if err := g.checkFork(pid); err != nil {
+			g.Discard()
+			close(g.adopted)
+			close(g.Done)
+			return err
+		}
+	}
+	g.PID, g.endLead = pid, lead(pid)
 	var killErr error
 	g.killOnExit, killErr = newKillOnExit(pid) // before g.Wait, so that no other process can have this id
 	close(g.adopted)

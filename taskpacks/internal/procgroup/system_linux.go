@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 	"sync"
 	"syscall"
@@ -103,14 +102,6 @@ func CPUTime(pid int) time.Duration {
 	var t unix.Timespec
 	_ = unix.ClockGettime(int32(^pid<<3|schedulerClock), &t)
 	return time.Duration(t.Nano())
-}
-
-// members returns the running processes of a process group.
-func members(pgid int) []int {
-	return slices.DeleteFunc(procfs.IDs("/proc"), func(pid int) bool {
-		of, err := syscall.Getpgid(pid)
-		return err != nil || of != pgid || procfs.IsZombie(pid)
-	})
 }
 
 // KillLeftovers kills the processes that Hosts left running when their node was killed. It finds
@@ -247,8 +238,10 @@ func setIdlePolicy(pid int) {
 }
 
 // ownNice returns the nice value of the node.
-func ownNice() int {
-	raw, err := unix.Getpriority(unix.PRIO_PROCESS, os.Getpid())
+func ownNice() int { return niceOf(os.Getpid()) }
+
+func niceOf(pid int) int {
+	raw, err := unix.Getpriority(unix.PRIO_PROCESS, pid)
 	if err != nil {
 		return 0
 	}

@@ -48,8 +48,14 @@ func waitFor(pid int, used *syscall.Rusage, ended func()) (status syscall.WaitSt
 // CPUTime returns 0, because only the end of a process tells its CPU time here.
 func CPUTime(int) time.Duration { return 0 }
 
-// members returns only pgid, because this system does not list the other processes of the group.
-func members(pgid int) []int { return []int{pgid} }
+func adoptOrphans() (stop func()) { return func() {} }
+
+// AdoptsOrphans returns false.
+func (*Owner) AdoptsOrphans() bool { return false }
+
+func orphans() []int { return nil }
+
+func lead(int) (end func()) { return func() {} }
 
 // KillLeftovers does nothing.
 func KillLeftovers(string) {}
