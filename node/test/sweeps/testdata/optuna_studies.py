@@ -6,6 +6,7 @@ import signal
 import subprocess
 import sys
 import time
+from importlib.util import find_spec
 from pathlib import Path
 
 import optuna
@@ -53,6 +54,41 @@ def test_pool(study):
         with pytest.raises(concurrent.futures.BrokenExecutor):
             pool.submit(study.optimize, trials.crash, n_trials=1).result()
     assert states(study) == ["COMPLETE"] * 10 + ["FAIL"]
+
+
+SAMPLERS = [name for name in optuna.samplers.__all__ if name.endswith("Sampler") and not name.startswith("Base")]
+# CMA-ES and GP need more libraries once their first trials are over.
+ARGUMENTS = {
+    "CmaEsSampler": lambda: {"n_startup_trials": 2 if find_spec("cmaes") else 99},
+    "GPSampler": lambda: {"n_startup_trials": 2 if find_spec("torch") else 99},
+    "GridSampler": lambda: {"search_space": {"x": range(0, 999, 100), "y": range(10)}},
+    "NSGAIISampler": lambda: {"population_size": 2},
+    "NSGAIIISampler": lambda: {"population_size": 2},
+    "PartialFixedSampler": lambda: {"fixed_params": {"y": 1}, "base_sampler": optuna.samplers.NSGAIISampler()},
+    "TPESampler": lambda: {"n_startup_trials": 2},
+}
+
+
+@pytest.fixture(scope="module")
+def pool():
+    with pytasks.Executor(1) as pool:
+        yield pool
+
+
+@pytest.mark.filterwarnings("ignore::optuna.exceptions.ExperimentalWarning")
+@pytest.mark.parametrize("kind", SAMPLERS)
+def test_each_sampler(kind, pool):
+    sampler = getattr(optuna.samplers, kind)(**ARGUMENTS.get(kind, dict)())
+    study = optuna.create_study(storage=pytasks.optuna.Storage(kind), sampler=sampler)
+    study.optimize(trials.on_grid, n_trials=1)
+    for _ in range(2):
+        pool.submit(study.optimize, trials.on_grid, n_trials=3).result()
+    trial = study.ask()
+    study.tell(trial, pool.submit(trials.on_grid, trial).result())
+    assert states(study) == ["COMPLETE"] * 8
+    assert len({trial.value for trial in study.trials}) > 1
+    if kind.startswith("NSGA"):
+        assert [sampler.get_trial_generation(study, trial) for trial in study.trials] == [0, 0, 1, 1, 2, 2, 3, 3]
 
 
 def test_lost_seed_is_told(study, name, monkeypatch):

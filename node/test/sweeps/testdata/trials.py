@@ -12,6 +12,10 @@ def square(trial):
     return trial.suggest_float("x", -10, 10) ** 2
 
 
+def on_grid(trial):
+    return trial.suggest_int("x", 0, 999) + trial.suggest_int("y", 0, 9)
+
+
 def with_seed(name, seed):
     sampler = optuna.samplers.RandomSampler(seed)
     return square(optuna.load_study(study_name="study", storage=pytasks.optuna.Storage(name), sampler=sampler).ask())

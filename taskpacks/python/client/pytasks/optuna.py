@@ -7,6 +7,7 @@ attempt of a task, or else a program, which renews a lease. Whoever reads the tr
 
 from __future__ import annotations
 
+import _thread
 import atexit
 import collections
 import contextlib
@@ -254,4 +255,16 @@ def _reduce_study(study: Any) -> Any:
     return reduced
 
 
+class _NewLock:
+    def __reduce__(self) -> Any:
+        return _thread.allocate_lock, ()
+
+
+def _sampler_state(sampler: Any) -> Dict[str, Any]:
+    """The genetic samplers of Optuna 5 have a lock, which pickle refuses. Each copy gets its own."""
+    return {name: _NewLock() if isinstance(one, _thread.LockType) else one for name, one in vars(sampler).items()}
+
+
 copyreg.pickle(optuna.Study, _reduce_study)
+if hasattr(optuna.samplers, "BaseGASampler") and "__getstate__" not in vars(optuna.samplers.BaseGASampler):
+    optuna.samplers.BaseGASampler.__getstate__ = _sampler_state
