@@ -583,7 +583,7 @@ func readOrCreate(dir string, own secret.Secret) (s secret.Secret, err error) {
 }
 
 // create creates a file with all of its text at once. If another process creates it at the same time,
-// the first one wins.
+// the first one wins. On a disk without hard links, the last one wins, and the others follow it.
 func create(file, text string) error {
 	tmp, err := os.CreateTemp(filepath.Dir(file), filepath.Base(file)+"-*")
 	if err != nil {
@@ -594,8 +594,8 @@ func create(file, text string) error {
 	if err := errors.Join(err, tmp.Sync(), tmp.Close()); err != nil { // an empty file after a crash would stay
 		return err
 	}
-	if err := os.Link(tmp.Name(), file); !errors.Is(err, fs.ErrExist) { // unlike Rename, Link replaces nothing
-		return err
+	if err := os.Link(tmp.Name(), file); err == nil || errors.Is(err, fs.ErrExist) { // Link replaces nothing
+		return nil
 	}
-	return nil
+	return os.Rename(tmp.Name(), file)
 }

@@ -73,6 +73,6 @@ func (s *shipment) compileFolder(ctx context.Context, l layer, folder, dir, at s
 		return
 	}
 	_, _, _ = trees.Get(ctx, s.lease, []string{"linked", out, dir}, func(string) (any, error) {
-		return nil, cmp.Or(trees.Link(filepath.Join(out, "files"), dir, at), s.o.Shipments.share(dir))
+		return nil, cmp.Or(trees.Link(filepath.Join(out, "files"), dir, at, s.o.Shipments.checkSpace), s.o.Shipments.share(dir))
 	})
 }

@@ -86,8 +86,9 @@ def write(path, data):  # never replaces the file, because tasks may already hav
         new.write(data)
     try:
         os.link(new.name, path)
-    except FileExistsError:
-        pass
+    except OSError:
+        if not os.path.exists(path):  # the disk has no hard links
+            return os.rename(new.name, path)
     os.remove(new.name)
 for source, compiled in files.items():
     if os.path.exists(compiled):
@@ -246,7 +247,7 @@ func probeInterpreter(ctx context.Context, path, folder, mode string, env []stri
 		if ctx.Err() != nil {
 			return interpreter{}, fmt.Errorf("start %s: %w", path, ctx.Err())
 		}
-		hint := cmp.Or(libraryHint(stderr.String()), "Python 3.8 or later is required")
+		hint := cmp.Or(libraryHint(stderr.String()), "check that it is Python 3.8 or later, and can write to "+folder)
 		return interpreter{}, fmt.Errorf("%w: %s: %w: %s; %s",
 			taskpacks.ErrNotEligible, path, err, end(stderr.Bytes()), hint)
 	}

@@ -251,7 +251,7 @@ func (s *shipment) join(layers []layer, prefixes []string, dir, site string) err
 	moved := map[string][]string{} // the further prefixes, by file
 	for _, l := range layers {
 		for top, at := range map[string]string{"site": site, "prefix": "."} {
-			if err := trees.Link(filepath.Join(l.dir, top), dir, at); err != nil {
+			if err := trees.Link(filepath.Join(l.dir, top), dir, at, s.o.Shipments.checkSpace); err != nil {
 				return fmt.Errorf("add the package %s: %w", l.Name, err)
 			}
 			for _, name := range l.Moved {
@@ -437,7 +437,7 @@ func (s *shipment) completeEditable() (err error) {
 			for _, folder := range folders {
 				at := filepath.Join(folder, module)
 				if !strings.ContainsAny(module, "./") && module != "" && isDir(filepath.Join(s.o.Dir, at)) {
-					err = errors.Join(err, trees.Link(filepath.Join(l.dir, "site", module), s.o.Dir, at))
+					err = errors.Join(err, trees.Link(filepath.Join(l.dir, "site", module), s.o.Dir, at, s.o.Shipments.checkSpace))
 				}
 			}
 		}

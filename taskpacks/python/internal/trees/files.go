@@ -3,7 +3,9 @@ package trees
 import (
 	"archive/tar"
 	"bufio"
+	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"io"
@@ -98,8 +100,9 @@ func Add(dir, name string, isProgram bool, content io.Reader) error {
 }
 
 // Link gives the folder at below dir a hard link to each file in the folder from, and a copy of each symbolic link. It
-// leaves files alone that exist already. If from is no folder, it does nothing.
-func Link(from, dir, at string) error {
+// leaves files alone that exist already. If from is no folder, it does nothing. A file that the disk cannot link is
+// copied, after checkSpace has agreed.
+func Link(from, dir, at string, checkSpace func(size int64) error) error {
 	if info, err := os.Lstat(from); err != nil || !info.IsDir() {
 		return nil
 	}
@@ -108,11 +111,11 @@ func Link(from, dir, at string) error {
 		return err
 	}
 	defer into.close(0)
-	return into.link(unix.AT_FDCWD, from, at)
+	return into.link(unix.AT_FDCWD, from, at, checkSpace)
 }
 
 // link is Link for the folder name in the open folder parent.
-func (f *folders) link(parent int, name, at string) error {
+func (f *folders) link(parent int, name, at string, checkSpace func(size int64) error) error {
 	fd, err := unix.Openat(parent, name, openFolder, 0)
 	if err != nil {
 		return fmt.Errorf("open %s: %w", name, err)
@@ -129,9 +132,11 @@ func (f *folders) link(parent int, name, at string) error {
 		switch {
 		case err != nil:
 		case entry.IsDir():
-			err = f.link(fd, name, path.Join(at, name))
+			err = f.link(fd, name, path.Join(at, name), checkSpace)
 		case entry.Type().IsRegular():
-			err = os.NewSyscallError("link "+name, unix.Linkat(fd, name, folder, name, 0))
+			if unix.Linkat(fd, name, folder, name, 0) != nil && unix.Fstatat(folder, name, &unix.Stat_t{}, noFollow) != nil {
+				err = os.NewSyscallError("copy "+name, copyFile(fd, folder, name, checkSpace))
+			}
 		case entry.Type() == fs.ModeSymlink:
 			target, size := make([]byte, unix.PathMax), 0
 			if size, err = unix.Readlinkat(fd, name, target); err == nil {
@@ -145,7 +150,31 @@ func (f *folders) link(parent int, name, at string) error {
 	return nil
 }
 
+// copyFile copies a file between open folders. It appears at once, because workers may already import from there.
+func copyFile(from, to int, name string, checkSpace func(size int64) error) error {
+	fd, err := unix.Openat(from, name, unix.O_RDONLY|unix.O_NOFOLLOW|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	source := os.NewFile(uintptr(fd), name)
+	defer source.Close()
+	var info unix.Stat_t
+	if err = unix.Fstat(fd, &info); err == nil {
+		err = checkSpace(info.Size)
+	}
+	if err != nil {
+		return err
+	}
+	partial, times := "."+rand.Text(), []unix.Timespec{info.Atim, info.Mtim} // bytecode has the time of its source
+	err = writeFile(to, partial, uint32(info.Mode)&0o555, source, nil)
+	if err := cmp.Or(err, unix.UtimesNanoAt(to, partial, times, noFollow)); err != nil {
+		return errors.Join(err, unix.Unlinkat(to, partial, 0))
+	}
+	return unix.Renameat(to, partial, to, name)
+}
+
 const (
+	noFollow   = unix.AT_SYMLINK_NOFOLLOW
 	openFolder = unix.O_RDONLY | unix.O_DIRECTORY | unix.O_NOFOLLOW | unix.O_CLOEXEC
 	maxDepth   = 100
 )

@@ -80,7 +80,7 @@ func TestNothingIsWrittenOutside(t *testing.T) {
 	first, _ := unpack(t, link("a", outside))
 	second, _ := unpack(t, tar.Header{Name: "a/file"})
 	root := t.TempDir()
-	if a, b := Link(first, root, "."), Link(second, root, "."); a != nil || b == nil {
+	if a, b := Link(first, root, ".", nil), Link(second, root, ".", nil); a != nil || b == nil {
 		t.Errorf("got %v and %v, want only the second to fail", a, b)
 	}
 	if found, _ := os.ReadDir(outside); len(found) > 0 {
