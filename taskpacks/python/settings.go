@@ -1,6 +1,7 @@
 package python
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
@@ -40,12 +41,13 @@ type settings struct {
 	pipErr error            // a file of pip is not valid
 	uvUser []byte           // the text of the user's uv.toml, or nil
 	uv     []map[string]any // each file of uv
+	etc    string           // see readSettings
 }
 
 // readSettings reads the settings from where pip and uv look for them. env is the node's
 // environment, and etc is "/etc" except in tests.
 func readSettings(env []string, etc string) *settings {
-	s := &settings{env: installerEnv(env), pip: pipConfig{}}
+	s := &settings{env: installerEnv(env), pip: pipConfig{}, etc: etc}
 	home := lookup(env, "HOME")
 	for i, variable := range s.env {
 		if name, value, _ := strings.Cut(variable, "="); strings.HasPrefix(name, "PIP_") {
@@ -201,7 +203,32 @@ func (s *settings) write(dir string) (env []string, err error) {
 		err = errors.Join(err, os.Mkdir(folder, 0o755), os.Chmod(folder, 0o755),
 			writePublic(filepath.Join(folder, "uv.toml"), s.uvUser))
 	}
+	if text := s.authorities(); len(text) > 0 {
+		file := filepath.Join(dir, "authorities.pem")
+		env = append(env, "SSL_CERT_FILE="+file, "PIP_CERT="+cmp.Or(s.pipOption("cert"), file))
+		err = errors.Join(err, writePublic(file, text))
+	}
 	return env, err
+}
+
+var certificate = regexp.MustCompile(`-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----`)
+
+// authorities returns the system's certificates with those that the settings name. pip 24.2 trusts them all, but uv and
+// older pips trust their own, or else one file. It returns nothing if the system has no such file, like a Mac.
+func (s *settings) authorities() []byte {
+	read := func(files ...string) (text []byte) {
+		for _, file := range files {
+			content, _ := os.ReadFile(file)
+			text = append(text, content...)
+		}
+		return text
+	}
+	text := read(s.etc+"/ssl/certs/ca-certificates.crt", s.etc+"/pki/tls/certs/ca-bundle.crt", s.etc+"/ssl/ca-bundle.pem")
+	if text != nil {
+		text = append(text, read(s.pipOption("cert"), lookup(s.env, "REQUESTS_CA_BUNDLE"), lookup(s.env, "CURL_CA_BUNDLE"),
+			lookup(s.env, "SSL_CERT_FILE"))...)
+	}
+	return bytes.Join(certificate.FindAll(text, -1), []byte("\n")) // without any keys beside them
 }
 
 // paths returns the files and folders that the settings name.

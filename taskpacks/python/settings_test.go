@@ -76,6 +76,27 @@ func TestCopiesOfSettings(t *testing.T) {
 	}
 }
 
+func TestAuthoritiesOfInstallers(t *testing.T) {
+	pem := func(kind, content string) string {
+		return "-----BEGIN " + kind + "-----\n" + content + "\n-----END " + kind + "-----"
+	}
+	files := map[string]string{"home/own.pem": pem("PRIVATE KEY", "secret") + pem("CERTIFICATE", "own")}
+	s, _ := settingsOf(t, files, "SSL_CERT_FILE=$ROOT/home/own.pem")
+	if env, err := s.write(t.TempDir()); env != nil || err != nil {
+		t.Errorf("without a store, got %q, %v; want the installers to keep their own authorities", env, err)
+	}
+	files["etc/pki/tls/certs/ca-bundle.crt"] = pem("CERTIFICATE", "system")
+	s, _ = settingsOf(t, files, "SSL_CERT_FILE=$ROOT/home/own.pem")
+	env, err := s.write(t.TempDir())
+	must(t, err)
+	for _, name := range []string{"SSL_CERT_FILE", "PIP_CERT"} {
+		got, _ := os.ReadFile(lookup(env, name))
+		if want := pem("CERTIFICATE", "system") + "\n" + pem("CERTIFICATE", "own"); string(got) != want {
+			t.Errorf("the file in %s has %q, want %q", name, got, want)
+		}
+	}
+}
+
 func TestPipFilesOnMacOS(t *testing.T) {
 	const support = "Library/Application Support/pip/pip.conf"
 	for _, file := range []string{".config/pip/pip.conf", support} {

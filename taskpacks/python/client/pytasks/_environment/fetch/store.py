@@ -17,7 +17,7 @@ from ..parts import cache_folder
 KEEP = 30 * 86400  # after the last use, in seconds
 KEEP_LACK = 3600  # how long a failure is not tried again, in seconds
 RESULT = "result.json"
-SETTINGS = ("UV_", "PIP_", "CONDA", "MAMBA", "SSL_", "PATH")  # begin the variables that may mend a failure
+SETTINGS = ("UV_", "PIP_", "CONDA", "MAMBA", "SSL_", "REQUESTS_", "CURL_", "PATH")  # variables that may mend one
 MAX_OUTPUT = 1500  # characters of a program's complaint that the user sees
 
 
@@ -84,11 +84,13 @@ def remove_unused() -> None:
                 remove(entry.path)
 
 
-def run(command: Sequence[str], folder: str, variables: Mapping[str, str], given: str = "") -> tuple[int, str, str]:
-    """Returns the exit status and both outputs of a program."""
+def run(
+    command: Sequence[str], folder: str, variables: Mapping[str, str | None], given: str = ""
+) -> tuple[int, str, str]:
+    """Returns the exit status and both outputs of a program. None removes a variable."""
+    env = {name: text for name, text in {**os.environ, "NO_COLOR": "1", **variables}.items() if text is not None}
     try:
-        done = subprocess.run(command, cwd=folder, env={**os.environ, "NO_COLOR": "1", **variables},
-                              input=given.encode(), capture_output=True)
+        done = subprocess.run(command, cwd=folder, env=env, input=given.encode(), capture_output=True)
     except OSError as err:
         return 127, "", str(err)
     return done.returncode, done.stdout.decode(errors="replace"), done.stderr.decode(errors="replace")

@@ -10,14 +10,15 @@ import shutil
 import sys
 import threading
 from importlib.util import find_spec
-from typing import Callable, Sequence
+from typing import Callable, Mapping, Sequence
 from urllib.parse import urlsplit
 
 from ..._source.exact_default import table
 from ..._values.failures import ClusterError
+from ..installed import read_text
 from ..interpreter import describe
 from ..setting import project_with
-from .store import Lack, keep, run
+from .store import Lack, keep, run, write
 from .target import Target
 
 OLDEST = (0, 9)  # of uv
@@ -26,7 +27,11 @@ NOT_FOUND = "your package index has no fitting version"
 NO_INDEX = "your machine could not reach its package index"
 PUBLIC = "pypi.org"
 # pip's settings that uv has under another name.
-NAMES = {"cert": "SSL_CERT_FILE", "client-cert": "SSL_CLIENT_CERT", "proxy": "ALL_PROXY"}
+NAMES = {"client-cert": "SSL_CLIENT_CERT", "proxy": "ALL_PROXY"}
+# Where Debian, RHEL, SUSE, and Alpine or macOS have their certificate authorities.
+SYSTEM_FILES = "ssl/certs/ca-certificates.crt", "pki/tls/certs/ca-bundle.crt", "ssl/ca-bundle.pem", "ssl/cert.pem"
+# These make uv ask the system, whose store is no file on macOS and Windows. uv 0.11 has renamed the first.
+SYSTEM_STORE = {"UV_NATIVE_TLS": "1", "UV_SYSTEM_CERTS": "1", "SSL_CERT_FILE": None, "SSL_CERT_DIR": None}
 
 
 class UV:
@@ -37,6 +42,7 @@ class UV:
         self.folder, self.follows_pip, self.on_start = folder, follows_pip, on_start
         self.lock, self.program = threading.Lock(), ""
         self.variables: dict[str, str] = {}  # they may have passwords, which other users would see in arguments
+        self.stores: list[Mapping[str, str | None]] = []  # variables for the trust stores to try; pip trusts them all
         self.has_index = True
         self.links: list[str] = []
         self.broken: Lack | None = None  # why uv does not run
@@ -56,7 +62,12 @@ class UV:
 
     def run(self, args: Sequence[str], given: str = "", **variables: str) -> tuple[int, str, str]:
         self.start()
-        return run([self.program, *args], self.folder, {**self.variables, **variables}, given)
+        for more in self.stores:
+            answer = run([self.program, *args], self.folder, {**self.variables, **more, **variables}, given)
+            if not answer[0] or not re.search(r"invalid\s+peer\s+certificate", answer[2]):
+                self.stores = sorted(self.stores, key=lambda other: other is not more)  # uv is slow to give up
+                break
+        return answer
 
     def pip(self, args: Sequence[str], given: str, target: Target, wheels: str, with_index: bool) -> str:
         """Returns the output of `uv pip`. wheels is a folder with more wheels, or ""."""
@@ -99,6 +110,20 @@ class UV:
             found.update(UV_INDEX=" ".join(urls), UV_INDEX_STRATEGY="unsafe-first-match")
         self.variables = {name: text for name, text in found.items() if text and not os.environ.get(name)}
         self.has_index = pip.get("no-index", "").lower() in ("", "0", "no", "false", "off")
+        self.stores = [authorities(pip.get("cert")), SYSTEM_STORE]
+
+
+def authorities(cert: str | None) -> dict[str, str]:
+    """Returns the variable for a file with all certificate authorities that the user has named, and the system's. uv
+    reads only one file, and then trusts nothing else. But SSL_CERT_FILE may be meant for the cluster alone."""
+    named = [cert, *map(os.environ.get, ("REQUESTS_CA_BUNDLE", "CURL_CA_BUNDLE", "SSL_CERT_FILE"))]
+    text = ""
+    for path in [*filter(None, named), *("/etc/" + name for name in SYSTEM_FILES)] if any(named) else ():
+        text += "\n".join(map(read_text, sorted(glob.glob(glob.escape(path) + "/*")) or [path])) + "\n"
+    text = "\n".join(dict.fromkeys(re.findall("-----BEGIN CERTIFICATE-----[^-]+-----END CERTIFICATE-----", text)))
+    if not text:
+        return {}
+    return {"SSL_CERT_FILE": os.path.join(keep(text, lambda new: write(os.path.join(new, "pem"), text))[0], "pem")}
 
 
 def find(folder: str) -> str:
