@@ -94,7 +94,7 @@ func goldenCommands() []*Command {
 			Labels:    []*Label{{Key: "zone", Value: "eu", Removed: true}},
 			Isolation: &Isolation{Layers: []string{"landlock"}, Gaps: []string{"tasks can stop the node"}, HidesFiles: true},
 			Temporary: true, Invited: true,
-			Platform:  &Platform{Name: "linux/arm64", Libc: "2.36", Pythons: []string{"3.12"}},
+			Platform:  &Platform{Name: "linux/arm64", Libc: "2.36", Pythons: []string{"3.12"}, Cuda: "12.4"},
 			Resources: &Resources{CpuMilli: 8000, Memory: 16 << 30, Gpus: 2, GpuShare: 1, Concurrency: 1, Group: "g"},
 		}}},
 		{Kind: &Command_NodeDown{NodeDown: &NodeDown{NodeBoot: at, Reason: ReasonWorkerLost, Forget: true}}},

@@ -200,6 +200,9 @@ func (n *Node) openPacks() (err error) {
 		n.log.Warn("tasks do not get a variable of --task-env, because the node does not have it", "name", name)
 	}
 	n.platform = &fsm.Platform{Name: python.Platform, Libc: python.Libc(), Pythons: python.Minors(n.cfg.Python)}
+	if n.cfg.GPUs > 0 {
+		n.platform.Cuda = machine.CUDA(firstSampleWait)
+	}
 	n.runtime, err = packdir.NewWithEnv(packdir.Config{
 		WorkDir: dirs["work"], EnvDir: dirs["envs"], WASMDir: dirs["wasm"], Python: n.cfg.Python,
 		StartTimeout: n.cfg.PackTimeout, WorkerIdle: n.cfg.WorkerIdle, WorkerMaxRSS: n.cfg.WorkerMaxRSS,
@@ -438,10 +441,10 @@ func (n *Node) nodeUp() (*fsm.NodeUp, error) {
 		up.Resources = n.resources()
 	}
 	if level >= fsm.Level5 {
-		up.Platform = n.platform
+		up.Platform = &fsm.Platform{Name: n.platform.Name, Libc: n.platform.Libc, Pythons: n.platform.Pythons}
 	}
 	if level >= fsm.Level6 {
-		up.Isolation.HidesFiles = n.hidesFiles()
+		up.Isolation.HidesFiles, up.Platform = n.hidesFiles(), n.platform
 	}
 	return up, nil
 }

@@ -38,4 +38,5 @@ type Platform struct {
 	Libc    string   `json:"libc,omitempty" doc:"The version of glibc, such as 2.36, or musl."`
 	Pythons []string `json:"pythons,omitempty" doc:"The minor versions of Python that the nodes have, such as 3.12."`
 	GPUs    bool     `json:"gpus,omitempty" doc:"The nodes have GPUs."`
+	CUDA    string   `json:"cuda,omitempty" doc:"The newest CUDA that their driver supports, such as 12.4, from cluster level 6 on."`
 }

@@ -63,7 +63,7 @@ func (i *Installer) Platforms() []wire.Platform {
 	all := map[string]wire.Platform{}
 	for _, n := range i.loader.cfg.State.Nodes() {
 		if p := n.Platform; p != nil {
-			one := wire.Platform{Name: p.Name, Libc: p.Libc, Pythons: p.Pythons, GPUs: n.Resources.GetGpus() > 0}
+			one := wire.Platform{Name: p.Name, Libc: p.Libc, Pythons: p.Pythons, CUDA: p.Cuda, GPUs: n.Resources.GetGpus() > 0}
 			all[fmt.Sprint(one)] = one
 		}
 	}

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Card is a sample of one GPU. What nvidia-smi does not know is zero.
@@ -64,12 +66,7 @@ func ReadCards(ctx context.Context, names []string) ([]Card, error) {
 
 // querySMI returns the rows that have all fields. nvidia-smi quotes nothing, so only the last field may contain commas.
 func querySMI(ctx context.Context, subject string, fields ...string) (rows [][]string, err error) {
-	program := "nvidia-smi"
-	if _, err := exec.LookPath(program); err != nil && exists("/", wslSMI) {
-		program = "/" + wslSMI
-	}
-	query := "--query-" + subject + "=" + strings.Join(fields, ",")
-	out, err := exec.CommandContext(ctx, program, query, "--format=csv,noheader,nounits").Output()
+	out, err := smi(ctx, "--query-"+subject+"="+strings.Join(fields, ","), "--format=csv,noheader,nounits").Output()
 	if err != nil {
 		return nil, fmt.Errorf("run nvidia-smi: %w %.200q", err, out) // it prints its errors to standard output
 	}
@@ -79,4 +76,33 @@ func querySMI(ctx context.Context, subject string, fields ...string) (rows [][]s
 		}
 	}
 	return rows, nil
+}
+
+func smi(ctx context.Context, args ...string) *exec.Cmd {
+	program := "nvidia-smi"
+	if _, err := exec.LookPath(program); err != nil && exists("/", wslSMI) {
+		program = "/" + wslSMI
+	}
+	return exec.CommandContext(ctx, program, args...)
+}
+
+var cudaVersion = regexp.MustCompile(`<cuda_(?:umd_)?version>(\d+\.\d+)<`)
+
+// CUDA returns the newest version that the driver supports, such as "12.4", or "" if it does not tell in time.
+func CUDA(timeout time.Duration) string {
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	answer := make(chan []byte, 1)
+	go func() { // nobody waits for it, because a process that hangs in the driver cannot be killed
+		out, _ := smi(ctx, "--query", "-u", "-x").Output() // as mamba asks
+		answer <- out
+	}()
+	select {
+	case out := <-answer:
+		if match := cudaVersion.FindSubmatch(out); match != nil {
+			return string(match[1])
+		}
+	case <-ctx.Done():
+	}
+	return ""
 }

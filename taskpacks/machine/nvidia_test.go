@@ -6,6 +6,7 @@ import (
 	"reflect"
 	"strings"
 	"testing"
+	"time"
 )
 
 func mockSMI(t *testing.T, script string) {
@@ -40,5 +41,23 @@ esac`)
 	mockSMI(t, "echo 'Failed to initialize NVML: Driver/library version mismatch'; exit 18")
 	if _, err := ReadCards(t.Context(), []string{"0"}); err == nil || !strings.Contains(err.Error(), "version mismatch") {
 		t.Errorf("got %v, want what nvidia-smi has said", err)
+	}
+}
+
+func TestCUDA(t *testing.T) {
+	for script, want := range map[string]string{
+		"echo '<driver_version>550.54.15</driver_version><cuda_version>12.4</cuda_version>'":      "12.4",
+		"echo '<cuda_version>Deprecated</cuda_version><cuda_umd_version>13.4</cuda_umd_version>'": "13.4",
+		"echo '<cuda_version>N/A</cuda_version>'":                                                 "",
+		"exit 9": "",
+	} {
+		mockSMI(t, script)
+		if got := CUDA(time.Minute); got != want {
+			t.Errorf("%s: got %q, want %q", script, got, want)
+		}
+	}
+	mockSMI(t, "exec /bin/sleep 3600")
+	if got := CUDA(time.Millisecond); got != "" {
+		t.Errorf("a driver that hangs: got %q, want nothing", got)
 	}
 }

@@ -4759,6 +4759,7 @@ type Platform struct {
 	Name          string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`       // such as "linux/amd64"
 	Libc          string                 `protobuf:"bytes,2,opt,name=libc,proto3" json:"libc,omitempty"`       // the version of glibc, such as "2.36"; "musl"; or "" if it is unknown
 	Pythons       []string               `protobuf:"bytes,3,rep,name=pythons,proto3" json:"pythons,omitempty"` // the minor versions of its Pythons, such as "3.12"
+	Cuda          string                 `protobuf:"bytes,4,opt,name=cuda,proto3" json:"cuda,omitempty"`       // the newest version that its driver supports, such as "12.4"; "" if it is unknown
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -4812,6 +4813,13 @@ func (x *Platform) GetPythons() []string {
 		return x.Pythons
 	}
 	return nil
+}
+
+func (x *Platform) GetCuda() string {
+	if x != nil {
+		return x.Cuda
+	}
+	return ""
 }
 
 // Isolation describes the sandbox in which a node runs the code of tasks.
@@ -13314,11 +13322,12 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	" \x01(\v2\x16.pytasks.fsm.ResourcesB\x04\xc0\x8b$\x02R\tresources\x12\"\n" +
 	"\ttemporary\x18\v \x01(\bB\x04\xc0\x8b$\x03R\ttemporary\x12\x1e\n" +
 	"\ainvited\x18\f \x01(\bB\x04\xc0\x8b$\x04R\ainvited\x127\n" +
-	"\bplatform\x18\r \x01(\v2\x15.pytasks.fsm.PlatformB\x04\xc0\x8b$\x05R\bplatform\"^\n" +
+	"\bplatform\x18\r \x01(\v2\x15.pytasks.fsm.PlatformB\x04\xc0\x8b$\x05R\bplatform\"x\n" +
 	"\bPlatform\x12\x18\n" +
 	"\x04name\x18\x01 \x01(\tB\x04\xc0\x8b$\x05R\x04name\x12\x18\n" +
 	"\x04libc\x18\x02 \x01(\tB\x04\xc0\x8b$\x05R\x04libc\x12\x1e\n" +
-	"\apythons\x18\x03 \x03(\tB\x04\xc0\x8b$\x05R\apythons\"j\n" +
+	"\apythons\x18\x03 \x03(\tB\x04\xc0\x8b$\x05R\apythons\x12\x18\n" +
+	"\x04cuda\x18\x04 \x01(\tB\x04\xc0\x8b$\x06R\x04cuda\"j\n" +
 	"\tIsolation\x12\x1c\n" +
 	"\x06layers\x18\x01 \x03(\tB\x04\xc0\x8b$\x02R\x06layers\x12\x18\n" +
 	"\x04gaps\x18\x02 \x03(\tB\x04\xc0\x8b$\x02R\x04gaps\x12%\n" +

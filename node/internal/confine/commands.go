@@ -151,6 +151,7 @@ func (g *Guard) nodeUp(_ context.Context, from string, c *fsm.Command) (err erro
 	up.Invited, up.Temporary, up.Http, up.Version = true, true, "", plain(up.Version, maxWord)
 	if p := up.Platform; p != nil { // every client that sends packages gets it
 		p.Name, p.Libc, p.Pythons = plain(p.Name, maxWord), plain(p.Libc, maxWord), p.Pythons[:min(len(p.Pythons), maxPythons)]
+		p.Cuda = plain(p.Cuda, maxWord)
 		for i := range p.Pythons {
 			p.Pythons[i] = plain(p.Pythons[i], maxWord)
 		}

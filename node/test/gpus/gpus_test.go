@@ -141,6 +141,12 @@ func TestGPUs(t *testing.T) {
 		p.WaitSucceeded(id, time.Minute)
 	})
 
+	test("clients learn the driver's CUDA", func(t *testing.T) {
+		admin := harness.Bearer(p.Login("admin", ps.AdminPassword()))
+		answer := p.Request(http.StatusOK, http.MethodPost, "/environments/check", `{"parts": []}`, admin...)
+		harness.CheckContains(t, string(answer.Body), `"gpus":true,"cuda":"12.4"`)
+	})
+
 	test("libraries", func(t *testing.T) {
 		harness.CheckContains(t, run(p, python, "libraries.py"), "all is well")
 		out, _ := p.TryCLI("exec", "echo RuntimeError: No CUDA GPUs are available >&2; false")

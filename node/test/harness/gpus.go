@@ -7,9 +7,10 @@ import (
 	"testing"
 )
 
-// smi answers the two queries of nvidia-smi in the format of NVIDIA's manual: the asked fields in their order, separated
+// smi answers the queries of nvidia-smi in the format of NVIDIA's manual: the asked fields in their order, separated
 // by a comma and a space. For an unknown field or format, it exits with 2. Its data is in files with a header.
 const smi = `#!/bin/sh
+[ "$*" != "--query -u -x" ] || exec echo '<nvidia_smi_log><cuda_version>12.4</cuda_version></nvidia_smi_log>'
 [ "$2" = --format=csv,noheader,nounits ] || exit 2
 query=${1#--query-}
 exec awk -F '|' -v asked="${query#*=}" '

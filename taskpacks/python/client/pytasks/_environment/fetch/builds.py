@@ -57,14 +57,14 @@ def fetch(environment: Environment, platforms: Sequence[Any], folder: str) -> tu
 
 
 def builds_for(environment: Environment, uv: UV, target: Target, group: Group) -> list[Build]:
-    builds = [Build(environment, uv, target, group.has_gpus)]
+    builds = [Build(environment, uv, target, group.cuda)]
     first, lacking = builds[0], [minors for minors in group.pythons if OWN_MINOR not in minors]
     if environment.fields.get("conda"):
         first.add_conda()
     if lacking and not first.is_conda and not first.add_python(is_needed=not all(lacking)):
         # Such a node takes its oldest Python that is not older than this one, or else its newest.
         others = {min([one for one in minors if one > OWN_MINOR] or minors[-1:]) for minors in lacking if minors}
-        builds += [Build(environment, uv, target._replace(minor=minor), group.has_gpus) for minor in sorted(others)]
+        builds += [Build(environment, uv, target._replace(minor=minor), group.cuda) for minor in sorted(others)]
         if all(lacking) and len(lacking) == len(group.pythons):
             del builds[0]
     for build in builds:
@@ -74,9 +74,9 @@ def builds_for(environment: Environment, uv: UV, target: Target, group: Group) -
 
 
 class Build:
-    def __init__(self, environment: Environment, uv: UV, target: Target, has_gpus: bool) -> None:
+    def __init__(self, environment: Environment, uv: UV, target: Target, cuda: str) -> None:
         self.environment, self.uv, self.target = environment, uv, target
-        self.solver = solver.Solver(target, has_gpus, uv.on_start)
+        self.solver = solver.Solver(target, cuda, uv.on_start)
         self.python = interpreter.VERSION if target.minor == OWN_MINOR else "3.%d.0" % target.minor
         self.is_conda = False
         self.wheels: list[tuple[Part, dict[str, Any]]] = []  # with more fields of their entries

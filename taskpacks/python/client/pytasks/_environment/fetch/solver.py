@@ -21,7 +21,6 @@ from .store import Lack, folder_for, keep, run, write
 from .target import Target
 
 SUBDIRS = {"x86_64": "linux-64", "aarch64": "linux-aarch64"}
-CUDA = "12.9"  # for nodes with GPUs; each driver for CUDA 12 runs the code of all its versions
 DOWNLOADS, TIMEOUT = 4, 60  # at the same time; of a silent server, in seconds
 NOT_FOUND = re.compile("does not exist|are not available")  # in the errors of mamba and of conda
 NAMED = re.compile(r"([\w.-]+) ?==?\d")
@@ -39,12 +38,12 @@ def find_tool() -> str:
 
 
 class Solver:
-    def __init__(self, target: Target, has_gpus: bool, on_start: Callable[[], None]) -> None:
+    def __init__(self, target: Target, cuda: str, on_start: Callable[[], None]) -> None:
         self.target, self.on_start = target, on_start
         self.variables = {
             "CONDA_SUBDIR": SUBDIRS[target.machine], "CONDA_OVERRIDE_GLIBC": target.libc,
             "CONDA_OVERRIDE_LINUX": "5.10", "CONDA_OVERRIDE_ARCHSPEC": target.machine,
-            "CONDA_OVERRIDE_CUDA": CUDA if has_gpus else "",
+            "CONDA_OVERRIDE_CUDA": cuda,
         }
 
     def python(self) -> list[Any]:

@@ -9,6 +9,7 @@ from typing import Any, Iterable, NamedTuple
 MACHINES = {"linux/amd64": "x86_64", "linux/arm64": "aarch64"}
 GLIBCS = (17, 28, *range(31, 41))  # uv knows these versions 2.N
 MAX_TARGETS = 16  # as in taskpacks.Environment
+USUAL_CUDA = "12.9"  # for nodes with GPUs that do not tell; each driver for CUDA 12 runs all its versions
 OWN_MINOR = sys.version_info[1]
 
 
@@ -34,7 +35,7 @@ class Group(NamedTuple):
     """The nodes that can run the same wheels."""
 
     pythons: list[list[int]]  # the minor versions that each kind of them has
-    has_gpus: bool
+    cuda: str  # the version that all their drivers support, or "" without GPUs
 
 
 def groups_of(platforms: Iterable[Any]) -> dict[Target, Group]:
@@ -45,9 +46,12 @@ def groups_of(platforms: Iterable[Any]) -> dict[Target, Group]:
             libc = one.get("libc", "")
             version = max([GLIBCS[0], *(known for known in GLIBCS if known <= minor_of(libc))])
             target = Target(one["name"], libc if libc == "musl" else "2.%d" % version)
-            pythons, has_gpus = groups.get(target, Group([], False))
+            pythons, cuda = groups.get(target, Group([], ""))
             minors = sorted(filter(None, map(minor_of, one.get("pythons", ()))))
-            groups[target] = Group([*pythons, minors], has_gpus or bool(one.get("gpus")))
+            if one.get("gpus"):
+                own = one["cuda"] if re.fullmatch(r"\d\d?\.\d\d?", one.get("cuda", ""), re.ASCII) else USUAL_CUDA
+                cuda = min(cuda or own, own, key=lambda text: [int(number) for number in text.split(".")])
+            groups[target] = Group([*pythons, minors], cuda)
     return dict(sorted(groups.items())[:MAX_TARGETS])
 
 
