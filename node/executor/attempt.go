@@ -215,7 +215,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		Parent:   a.task.Parent, Traceparent: a.task.Trace.GetTraceparent(), ProgramStart: a.task.ProgramStart,
 		Repeatable: a.isRepeatable(), Concurrency: held.group.Size, Reservation: held.number,
 		CPU: float64(held.group.needs.CPU) / 1000, Memory: held.group.needs.Memory, GPUs: held.gpus,
-		GPUShare: float64(held.group.needs.GPUShare) / wholeCard,
+		GPUShare: float64(held.share) / wholeCard,
 		Progress: func(fraction float64, text string) { e.setProgress(a, fraction, mask.hide(text), nil) },
 		ProgressData: func(fraction float64, text string, data json.RawMessage) {
 			e.setProgress(a, fraction, mask.hide(text), bytes.Clone(data))

@@ -35,6 +35,9 @@ func sizeOf(uses []cardUse) (size int64) {
 	return size
 }
 
+// isLocked reports whether the driver would refuse another process on the card.
+func (c *card) isLocked() bool { return c.Exclusive && len(c.held) > 0 }
+
 // idleFor returns the position in left of a worker that could run a task, or -1. fit is 2 if that worker has run the
 // same task type, and 1 if it only has the pack.
 func (c *card) idleFor(use cardUse) (i, fit int) {
@@ -54,7 +57,7 @@ func (r *room) takeCards(s *reservation, t *fsm.Task) bool {
 	}
 	use := cardUse{fsm.PackKey(t.Type, t.Release), t.Type, cmp.Or(needs.GPUShare, wholeCard)}
 	able := slices.DeleteFunc(slices.Clone(r.cards), func(c *card) bool {
-		return r.skips(c) || sizeOf(c.held)+use.size > wholeCard
+		return r.skips(c) || c.isLocked() || sizeOf(c.held)+use.size > wholeCard
 	})
 	if int64(len(able)) < max(1, needs.GPUs) {
 		return false
@@ -81,7 +84,9 @@ func (r *room) takeCards(s *reservation, t *fsm.Task) bool {
 		}
 		c.held, s.cards, s.gpus = append(c.held, use), append(s.cards, c), append(s.gpus, c.Name)
 	}
-	s.use = use
+	if s.use = use; !s.cards[0].Exclusive { // otherwise, all idle workers must leave the card
+		s.share = needs.GPUShare
+	}
 	return true
 }
 
@@ -99,7 +104,8 @@ func (r *room) skips(c *card) bool { return c.Taken && r.hasLevel(fsm.Level5) }
 
 // reportsCards reports whether the leader needs more than sums to know what fits.
 func (r *room) reportsCards() bool {
-	return len(r.cards) > 1 && (r.free.GPUShare != 0 || slices.ContainsFunc(r.cards, r.skips))
+	return len(r.cards) > 1 && (r.free.GPUShare != 0 || slices.ContainsFunc(r.cards, r.skips)) ||
+		r.free.GPUShare != 0 && slices.ContainsFunc(r.cards, (*card).isLocked)
 }
 
 // Cards returns who uses each GPU, or nil if the leader can do without that.
@@ -110,7 +116,7 @@ func (e *Executor) Cards() (cards []*fsm.Card) {
 		return nil
 	}
 	for _, c := range e.room.cards {
-		card := &fsm.Card{Taken: e.room.skips(c)}
+		card := &fsm.Card{Taken: e.room.skips(c) || c.isLocked()}
 		for _, u := range c.held {
 			card.Held = append(card.Held, uint32(u.size))
 		}

@@ -75,3 +75,21 @@ func TestCardsOfOtherPeople(t *testing.T) {
 		h.wantStarted("bcd")
 	})
 }
+
+func TestExclusiveCard(t *testing.T) {
+	testExecutorWith(t, fsm.Amounts{CPU: 1000, GPUs: 1}, func(t *testing.T, h *harness) {
+		h.SetCards([]machine.Card{{Name: "0", Exclusive: true}})
+		first := h.onCards(1, "a", 250, "0")
+		h.onCards(2, "a", 250, "")
+		if cards := h.Cards(); len(cards) != 1 || !cards[0].Taken || h.Taken().GPUs != 0 {
+			t.Errorf("the leader hears %v and %v, want a full card that no other people use", cards, h.Taken())
+		}
+		h.revoke(first)
+		h.wantStarted("bc")
+		h.locked(func() {
+			if share := h.calls[1].GPUShare; share != 0 {
+				t.Errorf("the call has the share %v, want the whole card, so that idle workers end", share)
+			}
+		})
+	})
+}

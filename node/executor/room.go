@@ -54,6 +54,7 @@ type reservation struct {
 	gpus   []string // names of its GPUs
 	cards  []*card  // the same GPUs
 	use    cardUse  // of each
+	share  int64    // see taskpacks.Call.GPUShare; in thousandths
 	pack   string   // its fsm.PackKey, once room.warm counts it
 	number uint64   // see taskpacks.Call.Reservation
 

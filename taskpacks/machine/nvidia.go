@@ -18,6 +18,7 @@ type Card struct {
 	Busy        float64 // the share of the time in which it has computed, from 0 to 1
 	Memory      int64   // bytes in use
 	TotalMemory int64
+	Exclusive   bool  // its compute mode admits only one process
 	PIDs        []int // of the processes that compute on it; in a container, they may be those of the host
 
 	// ReadCards leaves these to its caller.
@@ -34,7 +35,7 @@ var gpuServices = []string{
 // ReadCards asks nvidia-smi about the GPUs with these names: its own numbers, or the beginnings of UUIDs. It knows
 // nothing about instances of MIG. If the driver hangs, ReadCards may not even return when ctx ends.
 func ReadCards(ctx context.Context, names []string) ([]Card, error) {
-	gpus, err := querySMI(ctx, "gpu", "index", "uuid", "utilization.gpu", "memory.used", "memory.total")
+	gpus, err := querySMI(ctx, "gpu", "index", "uuid", "utilization.gpu", "memory.used", "memory.total", "compute_mode")
 	if err != nil {
 		return nil, err
 	}
@@ -55,6 +56,7 @@ func ReadCards(ctx context.Context, names []string) ([]Card, error) {
 		}
 		gpu, c := gpus[at], &cards[i]
 		c.Busy, c.Memory, c.TotalMemory = float64(number(gpu[2]))/100, number(gpu[3])<<20, number(gpu[4])<<20
+		c.Exclusive = strings.HasPrefix(gpu[5], "Exclusive")
 		for _, app := range apps {
 			if pid := number(app[1]); app[0] == gpu[1] && pid > 0 && !slices.Contains(gpuServices, filepath.Base(app[2])) {
 				c.PIDs = append(c.PIDs, int(pid))

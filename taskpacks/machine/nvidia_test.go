@@ -19,9 +19,9 @@ func mockSMI(t *testing.T, script string) {
 
 func TestReadCards(t *testing.T) {
 	mockSMI(t, `case $1 in
---query-gpu=index,uuid,utilization.gpu,memory.used,memory.total) echo '0, GPU-11aa, 35, 2048, 8192
-1, GPU-22bb, [N/A], [Insufficient Permissions], [Not Supported]
-2, GPU-33cc, 0, 1, 8192
+--query-gpu=index,uuid,utilization.gpu,memory.used,memory.total,compute_mode) echo '0, GPU-11aa, 35, 2048, 8192, Default
+1, GPU-22bb, [N/A], [Insufficient Permissions], [Not Supported], [N/A]
+2, GPU-33cc, 0, 1, 8192, Exclusive_Process
 WARNING: infoROM is corrupted at gpu 0000:3B:00.0';;
 --query-compute-apps=gpu_uuid,pid,process_name) echo 'GPU-11aa, 70, /home/a, b/python
 GPU-11aa, 71, nvidia-cuda-mps-server
@@ -31,7 +31,7 @@ GPU-33cc, 73, /usr/lib/xorg/Xorg';;
 esac`)
 	got, err := ReadCards(t.Context(), []string{"2", "GPU-11", "1", "MIG-44dd", "7"})
 	want := []Card{
-		{Name: "2", Memory: 1 << 20, TotalMemory: 8 << 30},
+		{Name: "2", Memory: 1 << 20, TotalMemory: 8 << 30, Exclusive: true},
 		{Name: "GPU-11", Busy: 0.35, Memory: 2 << 30, TotalMemory: 8 << 30, PIDs: []int{70}},
 		{Name: "1", PIDs: []int{72}}, {Name: "MIG-44dd"}, {Name: "7"},
 	}

@@ -12729,7 +12729,7 @@ func (x *ModelWorkers) GetWorkers() uint32 {
 type Card struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Held          []uint32               `protobuf:"varint,1,rep,packed,name=held,proto3" json:"held,omitempty"` // the thousandths that each reservation has of it
-	Taken         bool                   `protobuf:"varint,2,opt,name=taken,proto3" json:"taken,omitempty"`      // other people use it, so it gets no more tasks
+	Taken         bool                   `protobuf:"varint,2,opt,name=taken,proto3" json:"taken,omitempty"`      // it gets no more tasks: other people use it, or it admits only the process that it has
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -26,6 +27,9 @@ func start(t *testing.T, python string, flags ...[]string) (ps harness.Cluster, 
 		p := harness.NewProcess(t, fmt.Sprint("n", i+1), append(own, "--python", python)...)
 		ps, cards = append(ps, p), append(cards, harness.NewMockGPUs(t))
 		p.Env = append(p.Env, "PATH="+cards[i].Path())
+		if slices.Contains(own, "mode=exclusive") {
+			cards[i].SetMode("Exclusive_Process")
+		}
 	}
 	for _, p := range ps {
 		p.Flags = append(append(ps.JoinFlags(), p.Flags...), "--bootstrap-expect", fmt.Sprint(len(ps)))
@@ -68,10 +72,21 @@ func othersUse(p *harness.Process, name string, cards int) {
 	})
 }
 
+func waitEnded(t *testing.T, idle int) {
+	t.Helper()
+	harness.Eventually(t, 30*time.Second, "the idle worker ends", func() error {
+		if syscall.Kill(idle, 0) == nil {
+			return fmt.Errorf("process %d still runs", idle)
+		}
+		return nil
+	})
+}
+
 func TestGPUs(t *testing.T) {
 	python := libraries.Python()
 	ps, cards := start(t, python, []string{"--cpus", "8", "--gpus", "2", "--label", "name=n1"},
-		[]string{"--cpus", "4", "--gpus", "1"}, []string{"--cpus", "4", "--gpus", "0", "--label", "name=n3"})
+		[]string{"--cpus", "4", "--gpus", "1", "--label", "mode=exclusive"},
+		[]string{"--cpus", "4", "--gpus", "0", "--label", "name=n3"})
 	p := ps[2]
 	const onFirst = `"where":{"name":"n1"}`
 	test := func(name string, f func(t *testing.T)) {
@@ -109,12 +124,7 @@ func TestGPUs(t *testing.T) {
 		idle, _ := strconv.Atoi(strings.TrimSpace(run(p, python, "shares.py", "pid")))
 		cards[0].Use(map[int]int{idle: 0, os.Getpid(): 1})
 		othersUse(p, "n1", 1)
-		harness.Eventually(t, 30*time.Second, "the idle worker ends", func() error {
-			if syscall.Kill(idle, 0) == nil {
-				return fmt.Errorf("process %d still runs", idle)
-			}
-			return nil
-		})
+		waitEnded(t, idle)
 		p.CLI("exec", "--gpu", "0.5", "--where", "name=n1", "--run", "used", "sleep 0.3")
 		var used wire.Run
 		if err := json.Unmarshal([]byte(p.CLI("runs", "show", "used", "--json")), &used); err != nil {
@@ -139,6 +149,20 @@ func TestGPUs(t *testing.T) {
 		harness.CheckContains(t, p.CLI("node", "ls"), "0 of 2 (others use 2)")
 		cards[0].Use(nil)
 		p.WaitSucceeded(id, time.Minute)
+	})
+
+	test("shares take turns on an exclusive card", func(t *testing.T) {
+		const where = `"where":{"mode":"exclusive"}`
+		idle, _ := strconv.Atoi(strings.TrimSpace(run(p, python, "shares.py", "share")))
+		p.CLI("exec", "--gpu", "0.25", "--where", "mode=exclusive", "true")
+		waitEnded(t, idle)
+		first := p.Submit(harness.SleepTask(time.Hour, `"gpu":0.25`, where))
+		p.WaitStarted(first)
+		second := p.Submit(harness.SleepTask(0, `"gpu":0.25`, where))
+		waitsWith(p, second, "running task")
+		p.CLI("task", "cancel", first)
+		p.WaitSucceeded(second, time.Minute)
+		ps.RunAll(harness.Repeat(harness.SleepTask(50*time.Millisecond, `"gpu":0.25`, where), 8), 8)
 	})
 
 	test("clients learn the driver's CUDA", func(t *testing.T) {

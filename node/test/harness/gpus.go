@@ -34,13 +34,19 @@ type MockGPUs struct {
 func NewMockGPUs(t *testing.T) *MockGPUs {
 	m := &MockGPUs{t, t.TempDir()}
 	m.write("nvidia-smi", smi)
-	m.write("gpu", "index|uuid|utilization.gpu|memory.used|memory.total\n0|GPU-a0|60|300|24576\n1|GPU-a1|[N/A]|4|24576\n")
+	m.SetMode("Default")
 	m.Use(nil)
 	return m
 }
 
 // Path returns a value of PATH with the mock.
 func (m *MockGPUs) Path() string { return m.dir + ":" + os.Getenv("PATH") }
+
+// SetMode sets the compute mode of both cards.
+func (m *MockGPUs) SetMode(mode string) {
+	m.write("gpu", "index|uuid|utilization.gpu|memory.used|memory.total|compute_mode\n"+
+		"0|GPU-a0|60|300|24576|"+mode+"\n1|GPU-a1|[N/A]|4|24576|"+mode+"\n")
+}
 
 // Use sets the processes that compute. cards has the card of each process id.
 func (m *MockGPUs) Use(cards map[int]int) {

@@ -51,5 +51,7 @@ def check() -> None:
 if __name__ == "__main__":
     if sys.argv[1:] == ["pid"]:  # of an idle worker that has both cards
         print(whole.options(gpu=2).remote()[1])
+    elif sys.argv[1:] == ["share"]:  # of one with a share of the exclusive card
+        print(quarter.options(where={"mode": "exclusive"}).remote()[1])
     else:
         check()
