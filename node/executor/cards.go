@@ -125,6 +125,18 @@ func (e *Executor) Cards() (cards []*fsm.Card) {
 	return cards
 }
 
+// WhyTaken returns a text for each GPU that the node leaves to other people.
+func (e *Executor) WhyTaken() (reasons []string) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	for _, c := range e.room.cards {
+		if e.room.skips(c) {
+			reasons = append(reasons, "GPU "+c.Name+": "+c.Why)
+		}
+	}
+	return reasons
+}
+
 // SetCards takes a sample of each GPU in Config.GPUs. Attempts that already run on a card of other people continue.
 func (e *Executor) SetCards(samples []machine.Card) {
 	e.mu.Lock()

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strconv"
@@ -18,18 +17,14 @@ type Card struct {
 	Busy        float64 // the share of the time in which it has computed, from 0 to 1
 	Memory      int64   // bytes in use
 	TotalMemory int64
-	Exclusive   bool  // its compute mode admits only one process
-	PIDs        []int // of the processes that compute on it; in a container, they may be those of the host
+	Exclusive   bool          // its compute mode admits only one process
+	PIDs        []int         // of the processes that can compute on it; in a container, they may be those of the host
+	Sizes       map[int]int64 // the bytes that each of them holds, if known
 
 	// ReadCards leaves these to its caller.
-	Taken bool  // other people use it
-	Own   int64 // the thousandths of it that the node's processes have, idle or not
-}
-
-// gpuServices are programs that stay on a card without working there. nvidia-smi leaves out those that only draw, but
-// desktops also use CUDA to encode video.
-var gpuServices = []string{
-	"nvidia-cuda-mps-server", "nvidia-persistenced", "Xorg", "Xwayland", "gnome-shell", "gnome-remote-desktop-daemon",
+	Taken bool   // other people use it
+	Why   string // what shows that, for people
+	Own   int64  // the thousandths of it that the node's processes have, idle or not
 }
 
 // ReadCards asks nvidia-smi about the GPUs with these names: its own numbers, or the beginnings of UUIDs. It knows
@@ -39,7 +34,7 @@ func ReadCards(ctx context.Context, names []string) ([]Card, error) {
 	if err != nil {
 		return nil, err
 	}
-	apps, err := querySMI(ctx, "compute-apps", "gpu_uuid", "pid", "process_name")
+	apps, err := querySMI(ctx, "compute-apps", "gpu_uuid", "pid", "used_memory")
 	if err != nil {
 		return nil, err
 	}
@@ -56,17 +51,19 @@ func ReadCards(ctx context.Context, names []string) ([]Card, error) {
 		}
 		gpu, c := gpus[at], &cards[i]
 		c.Busy, c.Memory, c.TotalMemory = float64(number(gpu[2]))/100, number(gpu[3])<<20, number(gpu[4])<<20
-		c.Exclusive = strings.HasPrefix(gpu[5], "Exclusive")
+		c.Exclusive, c.Sizes = strings.HasPrefix(gpu[5], "Exclusive"), map[int]int64{}
 		for _, app := range apps {
-			if pid := number(app[1]); app[0] == gpu[1] && pid > 0 && !slices.Contains(gpuServices, filepath.Base(app[2])) {
-				c.PIDs = append(c.PIDs, int(pid))
+			if pid := int(number(app[1])); app[0] == gpu[1] && pid > 0 {
+				if c.PIDs = append(c.PIDs, pid); !strings.HasPrefix(app[2], "[") {
+					c.Sizes[pid] = number(app[2]) << 20
+				}
 			}
 		}
 	}
 	return cards, nil
 }
 
-// querySMI returns the rows that have all fields. nvidia-smi quotes nothing, so only the last field may contain commas.
+// querySMI returns the rows that have all fields.
 func querySMI(ctx context.Context, subject string, fields ...string) (rows [][]string, err error) {
 	out, err := smi(ctx, "--query-"+subject+"="+strings.Join(fields, ","), "--format=csv,noheader,nounits").Output()
 	if err != nil {

@@ -23,17 +23,17 @@ func TestReadCards(t *testing.T) {
 1, GPU-22bb, [N/A], [Insufficient Permissions], [Not Supported], [N/A]
 2, GPU-33cc, 0, 1, 8192, Exclusive_Process
 WARNING: infoROM is corrupted at gpu 0000:3B:00.0';;
---query-compute-apps=gpu_uuid,pid,process_name) echo 'GPU-11aa, 70, /home/a, b/python
-GPU-11aa, 71, nvidia-cuda-mps-server
-GPU-22bb, 72, [Not Found]
-GPU-33cc, [N/A], [N/A]
-GPU-33cc, 73, /usr/lib/xorg/Xorg';;
+--query-compute-apps=gpu_uuid,pid,used_memory) echo 'GPU-11aa, 70, 2000
+GPU-11aa, 71, 0
+GPU-22bb, 72, [N/A]
+GPU-33cc, [N/A], [N/A]';;
 esac`)
 	got, err := ReadCards(t.Context(), []string{"2", "GPU-11", "1", "MIG-44dd", "7"})
 	want := []Card{
-		{Name: "2", Memory: 1 << 20, TotalMemory: 8 << 30, Exclusive: true},
-		{Name: "GPU-11", Busy: 0.35, Memory: 2 << 30, TotalMemory: 8 << 30, PIDs: []int{70}},
-		{Name: "1", PIDs: []int{72}}, {Name: "MIG-44dd"}, {Name: "7"},
+		{Name: "2", Memory: 1 << 20, TotalMemory: 8 << 30, Exclusive: true, Sizes: map[int]int64{}},
+		{Name: "GPU-11", Busy: 0.35, Memory: 2 << 30, TotalMemory: 8 << 30, PIDs: []int{70, 71},
+			Sizes: map[int]int64{70: 2000 << 20, 71: 0}},
+		{Name: "1", PIDs: []int{72}, Sizes: map[int]int64{}}, {Name: "MIG-44dd"}, {Name: "7"},
 	}
 	if err != nil || !reflect.DeepEqual(got, want) {
 		t.Errorf("got %+v, %v, want %+v", got, err, want)

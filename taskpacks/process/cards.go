@@ -2,8 +2,10 @@ package process
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"syscall"
@@ -21,6 +23,15 @@ const (
 	cardsTimeout = 20 * time.Second
 	// unlisted stands for processes that nvidia-smi does not list, as in some containers.
 	unlisted = -1
+
+	// Desktops compute on cards, too. A file manager holds less than contextSize, the least that CUDA takes for a job.
+	// A remote desktop holds up to modelSize, but so does a job that has just started. Only time tells those two apart.
+	contextSize, modelSize = 96 << 20, 512 << 20
+	// smallJobTime is how long a process between these sizes counts as a job after it has appeared or computed. Those
+	// of the node's first sample are probably old, and get firstLookTime to compute or to grow.
+	smallJobTime, firstLookTime = 2 * time.Minute, 10 * time.Second
+	// minBusy is the load that counts as computing.
+	minBusy = 0.2
 )
 
 // WatchGPUs reports samples of the GPUs with these names until ctx ends, and ends the idle workers on those that other
@@ -52,7 +63,7 @@ func (h *Host) WatchGPUs(ctx context.Context, names []string, report func([]mach
 		before := h.gpuGroups()
 		if cards, err := readCards(ctx, names, cardsTimeout, fail); err == nil {
 			failures = 0
-			users.judge(cards, append(before, h.gpuGroups()...))
+			users.judge(cards, append(before, h.gpuGroups()...), time.Now())
 			send(cards)
 			h.keeper.removeIdle(func(w *worker) bool {
 				return slices.ContainsFunc(cards, func(c machine.Card) bool { return c.Taken && w.Resources.SizeOn(c.Name) > 0 })
@@ -105,7 +116,7 @@ func (h *Host) gpuGroups() []*procgroup.Group {
 // cardUsers remembers whose the processes in the last sample were.
 type cardUsers struct {
 	dir   string // Config.Dir
-	known map[cardUser]verdict
+	known map[cardUser]history
 	// ownPIDs means that nvidia-smi has listed one of our processes, so it uses the same ids as we do.
 	ownPIDs bool
 }
@@ -113,6 +124,14 @@ type cardUsers struct {
 type cardUser struct {
 	card string
 	pid  int
+}
+
+// history is what the samples so far say about a process on a card.
+type history struct {
+	verdict  verdict
+	wasBusy  bool      // the card was, without any of our processes
+	isOld    bool      // it was in the node's first sample
+	jobUntil time.Time // see smallJobTime
 }
 
 type verdict int
@@ -124,20 +143,29 @@ const (
 	theirs
 )
 
-// judge sets Taken. groups are those that existed before or after the sample.
+// judge sets Taken and Why. groups are those that existed before or after the sample.
 //
 // A process that we cannot see has ended, is hidden by hidepid, or has an id of our container's host. In the last case it
 // may be ours. So it counts only if we have nothing on its card, or if the ids are known to be the same.
-func (u *cardUsers) judge(cards []machine.Card, groups []*procgroup.Group) {
-	known := map[cardUser]verdict{}
+func (u *cardUsers) judge(cards []machine.Card, groups []*procgroup.Group, now time.Time) {
+	known := map[cardUser]history{}
 	for i, c := range cards {
 		isVacant := !slices.ContainsFunc(groups, func(g *procgroup.Group) bool { return g.Resources.SizeOn(c.Name) > 0 })
-		pids := c.PIDs
-		if len(pids) == 0 && isVacant && c.Memory > c.TotalMemory/2 { // more than a desktop takes
-			pids = []int{unlisted}
+		pids, rest := slices.Clip(c.PIDs), c.Memory
+		for _, memory := range c.Sizes {
+			rest -= memory
+		}
+		if isVacant && rest > c.TotalMemory/2 { // more than a desktop takes
+			pids = append(pids, unlisted)
 		}
 		for _, pid := range pids {
-			v := u.known[cardUser{c.Name, pid}]
+			h, isKnown := u.known[cardUser{c.Name, pid}]
+			v, isBusy := h.verdict, isVacant && c.Busy >= minBusy
+			if u.known == nil {
+				h.isOld, h.jobUntil = true, now.Add(firstLookTime)
+			} else if !isKnown || isBusy && h.wasBusy { // one sample may have the load of a task that has just ended
+				h.jobUntil = now.Add(smallJobTime)
+			}
 			switch {
 			case v == ours || v == theirs:
 			case u.isOurs(pid, groups):
@@ -151,10 +179,29 @@ func (u *cardUsers) judge(cards []machine.Card, groups []*procgroup.Group) {
 			default:
 				v = suspect
 			}
-			known[cardUser{c.Name, pid}], cards[i].Taken = v, cards[i].Taken || v == theirs
+			known[cardUser{c.Name, pid}] = history{v, isBusy, h.isOld, h.jobUntil}
+			if v == theirs && !cards[i].Taken {
+				cards[i].Why = h.whyJob(c, pid, now)
+				cards[i].Taken = cards[i].Why != ""
+			}
 		}
 	}
 	u.known = known
+}
+
+// whyJob says why a process of other people must have its card for itself, or returns "".
+func (h history) whyJob(c machine.Card, pid int, now time.Time) string {
+	switch memory, isKnown := c.Sizes[pid]; {
+	case pid == unlisted:
+		return "over half of its memory is in use"
+	case memory >= contextSize && (c.Exclusive || memory >= min(modelSize, cmp.Or(c.TotalMemory/20, modelSize))):
+		return fmt.Sprintf("process %d holds %d MiB", pid, memory>>20)
+	case !isKnown && !h.isOld: // WSL 2 tells no sizes, and has Xwayland there from the start
+		return fmt.Sprintf("process %d holds an unknown amount of memory", pid)
+	case now.Before(h.jobUntil) && (memory >= contextSize || !isKnown):
+		return fmt.Sprintf("process %d is new there, or has just computed", pid)
+	}
+	return ""
 }
 
 // isOurs reports whether a process is the node, or descends from it or from one of the groups.

@@ -85,9 +85,53 @@ func TestWhoUsesACard(t *testing.T) {
 	} {
 		users := cardUsers{dir: dir}
 		for i, s := range samples {
-			cards := []machine.Card{{Name: "0", PIDs: s.pids, Memory: s.memory, TotalMemory: 100}}
-			if users.judge(cards, s.groups); cards[0].Taken != s.taken {
+			cards := []machine.Card{{Name: "0", PIDs: s.pids, Sizes: map[int]int64{}, Memory: s.memory << 30, TotalMemory: 100 << 30}}
+			for _, pid := range s.pids {
+				cards[0].Sizes[pid] = 1 << 30
+			}
+			if users.judge(cards, s.groups, time.Now()); cards[0].Taken != s.taken {
 				t.Errorf("%s, sample %d: taken is %v, want %v", name, i, cards[0].Taken, s.taken)
+			}
+		}
+	}
+}
+
+func TestJobOrDesktop(t *testing.T) {
+	const absent, unknown = 0, -1
+	worker := []*procgroup.Group{{PID: 1 << 23, Resources: procgroup.Resources{GPUs: "0"}}}
+	type sample struct {
+		second, mib int
+		busy        float64
+		groups      []*procgroup.Group
+		why         string // "" if the card is free
+	}
+	const recent = "is new there, or has just computed"
+	for name, samples := range map[string][]sample{
+		"a file manager":            {{0, 54, 0, nil, ""}, {2, 54, 0.9, nil, ""}, {4, 54, 0.9, nil, ""}},
+		"a new file manager":        {{0, absent, 0, nil, ""}, {2, 54, 0, worker, ""}},
+		"a remote desktop":          {{0, 510, 0, nil, recent}, {12, 510, 0.05, nil, ""}},
+		"beside our load":           {{0, 176, 0, nil, recent}, {20, 176, 1, worker, ""}, {22, 176, 1, worker, ""}, {24, 176, 1, nil, ""}},
+		"a job that has just begun": {{0, absent, 0, nil, ""}, {20, 104, 0, worker, recent}, {130, 104, 0, nil, recent}, {150, 104, 0, nil, ""}},
+		"a small job that computes": {{0, 300, 0.5, nil, recent}, {2, 300, 0.5, nil, recent}, {100, 300, 0, nil, recent}, {130, 300, 0, nil, ""}},
+		"a model that sleeps":       {{0, 700, 0, nil, "holds 700 MiB"}, {86400, 700, 0, nil, "holds 700 MiB"}},
+		"a job that grows":          {{0, 300, 0, nil, recent}, {20, 300, 0, nil, ""}, {22, 9000, 0, worker, "holds 9000 MiB"}},
+		"Xwayland on WSL 2":         {{0, unknown, 0, nil, recent}, {12, unknown, 0, nil, ""}},
+		"a job on WSL 2":            {{0, absent, 0, nil, ""}, {2, unknown, 0, nil, "unknown"}, {86400, unknown, 0, nil, "unknown"}},
+		"exclusive, with MPS":       {{0, 30, 0, nil, ""}},
+		"exclusive, with a job":     {{0, 104, 0, nil, "holds 104 MiB"}, {86400, 104, 0, nil, "holds 104 MiB"}},
+	} {
+		users, start := cardUsers{dir: t.TempDir()}, time.Now()
+		for _, s := range samples {
+			cards := []machine.Card{{Name: "0", Busy: s.busy, TotalMemory: 24 << 30, Exclusive: strings.HasPrefix(name, "exclusive")}}
+			if s.mib != absent {
+				cards[0].PIDs = []int{os.Getppid()}
+			}
+			if s.mib > 0 {
+				cards[0].Sizes = map[int]int64{os.Getppid(): int64(s.mib) << 20}
+			}
+			users.judge(cards, s.groups, start.Add(time.Duration(s.second)*time.Second))
+			if c := cards[0]; c.Taken != (s.why != "") || !strings.Contains(c.Why, s.why) {
+				t.Errorf("%s, second %d: taken is %v because %q, want %q", name, s.second, c.Taken, c.Why, s.why)
 			}
 		}
 	}

@@ -48,11 +48,11 @@ func (m *MockGPUs) SetMode(mode string) {
 		"0|GPU-a0|60|300|24576|"+mode+"\n1|GPU-a1|[N/A]|4|24576|"+mode+"\n")
 }
 
-// Use sets the processes that compute. cards has the card of each process id.
+// Use sets the processes that hold a model. cards has the card of each process id.
 func (m *MockGPUs) Use(cards map[int]int) {
-	text := "gpu_uuid|pid|process_name\nGPU-a0|1|/usr/libexec/gnome-remote-desktop-daemon\n"
+	text := "gpu_uuid|pid|used_memory\nGPU-a0|1|54\n" // a file manager
 	for pid, card := range cards {
-		text += fmt.Sprintf("GPU-a%d|%d|python\n", card, pid)
+		text += fmt.Sprintf("GPU-a%d|%d|2000\n", card, pid)
 	}
 	m.write("compute-apps", text)
 }
