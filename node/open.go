@@ -465,6 +465,7 @@ func (n *Node) openBackend() error {
 		PackNames: n.catalog.DisplayNames, Registered: n.registration.registered, LoginWorks: n.loginWorks,
 		KeyProblem: n.keys.Problem, SecretProblem: n.secretProblem, Taken: n.exec.Taken, Sicknesses: n.sched.Sicknesses,
 		Issuer: n.invitations, FreeMemory: n.host.FreeMemory, Accepting: n.accepting, Now: n.host.Now, Logger: n.log,
+		WhyTaken: n.exec.WhyTaken,
 	})
 	return nil
 }

@@ -96,6 +96,7 @@ type NodeStatus struct {
 	FreeDisk   *int64     `json:"free_disk" doc:"Free space for the node's data, in bytes. Null if the node does not answer."`
 	FreeMemory *int64     `json:"free_memory" doc:"Memory of the machine that programs can still use, in bytes. Null if unknown."`
 	Checks     []Check    `json:"-"` // nil if the node does not answer; Health explains those that fail
+	WhyTaken   []string   `json:"-"` // for each GPU in Taken, unless the node is invited or older; Health shows it
 
 	ClockOffset time.Duration `json:"-"` // how far the node's clock is ahead of the answering node's; 0 if unknown
 }

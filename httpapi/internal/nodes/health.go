@@ -40,6 +40,7 @@ func checkHealth(s *wire.ClusterStatus) healthReport {
 	h.checkSick(s.Nodes)
 	h.checkClocks(settled.Nodes)
 	h.describeIsolation(settled.Nodes)
+	h.describeTakenGPUs(s.Nodes)
 	slices.SortStableFunc(h.Problems, func(a, b wire.HealthProblem) int {
 		return cmp.Compare(a.Severity, b.Severity) // "error" comes before "warning"
 	})
@@ -183,6 +184,15 @@ func (h *healthReport) checkSick(nodes []wire.NodeStatus) {
 				n.Name, s.Failures, s.Type, s.Error.Type, strings.TrimRight(s.Error.Message, ". "), more),
 			Fix: "Repair its machine. It gets only probes of these tasks until one succeeds.",
 		})
+	}
+}
+
+// describeTakenGPUs says which GPUs get no tasks, and why.
+func (h *healthReport) describeTakenGPUs(nodes []wire.NodeStatus) {
+	nodes = slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool { return n.Taken.GPU == 0 })
+	for _, n := range nodes[:min(len(nodes), wire.FewNodes)] { // node ls has all
+		first := fmt.Sprintf("Node %s leaves %d of %d GPUs to other people", n.Name, n.Taken.GPU, n.Resources.GPU)
+		h.note("%s.", strings.Join(append([]string{first}, n.WhyTaken...), ". "))
 	}
 }
 

@@ -37,6 +37,11 @@ func TestCheckHealth(t *testing.T) {
 		n.StartedAt, n.ClockOffset = &time.Time{}, offset
 		return n
 	}
+	withGPUs := func(name string, taken int, why ...string) wire.NodeStatus {
+		n := voter(name)
+		n.Resources.GPU, n.Taken.GPU, n.WhyTaken = 4, taken, why
+		return n
+	}
 	warning := wire.Check{Name: "disk", OK: true, Detail: "new tasks are refused"}
 	for name, c := range map[string]struct {
 		leader  string
@@ -87,6 +92,12 @@ func TestCheckHealth(t *testing.T) {
 		}, nil},
 		"versions": {"a", []wire.NodeStatus{voter("a"), voter("b"), node("c", "voter", "alive", "v2")}, 1, nil, []string{
 			"The nodes run different versions: v1 on a, b; v2 on c. Upgrade the remaining nodes."}},
+		"taken GPUs": {"a", []wire.NodeStatus{
+			voter("a"), withGPUs("b", 2, "GPU 0: process 7 holds 900 MiB", "GPU 3: over half"), withGPUs("c", 1),
+		}, 1, []string{
+			"Node b leaves 2 of 4 GPUs to other people. GPU 0: process 7 holds 900 MiB. GPU 3: over half.\n",
+			"Node c leaves 1 of 4 GPUs to other people.\n",
+		}, nil},
 		"new node": {"a", []wire.NodeStatus{voter("a"), node("b", "none", "alive", "")}, 0, nil, nil},
 		"draining": {"a", []wire.NodeStatus{voter("a"), draining("b", 2, true), draining("c", 0, true), draining("d", 1, false), draining("e", 1, true)}, 2, []string{
 			"Node b is draining: 2 tasks are left.", "Node c is drained: it runs no tasks, and you can stop it", "pytasks node resume c",

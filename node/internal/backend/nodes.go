@@ -48,7 +48,7 @@ type Membership interface {
 	Unreachable() string
 }
 
-// NodesConfig configures NewNodes. All fields but FreeMemory, Taken and Sicknesses are required.
+// NodesConfig configures NewNodes. All fields but FreeMemory, Taken, WhyTaken and Sicknesses are required.
 type NodesConfig struct {
 	ID, Name      string // of this node
 	State         *fsm.State
@@ -63,6 +63,7 @@ type NodesConfig struct {
 	SecretProblem func() string               // returns what is wrong with the cluster secret, or ""
 	FreeMemory    func() int64                // of the machine, in bytes; nil or 0 means unknown
 	Taken         func() fsm.Amounts          // returns what this node leaves to other people
+	WhyTaken      func() []string             // has a reason for each GPU in Taken; required with it
 	Sicknesses    func() []scheduler.Sickness // of all nodes, if this one leads
 	Accepting     context.Context             // ends when the node stops accepting requests
 	Now           func() time.Time
@@ -110,7 +111,7 @@ func (a *Nodes) StatusWithReports(ctx context.Context) httpapi.ClusterStatus {
 		}
 		if r := reports[n.ID]; r != nil {
 			n.Checks, n.StartedAt, n.ClockOffset = r.Checks, r.StartedAt, r.clockOffset
-			n.FreeDisk, n.FreeMemory, n.Taken = r.FreeDisk, r.FreeMemory, r.Taken
+			n.FreeDisk, n.FreeMemory, n.Taken, n.WhyTaken = r.FreeDisk, r.FreeMemory, r.Taken, r.WhyTaken
 			if r.Load != nil {
 				n.Load = float64(*r.Load) / 255
 			}
@@ -387,7 +388,8 @@ type report struct {
 	Now        time.Time       `json:"now"`
 	Load       *byte           `json:"load"` // of the machine, 0 to 255; nil if only gossip has it
 
-	Taken httpapi.Resources `json:"taken,omitzero"` // by other people
+	Taken    httpapi.Resources `json:"taken,omitzero"` // by other people
+	WhyTaken []string          `json:"why_taken,omitempty"`
 
 	Sick map[string][]wire.Sickness `json:"sick,omitempty"` // by node id; only the leader has them
 
@@ -405,7 +407,7 @@ func (a *Nodes) ownReport() *report {
 	own := &report{Checks: a.Ready(), StartedAt: &a.startedAt, FreeDisk: &free, Now: a.Now()}
 	own.Load = new(a.Cluster.Load())
 	if a.Taken != nil {
-		own.Taken = httpapi.ResourcesOf(a.Taken())
+		own.Taken, own.WhyTaken = httpapi.ResourcesOf(a.Taken()), a.WhyTaken()
 	}
 	if a.Sicknesses != nil {
 		own.Sick = map[string][]wire.Sickness{}
@@ -443,7 +445,7 @@ func (a *Nodes) reports(ctx context.Context) map[string]*report {
 	for i, id := range peers {
 		if all[id] = answers[i]; i >= trusted && all[id] != nil {
 			all[id] = new(*all[id]) // other requests share the report
-			all[id].Checks = ownChecks(all[id].Checks)
+			all[id].Checks, all[id].WhyTaken = ownChecks(all[id].Checks), nil
 		}
 	}
 	return all

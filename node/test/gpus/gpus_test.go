@@ -147,6 +147,8 @@ func TestGPUs(t *testing.T) {
 		id := p.Submit(harness.SleepTask(0, `"gpu":0.25`, onFirst))
 		waitsWith(p, id, "other people use 2 GPUs of node n1")
 		harness.CheckContains(t, p.CLI("node", "ls"), "0 of 2 (others use 2)")
+		harness.CheckContains(t, p.CLI("cluster", "status"), "Node n1 leaves 2 of 2 GPUs to other people",
+			fmt.Sprintf("GPU 1: process %d holds 2000 MiB", os.Getpid()))
 		cards[0].Use(nil)
 		p.WaitSucceeded(id, time.Minute)
 	})
