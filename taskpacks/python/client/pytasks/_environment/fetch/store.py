@@ -88,7 +88,8 @@ def run(
     command: Sequence[str], folder: str, variables: Mapping[str, str | None], given: str = ""
 ) -> tuple[int, str, str]:
     """Returns the exit status and both outputs of a program. None removes a variable."""
-    env = {name: text for name, text in {**os.environ, "NO_COLOR": "1", **variables}.items() if text is not None}
+    wanted: dict[str, str | None] = {**os.environ, "NO_COLOR": "1", **variables}
+    env = {name: text for name, text in wanted.items() if text is not None}
     try:
         done = subprocess.run(command, cwd=folder, env=env, input=given.encode(), capture_output=True)
     except OSError as err:
