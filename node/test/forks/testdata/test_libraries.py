@@ -6,7 +6,7 @@ from programs import Case
 
 class Library(Case):
     def check(self, top, draw, shared, cpu=1):
-        self.check_differ(self.run_program(top, "return " + draw, "results = in_pools(5, cpu=%d)" % cpu))
+        self.check_differ(self.run_program(top, "return " + draw, "results = in_pools(4, cpu=%d)" % cpu))
         self.check_shared(shared)
 
 
@@ -20,7 +20,11 @@ class Libraries(Library):
         """, "list((sys.table.sample(5).x @ numpy.ones((5, 300)))[:2])", "script", cpu=2)
 
     def test_generator_of_numpy(self):
-        self.check("import numpy\nsys.rng = numpy.random.default_rng()", "sys.rng.random()", "libraries")
+        top = "import numpy\nsys.rng = numpy.random.default_rng(%s)\n"
+        self.check(top % "", "sys.rng.random()", "script")
+        self.check(top % "", "sys.rng.spawn(1)[0].random()", "script")
+        self.check(top % "" + "sys.rng.random()", "sys.rng.random()", "libraries")
+        self.assertEqual(len(set(self.run_program(top % (1 << 127), "return sys.rng.random()"))), 1)
 
     def test_pyarrow(self):
         self.check("import pyarrow.compute\npyarrow.compute.random(1)", "pyarrow.compute.random(1).to_pylist()", "libraries")
@@ -32,17 +36,19 @@ class Libraries(Library):
         """, "polars.DataFrame({'x': range(100_000)}).sort('x').sample(3)['x'].to_list()", "libraries", cpu=2)
 
     def test_duckdb(self):
-        self.check("import duckdb\nduckdb.sql('select random()').fetchall()", "duckdb.sql('select random()').fetchone()",
+        self.check("import duckdb\nduckdb.sql('select random()').fetchall()", "duckdb.sql('select random()').fetchall()",
                    "libraries")
 
-    def test_scikit_learn_with_threads(self):
-        self.check("""
+    def test_scikit_learn(self):
+        source = """
             import numpy
             from sklearn.cluster import KMeans
             def fit():
                 return KMeans(3, n_init=1).fit(numpy.random.rand(5000, 4)).inertia_
             fit()
-        """, "fit()", "libraries", cpu=2)
+        """
+        self.check(source, "fit()", "script")
+        self.check(source, "fit()", "libraries", cpu=2)
 
     def test_numba(self):
         source = """

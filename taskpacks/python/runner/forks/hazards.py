@@ -20,8 +20,8 @@ from . import randomness
 # or this module deals with it.
 KNOWN = frozenset("""
     numpy scipy pandas pyarrow matplotlib kiwisolver contourpy pil pillow fonttools sklearn scikit_learn statsmodels
-    skimage numba llvmlite numexpr bottleneck torch torchvision nvidia h5py netcdf4 cftime astropy erfa bio shapely
-    yaml markupsafe pydantic_core charset_normalizer psutil regex lxml msgpack orjson ujson simplejson wrapt
+    skimage numba llvmlite numexpr bottleneck torch torchvision nvidia cuda h5py netcdf4 cftime astropy erfa bio
+    shapely yaml markupsafe pydantic_core charset_normalizer psutil regex lxml msgpack orjson ujson simplejson wrapt
     sqlalchemy greenlet rpds zstandard lz4 _brotli _cffi_backend cryptography
 """.split())
 PACKAGE = re.compile(r".*/(?:site|dist)-packages/(\w+)")
@@ -30,6 +30,8 @@ NUMBA_POOL = re.compile(r"/numba/.*/(?:omppool|tbbpool|workqueue)\b")
 SYSTEM = re.compile(r"^/usr/|/lib-dynload/|/(?:lib|ld-|python)[^/]*$")
 # The memory allocator of pyarrow works without this thread.
 HARMLESS_THREADS = ("jemalloc_bg_thd",)
+# inspect and rich only look for source files, and Forker.move corrects what multiprocessing has noted.
+MAY_ASK_FOR_PATH = ("inspect", "rich", "multiprocessing.process")
 THREAD_EXIT = 0.25  # how long a thread that has been joined may still be listed, in seconds
 
 
@@ -92,9 +94,9 @@ class Hazards:
         """A library that remembers the working directory would use the template's copy of the folder."""
         def getcwd(original: Any) -> Any:
             frame: Any = patches.caller()
-            while frame.f_code.co_name != "<module>" and frame.f_back:
+            if frame.f_globals is vars(os.path):
                 frame = frame.f_back
-            self.has_asked_for_path |= frame.f_globals.get("__name__") != "multiprocessing.process"  # see Forker.move
+            self.has_asked_for_path |= frame.f_globals.get("__name__") not in MAY_ASK_FOR_PATH
             return original()
 
         if self.pack.folder_copy and self.pack.folder_copy.has_own_paths():

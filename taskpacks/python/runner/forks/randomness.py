@@ -5,14 +5,14 @@ from __future__ import annotations
 import gc
 import sys
 from operator import attrgetter
-from typing import Any, Callable, Dict
+from typing import Any, Callable, Dict, Iterator, List, Set
 
-from pytasks._base.patches import after_import
+from pytasks._base import patches
 from pytasks._program.state import seed_again
 
 from ..checks.generators import GLOBAL, Generators, state_of
 
-CHOSEN = 1 << 64  # programs choose smaller seeds, and numpy takes 128 bits from the system
+CHOSEN = 1 << 64  # a larger seed may come from the system
 # These seed themselves at their first use, and have no function that seeds them again.
 HIDDEN: Dict[str, Callable[[Any], object]] = {
     "pyarrow.compute": lambda module: module.random(2).to_pylist(),
@@ -24,53 +24,85 @@ class Randomness:
     def __init__(self, pack: Any) -> None:
         self.pack = pack
         self.first: Dict[str, object] = {}  # what fingerprint has returned after the import of each module
+        self.from_system: Set[int] = set()  # the seeds that numpy has got from there
+        self.unused: List[Any] = []  # the generators that have one of those, and have not drawn
         for name in GLOBAL:
-            after_import(name, self.note)
+            patches.after_import(name, self.note)
 
     def note(self, module: Any) -> None:
         if not self.pack.modules.contains(module.__file__):
             self.first[module.__name__] = fingerprint(module.__name__)
+            patches.wrap(getattr(module, "bit_generator", None), "randbits", self.note_seed)
+
+    def note_seed(self, randbits: Callable[[int], int], bits: int) -> int:
+        seed = randbits(bits)
+        self.from_system.add(seed)
+        return seed
 
     def find(self) -> str:
         """Returns why forks might repeat numbers that fresh workers would not, or "". The workers of a pool may repeat
-        those of a seed, as in a local one. For a @task, nobody knows whether a seed is the same in each process."""
-        is_pool = self.pack.has_calls and self.pack.is_loaded
+        those of a seed, as in a local one. A @task may have made its seed from the time or the id of its process."""
+        is_loaded, is_pool = self.pack.is_loaded, self.pack.is_loaded and self.pack.has_calls
         for name, first in self.first.items():
             now: Any = fingerprint(name)
             if now != first and not (is_pool and (name != "torch" or now < 1 << 32)):
                 return "it has used the generator of " + name
-        own = {id(attrgetter(GLOBAL[name])(sys.modules[name])) for name in self.first}
-        own.add(id(getattr(getattr(sys.modules.get("tempfile"), "_name_sequence", None), "_rng", None)))  # sees forks
-        if "numpy.random" in self.first:
-            own.add(id(sys.modules["numpy.random"].mtrand._rand._bit_generator))
+        for one in self.other_generators():
+            sequence = getattr(one, "_seed_seq", one)  # RandomState(0) has None
+            seed = 0 if sequence is None else getattr(sequence, "entropy", None)
+            if type(seed) is int and seed in self.from_system and is_new(one):
+                self.unused.append(one)
+            elif type(seed) is not int or seed >= CHOSEN or is_loaded and not is_pool:
+                return "it has made a generator of random numbers"
+        made = Generators(self.pack).before if is_loaded and not is_pool and "torch" in self.first else {}
+        is_of_torch = (type(one).__module__ == "torch._C" and name != "torch" for name, (one, _) in made.items())
+        return "it has made a generator of PyTorch" if any(is_of_torch) else ""  # gc does not know those
+
+    def other_generators(self) -> Iterator[Any]:
+        """Yields those of Python and numpy that are neither global nor safe anyway."""
         python, system = (getattr(sys.modules.get("random"), name, ()) for name in ("Random", "SystemRandom"))
         numpy = getattr(sys.modules.get("numpy.random"), "BitGenerator", ())
+        names = getattr(sys.modules.get("tempfile"), "_RandomNameSequence", ())  # it notices a fork itself
         objects = gc.get_objects()
-        kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, (python, numpy))}
-        for one in (one for one in objects if type(one) in kinds) if kinds else ():
-            is_repeatable = is_pool and isinstance(one, numpy) and has_chosen_seed(one)
-            if id(one) not in own and not isinstance(one, system) and not is_repeatable:
-                return "it has made a generator of random numbers"
-        if self.pack.is_loaded and not is_pool and Generators(self.pack).before.keys() - GLOBAL.keys():
-            return "it has made a generator of random numbers"  # gc does not know those of PyTorch
-        return ""
+        kinds = {kind for kind in set(map(type, objects)) if issubclass(kind, (python, numpy, names))}
+        found = [one for one in objects if type(one) in kinds]
+        safe = [attrgetter(GLOBAL[name])(sys.modules[name]) for name in self.first]
+        safe += [getattr(one, "_bit_generator", None) for one in safe]
+        safe += [getattr(one, "_rng", None) for one in found if isinstance(one, names)]
+        return (one for one in found if not isinstance(one, (system, names)) and id(one) not in map(id, safe))
 
     def renew(self) -> None:
         """Runs in a fork."""
         seed_again()
+        for one in self.unused:
+            if is_new(one):  # global variables may have changed it since
+                one.__init__()
         if "torch" in self.first and fingerprint("torch") == self.first["torch"]:
             sys.modules["torch"].default_generator.seed()
+
+    def stop(self) -> None:
+        patches.unwrap(sys.modules.get("numpy.random.bit_generator", sys), "randbits")
 
 
 def fingerprint(name: str) -> object:
     """Returns something that changes when a global generator gets a seed."""
     generator = attrgetter(GLOBAL[name])(sys.modules[name])
-    return generator.initial_seed() if name == "torch" else state_of(generator)
+    if name != "random":
+        return generator.initial_seed() if name == "torch" else state_of(generator)
+    copy = type(generator)(0)  # libraries draw a few numbers, which leaves the current block of 624 as it is
+    copy.setstate(generator.getstate())
+    copy.getrandbits(1)
+    return copy.getstate()[1][:-1]
 
 
-def has_chosen_seed(generator: Any) -> bool:
-    entropy = getattr(generator._seed_seq, "entropy", 0)  # RandomState(0) has no sequence
-    return type(entropy) is int and entropy < CHOSEN
+def is_new(generator: Any) -> bool:
+    """Reports whether a BitGenerator of numpy is what its seed alone makes it."""
+    import pickle
+
+    sequence = generator._seed_seq
+    if sequence is None or sequence.n_children_spawned:
+        return False
+    return pickle.dumps(generator.state) == pickle.dumps(type(generator)(sequence.entropy).state)
 
 
 def draw_hidden() -> str:

@@ -47,6 +47,7 @@ def serve(worker: Any) -> float:
         raise SystemExit
     worker.stack_thread.join()  # the node has told it to end
     refusal = refusal or finish(worker, frame, report["stage"], hazards)
+    hazards.random.stop()
     if refusal:
         report = {"why": refusal[0], "stage": refusal[1]}
     else:
