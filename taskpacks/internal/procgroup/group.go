@@ -42,6 +42,8 @@ type Group struct {
 	killOnExit     killOnExit                 // kills the group when the node ends
 	hitThreadLimit int                        // see cgroup.Group.ThreadLimitHit; set before Done is closed
 	forks          int                        // the newest process of the machine when this one was last known to have no children
+	size, all      gauge                      // of the leader, and of all processes
+	resting        rest                       // only the memoryWatcher uses it
 	endLead        func()                     // see lead
 
 	stopping atomic.Int32 // calls of stop in progress; a guest does not pause the group while it cleans up

@@ -76,6 +76,9 @@ func (o *Owner) measureGroups(ticks map[*Group]int) (own procfs.Stat, held int64
 			kB, _ := procfs.Number(procfs.Read(pid, "status"), "RssAnon")
 			ticks[g], running, memory = ticks[g]+s.Ticks, running+procfs.RunningThreads("/proc", pid), memory+kB<<10
 		}
+		if g.spec.Template != nil { // the template holds the pages that they share
+			memory -= min(memory, procfs.Resident(g.PID)-g.Size())
+		}
 		if g.Resources.Memory > 0 { // forked processes count their shared pages several times
 			memory = min(memory, g.Resources.Memory)
 		}

@@ -62,11 +62,48 @@ func (g *Group) MemoryLimit() int64 { return g.limit.bytes }
 // WasOverMemory reports whether the group was killed because it used too much memory.
 func (g *Group) WasOverMemory() bool { return g.overMemory.Load() != nil }
 
-// Size returns how many bytes the process holds.
-func (g *Group) Size() int64 { return procfs.Resident(g.PID) }
+// Size returns how many bytes the process holds, without those that it shares with its template. It may be a little high.
+func (g *Group) Size() int64 {
+	if g.spec.Template == nil {
+		return procfs.Resident(g.PID)
+	}
+	return g.size.read([]int{g.PID}, true, func(bound, last int64) bool { return bound <= last+last/8+sizeSlack })
+}
 
 // IsLargerThan reports whether Size is above a limit.
-func (g *Group) IsLargerThan(limit int64) bool { return g.Size() > limit }
+func (g *Group) IsLargerThan(limit int64) bool {
+	return procfs.Resident(g.PID) > limit && g.Size() > limit
+}
+
+// sizeSlack is how many bytes Size may be too high, beyond an eighth.
+const sizeSlack = 4 << 20
+
+// gauge measures memory with shared pages counted once. That takes milliseconds for large processes, so it
+// remembers the result, and adds what they can have gained since.
+type gauge struct {
+	mu                      sync.Mutex
+	pids                    []int // guarded by mu, as are the others
+	bytes, resident, faults int64
+}
+
+// read returns an upper bound if that is good enough. Otherwise it measures. A fork that has no other processes
+// shares pages only with its template and its siblings.
+func (m *gauge) read(pids []int, isFork bool, isEnough func(bound, last int64) bool) int64 {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	resident, faults := sum(pids, procfs.Resident), sum(pids, procfs.Faults)
+	bound := m.bytes + max(0, resident-m.resident) + (faults-m.faults)*int64(os.Getpagesize())
+	if slices.Equal(pids, m.pids) && isEnough(bound, m.bytes) {
+		return bound
+	}
+	m.pids, m.resident, m.faults = pids, resident, faults
+	if isFork && len(pids) == 1 {
+		_, m.bytes = procfs.OwnMemory(pids[0])
+	} else {
+		m.bytes = sum(pids, proportional)
+	}
+	return m.bytes
+}
 
 // memoryKill says why a group was killed. The zero value means that it used more than its own limit.
 type memoryKill struct {
@@ -185,21 +222,37 @@ func (w *memoryWatcher) run() {
 // plenty is so many bytes that the watcher need not hurry.
 const plenty = int64(maxMemoryInterval/time.Millisecond) * growthRate
 
+// rest is the last measurement of a group. A process that is alone can neither grow nor start another without CPU time.
+type rest struct {
+	cpu     time.Duration
+	isAlone bool
+	room    int64 // bytes below its limit
+}
+
 // killOverLimit kills the groups that use more than their limit. It returns how many bytes the one
 // that is closest to its limit has left.
 func (w *memoryWatcher) killOverLimit(groups map[int]*Group) (room int64) {
 	room = plenty
-	if !slices.ContainsFunc(slices.Collect(maps.Values(groups)), w.enforces) {
-		return room
-	}
-	for g, pids := range w.owner.processesByGroup(groups, false) {
+	awake := map[int]*Group{}
+	for _, g := range groups {
 		if !w.enforces(g) {
 			continue
 		}
+		if cpu := CPUTime(g.PID); cpu == 0 || cpu != g.resting.cpu || !g.resting.isAlone {
+			awake[g.PID], g.resting = g, rest{cpu: cpu}
+		} else {
+			room = min(room, g.resting.room)
+		}
+	}
+	if len(awake) == 0 {
+		return room
+	}
+	for g, pids := range w.owner.processesByGroup(awake, false) {
 		used := sum(pids, procfs.Resident)
 		if used > g.limit.bytes { // that was quick, but counts files, and shared memory several times
-			used = sum(pids, proportional)
+			used = g.all.read(pids, g.spec.Template != nil, func(bound, _ int64) bool { return bound <= g.limit.bytes })
 		}
+		g.resting.isAlone, g.resting.room = len(pids) == 1, g.limit.bytes-used
 		if used > g.limit.bytes {
 			w.kill(g, &memoryKill{})
 		} else {
@@ -237,7 +290,7 @@ func (w *memoryWatcher) protectNode(groups map[int]*Group) (room int64, killed b
 	)
 	processes := w.owner.processesByGroup(groups, true)
 	for g, pids := range processes {
-		n := sum(pids, proportional)
+		n := g.all.read(pids, g.spec.Template != nil, func(_, _ int64) bool { return false })
 		held += n
 		if over := n - g.Resources.Memory; victim == nil || over > excess {
 			victim, used, excess = g, n, over

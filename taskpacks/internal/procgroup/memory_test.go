@@ -35,11 +35,8 @@ import os, time
 held = b"x" * (64 << 20)
 if all(os.fork() for _ in range(5)): print(flush=True)
 time.sleep(1000)`)
-	g.WatchMemory()
-	defer g.UnwatchMemory()
-	o.watcher.killOverLimit(map[int]*Group{g.PID: g})
-	if g.WasOverMemory() {
-		t.Error("the processes were killed for their memory")
+	if room := o.watcher.killOverLimit(map[int]*Group{g.PID: g}); room > 192<<20 || room < 128<<20 || g.resting.room != room {
+		t.Errorf("they have %d MiB left, want almost 192", room>>20)
 	}
 }
 
@@ -112,4 +109,36 @@ func TestOrderInFullContainer(t *testing.T) {
 			t.Errorf("got %v, want the advice to set memory= only for tasks without it", err)
 		}
 	}
+}
+
+// TestForksCountSharedPagesOnce has a template of 64 MiB, whose forks may each use 32.
+func TestForksCountSharedPagesOnce(t *testing.T) {
+	const table, limit, all = 64 << 20, 32 << 20, 1 << 30
+	o := newOwner(t, Config{Memory: all})
+	template := python(t, o, Spec{})
+	template.ask(fmt.Sprintf("len(table := bytearray(b'x') * %d)", table))
+	var p *process
+	for range 4 {
+		p = template.fork(Spec{Resources: Resources{Memory: limit}})
+		p.SetIdle(true)
+	}
+	if used := all - o.SpareMemory(); used < table || used > 2*table {
+		t.Errorf("they use %d MiB together, want a little more than the table", used>>20)
+	}
+	p.WatchMemory()
+	defer p.UnwatchMemory()
+	// A write copies a page, although the resident size stays the same.
+	const write = "any(table.__setitem__(n, 0) for n in range(0, %d, 4096))"
+	p.ask(fmt.Sprintf(write, limit/2))
+	if size := p.Size(); size < limit/2 || p.IsLargerThan(limit) || p.WasOverMemory() {
+		t.Errorf("a fork that has changed 16 MiB holds %d, and was killed: %t", size>>20, p.WasOverMemory())
+	}
+	eventually(t, "the watcher has measured it", func() bool {
+		p.all.mu.Lock()
+		defer p.all.mu.Unlock()
+		return p.all.pids != nil
+	})
+	p.ask("0")
+	fmt.Fprintf(p.input, write+"\n", table)
+	eventually(t, "the fork that copies the table is killed", p.WasOverMemory)
 }
