@@ -41,16 +41,16 @@ func interruptStopped(pid int) {
 }
 
 // killOnExit makes the kernel kill a process group when the node's process ends, even after a SIGKILL. It holds
-// both ends of a pipe, which the kernel closes at that moment. The zero value does nothing.
+// both ends of a socket pair, which the kernel closes at that moment. The zero value does nothing.
 //
 // The kernel can send the owner of a file a signal when something happens to the file. Here, the owner
-// is the process group, the signal is SIGKILL, and the only thing that can happen to the pipe is that
-// its other end is closed.
+// is the process group, the signal is SIGKILL, and the only thing that can happen to a socket is that
+// its other end is closed. With a pipe, gVisor would send the signal at once.
 type killOnExit [2]int
 
 // newKillOnExit returns a killOnExit for a process group.
 func newKillOnExit(pgid int) (s killOnExit, err error) {
-	if err := unix.Pipe2(s[:], unix.O_CLOEXEC); err != nil {
+	if s, err = unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0); err != nil {
 		return killOnExit{}, err
 	}
 	for _, end := range s { // both, because we cannot know which one the kernel closes first
