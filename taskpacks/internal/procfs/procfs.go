@@ -17,10 +17,11 @@ import (
 
 // IDs returns the processes in "/proc", or the threads in the folder "task" of a process.
 func IDs(folder string) (ids []int) {
-	dir, err := os.Open(folder)
+	fd, err := syscall.Open(folder, syscall.O_RDONLY|syscall.O_CLOEXEC, 0) // os.Open would try to poll it
 	if err != nil {
 		return nil
 	}
+	dir := os.NewFile(uintptr(fd), folder)
 	defer dir.Close()
 	names, _ := dir.Readdirnames(-1)
 	for _, name := range names {

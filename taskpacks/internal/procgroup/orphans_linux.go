@@ -25,7 +25,7 @@ const reapAfter = 20 * time.Millisecond
 var subreaper struct {
 	isOn        atomic.Bool
 	seesHandles atomic.Bool // handles has the children of os/exec
-	leaders     sync.Map    // the ids of all groups, until Wait has their status
+	leaders     sync.Map    // see lead
 
 	mu     sync.Mutex
 	owners int // guarded by mu
@@ -98,7 +98,7 @@ func isLeader(pid int) bool {
 	return is
 }
 
-// lead keeps reapOrphans away from a process until end is called.
+// lead keeps a child out of orphans until end is called.
 func lead(pid int) (end func()) {
 	subreaper.leaders.Store(pid, true)
 	return func() { subreaper.leaders.Delete(pid) }

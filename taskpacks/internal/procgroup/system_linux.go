@@ -182,9 +182,10 @@ done`
 // orphanKiller is a shell that runs orphanScript. We use no Go program for that, because it would need far more
 // memory, and every program that uses this package would have to contain it.
 type orphanKiller struct {
-	once  sync.Once
-	shell *exec.Cmd // nil if it is not running
-	pipe  io.Closer // the kernel closes it when the node ends
+	once    sync.Once
+	shell   *exec.Cmd // nil if it is not running
+	pipe    io.Closer // the kernel closes it when the node ends
+	endLead func()    // until then, no search takes the shell for an orphan
 }
 
 // start starts the shell, unless it was started before.
@@ -217,7 +218,7 @@ func (k *orphanKiller) start(o *Owner) {
 				"until it starts again", "err", err)
 			return
 		}
-		k.shell, k.pipe = shell, pipe
+		k.shell, k.pipe, k.endLead = shell, pipe, lead(shell.Process.Pid)
 	})
 }
 
@@ -227,6 +228,7 @@ func (k *orphanKiller) stop() {
 		k.shell.Process.Kill()
 		k.shell.Wait()
 		k.pipe.Close()
+		k.endLead()
 	}
 }
 
