@@ -333,8 +333,7 @@ class Process:
 
     def scopes(self) -> List[Any]:
         """Returns the environment, and the variables of each module of the program."""
-        scopes = [getattr(module, "__dict__", {}) for module in list(sys.modules.values())]
-        return [os.environ, *(scope for scope in scopes if self.worker.pack.modules.contains(scope.get("__file__")))]
+        return [os.environ, *self.worker.pack.modules.scopes()]
 
     def assigned(self) -> set[Tuple[int, str]]:
         """Returns the variables that the initializer or calls have assigned: the id of the scope, and the name."""

@@ -13,6 +13,7 @@ import importlib
 import os
 import sys
 from importlib.machinery import ModuleSpec, PathFinder, SourceFileLoader
+from itertools import takewhile
 from types import ModuleType
 
 from pytasks._base import patches, stdlib
@@ -44,6 +45,8 @@ class Modules:
         self.is_run_twice = False  # the script is __main__ for the caller, and another module imports it by its name
         self.has_optional_files = False  # all statements may fail
         self.copy: Any = None  # a FolderCopy, if the caller's folder has come along
+        self.settled: List[Dict[str, Any]] = []  # see settle
+        self.last_settled = ""
 
     def install(self) -> None:
         """Makes it possible to import the pack."""
@@ -197,6 +200,17 @@ class Modules:
         """Returns the path of a module's file in the pack, with /, or "" if the module is from elsewhere."""
         file = getattr(sys.modules.get(module), "__file__", None)
         return os.path.relpath(self.packed(str(file)), self.folder).replace(os.sep, "/") if self.contains(file) else ""
+
+    def scopes(self) -> List[Dict[str, Any]]:
+        """Returns the variables of each module of the pack."""
+        names = list(takewhile(self.last_settled.__ne__, reversed(sys.modules)))
+        scopes = [getattr(sys.modules.get(name), "__dict__", {}) for name in names]
+        return self.settled + [scope for scope in scopes if self.contains(scope.get("__file__"))]
+
+    def settle(self) -> None:
+        """Keeps scopes from looking at the modules so far. In a fork, that would copy a page for each."""
+        self.settled, self.last_settled = self.scopes(), __name__
+        sys.modules[__name__] = sys.modules.pop(__name__)
 
     def imported(self) -> Set[str]:
         """Returns the paths of the pack's files that have run."""

@@ -26,7 +26,7 @@ from . import child, libraries
 from .hazards import Hazards
 
 # What most first calls would import in each worker.
-SHARED_MODULES = ("_pytasks_runner.checks.generators", "_pytasks_runner.checks.missed_files")
+SHARED_MODULES = ("_pytasks_runner.checks.denied", "_pytasks_runner.checks.missed_files")
 
 Refusal = Tuple[str, str]  # why, and the next stage
 
@@ -52,6 +52,7 @@ def serve(worker: Any) -> float:
         report = {"why": refusal[0], "stage": refusal[1]}
     else:
         forker.prepare()
+        pack.modules.settle()
         loaded = time.monotonic() - slow_start.waited_for_cpu()
     worker.channel.write(to_json({"template": dict(report, forks=not refusal)}))
     if refusal:
