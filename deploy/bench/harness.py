@@ -240,12 +240,15 @@ class Cluster(Processes):
         """Returns the node for a single client. If that could be the leader, the election would decide the result."""
         return (self.by_role()["voter"] or self.nodes)[0]
 
-    def caller(self, system: str, host: ContextManager[None] = contextlib.nullcontext()) -> Caller:
-        """Starts a caller with the client that this binary serves."""
+    def install_client(self) -> None:
+        """Gives programs the client that this binary serves."""
         if not (self.folder / "client").exists():
             wheel = self.nodes[0].call("GET", "/simple/pytasks/pytasks.whl")
             zipfile.ZipFile(io.BytesIO(wheel)).extractall(self.folder / "client")
             compileall.compile_dir(self.folder / "client", quiet=2)  # as an installer does
+
+    def caller(self, system: str, host: ContextManager[None] = contextlib.nullcontext()) -> Caller:
+        self.install_client()
         url = self.follower().url
         with host:
             return Caller(self, system, url)
