@@ -29,7 +29,8 @@ func (p *Pool) templateKind(ctx context.Context, k kind, req *Request) (_ kind, 
 	if req.ForkGroup == nil || k.GPUs != "" || k.concurrency > 0 || !p.keeper.groups.AdoptsOrphans() {
 		return k, false
 	}
-	k.owner, k.callEnv = req.ForkGroup(), commonEnv(req)
+	k.owner, _ = req.ForkGroup()
+	k.callEnv = commonEnv(req)
 	if call, _ := taskpacks.CallFrom(ctx); call.Outside != nil { // the start in which its reads count as current
 		k.start += "\x00" + call.Outside.Start
 	}

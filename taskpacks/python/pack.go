@@ -146,6 +146,7 @@ type Pack struct {
 	dir    string
 	script string       // Manifest.Script
 	calls  bool         // Manifest.Calls
+	forks  bool         // its workers may come from a template
 	flags  *callerFlags // nil if the pack is installed
 	app    *application // nil for other packs
 	host   *process.Host
@@ -223,7 +224,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 		Pack:     taskpacks.Pack{Name: o.Manifest.Name, Version: o.Manifest.Version},
 		Packages: env.packages, dir: o.Dir, script: o.Manifest.Script, calls: o.Manifest.Calls,
 		flags: flags, app: app, host: o.Host, base: base, env: env, shipment: shipment, Environment: shipment.info(),
-		cache: cache,
+		cache: cache, forks: flags != nil && lookup(o.Host.Env(), "PYTASKS_FORK") != "0",
 	}
 	specs, err := p.describe(asOwner(ctx, cache))
 	if err != nil {
@@ -458,22 +459,21 @@ func workerGroup(spec *taskpacks.Spec, call *taskpacks.Call, args json.RawMessag
 
 // forkGroup returns process.Request.ForkGroup. group is the result of workerGroup. The pools of one program name the same
 // template: see template_for in the client's _executor/workers.py.
-func (p *Pack) forkGroup(spec *taskpacks.Spec, call *taskpacks.Call, group string, args json.RawMessage) func() string {
-	if p.flags == nil || lookup(p.host.Env(), "PYTASKS_FORK") == "0" {
+func (p *Pack) forkGroup(spec *taskpacks.Spec, call *taskpacks.Call, group string, args json.RawMessage) func() (string, bool) {
+	if !p.forks {
 		return nil
 	}
-	return func() string {
-		for key, data := range rawjson.Members(args) {
-			if !spec.RunsCode || string(key) != "data" {
-				continue
-			}
-			for key, name := range rawjson.Members(data) {
-				if string(key) == "template" {
-					return fmt.Sprintf("%s template %.64s", call.Owner, name)
-				}
+	return func() (string, bool) {
+		var pool struct {
+			Data struct {
+				Template string
+				Shares   bool
 			}
 		}
-		return group
+		if !spec.RunsCode || json.Unmarshal(args, &pool) != nil || pool.Data.Template == "" {
+			return group, false
+		}
+		return fmt.Sprintf("%s template %.64s", call.Owner, pool.Data.Template), pool.Data.Shares
 	}
 }
 

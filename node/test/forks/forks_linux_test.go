@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"testing"
 
+	"pytasks/node/config"
 	"pytasks/node/test/harness"
 	"pytasks/node/test/libraries"
 	"pytasks/taskpacks/process"
@@ -31,6 +32,7 @@ func run(t *testing.T, system *harness.System, python string, args ...string) {
 	cmd.Dir = "testdata"
 	cmd.Env = append(os.Environ(), "PYTASKS_ADDR="+p.URL, "NODE_LOG="+filepath.Join(p.Dir, "log"),
 		"PYTHONPATH="+filepath.Join(harness.Repository(t), "taskpacks/python/client"))
+	cmd.Env = append(cmd.Env, "PYTASKS_TOKEN="+p.Login(config.FirstUser, harness.Cluster{p}.AdminPassword()))
 	if system != nil && system.Translates {
 		cmd.Env = append(cmd.Env, "TRANSLATES=1")
 	}

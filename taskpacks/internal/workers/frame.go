@@ -60,8 +60,9 @@ type Request struct {
 	// folder of another start of the program.
 	Keep bool
 	// ForkGroup says that the program can be a template: see package workers. It returns a text that is the same for
-	// the calls whose workers may be forked from one process. nil makes each worker start afresh.
-	ForkGroup func() string
+	// the calls whose workers may be forked from one process, and whether that needs Args. nil makes each worker
+	// start afresh.
+	ForkGroup func() (group string, needsArgs bool)
 
 	workDir string // in the caller's folder; "" without one
 }

@@ -120,6 +120,9 @@ func (t *Template) load(ctx context.Context, req Request) error {
 		if a, err = w.exchange(ctx, nil); err != nil || !a.Loaded {
 			return a, false, err
 		}
+		if _, needsArgs := req.ForkGroup(); !needsArgs {
+			req.Args = nil
+		}
 		w.files = w.inputs.forCall(ctx)
 		if req.Args, err = w.files.provide(req.Args); err != nil {
 			return a, false, err

@@ -184,6 +184,9 @@ func (w *Worker) isLeaking() bool {
 		return false
 	}
 	w.cfg.Log.Debug("a worker is replaced", "why", why, "calls", w.calls)
+	if w.template != nil && w.leaks.failures >= checkEvery { // the cause may be something that it has loaded
+		w.template.Retire()
+	}
 	return true
 }
 

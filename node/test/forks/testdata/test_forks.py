@@ -84,7 +84,7 @@ class Workers(Case):
         self.assertEqual(*self.pids)
 
     def test_death_of_the_template(self):
-        self.run_program("sys.template = os.getpid()", "return sys.template", """
+        self.run_program("sys.template = int(os.readlink('/proc/self'))", "return sys.template", """
             with pytasks.Pool(1) as pool:
                 results = [pool.apply(call, (0,))]
                 os.kill(results[0][3], 9)
@@ -163,6 +163,9 @@ class Hazards(Case):
 
     def test_child_process(self):
         self.check("sys.child = os.spawnlp(os.P_NOWAIT, 'true', 'true')", "return os.waitpid(sys.child, 0)[1]", 0)
+
+    def test_pool_at_the_top(self):
+        self.check("sys.pool = pytasks.Executor(1)", "return sys.pool.submit(abs, -4).result()", 4)
 
     def test_timer(self):
         self.check("import signal\nsignal.setitimer(signal.ITIMER_VIRTUAL, 900)",

@@ -44,11 +44,11 @@ class Hazards:
         self.files = set(files_in(self.home))
         self.imports = 0  # how many libraries have passed
         self.mapped_inputs: Set[str] = set()  # Python keeps a descriptor for each, but never reads from it
-        self.has_asked_for_path = False
+        self.question = ""  # see watching
 
     def find(self, with_generators: bool = True) -> str:
-        if self.has_asked_for_path:
-            return "it has asked for the working directory"
+        if self.question:
+            return "it has asked for " + self.question
         for fd in set(descriptors()) - self.descriptors:
             if (target := posix.readlink("/proc/self/fd/" + fd)) not in self.mapped_inputs:
                 return "it keeps %s open" % target
@@ -90,21 +90,35 @@ class Hazards:
         return "it has used the generator of " + min(repeated).split()[0] if repeated else ""
 
     @contextlib.contextmanager
-    def watching_paths(self) -> Iterator[None]:
-        """A library that remembers the working directory would use the template's copy of the folder."""
-        def getcwd(original: Any) -> Any:
-            frame: Any = patches.caller()
-            if frame.f_globals is vars(os.path):
-                frame = frame.f_back
-            self.has_asked_for_path |= frame.f_globals.get("__name__") not in MAY_ASK_FOR_PATH
-            return original()
-
+    def watching(self) -> Iterator[None]:
+        """Notes the questions to which a fork would have another answer."""
+        patches.wrap(os, "getpid", self.getpid)
         if self.pack.folder_copy and self.pack.folder_copy.has_own_paths():
-            patches.wrap(os, "getcwd", getcwd)
+            patches.wrap(os, "getcwd", self.getcwd)
         try:
             yield
         finally:
+            patches.unwrap(os, "getpid")
             patches.unwrap(os, "getcwd")
+
+    def getpid(self, original: Any) -> Any:
+        """What the program makes may refuse to work in another process, as a pool does. A library that asks while it
+        is imported does so in order to notice a fork."""
+        frame = caller = patches.caller()
+        while frame.f_code.co_name != "<module>" and frame.f_back:
+            frame = frame.f_back
+        is_logged = caller.f_globals.get("__name__") == "logging"
+        if self.pack.modules.contains(frame.f_globals.get("__file__")) and not is_logged:
+            self.question = "the id of its process"
+        return original()
+
+    def getcwd(self, original: Any) -> Any:
+        frame: Any = patches.caller()
+        if frame.f_globals is vars(os.path):
+            frame = frame.f_back
+        if frame.f_globals.get("__name__") not in MAY_ASK_FOR_PATH:
+            self.question = "the working directory"
+        return original()
 
 
 def in_fork() -> List[str]:

@@ -40,7 +40,8 @@ def serve(worker: Any) -> float:
     if stage in ("globals", "script") and pack.folder_copy and pack.folder_copy.has_own_paths():
         report = {"why": "each worker has the folder at another path on this node", "stage": "libraries"}
     hazards = Hazards(pack, settings["home"], settings["tmp"])
-    refusal = load(pack, report["stage"], hazards) if forker.is_usable() else ("this Python lacks ctypes", "")
+    with hazards.watching():
+        refusal = load(pack, report["stage"], hazards) if forker.is_usable() else ("this Python lacks ctypes", "")
     worker.channel.write('{"loaded":true}')
     frame = worker.channel.read()
     if frame is None:
@@ -70,13 +71,12 @@ def load(pack: Any, stage: str, hazards: Hazards) -> Optional[Refusal]:
         why = hazards.find()
         return (why, "libraries") if why else None
     pack.follow_caller()
-    with hazards.watching_paths():
-        for count, name in enumerate(libraries.import_leading(pack, None if stage == "libraries" else int(stage))):
-            why = hazards.find()
-            if why:
-                return "%s, from the import of %s on" % (why, name), str(count)
-            hazards.imports = count + 1
-            gc.freeze()  # the next search takes only new objects
+    for count, name in enumerate(libraries.import_leading(pack, None if stage == "libraries" else int(stage))):
+        why = hazards.find()
+        if why:
+            return "%s, from the import of %s on" % (why, name), str(count)
+        hazards.imports = count + 1
+        gc.freeze()  # the next search takes only new objects
     return None
 
 
