@@ -25,6 +25,8 @@ const (
 	backgroundNice = 10
 	// countEvery is how often the busy groups are counted while there may be a crowd.
 	countEvery = 500 * time.Millisecond
+	// sampleSize is how many groups are counted first.
+	sampleSize = 16
 	// autogroupPause is how often the kernel lets anyone without privileges change an autogroup.
 	autogroupPause = 100 * time.Millisecond
 )
@@ -104,8 +106,7 @@ func (a *autogroups) balance(o *Owner) {
 			return
 		}
 		if !yields && time.Since(counted) >= countEvery {
-			nice, counted = 0, time.Now()
-			if runnable, _ := o.load(); runnable > a.crowd { // counting takes a while
+			if counted = time.Now(); nice > 0 || a.mayBeCrowd(o, groups) {
 				nice = a.niceFor(o.countBusy(groups))
 			}
 		}
@@ -127,6 +128,21 @@ func (a *autogroups) balance(o *Owner) {
 			}
 		}
 	}
+}
+
+// mayBeCrowd is a quick guess, because counting many groups costs more than their calls. It looks at the load of the
+// machine, and then at some groups in the random order of the map.
+func (a *autogroups) mayBeCrowd(o *Owner, groups map[int]*Group) bool {
+	if runnable, _ := o.load(); runnable <= a.crowd {
+		return false
+	}
+	sample := map[int]*Group{}
+	for pid, g := range groups {
+		if sample[pid] = g; len(sample) == sampleSize {
+			break
+		}
+	}
+	return o.countBusy(sample)*len(groups) > a.crowd*len(sample)
 }
 
 // countBusy returns how many of the groups have a process that wants a CPU or a disk.

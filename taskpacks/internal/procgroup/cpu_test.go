@@ -25,6 +25,9 @@ func TestCountBusy(t *testing.T) {
 		groups[g.PID] = g
 	}
 	eventually(t, "one of three groups is busy", func() bool { return o.countBusy(groups) == 1 })
+	if (&autogroups{crowd: 3}).mayBeCrowd(o, groups) || !(&autogroups{}).mayBeCrowd(o, groups) {
+		t.Error("the guess does not agree with the count")
+	}
 }
 
 // TestCrowd checks that tasks get a smaller share of the CPUs while many of them are busy.
