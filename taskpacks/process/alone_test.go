@@ -29,3 +29,9 @@ func TestChildAmongStrangers(t *testing.T) {
 		t.Errorf("the child %d of a call is alive after it", child)
 	}
 }
+
+func TestNoGaps(t *testing.T) {
+	if gaps := newHost(t, Config{}).Gaps(); len(gaps) > 0 {
+		t.Errorf("got %q, want none on a usual Linux", gaps)
+	}
+}

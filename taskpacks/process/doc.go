@@ -14,6 +14,9 @@
 // group. It is killed only if the group has a cgroup, which it cannot leave, or a user of its own: see
 // package sandbox. Otherwise nothing waits for it.
 //
+// On Linux, a process with an open Host is a subreaper: it becomes the parent of all orphans below it, and waits for
+// them. It leaves the children of os/exec alone.
+//
 // If the node itself is killed, its processes end, too, but only on Linux. The kernel kills all process groups: see
 // killOnExit. A shell looks for processes that have left their group, and kills them: see orphanKiller.
 //

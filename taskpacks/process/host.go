@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -177,6 +178,15 @@ func (h *Host) MemoryLimiter() (by string, err error) { return h.groups.MemoryLi
 // reports how many of the node's cpus, and how many bytes of Config.Memory, tasks must leave to them.
 func (h *Host) Yield(ctx context.Context, cpus int, report func(cpus int, memory int64)) {
 	h.groups.Yield(ctx, cpus, report)
+}
+
+// Gaps returns a sentence for each thing that the kernel lacks: what that costs, and why.
+func (h *Host) Gaps() []string {
+	if runtime.GOOS != "linux" || h.groups.AdoptsOrphans() {
+		return nil
+	}
+	return []string{"workers cannot be forked, and the node reads all of /proc after each call, because it cannot " +
+		"adopt and list orphans: that needs /bin/sh, and Linux with CONFIG_PROC_CHILDREN"}
 }
 
 // Env returns Config.Env.

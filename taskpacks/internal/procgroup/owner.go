@@ -1,5 +1,7 @@
 // Package procgroup owns the processes of tasks and their descendants. It signals them, limits their memory and their
 // share of the CPUs, and makes sure that they end. It does not start them: see Owner.NewGroup.
+//
+// It finds descendants without looking at the rest of the machine: see Owner.search and adoptOrphans.
 package procgroup
 
 import (
