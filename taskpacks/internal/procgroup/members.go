@@ -98,7 +98,7 @@ func markOf(pid int) int {
 // checkFork returns an error unless a process may lead the group. Its id comes from the code of a task.
 func (g *Group) checkFork(pid int) error {
 	switch user := g.spec.User; {
-	case !slices.Contains(orphans(), pid) && !slices.Contains(orphans(), pid): // twice, as in search
+	case !slices.Contains(append(orphans(), orphans()...), pid): // twice, as in search
 		return errors.New("the fork is not a new child of the node")
 	case sessionOf(pid) != pid || user != 0 && !user.Has(pid):
 		return errors.New("the fork has no session of its own, or the wrong user")
