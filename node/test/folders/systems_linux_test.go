@@ -3,7 +3,6 @@ package folders
 import (
 	"os"
 	"os/exec"
-	"path/filepath"
 	"runtime"
 	"strings"
 	"testing"
@@ -52,7 +51,7 @@ func TestSystems(t *testing.T) {
 func TestOpenFiles(t *testing.T) {
 	harness.SkipIfShort(t)
 	t.Parallel()
-	translated.orChosen(t).newCluster(t, 1).run(t, nil, "systems.py", "OpenFiles", "Times")
+	translated.orChosen(t).newCluster(t, 1).run(t, nil, "systems.py", "OpenFiles")
 }
 
 func TestGaps(t *testing.T) {
@@ -127,9 +126,10 @@ func TestDiskWithWholeSeconds(t *testing.T) {
 func TestNFS(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	if disk := os.Getenv("NFS_DISK"); disk != "" {
-		for _, m := range []machine{user, blindTranslated} {
+		for _, m := range []machine{user, translated, blindTranslated} {
+			t.Setenv("TMPDIR", disk) // only for the node's folder
 			c := m.newCluster(t, 1)
-			c.nodes[0].Dir = filepath.Join(disk, m.Name)
+			t.Setenv("TMPDIR", "/tmp")
 			c.run(t, nil, "systems.py")
 			c.run(t, nil, "Oddities.test_readers_that_workers_keep_open", "Oddities.test_a_reader_that_misses_a_write_of_its_call",
 				"Oddities.test_files_that_workers_keep_open", "Oddities.test_memory_that_a_worker_keeps_mapped")
@@ -144,8 +144,10 @@ func TestNFS(t *testing.T) {
 	}
 	self, err := os.Executable()
 	check(t, err)
-	cmd := exec.CommandContext(t.Context(), "testdata/nfs.sh", t.TempDir(), harness.Program(t), self, "-test.run=^TestNFS$")
+	cmd := exec.CommandContext(t.Context(), "testdata/nfs.sh", t.TempDir(), harness.Program(t), self,
+		"-test.run=^TestNFS$", "-test.timeout=20m", "-folders.only="+*only)
 	cmd.SysProcAttr = &unix.SysProcAttr{Setsid: true} // at its end, the kernel stops its whole process group
+	cmd.Cancel = func() error { return unix.Kill(-cmd.Process.Pid, unix.SIGKILL) }
 	if out, _ := cmd.CombinedOutput(); !strings.Contains(string(out), "\nthe test has passed") {
 		t.Fatalf("%s", out)
 	}

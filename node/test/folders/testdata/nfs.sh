@@ -1,10 +1,10 @@
 #!/bin/bash
-# Usage: nfs.sh EMPTY_FOLDER PYTASKS TEST ARGUMENT
+# Usage: nfs.sh EMPTY_FOLDER PYTASKS TEST ARGUMENT...
 # Runs a Go test in User-mode Linux, which has the files of this machine read-only, and an NFS mount at NFS_DISK.
 set -eu
 if [[ $$ != 1 ]]; then
-  declare -p PWD > "$1/settings"
-  printf 'program=%q test=%q argument=%q\n' "$2" "$3" "$4" >> "$1/settings"
+  here=$PWD program=$2 test=$3 arguments=("${@:4}")
+  declare -p here program test arguments > "$1/settings"
   truncate -s 12G "$1/disk"
   /sbin/mkfs.ext4 -q -O ^has_journal "$1/disk"
   TMPDIR=/dev/shm exec linux.uml mem=1500M rootfstype=hostfs ro quiet con=null con0=null,fd:1 \
@@ -15,7 +15,7 @@ fi
 trap 'echo o > /proc/sysrq-trigger; sleep 60' EXIT
 export PATH=/usr/sbin:/usr/bin:/sbin:/bin
 . "$SETTINGS"
-cd "$PWD"
+cd "$here"
 mount -t proc proc /proc
 mount -t sysfs sysfs /sys
 mkdir -p /dev/shm
@@ -38,5 +38,5 @@ rpc.nfsd --no-nfs-version 3 --grace-time 10 --lease-time 10
 mount -t nfs4 127.0.0.1:/ /run/nfs
 touch /run/nfs/ready # this waits until the server accepts new files
 
-HOME=/tmp NFS_DISK=/run/nfs PREBUILT_PYTASKS=/run/bin/pytasks /run/bin/test "$argument"
+HOME=/tmp NFS_DISK=/run/nfs PREBUILT_PYTASKS=/run/bin/pytasks /run/bin/test "${arguments[@]}"
 echo "the test has passed"
