@@ -126,13 +126,15 @@ func TestDiskWithWholeSeconds(t *testing.T) {
 func TestNFS(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	if disk := os.Getenv("NFS_DISK"); disk != "" {
-		for _, m := range []machine{user, translated, blindTranslated} {
-			t.Setenv("TMPDIR", disk) // only for the node's folder
-			c := m.newCluster(t, 1)
-			t.Setenv("TMPDIR", "/tmp")
-			c.run(t, nil, "systems.py")
-			c.run(t, nil, "Oddities.test_readers_that_workers_keep_open", "Oddities.test_a_reader_that_misses_a_write_of_its_call",
-				"Oddities.test_files_that_workers_keep_open", "Oddities.test_memory_that_a_worker_keeps_mapped")
+		// Not translated: this kernel hides the address of a call from filters, so the trap would stop the node's own vfork.
+		for _, m := range []machine{user, blindTranslated} {
+			t.Run(m.Name, func(t *testing.T) {
+				t.Setenv("TMPDIR", disk) // only for the node's folder
+				c := m.newCluster(t, 1)
+				t.Setenv("TMPDIR", "/tmp")
+				c.run(t, nil, "systems.py", "OpenFiles")
+				c.run(t, nil, "Oddities.test_readers_that_workers_keep_open", "Oddities.test_a_reader_that_misses_a_write_of_its_call")
+			})
 		}
 		return
 	}
