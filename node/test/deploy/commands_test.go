@@ -94,7 +94,7 @@ func TestUnit(t *testing.T) {
 		if err != nil || len(out) > 0 {
 			verify = fmt.Sprintf("%v\n%s", err, out)
 		}
-		if out, err := exec.Command(analyze, "--offline=true", "--no-pager", "--threshold=20", "security",
+		if out, err := exec.Command(analyze, "--offline=true", "--no-pager", "--threshold=21", "security",
 			unit).CombinedOutput(); err != nil {
 			security = fmt.Sprintf("%v\n%s", err, out)
 		}

@@ -32,7 +32,9 @@ class Sample(Case):
         """, 1 if IS_BLIND else 3)  # a blind node cannot join the lines of several shells
         files = self.files()
         self.assertEqual(sorted(files.pop("log").split()), list("012345"))
-        self.assertEqual(files, {"real/deep/kept": "old", **{"real/deep/" + name: "new" for name in ("near", "far", "up")}})
+        self.assertEqual(files, {
+            "real/deep/near": "new", "real/deep/far": "new", "real/deep/up": "new", "real/deep/kept": "old",
+        })
         self.assertEqual((got, spoiled_files()), (["True %s" % ("translated" in os.environ["MACHINE"])], []))
 
 
