@@ -177,7 +177,8 @@ func (t *tree) isUnchanged(c *cursor, name string, m mark) bool {
 		return false
 	case m == appended:
 		return true
-	case info.Mtim.Nsec == 0 && t.startedAt.Sub(time.Unix(0, was.mtime)) < clockSlack: // a write may have got that second, too
+	case info.Mtim.Nsec == 0 && t.startedAt.Sub(time.Unix(0, was.mtime)) < clockSlack:
+		// A write may have got that second, too, so only the content can tell.
 	case m&^(appended|written) == 0 && (own == nil || !own.isRacy):
 		return true
 	}

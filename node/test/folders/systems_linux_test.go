@@ -133,7 +133,8 @@ func TestNFS(t *testing.T) {
 				c := m.newCluster(t, 1)
 				t.Setenv("TMPDIR", "/tmp")
 				c.run(t, nil, "systems.py", "OpenFiles")
-				c.run(t, nil, "Oddities.test_readers_that_workers_keep_open", "Oddities.test_a_reader_that_misses_a_write_of_its_call")
+				c.run(t, nil, "Oddities.test_readers_that_workers_keep_open",
+					"Oddities.test_a_reader_that_misses_a_write_of_its_call")
 			})
 		}
 		return

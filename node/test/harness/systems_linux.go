@@ -51,7 +51,8 @@ func refuse(errno unix.Errno, calls ...uint32) (all []Refusal) {
 }
 
 func noMounts() []Refusal {
-	return refuse(unix.EPERM, unix.SYS_MOUNT, unix.SYS_OPEN_TREE, unix.SYS_MOVE_MOUNT, unix.SYS_FSOPEN, unix.SYS_MOUNT_SETATTR)
+	return refuse(unix.EPERM,
+		unix.SYS_MOUNT, unix.SYS_OPEN_TREE, unix.SYS_MOVE_MOUNT, unix.SYS_FSOPEN, unix.SYS_MOUNT_SETATTR)
 }
 
 // noNamespaces also refuses clone3, because a filter cannot read its flags.
@@ -186,7 +187,8 @@ func restrictThread(refused []Refusal, caps []int, umask int) error {
 		return err
 	}
 	text := unix.SockFprog{Len: uint16(len(program)), Filter: &program[0]}
-	if _, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&text))); errno != 0 {
+	_, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, 0, uintptr(unsafe.Pointer(&text)))
+	if errno != 0 {
 		return errno
 	}
 	return nil

@@ -56,10 +56,14 @@ class Times(Case):
 
     def test_a_write_within_the_second_of_the_last_one(self):
         """Three tries, because a second may just end."""
-        got = self.story("", """
+        got = self.story("""
+            def update():
+                with open("file", "r+") as file:
+                    file.write("new")
+        """, """
             for _ in range(3):
                 write("file", "old")
-                pool.submit(write, "file", "new").result()
+                pool.submit(update).result()
                 print(read("file"))
         """)
         self.assertEqual(got, ["new"] * 3)
