@@ -246,7 +246,8 @@ var tryListener = sync.OnceValue(func() error {
 		listener, err := listen([]unix.SockFilter{{Code: unix.BPF_RET, K: unix.SECCOMP_RET_ALLOW}}, installHere)
 		if err == nil {
 			r := response{flags: unix.SECCOMP_USER_NOTIF_FLAG_CONTINUE}
-			_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), unix.SECCOMP_IOCTL_NOTIF_SEND, uintptr(unsafe.Pointer(&r)))
+			_, _, errno := unix.Syscall(unix.SYS_IOCTL, uintptr(listener), unix.SECCOMP_IOCTL_NOTIF_SEND,
+				uintptr(unsafe.Pointer(&r)))
 			if unix.Close(listener); errno != unix.ENOENT { // the kernel checks the flag before it looks for the call
 				err = errno
 			}
