@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"pytasks/node/test/libraries"
 	"pytasks/taskpacks/sandbox"
 )
 
@@ -123,7 +124,7 @@ func (p *Process) startOnSystem() error {
 	}
 	started := make(chan error)
 	sandbox.OnNewThread(func() {
-		err := restrictThread(refused, s.Caps, umask)
+		err := errors.Join(p.showLibraries(s), restrictThread(refused, s.Caps, umask))
 		if err == nil {
 			err = p.Cmd.Start()
 		}
@@ -153,6 +154,29 @@ func (p *Process) giveAway() error {
 	}
 	p.Cmd.SysProcAttr.Credential = &syscall.Credential{Uid: OrdinaryUser, Gid: OrdinaryUser}
 	return err
+}
+
+// showLibraries lets OrdinaryUser reach the Python with real libraries, if the node's flags name it. That is in root's
+// home, so the current thread gets an empty one with only this folder.
+func (p *Process) showLibraries(s *System) error {
+	home, folder := os.Getenv("HOME"), libraries.Folder()
+	if s.IsRoot || os.Geteuid() != 0 || !strings.HasPrefix(folder, home+"/") ||
+		!strings.Contains(strings.Join(p.Cmd.Args, " "), folder) {
+		return nil
+	}
+	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
+		return err
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SLAVE, ""); err != nil {
+		return err
+	}
+	tree, err := unix.OpenTree(unix.AT_FDCWD, folder, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
+	if err != nil {
+		return err
+	}
+	defer unix.Close(tree)
+	return errors.Join(unix.Mount("tmpfs", home, "tmpfs", 0, "mode=755"), os.MkdirAll(folder, 0o755),
+		unix.MoveMount(tree, "", unix.AT_FDCWD, folder, unix.MOVE_MOUNT_F_EMPTY_PATH))
 }
 
 // restrictThread limits the current thread for good. A umask of -1 changes nothing.
