@@ -4,6 +4,7 @@ package wire
 type FolderRules struct {
 	MaxBytes   int64    `json:"max_bytes" doc:"The size of the largest folder that this node takes."`
 	MaxEntries int      `json:"max_entries" doc:"How many files, folders and links it may have."`
+	MaxData    int      `json:"max_data" doc:"How many data folders may go along with it. It is 0 below cluster level 6."`
 	Opened     []string `json:"opened" doc:"The folders that tasks may read on this node, beside those of the system."`
 	Shared     []string `json:"shared" doc:"Those that they may also write to."`
 }

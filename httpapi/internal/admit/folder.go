@@ -13,11 +13,16 @@ import (
 
 // CheckFolderLevel returns a problem unless the cluster can give tasks a folder.
 func (r *Rules) CheckFolderLevel(ctx context.Context) *problem.Problem {
-	return r.checkLevel5(ctx, "Folders need")
+	return r.awaitLevel(ctx, fsm.Level5, "Folders need")
 }
 
-func (r *Rules) checkLevel5(ctx context.Context, whatNeeds string) *problem.Problem {
-	if r.State == nil || r.State.Level() >= fsm.Level5 {
+// CheckDataLevel returns a problem unless all nodes know data folders. An older one would run a task without them.
+func (r *Rules) CheckDataLevel(ctx context.Context) *problem.Problem {
+	return r.awaitLevel(ctx, fsm.Level6, "Data folders need")
+}
+
+func (r *Rules) awaitLevel(ctx context.Context, level uint32, whatNeeds string) *problem.Problem {
+	if r.State == nil || r.State.Level() >= level {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, catchUpLimit)
@@ -25,7 +30,7 @@ func (r *Rules) checkLevel5(ctx context.Context, whatNeeds string) *problem.Prob
 	if err := r.CatchUp(ctx); err != nil { // a node that has just started does not know the level
 		return &problem.Problem{Err: fsm.ErrNoLeader}
 	}
-	if r.State.Level() < fsm.Level5 {
+	if r.State.Level() < level {
 		return needsUpgrade(whatNeeds)
 	}
 	return nil

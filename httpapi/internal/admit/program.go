@@ -34,7 +34,7 @@ func (s *Submitter) setProgram(ctx context.Context, r *Request, n *fsm.NewTask, 
 	if s.Task != nil {
 		return problem.Forbidden("A running task cannot submit a program. Run it directly.")
 	}
-	if p := s.rules.checkLevel5(ctx, "Submitted programs need"); p != nil {
+	if p := s.rules.awaitLevel(ctx, fsm.Level5, "Submitted programs need"); p != nil {
 		return p
 	}
 	if n.Program, n.Calls = true, 0; n.Limit == nil {

@@ -82,7 +82,11 @@ func (a *API) folderRules(c *rest.Call) (any, error) {
 	if err := a.mayUseFolders(c); err != nil {
 		return nil, err
 	}
-	return a.Folders.Rules(), nil
+	rules := a.Folders.Rules()
+	if a.Rules.CheckDataLevel(c.Request.Context()) != nil { // then clients send none
+		rules.MaxData = 0
+	}
+	return rules, nil
 }
 
 func (a *API) putBlocks(c *rest.Call) (any, error) {

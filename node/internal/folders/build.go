@@ -50,7 +50,7 @@ func (sh *shelf) hold(id Hash, text []byte) (*version, error) {
 		if err != nil {
 			return nil, err
 		}
-		v = &version{id: id, head: h, text: text, isChecked: true}
+		v = &version{id: id, head: h, text: text, data: h.dataVersions(), isChecked: true}
 		sh.versions[id] = v
 		sh.charge(v.cost())
 	}
@@ -97,7 +97,7 @@ func (sh *shelf) build(ctx context.Context, from *peers, v *version) (missing []
 	sh.building <- struct{}{}
 	defer func() { <-sh.building }()
 	var entries []*entry
-	for _, ref := range v.head.Pages {
+	for ref := range v.allPages() {
 		entries = append(entries, ref.asEntry())
 	}
 	if missing, err = sh.fill(ctx, from, entries); missing != nil || err != nil {
@@ -108,7 +108,7 @@ func (sh *shelf) build(ctx context.Context, from *peers, v *version) (missing []
 	}
 	sh.checkNewest(v.head.Root)
 	entries = nil
-	for _, p := range &v.pages {
+	for _, p := range v.allPages() {
 		if p != nil && !p.isWhole {
 			entries = slices.AppendSeq(entries, maps.Values(p.entries))
 		}
@@ -119,7 +119,7 @@ func (sh *shelf) build(ctx context.Context, from *peers, v *version) (missing []
 	if missing, err = sh.fill(ctx, from, entries); missing != nil || err != nil {
 		return missing, err
 	}
-	for _, p := range &v.pages {
+	for _, p := range v.allPages() {
 		if p != nil {
 			p.isWhole = true
 		}
@@ -145,7 +145,7 @@ func (sh *shelf) checkNewest(root string) {
 // checkAll calls check for the files of a version.
 func (sh *shelf) checkAll(v *version) {
 	sh.mu.Lock()
-	entries := slices.Collect(v.entries())
+	entries := slices.Collect(v.allEntries())
 	sh.mu.Unlock()
 	for _, e := range entries {
 		if e.kind == kindFile {

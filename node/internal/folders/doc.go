@@ -16,6 +16,7 @@
 //	space.go             quotas, and what goes first
 //	durable.go           what new voters, repairs and backups call
 //	use.go               a version in the hands of a task
+//	data.go, layout.go   the folders that calls only read: their places in a tree, and their one copy on a node
 //	tree.go, changes.go  the copy of one worker, and what a call has changed in it
 //	forks.go             the copies of the workers that a template forks
 //	saves.go             the same for a submitted program, which may continue on another node

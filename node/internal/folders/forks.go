@@ -16,13 +16,15 @@ import (
 // until a worker needs them. Other programs in the same folder may take them, too.
 func (t *tree) Reserve(count int) (places []taskpacks.FolderPlace, err error) {
 	s := t.shelf.store
-	isOther := func(other *tree) bool { return other.shelf != t.shelf || other.path != t.path }
+	isOther := func(other *tree) bool {
+		return other.shelf != t.shelf || other.path != t.path || !slices.Equal(other.data.roots, t.data.roots)
+	}
 	s.mu.Lock()
 	all := slices.DeleteFunc(slices.Collect(maps.Keys(s.all)), isOther)
 	idle := slices.DeleteFunc(slices.Clone(s.idle), isOther)
 	s.mu.Unlock()
 	for range max(count-len(all), count/2-len(idle)) {
-		empty, err := newTree(t.shelf, t.path)
+		empty, err := newTree(t.shelf, t.path, t.data.roots...)
 		if err != nil {
 			return nil, notCopied(err)
 		}
@@ -45,7 +47,7 @@ func (t *tree) Forks() func(context.Context) (taskpacks.FolderCopy, error) {
 	read, hasLinks, isBlind := maps.Clone(t.reads.ever), t.reads.hasLinks, t.isBlind
 	t.mu.Unlock()
 	loaded, terms, reserved, user := t.version, t.termsOf(read), t.reserved, t.user
-	isWatched, hasTrap := t.reads.isWatched, t.stopTrap != nil
+	isWatched, hasTrap, data := t.reads.isWatched, t.stopTrap != nil, t.data.places
 	return func(ctx context.Context) (taskpacks.FolderCopy, error) {
 		u, _ := useOf(ctx)
 		// An answer from an old file must not be stored as one for the new file.
@@ -62,7 +64,8 @@ func (t *tree) Forks() func(context.Context) (taskpacks.FolderCopy, error) {
 		}
 		fork.reads.paths, fork.reads.ever, fork.reads.hasLinks = maps.Clone(read), maps.Clone(read), hasLinks
 		fork.needsTrap = hasTrap
-		if !maps.Equal(fork.termsOf(read), terms) || isWatched && isBlind && fork.loseSight() != nil {
+		hasOtherData := !slices.Equal(fork.data.places, data) // the template may not read a layout that was made again
+		if hasOtherData || !maps.Equal(fork.termsOf(read), terms) || isWatched && isBlind && fork.loseSight() != nil {
 			fork.Release()
 			return nil, taskpacks.ErrOldFile
 		}

@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"pytasks/fsm"
@@ -20,6 +21,8 @@ const (
 	maxBlock, maxPage = 4 << 20, 16 << 20
 	// MaxEntries limits the files, folders and links of a version.
 	MaxEntries = 1_000_000
+	// MaxData limits the data folders of a version. Each may have MaxEntries.
+	MaxData = 16
 	// pageCount is the number of pages. The CRC-32 of a path chooses its page, so a change rewrites only one.
 	pageCount = 256
 	// entrySize is the length of an entry without its path and its content, and blockSize that of a block in it.
@@ -65,6 +68,16 @@ type head struct {
 	// them, there are no pages, and tasks use the folder in place.
 	Proof string `json:"proof"`
 	Inode uint64 `json:"inode"`
+	// Data has the folders that calls only read. Nodes before level 6 would ignore them.
+	Data []dataRef `json:"data"`
+}
+
+// dataRef describes a data folder. It may be inside of the head's Root, whose pages then leave it out.
+type dataRef struct {
+	Root    string    `json:"root"`
+	Pages   []pageRef `json:"pages"`
+	Content string    `json:"content"` // the client's digest; the node only hands it to tasks
+	Dir     string    `json:"dir"`     // only in the dataList: where the node has laid it out
 }
 
 type pageRef struct {
@@ -85,20 +98,50 @@ func parseHead(id Hash, text []byte) (h head, err error) {
 	if err := json.Unmarshal(text, &h); err != nil {
 		return h, invalid("%v", err)
 	}
-	for _, dir := range []string{h.Root, h.Dir} {
+	if len(h.Data) > MaxData || len(h.Data) > 0 && h.Proof != "" {
+		return h, invalid("it has more than %d data folders, or any beside a proof", MaxData)
+	}
+	roots, lists := h.dataRoots(), [][]pageRef{h.Pages}
+	for i, data := range h.Data {
+		overlaps := func(other string) bool { return overlap(data.Root, other) }
+		if isInside(h.Root, data.Root) || isInside(h.Dir, data.Root) || slices.ContainsFunc(roots[:i], overlaps) {
+			return h, invalid("the data folder %.80q overlaps another one, or contains the program", data.Root)
+		}
+		lists = append(lists, data.Pages)
+	}
+	for _, dir := range append(roots, h.Root, h.Dir) {
 		if !path.IsAbs(dir) || path.Clean(dir) != dir || h.Root == "/" || strings.Contains(dir, "\x00") {
 			return h, invalid("%.80q is not an absolute path below /", dir)
 		}
 	}
-	for i, p := range h.Pages {
-		if p.Size < 1 || p.Size > maxPage || i > 0 && p.Number <= h.Pages[i-1].Number {
-			return h, invalid("page %d is too large, or out of order", p.Number)
+	for _, pages := range lists {
+		for i, p := range pages {
+			if p.Size < 1 || p.Size > maxPage || i > 0 && p.Number <= pages[i-1].Number {
+				return h, invalid("page %d is too large, or out of order", p.Number)
+			}
 		}
 	}
 	if h.Proof != "" && (path.Base(h.Proof) != h.Proof || !strings.HasPrefix(h.Proof, ".pytasks-")) {
 		return h, invalid("%.80q is no proof", h.Proof)
 	}
 	return h, nil
+}
+
+func (h *head) dataRoots() (roots []string) {
+	for _, data := range h.Data {
+		roots = append(roots, data.Root)
+	}
+	return roots
+}
+
+// dataVersions returns a version without files for each data folder. Its id is the same wherever the same files are in a
+// folder of that name, because a task may pass them on under another root.
+func (h *head) dataVersions() (versions []*version) {
+	for _, data := range h.Data {
+		id := sha256.Sum256(fmt.Appendln(nil, path.Base(data.Root), data.Pages))
+		versions = append(versions, &version{id: id, head: head{Root: data.Root, Pages: data.Pages}})
+	}
+	return versions
 }
 
 // The kinds of entries.

@@ -37,6 +37,7 @@ type shelf struct {
 	blocks   map[Hash]place
 	pages    map[Hash]*page
 	versions map[Hash]*version
+	layouts  []*layout // the oldest first
 	lastPut  time.Time
 }
 
@@ -68,6 +69,8 @@ type version struct {
 	id   Hash
 	head head
 	text []byte // of the head
+	// data has one for each of head.Data. Those are only parts of this version, and have no life of their own.
+	data []*version
 
 	// The shelf's mu guards these. pages does not change once isWhole is set.
 	pages     [pageCount]*page
@@ -86,9 +89,26 @@ func (v *version) lookup(path string) *entry {
 	return nil
 }
 
-func (v *version) entries() iter.Seq[*entry] {
+// allPages yields the pages of the folder and of its data folders. One that has not been read is nil.
+func (v *version) allPages() iter.Seq2[pageRef, *page] {
+	return func(yield func(pageRef, *page) bool) {
+		for _, part := range append([]*version{v}, v.data...) {
+			for _, ref := range part.head.Pages {
+				if !yield(ref, part.pages[ref.Number]) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// entries yields those of the folder, and allEntries also those of its data folders.
+func (v *version) entries() iter.Seq[*entry]    { return entriesOf(slices.All(v.pages[:])) }
+func (v *version) allEntries() iter.Seq[*entry] { return entriesOf(v.allPages()) }
+
+func entriesOf[K any](pages iter.Seq2[K, *page]) iter.Seq[*entry] {
 	return func(yield func(*entry) bool) {
-		for _, p := range &v.pages {
+		for _, p := range pages {
 			if p == nil {
 				continue
 			}
@@ -149,7 +169,8 @@ func (sh *shelf) openVersion(file fs.DirEntry) error {
 	if v.head, err = parseHead(v.id, v.text); err != nil {
 		return err
 	}
-	for _, ref := range v.head.Pages {
+	v.data = v.head.dataVersions()
+	for ref := range v.allPages() {
 		sh.check(ref.asEntry())
 	}
 	if err := sh.readPages(v); err != nil {
@@ -314,6 +335,11 @@ func (sh *shelf) appendBlock(b []byte, hash Hash) ([]byte, error) {
 
 // readPages sets the pages of a version. The shelf has their blocks.
 func (sh *shelf) readPages(v *version) error {
+	for _, data := range v.data {
+		if err := sh.readPages(data); err != nil {
+			return err
+		}
+	}
 	count := 0
 	for _, ref := range v.head.Pages {
 		sh.mu.Lock()

@@ -51,12 +51,12 @@ func (v *version) cost() int64 { return int64(len(v.text)) + fileCost }
 // slots yields the files that a version needs, with their sizes. The shelf's mu is held.
 func (v *version) slots() iter.Seq2[slot, int64] {
 	return func(yield func(slot, int64) bool) {
-		for _, ref := range v.head.Pages {
+		for ref := range v.allPages() {
 			if !yield(slot(ref.Hash[:]), ref.Size) {
 				return
 			}
 		}
-		for e := range v.entries() {
+		for e := range v.allEntries() {
 			if e.kind == kindFile && !yield(e.slot, e.size) {
 				return
 			}
@@ -179,6 +179,9 @@ func (s *Store) Run(ctx context.Context) error {
 	}
 }
 
+// series is the same for the versions that replace each other.
+func (v *version) series() string { return fmt.Sprintln(v.head.Root, v.head.dataRoots()) }
+
 // sweepOld removes the versions that newer ones of the same folder have replaced.
 func (s *Store) sweepOld() {
 	s.sweeping.Lock()
@@ -188,12 +191,12 @@ func (s *Store) sweepOld() {
 		newest, old := map[string]*version{}, map[*version]bool{}
 		sh.mu.Lock()
 		for _, v := range sh.versions {
-			if other := newest[v.head.Root]; (v.isWhole || !v.isChecked) && (other == nil || v.usedAt.After(other.usedAt)) {
-				newest[v.head.Root] = v
+			if other := newest[v.series()]; (v.isWhole || !v.isChecked) && (other == nil || v.usedAt.After(other.usedAt)) {
+				newest[v.series()] = v
 			}
 		}
 		for _, v := range sh.versions {
-			if v != newest[v.head.Root] && v.users == 0 && time.Since(v.usedAt) > keepUnused {
+			if v != newest[v.series()] && v.users == 0 && time.Since(v.usedAt) > keepUnused {
 				old[v] = true
 			}
 		}
@@ -213,6 +216,7 @@ func (s *Store) sweepOld() {
 func (sh *shelf) sweep(grace time.Duration, isUnwanted func(*version) bool) {
 	gone := sh.sweepFiles(grace, isUnwanted)
 	sh.store.removeIdle(func(t *tree) bool { return gone[t.version] }) // their links would keep the files
+	sh.removeLayouts()
 }
 
 func (sh *shelf) sweepFiles(grace time.Duration, isUnwanted func(*version) bool) (gone map[*version]bool) {
@@ -228,8 +232,7 @@ func (sh *shelf) sweepFiles(grace time.Duration, isUnwanted func(*version) bool)
 			gone[v] = true
 			continue
 		}
-		for _, ref := range v.head.Pages {
-			p := v.pages[ref.Number]
+		for ref, p := range v.allPages() {
 			if needed[slot(ref.Hash[:])] = true; p == nil || sh.pages[ref.Hash] == p {
 				continue
 			}

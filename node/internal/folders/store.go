@@ -159,7 +159,7 @@ func (s *Store) Metrics() []prometheus.Collector {
 // Rules returns what a program must know before it sends a folder.
 func (s *Store) Rules() wire.FolderRules {
 	return wire.FolderRules{
-		MaxBytes: min(s.cfg.PerUser, s.cfg.Total), MaxEntries: MaxEntries,
+		MaxBytes: min(s.cfg.PerUser, s.cfg.Total), MaxEntries: MaxEntries, MaxData: MaxData,
 		Opened: append([]string{}, s.cfg.Opened...), Shared: append([]string{}, s.cfg.Shared...),
 	}
 }
@@ -313,3 +313,6 @@ func (s *Store) allSee(ctx context.Context, r Request) bool {
 func isInside(path, folder string) bool {
 	return path == folder || strings.HasPrefix(path, strings.TrimSuffix(folder, "/")+"/")
 }
+
+// overlap reports whether one of two clean paths is inside of the other.
+func overlap(a, b string) bool { return isInside(a, b) || isInside(b, a) }

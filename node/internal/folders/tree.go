@@ -48,6 +48,7 @@ type tree struct {
 	stopTrap func()
 	reads    reads
 	openings openings
+	data     treeData
 	outside  *outside.Watch                    // of the worker; may be nil
 	report   func(path string, hasParent bool) // see ReportWrites; may be nil
 
@@ -75,7 +76,18 @@ type ownEntry struct {
 	isRacy bool // it was so new that the next write may not change its time
 }
 
-func newTree(sh *shelf, root string) (*tree, error) {
+// newTree returns an empty tree for workers. data has the roots of their data folders.
+func newTree(sh *shelf, root string, data ...string) (*tree, error) {
+	t, err := makeTree(sh, root)
+	if err == nil {
+		sh.store.mu.Lock()
+		defer sh.store.mu.Unlock()
+		t.data.roots, sh.store.all[t] = data, struct{}{}
+	}
+	return t, err
+}
+
+func makeTree(sh *shelf, root string) (*tree, error) {
 	s := sh.store
 	t := &tree{
 		shelf: sh, path: root, top: filepath.Join(s.cfg.TreeDir, strconv.FormatInt(s.trees.Add(1), 10)),
@@ -90,9 +102,6 @@ func newTree(sh *shelf, root string) (*tree, error) {
 		t.remove()
 		return nil, err
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.all[t] = struct{}{}
 	return t, nil
 }
 
@@ -161,7 +170,7 @@ func (t *tree) ownsLinks() bool { return t.uid == os.Geteuid() }
 
 // Place implements taskpacks.FolderCopy.
 func (t *tree) Place() taskpacks.FolderPlace {
-	return taskpacks.FolderPlace{Path: t.path, Top: t.top, User: uint32(t.user), Notes: t.notes}
+	return taskpacks.FolderPlace{Path: t.path, Top: t.top, User: uint32(t.user), Notes: t.notes, Data: t.data.places}
 }
 
 // Begin implements taskpacks.FolderCopy.
@@ -175,6 +184,8 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	const half = len(Hash{}) / 2 // of an id; it stands for the content
 	t.hasMoved = t.hasMoved || isNextStart && [half]byte(u.version.id[:]) != [half]byte(t.version.id[:])
 	switch {
+	case t.hasBegun && slices.ContainsFunc(t.data.layouts, func(l *layout) bool { return l.isSpoiled.Load() }):
+		return taskpacks.ErrOldFile
 	case t.hasMoved && u.task.Cache != nil: // an answer from an old file must not be stored as one for the new file
 		return taskpacks.ErrOldFile
 	case !t.hasBegun: // the caller's own import has already done what that of the worker has
@@ -226,6 +237,7 @@ func (t *tree) Release() {
 		t.remove()
 		return
 	}
+	t.releaseData()
 	s.mu.Lock()
 	s.idle = append(s.idle, t)
 	s.mu.Unlock()
@@ -233,6 +245,7 @@ func (t *tree) Release() {
 }
 
 func (t *tree) remove() {
+	t.releaseData()
 	s := t.shelf.store
 	s.mu.Lock()
 	delete(s.all, t)
@@ -357,6 +370,9 @@ func (t *tree) restore(ctx context.Context, names []string) error {
 	c := t.cursor()
 	defer c.close()
 	for _, name := range names {
+		if t.isOfData(name) {
+			continue
+		}
 		err := t.put(c, name, t.lookup(name))
 		if errors.Is(err, fs.ErrNotExist) && t.own[name] != nil { // the shelf does not have what a call has made
 			delete(t.own, name)

@@ -70,7 +70,11 @@ func (u *Use) Group() string { return u.Family() + u.version.head.Session }
 
 // Family implements taskpacks.Folder.
 func (u *Use) Family() string {
-	return fmt.Sprint(u.shelf.dir, "\x00", u.version.head.Root, "\x00", u.version.head.Proof != "", "\x00")
+	data := ""
+	for _, one := range u.version.data { // a worker keeps its layouts, so other data needs another one
+		data += one.head.Root + "\x00" + one.id.String()
+	}
+	return fmt.Sprint(u.shelf.dir, "\x00", u.version.head.Root, "\x00", u.version.head.Proof != "", data, "\x00")
 }
 
 // Wants implements taskpacks.Folder. The workers of an earlier start would keep their trees for minutes.
@@ -90,7 +94,9 @@ func (u *Use) Wants(group string) bool {
 	return (count >= manyEntries || count > 0 && s.noTrap.Load()) && !slices.ContainsFunc(s.idle, isFilled)
 }
 
-func (u *Use) fits(t *tree) bool { return t.shelf == u.shelf && t.path == u.version.head.Root }
+func (u *Use) fits(t *tree) bool {
+	return t.shelf == u.shelf && t.path == u.version.head.Root && slices.Equal(t.data.roots, u.version.head.dataRoots())
+}
 
 // WorkDir implements taskpacks.Folder.
 func (u *Use) WorkDir() string { return u.version.head.Dir }
@@ -104,7 +110,7 @@ func (u *Use) NewCopy(ctx context.Context) (_ taskpacks.FolderCopy, err error) {
 	}
 	t := u.takeIdle(u.fits)
 	if t == nil {
-		if t, err = newTree(u.shelf, root); err != nil {
+		if t, err = newTree(u.shelf, root, u.version.head.dataRoots()...); err != nil {
 			return nil, notCopied(err)
 		}
 	}
@@ -135,7 +141,11 @@ func (u *Use) begin(ctx context.Context, t *tree, user sandbox.User) error {
 	if t.openings = (openings{}); u.task.Program {
 		t.openings = newOpenings()
 	}
-	if err := t.start(ctx, u.version, user); err != nil {
+	err := t.start(ctx, u.version, user)
+	if err == nil {
+		err = t.holdData(ctx)
+	}
+	if err != nil {
 		t.remove()
 		return notCopied(err)
 	}

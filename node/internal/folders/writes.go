@@ -81,6 +81,9 @@ func (t *tree) nameOf(path string) string {
 
 // before runs while a process waits in a system call. If it returns an error, the call fails with that.
 func (t *tree) before(a access) error {
+	if t.changesData(a) {
+		return unix.EROFS
+	}
 	name := t.nameOf(a.path)
 	if a.archives && strings.TrimPrefix(a.path, t.top) == t.path {
 		name = "."
@@ -186,7 +189,7 @@ func (t *tree) loseSight() error {
 	c := t.cursor()
 	defer c.close()
 	note := func(name string, _ *unix.Stat_t) error { t.noteInode(c, name); return nil }
-	if err := errors.Join(t.unshareAll(c, "."), c.walk(".", note), os.Chmod(t.notes, 0o600)); err != nil {
+	if err := errors.Join(t.unshareAll(c, "."), c.walk(".", note), os.Chmod(t.notes, 0o600), t.detachData()); err != nil {
 		return err
 	}
 	t.mu.Lock()
@@ -229,7 +232,7 @@ func (t *tree) markChanged() error {
 	marks, inodes, c := t.readAppends(), make(map[string]uint64, len(before)), t.cursor()
 	c.unlocks = true
 	defer c.close()
-	err := errors.Join(t.resetClock(), c.walk(".", func(name string, info *unix.Stat_t) error {
+	err := errors.Join(t.checkData(), t.resetClock(), c.walk(".", func(name string, info *unix.Stat_t) error {
 		switch inodes[name] = info.Ino; {
 		case before[name] != info.Ino && (before[name] != 0 || marks[name] == 0):
 			marks[name] |= replaced
@@ -320,7 +323,7 @@ func (t *tree) completeMarks(marks map[string]mark) (map[string]mark, error) {
 		})
 	}
 	maps.DeleteFunc(marks, func(name string, m mark) bool {
-		return m == 0 || strings.Contains("/"+name+"/", "/__pycache__/") || leftover.MatchString(name)
+		return m == 0 || strings.Contains("/"+name+"/", "/__pycache__/") || leftover.MatchString(name) || t.isOfData(name)
 	})
 	return marks, nil
 }

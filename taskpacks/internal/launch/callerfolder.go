@@ -51,24 +51,35 @@ func (f *CallerFolder) allow(a *sandbox.Access) {
 	}
 	a.Read, a.Write = append(a.Read, place.Top), append(slices.Clip(a.Write), place.Top+place.Path, place.Notes)
 	a.Show, a.ShowAt = place.Top+place.Path, place.Path
+	for _, data := range place.Data {
+		a.ReadOnly = append(a.ReadOnly, sandbox.Shown(data))
+	}
 }
 
 // adapt makes a program start in the folder. If that is not at the caller's path, it changes the path in its arguments.
-func (f *CallerFolder) adapt(p *Spec, isMounted bool) {
+func (f *CallerFolder) adapt(p *Spec, isMounted bool) error {
 	place := f.Place()
 	f.isMounted = isMounted
 	p.Dir = f.pathOf(f.workDir)
 	p.Env = append(slices.Clip(p.Env), "_PYTASKS_FOLDER="+place.Path, "_PYTASKS_FOLDER_TOP="+place.Top,
 		"_PYTASKS_FOLDER_NOTES="+place.Notes)
 	if !isMounted && p.translates {
-		path := regexp.MustCompile(`(^|[^\w./~-])` + regexp.QuoteMeta(place.Path) + `($|[^\w.-])`)
+		folders := regexp.QuoteMeta(place.Path)
+		for _, data := range place.Data {
+			folders += "|" + regexp.QuoteMeta(data.At)
+		}
+		path := regexp.MustCompile(`(^|[^\w./~-])(` + folders + `)($|[^\w.-])`)
 		p.Argv = slices.Clone(p.Argv)
 		for i := 1; i < len(p.Argv); i++ {
 			for range 2 { // in "/a /a/b", the first match takes the space that the second one needs
-				p.Argv[i] = path.ReplaceAllString(p.Argv[i], "${1}"+strings.ReplaceAll(place.Top+place.Path, "$", "$$")+"${2}")
+				p.Argv[i] = path.ReplaceAllString(p.Argv[i], "${1}"+strings.ReplaceAll(place.Top, "$", "$$")+"${2}${3}")
 			}
 		}
 	}
+	if isMounted || place.Data == nil {
+		return nil
+	}
+	return f.FolderCopy.(interface{ LinkData() error }).LinkData() // it puts a link to each at Top + At
 }
 
 // pathOf returns where the process finds a folder of the caller's machine.

@@ -62,7 +62,11 @@ func (f *CallerFolder) watchOutside(a *sandbox.Access, box *sandbox.Sandbox) {
 
 // ownPaths returns what the node has opened to one process.
 func ownPaths(a *sandbox.Access) []string {
-	return slices.Concat(a.Read, a.Write, []string{a.Cache, a.CacheAt})
+	own := slices.Concat(a.Read, a.Write, []string{a.Cache, a.CacheAt})
+	for _, data := range a.ReadOnly {
+		own = append(own, data.Dir, data.At)
+	}
+	return own
 }
 
 // lostName returns the caller's name for a file outside of the folder, or "" if writing it needs no message. top and

@@ -191,7 +191,10 @@ func (s *Starter) prepare(p *Spec, pipes *Pipes) (*sandbox.Plan, *sandbox.Access
 		return nil, nil, err
 	}
 	if p.Folder != nil {
-		p.Folder.adapt(p, plan.Shows())
+		if err := p.Folder.adapt(p, plan.Shows()); err != nil {
+			plan.Close()
+			return nil, nil, fmt.Errorf("give the task its data: %w", err)
+		}
 		p.Folder.watchOutside(&access, s.Space.Sandbox)
 	}
 	return plan, &access, nil
