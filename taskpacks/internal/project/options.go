@@ -213,6 +213,9 @@ func (s *settings) keys() map[string]key {
 		"folder": {`a path, such as ".", or false`, func(value any) bool { // for the project's scripts and pools
 			return value == false || at[string](value) != ""
 		}},
+		"data": {`a path or a list of them, such as ["../images"], or false`, func(value any) bool { // likewise
+			return value == false || at[string](value) != "" || list(new([]string), func(text string) bool { return text != "" })(value)
+		}},
 		"exclude-packages": {`names of packages, such as ["jupyterlab"]`, list(new([]string), isName)}, // for the client
 		"name": {"up to 64 letters, digits and underscores, with no digit first", func(value any) bool {
 			s.name = at[string](value)

@@ -210,6 +210,7 @@ func IsApplication(dir string) (is, declared bool, err error) {
 	delete(options, "exact")
 	delete(options, "environment")
 	delete(options, "folder")
+	delete(options, "data")
 	delete(options, "exclude-packages")
 	isProject := len(options) > 0 || file.Project != nil || file.Tool.Poetry != nil || hasManage(dir)
 	return isProject && !isPlainPack(dir), false, nil
@@ -234,7 +235,7 @@ func IgnoredOptions(dir string) (warnings []string) {
 	}
 	warnings = file.misspeltTables()
 	const fix = "because the pack is not an application; to make it one, set application = true under [tool.pytasks]"
-	for _, key := range []string{"exact", "indexes", "lock", "environment", "folder", "exclude-packages"} {
+	for _, key := range []string{"exact", "indexes", "lock", "environment", "folder", "data", "exclude-packages"} {
 		delete(file.Tool.Pytasks, key) // it counts in all packs
 	}
 	if len(file.Tool.Pytasks) > 0 {

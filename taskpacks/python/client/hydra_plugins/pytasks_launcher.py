@@ -7,7 +7,10 @@ from typing import Any, Sequence
 from hydra.core.config_store import ConfigStore  # type: ignore[import]
 from hydra.plugins.launcher import Launcher  # type: ignore[import]
 
-OPTIONS = "gpu", "cpu", "memory", "max_workers", "environment", "folder", "timeout", "max_attempts", "where", "secrets"
+OPTIONS = (
+    "gpu", "cpu", "memory", "max_workers", "environment", "folder", "data", "timeout", "max_attempts", "where",
+    "secrets",
+)
 
 
 class PytasksLauncher(Launcher):  # type: ignore[misc]

@@ -6,7 +6,7 @@ import sys
 
 from pytasks import Retry
 from pytasks._base import patches, runtime
-from pytasks._base.errors import SEND_FOLDER, failure_name
+from pytasks._base.errors import READ_ONLY_DATA, SEND_FOLDER, failure_name
 from pytasks._values.plain import message_of
 from . import modules
 
@@ -44,6 +44,8 @@ def describe_error(pack, err, whose):
         runtime.notices.discard(message)  # the caller gets it as an error
         if is_missing_memory(err):
             message += MEMORY_HINT
+        elif has_folder and pack.folder_copy.data and refused_data(pack.folder_copy, err):
+            message += ". " + READ_ONLY_DATA % refused_data(pack.folder_copy, err)
         elif is_in_shared_folder(err):
             message += SHARED_HINT
         elif has_folder and isinstance(err, OSError) and err.errno == errno.EXDEV:
@@ -187,6 +189,20 @@ def is_missing_memory(err):
     frame = last_frame(err) if isinstance(err, (PermissionError, FileNotFoundError)) else None
     is_there = frame is not None and frame.f_globals.get("__name__") == "multiprocessing.shared_memory"
     return is_there and frame.f_locals.get("create") is False
+
+
+def refused_data(copy, err):
+    """Returns the data folder that the code has tried to change, or "". Libraries may name the file only in a text."""
+    import re
+
+    text = message_of(err).replace("\0", "")
+    if not re.search("Read-only file system|Permission denied|not permitted|resource busy|cross-device", text):
+        return ""
+    names = [name for name in (getattr(err, "filename", None), getattr(err, "filename2", None)) if type(name) is str]
+    names = names or re.findall(r"[^\s'\":]*/[^\s'\":]*", text)
+    if not names and "Read-only" in text:
+        return " or ".join(copy.paths[1:])
+    return next(filter(None, map(copy.data_around, names)), "")
 
 
 def is_in_shared_folder(err):

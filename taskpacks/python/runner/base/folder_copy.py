@@ -8,9 +8,9 @@ import re
 import sys
 from importlib.machinery import FileFinder, ModuleSpec, SourceFileLoader
 from posix import access, listdir  # the originals, which nobody watches
-from typing import Any, Dict, List, Sequence
+from typing import Any, Dict, Iterable, List, Sequence
 
-from pytasks._base import patches, runtime
+from pytasks._base import data_folders, patches, runtime
 
 from . import moved_paths
 
@@ -41,18 +41,20 @@ class FolderCopy:
         self.top = os.environ["_PYTASKS_FOLDER_TOP"]  # stands for / of that machine; "" if the folder is used in place
         self.root = self.path if is_same(self.path, self.top + self.path) else self.top + self.path
         self.is_moved = self.root != self.path
-        self.inward = moved_paths.inward(self.path, self.root) if self.is_moved else None
-        prefixes = {self.top + "/": "/"} if self.top else {}  # also for the folders around it
+        self.data = data_folders.by_place(self.top, self.is_moved)
+        self.paths = [self.path, *(one["root"] for one in self.data.values())]  # all that have come along
+        self.layouts = {one["dir"]: one["root"] for one in self.data.values()}  # without mounts, links lead there
+        self.inward = moved_paths.inward(self.paths, self.top) if self.is_moved else None
+        prefixes = {self.top + "/": "/", **self.layouts} if self.top else {}  # also for the folders around it
         self.links.update(self.link_from_home(settings.get("from_home", "..")))
         prefixes.update(self.links)
-        runtime.folders.update([self.path, *prefixes])
+        runtime.folders.update([*self.paths, *prefixes])
         if "on_windows" in settings:  # with slashes, which need no escape in JSON
             from pytasks._base.conventions import to_windows
 
-            drive = self.path[:self.path.index("/", 1) + 1] if "/" in self.path[1:] else self.path
-            prefixes = {self.top + drive: to_windows(drive), self.path: to_windows(self.path), **{
-                old: to_windows(new) for old, new in prefixes.items()
-            }}
+            drives = [path[:path.index("/", 1) + 1] if "/" in path[1:] else path for path in self.paths]
+            prefixes = {**{self.top + one: one for one in drives}, **{path: path for path in self.paths}, **prefixes}
+            prefixes = {old: to_windows(new) for old, new in prefixes.items()}
         self.outward = moved_paths.outward(prefixes) if prefixes else None
         self.directory = ""  # in which the last call was to start
         self.places: Dict[str, str] = {}  # where the caller has the pack's modules, by their paths in the pack
@@ -95,14 +97,17 @@ class FolderCopy:
             patches.wrap_on_import(name, "FastPath.children", children)
 
     def link_from_home(self, relative: str) -> Dict[str, str]:
-        """Makes paths such as ~/project/data work. Returns the new link with the path that it stands for, if any."""
-        link = os.path.join(os.path.expanduser("~"), relative)
-        if self.path.endswith("/" + relative):  # not with "..", or if a task has passed another folder than its own
+        """Makes paths such as ~/project/data work. Returns the new links with the paths that they stand for."""
+        links, home = {}, self.path[:-len(relative)]
+        # Not with "..", or if a task has passed another folder than its own.
+        for path in self.paths if self.path.endswith("/" + relative) else ():
+            link = os.path.join(os.path.expanduser("~"), path[len(home):])
             with contextlib.suppress(OSError):
-                os.makedirs(os.path.dirname(link), exist_ok=True)
-                os.symlink(self.root, link)
-                return {link: self.path}
-        return {}
+                if path.startswith(home):
+                    os.makedirs(os.path.dirname(link), exist_ok=True)
+                    os.symlink(self.top * self.is_moved + path, link)
+                    links[link] = path
+        return links
 
     def share_caches(self, script_module: str) -> None:
         """Makes a joblib.Memory use the caller's entries for the functions of the script."""
@@ -161,17 +166,25 @@ class FolderCopy:
 
     def contains(self, full: str) -> bool:
         """Reports whether an absolute path stands for one of the caller."""
-        return (full + "/").startswith((self.root + "/", (self.top or self.root) + "/"))
+        return bool(around(full, [self.root, self.top or self.root, *self.data, *self.layouts]))
+
+    def data_around(self, path: str) -> str:
+        """Returns the caller's path for the data folder that has a path, or ""."""
+        return around(self.to_caller(os.path.realpath(path)), self.paths[1:])
 
     def to_caller(self, full: str) -> str:
+        layout = around(full, self.layouts)
+        if layout:
+            return str(self.layouts[layout] + full[len(layout):])
         return full[len(self.top):] or "/" if (full + "/").startswith(self.top + "/") else full
 
     def is_named_in(self, parts: Sequence[Any]) -> bool:
         """Reports whether some bytes have the path of this copy."""
-        return any(map(re.compile(re.escape(os.fsencode(self.root))).search, parts))
+        own = b"|".join(re.escape(os.fsencode(path)) for path in (self.root, *self.data, *self.layouts))
+        return any(map(re.compile(own).search, parts))
 
     def is_unreachable(self, full: str) -> bool:
-        return self.is_moved and (full + "/").startswith(self.path + "/")
+        return self.is_moved and bool(around(full, self.paths))
 
 
 class Names:
@@ -184,6 +197,11 @@ class Names:
         """Libraries try hundreds of optional imports, so the node hears only of missing packages and .py files."""
         is_rare = name.endswith((".so", ".pyc"))
         return access(self.folder + "/././." * is_rare + "/" + name, os.F_OK)
+
+
+def around(full: str, folders: Iterable[str]) -> str:
+    """Returns the first folder that has an absolute path, or ""."""
+    return next((folder for folder in folders if (full + "/").startswith(folder + "/")), "")
 
 
 def is_same(first: str, second: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import io
 import pickle
 import re
-from typing import Any, Callable, Dict
+from typing import Any, Callable, Dict, Sequence
 
 TEXTS = "SHORT_BINUNICODE", "BINUNICODE", "BINUNICODE8"  # the opcodes of strings
 
@@ -45,10 +45,11 @@ class Translation:
         return b"".join(parts)
 
 
-def inward(path: str, root: str) -> Translation:
-    """Returns the translation for arguments. A URL has two slashes before its path."""
-    pattern = re.compile(r"(?:(?<![\w./~-])|(?<=://)|(?<=:///))%s(?![\w.-])" % re.escape(path))
-    return Translation(re.escape(path), lambda text: pattern.sub(lambda _: root, text))
+def inward(paths: Sequence[str], top: str) -> Translation:
+    """Returns the translation for arguments: it puts top before some paths. A URL has two slashes before those."""
+    needles = "|".join(map(re.escape, paths))
+    pattern = re.compile(r"(?:(?<![\w./~-])|(?<=://)|(?<=:///))(?:%s)(?![\w.-])" % needles)
+    return Translation(needles, lambda text: pattern.sub(lambda at: top + at[0], text))
 
 
 def outward(prefixes: Dict[str, str]) -> Translation:

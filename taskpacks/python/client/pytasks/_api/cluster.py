@@ -25,6 +25,7 @@ KEEP_PACK = 60  # how long to use the description of a pack, in seconds
 Connected = collections.namedtuple("Connected", "raw settings queue token")  # raw has the values of ENCODED
 Time = Union[float, str, datetime.timedelta]
 Folder = Union[str, "os.PathLike[str]", bool, None]
+Data = Union[Folder, Sequence[Union[str, "os.PathLike[str]"]]]
 
 if TYPE_CHECKING:
     from .._tasks import Tasks  # the installed packs
@@ -46,12 +47,13 @@ class Cluster(Tasks):
 
     def __init__(
         self, address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[Time] = None,
-        environment: Optional[str] = None, folder: Folder = None,
+        environment: Optional[str] = None, folder: Folder = None, data: Data = None,
     ):
-        self._use(address, token, user, password, wait, environment, folder)
+        self._use(address, token, user, password, wait, environment, folder, data)
 
-    def _use(self, address, token, user, password, wait, environment=None, folder=None):
+    def _use(self, address, token, user, password, wait, environment=None, folder=None, data=None):
         self._environment, self._folder = setting.check(environment), folder_option.check(folder)
+        self._data = folder_option.check_data(data)
         if user and not password:
             raise ValueError("user=%r needs a password, too" % user)
         if wait is not None and wait != float("inf"):
@@ -101,7 +103,7 @@ class Cluster(Tasks):
         settings = (address, *map(os.environ.get, LOGIN), os.environ.get(CONTEXT))
         if self._connected is None or self._connected.settings != settings:
             nodes = find_nodes(address, self._wait)
-            nodes.environment, nodes.folder = self._environment, self._folder
+            nodes.environment, nodes.folder, nodes.data = self._environment, self._folder, self._data
             if not self._token and (self._login[1] or settings[1] or settings[2]):
                 nodes.login = Login(*self._login) if self._login[1] else from_environment()
             self._connected = Connected(None, settings, Queue(nodes), "")
@@ -243,7 +245,7 @@ cluster = Cluster()
 
 def connect(
     address: str = "", token: str = "", user: str = "", password: str = "", wait: Optional[Time] = None,
-    environment: Optional[str] = None, folder: Folder = None,
+    environment: Optional[str] = None, folder: Folder = None, data: Data = None,
 ) -> Cluster:
     """Chooses the cluster that runs your tasks, and returns it. It is also pytasks.cluster.
 
@@ -252,15 +254,15 @@ def connect(
     before it raises a ClusterError. The default is 20 seconds, but if the queue is full, calls wait for
     room without a limit. With environment="local", your tasks get the packages of this machine, and with
     "nodes", those that the nodes have. With folder=".", they get the files in the working directory, and what they
-    write there comes back.
+    write there comes back. With data="../images", they also get that folder, but may only read it.
 
     Inside `with pytasks.local():`, the choice lasts until the end of the block.
     """
     local = cluster._local()
     if local is None:
-        cluster._use(address, token, user, password, wait, environment, folder)
+        cluster._use(address, token, user, password, wait, environment, folder, data)
     else:
-        local._stands_for = Cluster(address, token, user, password, wait, environment, folder)
+        local._stands_for = Cluster(address, token, user, password, wait, environment, folder, data)
     cluster._queue  # checks the address
     return cluster
 

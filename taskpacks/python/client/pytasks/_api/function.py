@@ -27,6 +27,7 @@ from .._values.plain import encode
 
 # The Workflow whose block the current code is in, or None.
 block: contextvars.ContextVar = contextvars.ContextVar("pytasks_workflow", default=None)
+NO_FOLDER = folder_option.Choice()
 
 
 class RemoteTask:
@@ -48,7 +49,7 @@ class RemoteTask:
         self.map_options = {key: value for key, value in self._options.items() if key in MAP_OPTIONS}
         self._written = {  # the other options, as a Submission has them
             key: encode(value, key) for key, value in self._options.items()
-            if key not in (*STEP_OPTIONS, *MAP_OPTIONS, "folder")
+            if key not in (*STEP_OPTIONS, *MAP_OPTIONS, *folder_option.CHECKS)
         }
 
     def __repr__(self):
@@ -146,26 +147,27 @@ class RemoteTask:
             queue.watcher.open()
         return future
 
-    def folder_root(self, nodes):
-        """Returns the folder that goes along with its calls, or ""."""
+    def folder_choice(self, nodes):
+        """Returns the folder and the data that go along with its calls."""
         if Nodes.eager is not None:
-            return ""
+            return NO_FOLDER
         if self.task is not None and str(self.release).startswith("script+"):
-            return folder_option.chosen(self._options.get("folder"), nodes, scripts.get(self.release))
-        if self._options.get("folder"):
+            return folder_option.chosen(self._options, nodes, scripts.get(self.release))
+        if self._options.get("folder") or self._options.get("data"):
             raise TypeError("%s belongs to an installed pack, so it cannot have a folder: pass a File" % self.type)
-        return ""
+        return NO_FOLDER
 
     def with_folder(self, request, queue, run):
         """Adds the folder as it is now. Also returns what the key of the call needs."""
-        root = self.folder_root(queue.nodes)
-        if not root:
+        choice = self.folder_choice(queue.nodes)
+        if not choice.root:
             return request, ()
-        version, key, moment = self.frozen or folder_option.snapshot(root, queue.nodes, run, durable=True)
+        version, key, moment = self.frozen or folder_option.snapshot(choice, queue.nodes, run, durable=True)
         if self.run is not None and self.is_fixed:
             self.frozen = version, key, moment
         if request.release == self.release and self.release in scripts:
-            request = request.with_options({"release": json.dumps(scripts[self.release].for_folder(root).release)})
+            release = scripts[self.release].for_folder(choice.root).release
+            request = request.with_options({"release": json.dumps(release)})
         awaited = [one for one in tasks_in(self._options.get("after", ())) if isinstance(one, TaskFuture)]
         return request._replace(folder=version, moment=moment, awaited=tuple(awaited)), key
 

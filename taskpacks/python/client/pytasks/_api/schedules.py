@@ -42,7 +42,7 @@ class Schedules:
         task = getattr(task, "_task", task)
         if not isinstance(task, InstalledTask):
             raise TypeError("a schedule needs a task that is installed in the cluster, such as cluster.shop.main.cleanup")
-        for option in [*task.step_options, *task.map_options, *["folder"] * bool(task._options.get("folder"))]:
+        for option in [*task.step_options, *task.map_options, *filter(task._options.get, ("folder", "data"))]:
             raise TypeError("the task of a schedule cannot have the option %s" % option)
         body = {"name": name, "cron": cron, "timezone": timezone, "missed": missed, "overlap": overlap}
         members = {key: json.dumps(value) for key, value in body.items()}

@@ -126,7 +126,7 @@ class Workflow:
         options = task.step_options
         request = task.describe(args, kwargs)
         refuse_in("a workflow", request)
-        if task.folder_root(chosen._queue.nodes):
+        if task.folder_choice(chosen._queue.nodes).root:
             raise TypeError(
                 "a workflow runs without this program, so its steps cannot have a folder: pass futures from one call to"
                 " the next instead, or use %s.options(folder=False)" % task.type.rpartition(".")[2]

@@ -5,6 +5,8 @@ SEND_FOLDER = (
     'pass folder="." to Pool, Executor, joblib, dask_get, f.options or pytasks.connect, so that your folder goes along'
     " and new files come back"
 )
+SEND_DATA = 'name a folder that has it in data=, as in data="../images" or `pytasks exec --data ../images`, or '
+READ_ONLY_DATA = "%s is in data=, so calls may only read it. Write to another path in your folder"
 
 
 class Permanent(Exception):

@@ -133,6 +133,7 @@ started = time.time()
 sources: dict = {}  # the contents of files with tasks, by path
 indexes: list = []  # the _folder.index.Index of each folder that this process has sent
 folders: set = set()  # the paths of those that may go along with calls, or have come along
+data: set = set()  # those among them that are in the option data
 module_names: dict = {}  # this program's names for the scripts that it has sent, by those that workers have
 tasks: dict = {}  # the latest tasks of this program, by module and name
 notices: set = set()  # on a worker: warnings that its results take to the caller

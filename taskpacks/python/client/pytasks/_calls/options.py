@@ -27,6 +27,7 @@ FOREIGN_OPTIONS = {  # what to do about options of Celery and Airflow
     "retry_delay": 'call f.options(retry={"initial": "30s"})',
     "environment": "it is for the whole program: pass it to pytasks.connect, or set it under [tool.pytasks]",
     "folder": 'call f.options(folder="."), pass it to pytasks.connect, or set it under [tool.pytasks]',
+    "data": 'call f.options(data="../images"), pass it to pytasks.connect, or set it under [tool.pytasks]',
     "keep_workers": "it is for all calls of a task: write @task(keep_workers=True)",
     "countdown": "use delay",
     "execution_timeout": "use timeout",
@@ -65,7 +66,7 @@ def merge(earlier: Mapping[str, Any], given: Mapping[str, Any]) -> dict[str, Any
 def read(given: Mapping[str, Any], unusable: Container[str] = (), others: Sequence[str] = ()) -> dict[str, Any]:
     """Checks options, and converts them to the fields of POST /task. Errors do not suggest the unusable options, but
     the others, which the caller reads itself."""
-    known = tuple(dict.fromkeys((*KINDS, "folder", *STEP_OPTIONS, *MAP_OPTIONS)))
+    known = tuple(dict.fromkeys((*KINDS, "folder", "data", *STEP_OPTIONS, *MAP_OPTIONS)))
     for name in given:
         if name not in known:
             usable = [option for option in known if option not in unusable]
@@ -194,9 +195,9 @@ def read_run(name: Any) -> str:
     return name
 
 
-def read_folder(path: Any) -> str:
+def read_folder(name: str, value: Any) -> Any:
     try:
-        return folder_option.check(path) or ""
+        return folder_option.CHECKS[name](value)
     except ValueError as err:
         raise InvalidOption(str(err), "invalid_task") from None
 
@@ -236,9 +237,10 @@ KIND_CONVERTERS: dict[str, Callable[[Any], Any]] = {
 }
 CONVERTERS: dict[str, Callable[[Any], Any]] = {  # for what differs from its kind, or has none
     "after": lambda tasks: tasks,  # what it means depends on where the call is: see ids_of
+    "data": lambda paths: read_folder("data", paths),
     "delay": read_delay,
     "eta": read_eta,
-    "folder": read_folder,
+    "folder": lambda path: read_folder("folder", path),
     "on_abort": read_handler,
     "retry.initial": parse_duration,
     "retry.max": parse_duration,

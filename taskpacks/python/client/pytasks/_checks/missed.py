@@ -22,7 +22,7 @@ import sys
 from typing import Any, Dict, Iterator, List, Sequence, Set, Tuple
 
 from .._base.conventions import is_inside, native
-from .._base.errors import SEND_FOLDER
+from .._base.errors import SEND_DATA, SEND_FOLDER
 from .._base.notices import SLOW_START, tell
 from . import written_files
 
@@ -104,13 +104,14 @@ class Differences:
         roots: List[str] = []
         folder = native(notes.get("folder", ""))
         for kind in "missing", "listed", "removed", "folders", "refused":
+            writes = kind not in ("missing", "listed")
             for note in notes.get(kind, ()):
                 place = next(place for place in PLACES if place in note)
                 note = {**note, place: native(note[place])}
                 if "denied" in note and is_about_node(kind, note):
                     needed = os.path.dirname(note[place]) if kind == "refused" else note[place]
                     is_mine = "folder" in notes and note["denied"] != "owner" and os.path.lexists(needed)
-                    remedy = remedy_for(note[place], place, folder) if is_mine else ""
+                    remedy = remedy_for(note[place], place, folder, writes) if is_mine else ""
                     remedy = remedy and remedy + ". If you mean that of the node: "
                     yield "denied", note[place], remedy + note["advice"]
                     continue
@@ -120,7 +121,7 @@ class Differences:
                 for text in ["missing", "empty"] if note.get("even_empty") else [kind.replace("listed", "missing")]:
                     for path in (paths[:1] if kind == "refused" else paths) if self.has_room(name, text) else ():
                         for other in differing("empty" if text == "empty" else kind, path, note):
-                            yield text, shown(other), remedy_for(other, place, folder)
+                            yield text, shown(other), remedy_for(other, place, folder, writes)
 
     def has_room(self, name: str, kind: str) -> bool:
         return self.counts.get((name, kind), 0) < MAX_WARNINGS
@@ -138,7 +139,7 @@ def unexplained(notes: Dict[str, Any]) -> List[str]:
     return [path if path.startswith("~") else shown(native(path)) for path in paths]
 
 
-def remedy_for(path: str, place: str, root: str) -> str:
+def remedy_for(path: str, place: str, root: str, writes: bool) -> str:
     """Returns "" if the path needs no warning. root is the folder that has gone along with the call, or ""."""
     if os.path.abspath(path).startswith(tuple(os.path.join(sys.prefix, top, "") for top in ("bin", "lib", "share"))):
         if sys.prefix != sys.base_prefix or os.path.isdir(os.path.join(sys.prefix, "conda-meta")):
@@ -146,8 +147,9 @@ def remedy_for(path: str, place: str, root: str) -> str:
     if root:
         from .._folder.folder import folders
 
-        return folders[root].why_missing(os.path.abspath(path)) if root in folders else ""
-    return (SEND_FOLDER if is_here(path) else ELSEWHERE) + SHARED_DISK * (place == "absolute")
+        return folders[root].why_missing(os.path.abspath(path), writes) if root in folders else ""
+    elsewhere = ELSEWHERE if writes else SEND_DATA + ELSEWHERE
+    return (SEND_FOLDER if is_here(path) else elsewhere) + SHARED_DISK * (place == "absolute")
 
 
 def is_here(path: str) -> bool:

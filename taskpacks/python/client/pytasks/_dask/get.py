@@ -18,7 +18,7 @@ from .._executor.session import Session
 
 MAX_SESSIONS = 8  # for different options
 # Dask has another cache.
-OPTIONS = sorted(KINDS.keys() - {"cache", "readers"} | {"environment", "folder", "keep_workers", "secrets"})
+OPTIONS = sorted(KINDS.keys() - {"cache", "readers"} | {"data", "environment", "folder", "keep_workers", "secrets"})
 
 sessions: Dict[Any, Session] = {}  # the oldest first
 
@@ -66,7 +66,7 @@ def session_for(queue: Any, options: Mapping[str, Any]) -> Session:
     """Returns the session of the last graph with these options. All sessions of a program, or of a task, have the same
     workers, because a new one needs a second to import Dask and NumPy."""
     owner = os.getpid(), runtime.current().id
-    key = owner, queue, repr(sorted(options.items())), options.get("folder") and os.getcwd()
+    key = owner, queue, repr(sorted(options.items())), (options.get("folder") or options.get("data")) and os.getcwd()
     workers = next((known.workers for other, known in sessions.copy().items() if other[0] == owner), None)
     session = sessions.pop(key, None) or Session(
         options=options, workers=workers, like_joblib=True, inspect=check_generator

@@ -301,10 +301,10 @@ class Reading:
 
 
 @functools.lru_cache(maxsize=None)
-def note_default_folder(file: str) -> None:
-    """Adds the folder of the main module to runtime.folders. The first call is pickled before its script is known."""
+def note_default_folder(file: str, name: str) -> None:
+    """Adds an option of the main module to runtime.folders. The first call is pickled before its script is known."""
     with contextlib.suppress(ValueError, OSError):  # that call gets the error
-        folder_option.of_script(sources.read(file), file, os.path.dirname(file) or os.getcwd())
+        folder_option.of_script(sources.read(file), file, os.path.dirname(file) or os.getcwd(), name)
 
 
 class CodeTracker:
@@ -312,12 +312,12 @@ class CodeTracker:
 
     def __init__(
         self, store: Store, initializer: Optional[Sequence[Any]], max_tasks: Optional[int], environment: str = "",
-        folder: Optional[str] = None, secrets: Any = None,
+        folders: Optional[Dict[str, Any]] = None, secrets: Any = None,
     ) -> None:
         """initializer is the function, followed by its arguments. The last three are options of the pool."""
         self.secrets = read_secrets(secrets)
-        self.store, self.max_tasks, self.environment, self.folder = store, max_tasks, environment, folder
-        self.root = ""  # the folder that goes along with self.code
+        self.store, self.max_tasks, self.environment, self.folders = store, max_tasks, environment, folders or {}
+        self.choice = folder_option.Choice()  # what goes along with self.code
         self.script: Any = None  # the one that self.code names
         self.lock = threading.RLock()
         self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
@@ -338,8 +338,8 @@ class CodeTracker:
         self.options, self.thread = Options("\n".join(sources_of(main)), with_zone=True), threading.current_thread()
         self.known_options = self.options.read()
         self.options_text = json.dumps(self.known_options)
-        if folder is None and not hasattr(runtime.runtime, "pack"):
-            note_default_folder(file_of(main))
+        for name in folder_option.CHECKS.keys() - self.folders if not hasattr(runtime.runtime, "pack") else ():
+            note_default_folder(file_of(main), name)
         is_typed = not file_of(main) and "In" not in main and not cells_of(main)  # python -c, or standard input
         if not hasattr(runtime.runtime, "pack") and (is_typed or not is_own(main)):  # the second is python -m LIBRARY
             pickling.without_source.add("__main__")
@@ -429,9 +429,9 @@ class CodeTracker:
         """Returns the pack and the release for calls. A task cannot send code, so it uses its own."""
         self.script = program.script and program.script.for_cluster(
             self.store.nodes, self.environment, program.objects, self.secrets)
-        self.root = folder_option.chosen(self.folder, self.store.nodes, self.script)
-        if self.root:
-            self.script = self.script and self.script.for_folder(self.root)
+        self.choice = folder_option.chosen(self.folders, self.store.nodes, self.script)
+        if self.choice.root:
+            self.script = self.script and self.script.for_folder(self.choice.root)
         source = self.script or getattr(runtime.runtime, "pack")
         return source.name, source.release
 

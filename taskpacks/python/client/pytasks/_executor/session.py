@@ -118,7 +118,7 @@ class Session:
         given = check_ranges(read(options, unusable=REFUSED, others=["environment", "keep_workers", "secrets"]))
         self.runs, self.owns_run = runs or RunChoice(given.get("run")), runs is None
         given.pop("run", None)
-        folder = given.pop("folder", None)
+        folders = {name: given.pop(name) for name in folder_option.CHECKS if name in given}
         # These are about one call, so each needs a task of its own.
         self.never_chunks = max_tasks_per_child is not None or "timeout" in given or "retry" in given
         self.workers = workers or random_name()
@@ -130,7 +130,7 @@ class Session:
         self.store = Store(inspect, like_joblib)
         self.tracker = CodeTracker(
             self.store, None if initializer is None else [initializer, *initargs], max_tasks_per_child, environment,
-            folder, secrets,
+            folders, secrets,
         )
         self.tracker.keeps_workers = keeps_workers
         is_single = max_workers == 1 and max_tasks_per_child is None
@@ -259,10 +259,10 @@ class Session:
 
     def with_folder(self, code: Code, run: Run, durable: bool = False) -> Code:
         """Adds the folder as it is now, if one goes along."""
-        if not self.tracker.root:
+        if not self.tracker.choice.root:
             return code
         durable = durable or not self.dispatcher.is_ephemeral(run)
-        version, key, moment = folder_option.snapshot(self.tracker.root, self.store.nodes, run, durable)
+        version, key, moment = folder_option.snapshot(self.tracker.choice, self.store.nodes, run, durable)
         return code._replace(folder=version, folder_key=key, moment=moment)
 
     def call(

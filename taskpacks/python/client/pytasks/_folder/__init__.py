@@ -5,6 +5,7 @@ the folder, with slashes, unless a name says otherwise.
 
     option.py                   which folder a call gets
     folder.py                   joins the rest
+    data.py                     the folders that calls only read
     command.py                  the same for `pytasks exec`
     rules.py, scan.py, watch.py what goes along, and what has changed
     index.py, reader.py         what the files contain

@@ -10,10 +10,11 @@ import shlex
 import signal
 from typing import Any, Dict, List, Optional, Tuple
 
-from .._base.conventions import is_inside, native, relative
+from .._base.conventions import is_inside, native, portable, relative
 from .._base.notices import tell
 from .._environment.progress import megabytes
 from .._transport.command_line import Proxy, serve
+from . import data
 from .folder import LARGE, Folder, folder_at
 from .index import Index
 from .journal import Journal, file_of
@@ -21,11 +22,13 @@ from .merging.merge import Target
 from .merging.overwrite import Overwrite
 from .merging.programs import UNFINISHED, ProgramMerge, is_copy, is_empty
 from .merging.undo import Undo, last_log
-from .option import check
+from .option import check, check_data
 from .reader import Reader
 from .rules import ENVIRONMENT
 from .scan import Scanner, lstat
 from .staging import REPLACE, Change
+
+data_paths: List[str] = []  # the option data, from the first request on
 
 
 def main(path: str, base: str, where: str) -> None:
@@ -35,8 +38,11 @@ def main(path: str, base: str, where: str) -> None:
     serve(operations, lambda: folder_at(check(path, base, where) or "") if path else None)
 
 
-def root(folder: Optional[Folder], nodes: Proxy) -> Dict[str, str]:
-    return {"root": base64.b64encode(os.fsencode(folder.root if folder else "")).decode()}
+def root(folder: Optional[Folder], nodes: Proxy, paths: Any, where: str) -> Dict[str, Any]:
+    """Takes the option data, and the file that it is from."""
+    data_paths[:] = check_data(paths, os.path.dirname(where), where) or ()
+    places = list(map(portable, data.sources_of(data_paths, folder.root, {}))) if folder else []
+    return {"root": base64.b64encode(os.fsencode(folder.root if folder else "")).decode(), "data": places}
 
 
 def snapshot(
@@ -57,8 +63,9 @@ def snapshot(
     if run:
         folder.begin_run(name, start)
         folder.receiver.journals[run] = folder.receiver.journals[name]
-    version = folder.snapshot(nodes, durable=True).resolve(nodes)
-    return {"version": version, "key": folder.key_for(nodes, name) if run else ""}
+    version = folder.snapshot(nodes, True, data.snapshot(data_paths, folder.root, nodes, {}))
+    id, keys = version.resolve(nodes), [one.key(folder.root) for one in version.data]
+    return {"version": id, "key": " ".join([folder.key_for(nodes, name), *keys]) if run else ""}
 
 
 def receive(folder: Folder, nodes: Proxy, task: Dict[str, Any], fetched: Dict[str, str]) -> Dict[str, str]:

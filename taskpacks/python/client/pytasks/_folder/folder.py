@@ -13,10 +13,11 @@ import sys
 import tempfile
 import threading
 import weakref
-from typing import Any, Counter, Dict, List, Mapping, Optional, Tuple
+from typing import Any, Counter, Dict, List, Mapping, Optional, Sequence, Tuple
 
 from .._base import runtime, submitted
 from .._base.conventions import is_inside, relative
+from .._base.errors import READ_ONLY_DATA, SEND_DATA
 from .._base.interruptible import holding
 from .._base.notices import tell
 from .._display.screens import shell, upload_of
@@ -25,7 +26,7 @@ from . import locks, rules
 from .format import OWN_PREFIX, Entry
 from .index import UNSURE, Index
 from .journal import Journal
-from .link import Link, Version, working_directory
+from .link import Link, Version, roots_of, working_directory
 from .reader import IsPrivateKey, Reader
 from .receiver import Receiver
 from .reuse import Moment, Reuse
@@ -36,7 +37,7 @@ from .timeline import Timeline
 from .watch import will_show_writes
 
 LARGE = 20_000_000  # the user hears of an upload with so many bytes
-QUIET = (rules.LITTER, rules.LISTED, rules.OUTPUT)  # the user needs no line about these
+QUIET = (rules.LITTER, rules.LISTED, rules.OUTPUT, rules.DATA)  # the user needs no line about these
 SMALLER = (
     "List what your calls do not need in %s, or pass a smaller folder. Data on a disk that the nodes share can stay"
     " there: see `pytasks up --shared`" % rules.IGNORE
@@ -58,20 +59,37 @@ class Folder:
         self.changed: List[str] = []  # the first ones
         self.inputs: Dict[str, Tuple[int, str]] = {}  # by the name of a run: a generation, and its Journal.inputs_key
         self.reuses: Dict[str, Reuse] = {}  # by the name of a run
+        self.data: Sequence[Any] = ()  # the Data that the index leaves out, and into which its links may lead
         self.has_told, self.quiet = False, set(QUIET)
 
-    def snapshot(self, nodes: Any, durable: bool) -> Version:
+    def snapshot(self, nodes: Any, durable: bool, data: Sequence[Any] = ()) -> Version:
         """Returns the folder as it is now, and sends what the program has changed. With durable, it outlasts a node."""
         with holding(self.lock):
-            link = self.links.get(nodes) or self.links.setdefault(nodes, Link(self, nodes))
+            link = self.link_to(nodes, may_stay=not data)
+            self.use_data(nodes, link, data)
             if not link.is_in_place:
                 self.refresh(nodes, link)
-            version = link.latest(working_directory(), durable or link.is_in_place)
-            if link.generation != self.generation:  # now, because the program may change its files again
+            version = link.latest(working_directory(), durable or link.is_in_place, data)
+            if link.arrived != (self.generation, data):  # now, because the program may change its files again
                 link.commit(nodes, version)
-                link.generation = self.generation
+                link.arrived = self.generation, data
                 self.index.save_soon()
             return version
+
+    def link_to(self, nodes: Any, may_stay: bool) -> Link:
+        """Unless may_stay, the folder travels from now on, even if the nodes share its disk."""
+        link = self.links.get(nodes) or self.links.setdefault(nodes, Link(self, nodes, may_stay))
+        link.is_in_place = link.is_in_place and may_stay
+        return link
+
+    def use_data(self, nodes: Any, link: Link, data: Sequence[Any]) -> bool:
+        """Takes the data of the next version, and reports whether the index needs a refresh for that."""
+        is_other = roots_of(data) != roots_of(self.data)
+        if is_other:
+            link.commit_pending(nodes)
+            self.scanner.data, self.scanner.due_at = {relative(one.root, self.root) for one in data}, 0
+        self.data = data
+        return is_other
 
     def begin_run(self, run: str, start: int, earlier: Any = None) -> None:
         """Opens the journal of a named run. That may undo a change of a killed start, so call it before snapshot."""
@@ -125,9 +143,8 @@ class Folder:
             self.check_limits(link, found, gone)
             entries = self.read(nodes, link, found, gone)
             changed = [entry.path for entry, _ in entries if entry != self.index.get(entry.path)] + gone
-            for version in list(link.versions.values()) if changed and not is_committing else ():
-                if version.generation == self.generation:
-                    link.commit(nodes, version)
+            if changed and not is_committing:
+                link.commit_pending(nodes)
             self.index.update(entries, gone)
             for timeline, path in itertools.product([one.timeline for one in self.reuses.values()], changed):
                 timeline.add(path, self.index.get(path), False)
@@ -152,7 +169,8 @@ class Folder:
         index, sender, entries = self.index, Sender(nodes), []
         sizes = {one.path: one.info.st_size for one in found if stat.S_ISREG(one.info.st_mode)}
         sends = not (runtime.current().id or submitted.RUN) and not os.path.exists(index.file + ".sending")
-        reader = Reader(index, sender.add if sends else None, [*link.rules["opened"], *link.rules["shared"]])
+        opened = [*link.rules["opened"], *link.rules["shared"]]
+        reader = Reader(index, sender.add if sends else None, opened, roots_of(self.data))
         moved = [entry for entry in map(index.get, [*gone, *index.marks]) if entry is not None]
         reader.known.update(block.hash for entry in moved for block in entry.blocks())
         known_sizes = {entry.size for entry in moved}
@@ -214,18 +232,25 @@ class Folder:
                 % (rules.listing(paths), rules.pattern_for(paths[0]), rules.ignore_file(self.root))
             )
 
-    def why_missing(self, path: str) -> str:
+    def why_missing(self, path: str, writes: bool = False) -> str:
         """Returns what to do about an absolute path that a call has missed, or "" if that needs no warning."""
+        for one in self.data:
+            if is_inside(path, one.root) and writes:
+                return READ_ONLY_DATA % str(one.root)
+            if is_inside(path, one.root) and one.link:
+                return str(one.link.folder.why_missing(one.link.folder.root + path[len(one.root):]))
         if not is_inside(path, self.root):
             is_temporary = is_inside(path, tempfile.gettempdir())
-            return "it is outside of the folder %s, so put it in there%s, or pass a folder that contains both" % (
-                self.root, ' (the module tempfile takes dir=".")' * is_temporary,
+            return "it is outside of the folder %s, so %sput it in there%s, or pass a folder that contains both" % (
+                self.root, "" if writes else SEND_DATA, ' (the module tempfile takes dir=".")' * is_temporary,
             )
         part, reason = self.scanner.why_stays(relative(path, self.root), os.path.isdir(path))
         if reason in (rules.GOES, rules.LITTER, rules.OUTPUT):  # it may be newer than the call
             return ""
         if not is_inside(os.path.realpath(self.index.full(part)), self.root):
-            return "%s is a link out of the folder %s, so pass a folder that contains both" % (part, self.root)
+            return "%s is a link out of the folder %s, so name it in data=, or pass a folder that contains both" % (
+                part, self.root,
+            )
         if reason in (rules.SPECIAL, rules.UNREADABLE):
             return "it stays here, because " + reason
         return "%s stays here, because %s. To send it, add the line !%s to %s" % (
@@ -249,7 +274,7 @@ def by_top(sizes: Mapping[str, int]) -> Counter[str]:
     return sums
 
 
-folders: Dict[str, Folder] = {}  # by root
+folders: Dict[str, Folder] = {}  # by root; see also data.data_at
 opening = [threading.Lock()]
 
 

@@ -1,4 +1,4 @@
-"""Reads the option folder. Every program loads this file, so it imports the rest of the package only on demand."""
+"""Reads the options folder and data. Every program loads this file, so it imports the rest only on demand."""
 
 from __future__ import annotations
 
@@ -6,9 +6,9 @@ import os
 import re
 import sys
 from types import FunctionType
-from typing import Any, Dict, Mapping, Optional, Tuple
+from typing import Any, Dict, Mapping, NamedTuple, Optional, Tuple
 
-from .._base import runtime, submitted
+from .._base import data_folders, runtime, submitted
 from .._base.conventions import is_inside, relative
 from .._base.interruptible import holding
 from .._base.umask import current_umask
@@ -17,17 +17,24 @@ from .._source.exact_default import nearest_project, table
 from .._source.header import script_header
 
 
+class Choice(NamedTuple):
+    """What goes along with a call."""
+
+    root: str = ""  # "" means nothing
+    data: Tuple[str, ...] = ()
+
+
 def check(value: Any, base: str = "", where: str = "") -> Optional[str]:
     """Returns the real path for a value of the option, "" for False, or None for None. A relative one is below base."""
     if value is None or value is False:
         return None if value is None else ""
     given = "%sfolder=%.200r: " % (where and where + ": ", value)
-    if not isinstance(value, (str, os.PathLike)) or not os.fspath(value):
+    if not is_path(value):
         raise ValueError(given + 'use the path of a folder, such as "." for the working directory, or False')
     root = os.path.realpath(os.path.join(base, os.path.expanduser(os.fsdecode(value))))
     if not os.path.isdir(root):
         raise ValueError(given + "there is no folder %s" % root)
-    if is_inside(os.path.realpath(os.path.expanduser("~")), root):
+    if has_home(root):
         raise ValueError(given + (
             "%s has your whole home folder, with its keys and caches. Move the program and its data into a folder of"
             " their own, or pass the one with the data, as in folder=\"data\"" % root
@@ -36,48 +43,109 @@ def check(value: Any, base: str = "", where: str = "") -> Optional[str]:
     return root
 
 
-def of_script(source: bytes, path: str, folder: str) -> str:
-    """Returns the option from the header of a script in a folder, or else from the nearest pyproject.toml."""
+def check_data(value: Any, base: str = "", where: str = "") -> Optional[Tuple[str, ...]]:
+    """Is check for the option data. The paths keep their links, and data.py compares them with the folder."""
+    if value is None or value is False:
+        return None if value is None else ()
+    given, paths = "%sdata=%.200r: " % (where and where + ": ", value), []
+    for one in value if isinstance(value, (list, tuple)) else [value]:
+        if not is_path(one):
+            raise ValueError(given + 'use the path of a folder, such as "../images", a list of them, or False')
+        path = os.path.join(os.path.realpath(base), os.path.expanduser(os.fsdecode(one)))
+        real, path = os.path.realpath(path), os.path.normpath(path)
+        if os.path.isfile(real):
+            raise ValueError(given + "%s is a file, so name its folder, or pass it as a pytasks.File" % path)
+        if not os.path.isdir(real):
+            advice = ". To send it with the program, use `pytasks submit --data`" if submitted.RUN else ""
+            raise ValueError(given + "there is no folder %s%s" % (path, advice))
+        if has_home(real):
+            raise ValueError(given + "%s has your whole home folder, with its keys, so name a folder in it" % real)
+        paths.append(path if os.path.realpath(path) == real else real)  # a link may come before ".."
+        for known in runtime.folders, runtime.data:
+            known.update((paths[-1], real))
+    return tuple(paths)
+
+
+def is_path(value: Any) -> bool:
+    return isinstance(value, (str, os.PathLike)) and bool(os.fspath(value))
+
+
+def has_home(root: str) -> bool:
+    return is_inside(os.path.realpath(os.path.expanduser("~")), root)
+
+
+CHECKS = {"folder": check, "data": check_data}
+
+
+def of_script(source: bytes, path: str, folder: str, name: str = "folder") -> Any:
+    """Returns an option from the header of a script in a folder, or else from the nearest pyproject.toml, or None."""
     header = script_header(decode_source(source, path), path) if b"# /// script" in source else {}
-    chosen = check(table(header, "tool", "pytasks").get("folder"), folder, path)
-    return of_project(folder) if chosen is None else chosen
+    chosen = CHECKS[name](table(header, "tool", "pytasks").get(name), folder, path)
+    return of_project(folder, name) if chosen is None else chosen
 
 
-def of_project(folder: str) -> str:
+def of_project(folder: str, name: str = "folder") -> Any:
     path, content = nearest_project(folder)
-    if b"folder" not in content.replace(b"\0", b""):  # it may be UTF-16
-        return ""
+    content = content.replace(b"\0", b"")  # it may be UTF-16
+    if name.encode() not in content or b"pytasks" not in content:
+        return None
     from .._source.application import read_project
 
-    return check(table(read_project(path), "tool", "pytasks").get("folder"), os.path.dirname(path), path) or ""
+    return CHECKS[name](table(read_project(path), "tool", "pytasks").get(name), os.path.dirname(path), path)
 
 
-def chosen(given: Optional[str], nodes: Any, script: Any) -> str:
-    """Returns the root for a call, or "". given is its own option. script is None in a task, whose folder goes on."""
-    for root in given, nodes.folder:
-        if root is not None:
-            return str(root)
-    if submitted.is_own(nodes):
-        return check(submitted.folder()) or ""
-    if script is not None:
-        return str(script.default_folder())
-    copy = getattr(getattr(runtime.runtime, "pack", None), "folder_copy", None)
-    return "" if copy is None else str(copy.root)
+def chosen(options: Mapping[str, Any], nodes: Any, script: Any) -> Choice:
+    """Takes the checked options of a call. script is None in a task, whose folder and data go on."""
+    (rank, root), (data_rank, data) = (first_set(name, options, nodes, script) for name in CHECKS)
+    if root and (script is None or submitted.is_own(nodes)):  # without this part, its own folder would have a hole
+        data = (*data, *(path for path in came_along(nodes) if is_inside(path, root)))
+    if not data or root == "" and rank < data_rank:
+        return Choice(root or "")
+    if root == "" and rank == data_rank:
+        raise ValueError("data needs a folder for the calls to work in: remove folder=False, or use data=False, too")
+    return Choice(root or check(".", where="without a folder, data= sends the working directory") or "", data)
 
 
-def snapshot(root: str, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple[str, ...], Any]:
+def first_set(name: str, options: Mapping[str, Any], nodes: Any, script: Any) -> Tuple[int, Any]:
+    """Returns the value of an option, after the number of the place that has set it."""
+    for rank, value in enumerate((options.get(name), getattr(nodes, name))):
+        if value is not None:
+            return rank, value
+    if script is not None and not submitted.is_own(nodes):
+        return 2, script.default(name)
+    if name == "data":
+        return 2, check_data(list(came_along(nodes)))
+    return 2, check(submitted.folder()) if submitted.is_own(nodes) else getattr(own_copy(), "root", None)
+
+
+def own_copy() -> Any:
+    return getattr(getattr(runtime.runtime, "pack", None), "folder_copy", None)
+
+
+def came_along(nodes: Any) -> Dict[str, Dict[str, Any]]:
+    """Returns the data of this task or submitted program, by the paths at which it finds the folders."""
+    if not submitted.is_own(nodes):
+        return dict(getattr(own_copy(), "data", {}))
+    top = os.environ["_PYTASKS_FOLDER_TOP"]
+    return data_folders.by_place(top, is_moved=submitted.folder() != os.environ["_PYTASKS_FOLDER"])
+
+
+def snapshot(choice: Choice, nodes: Any, run: Any, durable: bool) -> Tuple[Any, Tuple[str, ...], Any]:
     """Returns the Version for a call that is made now. If the run has a name, it also returns what the key needs,
     and the result of Folder.moment_for."""
+    from . import data
     from .folder import folder_at
 
-    folder = folder_at(root)
+    folder = folder_at(choice.root)
     with holding(folder.lock):
         earlier = run and run.earlier
+        parts = data.snapshot(choice.data, choice.root, nodes, came_along(nodes))
         if not earlier:
-            return folder.snapshot(nodes, durable), (), None
+            return folder.snapshot(nodes, durable, parts), (), None
         folder.begin_run(earlier.name, earlier.start, earlier)
-        version = folder.snapshot(nodes, durable)
-        return version, (relative(version.directory, root),), folder.moment_for(nodes, earlier)
+        version = folder.snapshot(nodes, durable, parts)
+        key = relative(version.directory, choice.root), *(one.key(choice.root) for one in version.data)
+        return version, key, folder.moment_for(nodes, earlier)
 
 
 def cache_names(source: bytes) -> Dict[str, Any]:

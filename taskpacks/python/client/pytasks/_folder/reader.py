@@ -36,9 +36,12 @@ def mode_of_folder(info: os.stat_result) -> int:
 class Reader:
     """Reads some files once."""
 
-    def __init__(self, index: Index, send: Optional[Send] = None, opened: Sequence[str] = ("/",)) -> None:
-        """send gets the blocks that are probably new to the cluster. Links may lead to the opened folders."""
-        self.index, self.root, self.send, self.opened = index, index.root, send, opened
+    def __init__(
+        self, index: Index, send: Optional[Send] = None, opened: Sequence[str] = ("/",), data: Sequence[str] = ()
+    ) -> None:
+        """send gets the blocks that are probably new to the cluster. Links may lead to the opened folders, and to the
+        data folders that go along."""
+        self.index, self.root, self.send, self.opened, self.data = index, index.root, send, opened, data
         self.known: Set[bytes] = set()  # hashes that need not be sent
         self.ahead: Dict[str, int] = {}  # the files that in_turn has opened
         self.prefix, self.count = os.urandom(12), 0
@@ -117,13 +120,16 @@ class Reader:
         if is_inside(real, self.root):
             return relative(real, parent)
         for outside in named, real:
+            if any(is_inside(outside, folder) for folder in self.data):
+                return relative(outside, parent)
             if any(is_inside(outside, folder) for folder in (*SYSTEM, *self.opened)):
                 return outside
         with contextlib.suppress(FileNotFoundError):
             os.stat(link)
             raise ValueError(
-                "%s is a link to %s, which is outside of the folder %s. Pass a folder that contains both. Or, if the"
-                " nodes have that path, open it with `pytasks up --shared %s`. If your calls do not need it, add the"
-                " line %s to %s" % (path, real, self.root, real, pattern_for(path), ignore_file(self.root))
+                "%s is a link to %s, which is outside of the folder %s. Pass a folder that contains both. A link in"
+                " your project may also lead into a folder of data=. Or, if the nodes have that path, open it with"
+                " `pytasks up --shared %s`. If your calls do not need it, add the line %s to %s"
+                % (path, real, self.root, real, pattern_for(path), ignore_file(self.root))
             )
         return target

@@ -17,6 +17,7 @@ NAMED = 5  # paths in a message
 HISTORY, ENVIRONMENT, CACHE = "it belongs to version control", "it is an environment", "it is a cache"
 SECRET, LISTED, LITTER = "it looks secret", "it is listed in " + IGNORE, "no program needs it"
 SPECIAL, UNREADABLE, OUTPUT = "it is no ordinary file", "you may not read it", "this program prints to it"
+DATA = "it is in data="
 GOES = ""  # a pattern with ! has named it
 BROAD = "!"  # of a pattern such as !*/ or !*.json, which only takes back the user's own patterns
 

@@ -34,6 +34,7 @@ class Scanner:
         self.root, self.index, self.watch = root, index, Watch(root)
         self.rules: Dict[str, Rules] = {}  # of each folder that goes along, by its prefix
         self.stayed: Dict[str, str] = {}  # the reasons, by path
+        self.data: Set[str] = set()  # the paths of the data folders, which travel by themselves
         self.due_at = self.next_at = 0.0  # when to look at all files again, now and after done
         self.found: List[Found] = []
         self.seen: List[str] = []  # the paths that go along
@@ -115,7 +116,7 @@ class Scanner:
 
     def visit(self, path: str, info: os.stat_result, around: Rules, is_trusted: bool) -> None:
         is_folder = stat.S_ISDIR(info.st_mode)
-        verdict = around.verdict(path, is_folder)
+        verdict = rules.DATA if path in self.data else around.verdict(path, is_folder)
         if verdict:
             reason = verdict
         elif is_folder:

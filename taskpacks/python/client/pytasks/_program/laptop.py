@@ -22,7 +22,7 @@ import time
 import types
 from typing import Any, Dict, Iterator, List, Optional, Set, Tuple
 
-from .._base import conventions, stdlib
+from .._base import conventions, data_folders, stdlib
 from .._base.notices import tell
 from .._base.patches import REMOVED, after_import, caller, replace, wrap, wrap_on_import
 
@@ -79,6 +79,8 @@ class Laptop:
         self.folder = self.root = os.environ.get("_PYTASKS_FOLDER", "\0")  # root is where this process finds it
         if "_PYTASKS_FOLDER" in os.environ and not access(self.folder + UNWATCHED, os.R_OK):
             self.root = os.environ["_PYTASKS_FOLDER_TOP"] + self.folder
+        self.top = self.root[:-len(self.folder)]  # "" unless the node has put the folder and its data elsewhere
+        self.moved = [self.folder, *(data_folders.by_place(self.top, False) if self.top else ())]
         self.listings: Dict[str, Tuple[float, Dict[str, str]]] = {}  # of large folders, with the time when they expire
         self.written: Dict[str, str] = {}  # the names under which this process has written files, by their paths
         self.made: Set[str] = set()  # the paths that the program has made as strings
@@ -105,8 +107,8 @@ class Laptop:
         if not self.is_windows or not isinstance(path, str) or not looks_windows(path) or path.startswith(SYSTEM):
             return path
         path = conventions.from_windows(path)
-        is_in_folder = (path + "/").lower().startswith(self.folder.lower() + "/")
-        return self.root + path[len(self.folder):] if is_in_folder else path
+        folder = next((one for one in self.moved if (path + "/").lower().startswith(one.lower() + "/")), "")
+        return self.top + folder + path[len(folder):] if folder else path
 
     def place(self, path: Any, replaces: bool = False) -> Any:
         """Returns the path of the file that the caller's system would use, or the same object. With replaces, a file

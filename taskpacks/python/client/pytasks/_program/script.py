@@ -48,7 +48,7 @@ class Script:
         self.plugins, self.module_count = [], 0  # the result of plugins_of, and how many modules were loaded then
         self.folder = folder
         self.places = {}  # where its files are on this machine, by path
-        self.own_folder = None  # the result of default_folder
+        self.defaults = {}  # the results of default
         self.environment = None  # the pytasks._environment.contents.Environment in its archive
         self.models = None  # likewise, the pytasks._environment.models.Models
         self.code = model_names.Code(files, is_whole=name != CELLS)
@@ -140,11 +140,11 @@ class Script:
         script.set_files({**self.files, **files})
         return script
 
-    def default_folder(self):
-        """Returns the folder that goes along if the program does not choose one, or ""."""
-        if self.own_folder is None:
-            self.own_folder = folder_option.of_script(self.source, self.path, self.folder)
-        return self.own_folder
+    def default(self, name):
+        """Returns the option folder or data for a program that does not set it, or None."""
+        if name not in self.defaults:
+            self.defaults[name] = folder_option.of_script(self.source, self.path, self.folder, name)
+        return self.defaults[name]
 
     def for_folder(self, root):
         """Returns the script for calls that have a folder. Its import may need that, so it is another release."""

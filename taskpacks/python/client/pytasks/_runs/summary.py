@@ -102,7 +102,8 @@ class Reader:
         return self.stand_ins[id(obj)][1]
 
     def without_place(self, text: str) -> str:
-        if os.path.isabs(text):
+        # The key has the content of data. Two such folders may have the same names, so their paths stay.
+        if os.path.isabs(text) and not any(is_inside(text, root) for root in list(runtime.data)):
             for root in list(runtime.folders):
                 if is_inside(text, root):
                     return "\0folder" + text[len(root):]

@@ -16,7 +16,7 @@ if TYPE_CHECKING:
 FOLDER = ".pytasks-application"  # in the archive; see taskpacks.ApplicationDir
 TOOLS = ("tests.py", "setup.py", "manage.py", "__main__.py")
 OTHER_CODE = ("tests", "test", "docs", "examples", "scripts", "build")
-FOR_ALL_CODE = {"exact", "environment", "exclude-packages", "folder"}  # options that do not make an application
+FOR_ALL_CODE = {"exact", "environment", "exclude-packages", "folder", "data"}  # these do not make an application
 OTHER_KIND = rb'"kind"\s*:\s*"(command|wasm)"|"script"\s*:\s*".*\.py"'
 
 

@@ -351,7 +351,7 @@ def included(source, path):
     table = tools.get("pytasks", {}) if isinstance(tools, dict) else {}
     if not isinstance(table, dict):
         raise ValueError("%s: tool.pytasks must be a table: write [tool.pytasks] in a line of its own" % path)
-    known = ("include", "exact", "indexes", "lock", "environment", "exclude-packages", "folder")
+    known = ("include", "exact", "indexes", "lock", "environment", "exclude-packages", "folder", "data")
     for key in table.keys() - set(known):
         print("pytasks: %s: [tool.pytasks] has no setting %s, only %s" % (path, key, ", ".join(known)), file=sys.stderr)
     patterns = table.get("include", [])

@@ -155,7 +155,7 @@ class Nodes:
         self.addresses = addresses
         self.proxy = read_proxy()
         self.dialer = dialer
-        self.environment, self.folder = "", None  # the options of pytasks.connect
+        self.environment, self.folder, self.data = "", None, None  # the options of pytasks.connect
         self.is_settled = dialer is None or self.proxy is not None  # see settle
         self.checked = set()  # the addresses that check_clear_text has seen
         self.patience = PATIENCE if wait is None else wait
