@@ -96,6 +96,10 @@ func testMixedReleases(t *testing.T, r release) {
 			callers, name := []release{current, r}, fmt.Sprint("mixed", round)
 			useFolders(nodes[round], callers[round], name).finish(nodes[1-round], callers[1-round])
 			useLedgers(nodes[round], name).finish(nodes[1-round])
+			if r.level == fsm.Level5 { // the old node would run the command without its data
+				newLaptop(nodes[round]).check(current, `mkdir in; pytasks exec --once --data in true 2>&1 | grep -o 'cannot take data='`,
+					"cannot take data=\n")
+			}
 		}
 		// With -short, each client meets only a leader of the other program.
 		for i, p := range []pairing{{upgraded[0], current, current}, {old, r, r}} {

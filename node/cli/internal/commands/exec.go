@@ -45,7 +45,7 @@ type execOptions struct {
 	taskOptions
 	run execrun.Config
 
-	argFiles, inputs, env                   []string
+	argFiles, inputs, env, data             []string
 	array, replace, colsep, header, name    string
 	null, link, quote, once, csv, skipBlank bool
 	retries                                 int
@@ -152,6 +152,8 @@ if pytasks itself fails.`,
 // addCommonFlags adds the flags that `submit` has, too. without are the task options that get none.
 func (o *execOptions) addCommonFlags(flags *pflag.FlagSet, without []int) {
 	flags.StringArrayVar(&o.env, "env", nil, "send this variable: NAME or NAME=VALUE; all who see the task can read it")
+	flags.StringArrayVar(&o.data, "data", nil, "also send this folder, which commands only read; can be repeated; "+
+		`"" sends none (default: data under [tool.pytasks] in pyproject.toml)`)
 	flags.StringArrayVar(&o.run.Shared, "shared", nil, "absolute paths in this folder mean the nodes' files; can be repeated")
 	for _, option := range wire.OptionsIn(wire.InFlag) {
 		if option.In&wire.InBody != 0 && !slices.ContainsFunc(without, func(i int) bool {
@@ -244,10 +246,25 @@ func (c *CLI) configureExec(cmd *cobra.Command, o *execOptions, args []string) e
 	return err
 }
 
-// chooseFolder reads the default of --folder, and refuses the flags that are for single files.
+// chooseFolder reads the defaults of --folder and --data, and refuses the flags that are for single files.
 func (o *execOptions) chooseFolder(flags *pflag.FlagSet) (err error) {
-	if o.run.WriteClient = WriteClient; !flags.Changed("folder") {
-		o.run.Folder, err = localfolder.OfProject(localfile.Native(o.run.Dir))
+	folder, sendsNothing := &o.run.Folder, flags.Changed("folder") && o.run.Folder.Path == ""
+	var project localfolder.Option
+	if o.run.WriteClient = WriteClient; !sendsNothing {
+		project, err = localfolder.OfProject(localfile.Native(o.run.Dir))
+	}
+	if folder.Data, folder.DataFile = project.Data, project.DataFile; !flags.Changed("folder") {
+		*folder = project
+	}
+	if flags.Changed("data") {
+		if folder.Data, folder.DataFile = o.data, ""; slices.Equal(o.data, []string{""}) {
+			folder.Data = nil
+		}
+	}
+	if folder.Data != nil && sendsNothing {
+		return Usagef(`--data needs a folder for the commands to work in; remove --folder=""`)
+	} else if folder.Data != nil && folder.Path == "" {
+		folder.Path, folder.File = localfile.Native(o.run.Dir), folder.DataFile
 	}
 	for _, name := range []string{"input", "only-inputs", "output-dir"} {
 		switch {
@@ -255,6 +272,8 @@ func (o *execOptions) chooseFolder(flags *pflag.FlagSet) (err error) {
 		case o.run.Folder.File != "":
 			return Usagef(`--%s does not work with the folder that %s sets; add --folder="" to send none`,
 				name, o.run.Folder.File)
+		case !flags.Changed("folder"):
+			return Usagef("use only one of --data and --%s", name)
 		default:
 			return Usagef("use only one of --folder and --%s", name)
 		}

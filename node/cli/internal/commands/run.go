@@ -490,7 +490,7 @@ func (c *CLI) send(ctx context.Context, api *client.Client, s *localScript) (*wi
 	return p, nil
 }
 
-var folderInHeader = regexp.MustCompile(`(?m)^# \[tool\.pytasks\]\s*\n(?:#(?: [^[].*)?\r?\n)*?# folder *= *(["']|false)`)
+var folderInHeader = regexp.MustCompile(`(?m)^# \[tool\.pytasks\]\s*\n(?:#(?: [^[].*)?\r?\n)*?# (?:folder|data) *= *(["'[]|false)`)
 
 // hasFolderOption reports whether the header of a script or its project asks for a folder.
 func hasFolderOption(file string) bool {
@@ -500,7 +500,7 @@ func hasFolderOption(file string) bool {
 	}
 	file, _ = filepath.Abs(file)
 	option, _ := localfolder.OfProject(filepath.Dir(file))
-	return option.Path != ""
+	return option.Path != "" || option.Data != nil
 }
 
 // runScript sends a script, sets the type and release of the task, and returns the JSON Schema of its
@@ -517,7 +517,7 @@ func (c *CLI) runScript(
 		c.PrintWarnings(strings.Split(strings.ReplaceAll(s.warnings, "pytasks: ", ""), "\n"))
 	}
 	if hasFolderOption(file) {
-		c.Warn("pytasks call ignores folder under [tool.pytasks]; to send the folder, call the task from Python")
+		c.Warn("pytasks call ignores folder and data under [tool.pytasks]; to send them, call the task from Python")
 	}
 	p, err := c.send(ctx, api, s)
 	if err != nil {

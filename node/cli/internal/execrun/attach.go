@@ -89,7 +89,7 @@ func (r *run) hintForProgram(ctx context.Context, j *job, errorOutput string) {
 	case j.task.Error != nil && strings.HasSuffix(j.program, ".py") && strings.HasPrefix(errorOutput, "bash: "):
 		r.warn("to run a Python file, write python before it")
 	case strings.Contains(errorOutput, "Permission denied: '../"):
-		r.warn("the program has only the folder " + r.folder.Root + "; to send the one above, add --folder ..")
+		r.warn("the program has only the folder " + r.folder.Root + "; to send one beside it, add --data ../NAME, or --folder ..")
 	default:
 		r.hint(ctx, j, errorOutput)
 	}

@@ -145,6 +145,9 @@ func (j *job) status() (status int, why string) {
 // hint explains failures that the same command would not have on this machine. A pipeline can hide them in a status
 // of 0. It names only the first file that was missed, because each command may have its own.
 func (r *run) hint(ctx context.Context, j *job, errorOutput string) {
+	if r.folder != nil {
+		r.hintForData(errorOutput)
+	}
 	if !r.report.hasMissedFile {
 		if name := missedFile(r.Dir, j, errorOutput); name != "" {
 			why := sendMore

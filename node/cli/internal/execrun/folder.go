@@ -6,6 +6,7 @@ import (
 	"net/http"
 	"os"
 	"path"
+	"regexp"
 	"slices"
 
 	"pytasks/node/cli/internal/cmdline"
@@ -33,10 +34,20 @@ func (r *run) openFolder(ctx context.Context) (err error) {
 			})
 		},
 	})
-	if err == nil {
-		r.Shared = append(slices.Clip(r.Shared), localfile.Portable(r.folder.Root)) // absolute paths into it work
+	if err == nil { // absolute paths into these work
+		r.Shared = slices.Concat(r.Shared, r.folder.Data, []string{localfile.Portable(r.folder.Root)})
 	}
 	return err
+}
+
+// hintForData explains the lines of an error output that are about a write to a data folder.
+func (r *run) hintForData(errorOutput string) {
+	for _, place := range r.folder.Data {
+		refused := regexp.QuoteMeta(path.Base(place)) + ".*(Read-only file system|Permission denied|resource busy)"
+		if isRefused, _ := regexp.MatchString(refused, errorOutput); isRefused {
+			r.warn(localfile.Native(place) + " is in --data, so commands may only read it; write to another path")
+		}
+	}
 }
 
 // snapshot sends the folder for the next batch.
@@ -59,11 +70,13 @@ func (f *finder) checkOutside(text string, c certainty) error {
 	if c == wholeWord {
 		f.checkSpelling(text)
 	}
-	if isInside(name, f.root) || isInside(f.root, name) || c == partOfWord {
+	isInData := slices.ContainsFunc(f.data, func(place string) bool { return isInside(name, place) })
+	if isInside(name, f.root) || isInside(f.root, name) || isInData || c == partOfWord {
 		return nil
 	}
 	if _, err := os.Lstat(f.local(text)); err == nil && text != "" {
-		f.warn(fmt.Sprintf("%s is outside of the folder %s, so commands cannot use it; pass a folder that contains both",
+		f.warn(fmt.Sprintf("%s is outside of the folder %s, so commands cannot use it; "+
+			"name its folder with --data if they only read it, or pass a folder that contains both",
 			cmdline.Quote(text), localfile.Native(f.root)))
 	}
 	return nil

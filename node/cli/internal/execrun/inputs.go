@@ -47,6 +47,7 @@ type finder struct {
 	scripts  map[scriptKey]*script // nil for files that are none
 	checked  map[string]bool       // programs
 	root     string                // the folder that goes along as a whole, or ""
+	data     []string              // and those that commands only read
 
 	hasReplacedLink bool // see warnReplaced
 }
@@ -251,8 +252,9 @@ func (f *finder) checkAbsolute(text string, c certainty) error {
 		return nil
 	}
 	if f.root != "" {
-		return fmt.Errorf("%s is outside of the folder %s, so on a node it means the node's file. Pass a folder that "+
-			"contains both, or add --shared %s if the nodes have that folder, too", text, f.root, cmdline.Quote(shared))
+		return fmt.Errorf("%s is outside of the folder %s, so on a node it means the node's file. Name its folder with "+
+			"--data, pass a folder that contains both, or add --shared %s if the nodes have that folder, too",
+			text, f.root, cmdline.Quote(shared))
 	}
 	return fmt.Errorf("%s is an absolute path, so on a node it means the node's file. Write %s to use yours, or add "+
 		"--shared %s if the nodes have that folder, too", text, cmdline.Quote(f.relative(name)), cmdline.Quote(shared))

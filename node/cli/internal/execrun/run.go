@@ -225,7 +225,7 @@ func (r *run) plan(ctx context.Context) (earlierFailures bool, err error) {
 		inputs: map[inputKey]*input{}, scripts: map[scriptKey]*script{}, checked: map[string]bool{},
 	}
 	if r.folder != nil {
-		f.root = localfile.Portable(r.folder.Root)
+		f.root, f.data = localfile.Portable(r.folder.Root), r.folder.Data
 	}
 	var arguments [][]string // of each job
 	hasWarned := false

@@ -11,6 +11,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 
 	"github.com/BurntSushi/toml"
 
@@ -24,9 +25,14 @@ import (
 type Option struct {
 	Path string // "" means no folder
 	File string // the pyproject.toml that Path is from, and relative to; "" for the flag
+
+	Data     any    // the option data, which Python checks; nil if there is none
+	DataFile string // like File
 }
 
-// OfProject returns the option in the pyproject.toml in or above an absolute folder.
+var mentionsOption = regexp.MustCompile(`folder|\bdata["']? *=`)
+
+// OfProject returns the options in the pyproject.toml in or above an absolute folder.
 func OfProject(dir string) (Option, error) {
 	file := filepath.Join(dir, "pyproject.toml")
 	if info, err := os.Stat(file); err != nil || !info.Mode().IsRegular() {
@@ -36,11 +42,11 @@ func OfProject(dir string) (Option, error) {
 		return OfProject(filepath.Dir(dir))
 	}
 	text, _ := textfile.ReadASCII(file)
-	if !bytes.Contains(text, []byte("folder")) || !bytes.Contains(text, []byte("pytasks")) {
+	if !mentionsOption.Match(text) || !bytes.Contains(text, []byte("pytasks")) {
 		return Option{}, nil // its mistakes do not matter here
 	}
 	var project struct {
-		Tool struct{ Pytasks struct{ Folder any } }
+		Tool struct{ Pytasks struct{ Folder, Data any } }
 	}
 	text, err := textfile.Read(file)
 	if err = cmp.Or(err, toml.Unmarshal(text, &project)); err != nil {
@@ -51,12 +57,17 @@ func OfProject(dir string) (Option, error) {
 	if path == "" && value != nil && value != false {
 		return Option{}, fmt.Errorf(`%s: folder under [tool.pytasks] must be a path, such as ".", or false`, file)
 	}
-	return Option{path, file}, nil
+	data := project.Tool.Pytasks.Data
+	if list, isList := data.([]any); data == false || isList && len(list) == 0 {
+		data = nil
+	}
+	return Option{path, file, data, file}, nil
 }
 
 // Folder is safe for concurrent use. After an error, all further calls return that error.
 type Folder struct {
-	Root string // absolute, and without links
+	Root string   // absolute, and without links
+	Data []string // the paths at which commands find the data folders, as the nodes know them
 
 	python *userpython.Process
 }
@@ -75,17 +86,18 @@ func Open(ctx context.Context, o Option, cfg userpython.Config) (*Folder, error)
 		return nil, fmt.Errorf("--folder: %w", err)
 	}
 	f := &Folder{python: python}
-	a, err := f.ask(ctx, map[string]any{"operation": "root"})
+	a, err := f.ask(ctx, map[string]any{"operation": "root", "paths": o.Data, "where": o.DataFile})
 	if err != nil {
 		f.Close()
 		return nil, err
 	}
-	f.Root = string(a.Root)
+	f.Root, f.Data = string(a.Root), a.Data
 	return f, nil
 }
 
 type answer struct {
 	Root              []byte
+	Data              []string
 	Version, Key, Why string
 	IsAside           bool `json:"is_aside"`
 }

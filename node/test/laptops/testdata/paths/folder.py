@@ -124,6 +124,12 @@ def first_start():
         with open("result.csv"):
             pool.submit(write, "result.csv").result()
         check("an open file", read("result.csv"), "result.csv")
+    picture = Path("../scans/a.txt").resolve()
+    picture.parent.mkdir()
+    picture.write_text("a")
+    with pytasks.Executor(max_workers=1, data=r"..\scans") as pool:
+        check("data", list(pool.map(read, [r"..\scans\A.txt", picture, str(picture)])), ["a"] * 3)
+        check("a path in data", pool.submit(Path.resolve, picture).result(), picture)
     with pytasks.Executor(max_workers=1) as pool:
         for name in "a:b", "f.txt", "F.txt", "F.txt":
             pool.submit(returned, name).result().save("saved/")
