@@ -16,7 +16,7 @@ import argparse
 import os
 import sys
 from pathlib import Path
-from typing import Callable, Iterator, NamedTuple
+from typing import Iterator, NamedTuple, Tuple
 
 from harness import Cluster, Failure, family, megabytes, new_parser, run_rows, take_turns, within
 
@@ -39,7 +39,7 @@ if __name__ == "__main__":
     %s
 """
 SYSTEMS = "pytasks", "forked pool"
-Figures = Iterator[tuple[str, float]]
+Figures = Iterator[Tuple[str, float]]
 
 
 class Reading(NamedTuple):
@@ -105,7 +105,7 @@ def data(options: argparse.Namespace, scratch: Path) -> Figures:
         yield f"names on the node's disk: {workers} workers", end.names
 
 
-ROWS: dict[str, Callable[[argparse.Namespace, Path], Figures]] = {row.__name__: row for row in (table, loop, call, data)}
+ROWS = {row.__name__: row for row in (table, loop, call, data)}
 
 if __name__ == "__main__":
     parser = new_parser(__doc__)

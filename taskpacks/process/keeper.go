@@ -31,7 +31,8 @@ type keeper struct {
 
 func (kp *keeper) newPool(program Program) *Pool {
 	p := &Pool{
-		keeper: kp, program: program, busy: map[kind]int{}, templates: map[kind]*template{}, reports: map[int]workers.Report{},
+		keeper: kp, program: program, busy: map[kind]int{},
+		templates: map[kind]*template{}, reports: map[int]workers.Report{},
 	}
 	kp.mu.Lock()
 	defer kp.mu.Unlock()

@@ -39,7 +39,9 @@ func (p *Pool) templateKind(ctx context.Context, k kind, req *Request) (_ kind, 
 
 // fork returns a worker from the template of a kind, which it starts if there is none. It returns nil and no error if the
 // worker must start afresh.
-func (p *Pool) fork(ctx context.Context, log io.Writer, turn *turn, spec workers.Spec, k kind, req *Request) (*workers.Worker, error) {
+func (p *Pool) fork(
+	ctx context.Context, log io.Writer, turn *turn, spec workers.Spec, k kind, req *Request,
+) (*workers.Worker, error) {
 	t, last, isNew := p.findTemplate(k)
 	if last.Why != "" && req.RunsCode && (isNew || t == nil) { // the log of a @task is the output of its program
 		fmt.Fprintf(log, "pytasks: workers do not share all that the program loads, because %s\n", last.Why)

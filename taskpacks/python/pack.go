@@ -459,7 +459,9 @@ func workerGroup(spec *taskpacks.Spec, call *taskpacks.Call, args json.RawMessag
 
 // forkGroup returns process.Request.ForkGroup. group is the result of workerGroup. The pools of one program name the same
 // template: see template_for in the client's _executor/workers.py.
-func (p *Pack) forkGroup(spec *taskpacks.Spec, call *taskpacks.Call, group string, args json.RawMessage) func() (string, bool) {
+func (p *Pack) forkGroup(
+	spec *taskpacks.Spec, call *taskpacks.Call, group string, args json.RawMessage,
+) func() (string, bool) {
 	if !p.forks {
 		return nil
 	}

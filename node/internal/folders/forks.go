@@ -77,9 +77,13 @@ func (t *tree) Forks() func(context.Context) (taskpacks.FolderCopy, error) {
 func (t *tree) termsOf(read map[string]reading) map[readPath]term {
 	terms := map[readPath]term{}
 	for name, ways := range read {
+		e := t.lookup(name)
+		if name != "." && !e.isFolder() {
+			ways &^= readsList | readsAll
+		}
 		for how := readsName; how <= readsAll; how <<= 1 {
-			if p := (readPath{Path: name, How: ways & how}); p.How != 0 && (how < readsList || name == "." || t.lookup(name).isFolder()) {
-				if e := t.lookup(name); e != nil && e.kind == kindFile && ways&readsTime != 0 {
+			if p := (readPath{Path: name, How: ways & how}); p.How != 0 {
+				if e != nil && e.kind == kindFile && ways&readsTime != 0 {
 					p.Time = e.mtime
 				}
 				terms[p] = t.termAt(p)

@@ -277,7 +277,8 @@ func installHere(flags uintptr, filter []byte) (int, error) {
 	if err := unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0); err != nil {
 		return -1, err
 	}
-	text := unix.SockFprog{Len: uint16(len(filter) / unix.SizeofSockFilter), Filter: (*unix.SockFilter)(unsafe.Pointer(&filter[0]))}
+	first := (*unix.SockFilter)(unsafe.Pointer(&filter[0]))
+	text := unix.SockFprog{Len: uint16(len(filter) / unix.SizeofSockFilter), Filter: first}
 	fd, _, errno := unix.Syscall(unix.SYS_SECCOMP, unix.SECCOMP_SET_MODE_FILTER, flags, uintptr(unsafe.Pointer(&text)))
 	if errno != 0 {
 		return -1, errno

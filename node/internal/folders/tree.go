@@ -132,7 +132,8 @@ func (t *tree) start(ctx context.Context, v *version, user sandbox.User) error {
 		mode = 0o600
 	}
 	// It stays the same file, because a template may have a rule for it.
-	if err := errors.Join(os.Chmod(t.notes, 0o600), os.Truncate(t.notes, 0), os.Chmod(t.notes, mode), t.handTo(user)); err != nil {
+	err := errors.Join(os.Chmod(t.notes, 0o600), os.Truncate(t.notes, 0), os.Chmod(t.notes, mode), t.handTo(user))
+	if err != nil {
 		return err
 	}
 	return errors.Join(t.moveTo(ctx, v), t.resetClock())

@@ -4,6 +4,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"pytasks/node/config"
@@ -26,6 +27,9 @@ func run(t *testing.T, system *harness.System, python string, args ...string) {
 	t.Cleanup(func() { process.Clear(dir); os.Remove(dir) })
 	p := harness.NewProcess(t, "n1", "--cpus", "4", "--bootstrap-expect", "1", "--python", python)
 	p.Dir, p.System = dir, system
+	if slices.Contains(args, "SwitchedOff") {
+		p.Flags = append(p.Flags, "--task-env", "PYTASKS_FORK=0")
+	}
 	p.Start()
 	p.WaitReady()
 	cmd := exec.CommandContext(t.Context(), python, append([]string{"-B"}, args...)...)
@@ -46,7 +50,9 @@ func run(t *testing.T, system *harness.System, python string, args ...string) {
 
 func TestForks(t *testing.T) {
 	t.Parallel()
-	root, user := &harness.System{Name: "root", IsRoot: true, HasLandlock: true}, &harness.System{Name: "user", HasLandlock: true}
+	root := &harness.System{Name: "root", IsRoot: true, HasLandlock: true}
+	user := &harness.System{Name: "user", HasLandlock: true}
+	t.Run("off", func(t *testing.T) { run(t, root, libraries.Debian, "test_forks.py", "SwitchedOff") })
 	t.Run("hazards", func(t *testing.T) { run(t, user, libraries.Debian, "test_forks.py", "Hazards") })
 	for _, system := range append(harness.Systems(), root, user) {
 		t.Run(system.Name, func(t *testing.T) {

@@ -52,5 +52,5 @@
 //
 // A Template finds the variable _PYTASKS_FORK, and a socket on descriptor 7. In place of "ready", it sends {"loaded": true}.
 // It then gets a zero byte on descriptor 5, and the request of the call that needs it, which it does not run. It answers
-// {"template": {...}}: see Report. If it does not fork, it goes on like any other worker. For the socket, see package launch.
+// {"template": {...}}: see Report. If it does not fork, it goes on like any other worker. Package launch uses the socket.
 package workers

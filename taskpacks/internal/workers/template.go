@@ -24,7 +24,7 @@ const (
 	FirstStage = "globals"
 	// linger is how long a template waits for another call after its last fork has been used up.
 	linger = 5 * time.Second
-	// maxReport limits the texts in a Report, in bytes.
+	// maxReport limits the texts in a Report, in characters.
 	maxReport = 300
 )
 
@@ -62,7 +62,9 @@ type berth struct {
 
 // StartTemplate starts a template, and waits until it has loaded so much as stage says. req is the call that needs it.
 // If it forks, the caller must call Fork at least once, and otherwise AsWorker.
-func StartTemplate(ctx context.Context, cfg *Config, program Spec, stage string, req Request, log io.Writer) (*Template, error) {
+func StartTemplate(
+	ctx context.Context, cfg *Config, program Spec, stage string, req Request, log io.Writer,
+) (*Template, error) {
 	orders, theirs, err := launch.NewSocket()
 	if err != nil {
 		return nil, err
@@ -130,7 +132,8 @@ func (t *Template) load(ctx context.Context, req Request) error {
 		w.stack.pause()
 		defer w.stack.resume()
 		if a, err = w.exchange(ctx, req.frame("", "", w.files.paths())); a.Template != nil {
-			t.Report = Report{a.Template.Forks, fmt.Sprintf("%.*s", maxReport, a.Template.Why), fmt.Sprintf("%.20s", a.Template.Stage)}
+			t.Report = *a.Template
+			t.Why, t.Stage = fmt.Sprintf("%.*s", maxReport, t.Why), fmt.Sprintf("%.*s", maxReport, t.Stage)
 		}
 		if errors.Is(err, ErrUnread) {
 			err = io.EOF

@@ -60,7 +60,8 @@ class Workers(Case):
             found = [path for path in own if os.path.exists(path)]
             for path in own:
                 open(path, "w").close()
-            return own[0], found, privileges, n and try_to(lambda: open(n)), os.path.isdir(os.path.expanduser("~/.cache"))
+            has_cache = os.path.isdir(os.path.expanduser("~/.cache"))
+            return own[0], found, privileges, n and try_to(lambda: open(n)), has_cache
         """, """
             with pytasks.Pool(1) as one, pytasks.Pool(1) as other:
                 results = [one.apply(call, ("",))]
@@ -118,6 +119,18 @@ class Folders(Case):
                 results = pool.map(call, range(12), chunksize=1)
         """)
         self.assertEqual(sorted(map(int, self.read("log.txt").split())), list(range(12)))
+
+    def test_data_that_changes_between_pools(self):
+        os.mkdir(self.folder + "/raw")
+        values = self.run_program(call="return open('raw/a').read()", main="""
+            results = []
+            for text in "old", "newer":
+                with open("raw/a", "w") as file:
+                    file.write(text)
+                results += in_pools(2, data="raw")
+        """)
+        self.assertEqual(values, ["old", "old", "newer", "newer"])
+        self.check_shared("libraries" if TRANSLATES else "script")
 
     def test_named_run_knows_what_the_template_has_read(self):
         self.write("factor.txt", "2")
@@ -198,6 +211,12 @@ class Hazards(Case):
         self.check_differ([number for _, number in self.start()])
         self.write("main.py", TASKS % ("import random\nrandom.seed(1)", "random.random()"))
         self.assertEqual([number for _, number in self.start()], [0.13436424411240122] * 3)
+
+
+class SwitchedOff(Case):
+    def test_workers_start_afresh(self):
+        self.assertEqual(self.run_program(call="return 'proc' in open('/proc/mounts').read()"), [True] * 3)
+        self.check_shared("nothing")
 
 
 if __name__ == "__main__":

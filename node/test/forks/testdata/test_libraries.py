@@ -27,7 +27,8 @@ class Libraries(Library):
         self.assertEqual(len(set(self.run_program(top % (1 << 127), "return sys.rng.random()"))), 1)
 
     def test_pyarrow(self):
-        self.check("import pyarrow.compute\npyarrow.compute.random(1)", "pyarrow.compute.random(1).to_pylist()", "libraries")
+        self.check("import pyarrow.compute\npyarrow.compute.random(1)", "pyarrow.compute.random(1).to_pylist()",
+                   "libraries")
 
     def test_polars(self):
         self.check("""
@@ -36,8 +37,8 @@ class Libraries(Library):
         """, "polars.DataFrame({'x': range(100_000)}).sort('x').sample(3)['x'].to_list()", "libraries", cpu=2)
 
     def test_duckdb(self):
-        self.check("import duckdb\nduckdb.sql('select random()').fetchall()", "duckdb.sql('select random()').fetchall()",
-                   "libraries")
+        self.check("import duckdb\nduckdb.sql('select random()').fetchall()",
+                   "duckdb.sql('select random()').fetchall()", "libraries")
 
     def test_scikit_learn(self):
         source = """

@@ -79,6 +79,7 @@ class Remote(Generic[R]):
         run: str = ...,
         readers: int = ...,
         folder: Union[str, os.PathLike[str], Literal[False], None] = ...,
+        data: Union[str, os.PathLike[str], Sequence[Union[str, os.PathLike[str]]], Literal[False], None] = ...,
         ordered: bool = ..., errors: Literal["raise", "return", "skip"] = ..., unpack: bool = ..., window: int = ..., progress: bool = ...,
         name: str = ..., after: Any = ..., when: Any = ..., on_failure: Literal["stop", "continue"] = ...
     ) -> T:

@@ -105,8 +105,9 @@ class Forker:
         for fd in fds:
             os.close(fd)
         while len(wanted := node.recv(MAX_MESSAGE)) > 8:  # the number of the system call, its flags, and a filter
+            seccomp, flags = struct.unpack_from("ii", wanted)
             try:
-                listener = self.listen(*struct.unpack_from("ii", wanted), wanted[8:])
+                listener = self.listen(seccomp, flags, wanted[8:])
             except OSError as err:
                 node.send(b"%d" % err.errno)
                 continue
@@ -117,7 +118,8 @@ class Forker:
 
     def listen(self, seccomp: int, flags: int, instructions: bytes) -> int:
         code, end = self.ctypes.create_string_buffer(instructions), time.monotonic() + BUSY_FOR
-        program = self.ctypes.create_string_buffer(struct.pack("HP", len(instructions) // 8, self.ctypes.addressof(code)))
+        head = struct.pack("HP", len(instructions) // 8, self.ctypes.addressof(code))
+        program = self.ctypes.create_string_buffer(head)
         while True:
             try:
                 return self.call(seccomp, SECCOMP_SET_MODE_FILTER, flags, self.ctypes.addressof(program))

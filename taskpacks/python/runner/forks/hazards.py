@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import _signal
+import _signal  # type: ignore[import]  # as in calls/process.py
 import contextlib
 import os
 import posix  # the originals, which nobody watches

@@ -68,4 +68,4 @@ def own_file(pack: Any, top: str) -> Optional[str]:
     a library."""
     in_folder = [path for path in sys.path if pack.folder_copy and pack.folder_copy.contains(path)]
     spec = PathFinder.find_spec(top, pack.modules.roots + in_folder)
-    return spec and (spec.origin or "")
+    return None if spec is None else spec.origin or ""

@@ -1,4 +1,4 @@
-"""Makes sure that forks draw the numbers that a fresh process would: their own, unless the program has chosen a seed."""
+"""Makes forks draw the numbers that a fresh process would: their own, unless the program has chosen a seed."""
 
 from __future__ import annotations
 
