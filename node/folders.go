@@ -52,7 +52,7 @@ func (n *Node) openFolders(work string) error {
 
 // gaps returns fsm.Isolation.Gaps. Only a node with neither layers nor gaps is understood to have no sandbox on purpose.
 func (n *Node) gaps() []string {
-	gaps := slices.Concat(n.sandbox.Gaps(), n.folders.Gaps())
+	gaps := slices.Concat(n.sandbox.Gaps(), n.folders.Gaps(), n.runtime.Gaps())
 	if n.sandbox == nil && len(gaps) > 0 {
 		return append(gaps, "tasks can read the files and secrets of pytasks, because --isolation is off: "+
 			"restart with --isolation default")

@@ -224,7 +224,7 @@ func open(ctx context.Context, o *Options) (_ *Pack, err error) {
 		Pack:     taskpacks.Pack{Name: o.Manifest.Name, Version: o.Manifest.Version},
 		Packages: env.packages, dir: o.Dir, script: o.Manifest.Script, calls: o.Manifest.Calls,
 		flags: flags, app: app, host: o.Host, base: base, env: env, shipment: shipment, Environment: shipment.info(),
-		cache: cache, forks: flags != nil && lookup(o.Host.Env(), "PYTASKS_FORK") != "0",
+		cache: cache, forks: flags != nil && lookup(o.Host.Env(), "FORK_WORKERS") != "0",
 	}
 	specs, err := p.describe(asOwner(ctx, cache))
 	if err != nil {

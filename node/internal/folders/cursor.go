@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"os"
 	"path"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -97,7 +98,7 @@ func (c *cursor) unlock(base string, info *unix.Stat_t, rights uint32) error {
 	return file.Chmod(fs.FileMode(mode))
 }
 
-// walk calls visit for everything below a folder. The root is ".".
+// walk calls visit for everything below a folder, except for data. The root is ".".
 func (c *cursor) walk(folder string, visit func(name string, info *unix.Stat_t) error) error {
 	dir, _, err := c.at(folder+"/x", false)
 	if err != nil {
@@ -113,6 +114,9 @@ func (c *cursor) walk(folder string, visit func(name string, info *unix.Stat_t) 
 		var info unix.Stat_t
 		var kind byte
 		name := path.Join(folder, names[i])
+		if slices.Contains(c.tree.data.roots, c.tree.path+"/"+name) {
+			continue
+		}
 		if kind, err = c.stat(name, &info); kind != kindNone {
 			err = visit(name, &info)
 		}

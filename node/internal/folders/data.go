@@ -15,72 +15,101 @@ import (
 	"pytasks/taskpacks"
 )
 
-// This file gives a tree the data folders of its version. At the place of each, it has an empty folder for a mount, or
-// else a link to the layout. Those places are the same for its whole life, and no version or call changes them.
+// This file gives a tree the data folders of its version. At the place of each, it has an empty folder for a mount. If its
+// process gets no mounts, it has a layout of its own there: programs such as find would silently skip a link to the shared
+// one. Those places are the same for its whole life, and no version or call changes them.
 
 // dataList is a file in the top of a tree. It has the dataRefs, so that a process can pass its data on without reading it.
 const dataList = "/.pytasks-data"
 
 // treeData is what a tree knows about its data folders. It changes only while the tree has no process.
 type treeData struct {
-	roots    []string              // on the caller's machine
-	layouts  []*layout             // one for each root; nil while the tree is idle
-	places   []taskpacks.DataPlace // likewise
-	isLinked bool                  // the process has no mounts
+	roots   []string              // on the caller's machine
+	layouts []*layout             // the shared one for each root; nil while the tree is idle
+	places  []taskpacks.DataPlace // likewise
+	own     []*layout             // one for each root, at its place; nil unless a process has had no mounts
 }
 
 // holdData must follow start. Release and remove give the layouts back.
 func (t *tree) holdData(ctx context.Context) error {
-	list := slices.Clone(t.version.head.Data)
-	if len(list) == 0 {
+	if len(t.version.data) == 0 {
 		return nil
 	}
+	isCurrent := t.data.own != nil
 	for i, data := range t.version.data {
 		l, err := t.shelf.holdLayout(ctx, t.version, data, t.user)
 		if t.data.layouts = append(t.data.layouts, l); err != nil {
 			return fmt.Errorf("%s: %w", data.head.Root, err)
 		}
-		list[i].Dir, t.data.places = l.dir(), append(t.data.places, taskpacks.DataPlace{Dir: l.dir(), At: data.head.Root})
+		t.data.places = append(t.data.places, taskpacks.DataPlace{Dir: l.dir, At: data.head.Root})
+		isCurrent = isCurrent && t.data.own[i].data.id == data.id && t.data.own[i].user == l.user
 	}
-	text, _ := json.Marshal(list) // cannot fail
-	return errors.Join(os.WriteFile(t.top+dataList, text, 0o644), os.Chmod(t.top+dataList, 0o644), t.placeData(false))
+	text, _ := json.Marshal(t.version.head.Data) // cannot fail
+	err := errors.Join(os.WriteFile(t.top+dataList, text, 0o644), os.Chmod(t.top+dataList, 0o644))
+	if isCurrent {
+		return err
+	}
+	t.closeOwnData()
+	return errors.Join(err, t.placeData(func(i int, dir string) error {
+		if isInside(t.data.roots[i], t.path) {
+			return errors.Join(os.Mkdir(dir, 0o755), os.Chmod(dir, 0o755))
+		}
+		return os.Symlink(t.data.roots[i], dir) // for a working directory outside of the tree
+	}))
 }
 
 func (t *tree) releaseData() {
 	for _, l := range t.data.layouts {
 		t.shelf.releaseLayout(l)
 	}
-	t.data.layouts, t.data.places, t.data.isLinked = nil, nil, false
+	t.data.layouts, t.data.places = nil, nil
 }
 
-// LinkData prepares the tree for a process that gets no mounts. Package launch needs that.
-func (t *tree) LinkData() error {
-	if err := t.placeData(true); err != nil || !t.blind() {
-		return err
+// closeOwnData forgets the tree's own layouts. Their files stay in the tree.
+func (t *tree) closeOwnData() {
+	for _, l := range t.data.own {
+		l.files.remove()
 	}
-	return t.detachData()
+	t.data.own = nil
 }
 
-func (t *tree) placeData(isLinked bool) (err error) {
+// OwnData prepares the tree for a process that gets no mounts. Package launch needs that.
+func (t *tree) OwnData() (err error) {
+	if t.data.own == nil {
+		err = t.placeData(func(i int, dir string) error {
+			l := &layout{data: t.version.data[i], user: t.data.layouts[i].user}
+			if err := l.build(t.shelf.store.base, t.shelf); err != nil {
+				return err
+			}
+			t.data.own, l.dir = append(t.data.own, l), dir
+			return os.Rename(l.files.top+l.files.path, dir)
+		})
+	}
+	if err == nil && t.blind() {
+		err = t.detachData()
+	}
+	t.isBroken = t.isBroken || err != nil
+	return err
+}
+
+// placeData empties the place of each data folder, and lets put fill it. No process uses the tree.
+func (t *tree) placeData(put func(i int, dir string) error) (err error) {
 	c := t.cursor()
 	defer c.close()
-	t.data.isLinked = isLinked
-	for _, place := range t.data.places {
-		e := &entry{kind: kindLink, target: place.Dir}
-		if !isLinked { // a link outside of the tree serves a working directory there
-			e = &entry{kind: kindFolder, mode: 0o755, target: place.At}
-		}
-		if name, isInTree := strings.CutPrefix(place.At, t.path+"/"); isInTree {
-			err = errors.Join(err, t.put(c, name, nil), t.put(c, name, e))
-			continue
-		}
-		parent := path.Dir(place.At)
-		if err = errors.Join(err, t.makeAround(parent)); parent != "/" {
-			err = errors.Join(err, os.Chmod(t.top+parent, 0o755))
+	for i := 0; i < len(t.data.roots) && err == nil; i++ {
+		root := t.data.roots[i]
+		if name, isInTree := strings.CutPrefix(root, t.path+"/"); isInTree {
+			_, _, err = c.at(name, true) // it refuses links on the way
+		} else if parent := path.Dir(root); parent != "/" {
+			err = errors.Join(t.makeAround(parent), os.Chmod(t.top+parent, 0o755))
 			defer os.Chmod(t.top+parent, 0o555)
 		}
-		os.Remove(t.top + place.At)
-		err = errors.Join(err, os.Symlink(e.target, t.top+place.At))
+		if err == nil {
+			err = removeAll(t.top + root)
+		}
+		if err == nil {
+			err = put(i, t.top+root)
+		}
 	}
 	return err
 }
@@ -93,7 +122,7 @@ func (t *tree) isOfData(name string) bool {
 // changesData reports whether a system call would change a data folder, or move it away.
 func (t *tree) changesData(a access) bool {
 	own := strings.TrimPrefix(a.path, t.top)
-	isMounted := own == a.path && !t.data.isLinked // then the kernel refuses it, and the helper must make the mount point
+	isMounted := own == a.path && t.data.own == nil // then the kernel refuses it, and the helper must make the mount point
 	return a.mark != 0 && a.path != "" && slices.ContainsFunc(t.data.places, func(place taskpacks.DataPlace) bool {
 		return isInside(a.path, place.Dir) || isInside(own, place.At) && !isMounted ||
 			a.mark == renamed && isInside(place.At, own)
@@ -102,8 +131,8 @@ func (t *tree) changesData(a access) bool {
 
 // detachData runs when a tree becomes blind, and before the process of a blind tree starts.
 func (t *tree) detachData() (err error) {
-	for i := 0; i < len(t.data.layouts) && t.data.isLinked && err == nil; i++ {
-		err = t.data.layouts[i].detach()
+	for _, l := range t.data.own {
+		err = errors.Join(err, l.detach())
 	}
 	return err
 }
@@ -112,11 +141,11 @@ func (t *tree) detachData() (err error) {
 func (t *tree) checkData() error {
 	c := t.cursor()
 	defer c.close()
-	for i, l := range t.data.layouts {
-		isIntact := !t.data.isLinked || l.isIntact()
-		if name, isInTree := strings.CutPrefix(t.data.roots[i], t.path+"/"); isInTree {
+	for i := range t.data.places {
+		isIntact := t.data.own == nil || t.data.own[i].isIntact()
+		if name, isInTree := strings.CutPrefix(t.data.roots[i], t.path+"/"); isInTree && t.data.own == nil {
 			kind, _ := c.stat(name, new(unix.Stat_t))
-			isIntact = isIntact && kind != kindNone && (kind == kindLink) == t.data.isLinked
+			isIntact = kind == kindFolder
 		}
 		if !isIntact {
 			return fmt.Errorf("%s is in data=, but a call on this node has changed or moved it", t.data.roots[i])

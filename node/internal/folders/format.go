@@ -77,7 +77,6 @@ type dataRef struct {
 	Root    string    `json:"root"`
 	Pages   []pageRef `json:"pages"`
 	Content string    `json:"content"` // the client's digest; the node only hands it to tasks
-	Dir     string    `json:"dir"`     // only in the dataList: where the node has laid it out
 }
 
 type pageRef struct {

@@ -8,28 +8,25 @@ import (
 	"path"
 	"slices"
 	"sync"
-	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 
 	"pytasks/taskpacks/sandbox"
 )
 
-// layout is a data folder on the node's disk, which workers share. It never changes: other content gets another layout.
+// layout is a data folder on the node's disk. It never changes: other content gets another layout.
 type layout struct {
-	data      *version     // the first one that has used it
-	parent    *version     // the last version that has; guarded by the shelf's mu
-	user      sandbox.User // unless it is 0, only this one can enter; guarded by the shelf's mu
-	users     int          // guarded by the shelf's mu
-	isSpoiled atomic.Bool  // a process has changed it
+	data   *version     // the first one that has used it
+	parent *version     // the last version that has; guarded by the shelf's mu
+	user   sandbox.User // unless it is 0, only this one can enter; guarded by the shelf's mu
+	users  int          // guarded by the shelf's mu
 
 	mu    sync.Mutex // held while it is built or detached
 	files *tree      // one without a worker; nil until it is built
+	dir   string     // the root of files, which may have moved
 }
 
-func (l *layout) dir() string { return l.files.top + l.files.path }
-
-// holdLayout returns the layout of a data folder for a process of a user. The caller must call releaseLayout, also after
+// holdLayout returns the shared layout of a data folder for a process of a user. The caller must call releaseLayout, also after
 // an error.
 func (sh *shelf) holdLayout(ctx context.Context, parent, data *version, user sandbox.User) (l *layout, err error) {
 	if sh.store.cfg.Sandbox.MapsOwners() { // then each process sees itself as the owner
@@ -37,7 +34,7 @@ func (sh *shelf) holdLayout(ctx context.Context, parent, data *version, user san
 	}
 	sh.mu.Lock()
 	at := slices.IndexFunc(sh.layouts, func(l *layout) bool {
-		return l.data.id == data.id && !l.isSpoiled.Load() && (l.user == user || l.users == 0)
+		return l.data.id == data.id && (l.user == user || l.users == 0)
 	})
 	if at < 0 {
 		at, sh.layouts = len(sh.layouts), append(sh.layouts, &layout{data: data})
@@ -52,18 +49,22 @@ func (sh *shelf) holdLayout(ctx context.Context, parent, data *version, user san
 	if l.files != nil {
 		return l, l.files.handTo(user)
 	}
-	t, err := makeTree(sh, "/"+path.Base(data.head.Root)) // a program that resolves a link there still finds its name
+	return l, l.build(ctx, sh)
+}
+
+func (l *layout) build(ctx context.Context, sh *shelf) error {
+	t, err := makeTree(sh, "/"+path.Base(l.data.head.Root))
 	if err != nil {
-		return l, err
+		return err
 	}
 	t.isBlind = false // detach makes the copies, and only if there are no mounts either
 	err = errors.Join(t.root.Chmod(0o700), os.Chmod(t.top, 0o711))
-	if err = errors.Join(err, t.start(ctx, &version{head: head{Dir: t.path}, pages: data.pages}, user)); err != nil {
+	if err = errors.Join(err, t.start(ctx, &version{head: head{Dir: t.path}, pages: l.data.pages}, l.user)); err != nil {
 		t.remove()
-		return l, err
+		return err
 	}
-	l.files = t
-	return l, nil
+	l.files, l.dir = t, t.top+t.path
+	return nil
 }
 
 // detach prepares a layout for a process that neither a mount nor a trap keeps from writing. Copies protect the shelf, their
@@ -84,7 +85,7 @@ func (l *layout) detach() error {
 	}), t.resetClock())
 }
 
-// isIntact reports whether a layout is as detach has left it. If not, no further call gets it.
+// isIntact reports whether a layout is as detach has left it.
 func (l *layout) isIntact() bool {
 	c := l.files.cursor()
 	defer c.close()
@@ -95,10 +96,7 @@ func (l *layout) isIntact() bool {
 		return nil
 	}
 	var root unix.Stat_t
-	if errors.Join(unix.Stat(l.dir(), &root), check(".", &root), c.walk(".", check)) != nil {
-		l.isSpoiled.Store(true)
-	}
-	return !l.isSpoiled.Load()
+	return errors.Join(unix.Lstat(l.dir, &root), check(".", &root), c.walk(".", check)) == nil
 }
 
 func (sh *shelf) releaseLayout(l *layout) {

@@ -185,8 +185,6 @@ func (t *tree) Begin(ctx context.Context, pid int) (err error) {
 	const half = len(Hash{}) / 2 // of an id; it stands for the content
 	t.hasMoved = t.hasMoved || isNextStart && [half]byte(u.version.id[:]) != [half]byte(t.version.id[:])
 	switch {
-	case t.hasBegun && slices.ContainsFunc(t.data.layouts, func(l *layout) bool { return l.isSpoiled.Load() }):
-		return taskpacks.ErrOldFile
 	case t.hasMoved && u.task.Cache != nil: // an answer from an old file must not be stored as one for the new file
 		return taskpacks.ErrOldFile
 	case !t.hasBegun: // the caller's own import has already done what that of the worker has
@@ -247,24 +245,30 @@ func (t *tree) Release() {
 
 func (t *tree) remove() {
 	t.releaseData()
+	t.closeOwnData()
 	s := t.shelf.store
 	s.mu.Lock()
 	delete(s.all, t)
 	s.mu.Unlock()
 	t.root.Close()
 	os.Remove(t.notes)
-	if os.RemoveAll(t.top) == nil {
-		return
+	if err := removeAll(t.top); err != nil {
+		s.log.Warn("copy of a folder not removed", "err", err)
 	}
-	_ = filepath.WalkDir(t.top, func(name string, d fs.DirEntry, _ error) error { // no process is left
+}
+
+// removeAll also removes read-only folders. No process may be using them.
+func removeAll(dir string) error {
+	if os.RemoveAll(dir) == nil {
+		return nil
+	}
+	_ = filepath.WalkDir(dir, func(name string, d fs.DirEntry, _ error) error {
 		if d != nil && d.IsDir() {
 			return os.Chmod(name, 0o700)
 		}
 		return nil
 	})
-	if err := os.RemoveAll(t.top); err != nil {
-		s.log.Warn("copy of a folder not removed", "err", err)
-	}
+	return os.RemoveAll(dir)
 }
 
 // lookup returns what the tree should have at a path, or nil.

@@ -88,7 +88,7 @@ func (t *tree) before(a access) error {
 	if a.archives && strings.TrimPrefix(a.path, t.top) == t.path {
 		name = "."
 	}
-	if name == "" {
+	if name == "" || slices.ContainsFunc(t.data.roots, func(root string) bool { return isInside(t.path+"/"+name, root) }) {
 		return nil
 	}
 	c := t.cursor()

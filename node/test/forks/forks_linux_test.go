@@ -28,7 +28,7 @@ func run(t *testing.T, system *harness.System, python string, args ...string) {
 	p := harness.NewProcess(t, "n1", "--cpus", "4", "--bootstrap-expect", "1", "--python", python)
 	p.Dir, p.System = dir, system
 	if slices.Contains(args, "SwitchedOff") {
-		p.Flags = append(p.Flags, "--task-env", "PYTASKS_FORK=0")
+		p.Flags = append(p.Flags, "--task-env", "FORK_WORKERS=0")
 	}
 	p.Start()
 	p.WaitReady()

@@ -79,7 +79,7 @@ func (f *CallerFolder) adapt(p *Spec, isMounted bool) error {
 	if isMounted || place.Data == nil {
 		return nil
 	}
-	return f.FolderCopy.(interface{ LinkData() error }).LinkData() // it puts a link to each at Top + At
+	return f.FolderCopy.(interface{ OwnData() error }).OwnData() // it puts each at Top + At
 }
 
 // pathOf returns where the process finds a folder of the caller's machine.

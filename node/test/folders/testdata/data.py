@@ -56,7 +56,16 @@ class Workers(WithData):
         self.assertEqual((self.folder / "out2").read_text(), "own")
         self.assertEqual(sorted(os.listdir(self.folder / "in/tables")), ["t.txt"])
         once = [top for top, _, names in os.walk(DATA_DIRS[0]) if "once-" + self.top.name in names]
-        self.assertEqual(sorted(map(os.path.basename, once)), ["alias", "images"], once)
+        if not TRANSLATES:
+            self.assertEqual(sorted(map(os.path.basename, once)), ["alias", "images"], once)
+
+    def test_data_is_a_real_folder(self):
+        command = "find ../images in -type f | sort >out; cp -rfT in/tables copy; test -f in/tables/../../own.txt"
+        for text in "1", "2":  # the second time, the node has the tree already
+            self.write({"in/tables/" + text: text})
+            self.end(self.begin("exec", "--data", "../images", "--data", "in/tables", "--once", command))
+        found = ["../images/a.txt", "../images/sub/b.txt", "in/tables/1", "in/tables/2", "in/tables/t.txt"]
+        self.assertEqual((self.files()["out"].split(), self.files()["copy/2"]), (found, "2"))
 
     def test_nothing_changes_data(self):
         before = self.state()

@@ -16,8 +16,8 @@ LAYERS = {
         "_adapter _executor celery django", "_dask hydra optuna", "testing _runner", "__init__ __main__",
     ],
     "_pytasks_runner": [
-        "__init__", "base", "checks", "models", "values", "adapters", "packs", "calls", "shared", "worker", "debug",
-        "__main__ seeded",
+        "__init__", "base", "checks", "models", "values", "adapters", "packs", "calls", "forks", "shared", "worker",
+        "debug", "__main__ seeded",
     ],
 }
 MAX_FILES = 30  # of a folder; more hide a second subject

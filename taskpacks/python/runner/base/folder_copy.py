@@ -43,9 +43,8 @@ class FolderCopy:
         self.is_moved = self.root != self.path
         self.data = data_folders.by_place(self.top, self.is_moved)
         self.paths = [self.path, *(one["root"] for one in self.data.values())]  # all that have come along
-        self.layouts = {one["dir"]: one["root"] for one in self.data.values()}  # without mounts, links lead there
         self.inward = moved_paths.inward(self.paths, self.top) if self.is_moved else None
-        prefixes = {self.top + "/": "/", **self.layouts} if self.top else {}  # also for the folders around it
+        prefixes = {self.top + "/": "/"} if self.top else {}  # also for the folders around it
         self.links.update(self.link_from_home(settings.get("from_home", "..")))
         prefixes.update(self.links)
         runtime.folders.update([*self.paths, *prefixes])
@@ -166,21 +165,18 @@ class FolderCopy:
 
     def contains(self, full: str) -> bool:
         """Reports whether an absolute path stands for one of the caller."""
-        return bool(around(full, [self.root, self.top or self.root, *self.data, *self.layouts]))
+        return bool(around(full, [self.root, self.top or self.root, *self.data]))
 
     def data_around(self, path: str) -> str:
         """Returns the caller's path for the data folder that has a path, or ""."""
         return around(self.to_caller(os.path.realpath(path)), self.paths[1:])
 
     def to_caller(self, full: str) -> str:
-        layout = around(full, self.layouts)
-        if layout:
-            return str(self.layouts[layout] + full[len(layout):])
         return full[len(self.top):] or "/" if (full + "/").startswith(self.top + "/") else full
 
     def is_named_in(self, parts: Sequence[Any]) -> bool:
         """Reports whether some bytes have the path of this copy."""
-        own = b"|".join(re.escape(os.fsencode(path)) for path in (self.root, *self.data, *self.layouts))
+        own = b"|".join(re.escape(os.fsencode(path)) for path in (self.root, *self.data))
         return any(map(re.compile(own).search, parts))
 
     def is_unreachable(self, full: str) -> bool:

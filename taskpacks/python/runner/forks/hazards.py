@@ -107,8 +107,8 @@ class Hazards:
         frame = caller = patches.caller()
         while frame.f_code.co_name != "<module>" and frame.f_back:
             frame = frame.f_back
-        is_logged = caller.f_globals.get("__name__") == "logging"
-        if self.pack.modules.contains(frame.f_globals.get("__file__")) and not is_logged:
+        is_harmless = caller.f_globals.get("__name__") in ("logging", "tempfile")
+        if self.pack.modules.contains(frame.f_globals.get("__file__")) and not is_harmless:
             self.question = "the id of its process"
         return original()
 

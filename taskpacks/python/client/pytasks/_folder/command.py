@@ -41,7 +41,7 @@ def main(path: str, base: str, where: str) -> None:
 def root(folder: Optional[Folder], nodes: Proxy, paths: Any, where: str) -> Dict[str, Any]:
     """Takes the option data, and the file that it is from."""
     data_paths[:] = check_data(paths, os.path.dirname(where), where) or ()
-    places = list(map(portable, data.sources_of(data_paths, folder.root, {}))) if folder else []
+    places = list(map(portable, data.sources_of(data_paths, folder.root))) if folder else []
     return {"root": base64.b64encode(os.fsencode(folder.root if folder else "")).decode(), "data": places}
 
 

@@ -42,20 +42,18 @@ class Data(NamedTuple):
 
 def snapshot(paths: Sequence[str], project: str, nodes: Any, known: Dict[str, Dict[str, Any]]) -> Tuple[Data, ...]:
     """Returns the folders of option.check_data as they are now. known is the result of option.came_along."""
-    sources = sources_of(paths, project, {one["dir"]: root for root, one in known.items()})
+    sources = sources_of(paths, project)
     return tuple(
         Data(root, known[real]["content"], known[real]["pages"]) if real in known else read(root, real, nodes)
         for root, real in sorted(sources.items())
     )
 
 
-def sources_of(paths: Sequence[str], project: str, places: Dict[str, str]) -> Dict[str, str]:
-    """Returns the real folder for each path at which calls will find one. If a path has a link, they find both names.
-    places has the links that stand for mounts, by their targets."""
+def sources_of(paths: Sequence[str], project: str) -> Dict[str, str]:
+    """Returns the real folder for each path at which calls will find one. If a path has a link, they find both names."""
     sources = {}
     for path in paths:
         real = os.path.realpath(path)
-        real = places.get(real, real)
         sources[real] = real
         if not is_inside(path, project):  # a link in there goes along, and leads to real
             sources[path] = real
