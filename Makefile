@@ -20,7 +20,7 @@ export PYTASKS_CONTEXT := none
 
 # Targets such as test-all need their parts one after the other.
 .NOTPARALLEL:
-.PHONY: help build install uninstall demo dist cross site test quick test-clusters test-costs test-all test-full test-newest test-old test-variants test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments bench-folders compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
+.PHONY: help build install uninstall demo dist cross site test quick test-clusters test-costs test-all test-full test-newest test-old test-variants test-systems test-deps test-pythons test-vm race sim fuzz check lint lint-scripts vuln bench bench-environments bench-folders compare growth scale scale-real scale-sim chaos soak generate generate-proto clean
 
 help: ## list these commands
 	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed -E 's/:.*## /\t/' | expand -t 20
@@ -71,7 +71,7 @@ test-costs: ## count the work for one call; the machine must be idle
 
 # Each step is a target, so it can be run alone.
 test-all: ## run every check: it goes on after a failed step, and ends with a table
-	@.ci/steps lint lint-scripts site test-full test-variants 'test-pythons SELECTION=quick' test-newest test-old \
+	@.ci/steps lint lint-scripts site test-full test-variants test-systems 'test-pythons SELECTION=quick' test-newest test-old \
 		cross vuln 'fuzz FUZZTIME=2s'
 
 test-full: test-deps ## run every test, and the searches at their full size
@@ -93,6 +93,13 @@ test-variants: test-deps ## repeat some tests on light nodes, and on the oldest 
 		.ci/test -short -run '^Test($(LIGHT_TESTS))$$' \
 		-skip 'TestFeatures/changes_are_visible|TestSecurity/(another_secret|nothing_readable)'
 	@python3 -B .ci/pythons.py ends
+
+# The tests that it skips choose their own limits.
+test-systems: test-deps ## repeat the tests of folders under the limits of RHEL 8, Ubuntu 24.04, Docker and our service
+	@failed=0; for system in rhel8 rhel8-root ubuntu24 docker docker-root service; do \
+		NODE_SYSTEM=$$system RESULTS=build/test-$$system.json PACKAGES=./node/test/folders \
+			.ci/test -timeout 30m -skip '^Test(Cache|Systems|Gaps|Disk|NFS)' || failed=1; \
+	done; exit $$failed
 
 test-deps: ## install what the tests of CI need; without root, list the Debian packages among that
 	@.ci/install

@@ -335,6 +335,9 @@ func (r *Runtime) KeepCaches(cfg process.CacheConfig) (*process.Caches, error) {
 // MemoryLimiter returns how the memory of tasks is limited: see process.Host.MemoryLimiter.
 func (r *Runtime) MemoryLimiter() (by string, err error) { return r.processes.MemoryLimiter() }
 
+// Gaps is process.Host.Gaps.
+func (r *Runtime) Gaps() []string { return r.processes.Gaps() }
+
 // Run compiles the Python runner and removes unused Python environments, until ctx ends.
 func (r *Runtime) Run(ctx context.Context) error {
 	var compiler sync.WaitGroup

@@ -37,7 +37,7 @@ func (t *tree) canLeave(from, to string) bool {
 // isFormerLink reports whether a call would change a file of the shelf through a descriptor, after the tree has lost its
 // name. dir and name are the call's arguments. No process has such a file open for writing.
 func (tr *trap) isFormerLink(p process, dir int, name string, a access) bool {
-	if !a.isOpenFile || !a.needsCopy || !strings.HasSuffix(a.path, " (deleted)") || tr.tree.nameOf(a.path) == "" {
+	if !a.isOpenFile || !a.needsCopy || !tr.tree.mayHave(a.path) {
 		return false
 	}
 	pid, fd := strconv.Itoa(int(p)), strconv.Itoa(dir)
@@ -46,5 +46,6 @@ func (tr *trap) isFormerLink(p process, dir int, name string, a access) bool {
 	}
 	var file unix.Stat_t
 	link, err := os.Lstat("/proc/" + pid + "/fd/" + fd)
-	return err == nil && link.Mode()&0o200 == 0 && unix.Stat("/proc/"+pid+"/fd/"+fd, &file) == nil && file.Nlink > 0
+	return err == nil && link.Mode()&0o200 == 0 && unix.Stat("/proc/"+pid+"/fd/"+fd, &file) == nil &&
+		file.Mode&unix.S_IFMT == unix.S_IFREG && file.Nlink > 0 && tr.tree.identify(a.path, file.Ino).isUnlinked
 }

@@ -101,6 +101,22 @@ class OpenFiles(Case):
         """, "pool.submit(work).result()")
         self.assertEqual(self.files(), {})
 
+    def test_a_descriptor_does_not_reach_the_shelf_after_its_name_is_gone(self):
+        self.write({"file": "a"})
+        self.story("""
+            def hold():
+                sys.held = os.open("file", os.O_RDONLY)
+
+            def change():
+                os.fchmod(sys.held, 0o777)
+        """, """
+            with pytasks.Executor(1, folder=".") as single:
+                single.submit(hold).result()
+                os.remove("file")
+                single.submit(change).exception()
+        """)
+        self.assertEqual(spoiled_files(), [])
+
     def test_a_name_that_looks_deleted(self):
         got = self.story("""
             def note(text):
