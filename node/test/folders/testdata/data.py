@@ -90,7 +90,7 @@ class Workers(WithData):
                             print(folder, code, text)
         """, *attempts)
         self.assertEqual(lines, [], self.errors)
-        command = "rm -rf in; mkdir -p in/tables; echo >in/tables/x"
+        command = "rm -rf in; mv in gone; mkdir -p in/tables; echo >in/tables/x"
         self.end(self.begin("exec", "--data", "in/tables", "--once", command), 255 if IS_UNGUARDED else 1)
         self.assertRegex(self.errors, "in/tables is in (--data|data=)")
         self.assertEqual(self.state(), before)

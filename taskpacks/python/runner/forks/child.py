@@ -20,6 +20,7 @@ from pytasks._base import runtime
 
 from ..base.channel import move_away
 from ..calls.process import resource  # type: ignore[attr-defined]  # importing it anew would slow down each call
+from .hazards import walk
 
 MAX_MESSAGE, MAX_DESCRIPTORS = 1 << 16, 10
 PR_CAP_AMBIENT, PR_CAP_AMBIENT_CLEAR_ALL, CAPABILITY_VERSION = 47, 4, 0x20080522
@@ -53,7 +54,7 @@ class Forker:
 
     def prepare(self) -> None:
         """Does what needs the trap, which ends before serve."""
-        self.folders = [folder[len(self.home):] for folder, _, _ in os.walk(self.home)]
+        self.folders = [folder[len(self.home):] for folder in walk(self.home, True)]
 
     def serve(self) -> None:
         """Returns only in a new worker. The template ends when the node closes the socket."""

@@ -41,7 +41,7 @@ class Hazards:
     def __init__(self, pack: Any, home: str, tmp: str) -> None:
         self.pack, self.home, self.tmp, self.random = pack, home, tmp, randomness.Randomness(pack)
         self.descriptors, self.temporary = set(descriptors()), posix.listdir(self.tmp)
-        self.files = set(files_in(self.home))
+        self.files = set(walk(self.home, False))
         self.imports = 0  # how many libraries have passed
         self.mapped_inputs: Set[str] = set()  # Python keeps a descriptor for each, but never reads from it
         self.question = ""  # see watching
@@ -52,7 +52,7 @@ class Hazards:
         for fd in set(descriptors()) - self.descriptors:
             if (target := posix.readlink("/proc/self/fd/" + fd)) not in self.mapped_inputs:
                 return "it keeps %s open" % target
-        if posix.listdir(self.tmp) != self.temporary or set(files_in(self.home)) != self.files:
+        if posix.listdir(self.tmp) != self.temporary or set(walk(self.home, False)) != self.files:
             return "it has written files that each worker needs for itself"
         with contextlib.suppress(ChildProcessError):
             os.waitid(os.P_ALL, 0, os.WEXITED | os.WNOHANG | os.WNOWAIT)
@@ -161,8 +161,10 @@ def descriptors() -> List[str]:
     return [fd for fd in posix.listdir("/proc/self/fd") if os.path.lexists("/proc/self/fd/" + fd)]  # not the listing's
 
 
-def files_in(folder: str) -> Iterator[str]:
-    """Yields all but the folders. A fork makes those again."""
-    for around, folders, files in os.walk(folder):
-        yield from (os.path.join(around, name) for name in files)
-        yield from filter(os.path.islink, (os.path.join(around, name) for name in folders))
+def walk(folder: str, wants_folders: bool) -> Iterator[str]:
+    """Yields the folders below one, or all the rest. Unlike os.walk, it does not look where a link leads: a named run
+    would depend on that."""
+    for entry in list(posix.scandir(folder)):
+        is_folder = entry.is_dir(follow_symlinks=False)
+        yield from [entry.path] * (is_folder == wants_folders)
+        yield from walk(entry.path, wants_folders) if is_folder else ()
