@@ -72,8 +72,8 @@ func (t *tree) nameOf(path string) string {
 	if strings.HasPrefix(path, t.top+"/") { // the notes, and other trees, have names that begin like top
 		path = path[len(t.top):]
 	}
-	name, _ := strings.CutPrefix(path, t.path+"/")
-	if strings.HasPrefix(name, "/") {
+	name, isInside := strings.CutPrefix(path, t.path+"/")
+	if !isInside || strings.HasPrefix(name, "/") { // it may also be the name of a pipe or a socket
 		return ""
 	}
 	return name
