@@ -37,7 +37,8 @@ func (s *Store) findGaps() error {
 			"its disk stores no finer times: "+otherDisk)
 	}
 	if runtime.GOOS == "linux" && s.cfg.Sandbox != nil && !s.canMount(dir, user) {
-		add("calls get their folder at another path, so the caller's absolute paths fail in source code and in files",
+		add("calls get their folder at another path, so the caller's absolute paths fail in source code and in files, "+
+			"and workers share neither data folders nor what their script loads",
 			"the node may not mount it: use relative paths, run the node as root outside of a container, or allow it "+
 				"user namespaces (on Ubuntu: sysctl kernel.apparmor_restrict_unprivileged_userns=0)")
 	}
@@ -47,6 +48,9 @@ func (s *Store) findGaps() error {
 // canMount reports whether a process can see a folder at another path.
 func (s *Store) canMount(dir string, user sandbox.User) bool {
 	plan, err := s.cfg.Sandbox.Prepare(sandbox.Access{User: user, Show: dir, ShowAt: "/pytasks-trial"})
+	if err != nil {
+		return false
+	}
 	defer plan.Close()
-	return err == nil && plan.Shows()
+	return plan.Shows()
 }

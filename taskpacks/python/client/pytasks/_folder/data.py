@@ -50,7 +50,7 @@ def snapshot(paths: Sequence[str], project: str, nodes: Any, known: Dict[str, Di
 
 
 def sources_of(paths: Sequence[str], project: str) -> Dict[str, str]:
-    """Returns the real folder for each path at which calls will find one. If a path has a link, they find both names."""
+    """Returns the real folder for each path at which calls will find one. With a link, they find both names."""
     sources = {}
     for path in paths:
         real = os.path.realpath(path)
