@@ -402,7 +402,7 @@ func (tr *trap) read(n *notification) (accesses []access, err error) {
 		a.thread, a.processes = int(n.pid), tr.processes
 		accesses = append(accesses, a)
 	}
-	return tr.withCopies(c.effect, accesses), nil
+	return tr.withCopies(n, accesses), nil
 }
 
 // report passes on a file that a call is about to write. real is its path without links, or "" if a folder is missing.
@@ -503,6 +503,9 @@ var ownDescriptor = regexp.MustCompile(`^/(?:proc/(?:self|thread-self|(\d+))|dev
 func (p process) resolve(dir int, name string, follows bool) (real string, isOpenFile bool, err error) {
 	own := "/proc/" + strconv.Itoa(int(p))
 	holder := own
+	if name == "/dev/stdin" { // the other standard streams were opened for writing, so they are no files of the shelf
+		name = "/dev/fd/0"
+	}
 	if m := ownDescriptor.FindStringSubmatch(name); m != nil {
 		dir, _ = strconv.Atoi(m[2])
 		holder, name = "/proc/"+cmp.Or(m[1], strconv.Itoa(int(p))), m[3]

@@ -19,11 +19,18 @@ import (
 var errFormerLink = fmt.Errorf("the file is one of the shelf: %w", unix.EPERM)
 
 // withCopies returns the accesses of a call. If that moves a file or folder out of the tree, they begin with a copy.
-func (tr *trap) withCopies(e effect, accesses []access) []access {
-	if e != renames || len(accesses) < 2 || !tr.tree.canLeave(accesses[0].path, accesses[1].path) {
+func (tr *trap) withCopies(n *notification, accesses []access) []access {
+	if tr.calls[n.call].effect != renames || len(accesses) < 2 {
 		return accesses
 	}
-	return append([]access{{path: accesses[0].path, needsCopy: true, archives: true}}, accesses...)
+	from, to := accesses[0].path, accesses[1].path
+	if n.call == unix.SYS_RENAMEAT2 && n.args[4]&unix.RENAME_EXCHANGE != 0 && tr.tree.nameOf(from) == "" {
+		from, to = to, from
+	}
+	if !tr.tree.canLeave(from, to) {
+		return accesses
+	}
+	return append([]access{{path: from, needsCopy: true, archives: true}}, accesses...)
 }
 
 // canLeave reports whether renaming would take something out of the tree. The kernel refuses that for a mounted tree, and

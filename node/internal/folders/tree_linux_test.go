@@ -136,6 +136,7 @@ func TestTreeOnRootNode(t *testing.T) {
 			for _, change := range []string{
 				"exec 3<key; rm key; echo new >/dev/fd/3", "exec 3<key; echo new >key; chmod 777 /dev/fd/3",
 				"mkdir d; mv key d; mv d sub/data $TMPDIR; echo new | tee $TMPDIR/d/key $TMPDIR/data", setACL,
+				"exec <key; echo new >/dev/stdin", exchange,
 			} {
 				n.shell(change) // it may fail
 				if got := n.shell(look); got != want {
@@ -152,3 +153,7 @@ func TestTreeOnRootNode(t *testing.T) {
 // setACL gives a file the mode 0777, as setfacl would.
 const setACL = `python3 -Ic 'import os, struct; os.setxattr("key", "system.posix_acl_access",
 	struct.pack("<I" + "HHi" * 3, 2, 1, 7, -1, 4, 7, -1, 32, 7, -1))'`
+
+// exchange swaps a file of the tree with one outside, and then writes to that.
+const exchange = `cd "$TMPDIR"; touch own; python3 -Ic 'import ctypes, sys
+ctypes.CDLL(None).renameat2(-100, b"own", -100, sys.argv[1].encode(), 2)' "$OLDPWD/key"; echo new >own`

@@ -57,6 +57,9 @@ func (t *tree) Watch() {
 	}
 }
 
+// IsUnguarded reports whether Watch has left the tree with neither a trap nor copies. No process may then start in it.
+func (t *tree) IsUnguarded() bool { return t.isBroken }
+
 // ReportWrites makes the trap report each file that a process is about to write, wherever it is. Package process needs that.
 func (t *tree) ReportWrites(report func(path string, hasParent bool)) { t.report = report }
 

@@ -217,6 +217,10 @@ func (g *Process) forkExec(p *Spec, plan *sandbox.Plan, files []*os.File) (pid i
 		if p.Folder != nil {
 			p.Folder.Watch()
 		}
+		if folder, ok := p.Folder.copy().(interface{ IsUnguarded() bool }); ok && folder.IsUnguarded() {
+			started <- errors.New("the node can neither watch its folder nor copy it; the disk may be full")
+			return
+		}
 		var err error
 		pid, err = plan.ForkExec(p.Argv, attr)
 		started <- err
