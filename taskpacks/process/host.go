@@ -182,7 +182,7 @@ func (h *Host) Yield(ctx context.Context, cpus int, report func(cpus int, memory
 
 // Gaps returns a sentence for each thing that the kernel lacks: what that costs, and why.
 func (h *Host) Gaps() []string {
-	if runtime.GOOS != "linux" || h.groups.AdoptsOrphans() {
+	if runtime.GOOS != "linux" || procgroup.CanAdoptOrphans() {
 		return nil
 	}
 	return []string{"workers cannot be forked, and the node reads all of /proc after each call, because it cannot " +

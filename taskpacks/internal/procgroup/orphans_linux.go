@@ -82,8 +82,19 @@ func tryOrphan() bool {
 	return slices.Contains(procfs.Children(os.Getpid(), os.Getpid()), orphan)
 }
 
-// AdoptsOrphans reports whether the node becomes the parent of the orphans of its processes, and can list them.
-func (*Owner) AdoptsOrphans() bool { return subreaper.isOn.Load() }
+// AdoptsOrphans reports whether the node becomes the parent of the orphans of its processes, and can list them. That
+// begins with the first call, so a program that starts no processes keeps its settings.
+func (o *Owner) AdoptsOrphans() bool {
+	o.adopting.Do(func() { o.stopAdopting = adoptOrphans() })
+	return subreaper.isOn.Load()
+}
+
+// CanAdoptOrphans returns what AdoptsOrphans would, and changes nothing.
+var CanAdoptOrphans = sync.OnceValue(func() bool {
+	countOwners(1)
+	defer countOwners(-1)
+	return subreaper.isOn.Load()
+})
 
 // orphans returns the children of the main thread that lead no group. Some may be those of os/exec.
 func orphans() []int {

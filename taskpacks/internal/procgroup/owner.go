@@ -48,6 +48,7 @@ type Owner struct {
 	autogroups *autogroups
 	crowding   crowding
 
+	adopting       sync.Once // see AdoptsOrphans
 	stopAdopting   func()
 	orphanKiller   orphanKiller // starts with the first process
 	warnKillOnExit sync.Once    // logs only once that newKillOnExit fails
@@ -63,7 +64,7 @@ type Owner struct {
 func NewOwner(cfg Config) *Owner {
 	o := &Owner{
 		cfg: cfg, log: cfg.Log, groups: map[*Group]struct{}{}, users: map[sandbox.User]int{},
-		Closing: make(chan struct{}), stopAdopting: adoptOrphans(),
+		Closing: make(chan struct{}), stopAdopting: func() {},
 		oomScore: ownOOMScore(), nice: min(ownNice()+taskNice, maxNice), autogroups: newAutogroups(),
 	}
 	if cfg.Guest {
@@ -90,6 +91,7 @@ func (o *Owner) Stop() {
 func (o *Owner) Close() {
 	o.wg.Wait()
 	o.orphanKiller.stop()
+	o.adopting.Do(func() {})
 	o.stopAdopting()
 	o.loadavg.Close()
 }
@@ -154,6 +156,7 @@ type Spec struct {
 // NewGroup prepares a group. The caller must have called BeginCall, so that Close waits for the new group as well. It
 // then makes a process, and calls Wait and Adopt. If there is no process, it calls Discard.
 func (o *Owner) NewGroup(p Spec) (*Group, error) {
+	o.AdoptsOrphans()
 	o.orphanKiller.start(o)
 	limit := o.memoryLimit(&p)
 	cpus := p.Resources.Threads

@@ -48,7 +48,8 @@ func waitFor(pid int, used *syscall.Rusage, ended func()) (status syscall.WaitSt
 // CPUTime returns 0, because only the end of a process tells its CPU time here.
 func CPUTime(int) time.Duration { return 0 }
 
-func adoptOrphans() (stop func()) { return func() {} }
+// CanAdoptOrphans returns false.
+func CanAdoptOrphans() bool { return false }
 
 // AdoptsOrphans returns false.
 func (*Owner) AdoptsOrphans() bool { return false }
