@@ -14,8 +14,11 @@ import (
 // TestNoGlob checks that the program does not call filepath.Glob, which takes the whole path as a pattern. It finds
 // nothing in a folder such as data[1], and the files of other folders for data*.
 func TestNoGlob(t *testing.T) {
-	// These functions match only constant patterns below /dev and /etc.
-	allowed := []string{"taskpacks/sandbox.devices", "taskpacks/sandbox.deviceGroups", "taskpacks/sandbox.findPrivate"}
+	// These functions match only constant patterns below /dev and /etc, and those in the settings of ssh.
+	allowed := []string{
+		"taskpacks/sandbox.devices", "taskpacks/sandbox.deviceGroups", "taskpacks/sandbox.findPrivate",
+		"taskpacks/sandbox.findIncluded",
+	}
 	files := 0
 	err := filepath.WalkDir("..", func(path string, d fs.DirEntry, err error) error {
 		if err == nil && d.IsDir() && (d.Name() == "build" || d.Name() == "testdata" || path != ".." && d.Name()[0] == '.') {
