@@ -47,7 +47,7 @@ class Workers(Case):
         self.assertEqual(values, [["a", True], ["a", True], ["b", True], ["b", True]])
 
     def test_workers_stay_apart(self):
-        first, second = self.run_program("import tempfile\ntempfile.gettempdir()", """
+        first, second = self.run_program("import tempfile", """
             def try_to(action):
                 try:
                     return bool(action())
@@ -180,6 +180,12 @@ class Hazards(Case):
     def test_pool_at_the_top(self):
         self.check("sys.pool = pytasks.Executor(1)", "return sys.pool.submit(abs, -4).result()", 4)
 
+    def test_own_folders(self):
+        for path in "pathlib.Path.home()", "tempfile.gettempdir()", "os.environ['TMPDIR']", "os.path.abspath('.')":
+            with self.subTest(path):
+                self.check("import pathlib, tempfile\nsys.scratch = '%%s/scratch' %% %s" % path,
+                           "open(sys.scratch, 'x').close()", None)
+
     def test_timer(self):
         self.check("import signal\nsignal.setitimer(signal.ITIMER_VIRTUAL, 900)",
                    "return signal.getitimer(signal.ITIMER_VIRTUAL)[0] > 0", True)
@@ -187,6 +193,7 @@ class Hazards(Case):
     def test_generators(self):
         for top, call in [
             ("import random\nsys.own = random.Random()", "sys.own.random()"),
+            ("import ctypes\nsys.c = ctypes.CDLL(None)\nsys.c.srand(time.time_ns() % 2**31)", "sys.c.rand()"),
             ("import sqlite3\nsys.draw = lambda: sqlite3.connect(':memory:').execute('select random()').fetchone()\n"
              "sys.draw()", "sys.draw()"),
         ]:

@@ -12,26 +12,17 @@ import time
 import warnings
 from typing import Any, Iterator, List, Set
 
-from pytasks._base import patches, runtime
+from pytasks._base import runtime
 
 from . import randomness
+from .questions import KNOWN, Questions
 
-# Native code may have a generator or a lock that nobody can see, as DuckDB and Polars do. These packages have none,
-# or this module deals with it.
-KNOWN = frozenset("""
-    numpy scipy pandas pyarrow matplotlib kiwisolver contourpy pil pillow fonttools sklearn scikit_learn statsmodels
-    skimage numba llvmlite numexpr bottleneck torch torchvision nvidia cuda h5py netcdf4 cftime astropy erfa bio
-    shapely yaml markupsafe pydantic_core charset_normalizer psutil regex lxml msgpack orjson ujson simplejson wrapt
-    sqlalchemy greenlet rpds zstandard lz4 _brotli _cffi_backend cryptography
-""".split())
 PACKAGE = re.compile(r".*/(?:site|dist)-packages/(\w+)")
 # numba loads one of these for its first parallel function, and then ends any fork that runs one.
 NUMBA_POOL = re.compile(r"/numba/.*/(?:omppool|tbbpool|workqueue)\b")
 SYSTEM = re.compile(r"^/usr/|/lib-dynload/|/(?:lib|ld-|python)[^/]*$")
 # The memory allocator of pyarrow works without this thread.
 HARMLESS_THREADS = ("jemalloc_bg_thd",)
-# inspect and rich only look for source files, and Forker.move corrects what multiprocessing has noted.
-MAY_ASK_FOR_PATH = ("inspect", "rich", "multiprocessing.process")
 THREAD_EXIT = 0.25  # how long a thread that has been joined may still be listed, in seconds
 
 
@@ -42,13 +33,13 @@ class Hazards:
         self.pack, self.home, self.tmp, self.random = pack, home, tmp, randomness.Randomness(pack)
         self.descriptors, self.temporary = set(descriptors()), posix.listdir(self.tmp)
         self.files = set(walk(self.home, False))
+        self.questions = Questions(pack)
         self.imports = 0  # how many libraries have passed
         self.mapped_inputs: Set[str] = set()  # Python keeps a descriptor for each, but never reads from it
-        self.question = ""  # see watching
 
     def find(self, with_generators: bool = True) -> str:
-        if self.question:
-            return "it has asked for " + self.question
+        if self.questions.found:
+            return self.questions.found
         for fd in set(descriptors()) - self.descriptors:
             if (target := posix.readlink("/proc/self/fd/" + fd)) not in self.mapped_inputs:
                 return "it keeps %s open" % target
@@ -88,37 +79,6 @@ class Hazards:
             time.sleep(0.001)
         repeated = first and set(first) & set(in_fork())
         return "it has used the generator of " + min(repeated).split()[0] if repeated else ""
-
-    @contextlib.contextmanager
-    def watching(self) -> Iterator[None]:
-        """Notes the questions to which a fork would have another answer."""
-        patches.wrap(os, "getpid", self.getpid)
-        if self.pack.folder_copy and self.pack.folder_copy.has_own_paths():
-            patches.wrap(os, "getcwd", self.getcwd)
-        try:
-            yield
-        finally:
-            patches.unwrap(os, "getpid")
-            patches.unwrap(os, "getcwd")
-
-    def getpid(self, original: Any) -> Any:
-        """What the program makes may refuse to work in another process, as a pool does. A library that asks while it
-        is imported does so in order to notice a fork."""
-        frame = caller = patches.caller()
-        while frame.f_code.co_name != "<module>" and frame.f_back:
-            frame = frame.f_back
-        is_harmless = caller.f_globals.get("__name__") in ("logging", "tempfile")
-        if self.pack.modules.contains(frame.f_globals.get("__file__")) and not is_harmless:
-            self.question = "the id of its process"
-        return original()
-
-    def getcwd(self, original: Any) -> Any:
-        frame: Any = patches.caller()
-        if frame.f_globals is vars(os.path):
-            frame = frame.f_back
-        if frame.f_globals.get("__name__") not in MAY_ASK_FOR_PATH:
-            self.question = "the working directory"
-        return original()
 
 
 def in_fork() -> List[str]:

@@ -40,7 +40,7 @@ def serve(worker: Any) -> float:
     if stage in ("globals", "script") and pack.folder_copy and pack.folder_copy.has_own_paths():
         report = {"why": "each worker has the folder at another path on this node", "stage": "libraries"}
     hazards = Hazards(pack, settings["home"], settings["tmp"])
-    with hazards.watching():
+    with hazards.questions.watching():
         refusal = load(pack, report["stage"], hazards) if forker.is_usable() else ("this Python lacks ctypes", "")
     worker.channel.write('{"loaded":true}')
     frame = worker.channel.read()
