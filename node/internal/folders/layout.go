@@ -58,8 +58,7 @@ func (l *layout) build(ctx context.Context, sh *shelf) error {
 		return err
 	}
 	t.isBlind = false // detach makes the copies, and only if there are no mounts either
-	err = errors.Join(t.root.Chmod(0o700), os.Chmod(t.top, 0o711))
-	if err = errors.Join(err, t.start(ctx, &version{head: head{Dir: t.path}, pages: l.data.pages}, l.user)); err != nil {
+	if err := t.start(ctx, &version{head: head{Dir: t.path}, pages: l.data.pages}, l.user); err != nil {
 		t.remove()
 		return err
 	}
@@ -77,7 +76,7 @@ func (l *layout) detach() error {
 	if t.blind() {
 		return nil
 	}
-	return errors.Join(t.loseSight(), t.root.Chmod(0o500), c.walk(".", func(name string, info *unix.Stat_t) error {
+	return errors.Join(t.loseSight(), t.root.Chmod(0o555), c.walk(".", func(name string, info *unix.Stat_t) error {
 		if file, err := openAt(c.fd(), path.Base(name), os.O_RDONLY); err == nil { // links have no mode
 			return errors.Join(file.Chmod(fs.FileMode(info.Mode)&0o555), file.Close())
 		}

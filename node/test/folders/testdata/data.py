@@ -66,6 +66,7 @@ class Workers(WithData):
             self.end(self.begin("exec", "--data", "../images", "--data", "in/tables", "--once", command))
         found = ["../images/a.txt", "../images/sub/b.txt", "in/tables/1", "in/tables/2", "in/tables/t.txt"]
         self.assertEqual((self.files()["out"].split(), self.files()["copy/2"]), (found, "2"))
+        self.assertEqual((self.folder / "copy").stat().st_mode & 0o555, 0o555)
 
     def test_nothing_changes_data(self):
         before = self.state()
