@@ -111,9 +111,4 @@ type FolderPlace struct {
 	Top   string // the copy is at Top + Path; "" if the node has the caller's own folder
 	User  uint32 // the sandbox.User that the process must run as
 	Notes string // a file in which the process should note what it opens for writing, unless it is read-only
-
-	Data []DataPlace
 }
-
-// DataPlace is a folder that calls only read. Dir is on the node, and At is its path on the caller's machine.
-type DataPlace struct{ Dir, At string }

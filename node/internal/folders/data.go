@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"pytasks/taskpacks"
+	"pytasks/taskpacks/sandbox"
 )
 
 // This file gives a tree the data folders of its version. At the place of each, it has an empty folder for a mount. If its
@@ -24,10 +24,10 @@ const dataList = "/.pytasks-data"
 
 // treeData is what a tree knows about its data folders. It changes only while the tree has no process.
 type treeData struct {
-	roots   []string              // on the caller's machine
-	layouts []*layout             // the shared one for each root; nil while the tree is idle
-	places  []taskpacks.DataPlace // likewise
-	own     []*layout             // one for each root, at its place; nil unless a process has had no mounts
+	roots   []string        // on the caller's machine
+	layouts []*layout       // the shared one for each root; nil while the tree is idle
+	places  []sandbox.Shown // likewise
+	own     []*layout       // one for each root, at its place; nil unless a process has had no mounts
 }
 
 // holdData must follow start. Release and remove give the layouts back.
@@ -41,7 +41,7 @@ func (t *tree) holdData(ctx context.Context) error {
 		if t.data.layouts = append(t.data.layouts, l); err != nil {
 			return fmt.Errorf("%s: %w", data.head.Root, err)
 		}
-		t.data.places = append(t.data.places, taskpacks.DataPlace{Dir: l.dir, At: data.head.Root})
+		t.data.places = append(t.data.places, sandbox.Shown{Dir: l.dir, At: data.head.Root})
 		isCurrent = isCurrent && t.data.own[i].data.id == data.id && t.data.own[i].user == l.user
 	}
 	text, _ := json.Marshal(t.version.head.Data) // cannot fail
@@ -73,7 +73,10 @@ func (t *tree) closeOwnData() {
 	t.data.own = nil
 }
 
-// OwnData prepares the tree for a process that gets no mounts. Package launch needs that.
+// Data returns the shared layouts, and their paths on the caller's machine. Package launch needs that.
+func (t *tree) Data() []sandbox.Shown { return t.data.places }
+
+// OwnData prepares the tree for a process that gets no mounts.
 func (t *tree) OwnData() (err error) {
 	if t.data.own == nil {
 		err = t.placeData(func(i int, dir string) error {
@@ -123,7 +126,7 @@ func (t *tree) isOfData(name string) bool {
 func (t *tree) changesData(a access) bool {
 	own := strings.TrimPrefix(a.path, t.top)
 	isMounted := own == a.path && t.data.own == nil // then the kernel refuses it, and the helper must make the mount point
-	return a.mark != 0 && a.path != "" && slices.ContainsFunc(t.data.places, func(place taskpacks.DataPlace) bool {
+	return a.mark != 0 && a.path != "" && slices.ContainsFunc(t.data.places, func(place sandbox.Shown) bool {
 		return isInside(a.path, place.Dir) || isInside(own, place.At) && !isMounted ||
 			a.mark == renamed && isInside(place.At, own)
 	})

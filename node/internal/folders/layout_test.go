@@ -37,7 +37,7 @@ func (n *testNode) work(s *sample, want string) taskpacks.FolderCopy {
 	defer u.Close()
 	own, err := u.NewCopy(n.t.Context())
 	must(n.t, err)
-	if got, err := os.ReadFile(own.Place().Data[0].Dir + "/data"); string(got) != want {
+	if got, err := os.ReadFile(own.(*tree).Data()[0].Dir + "/data"); string(got) != want {
 		n.t.Errorf("got the data %.20q and the error %v, want %.20q", got, err, want)
 	}
 	return own

@@ -171,7 +171,7 @@ func (t *tree) ownsLinks() bool { return t.uid == os.Geteuid() }
 
 // Place implements taskpacks.FolderCopy.
 func (t *tree) Place() taskpacks.FolderPlace {
-	return taskpacks.FolderPlace{Path: t.path, Top: t.top, User: uint32(t.user), Notes: t.notes, Data: t.data.places}
+	return taskpacks.FolderPlace{Path: t.path, Top: t.top, User: uint32(t.user), Notes: t.notes}
 }
 
 // Begin implements taskpacks.FolderCopy.

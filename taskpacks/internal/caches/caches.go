@@ -186,11 +186,14 @@ func (h *Hold) Dir() string {
 	return h.dir
 }
 
-// Place returns where .cache in the HOME of a process must point, and variables for the process.
-// If the process has another user than the node, the caller must mount Dir at that place.
-func (h *Hold) Place(hasOtherUser bool) (at string, env []string) {
+// Link makes .cache in the HOME of a process lead to the cache, unless home is "". It returns where that link points, and
+// variables for the process. If the process has another user than the node, the caller must mount Dir at that place.
+func (h *Hold) Link(home string, hasOtherUser bool) (at string, env []string, err error) {
 	if at = h.dir; hasOtherUser {
 		at = filepath.Join(h.caches.cfg.Dir, ownDir)
 	}
-	return at, taskpacks.ModelVariables(h.models, at)
+	if home != "" {
+		err = os.Symlink(at, filepath.Join(home, ".cache"))
+	}
+	return at, taskpacks.ModelVariables(h.models, at), err
 }

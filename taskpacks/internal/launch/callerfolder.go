@@ -51,9 +51,21 @@ func (f *CallerFolder) allow(a *sandbox.Access) {
 	}
 	a.Read, a.Write = append(a.Read, place.Top), append(slices.Clip(a.Write), place.Top+place.Path, place.Notes)
 	a.Show, a.ShowAt = place.Top+place.Path, place.Path
-	for _, data := range place.Data {
-		a.ReadOnly = append(a.ReadOnly, sandbox.Shown(data))
+	a.ReadOnly = f.data()
+}
+
+// dataFolder is a taskpacks.FolderCopy that may have folders which calls only read.
+type dataFolder interface {
+	Data() []sandbox.Shown
+	// OwnData puts each at Top + At, for a process without mounts.
+	OwnData() error
+}
+
+func (f *CallerFolder) data() []sandbox.Shown {
+	if folder, ok := f.FolderCopy.(dataFolder); ok {
+		return folder.Data()
 	}
+	return nil
 }
 
 // adapt makes a program start in the folder. If that is not at the caller's path, it changes the path in its arguments.
@@ -65,7 +77,7 @@ func (f *CallerFolder) adapt(p *Spec, isMounted bool) error {
 		"_PYTASKS_FOLDER_NOTES="+place.Notes)
 	if !isMounted && p.translates {
 		folders := regexp.QuoteMeta(place.Path)
-		for _, data := range place.Data {
+		for _, data := range f.data() {
 			folders += "|" + regexp.QuoteMeta(data.At)
 		}
 		path := regexp.MustCompile(`(^|[^\w./~-])(` + folders + `)($|[^\w.-])`)
@@ -76,10 +88,10 @@ func (f *CallerFolder) adapt(p *Spec, isMounted bool) error {
 			}
 		}
 	}
-	if isMounted || place.Data == nil {
+	if isMounted || f.data() == nil {
 		return nil
 	}
-	return f.FolderCopy.(interface{ OwnData() error }).OwnData() // it puts each at Top + At
+	return f.FolderCopy.(dataFolder).OwnData()
 }
 
 // pathOf returns where the process finds a folder of the caller's machine.

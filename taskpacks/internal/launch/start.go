@@ -240,11 +240,13 @@ func (g *Process) forkExec(p *Spec, plan *sandbox.Plan, files []*os.File) (pid i
 
 // linkCache gives a process that is about to start the cache that it holds.
 func (p *Spec) linkCache(access *sandbox.Access) error {
-	at, env := p.Hold.Place(p.User != 0)
-	if p.From == nil { // a fork makes the link itself, because its template can already change its folders
-		if err := os.Symlink(at, filepath.Join(access.Home, ".cache")); err != nil {
-			return fmt.Errorf("prepare ~/.cache: %w", err)
-		}
+	home := access.Home
+	if p.From != nil { // a fork makes the link itself, because its template can already change its folders
+		home = ""
+	}
+	at, env, err := p.Hold.Link(home, p.User != 0)
+	if err != nil {
+		return fmt.Errorf("prepare ~/.cache: %w", err)
 	}
 	access.Cache, access.CacheAt = p.Hold.Dir(), at
 	// Otherwise, a model would have files in a folder that other models share, and could not be removed alone.
