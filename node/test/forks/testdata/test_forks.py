@@ -181,7 +181,7 @@ class Hazards(Case):
         self.check("sys.pool = pytasks.Executor(1)", "return sys.pool.submit(abs, -4).result()", 4)
 
     def test_own_folders(self):
-        for path in "pathlib.Path.home()", "tempfile.gettempdir()", "os.environ['TMPDIR']", "os.path.abspath('.')":
+        for path in "pathlib.Path.home()", "tempfile.gettempdir()", "os.getenv('TMPDIR')", "os.path.abspath('.')":
             with self.subTest(path):
                 self.check("import pathlib, tempfile\nsys.scratch = '%%s/scratch' %% %s" % path,
                            "open(sys.scratch, 'x').close()", None)
