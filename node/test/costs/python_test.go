@@ -15,11 +15,11 @@ import (
 //	functions  calls of Python functions of the runner and the client
 //	os         their calls of the built-in functions of the module os, which are system calls
 //	frames     messages from and to the node
-//	modules    of the runner and the client, which a new worker imports for its first call
+//	modules    of the runner and the client, which a template and its fork import for the first call
 func TestCostInRunner(t *testing.T) {
 	checkCounts(t, "testdata/runner", map[string]map[string]int{
-		"@task":    {"functions": 56, "os": 13, "frames": 2, "modules": 49},
-		"Executor": {"functions": 125, "os": 8, "frames": 2, "modules": 72},
+		"@task":    {"functions": 56, "os": 13, "frames": 2, "modules": 64},
+		"Executor": {"functions": 126, "os": 8, "frames": 2, "modules": 79},
 	})
 }
 

@@ -96,8 +96,15 @@ def of_project(folder: str, name: str = "folder") -> Any:
 
 def chosen(options: Mapping[str, Any], nodes: Any, script: Any) -> Choice:
     """Takes the checked options of a call. script is None in a task, whose folder and data go on."""
-    (rank, root), (data_rank, data) = (first_set(name, options, nodes, script) for name in CHECKS)
-    if root and (script is None or submitted.is_own(nodes)):  # without this part, its own folder would have a hole
+    inherits = script is None or submitted.is_own(nodes)
+    found = []  # the value of each option, after the number of the place that has set it
+    for name in CHECKS:
+        rank, value = (0, options[name]) if options.get(name) is not None else (1, getattr(nodes, name))
+        if value is None:
+            rank, value = 2, inherited(name, nodes) if inherits else script.default(name)
+        found.append((rank, value))
+    (rank, root), (data_rank, data) = found
+    if root and inherits:  # without this part, its own folder would have a hole
         data = (*data, *(path for path in came_along(nodes) if is_inside(path, root)))
     if not data or root == "" and rank < data_rank:
         return Choice(root or "")
@@ -106,16 +113,11 @@ def chosen(options: Mapping[str, Any], nodes: Any, script: Any) -> Choice:
     return Choice(root or check(".", where="without a folder, data= sends the working directory") or "", data)
 
 
-def first_set(name: str, options: Mapping[str, Any], nodes: Any, script: Any) -> Tuple[int, Any]:
-    """Returns the value of an option, after the number of the place that has set it."""
-    for rank, value in enumerate((options.get(name), getattr(nodes, name))):
-        if value is not None:
-            return rank, value
-    if script is not None and not submitted.is_own(nodes):
-        return 2, script.default(name)
+def inherited(name: str, nodes: Any) -> Any:
+    """Returns the value of an option that a task or a submitted program passes on."""
     if name == "data":
-        return 2, check_data(list(came_along(nodes)))
-    return 2, check(submitted.folder()) if submitted.is_own(nodes) else getattr(own_copy(), "root", None)
+        return check_data(list(came_along(nodes)))
+    return check(submitted.folder()) if submitted.is_own(nodes) else getattr(own_copy(), "root", None)
 
 
 def own_copy() -> Any:
