@@ -374,6 +374,7 @@ def share_variables(worker: Any, request: Dict[str, Any], check: Callable[[], st
     finally:
         for name in added:
             os.environ.pop(name, None)
+    getattr(sys.modules.get("pytasks._values.buffers"), "kept", []).clear()  # no fork will read these pickles again
     return check()
 
 

@@ -55,6 +55,7 @@ class Forker:
     def prepare(self) -> None:
         """Does what needs the trap, which ends before serve."""
         self.folders = [folder[len(self.home):] for folder in walk(self.home, True)]
+        getattr(self.libc, "malloc_trim", int)(0)  # the caller's variables may have replaced large ones of the import
 
     def serve(self) -> None:
         """Returns only in a new worker. The template ends when the node closes the socket."""
