@@ -74,11 +74,12 @@ def run(options: argparse.Namespace, system: str, cpus: int, top: str, call: str
 
 def table(options: argparse.Namespace, _: Path) -> Figures:
     top = "import numpy, pandas\nTABLE = pandas.DataFrame({'x': numpy.arange(25_000_000.0)})"
-    main = "with Pool(1) as one: fill(one, 1); measure()\n    with Pool(64) as pool: fill(pool, 64); measure()"
+    main = "for size in 1, 1, 64:\n        with Pool(size) as pool: fill(pool, size); measure()"
     for _turn, system in take_turns(SYSTEMS, range(options.rounds)):
-        _start, one, many = run(options, system, 64, top, "TABLE.x.values[::1000].sum()", main)
+        _start, first, one, many = run(options, system, 64, top, "TABLE.x.values[::1000].sum()", main)
         yield f"memory, MB: {system}", many.memory
-        yield f"CPU for each further worker, ms: {system}", (many.cpu - one.cpu) / 64 * 1000
+        further = (many.cpu - one.cpu) - (one.cpu - first.cpu)  # the pool of 64, less a pool of one
+        yield f"CPU for each further worker, ms: {system}", further / 63 * 1000
 
 
 def loop(options: argparse.Namespace, _: Path) -> Figures:
