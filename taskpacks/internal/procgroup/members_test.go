@@ -203,7 +203,7 @@ func TestFalseForks(t *testing.T) {
 
 // TestReapOrphans checks that orphans are reaped, whoever has left them, and that os/exec keeps its children.
 func TestReapOrphans(t *testing.T) {
-	newOwner(t, Config{})
+	newOwner(t, Config{}).AdoptsOrphans()
 	// The main thread gets the children of a thread that ends.
 	var own []*exec.Cmd
 	started := make(chan error)
