@@ -26,6 +26,26 @@ class Workers(Case):
         self.assertEqual(len(set(self.loads)), 1)
         self.assertNotEqual(self.start()[0][0], self.loads[0], "another start has got the old load")
 
+    def test_new_pool_imports_what_is_on_the_disk(self):
+        for options in "", "folder='.'":
+            with self.subTest(options):
+                values = self.run_program(call="""
+                    try:
+                        import conf
+                    except ImportError:
+                        return None
+                    return conf.K
+                """, main="""
+                    results = in_pools(1, {0})
+                    for k in 1, 2, 3:
+                        with open("conf.py", "w") as file:
+                            file.write("K = %d" % k)
+                        results += in_pools(1, {0})
+                    os.remove("conf.py")
+                    results += in_pools(1, {0})
+                """.format(options))
+                self.assertEqual(values, [None, 1, 2, 3, None])
+
     def test_more_workers_than_berths(self):
         self.run_program(main="""
             with pytasks.Pool(1, maxtasksperchild=1) as pool:

@@ -87,6 +87,31 @@ class ScriptsTest(unittest.TestCase):
             importlib.reload(sim.phys)
             self.assertEqual(self.warnings_of(sim.f), "")
 
+    def test_module_that_only_the_task_imports(self):
+        self.write("phys.py", "Z = 1\n")
+        self.write("sim.py", "from pytasks import task\n@task\ndef f():\n    import phys\n    return phys.Z\n")
+        import sim
+
+        with unittest.mock.patch("pytasks._program.late.PATIENCE", 0):
+            self.assertEqual(self.warnings_of(sim.f), "")
+            self.write("phys.py", "Z = 22\n")
+            self.assertIn("phys.py has changed, but calls keep", self.warnings_of(sim.f))
+        self.assertEqual(files_of(sim.f)["phys.py"], "Z = 1\n")
+        self.assertEqual((sim.f(), files_of(sim.f)["phys.py"]), (22, "Z = 22\n"))
+        self.write("phys.py", "Z = 333\n")
+        self.assertEqual((sim.f(), files_of(sim.f)["phys.py"]), (22, "Z = 22\n"))
+
+    def test_module_that_the_program_imports_after_its_first_call(self):
+        self.write("phys.py", "Z = 1\n")
+        self.write("sim.py", "from pytasks import task\n@task\ndef f():\n    import phys\n    return phys.Z\n")
+        import sim
+
+        files_of(sim.f)
+        self.assertEqual((sim.f(), files_of(sim.f)["phys.py"]), (1, "Z = 1\n"))
+        self.write("phys.py", "Z = 22\n")
+        importlib.reload(sys.modules["phys"])
+        self.assertEqual(files_of(sim.f)["phys.py"], "Z = 22\n")
+
     def warnings_of(self, fn):
         with contextlib.redirect_stderr(io.StringIO()) as stderr:
             files_of(fn)

@@ -46,12 +46,15 @@ from .store import Store, size_of
 MAX_PROGRAMS = 64  # how many are kept for the next call
 
 
-def program_of(objects: Iterable[object], secrets: tuple[str, ...] = ()) -> Program:
-    """Returns the Program for the functions and classes that a pickle names. secrets is that option."""
+def program_of(objects: Iterable[object], secrets: tuple[str, ...] = (), last: Program | None = None) -> Program:
+    """Returns the Program for the functions and classes that a pickle names. secrets is that option, and last is what
+    the pool has got before."""
     objects = tuple(objects)
     key = *map(id, objects), *secrets  # the Program keeps the objects, so that their ids stay taken
     with _lock:
         program = _programs.get(key)
+        if program is not last and program and program.files and program.files.late.differ():
+            program = None
         if program is None or program.is_outdated():
             program = _programs[key] = Program(objects, secrets)
             if len(_programs) > MAX_PROGRAMS:
@@ -319,6 +322,7 @@ class CodeTracker:
         self.store, self.max_tasks, self.environment, self.folders = store, max_tasks, environment, folders or {}
         self.choice = folder_option.Choice()  # what goes along with self.code
         self.script: Any = None  # the one that self.code names
+        self.program: Optional[Program] = None  # the latest
         self.lock = threading.RLock()
         self.objects: Dict[Any, Any] = {}  # the functions and classes so far: see key_of
         self.read_objects = 0  # how many of them self.code is for
@@ -382,7 +386,7 @@ class CodeTracker:
         count, variables = -1, {}  # type: (int, Dict[Name, Reading])
         while count != len(self.objects):  # a variable may name more code, which may use more variables
             count = len(self.objects)
-            program = program_of(list(self.objects.values()), self.secrets)
+            program = self.program = program_of(list(self.objects.values()), self.secrets, self.program)
             for module, values in program.state.items():
                 for name, value in values.items():
                     if (module, name) not in variables:

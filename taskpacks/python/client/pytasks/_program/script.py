@@ -277,12 +277,15 @@ class Imported:
     """The files of a script, as this process has imported them."""
 
     def __init__(self, files):
+        from .late import LateModules
+
         self.files = files
         self.paths = [files.full_path(path) for path in files.contents]
         self.times = self.read_times()
         paths, modules = set(self.paths), list(sys.modules.items())
         self.specs = {name: module.__spec__ for name, module in modules if getattr(module, "__file__", None) in paths}
         self.specs.pop("__main__", None)
+        self.late = LateModules(files)
         for spec in self.specs.values() if AUTORELOAD not in sys.modules else ():
             if is_edited(spec):
                 print(
@@ -291,10 +294,13 @@ class Imported:
                 )
 
     def is_outdated(self):
-        """Reports whether this process has reloaded a module."""
+        """Reports whether this process has reloaded a module, or has imported a newer one."""
         if AUTORELOAD in sys.modules:  # it changes modules in place as soon as their files change
             return self.read_times() != self.times
-        return any(getattr(sys.modules.get(name), "__spec__", None) is not spec for name, spec in self.specs.items())
+        self.specs = {**self.specs, **self.late.look()}
+        return self.late.is_behind or any(
+            getattr(sys.modules.get(name), "__spec__", None) is not spec for name, spec in self.specs.items()
+        )
 
     def read_times(self):
         return [os.stat(path).st_mtime_ns if os.path.exists(path) else None for path in self.paths]

@@ -35,6 +35,7 @@ class Files:
         self.file = ""  # of the script
         self.script = ""  # its path below base
         self.contents = {}  # by path below base, with /
+        self.names = set()  # of the modules that it has looked for
         self.patterns = []  # the include list
         self.included = set()  # the paths that match it
         self.states, self.read_at = {}, 0  # the result of read_states before the files were read, and its time in ns
@@ -89,6 +90,11 @@ class Files:
                     if path not in self.contents:
                         self.add(path)
                         todo += self.names_in(path)
+        self.names |= seen
+
+    def has_new_modules(self):
+        """Reports whether a module that the code imports has appeared beside the script."""
+        return any(path not in self.contents for name in self.names for path in self.find(name))
 
     def find_elsewhere(self, name):
         """Returns the files of a module that find does not see, as in src/ or in an editable install."""
