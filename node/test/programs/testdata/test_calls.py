@@ -140,14 +140,16 @@ class Scripts(ProgramTest):
 
     def test_what_stays_the_workers_own(self):
         self.write({"own.py": """
-            import itertools, os, random, sqlite3, pytasks
+            import itertools, os, random, sqlite3, tempfile, pytasks
             from pytasks._executor.program import program_of
             HERE, CPUS = os.path.dirname(os.path.abspath(__file__)), os.cpu_count()
+            NEW, MADE = tempfile.mktemp(), tempfile.NamedTemporaryFile(delete=False).name
             database, generator, models = sqlite3.connect(":memory:"), random.Random(1), {}
             random.seed(1)
             def work(_):
                 models.setdefault("model", object())
                 assert os.path.exists(HERE + "/own.py") and CPUS
+                assert os.path.exists(MADE) and os.path.isdir(os.path.dirname(NEW))
                 return database.execute("select 1").fetchone(), generator.random(), random.random()
             if __name__ == "__main__":
                 with pytasks.Executor(1) as pool:
@@ -155,6 +157,7 @@ class Scripts(ProgramTest):
                 assert len({own for _, own, _ in results}) > 1, results
                 assert random.random() not in {shared for _, _, shared in results}
                 print(sorted(program_of([work]).state["__main__"]))
+                os.remove(MADE)
         """})
         self.assertEqual(self.python("own.py")[0], "['database', 'generator', 'models']")
 

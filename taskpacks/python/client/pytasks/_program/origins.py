@@ -26,7 +26,7 @@ MACHINE = GPU | frozenset((
     "__file__", "__name__", "__path__", "__version__", "getuid", "getuser", "gethostname", "getfqdn", "uname",
     "platform", "cpu_count", "sched_getaffinity", "getcwd", "cwd", "home", "expanduser", "abspath", "resolve", "which",
     "tempfile", "mkdtemp", "mkstemp", "gettempdir", "TemporaryDirectory", "executable", "prefix", "version_info",
-    "modules", "resources",
+    "modules", "resources", "mktemp", "NamedTemporaryFile",
 ))
 # In these packages, these functions and methods depend only on their arguments and on the machine. Any other call may
 # give each process another result.
