@@ -146,7 +146,8 @@ class Program:
         pack = script.pack_name(name)
         if not is_own(self.main) and pack.endswith("_calls"):
             pack = pack[:-len("_calls")]
-        return script.make_script(files, name=pack, extra={"calls": True, "plans": plans, **imports})
+        extra = {"calls": True, "plans": plans, "has_tasks": has_tasks(files), **imports}
+        return script.make_script(files, name=pack, extra=extra)
 
     def main_source(self, file: str) -> tuple[bytes, dict[str, Any]]:
         """Returns the worker's main module, and its plan for loader.Loader."""
@@ -219,6 +220,13 @@ class Program:
                 tell("the environment variable %s is not sent, because it looks like a secret: pass its value as an"
                      ' argument, or give the pool secrets=["%s"]' % (name, name))
         return sorted(names)
+
+
+def has_tasks(files: Any) -> bool:
+    """Reports whether a script may have one of this program's functions with @task. Those of a notebook have no file."""
+    names = [name.partition(".")[0] for module, name in list(runtime.tasks) if module == "__main__"]
+    source = files.contents[files.script]
+    return any(map(files.path_of, list(runtime.sources))) or any(name.encode() in source for name in names)
 
 
 def identity(value: object) -> object:
