@@ -2,11 +2,9 @@
 
 import collections.abc as abc
 import itertools
-import os
 
 from pytasks._base import runtime
 from pytasks._base.signature import signature
-from pytasks._source.discovery import defines_tasks, python_files, read
 from pytasks._source.exact_default import is_exact_folder
 from pytasks._source.hints import split
 from pytasks._values.plain import simplifiers_of, to_json, writing
@@ -23,28 +21,13 @@ def describe(pack):
     writing.send_file = upload_default
     try:
         runtime.runtime.is_exact = is_exact_folder(pack.folder, pack.script)
-        if needs_import(pack):
-            pack.load(warn=True)
-        else:
-            from ..adapters.executor import add_spec
-
-            add_spec(pack)
+        pack.load(warn=True)
         pack.warnings += [text[0].lower() + text[1:] for text in denials()]
         answer = {"specs": read_specs(pack), "warnings": pack.warnings}
     except BaseException as err:
         answer = {"fatal": describe_error(pack, err, "the pack's import")}
     channel.write(to_json(answer))
     return 0
-
-
-def needs_import(pack):
-    """Reports whether only the import can tell what a pack offers. The script of a pool usually has no tasks, and a
-    statement that fails in it stops only the calls that need its result."""
-    if pack.has_tasks or pack.imports:
-        return True
-    with open(os.path.join(pack.folder, pack.script), "rb") as file:
-        compile(file.read(), file.name, "exec", dont_inherit=True)  # this Python may be too old for it
-    return any(defines_tasks(pack.folder, read(pack.folder, path)) for path in python_files(pack.folder))
 
 
 def upload_default(file):

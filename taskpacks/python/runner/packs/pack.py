@@ -86,7 +86,6 @@ class Pack:
         self.tasks = {}
         self.warnings = []
         self.has_calls = False  # whether an Executor has sent it
-        self.has_tasks = True  # False if that Executor's program has found none in it
         self.settings = None  # the argument $settings of the running call
         self.generators = None  # a checks.generators.Generators, if the running call is watched
         self._watched = set()  # the types of the tasks that have been
@@ -242,7 +241,6 @@ class Script(Pack):
         except (OSError, ValueError):
             manifest = {}
         self.has_calls = bool(manifest.get("calls"))
-        self.has_tasks = not self.has_calls or manifest.get("has_tasks", True)
         self.conventions = self.release.startswith("script+") and manifest.get("python_flags", {}).get("conventions")
         self.imports = manifest.get("imports", ())  # modules that register something
         self.includes_files = bool(manifest.get("include")) and "_PYTASKS_FOLDER" not in os.environ

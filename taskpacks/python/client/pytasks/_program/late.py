@@ -1,7 +1,8 @@
 """The modules of a script that only its calls import, as with an import inside a function.
 
-Such a file is read when a call first needs it. So the workers of a new pool get what is on the disk then. A process that
-has imported it keeps its version, and so do the later calls of a pool or of a @task: the user may be editing the file."""
+Such a file is read when a call first needs it. So the workers of a new pool get what is on the disk then. A process
+that has imported it keeps its version, and so do the later calls of a pool or of a @task: the user may be editing the
+file."""
 
 from __future__ import annotations
 
@@ -46,7 +47,7 @@ class LateModules:
     def look(self) -> Dict[str, Any]:
         """Sets is_behind, tells the user of other changes, and returns the result of take_imported."""
         began = time.monotonic()
-        if not self.contents or len(sys.modules) == self.module_count and began < self.look_at:
+        if len(sys.modules) == self.module_count and began < self.look_at:
             return {}
         changed = self.changed()
         self.look_at = time.monotonic() + PATIENCE * (time.monotonic() - began)

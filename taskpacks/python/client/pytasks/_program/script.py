@@ -297,7 +297,8 @@ class Imported:
         """Reports whether this process has reloaded a module, or has imported a newer one."""
         if AUTORELOAD in sys.modules:  # it changes modules in place as soon as their files change
             return self.read_times() != self.times
-        self.specs = {**self.specs, **self.late.look()}
+        if self.late.contents:
+            self.specs = {**self.specs, **self.late.look()}
         return self.late.is_behind or any(
             getattr(sys.modules.get(name), "__spec__", None) is not spec for name, spec in self.specs.items()
         )
