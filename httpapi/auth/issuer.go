@@ -62,7 +62,9 @@ func (g *Grant) matches(claims map[string]any, path string) bool {
 }
 
 // WithIssuers returns a copy of the set in which VerifyAny also accepts the tokens of these issuers.
-func (s *KeySet) WithIssuers(issuers ...*Issuer) *KeySet { return &KeySet{s.keys, s.rules, issuers} }
+func (s *KeySet) WithIssuers(issuers ...*Issuer) *KeySet {
+	return &KeySet{keys: s.keys, rules: s.rules, issuers: issuers}
+}
 
 // HasIssuers reports whether VerifyAny accepts the tokens of any issuer.
 func (s *KeySet) HasIssuers() bool { return len(s.issuers) > 0 }

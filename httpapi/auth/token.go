@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"time"
 	"unicode/utf8"
 
@@ -54,6 +55,13 @@ type KeySet struct {
 	keys    []*Key
 	rules   Rules
 	issuers []*Issuer
+	recent  [64]atomic.Pointer[signed] // by the first byte of the digest
+}
+
+// signed is a token whose signature is right. Checking that takes a tenth of the time of a short call.
+type signed struct {
+	digest [sha256.Size]byte
+	claims Claims
 }
 
 // NewKeySet returns a set of keys. The first one signs if it has a private half.
@@ -151,6 +159,26 @@ func (s *KeySet) Verify(token string, now time.Time) (*Claims, error) {
 	if len(token) > maxTokenLen || strings.Count(token, ".") != 2 {
 		return nil, ErrMalformed
 	}
+	digest := sha256.Sum256([]byte(token))
+	place := &s.recent[digest[0]%64]
+	known := place.Load()
+	if known == nil || known.digest != digest {
+		c, err := s.readSigned(token)
+		if err != nil {
+			return nil, err
+		}
+		known = &signed{digest, *c}
+		place.Store(known)
+	}
+	c := known.claims
+	if err := s.checkClaims(&c, now); err != nil {
+		return nil, err
+	}
+	return &c, nil
+}
+
+// readSigned checks the signature of a token, but not its claims.
+func (s *KeySet) readSigned(token string) (*Claims, error) {
 	first, _, _ := strings.Cut(token, ".")
 	raw, err := base64.RawURLEncoding.Strict().DecodeString(first)
 	if err != nil {
@@ -182,9 +210,6 @@ func (s *KeySet) Verify(token string, now time.Time) (*Claims, error) {
 		return nil, &Error{code: ErrClaims.code, message: textUnexpected, cause: err}
 	case err != nil:
 		return nil, withCause(ErrClaims, err)
-	}
-	if err := s.checkClaims(c, now); err != nil {
-		return nil, err
 	}
 	c.key = key.ID
 	return c, nil
