@@ -382,6 +382,12 @@ type Saved = record.Saved
 // Finish records the outcome of an attempt.
 type Finish = record.Finish
 
+// OpenRequest goes to the node that runs an open task. It is not in the log.
+type OpenRequest = record.OpenRequest
+
+// OpenReply answers an OpenRequest.
+type OpenReply = record.OpenReply
+
 // Held has the large parts of an intermediate value. Only the node that made them has them, and not durably.
 type Held = record.Held
 

@@ -366,6 +366,9 @@ func (a *applier) finish(c *Finish) (*Outcome, error) {
 	}
 	t.StartedMs = max(min(old.AssignedMs, a.clock()), a.clock()-c.RunUs/1000)
 	t.Log = c.Log[max(0, len(c.Log)-maxLog):]
+	if t.Open && len(c.Args) > 0 {
+		t.Args, t.ArgsBlob = bytes.Clone(c.Args), nil
+	}
 	if c.Error == nil {
 		if c.Held != nil && t.Graph.GetReaders() == 0 { // users can ask for this result
 			return &Outcome{Code: Code_INVALID, Status: old.Status}, nil

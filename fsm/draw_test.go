@@ -396,6 +396,9 @@ func drawNew(rt *rapid.T, m *model) *NewTask {
 		n.ProgramStart = rapid.Uint64Range(0, 1).Draw(rt, "program start")
 		n.Folder = rapid.SampledFrom([][]byte{nil, nil, make([]byte, 32), make([]byte, 32), nil, nil, {1}}).Draw(rt, "folder")
 	}
+	if m.level >= Level6 {
+		n.Open = rapid.IntRange(0, 4).Draw(rt, "open") == 0
+	}
 	n.Tags = rapid.SampledFrom([][]string{nil, {"t"}}).Draw(rt, "tags")
 	n.DelayMs = rapid.SampledFrom([]int64{0, 0, 0, 100, 500}).Draw(rt, "delay")
 	n.EtaMs = rapid.SampledFrom([]int64{0, 0, 0, m.clock() + 700, m.clock() - 100}).Draw(rt, "eta")

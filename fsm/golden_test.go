@@ -37,7 +37,7 @@ func goldenCommands() []*Command {
 		Trace: &Trace{Traceparent: "00-0a-0b-01", Tracestate: "a=1", Baggage: "b=2"}, LostAfterMs: 300000,
 		Run: "search", Calls: 20, RetryOf: rangeKey[:],
 		Resume: &Resume{Keys: rangeKey[:], Code: []byte{0xc0, 0xde}, AnyRelease: true, Secrets: []string{"KEY"}},
-		Inputs: 1, Readers: 2, ProgramStart: 0x57a7, Folder: bytes.Repeat([]byte{0xf0}, 32), Program: true,
+		Inputs: 1, Readers: 2, ProgramStart: 0x57a7, Folder: bytes.Repeat([]byte{0xf0}, 32), Program: true, Open: true,
 	}
 	task.OnAbort = &OnAbort{
 		Type: "test.undo", TimeoutMs: 500, Retry: task.Retry, Where: "zone=eu", Resources: task.Resources,
@@ -64,6 +64,7 @@ func goldenCommands() []*Command {
 				DelayMs: 1500, Args: []byte(`{"a":2}`), ArgsBlob: plot.Blob, After: []string{"order-8"},
 				SetPriority: true, Priority: 3, SetWhere: true, Where: "zone=us", TimeoutMs: 9000,
 			},
+			Args: []byte(`{"a":3}`),
 			Held: &Held{
 				Value: &Blob{Digest: rangeKey[:], Size: 70_000}, NodeBoot: &NodeBoot{Node: 1, Boot: 2}, Depth: 3,
 				Files: []*File{{Blob: &Blob{Digest: key[:], Size: 9000}, Name: "part", Type: "text/plain"}},
@@ -263,6 +264,7 @@ func TestGoldenBefore(t *testing.T) {
 		n.Resources.Concurrency, n.Resources.Group, n.RunsCode, n.Protected = 0, "", false, false
 		n.LostAfterMs, n.Run, n.Calls, n.Resume, n.RetryOf = 0, "", 0, nil, nil
 		n.Inputs, n.Readers, n.ProgramStart, n.Folder, n.Program, n.Resources.GpuShare = 0, 0, 0, nil, false, 0
+		n.Open = false
 	}
 	fields := map[string]func(*Command){
 		"assign": func(c *Command) { a := c.GetAssign(); a.Pack, a.Unconfirmed = "", false },
@@ -285,7 +287,7 @@ func TestGoldenBefore(t *testing.T) {
 		},
 		"finish": func(c *Command) {
 			f := c.GetFinish()
-			f.Again, f.Aborted, f.Usage, f.Held = nil, false, nil, nil
+			f.Again, f.Aborted, f.Usage, f.Held, f.Args = nil, false, nil, nil, nil
 			f.Log, f.ResultBlob, f.WantsRetry, f.RetryAfterMs, f.Files = nil, nil, false, 0, nil
 			f.Error = &Failure{Type: f.Error.Type, Message: f.Error.Message, Traceback: f.Error.Traceback}
 		},

@@ -73,7 +73,7 @@ func countInRun(r *Run, t *Task, by int64) {
 	for i := range max(1, t.Calls) {
 		var count *int64
 		switch {
-		case t.RunStart != r.Starts:
+		case t.RunStart != r.Starts || t.Open:
 			continue
 		case t.Status == Status_REVOKED:
 			count = &e.Cancelled
@@ -153,6 +153,11 @@ func (m *model) stateOf(r *Run) *RunState {
 			continue
 		}
 		open := map[bool]*Unfinished{true: &s.OpenCalls, false: &s.OpenSubtasks}[t.Calls > 0]
+		if t.Open {
+			s.OpenTasks.Running += map[bool]int{true: 1}[t.Status == Status_STARTED]
+			s.OpenTasks.Waiting += map[bool]int{false: 1}[t.Status == Status_STARTED]
+			continue
+		}
 		*map[bool]*int{true: &open.Running, false: &open.Waiting}[t.Status == Status_STARTED] += max(1, int(t.Calls))
 	}
 	return s
@@ -180,7 +185,8 @@ func (c *comparison) runs(s *State, want *model) {
 }
 
 func sameRun(a, b *RunState) bool {
-	return proto.Equal(a.Run, b.Run) && a.OpenCalls == b.OpenCalls && a.OpenSubtasks == b.OpenSubtasks
+	return proto.Equal(a.Run, b.Run) && a.OpenCalls == b.OpenCalls && a.OpenSubtasks == b.OpenSubtasks &&
+		a.OpenTasks == b.OpenTasks
 }
 
 // drawRunName draws the name of a run. The last two are invalid.

@@ -370,7 +370,7 @@ func (m *model) newTask(n *NewTask) *Task {
 		TimeoutMs: n.TimeoutMs, CreatedMs: m.clock(), DueMs: n.EtaMs, Order: m.order, Release: n.Release, ArgsBlob: n.ArgsBlob,
 		Schedule: m.ticking, Owner: m.sub, Where: n.Where, Resources: n.Resources, Files: n.Files, Limit: n.Limit, Tagged: n.Tagged,
 		Parent: n.Parent, LostAfterMs: n.LostAfterMs, Run: n.Run, Calls: n.Calls, Resume: n.Resume,
-		ProgramStart: n.ProgramStart, Folder: n.Folder,
+		ProgramStart: n.ProgramStart, Folder: n.Folder, Open: n.Open,
 	}
 	if m.level >= Level2 {
 		t.OwnerEpoch = m.users[m.sub].GetEpoch()

@@ -247,7 +247,7 @@ func (m *model) fresh(t *Task) *Task {
 	return proto.CloneOf(&Task{
 		Schedule: t.Schedule,
 		Type:     t.Type, Args: t.Args, ArgsBlob: t.ArgsBlob, Priority: t.Priority, Retry: t.Retry, Tags: t.Tags, TimeoutMs: t.TimeoutMs,
-		LostAfterMs: t.LostAfterMs, ProgramStart: t.ProgramStart, Folder: t.Folder,
+		LostAfterMs: t.LostAfterMs, ProgramStart: t.ProgramStart, Folder: t.Folder, Open: t.Open,
 		Release: t.Release, Owner: t.Owner, OwnerEpoch: t.OwnerEpoch, Where: t.Where, Resources: t.Resources,
 		Files: t.Files, Limit: t.Limit, Tagged: t.Tagged, Parent: t.Parent,
 		Expires: t.Expires, Deadline: t.Deadline, Step: t.Step, Order: t.Order,

@@ -346,7 +346,7 @@ func (a *applier) newTask(n *NewTask, owner string) *Task {
 		OnAbort: record.Detach(n.OnAbort), Tags: record.CloneStrings(n.Tags), Unconfirmed: n.Unconfirmed,
 		RunsCode: n.RunsCode, Protected: n.Protected, LostAfterMs: n.LostAfterMs,
 		Run: strings.Clone(n.Run), Calls: n.Calls, Resume: record.Detach(n.Resume), ProgramStart: n.ProgramStart,
-		Folder: bytes.Clone(n.Folder), Program: n.Program,
+		Folder: bytes.Clone(n.Folder), Program: n.Program, Open: n.Open,
 	}
 	if n.Inputs > 0 || n.Readers > 0 {
 		t.Graph = &Graph{Inputs: n.Inputs, Readers: n.Readers}

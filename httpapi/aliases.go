@@ -26,6 +26,7 @@ type (
 	Tasks           = tasks.Tasks
 	TaskReceiver    = tasks.TaskReceiver
 	LogResumer      = tasks.LogResumer
+	OpenTasks       = tasks.OpenTasks
 	Files           = tasks.Files
 	Folders         = tasks.Folders
 	FileSizeChecker = tasks.FileSizeChecker

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"pytasks/fsm"
+	"pytasks/scheduler/internal/placement"
 )
 
 // This file decides whether the cluster has room for new tasks. One user may fill a limit. Then the others
@@ -50,6 +51,19 @@ func (t *term) checkLimits(a admission, e *entry) *fsm.Outcome {
 	}
 	if n := t.workers.shortOfDisk(); n != nil {
 		return &fsm.Outcome{Code: fsm.Code_DISK_FULL, Node: n.Number}
+	}
+	return nil
+}
+
+// checkOpen returns the outcome for a command with an open task that must not run now, or else nil.
+func checkOpen(round *placement.Round, s *fsm.Submit) *fsm.Outcome {
+	for _, n := range s.Tasks {
+		if !n.Open {
+			continue
+		}
+		if why := round.WhyNotOpen(n); why != "" {
+			return &fsm.Outcome{Code: fsm.Code_CONFLICT, Message: "This task cannot be open: " + why + ". Submit ordinary tasks."}
+		}
 	}
 	return nil
 }

@@ -168,6 +168,10 @@ func (t *term) addRequested(e *entry, round *placement.Round, c *fsm.Command, o 
 		return
 	}
 	if s := submitOf(c); s != nil {
+		if out := checkOpen(round, s); out != nil && !t.isRepeated(c, e) {
+			o.request.outs[o.index] = out
+			return
+		}
 		if out := t.checkLimits(admissionOf(c, s), e); out != nil && !t.isRepeated(c, e) {
 			o.request.outs[o.index] = out
 			t.metrics.refused.Add(float64(len(s.Tasks)))

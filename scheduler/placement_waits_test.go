@@ -626,3 +626,47 @@ func TestOtherPeople(t *testing.T) {
 		f.is(fsm.Status_STARTED, caller, large)
 	})
 }
+
+// TestOpenTasks checks that they get free CPUs although their type is short, and that the next one finds its worker.
+func TestOpenTasks(t *testing.T) {
+	serveFactory(t, []fsm.Amounts{amounts(1, 8, 0), amounts(1, 8, 0), amounts(1, 8, 0)}, func(f *factory) {
+		f.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level6}}})
+		open := func(n *fsm.NewTask) { n.Open = true }
+		run := func(opts ...func(*fsm.NewTask)) uint32 {
+			key := f.submit("p.f", time.Millisecond, opts...)
+			f.step(time.Second)
+			f.step(time.Second)
+			return f.record(key).NodeBoot.GetNode()
+		}
+		run()
+		nodes := map[uint32]bool{}
+		for range 4 {
+			nodes[run(open)] = true
+		}
+		if len(nodes) != 1 {
+			t.Errorf("tasks that follow each other have run on the nodes %v, want one", nodes)
+		}
+		run()
+		f.batch("ann", "p.f", 5, time.Hour, open)
+		f.wantRunning(1, 1, 1)
+	})
+}
+
+func TestOpenTasksYield(t *testing.T) {
+	serveFactory(t, []fsm.Amounts{amounts(3, 8, 1)}, func(f *factory) {
+		f.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level6}}})
+		want := func(when string, code fsm.Code) {
+			t.Helper()
+			n, key := f.task("p.f", func(n *fsm.NewTask) { n.Open = true }), fsm.NewKey(time.Now())
+			n.Key = key[:]
+			if got := f.do(submit(n))[0].Code; got != code {
+				t.Errorf("%s: got %v, want %v", when, got, code)
+			}
+			f.run(3 * time.Second)
+		}
+		f.batch("ann", "p.train", 2, time.Hour, needing(amounts(1, 1, 1)))
+		want("a task waits for a GPU", fsm.Code_OK)
+		f.submit("p.large", time.Second, needing(amounts(3, 1, 0)))
+		want("a task waits for CPUs", fsm.Code_CONFLICT)
+	})
+}

@@ -458,7 +458,7 @@ func forNode(t *fsm.Task) *fsm.Task {
 		Parent: t.Parent, Trace: t.Trace, Latest: t.Latest, OnAbort: t.OnAbort, Unconfirmed: t.Unconfirmed,
 		RunsCode: t.RunsCode, Protected: t.Protected, Saved: t.Saved, LostAfterMs: t.LostAfterMs, Limit: t.Limit,
 		GivenBack: t.GivenBack, Run: t.Run, RunStart: t.RunStart, CreatedMs: t.CreatedMs, AssignedMs: t.AssignedMs,
-		Graph: t.Graph, ProgramStart: t.ProgramStart, Folder: t.Folder, Program: t.Program, Resume: resume,
+		Graph: t.Graph, ProgramStart: t.ProgramStart, Folder: t.Folder, Program: t.Program, Open: t.Open, Resume: resume,
 	}
 }
 

@@ -296,6 +296,7 @@ const (
 	OptionReaders
 	OptionFolder
 	OptionProgram
+	OptionOpen
 	OptionKeepWorkers
 )
 
@@ -572,6 +573,12 @@ var OptionTable = []Option{
 			"can send scripts.",
 		Without: "an ordinary task",
 	},
+	OptionOpen: {
+		Name: "open", Kind: KindBool, In: InBody | InGo, Example: `true`,
+		Doc: "For the calls of pools: instead of its args, the task runs those that you send to " +
+			"`POST /task/{id}/requests`, for up to a second.",
+		Without: "an ordinary task",
+	},
 
 	// This one is for the author of a task again.
 	OptionKeepWorkers: {
@@ -647,6 +654,7 @@ type Submission struct {
 
 	Folder  string `json:"folder,omitempty"`
 	Program bool   `json:"program,omitempty"`
+	Open    bool   `json:"open,omitempty"`
 }
 
 // SchemaName returns the name of the type in the OpenAPI document.

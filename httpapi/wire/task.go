@@ -90,6 +90,7 @@ type Task struct {
 	Folder       string   `json:"folder,omitempty" doc:"The version of its caller's folder that it starts in."`
 	Reads        string   `json:"reads,omitempty" doc:"What it has read of that folder, if it has resume_keys. Only the Python client knows the format."`
 	Program      bool     `json:"program,omitempty" doc:"It is the submitted program of its run."`
+	Open         bool     `json:"open,omitempty" doc:"It runs requests of its owner. If one has ended it, args has those of that request."`
 	Changes      []File   `json:"changes,omitempty" doc:"What it has changed there, in a format for the Python client."`
 	Held         bool     `json:"held,omitempty" doc:"The result was too large for the log, and only tasks can read it: it is null here, or refers to files that you cannot download."`
 	Recomputes   string   `json:"recomputes,omitempty" doc:"The task whose lost intermediate value this one computes again."`
@@ -420,4 +421,18 @@ func (LimitChange) JSONSchema() string {
 		`"description":"How many of the tasks may start in a period, such as 10/s, 10/m, 10/h or 10/30s."},`+
 		`"paused":{"type":["boolean","null"],"description":"If true, no more tasks start. Running tasks finish."}}}`,
 		MaxRunning)
+}
+
+// OpenRequest is the body of POST /task/{id}/requests.
+type OpenRequest struct {
+	Number int             `json:"number,omitempty" doc:"Higher than that of the request before. Without it, the request only waits a moment for the task to start."`
+	Args   json.RawMessage `json:"args,omitempty" doc:"The arguments to run, which may refer only to the files in those of the task. Without them, the task ends."`
+	Calls  int             `json:"calls,omitempty" doc:"How many calls they contain, for the timeline. The default is 1."`
+}
+
+// OpenReply is its answer.
+type OpenReply struct {
+	Open    bool            `json:"open" doc:"The task takes the next request."`
+	Waiting bool            `json:"waiting,omitempty" doc:"It has not started."`
+	Result  json.RawMessage `json:"result,omitempty" doc:"That of the request. Without it, wait for the task: its outcome is that of the last request that it has run."`
 }

@@ -37,8 +37,9 @@ type attempt struct {
 	folder      Folder      // nil until loaded, and if the task has none
 	wrongInput  error       // what is wrong with the results or files that args refer to; set before the code starts
 	group       groupKey
-	callsReady  bool // see taskpacks.Func.CallsReady
-	inWorker    bool // see taskpacks.Func.InWorker
+	callsReady  bool   // see taskpacks.Func.CallsReady
+	inWorker    bool   // see taskpacks.Func.InWorker
+	inbox       *inbox // nil unless the task is open
 	log         TaskLog
 	output      *transcript.Transcript // nil unless the task is a program
 	items       *taskpacks.Items       // what the code has yielded; apart from the attempt, because recentLogs keeps that
@@ -101,7 +102,9 @@ func (e *Executor) runOne(ctx context.Context, a *attempt) (context.Context, *at
 	_ = e.cfg.Fault.At("executor.start.before")
 	outcome := e.call(ctx, a)
 	if outcome != nil {
-		outcome.Usage = e.usageOf(a)
+		if outcome.Usage = e.usageOf(a); a.inbox != nil {
+			outcome.Args = a.inbox.args
+		}
 		_ = e.cfg.Fault.At("executor.finish.before")
 		a.log.end()
 		keep := 0
@@ -207,7 +210,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 	if !code.InWorker {
 		e.monitor.BeforeLongWork(othersWait)
 	}
-	result, err := code.Call(taskpacks.WithCall(ctx, taskpacks.Call{
+	result, err := a.callCode(ctx, code, args, taskpacks.Call{
 		ID: a.task.ID(), Type: a.task.Type, Attempt: int(a.task.Attempts()), Node: e.cfg.Node, Env: env, Log: log,
 		Account: e.accountOf(a.task),
 		Owner:   a.task.Owner, Tagged: a.task.Tagged && code.Tags, MaxResult: e.cfg.MaxResult,
@@ -225,7 +228,7 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		Ready:   func() error { return e.ready(ctx, a) },
 		Save:    func(state []byte) error { return saver.save(ctx, state) },
 		Saved:   a.saved, Stopping: stopping, Run: a.task.Run, Output: a.output,
-	}), args)
+	})
 	if log.end(); a.output != nil {
 		a.output.End()
 	}
@@ -247,6 +250,13 @@ func (e *Executor) call(ctx context.Context, a *attempt) *fsm.Finish {
 		return f
 	}
 	return a.abort(a.withChanges(e.succeeded(ctx, a, code, result, files), files))
+}
+
+func (a *attempt) callCode(ctx context.Context, code *taskpacks.Func, args []byte, call taskpacks.Call) ([]byte, error) {
+	if a.inbox != nil {
+		return a.serve(ctx, code, call)
+	}
+	return code.Call(taskpacks.WithCall(ctx, call), args)
 }
 
 // failed returns the outcome of an attempt that ended with an error.

@@ -9,6 +9,7 @@
 // stops and requeues attempts for other reasons, for example when the node shuts down or loses its
 // leader for longer than their lease. It also fails attempts whose code does not stop after its
 // timeout. tasklog.go keeps what tasks print. room.go counts the free resources, and lets attempts
-// share them. checkpoint.go saves their state. executor.go also has the tokens with which tasks call
+// share them. checkpoint.go saves their state, and open.go gives them requests.
+// executor.go also has the tokens with which tasks call
 // the cluster.
 package executor

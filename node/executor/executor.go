@@ -331,6 +331,9 @@ func (e *Executor) accept(t *fsm.Task, notice *fsm.AssignmentNotice) {
 	if t.Program {
 		a.output = new(transcript.Transcript)
 	}
+	if t.Open {
+		a.inbox = newInbox()
+	}
 	e.attempts[k] = a
 	e.addWaiting(a)
 	e.stopIfCancelled(a, t)

@@ -211,7 +211,7 @@ func (e *Executor) reportOutcome(a *attempt, f *fsm.Finish) {
 // mayGather reports whether an outcome may wait for others. Losing it with this node must cost no more than
 // running the task again, and it must not hold up the next step of a workflow or the next task of a limit key.
 func (a *attempt) mayGather(f *fsm.Finish) bool {
-	isSmall := f.ResultBlob == nil && len(f.Files) == 0 && len(f.Result)+len(f.Log) < maxGatheredSize
+	isSmall := f.ResultBlob == nil && len(f.Files) == 0 && len(f.Result)+len(f.Log)+len(f.Args) < maxGatheredSize
 	isAwaited := a.task.Limit != nil || a.task.Step != nil && a.task.Step.Part == 0
 	return f.Error == nil && isSmall && !isAwaited && a.isRepeatable()
 }

@@ -31,7 +31,11 @@ const worthMeasuring = 5 * time.Millisecond
 func (e *Executor) usageOf(a *attempt) *fsm.Measured {
 	busy, measured := time.Since(a.taken), &a.usage
 	compute := measured.Compute
-	if compute == 0 && busy < worthMeasuring && a.task.Run == "" && !a.isCached || !e.hasLevel(fsm.Level4) {
+	if a.inbox != nil {
+		busy -= a.inbox.idle
+	}
+	isWanted := a.task.Run != "" || a.isCached || a.task.Open
+	if compute == 0 && busy < worthMeasuring && !isWanted || !e.hasLevel(fsm.Level4) {
 		return nil
 	}
 	if compute == 0 {

@@ -134,7 +134,8 @@ func (c *Command) ApproxSize() int {
 		return n
 	case *Command_Finish:
 		f := k.Finish
-		return overhead + len(f.Result) + len(f.Log) + len(f.Files)*fileOverhead + f.Again.SizeVT() + f.Held.SizeVT()
+		return overhead + len(f.Result) + len(f.Log) + len(f.Args) + len(f.Files)*fileOverhead + f.Again.SizeVT() +
+			f.Held.SizeVT()
 	}
 	return overhead + c.SizeVT()
 }

@@ -74,6 +74,7 @@ func CopyTask(r *Task) *Task {
 		Cancelled:     r.Cancelled,
 		FilesDeleted:  r.FilesDeleted,
 		Program:       r.Program,
+		Open:          r.Open,
 	}
 }
 
@@ -147,6 +148,7 @@ func CopyTaskTo(to, r *Task) *Task {
 	to.Cancelled = r.Cancelled
 	to.FilesDeleted = r.FilesDeleted
 	to.Program = r.Program
+	to.Open = r.Open
 	return to
 }
 

@@ -1441,7 +1441,9 @@ type NewTask struct {
 	// The id of a version of the owner's folder, 32 bytes; empty for none. The nodes keep its files beside the log.
 	Folder []byte `protobuf:"bytes,47,opt,name=folder,proto3" json:"folder,omitempty"`
 	// It is the program of its run: each attempt starts the run again, and its last checkpoint's files outlast it.
-	Program       bool `protobuf:"varint,48,opt,name=program,proto3" json:"program,omitempty"`
+	Program bool `protobuf:"varint,48,opt,name=program,proto3" json:"program,omitempty"`
+	// It runs OpenRequests instead of its args. Its program counts their calls, so its run does not.
+	Open          bool `protobuf:"varint,49,opt,name=open,proto3" json:"open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -1745,6 +1747,13 @@ func (x *NewTask) GetFolder() []byte {
 func (x *NewTask) GetProgram() bool {
 	if x != nil {
 		return x.Program
+	}
+	return false
+}
+
+func (x *NewTask) GetOpen() bool {
+	if x != nil {
+		return x.Open
 	}
 	return false
 }
@@ -3516,6 +3525,7 @@ type Finish struct {
 	Aborted       bool                   `protobuf:"varint,15,opt,name=aborted,proto3" json:"aborted,omitempty"`                                 // the error is not from the task's code, whatever the reason says
 	Usage         *Measured              `protobuf:"bytes,16,opt,name=usage,proto3" json:"usage,omitempty"`
 	Held          *Held                  `protobuf:"bytes,17,opt,name=held,proto3" json:"held,omitempty"` // replaces result_blob and files, for a task with Graph.readers
+	Args          []byte                 `protobuf:"bytes,18,opt,name=args,proto3" json:"args,omitempty"` // of the OpenRequest that has this outcome; they replace those of the task
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3669,6 +3679,151 @@ func (x *Finish) GetHeld() *Held {
 	return nil
 }
 
+func (x *Finish) GetArgs() []byte {
+	if x != nil {
+		return x.Args
+	}
+	return nil
+}
+
+// OpenRequest goes to the node that runs an open task. It is not in the log.
+type OpenRequest struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Key           []byte                 `protobuf:"bytes,1,opt,name=key,proto3" json:"key,omitempty"`
+	Attempt       uint32                 `protobuf:"varint,2,opt,name=attempt,proto3" json:"attempt,omitempty"`
+	Number        uint64                 `protobuf:"varint,3,opt,name=number,proto3" json:"number,omitempty"` // higher than that of the request before; 0 only asks whether the attempt has begun
+	Args          []byte                 `protobuf:"bytes,4,opt,name=args,proto3" json:"args,omitempty"`      // a JSON object; without it, the task ends
+	Calls         uint32                 `protobuf:"varint,5,opt,name=calls,proto3" json:"calls,omitempty"`   // as in NewTask
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenRequest) Reset() {
+	*x = OpenRequest{}
+	mi := &file_fsm_fsm_proto_msgTypes[32]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenRequest) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenRequest) ProtoMessage() {}
+
+func (x *OpenRequest) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[32]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenRequest.ProtoReflect.Descriptor instead.
+func (*OpenRequest) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+}
+
+func (x *OpenRequest) GetKey() []byte {
+	if x != nil {
+		return x.Key
+	}
+	return nil
+}
+
+func (x *OpenRequest) GetAttempt() uint32 {
+	if x != nil {
+		return x.Attempt
+	}
+	return 0
+}
+
+func (x *OpenRequest) GetNumber() uint64 {
+	if x != nil {
+		return x.Number
+	}
+	return 0
+}
+
+func (x *OpenRequest) GetArgs() []byte {
+	if x != nil {
+		return x.Args
+	}
+	return nil
+}
+
+func (x *OpenRequest) GetCalls() uint32 {
+	if x != nil {
+		return x.Calls
+	}
+	return 0
+}
+
+// OpenReply answers an OpenRequest.
+type OpenReply struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Open          bool                   `protobuf:"varint,1,opt,name=open,proto3" json:"open,omitempty"`       // the task takes the next one
+	Waiting       bool                   `protobuf:"varint,2,opt,name=waiting,proto3" json:"waiting,omitempty"` // it has not begun
+	Result        []byte                 `protobuf:"bytes,3,opt,name=result,proto3" json:"result,omitempty"`    // JSON; if it is absent, the task's outcome is that of the request, or the request has not run
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *OpenReply) Reset() {
+	*x = OpenReply{}
+	mi := &file_fsm_fsm_proto_msgTypes[33]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *OpenReply) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*OpenReply) ProtoMessage() {}
+
+func (x *OpenReply) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[33]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use OpenReply.ProtoReflect.Descriptor instead.
+func (*OpenReply) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+}
+
+func (x *OpenReply) GetOpen() bool {
+	if x != nil {
+		return x.Open
+	}
+	return false
+}
+
+func (x *OpenReply) GetWaiting() bool {
+	if x != nil {
+		return x.Waiting
+	}
+	return false
+}
+
+func (x *OpenReply) GetResult() []byte {
+	if x != nil {
+		return x.Result
+	}
+	return nil
+}
+
 // Held has the large parts of an intermediate value. Only the node that made them has them, and not durably.
 type Held struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -3682,7 +3837,7 @@ type Held struct {
 
 func (x *Held) Reset() {
 	*x = Held{}
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3694,7 +3849,7 @@ func (x *Held) String() string {
 func (*Held) ProtoMessage() {}
 
 func (x *Held) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[32]
+	mi := &file_fsm_fsm_proto_msgTypes[34]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3707,7 +3862,7 @@ func (x *Held) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Held.ProtoReflect.Descriptor instead.
 func (*Held) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{32}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
 }
 
 func (x *Held) GetValue() *Blob {
@@ -3764,7 +3919,7 @@ type Measured struct {
 
 func (x *Measured) Reset() {
 	*x = Measured{}
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3776,7 +3931,7 @@ func (x *Measured) String() string {
 func (*Measured) ProtoMessage() {}
 
 func (x *Measured) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[33]
+	mi := &file_fsm_fsm_proto_msgTypes[35]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3789,7 +3944,7 @@ func (x *Measured) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Measured.ProtoReflect.Descriptor instead.
 func (*Measured) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{33}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
 }
 
 func (x *Measured) GetWorker() uint32 {
@@ -3922,7 +4077,7 @@ type Again struct {
 
 func (x *Again) Reset() {
 	*x = Again{}
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -3934,7 +4089,7 @@ func (x *Again) String() string {
 func (*Again) ProtoMessage() {}
 
 func (x *Again) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[34]
+	mi := &file_fsm_fsm_proto_msgTypes[36]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -3947,7 +4102,7 @@ func (x *Again) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Again.ProtoReflect.Descriptor instead.
 func (*Again) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{34}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
 }
 
 func (x *Again) GetDelayMs() int64 {
@@ -4026,7 +4181,7 @@ type Failure struct {
 
 func (x *Failure) Reset() {
 	*x = Failure{}
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4038,7 +4193,7 @@ func (x *Failure) String() string {
 func (*Failure) ProtoMessage() {}
 
 func (x *Failure) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[35]
+	mi := &file_fsm_fsm_proto_msgTypes[37]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4051,7 +4206,7 @@ func (x *Failure) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Failure.ProtoReflect.Descriptor instead.
 func (*Failure) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{35}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
 }
 
 func (x *Failure) GetType() string {
@@ -4096,7 +4251,7 @@ type Requeue struct {
 
 func (x *Requeue) Reset() {
 	*x = Requeue{}
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4108,7 +4263,7 @@ func (x *Requeue) String() string {
 func (*Requeue) ProtoMessage() {}
 
 func (x *Requeue) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[36]
+	mi := &file_fsm_fsm_proto_msgTypes[38]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4121,7 +4276,7 @@ func (x *Requeue) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Requeue.ProtoReflect.Descriptor instead.
 func (*Requeue) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{36}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
 }
 
 func (x *Requeue) GetKey() []byte {
@@ -4170,7 +4325,7 @@ type LostInput struct {
 
 func (x *LostInput) Reset() {
 	*x = LostInput{}
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4182,7 +4337,7 @@ func (x *LostInput) String() string {
 func (*LostInput) ProtoMessage() {}
 
 func (x *LostInput) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[37]
+	mi := &file_fsm_fsm_proto_msgTypes[39]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4195,7 +4350,7 @@ func (x *LostInput) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LostInput.ProtoReflect.Descriptor instead.
 func (*LostInput) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{37}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
 }
 
 func (x *LostInput) GetKey() []byte {
@@ -4224,7 +4379,7 @@ type Cancel struct {
 
 func (x *Cancel) Reset() {
 	*x = Cancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4236,7 +4391,7 @@ func (x *Cancel) String() string {
 func (*Cancel) ProtoMessage() {}
 
 func (x *Cancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[38]
+	mi := &file_fsm_fsm_proto_msgTypes[40]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4249,7 +4404,7 @@ func (x *Cancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Cancel.ProtoReflect.Descriptor instead.
 func (*Cancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{38}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
 }
 
 func (x *Cancel) GetId() string {
@@ -4277,7 +4432,7 @@ type TaskDelete struct {
 
 func (x *TaskDelete) Reset() {
 	*x = TaskDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4289,7 +4444,7 @@ func (x *TaskDelete) String() string {
 func (*TaskDelete) ProtoMessage() {}
 
 func (x *TaskDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[39]
+	mi := &file_fsm_fsm_proto_msgTypes[41]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4302,7 +4457,7 @@ func (x *TaskDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskDelete.ProtoReflect.Descriptor instead.
 func (*TaskDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{39}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
 }
 
 func (x *TaskDelete) GetId() string {
@@ -4322,7 +4477,7 @@ type FilesDelete struct {
 
 func (x *FilesDelete) Reset() {
 	*x = FilesDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4334,7 +4489,7 @@ func (x *FilesDelete) String() string {
 func (*FilesDelete) ProtoMessage() {}
 
 func (x *FilesDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[40]
+	mi := &file_fsm_fsm_proto_msgTypes[42]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4347,7 +4502,7 @@ func (x *FilesDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilesDelete.ProtoReflect.Descriptor instead.
 func (*FilesDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{40}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
 }
 
 func (x *FilesDelete) GetTasks() []*TaskRest {
@@ -4369,7 +4524,7 @@ type TaskRest struct {
 
 func (x *TaskRest) Reset() {
 	*x = TaskRest{}
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4381,7 +4536,7 @@ func (x *TaskRest) String() string {
 func (*TaskRest) ProtoMessage() {}
 
 func (x *TaskRest) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[41]
+	mi := &file_fsm_fsm_proto_msgTypes[43]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4394,7 +4549,7 @@ func (x *TaskRest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskRest.ProtoReflect.Descriptor instead.
 func (*TaskRest) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{41}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
 }
 
 func (x *TaskRest) GetId() string {
@@ -4428,7 +4583,7 @@ type Tick struct {
 
 func (x *Tick) Reset() {
 	*x = Tick{}
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4440,7 +4595,7 @@ func (x *Tick) String() string {
 func (*Tick) ProtoMessage() {}
 
 func (x *Tick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[42]
+	mi := &file_fsm_fsm_proto_msgTypes[44]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4453,7 +4608,7 @@ func (x *Tick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tick.ProtoReflect.Descriptor instead.
 func (*Tick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{42}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
 }
 
 func (x *Tick) GetLimit() uint32 {
@@ -4493,7 +4648,7 @@ type Purge struct {
 
 func (x *Purge) Reset() {
 	*x = Purge{}
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4505,7 +4660,7 @@ func (x *Purge) String() string {
 func (*Purge) ProtoMessage() {}
 
 func (x *Purge) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[43]
+	mi := &file_fsm_fsm_proto_msgTypes[45]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4518,7 +4673,7 @@ func (x *Purge) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purge.ProtoReflect.Descriptor instead.
 func (*Purge) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{43}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
 }
 
 func (x *Purge) GetFinishedBeforeMs() int64 {
@@ -4634,7 +4789,7 @@ type NodeUp struct {
 
 func (x *NodeUp) Reset() {
 	*x = NodeUp{}
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4646,7 +4801,7 @@ func (x *NodeUp) String() string {
 func (*NodeUp) ProtoMessage() {}
 
 func (x *NodeUp) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[44]
+	mi := &file_fsm_fsm_proto_msgTypes[46]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4659,7 +4814,7 @@ func (x *NodeUp) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeUp.ProtoReflect.Descriptor instead.
 func (*NodeUp) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{44}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
 }
 
 func (x *NodeUp) GetId() string {
@@ -4766,7 +4921,7 @@ type Platform struct {
 
 func (x *Platform) Reset() {
 	*x = Platform{}
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4778,7 +4933,7 @@ func (x *Platform) String() string {
 func (*Platform) ProtoMessage() {}
 
 func (x *Platform) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[45]
+	mi := &file_fsm_fsm_proto_msgTypes[47]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4791,7 +4946,7 @@ func (x *Platform) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Platform.ProtoReflect.Descriptor instead.
 func (*Platform) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{45}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
 }
 
 func (x *Platform) GetName() string {
@@ -4834,7 +4989,7 @@ type Isolation struct {
 
 func (x *Isolation) Reset() {
 	*x = Isolation{}
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4846,7 +5001,7 @@ func (x *Isolation) String() string {
 func (*Isolation) ProtoMessage() {}
 
 func (x *Isolation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[46]
+	mi := &file_fsm_fsm_proto_msgTypes[48]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4859,7 +5014,7 @@ func (x *Isolation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Isolation.ProtoReflect.Descriptor instead.
 func (*Isolation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{46}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
 }
 
 func (x *Isolation) GetLayers() []string {
@@ -4895,7 +5050,7 @@ type Label struct {
 
 func (x *Label) Reset() {
 	*x = Label{}
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4907,7 +5062,7 @@ func (x *Label) String() string {
 func (*Label) ProtoMessage() {}
 
 func (x *Label) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[47]
+	mi := &file_fsm_fsm_proto_msgTypes[49]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4920,7 +5075,7 @@ func (x *Label) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Label.ProtoReflect.Descriptor instead.
 func (*Label) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{47}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
 }
 
 func (x *Label) GetKey() string {
@@ -4956,7 +5111,7 @@ type NodeDown struct {
 
 func (x *NodeDown) Reset() {
 	*x = NodeDown{}
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -4968,7 +5123,7 @@ func (x *NodeDown) String() string {
 func (*NodeDown) ProtoMessage() {}
 
 func (x *NodeDown) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[48]
+	mi := &file_fsm_fsm_proto_msgTypes[50]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -4981,7 +5136,7 @@ func (x *NodeDown) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDown.ProtoReflect.Descriptor instead.
 func (*NodeDown) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{48}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
 }
 
 func (x *NodeDown) GetNodeBoot() *NodeBoot {
@@ -5020,7 +5175,7 @@ type NodeDrain struct {
 
 func (x *NodeDrain) Reset() {
 	*x = NodeDrain{}
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5032,7 +5187,7 @@ func (x *NodeDrain) String() string {
 func (*NodeDrain) ProtoMessage() {}
 
 func (x *NodeDrain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[49]
+	mi := &file_fsm_fsm_proto_msgTypes[51]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5045,7 +5200,7 @@ func (x *NodeDrain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeDrain.ProtoReflect.Descriptor instead.
 func (*NodeDrain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{49}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
 }
 
 func (x *NodeDrain) GetNodeBoot() *NodeBoot {
@@ -5096,7 +5251,7 @@ type NodeLabel struct {
 
 func (x *NodeLabel) Reset() {
 	*x = NodeLabel{}
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5108,7 +5263,7 @@ func (x *NodeLabel) String() string {
 func (*NodeLabel) ProtoMessage() {}
 
 func (x *NodeLabel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[50]
+	mi := &file_fsm_fsm_proto_msgTypes[52]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5121,7 +5276,7 @@ func (x *NodeLabel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeLabel.ProtoReflect.Descriptor instead.
 func (*NodeLabel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{50}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
 }
 
 func (x *NodeLabel) GetNodeBoot() *NodeBoot {
@@ -5165,7 +5320,7 @@ type PackPut struct {
 
 func (x *PackPut) Reset() {
 	*x = PackPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5177,7 +5332,7 @@ func (x *PackPut) String() string {
 func (*PackPut) ProtoMessage() {}
 
 func (x *PackPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[51]
+	mi := &file_fsm_fsm_proto_msgTypes[53]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5190,7 +5345,7 @@ func (x *PackPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackPut.ProtoReflect.Descriptor instead.
 func (*PackPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{51}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
 }
 
 func (x *PackPut) GetName() string {
@@ -5276,7 +5431,7 @@ type PackUse struct {
 
 func (x *PackUse) Reset() {
 	*x = PackUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5288,7 +5443,7 @@ func (x *PackUse) String() string {
 func (*PackUse) ProtoMessage() {}
 
 func (x *PackUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[52]
+	mi := &file_fsm_fsm_proto_msgTypes[54]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5301,7 +5456,7 @@ func (x *PackUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackUse.ProtoReflect.Descriptor instead.
 func (*PackUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{52}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
 }
 
 func (x *PackUse) GetName() string {
@@ -5334,7 +5489,7 @@ type PackRemove struct {
 
 func (x *PackRemove) Reset() {
 	*x = PackRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5346,7 +5501,7 @@ func (x *PackRemove) String() string {
 func (*PackRemove) ProtoMessage() {}
 
 func (x *PackRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[53]
+	mi := &file_fsm_fsm_proto_msgTypes[55]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5359,7 +5514,7 @@ func (x *PackRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRemove.ProtoReflect.Descriptor instead.
 func (*PackRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{53}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
 }
 
 func (x *PackRemove) GetName() string {
@@ -5408,7 +5563,7 @@ type NodePacks struct {
 
 func (x *NodePacks) Reset() {
 	*x = NodePacks{}
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5420,7 +5575,7 @@ func (x *NodePacks) String() string {
 func (*NodePacks) ProtoMessage() {}
 
 func (x *NodePacks) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[54]
+	mi := &file_fsm_fsm_proto_msgTypes[56]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5433,7 +5588,7 @@ func (x *NodePacks) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodePacks.ProtoReflect.Descriptor instead.
 func (*NodePacks) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{54}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
 }
 
 func (x *NodePacks) GetNodeBoot() *NodeBoot {
@@ -5467,7 +5622,7 @@ type UserPut struct {
 
 func (x *UserPut) Reset() {
 	*x = UserPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5479,7 +5634,7 @@ func (x *UserPut) String() string {
 func (*UserPut) ProtoMessage() {}
 
 func (x *UserPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[55]
+	mi := &file_fsm_fsm_proto_msgTypes[57]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5492,7 +5647,7 @@ func (x *UserPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserPut.ProtoReflect.Descriptor instead.
 func (*UserPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{55}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
 }
 
 func (x *UserPut) GetName() string {
@@ -5554,7 +5709,7 @@ type UserRemove struct {
 
 func (x *UserRemove) Reset() {
 	*x = UserRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5566,7 +5721,7 @@ func (x *UserRemove) String() string {
 func (*UserRemove) ProtoMessage() {}
 
 func (x *UserRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[56]
+	mi := &file_fsm_fsm_proto_msgTypes[58]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5579,7 +5734,7 @@ func (x *UserRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use UserRemove.ProtoReflect.Descriptor instead.
 func (*UserRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{56}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
 }
 
 func (x *UserRemove) GetName() string {
@@ -5600,7 +5755,7 @@ type ApiKeyAdd struct {
 
 func (x *ApiKeyAdd) Reset() {
 	*x = ApiKeyAdd{}
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5612,7 +5767,7 @@ func (x *ApiKeyAdd) String() string {
 func (*ApiKeyAdd) ProtoMessage() {}
 
 func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[57]
+	mi := &file_fsm_fsm_proto_msgTypes[59]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5625,7 +5780,7 @@ func (x *ApiKeyAdd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyAdd.ProtoReflect.Descriptor instead.
 func (*ApiKeyAdd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{57}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
 }
 
 func (x *ApiKeyAdd) GetUser() string {
@@ -5654,7 +5809,7 @@ type ApiKeyRevoke struct {
 
 func (x *ApiKeyRevoke) Reset() {
 	*x = ApiKeyRevoke{}
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5666,7 +5821,7 @@ func (x *ApiKeyRevoke) String() string {
 func (*ApiKeyRevoke) ProtoMessage() {}
 
 func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[58]
+	mi := &file_fsm_fsm_proto_msgTypes[60]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5679,7 +5834,7 @@ func (x *ApiKeyRevoke) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyRevoke.ProtoReflect.Descriptor instead.
 func (*ApiKeyRevoke) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{58}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
 }
 
 func (x *ApiKeyRevoke) GetUser() string {
@@ -5715,7 +5870,7 @@ type ApiKeyUse struct {
 
 func (x *ApiKeyUse) Reset() {
 	*x = ApiKeyUse{}
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5727,7 +5882,7 @@ func (x *ApiKeyUse) String() string {
 func (*ApiKeyUse) ProtoMessage() {}
 
 func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[59]
+	mi := &file_fsm_fsm_proto_msgTypes[61]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5740,7 +5895,7 @@ func (x *ApiKeyUse) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKeyUse.ProtoReflect.Descriptor instead.
 func (*ApiKeyUse) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{59}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
 }
 
 func (x *ApiKeyUse) GetUser() string {
@@ -5784,7 +5939,7 @@ type ApiKey struct {
 
 func (x *ApiKey) Reset() {
 	*x = ApiKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5796,7 +5951,7 @@ func (x *ApiKey) String() string {
 func (*ApiKey) ProtoMessage() {}
 
 func (x *ApiKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[60]
+	mi := &file_fsm_fsm_proto_msgTypes[62]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5809,7 +5964,7 @@ func (x *ApiKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ApiKey.ProtoReflect.Descriptor instead.
 func (*ApiKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{60}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
 }
 
 func (x *ApiKey) GetName() string {
@@ -5893,7 +6048,7 @@ type SigningKeysPut struct {
 
 func (x *SigningKeysPut) Reset() {
 	*x = SigningKeysPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5905,7 +6060,7 @@ func (x *SigningKeysPut) String() string {
 func (*SigningKeysPut) ProtoMessage() {}
 
 func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[61]
+	mi := &file_fsm_fsm_proto_msgTypes[63]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5918,7 +6073,7 @@ func (x *SigningKeysPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeysPut.ProtoReflect.Descriptor instead.
 func (*SigningKeysPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{61}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
 }
 
 func (x *SigningKeysPut) GetKeys() []*SigningKey {
@@ -5946,7 +6101,7 @@ type SecretRotate struct {
 
 func (x *SecretRotate) Reset() {
 	*x = SecretRotate{}
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -5958,7 +6113,7 @@ func (x *SecretRotate) String() string {
 func (*SecretRotate) ProtoMessage() {}
 
 func (x *SecretRotate) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[62]
+	mi := &file_fsm_fsm_proto_msgTypes[64]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -5971,7 +6126,7 @@ func (x *SecretRotate) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotate.ProtoReflect.Descriptor instead.
 func (*SecretRotate) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{62}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
 }
 
 func (x *SecretRotate) GetVersion() uint64 {
@@ -6001,7 +6156,7 @@ type AuthorityPut struct {
 
 func (x *AuthorityPut) Reset() {
 	*x = AuthorityPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6013,7 +6168,7 @@ func (x *AuthorityPut) String() string {
 func (*AuthorityPut) ProtoMessage() {}
 
 func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[63]
+	mi := &file_fsm_fsm_proto_msgTypes[65]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6026,7 +6181,7 @@ func (x *AuthorityPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuthorityPut.ProtoReflect.Descriptor instead.
 func (*AuthorityPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{63}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
 }
 
 func (x *AuthorityPut) GetCertificate() []byte {
@@ -6068,7 +6223,7 @@ type InvitationPut struct {
 
 func (x *InvitationPut) Reset() {
 	*x = InvitationPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6080,7 +6235,7 @@ func (x *InvitationPut) String() string {
 func (*InvitationPut) ProtoMessage() {}
 
 func (x *InvitationPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[64]
+	mi := &file_fsm_fsm_proto_msgTypes[66]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6093,7 +6248,7 @@ func (x *InvitationPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationPut.ProtoReflect.Descriptor instead.
 func (*InvitationPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{64}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
 }
 
 func (x *InvitationPut) GetInvitation() *Invitation {
@@ -6113,7 +6268,7 @@ type InvitationRemove struct {
 
 func (x *InvitationRemove) Reset() {
 	*x = InvitationRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6125,7 +6280,7 @@ func (x *InvitationRemove) String() string {
 func (*InvitationRemove) ProtoMessage() {}
 
 func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[65]
+	mi := &file_fsm_fsm_proto_msgTypes[67]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6138,7 +6293,7 @@ func (x *InvitationRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRemove.ProtoReflect.Descriptor instead.
 func (*InvitationRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{65}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
 }
 
 func (x *InvitationRemove) GetId() string {
@@ -6163,7 +6318,7 @@ type InvitationRedeem struct {
 
 func (x *InvitationRedeem) Reset() {
 	*x = InvitationRedeem{}
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6175,7 +6330,7 @@ func (x *InvitationRedeem) String() string {
 func (*InvitationRedeem) ProtoMessage() {}
 
 func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[66]
+	mi := &file_fsm_fsm_proto_msgTypes[68]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6188,7 +6343,7 @@ func (x *InvitationRedeem) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use InvitationRedeem.ProtoReflect.Descriptor instead.
 func (*InvitationRedeem) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{66}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
 }
 
 func (x *InvitationRedeem) GetId() string {
@@ -6237,7 +6392,7 @@ type CredentialRemove struct {
 
 func (x *CredentialRemove) Reset() {
 	*x = CredentialRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6249,7 +6404,7 @@ func (x *CredentialRemove) String() string {
 func (*CredentialRemove) ProtoMessage() {}
 
 func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[67]
+	mi := &file_fsm_fsm_proto_msgTypes[69]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6262,7 +6417,7 @@ func (x *CredentialRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use CredentialRemove.ProtoReflect.Descriptor instead.
 func (*CredentialRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{67}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
 }
 
 func (x *CredentialRemove) GetNodeId() string {
@@ -6290,7 +6445,7 @@ type ClockStep struct {
 
 func (x *ClockStep) Reset() {
 	*x = ClockStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6302,7 +6457,7 @@ func (x *ClockStep) String() string {
 func (*ClockStep) ProtoMessage() {}
 
 func (x *ClockStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[68]
+	mi := &file_fsm_fsm_proto_msgTypes[70]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6315,7 +6470,7 @@ func (x *ClockStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ClockStep.ProtoReflect.Descriptor instead.
 func (*ClockStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{68}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
 }
 
 func (x *ClockStep) GetOffsetMs() int64 {
@@ -6342,7 +6497,7 @@ type EnvPut struct {
 
 func (x *EnvPut) Reset() {
 	*x = EnvPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6354,7 +6509,7 @@ func (x *EnvPut) String() string {
 func (*EnvPut) ProtoMessage() {}
 
 func (x *EnvPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[69]
+	mi := &file_fsm_fsm_proto_msgTypes[71]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6367,7 +6522,7 @@ func (x *EnvPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvPut.ProtoReflect.Descriptor instead.
 func (*EnvPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{69}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
 }
 
 func (x *EnvPut) GetName() string {
@@ -6416,7 +6571,7 @@ type EnvRemove struct {
 
 func (x *EnvRemove) Reset() {
 	*x = EnvRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6428,7 +6583,7 @@ func (x *EnvRemove) String() string {
 func (*EnvRemove) ProtoMessage() {}
 
 func (x *EnvRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[70]
+	mi := &file_fsm_fsm_proto_msgTypes[72]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6441,7 +6596,7 @@ func (x *EnvRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvRemove.ProtoReflect.Descriptor instead.
 func (*EnvRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{70}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
 }
 
 func (x *EnvRemove) GetName() string {
@@ -6475,7 +6630,7 @@ type WebhookPut struct {
 
 func (x *WebhookPut) Reset() {
 	*x = WebhookPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6487,7 +6642,7 @@ func (x *WebhookPut) String() string {
 func (*WebhookPut) ProtoMessage() {}
 
 func (x *WebhookPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[71]
+	mi := &file_fsm_fsm_proto_msgTypes[73]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6500,7 +6655,7 @@ func (x *WebhookPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookPut.ProtoReflect.Descriptor instead.
 func (*WebhookPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{71}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
 }
 
 func (x *WebhookPut) GetName() string {
@@ -6562,7 +6717,7 @@ type WebhookRemove struct {
 
 func (x *WebhookRemove) Reset() {
 	*x = WebhookRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6574,7 +6729,7 @@ func (x *WebhookRemove) String() string {
 func (*WebhookRemove) ProtoMessage() {}
 
 func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[72]
+	mi := &file_fsm_fsm_proto_msgTypes[74]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6587,7 +6742,7 @@ func (x *WebhookRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRemove.ProtoReflect.Descriptor instead.
 func (*WebhookRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{72}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
 }
 
 func (x *WebhookRemove) GetName() string {
@@ -6609,7 +6764,7 @@ type WebhookAck struct {
 
 func (x *WebhookAck) Reset() {
 	*x = WebhookAck{}
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6621,7 +6776,7 @@ func (x *WebhookAck) String() string {
 func (*WebhookAck) ProtoMessage() {}
 
 func (x *WebhookAck) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[73]
+	mi := &file_fsm_fsm_proto_msgTypes[75]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6634,7 +6789,7 @@ func (x *WebhookAck) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookAck.ProtoReflect.Descriptor instead.
 func (*WebhookAck) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{73}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
 }
 
 func (x *WebhookAck) GetName() string {
@@ -6679,7 +6834,7 @@ type WebhookProgress struct {
 
 func (x *WebhookProgress) Reset() {
 	*x = WebhookProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6691,7 +6846,7 @@ func (x *WebhookProgress) String() string {
 func (*WebhookProgress) ProtoMessage() {}
 
 func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[74]
+	mi := &file_fsm_fsm_proto_msgTypes[76]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6704,7 +6859,7 @@ func (x *WebhookProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookProgress.ProtoReflect.Descriptor instead.
 func (*WebhookProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{74}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
 }
 
 func (x *WebhookProgress) GetNumber() uint64 {
@@ -6796,7 +6951,7 @@ type WebhookRetry struct {
 
 func (x *WebhookRetry) Reset() {
 	*x = WebhookRetry{}
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6808,7 +6963,7 @@ func (x *WebhookRetry) String() string {
 func (*WebhookRetry) ProtoMessage() {}
 
 func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[75]
+	mi := &file_fsm_fsm_proto_msgTypes[77]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6821,7 +6976,7 @@ func (x *WebhookRetry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WebhookRetry.ProtoReflect.Descriptor instead.
 func (*WebhookRetry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{75}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
 }
 
 func (x *WebhookRetry) GetIndex() uint64 {
@@ -6894,7 +7049,7 @@ type FilePut struct {
 
 func (x *FilePut) Reset() {
 	*x = FilePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6906,7 +7061,7 @@ func (x *FilePut) String() string {
 func (*FilePut) ProtoMessage() {}
 
 func (x *FilePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[76]
+	mi := &file_fsm_fsm_proto_msgTypes[78]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6919,7 +7074,7 @@ func (x *FilePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use FilePut.ProtoReflect.Descriptor instead.
 func (*FilePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{76}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
 }
 
 func (x *FilePut) GetBlob() *Blob {
@@ -6968,7 +7123,7 @@ type SchedulePlan struct {
 
 func (x *SchedulePlan) Reset() {
 	*x = SchedulePlan{}
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -6980,7 +7135,7 @@ func (x *SchedulePlan) String() string {
 func (*SchedulePlan) ProtoMessage() {}
 
 func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[77]
+	mi := &file_fsm_fsm_proto_msgTypes[79]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -6993,7 +7148,7 @@ func (x *SchedulePlan) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePlan.ProtoReflect.Descriptor instead.
 func (*SchedulePlan) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{77}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
 }
 
 func (x *SchedulePlan) GetCron() string {
@@ -7075,7 +7230,7 @@ type SchedulePut struct {
 
 func (x *SchedulePut) Reset() {
 	*x = SchedulePut{}
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7087,7 +7242,7 @@ func (x *SchedulePut) String() string {
 func (*SchedulePut) ProtoMessage() {}
 
 func (x *SchedulePut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[78]
+	mi := &file_fsm_fsm_proto_msgTypes[80]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7100,7 +7255,7 @@ func (x *SchedulePut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SchedulePut.ProtoReflect.Descriptor instead.
 func (*SchedulePut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{78}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
 }
 
 func (x *SchedulePut) GetName() string {
@@ -7156,7 +7311,7 @@ type ScheduleRemove struct {
 
 func (x *ScheduleRemove) Reset() {
 	*x = ScheduleRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7168,7 +7323,7 @@ func (x *ScheduleRemove) String() string {
 func (*ScheduleRemove) ProtoMessage() {}
 
 func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[79]
+	mi := &file_fsm_fsm_proto_msgTypes[81]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7181,7 +7336,7 @@ func (x *ScheduleRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRemove.ProtoReflect.Descriptor instead.
 func (*ScheduleRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{79}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
 }
 
 func (x *ScheduleRemove) GetName() string {
@@ -7217,7 +7372,7 @@ type ScheduleFire struct {
 
 func (x *ScheduleFire) Reset() {
 	*x = ScheduleFire{}
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7229,7 +7384,7 @@ func (x *ScheduleFire) String() string {
 func (*ScheduleFire) ProtoMessage() {}
 
 func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[80]
+	mi := &file_fsm_fsm_proto_msgTypes[82]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7242,7 +7397,7 @@ func (x *ScheduleFire) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleFire.ProtoReflect.Descriptor instead.
 func (*ScheduleFire) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{80}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
 }
 
 func (x *ScheduleFire) GetName() string {
@@ -7325,7 +7480,7 @@ type LimitPut struct {
 
 func (x *LimitPut) Reset() {
 	*x = LimitPut{}
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7337,7 +7492,7 @@ func (x *LimitPut) String() string {
 func (*LimitPut) ProtoMessage() {}
 
 func (x *LimitPut) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[81]
+	mi := &file_fsm_fsm_proto_msgTypes[83]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7350,7 +7505,7 @@ func (x *LimitPut) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitPut.ProtoReflect.Descriptor instead.
 func (*LimitPut) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{81}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
 }
 
 func (x *LimitPut) GetType() string {
@@ -7412,7 +7567,7 @@ type LimitRemove struct {
 
 func (x *LimitRemove) Reset() {
 	*x = LimitRemove{}
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7424,7 +7579,7 @@ func (x *LimitRemove) String() string {
 func (*LimitRemove) ProtoMessage() {}
 
 func (x *LimitRemove) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[82]
+	mi := &file_fsm_fsm_proto_msgTypes[84]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7437,7 +7592,7 @@ func (x *LimitRemove) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LimitRemove.ProtoReflect.Descriptor instead.
 func (*LimitRemove) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{82}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
 }
 
 func (x *LimitRemove) GetType() string {
@@ -7458,7 +7613,7 @@ type LevelRaise struct {
 
 func (x *LevelRaise) Reset() {
 	*x = LevelRaise{}
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7470,7 +7625,7 @@ func (x *LevelRaise) String() string {
 func (*LevelRaise) ProtoMessage() {}
 
 func (x *LevelRaise) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[83]
+	mi := &file_fsm_fsm_proto_msgTypes[85]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7483,7 +7638,7 @@ func (x *LevelRaise) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use LevelRaise.ProtoReflect.Descriptor instead.
 func (*LevelRaise) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{83}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
 }
 
 func (x *LevelRaise) GetLevel() uint32 {
@@ -7509,7 +7664,7 @@ type WorkflowStart struct {
 
 func (x *WorkflowStart) Reset() {
 	*x = WorkflowStart{}
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7521,7 +7676,7 @@ func (x *WorkflowStart) String() string {
 func (*WorkflowStart) ProtoMessage() {}
 
 func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[84]
+	mi := &file_fsm_fsm_proto_msgTypes[86]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7534,7 +7689,7 @@ func (x *WorkflowStart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowStart.ProtoReflect.Descriptor instead.
 func (*WorkflowStart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{84}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
 }
 
 func (x *WorkflowStart) GetKey() []byte {
@@ -7590,7 +7745,7 @@ type NewStep struct {
 
 func (x *NewStep) Reset() {
 	*x = NewStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7602,7 +7757,7 @@ func (x *NewStep) String() string {
 func (*NewStep) ProtoMessage() {}
 
 func (x *NewStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[85]
+	mi := &file_fsm_fsm_proto_msgTypes[87]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7615,7 +7770,7 @@ func (x *NewStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewStep.ProtoReflect.Descriptor instead.
 func (*NewStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{85}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
 }
 
 func (x *NewStep) GetStep() *Step {
@@ -7654,7 +7809,7 @@ type StepRun struct {
 
 func (x *StepRun) Reset() {
 	*x = StepRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7666,7 +7821,7 @@ func (x *StepRun) String() string {
 func (*StepRun) ProtoMessage() {}
 
 func (x *StepRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[86]
+	mi := &file_fsm_fsm_proto_msgTypes[88]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7679,7 +7834,7 @@ func (x *StepRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRun.ProtoReflect.Descriptor instead.
 func (*StepRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{86}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
 }
 
 func (x *StepRun) GetKey() []byte {
@@ -7761,7 +7916,7 @@ type NewPart struct {
 
 func (x *NewPart) Reset() {
 	*x = NewPart{}
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7773,7 +7928,7 @@ func (x *NewPart) String() string {
 func (*NewPart) ProtoMessage() {}
 
 func (x *NewPart) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[87]
+	mi := &file_fsm_fsm_proto_msgTypes[89]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7786,7 +7941,7 @@ func (x *NewPart) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NewPart.ProtoReflect.Descriptor instead.
 func (*NewPart) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{87}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
 }
 
 func (x *NewPart) GetPart() uint32 {
@@ -7850,7 +8005,7 @@ type StepEnd struct {
 
 func (x *StepEnd) Reset() {
 	*x = StepEnd{}
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7862,7 +8017,7 @@ func (x *StepEnd) String() string {
 func (*StepEnd) ProtoMessage() {}
 
 func (x *StepEnd) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[88]
+	mi := &file_fsm_fsm_proto_msgTypes[90]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7875,7 +8030,7 @@ func (x *StepEnd) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepEnd.ProtoReflect.Descriptor instead.
 func (*StepEnd) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{88}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
 }
 
 func (x *StepEnd) GetKey() []byte {
@@ -7909,7 +8064,7 @@ type WorkflowCancel struct {
 
 func (x *WorkflowCancel) Reset() {
 	*x = WorkflowCancel{}
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7921,7 +8076,7 @@ func (x *WorkflowCancel) String() string {
 func (*WorkflowCancel) ProtoMessage() {}
 
 func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[89]
+	mi := &file_fsm_fsm_proto_msgTypes[91]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7934,7 +8089,7 @@ func (x *WorkflowCancel) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowCancel.ProtoReflect.Descriptor instead.
 func (*WorkflowCancel) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{89}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
 }
 
 func (x *WorkflowCancel) GetKey() []byte {
@@ -7956,7 +8111,7 @@ type WorkflowRerun struct {
 
 func (x *WorkflowRerun) Reset() {
 	*x = WorkflowRerun{}
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -7968,7 +8123,7 @@ func (x *WorkflowRerun) String() string {
 func (*WorkflowRerun) ProtoMessage() {}
 
 func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[90]
+	mi := &file_fsm_fsm_proto_msgTypes[92]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -7981,7 +8136,7 @@ func (x *WorkflowRerun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowRerun.ProtoReflect.Descriptor instead.
 func (*WorkflowRerun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{90}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
 }
 
 func (x *WorkflowRerun) GetKey() []byte {
@@ -8020,7 +8175,7 @@ type RerunStep struct {
 
 func (x *RerunStep) Reset() {
 	*x = RerunStep{}
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8032,7 +8187,7 @@ func (x *RerunStep) String() string {
 func (*RerunStep) ProtoMessage() {}
 
 func (x *RerunStep) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[91]
+	mi := &file_fsm_fsm_proto_msgTypes[93]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8045,7 +8200,7 @@ func (x *RerunStep) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use RerunStep.ProtoReflect.Descriptor instead.
 func (*RerunStep) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{91}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
 }
 
 func (x *RerunStep) GetStep() uint32 {
@@ -8103,7 +8258,7 @@ type WorkflowDelete struct {
 
 func (x *WorkflowDelete) Reset() {
 	*x = WorkflowDelete{}
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8115,7 +8270,7 @@ func (x *WorkflowDelete) String() string {
 func (*WorkflowDelete) ProtoMessage() {}
 
 func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[92]
+	mi := &file_fsm_fsm_proto_msgTypes[94]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8128,7 +8283,7 @@ func (x *WorkflowDelete) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use WorkflowDelete.ProtoReflect.Descriptor instead.
 func (*WorkflowDelete) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{92}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
 }
 
 func (x *WorkflowDelete) GetKey() []byte {
@@ -8173,7 +8328,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8185,7 +8340,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[93]
+	mi := &file_fsm_fsm_proto_msgTypes[95]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8198,7 +8353,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{93}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -8267,7 +8422,7 @@ type Batch struct {
 
 func (x *Batch) Reset() {
 	*x = Batch{}
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8279,7 +8434,7 @@ func (x *Batch) String() string {
 func (*Batch) ProtoMessage() {}
 
 func (x *Batch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[94]
+	mi := &file_fsm_fsm_proto_msgTypes[96]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8292,7 +8447,7 @@ func (x *Batch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Batch.ProtoReflect.Descriptor instead.
 func (*Batch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{94}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
 }
 
 func (x *Batch) GetCommands() []*Command {
@@ -8313,7 +8468,7 @@ type Outcomes struct {
 
 func (x *Outcomes) Reset() {
 	*x = Outcomes{}
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8325,7 +8480,7 @@ func (x *Outcomes) String() string {
 func (*Outcomes) ProtoMessage() {}
 
 func (x *Outcomes) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[95]
+	mi := &file_fsm_fsm_proto_msgTypes[97]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8338,7 +8493,7 @@ func (x *Outcomes) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcomes.ProtoReflect.Descriptor instead.
 func (*Outcomes) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{95}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
 }
 
 func (x *Outcomes) GetOutcomes() []*Outcome {
@@ -8426,14 +8581,15 @@ type Task struct {
 	Unconfirmed   bool `protobuf:"varint,67,opt,name=unconfirmed,proto3" json:"unconfirmed,omitempty"`                       // the current attempt waits for its Begin
 	Cancelled     bool `protobuf:"varint,68,opt,name=cancelled,proto3" json:"cancelled,omitempty"`                           // see Cancel.let_finish
 	FilesDeleted  bool `protobuf:"varint,75,opt,name=files_deleted,json=filesDeleted,proto3" json:"files_deleted,omitempty"` // see FilesDelete
-	Program       bool `protobuf:"varint,90,opt,name=program,proto3" json:"program,omitempty"`                               // see NewTask
+	Program       bool `protobuf:"varint,90,opt,name=program,proto3" json:"program,omitempty"`                               // this and the next are as in NewTask
+	Open          bool `protobuf:"varint,91,opt,name=open,proto3" json:"open,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Task) Reset() {
 	*x = Task{}
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8445,7 +8601,7 @@ func (x *Task) String() string {
 func (*Task) ProtoMessage() {}
 
 func (x *Task) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[96]
+	mi := &file_fsm_fsm_proto_msgTypes[98]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8458,7 +8614,7 @@ func (x *Task) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Task.ProtoReflect.Descriptor instead.
 func (*Task) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{96}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
 }
 
 func (x *Task) GetKey() []byte {
@@ -8937,6 +9093,13 @@ func (x *Task) GetProgram() bool {
 	return false
 }
 
+func (x *Task) GetOpen() bool {
+	if x != nil {
+		return x.Open
+	}
+	return false
+}
+
 // Graph says how values flow to and from a task. See inputs.go and lineage.go.
 type Graph struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -8957,7 +9120,7 @@ type Graph struct {
 
 func (x *Graph) Reset() {
 	*x = Graph{}
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -8969,7 +9132,7 @@ func (x *Graph) String() string {
 func (*Graph) ProtoMessage() {}
 
 func (x *Graph) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[97]
+	mi := &file_fsm_fsm_proto_msgTypes[99]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -8982,7 +9145,7 @@ func (x *Graph) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Graph.ProtoReflect.Descriptor instead.
 func (*Graph) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{97}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
 }
 
 func (x *Graph) GetInputs() uint32 {
@@ -9079,7 +9242,7 @@ type Input struct {
 
 func (x *Input) Reset() {
 	*x = Input{}
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9091,7 +9254,7 @@ func (x *Input) String() string {
 func (*Input) ProtoMessage() {}
 
 func (x *Input) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[98]
+	mi := &file_fsm_fsm_proto_msgTypes[100]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9104,7 +9267,7 @@ func (x *Input) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Input.ProtoReflect.Descriptor instead.
 func (*Input) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{98}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
 }
 
 func (x *Input) GetKey() []byte {
@@ -9166,7 +9329,7 @@ type Inputs struct {
 
 func (x *Inputs) Reset() {
 	*x = Inputs{}
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9178,7 +9341,7 @@ func (x *Inputs) String() string {
 func (*Inputs) ProtoMessage() {}
 
 func (x *Inputs) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[99]
+	mi := &file_fsm_fsm_proto_msgTypes[101]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9191,7 +9354,7 @@ func (x *Inputs) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Inputs.ProtoReflect.Descriptor instead.
 func (*Inputs) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{99}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
 }
 
 func (x *Inputs) GetInputs() []*Input {
@@ -9236,7 +9399,7 @@ type Run struct {
 
 func (x *Run) Reset() {
 	*x = Run{}
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9248,7 +9411,7 @@ func (x *Run) String() string {
 func (*Run) ProtoMessage() {}
 
 func (x *Run) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[100]
+	mi := &file_fsm_fsm_proto_msgTypes[102]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9261,7 +9424,7 @@ func (x *Run) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Run.ProtoReflect.Descriptor instead.
 func (*Run) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{100}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
 }
 
 func (x *Run) GetOwner() string {
@@ -9437,7 +9600,7 @@ type Ended struct {
 
 func (x *Ended) Reset() {
 	*x = Ended{}
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9449,7 +9612,7 @@ func (x *Ended) String() string {
 func (*Ended) ProtoMessage() {}
 
 func (x *Ended) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[101]
+	mi := &file_fsm_fsm_proto_msgTypes[103]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9462,7 +9625,7 @@ func (x *Ended) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Ended.ProtoReflect.Descriptor instead.
 func (*Ended) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{101}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
 }
 
 func (x *Ended) GetDone() int64 {
@@ -9506,7 +9669,7 @@ type Used struct {
 
 func (x *Used) Reset() {
 	*x = Used{}
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9518,7 +9681,7 @@ func (x *Used) String() string {
 func (*Used) ProtoMessage() {}
 
 func (x *Used) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[102]
+	mi := &file_fsm_fsm_proto_msgTypes[104]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9531,7 +9694,7 @@ func (x *Used) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Used.ProtoReflect.Descriptor instead.
 func (*Used) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{102}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
 }
 
 func (x *Used) GetTasks() int64 {
@@ -9629,7 +9792,7 @@ type TaskCache struct {
 
 func (x *TaskCache) Reset() {
 	*x = TaskCache{}
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9641,7 +9804,7 @@ func (x *TaskCache) String() string {
 func (*TaskCache) ProtoMessage() {}
 
 func (x *TaskCache) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[103]
+	mi := &file_fsm_fsm_proto_msgTypes[105]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9654,7 +9817,7 @@ func (x *TaskCache) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskCache.ProtoReflect.Descriptor instead.
 func (*TaskCache) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{103}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
 }
 
 func (x *TaskCache) GetOptions() *Cache {
@@ -9710,7 +9873,7 @@ type ScheduleTick struct {
 
 func (x *ScheduleTick) Reset() {
 	*x = ScheduleTick{}
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9722,7 +9885,7 @@ func (x *ScheduleTick) String() string {
 func (*ScheduleTick) ProtoMessage() {}
 
 func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[104]
+	mi := &file_fsm_fsm_proto_msgTypes[106]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9735,7 +9898,7 @@ func (x *ScheduleTick) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleTick.ProtoReflect.Descriptor instead.
 func (*ScheduleTick) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{104}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
 }
 
 func (x *ScheduleTick) GetName() string {
@@ -9771,7 +9934,7 @@ type Workflow struct {
 
 func (x *Workflow) Reset() {
 	*x = Workflow{}
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9783,7 +9946,7 @@ func (x *Workflow) String() string {
 func (*Workflow) ProtoMessage() {}
 
 func (x *Workflow) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[105]
+	mi := &file_fsm_fsm_proto_msgTypes[107]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9796,7 +9959,7 @@ func (x *Workflow) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Workflow.ProtoReflect.Descriptor instead.
 func (*Workflow) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{105}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
 }
 
 func (x *Workflow) GetKey() []byte {
@@ -9888,7 +10051,7 @@ type Step struct {
 
 func (x *Step) Reset() {
 	*x = Step{}
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9900,7 +10063,7 @@ func (x *Step) String() string {
 func (*Step) ProtoMessage() {}
 
 func (x *Step) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[106]
+	mi := &file_fsm_fsm_proto_msgTypes[108]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -9913,7 +10076,7 @@ func (x *Step) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Step.ProtoReflect.Descriptor instead.
 func (*Step) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{106}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
 }
 
 func (x *Step) GetName() string {
@@ -9985,7 +10148,7 @@ type StepRef struct {
 
 func (x *StepRef) Reset() {
 	*x = StepRef{}
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -9997,7 +10160,7 @@ func (x *StepRef) String() string {
 func (*StepRef) ProtoMessage() {}
 
 func (x *StepRef) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[107]
+	mi := &file_fsm_fsm_proto_msgTypes[109]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10010,7 +10173,7 @@ func (x *StepRef) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepRef.ProtoReflect.Descriptor instead.
 func (*StepRef) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{107}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
 }
 
 func (x *StepRef) GetWorkflow() []byte {
@@ -10055,7 +10218,7 @@ type StepParts struct {
 
 func (x *StepParts) Reset() {
 	*x = StepParts{}
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10067,7 +10230,7 @@ func (x *StepParts) String() string {
 func (*StepParts) ProtoMessage() {}
 
 func (x *StepParts) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[108]
+	mi := &file_fsm_fsm_proto_msgTypes[110]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10080,7 +10243,7 @@ func (x *StepParts) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use StepParts.ProtoReflect.Descriptor instead.
 func (*StepParts) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{108}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
 }
 
 func (x *StepParts) GetFirstKey() []byte {
@@ -10130,7 +10293,7 @@ type Progress struct {
 
 func (x *Progress) Reset() {
 	*x = Progress{}
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10142,7 +10305,7 @@ func (x *Progress) String() string {
 func (*Progress) ProtoMessage() {}
 
 func (x *Progress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[109]
+	mi := &file_fsm_fsm_proto_msgTypes[111]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10155,7 +10318,7 @@ func (x *Progress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Progress.ProtoReflect.Descriptor instead.
 func (*Progress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{109}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
 }
 
 func (x *Progress) GetFraction() float64 {
@@ -10191,7 +10354,7 @@ type Explanation struct {
 
 func (x *Explanation) Reset() {
 	*x = Explanation{}
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10203,7 +10366,7 @@ func (x *Explanation) String() string {
 func (*Explanation) ProtoMessage() {}
 
 func (x *Explanation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[110]
+	mi := &file_fsm_fsm_proto_msgTypes[112]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10216,7 +10379,7 @@ func (x *Explanation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Explanation.ProtoReflect.Descriptor instead.
 func (*Explanation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{110}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
 }
 
 func (x *Explanation) GetReason() string {
@@ -10251,7 +10414,7 @@ type NodeReason struct {
 
 func (x *NodeReason) Reset() {
 	*x = NodeReason{}
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10263,7 +10426,7 @@ func (x *NodeReason) String() string {
 func (*NodeReason) ProtoMessage() {}
 
 func (x *NodeReason) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[111]
+	mi := &file_fsm_fsm_proto_msgTypes[113]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10276,7 +10439,7 @@ func (x *NodeReason) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeReason.ProtoReflect.Descriptor instead.
 func (*NodeReason) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{111}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
 }
 
 func (x *NodeReason) GetNode() string {
@@ -10310,7 +10473,7 @@ type PastAttempt struct {
 
 func (x *PastAttempt) Reset() {
 	*x = PastAttempt{}
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10322,7 +10485,7 @@ func (x *PastAttempt) String() string {
 func (*PastAttempt) ProtoMessage() {}
 
 func (x *PastAttempt) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[112]
+	mi := &file_fsm_fsm_proto_msgTypes[114]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10335,7 +10498,7 @@ func (x *PastAttempt) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PastAttempt.ProtoReflect.Descriptor instead.
 func (*PastAttempt) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{112}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
 }
 
 func (x *PastAttempt) GetAttempt() uint32 {
@@ -10424,7 +10587,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10436,7 +10599,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[113]
+	mi := &file_fsm_fsm_proto_msgTypes[115]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10449,7 +10612,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{113}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
 }
 
 func (x *Node) GetNumber() uint32 {
@@ -10604,7 +10767,7 @@ type Invited struct {
 
 func (x *Invited) Reset() {
 	*x = Invited{}
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10616,7 +10779,7 @@ func (x *Invited) String() string {
 func (*Invited) ProtoMessage() {}
 
 func (x *Invited) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[114]
+	mi := &file_fsm_fsm_proto_msgTypes[116]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10629,7 +10792,7 @@ func (x *Invited) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invited.ProtoReflect.Descriptor instead.
 func (*Invited) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{114}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
 }
 
 func (x *Invited) GetUsers() []string {
@@ -10664,7 +10827,7 @@ type Drain struct {
 
 func (x *Drain) Reset() {
 	*x = Drain{}
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10676,7 +10839,7 @@ func (x *Drain) String() string {
 func (*Drain) ProtoMessage() {}
 
 func (x *Drain) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[115]
+	mi := &file_fsm_fsm_proto_msgTypes[117]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10689,7 +10852,7 @@ func (x *Drain) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Drain.ProtoReflect.Descriptor instead.
 func (*Drain) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{115}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
 }
 
 func (x *Drain) GetSinceMs() int64 {
@@ -10722,7 +10885,7 @@ type Pack struct {
 
 func (x *Pack) Reset() {
 	*x = Pack{}
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10734,7 +10897,7 @@ func (x *Pack) String() string {
 func (*Pack) ProtoMessage() {}
 
 func (x *Pack) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[116]
+	mi := &file_fsm_fsm_proto_msgTypes[118]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10747,7 +10910,7 @@ func (x *Pack) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Pack.ProtoReflect.Descriptor instead.
 func (*Pack) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{116}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
 }
 
 func (x *Pack) GetName() string {
@@ -10803,7 +10966,7 @@ type ScriptRun struct {
 
 func (x *ScriptRun) Reset() {
 	*x = ScriptRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10815,7 +10978,7 @@ func (x *ScriptRun) String() string {
 func (*ScriptRun) ProtoMessage() {}
 
 func (x *ScriptRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[117]
+	mi := &file_fsm_fsm_proto_msgTypes[119]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10828,7 +10991,7 @@ func (x *ScriptRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScriptRun.ProtoReflect.Descriptor instead.
 func (*ScriptRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{117}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
 }
 
 func (x *ScriptRun) GetUser() string {
@@ -10870,7 +11033,7 @@ type PackRelease struct {
 
 func (x *PackRelease) Reset() {
 	*x = PackRelease{}
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -10882,7 +11045,7 @@ func (x *PackRelease) String() string {
 func (*PackRelease) ProtoMessage() {}
 
 func (x *PackRelease) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[118]
+	mi := &file_fsm_fsm_proto_msgTypes[120]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -10895,7 +11058,7 @@ func (x *PackRelease) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use PackRelease.ProtoReflect.Descriptor instead.
 func (*PackRelease) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{118}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
 }
 
 func (x *PackRelease) GetRelease() string {
@@ -11016,7 +11179,7 @@ type Schedule struct {
 
 func (x *Schedule) Reset() {
 	*x = Schedule{}
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11028,7 +11191,7 @@ func (x *Schedule) String() string {
 func (*Schedule) ProtoMessage() {}
 
 func (x *Schedule) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[119]
+	mi := &file_fsm_fsm_proto_msgTypes[121]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11041,7 +11204,7 @@ func (x *Schedule) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Schedule.ProtoReflect.Descriptor instead.
 func (*Schedule) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{119}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
 }
 
 func (x *Schedule) GetName() string {
@@ -11136,7 +11299,7 @@ type ScheduleRun struct {
 
 func (x *ScheduleRun) Reset() {
 	*x = ScheduleRun{}
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11148,7 +11311,7 @@ func (x *ScheduleRun) String() string {
 func (*ScheduleRun) ProtoMessage() {}
 
 func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[120]
+	mi := &file_fsm_fsm_proto_msgTypes[122]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11161,7 +11324,7 @@ func (x *ScheduleRun) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ScheduleRun.ProtoReflect.Descriptor instead.
 func (*ScheduleRun) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{120}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
 }
 
 func (x *ScheduleRun) GetTickMs() int64 {
@@ -11228,7 +11391,7 @@ type User struct {
 
 func (x *User) Reset() {
 	*x = User{}
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11240,7 +11403,7 @@ func (x *User) String() string {
 func (*User) ProtoMessage() {}
 
 func (x *User) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[121]
+	mi := &file_fsm_fsm_proto_msgTypes[123]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11253,7 +11416,7 @@ func (x *User) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use User.ProtoReflect.Descriptor instead.
 func (*User) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{121}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
 }
 
 func (x *User) GetName() string {
@@ -11344,7 +11507,7 @@ type SigningKeys struct {
 
 func (x *SigningKeys) Reset() {
 	*x = SigningKeys{}
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11356,7 +11519,7 @@ func (x *SigningKeys) String() string {
 func (*SigningKeys) ProtoMessage() {}
 
 func (x *SigningKeys) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[122]
+	mi := &file_fsm_fsm_proto_msgTypes[124]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11369,7 +11532,7 @@ func (x *SigningKeys) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKeys.ProtoReflect.Descriptor instead.
 func (*SigningKeys) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{122}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
 }
 
 func (x *SigningKeys) GetKeys() []*SigningKey {
@@ -11402,7 +11565,7 @@ type SigningKey struct {
 
 func (x *SigningKey) Reset() {
 	*x = SigningKey{}
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11414,7 +11577,7 @@ func (x *SigningKey) String() string {
 func (*SigningKey) ProtoMessage() {}
 
 func (x *SigningKey) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[123]
+	mi := &file_fsm_fsm_proto_msgTypes[125]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11427,7 +11590,7 @@ func (x *SigningKey) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SigningKey.ProtoReflect.Descriptor instead.
 func (*SigningKey) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{123}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
 }
 
 func (x *SigningKey) GetId() string {
@@ -11494,7 +11657,7 @@ type SecretRotation struct {
 
 func (x *SecretRotation) Reset() {
 	*x = SecretRotation{}
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11506,7 +11669,7 @@ func (x *SecretRotation) String() string {
 func (*SecretRotation) ProtoMessage() {}
 
 func (x *SecretRotation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[124]
+	mi := &file_fsm_fsm_proto_msgTypes[126]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11519,7 +11682,7 @@ func (x *SecretRotation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SecretRotation.ProtoReflect.Descriptor instead.
 func (*SecretRotation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{124}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
 }
 
 func (x *SecretRotation) GetFrom() string {
@@ -11577,7 +11740,7 @@ type Authority struct {
 
 func (x *Authority) Reset() {
 	*x = Authority{}
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11589,7 +11752,7 @@ func (x *Authority) String() string {
 func (*Authority) ProtoMessage() {}
 
 func (x *Authority) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[125]
+	mi := &file_fsm_fsm_proto_msgTypes[127]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11602,7 +11765,7 @@ func (x *Authority) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Authority.ProtoReflect.Descriptor instead.
 func (*Authority) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{125}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
 }
 
 func (x *Authority) GetCertificate() []byte {
@@ -11658,7 +11821,7 @@ type Invitation struct {
 
 func (x *Invitation) Reset() {
 	*x = Invitation{}
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11670,7 +11833,7 @@ func (x *Invitation) String() string {
 func (*Invitation) ProtoMessage() {}
 
 func (x *Invitation) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[126]
+	mi := &file_fsm_fsm_proto_msgTypes[128]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11683,7 +11846,7 @@ func (x *Invitation) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Invitation.ProtoReflect.Descriptor instead.
 func (*Invitation) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{126}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{128}
 }
 
 func (x *Invitation) GetId() string {
@@ -11817,7 +11980,7 @@ type NodeCredential struct {
 
 func (x *NodeCredential) Reset() {
 	*x = NodeCredential{}
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11829,7 +11992,7 @@ func (x *NodeCredential) String() string {
 func (*NodeCredential) ProtoMessage() {}
 
 func (x *NodeCredential) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[127]
+	mi := &file_fsm_fsm_proto_msgTypes[129]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11842,7 +12005,7 @@ func (x *NodeCredential) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use NodeCredential.ProtoReflect.Descriptor instead.
 func (*NodeCredential) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{127}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{129}
 }
 
 func (x *NodeCredential) GetNodeId() string {
@@ -11931,7 +12094,7 @@ type EnvVariable struct {
 
 func (x *EnvVariable) Reset() {
 	*x = EnvVariable{}
-	mi := &file_fsm_fsm_proto_msgTypes[128]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -11943,7 +12106,7 @@ func (x *EnvVariable) String() string {
 func (*EnvVariable) ProtoMessage() {}
 
 func (x *EnvVariable) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[128]
+	mi := &file_fsm_fsm_proto_msgTypes[130]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -11956,7 +12119,7 @@ func (x *EnvVariable) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use EnvVariable.ProtoReflect.Descriptor instead.
 func (*EnvVariable) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{128}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{130}
 }
 
 func (x *EnvVariable) GetName() string {
@@ -12027,7 +12190,7 @@ type Webhook struct {
 
 func (x *Webhook) Reset() {
 	*x = Webhook{}
-	mi := &file_fsm_fsm_proto_msgTypes[129]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12039,7 +12202,7 @@ func (x *Webhook) String() string {
 func (*Webhook) ProtoMessage() {}
 
 func (x *Webhook) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[129]
+	mi := &file_fsm_fsm_proto_msgTypes[131]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12052,7 +12215,7 @@ func (x *Webhook) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Webhook.ProtoReflect.Descriptor instead.
 func (*Webhook) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{129}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{131}
 }
 
 func (x *Webhook) GetName() string {
@@ -12140,7 +12303,7 @@ type TypeLimit struct {
 
 func (x *TypeLimit) Reset() {
 	*x = TypeLimit{}
-	mi := &file_fsm_fsm_proto_msgTypes[130]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12152,7 +12315,7 @@ func (x *TypeLimit) String() string {
 func (*TypeLimit) ProtoMessage() {}
 
 func (x *TypeLimit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[130]
+	mi := &file_fsm_fsm_proto_msgTypes[132]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12165,7 +12328,7 @@ func (x *TypeLimit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TypeLimit.ProtoReflect.Descriptor instead.
 func (*TypeLimit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{130}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
 }
 
 func (x *TypeLimit) GetType() string {
@@ -12221,7 +12384,7 @@ type AuditBatch struct {
 
 func (x *AuditBatch) Reset() {
 	*x = AuditBatch{}
-	mi := &file_fsm_fsm_proto_msgTypes[131]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12233,7 +12396,7 @@ func (x *AuditBatch) String() string {
 func (*AuditBatch) ProtoMessage() {}
 
 func (x *AuditBatch) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[131]
+	mi := &file_fsm_fsm_proto_msgTypes[133]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12246,7 +12409,7 @@ func (x *AuditBatch) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AuditBatch.ProtoReflect.Descriptor instead.
 func (*AuditBatch) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{131}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
 }
 
 func (x *AuditBatch) GetTimeMs() int64 {
@@ -12280,7 +12443,7 @@ type Audit struct {
 
 func (x *Audit) Reset() {
 	*x = Audit{}
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12292,7 +12455,7 @@ func (x *Audit) String() string {
 func (*Audit) ProtoMessage() {}
 
 func (x *Audit) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[132]
+	mi := &file_fsm_fsm_proto_msgTypes[134]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12305,7 +12468,7 @@ func (x *Audit) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Audit.ProtoReflect.Descriptor instead.
 func (*Audit) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{132}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
 }
 
 func (x *Audit) GetUser() string {
@@ -12376,7 +12539,7 @@ type IdempotencyRecord struct {
 
 func (x *IdempotencyRecord) Reset() {
 	*x = IdempotencyRecord{}
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12388,7 +12551,7 @@ func (x *IdempotencyRecord) String() string {
 func (*IdempotencyRecord) ProtoMessage() {}
 
 func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[133]
+	mi := &file_fsm_fsm_proto_msgTypes[135]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12401,7 +12564,7 @@ func (x *IdempotencyRecord) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use IdempotencyRecord.ProtoReflect.Descriptor instead.
 func (*IdempotencyRecord) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{133}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{135}
 }
 
 func (x *IdempotencyRecord) GetBodyHash() []byte {
@@ -12438,7 +12601,7 @@ type AssignmentNotice struct {
 
 func (x *AssignmentNotice) Reset() {
 	*x = AssignmentNotice{}
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[136]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12450,7 +12613,7 @@ func (x *AssignmentNotice) String() string {
 func (*AssignmentNotice) ProtoMessage() {}
 
 func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[134]
+	mi := &file_fsm_fsm_proto_msgTypes[136]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12463,7 +12626,7 @@ func (x *AssignmentNotice) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use AssignmentNotice.ProtoReflect.Descriptor instead.
 func (*AssignmentNotice) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{134}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{136}
 }
 
 func (x *AssignmentNotice) GetIndex() uint64 {
@@ -12518,7 +12681,7 @@ type Heartbeat struct {
 
 func (x *Heartbeat) Reset() {
 	*x = Heartbeat{}
-	mi := &file_fsm_fsm_proto_msgTypes[135]
+	mi := &file_fsm_fsm_proto_msgTypes[137]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12530,7 +12693,7 @@ func (x *Heartbeat) String() string {
 func (*Heartbeat) ProtoMessage() {}
 
 func (x *Heartbeat) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[135]
+	mi := &file_fsm_fsm_proto_msgTypes[137]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12543,7 +12706,7 @@ func (x *Heartbeat) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Heartbeat.ProtoReflect.Descriptor instead.
 func (*Heartbeat) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{135}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{137}
 }
 
 func (x *Heartbeat) GetNodeBoot() *NodeBoot {
@@ -12683,7 +12846,7 @@ type ModelWorkers struct {
 
 func (x *ModelWorkers) Reset() {
 	*x = ModelWorkers{}
-	mi := &file_fsm_fsm_proto_msgTypes[136]
+	mi := &file_fsm_fsm_proto_msgTypes[138]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12695,7 +12858,7 @@ func (x *ModelWorkers) String() string {
 func (*ModelWorkers) ProtoMessage() {}
 
 func (x *ModelWorkers) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[136]
+	mi := &file_fsm_fsm_proto_msgTypes[138]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12708,7 +12871,7 @@ func (x *ModelWorkers) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use ModelWorkers.ProtoReflect.Descriptor instead.
 func (*ModelWorkers) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{136}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{138}
 }
 
 func (x *ModelWorkers) GetPack() string {
@@ -12736,7 +12899,7 @@ type Card struct {
 
 func (x *Card) Reset() {
 	*x = Card{}
-	mi := &file_fsm_fsm_proto_msgTypes[137]
+	mi := &file_fsm_fsm_proto_msgTypes[139]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12748,7 +12911,7 @@ func (x *Card) String() string {
 func (*Card) ProtoMessage() {}
 
 func (x *Card) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[137]
+	mi := &file_fsm_fsm_proto_msgTypes[139]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12761,7 +12924,7 @@ func (x *Card) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Card.ProtoReflect.Descriptor instead.
 func (*Card) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{137}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{139}
 }
 
 func (x *Card) GetHeld() []uint32 {
@@ -12790,7 +12953,7 @@ type HeldGroup struct {
 
 func (x *HeldGroup) Reset() {
 	*x = HeldGroup{}
-	mi := &file_fsm_fsm_proto_msgTypes[138]
+	mi := &file_fsm_fsm_proto_msgTypes[140]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12802,7 +12965,7 @@ func (x *HeldGroup) String() string {
 func (*HeldGroup) ProtoMessage() {}
 
 func (x *HeldGroup) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[138]
+	mi := &file_fsm_fsm_proto_msgTypes[140]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12815,7 +12978,7 @@ func (x *HeldGroup) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use HeldGroup.ProtoReflect.Descriptor instead.
 func (*HeldGroup) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{138}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{140}
 }
 
 func (x *HeldGroup) GetPack() string {
@@ -12852,7 +13015,7 @@ type TaskProgress struct {
 
 func (x *TaskProgress) Reset() {
 	*x = TaskProgress{}
-	mi := &file_fsm_fsm_proto_msgTypes[139]
+	mi := &file_fsm_fsm_proto_msgTypes[141]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -12864,7 +13027,7 @@ func (x *TaskProgress) String() string {
 func (*TaskProgress) ProtoMessage() {}
 
 func (x *TaskProgress) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[139]
+	mi := &file_fsm_fsm_proto_msgTypes[141]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -12877,7 +13040,7 @@ func (x *TaskProgress) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use TaskProgress.ProtoReflect.Descriptor instead.
 func (*TaskProgress) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{139}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{141}
 }
 
 func (x *TaskProgress) GetKey() []byte {
@@ -13026,8 +13189,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05tasks\x18\x01 \x03(\v2\x14.pytasks.fsm.NewTaskR\x05tasks\x12'\n" +
 	"\x0fidempotency_key\x18\x02 \x01(\tR\x0eidempotencyKey\x12\x1b\n" +
 	"\tbody_hash\x18\x03 \x01(\fR\bbodyHash\x12\x1e\n" +
-	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\xfb\n" +
-	"\n" +
+	"\vkeep_key_ms\x18\x04 \x01(\x03R\tkeepKeyMs\"\x95\v\n" +
 	"\aNewTask\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -13069,7 +13231,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\areaders\x18- \x01(\rB\x04\xc0\x8b$\x04R\areaders\x12)\n" +
 	"\rprogram_start\x18. \x01(\x06B\x04\xc0\x8b$\x05R\fprogramStart\x12\x1c\n" +
 	"\x06folder\x18/ \x01(\fB\x04\xc0\x8b$\x05R\x06folder\x12\x1e\n" +
-	"\aprogram\x180 \x01(\bB\x04\xc0\x8b$\x05R\aprogram\"\x83\x01\n" +
+	"\aprogram\x180 \x01(\bB\x04\xc0\x8b$\x05R\aprogram\x12\x18\n" +
+	"\x04open\x181 \x01(\bB\x04\xc0\x8b$\x06R\x04open\"\x83\x01\n" +
 	"\x06Resume\x12\x18\n" +
 	"\x04keys\x18\x01 \x01(\fB\x04\xc0\x8b$\x04R\x04keys\x12\x18\n" +
 	"\x04code\x18\x02 \x01(\fB\x04\xc0\x8b$\x04R\x04code\x12%\n" +
@@ -13205,7 +13368,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"value_blob\x18\x05 \x01(\v2\x11.pytasks.fsm.BlobR\tvalueBlob\x12'\n" +
 	"\x05files\x18\x06 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12\x18\n" +
-	"\arelease\x18\a \x01(\tR\arelease\"\xdd\x04\n" +
+	"\arelease\x18\a \x01(\tR\arelease\"\xf7\x04\n" +
 	"\x06Finish\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
 	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
@@ -13226,7 +13389,18 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05again\x18\x0e \x01(\v2\x12.pytasks.fsm.AgainB\x04\xc0\x8b$\x03R\x05again\x12\x1e\n" +
 	"\aaborted\x18\x0f \x01(\bB\x04\xc0\x8b$\x03R\aaborted\x121\n" +
 	"\x05usage\x18\x10 \x01(\v2\x15.pytasks.fsm.MeasuredB\x04\xc0\x8b$\x04R\x05usage\x12+\n" +
-	"\x04held\x18\x11 \x01(\v2\x11.pytasks.fsm.HeldB\x04\xc0\x8b$\x04R\x04held\"\xba\x01\n" +
+	"\x04held\x18\x11 \x01(\v2\x11.pytasks.fsm.HeldB\x04\xc0\x8b$\x04R\x04held\x12\x18\n" +
+	"\x04args\x18\x12 \x01(\fB\x04\xc0\x8b$\x06R\x04args\"{\n" +
+	"\vOpenRequest\x12\x10\n" +
+	"\x03key\x18\x01 \x01(\fR\x03key\x12\x18\n" +
+	"\aattempt\x18\x02 \x01(\rR\aattempt\x12\x16\n" +
+	"\x06number\x18\x03 \x01(\x04R\x06number\x12\x12\n" +
+	"\x04args\x18\x04 \x01(\fR\x04args\x12\x14\n" +
+	"\x05calls\x18\x05 \x01(\rR\x05calls\"Q\n" +
+	"\tOpenReply\x12\x12\n" +
+	"\x04open\x18\x01 \x01(\bR\x04open\x12\x18\n" +
+	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\"\xba\x01\n" +
 	"\x04Held\x12-\n" +
 	"\x05value\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x04R\x05value\x12-\n" +
 	"\x05files\x18\x02 \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x04R\x05files\x128\n" +
@@ -13604,7 +13778,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bcommands\x18\x01 \x03(\v2\x14.pytasks.fsm.CommandR\bcommands\"R\n" +
 	"\bOutcomes\x120\n" +
 	"\boutcomes\x18\x01 \x03(\v2\x14.pytasks.fsm.OutcomeR\boutcomes\x12\x14\n" +
-	"\x05index\x18\x02 \x01(\x04R\x05index\"\xb9\x12\n" +
+	"\x05index\x18\x02 \x01(\x04R\x05index\"\xcd\x12\n" +
 	"\x04Task\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x1b\n" +
 	"\tcustom_id\x18\x02 \x01(\tR\bcustomId\x12\x12\n" +
@@ -13683,7 +13857,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vunconfirmed\x18C \x01(\bR\vunconfirmed\x12\x1c\n" +
 	"\tcancelled\x18D \x01(\bR\tcancelled\x12#\n" +
 	"\rfiles_deleted\x18K \x01(\bR\ffilesDeleted\x12\x18\n" +
-	"\aprogram\x18Z \x01(\bR\aprogram\"\xda\x02\n" +
+	"\aprogram\x18Z \x01(\bR\aprogram\x12\x12\n" +
+	"\x04open\x18[ \x01(\bR\x04open\"\xda\x02\n" +
 	"\x05Graph\x12\x16\n" +
 	"\x06inputs\x18\x01 \x01(\rR\x06inputs\x12!\n" +
 	"\ffailed_input\x18\x02 \x01(\tR\vfailedInput\x12\x18\n" +
@@ -14126,7 +14301,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 2)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 140)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 142)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Status)(0),                       // 0: pytasks.fsm.Status
 	(Code)(0),                         // 1: pytasks.fsm.Code
@@ -14162,168 +14337,170 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*Checkpoint)(nil),                // 31: pytasks.fsm.Checkpoint
 	(*Saved)(nil),                     // 32: pytasks.fsm.Saved
 	(*Finish)(nil),                    // 33: pytasks.fsm.Finish
-	(*Held)(nil),                      // 34: pytasks.fsm.Held
-	(*Measured)(nil),                  // 35: pytasks.fsm.Measured
-	(*Again)(nil),                     // 36: pytasks.fsm.Again
-	(*Failure)(nil),                   // 37: pytasks.fsm.Failure
-	(*Requeue)(nil),                   // 38: pytasks.fsm.Requeue
-	(*LostInput)(nil),                 // 39: pytasks.fsm.LostInput
-	(*Cancel)(nil),                    // 40: pytasks.fsm.Cancel
-	(*TaskDelete)(nil),                // 41: pytasks.fsm.TaskDelete
-	(*FilesDelete)(nil),               // 42: pytasks.fsm.FilesDelete
-	(*TaskRest)(nil),                  // 43: pytasks.fsm.TaskRest
-	(*Tick)(nil),                      // 44: pytasks.fsm.Tick
-	(*Purge)(nil),                     // 45: pytasks.fsm.Purge
-	(*NodeUp)(nil),                    // 46: pytasks.fsm.NodeUp
-	(*Platform)(nil),                  // 47: pytasks.fsm.Platform
-	(*Isolation)(nil),                 // 48: pytasks.fsm.Isolation
-	(*Label)(nil),                     // 49: pytasks.fsm.Label
-	(*NodeDown)(nil),                  // 50: pytasks.fsm.NodeDown
-	(*NodeDrain)(nil),                 // 51: pytasks.fsm.NodeDrain
-	(*NodeLabel)(nil),                 // 52: pytasks.fsm.NodeLabel
-	(*PackPut)(nil),                   // 53: pytasks.fsm.PackPut
-	(*PackUse)(nil),                   // 54: pytasks.fsm.PackUse
-	(*PackRemove)(nil),                // 55: pytasks.fsm.PackRemove
-	(*NodePacks)(nil),                 // 56: pytasks.fsm.NodePacks
-	(*UserPut)(nil),                   // 57: pytasks.fsm.UserPut
-	(*UserRemove)(nil),                // 58: pytasks.fsm.UserRemove
-	(*ApiKeyAdd)(nil),                 // 59: pytasks.fsm.ApiKeyAdd
-	(*ApiKeyRevoke)(nil),              // 60: pytasks.fsm.ApiKeyRevoke
-	(*ApiKeyUse)(nil),                 // 61: pytasks.fsm.ApiKeyUse
-	(*ApiKey)(nil),                    // 62: pytasks.fsm.ApiKey
-	(*SigningKeysPut)(nil),            // 63: pytasks.fsm.SigningKeysPut
-	(*SecretRotate)(nil),              // 64: pytasks.fsm.SecretRotate
-	(*AuthorityPut)(nil),              // 65: pytasks.fsm.AuthorityPut
-	(*InvitationPut)(nil),             // 66: pytasks.fsm.InvitationPut
-	(*InvitationRemove)(nil),          // 67: pytasks.fsm.InvitationRemove
-	(*InvitationRedeem)(nil),          // 68: pytasks.fsm.InvitationRedeem
-	(*CredentialRemove)(nil),          // 69: pytasks.fsm.CredentialRemove
-	(*ClockStep)(nil),                 // 70: pytasks.fsm.ClockStep
-	(*EnvPut)(nil),                    // 71: pytasks.fsm.EnvPut
-	(*EnvRemove)(nil),                 // 72: pytasks.fsm.EnvRemove
-	(*WebhookPut)(nil),                // 73: pytasks.fsm.WebhookPut
-	(*WebhookRemove)(nil),             // 74: pytasks.fsm.WebhookRemove
-	(*WebhookAck)(nil),                // 75: pytasks.fsm.WebhookAck
-	(*WebhookProgress)(nil),           // 76: pytasks.fsm.WebhookProgress
-	(*WebhookRetry)(nil),              // 77: pytasks.fsm.WebhookRetry
-	(*FilePut)(nil),                   // 78: pytasks.fsm.FilePut
-	(*SchedulePlan)(nil),              // 79: pytasks.fsm.SchedulePlan
-	(*SchedulePut)(nil),               // 80: pytasks.fsm.SchedulePut
-	(*ScheduleRemove)(nil),            // 81: pytasks.fsm.ScheduleRemove
-	(*ScheduleFire)(nil),              // 82: pytasks.fsm.ScheduleFire
-	(*LimitPut)(nil),                  // 83: pytasks.fsm.LimitPut
-	(*LimitRemove)(nil),               // 84: pytasks.fsm.LimitRemove
-	(*LevelRaise)(nil),                // 85: pytasks.fsm.LevelRaise
-	(*WorkflowStart)(nil),             // 86: pytasks.fsm.WorkflowStart
-	(*NewStep)(nil),                   // 87: pytasks.fsm.NewStep
-	(*StepRun)(nil),                   // 88: pytasks.fsm.StepRun
-	(*NewPart)(nil),                   // 89: pytasks.fsm.NewPart
-	(*StepEnd)(nil),                   // 90: pytasks.fsm.StepEnd
-	(*WorkflowCancel)(nil),            // 91: pytasks.fsm.WorkflowCancel
-	(*WorkflowRerun)(nil),             // 92: pytasks.fsm.WorkflowRerun
-	(*RerunStep)(nil),                 // 93: pytasks.fsm.RerunStep
-	(*WorkflowDelete)(nil),            // 94: pytasks.fsm.WorkflowDelete
-	(*Outcome)(nil),                   // 95: pytasks.fsm.Outcome
-	(*Batch)(nil),                     // 96: pytasks.fsm.Batch
-	(*Outcomes)(nil),                  // 97: pytasks.fsm.Outcomes
-	(*Task)(nil),                      // 98: pytasks.fsm.Task
-	(*Graph)(nil),                     // 99: pytasks.fsm.Graph
-	(*Input)(nil),                     // 100: pytasks.fsm.Input
-	(*Inputs)(nil),                    // 101: pytasks.fsm.Inputs
-	(*Run)(nil),                       // 102: pytasks.fsm.Run
-	(*Ended)(nil),                     // 103: pytasks.fsm.Ended
-	(*Used)(nil),                      // 104: pytasks.fsm.Used
-	(*TaskCache)(nil),                 // 105: pytasks.fsm.TaskCache
-	(*ScheduleTick)(nil),              // 106: pytasks.fsm.ScheduleTick
-	(*Workflow)(nil),                  // 107: pytasks.fsm.Workflow
-	(*Step)(nil),                      // 108: pytasks.fsm.Step
-	(*StepRef)(nil),                   // 109: pytasks.fsm.StepRef
-	(*StepParts)(nil),                 // 110: pytasks.fsm.StepParts
-	(*Progress)(nil),                  // 111: pytasks.fsm.Progress
-	(*Explanation)(nil),               // 112: pytasks.fsm.Explanation
-	(*NodeReason)(nil),                // 113: pytasks.fsm.NodeReason
-	(*PastAttempt)(nil),               // 114: pytasks.fsm.PastAttempt
-	(*Node)(nil),                      // 115: pytasks.fsm.Node
-	(*Invited)(nil),                   // 116: pytasks.fsm.Invited
-	(*Drain)(nil),                     // 117: pytasks.fsm.Drain
-	(*Pack)(nil),                      // 118: pytasks.fsm.Pack
-	(*ScriptRun)(nil),                 // 119: pytasks.fsm.ScriptRun
-	(*PackRelease)(nil),               // 120: pytasks.fsm.PackRelease
-	(*Schedule)(nil),                  // 121: pytasks.fsm.Schedule
-	(*ScheduleRun)(nil),               // 122: pytasks.fsm.ScheduleRun
-	(*User)(nil),                      // 123: pytasks.fsm.User
-	(*SigningKeys)(nil),               // 124: pytasks.fsm.SigningKeys
-	(*SigningKey)(nil),                // 125: pytasks.fsm.SigningKey
-	(*SecretRotation)(nil),            // 126: pytasks.fsm.SecretRotation
-	(*Authority)(nil),                 // 127: pytasks.fsm.Authority
-	(*Invitation)(nil),                // 128: pytasks.fsm.Invitation
-	(*NodeCredential)(nil),            // 129: pytasks.fsm.NodeCredential
-	(*EnvVariable)(nil),               // 130: pytasks.fsm.EnvVariable
-	(*Webhook)(nil),                   // 131: pytasks.fsm.Webhook
-	(*TypeLimit)(nil),                 // 132: pytasks.fsm.TypeLimit
-	(*AuditBatch)(nil),                // 133: pytasks.fsm.AuditBatch
-	(*Audit)(nil),                     // 134: pytasks.fsm.Audit
-	(*IdempotencyRecord)(nil),         // 135: pytasks.fsm.IdempotencyRecord
-	(*AssignmentNotice)(nil),          // 136: pytasks.fsm.AssignmentNotice
-	(*Heartbeat)(nil),                 // 137: pytasks.fsm.Heartbeat
-	(*ModelWorkers)(nil),              // 138: pytasks.fsm.ModelWorkers
-	(*Card)(nil),                      // 139: pytasks.fsm.Card
-	(*HeldGroup)(nil),                 // 140: pytasks.fsm.HeldGroup
-	(*TaskProgress)(nil),              // 141: pytasks.fsm.TaskProgress
-	(*descriptorpb.FieldOptions)(nil), // 142: google.protobuf.FieldOptions
+	(*OpenRequest)(nil),               // 34: pytasks.fsm.OpenRequest
+	(*OpenReply)(nil),                 // 35: pytasks.fsm.OpenReply
+	(*Held)(nil),                      // 36: pytasks.fsm.Held
+	(*Measured)(nil),                  // 37: pytasks.fsm.Measured
+	(*Again)(nil),                     // 38: pytasks.fsm.Again
+	(*Failure)(nil),                   // 39: pytasks.fsm.Failure
+	(*Requeue)(nil),                   // 40: pytasks.fsm.Requeue
+	(*LostInput)(nil),                 // 41: pytasks.fsm.LostInput
+	(*Cancel)(nil),                    // 42: pytasks.fsm.Cancel
+	(*TaskDelete)(nil),                // 43: pytasks.fsm.TaskDelete
+	(*FilesDelete)(nil),               // 44: pytasks.fsm.FilesDelete
+	(*TaskRest)(nil),                  // 45: pytasks.fsm.TaskRest
+	(*Tick)(nil),                      // 46: pytasks.fsm.Tick
+	(*Purge)(nil),                     // 47: pytasks.fsm.Purge
+	(*NodeUp)(nil),                    // 48: pytasks.fsm.NodeUp
+	(*Platform)(nil),                  // 49: pytasks.fsm.Platform
+	(*Isolation)(nil),                 // 50: pytasks.fsm.Isolation
+	(*Label)(nil),                     // 51: pytasks.fsm.Label
+	(*NodeDown)(nil),                  // 52: pytasks.fsm.NodeDown
+	(*NodeDrain)(nil),                 // 53: pytasks.fsm.NodeDrain
+	(*NodeLabel)(nil),                 // 54: pytasks.fsm.NodeLabel
+	(*PackPut)(nil),                   // 55: pytasks.fsm.PackPut
+	(*PackUse)(nil),                   // 56: pytasks.fsm.PackUse
+	(*PackRemove)(nil),                // 57: pytasks.fsm.PackRemove
+	(*NodePacks)(nil),                 // 58: pytasks.fsm.NodePacks
+	(*UserPut)(nil),                   // 59: pytasks.fsm.UserPut
+	(*UserRemove)(nil),                // 60: pytasks.fsm.UserRemove
+	(*ApiKeyAdd)(nil),                 // 61: pytasks.fsm.ApiKeyAdd
+	(*ApiKeyRevoke)(nil),              // 62: pytasks.fsm.ApiKeyRevoke
+	(*ApiKeyUse)(nil),                 // 63: pytasks.fsm.ApiKeyUse
+	(*ApiKey)(nil),                    // 64: pytasks.fsm.ApiKey
+	(*SigningKeysPut)(nil),            // 65: pytasks.fsm.SigningKeysPut
+	(*SecretRotate)(nil),              // 66: pytasks.fsm.SecretRotate
+	(*AuthorityPut)(nil),              // 67: pytasks.fsm.AuthorityPut
+	(*InvitationPut)(nil),             // 68: pytasks.fsm.InvitationPut
+	(*InvitationRemove)(nil),          // 69: pytasks.fsm.InvitationRemove
+	(*InvitationRedeem)(nil),          // 70: pytasks.fsm.InvitationRedeem
+	(*CredentialRemove)(nil),          // 71: pytasks.fsm.CredentialRemove
+	(*ClockStep)(nil),                 // 72: pytasks.fsm.ClockStep
+	(*EnvPut)(nil),                    // 73: pytasks.fsm.EnvPut
+	(*EnvRemove)(nil),                 // 74: pytasks.fsm.EnvRemove
+	(*WebhookPut)(nil),                // 75: pytasks.fsm.WebhookPut
+	(*WebhookRemove)(nil),             // 76: pytasks.fsm.WebhookRemove
+	(*WebhookAck)(nil),                // 77: pytasks.fsm.WebhookAck
+	(*WebhookProgress)(nil),           // 78: pytasks.fsm.WebhookProgress
+	(*WebhookRetry)(nil),              // 79: pytasks.fsm.WebhookRetry
+	(*FilePut)(nil),                   // 80: pytasks.fsm.FilePut
+	(*SchedulePlan)(nil),              // 81: pytasks.fsm.SchedulePlan
+	(*SchedulePut)(nil),               // 82: pytasks.fsm.SchedulePut
+	(*ScheduleRemove)(nil),            // 83: pytasks.fsm.ScheduleRemove
+	(*ScheduleFire)(nil),              // 84: pytasks.fsm.ScheduleFire
+	(*LimitPut)(nil),                  // 85: pytasks.fsm.LimitPut
+	(*LimitRemove)(nil),               // 86: pytasks.fsm.LimitRemove
+	(*LevelRaise)(nil),                // 87: pytasks.fsm.LevelRaise
+	(*WorkflowStart)(nil),             // 88: pytasks.fsm.WorkflowStart
+	(*NewStep)(nil),                   // 89: pytasks.fsm.NewStep
+	(*StepRun)(nil),                   // 90: pytasks.fsm.StepRun
+	(*NewPart)(nil),                   // 91: pytasks.fsm.NewPart
+	(*StepEnd)(nil),                   // 92: pytasks.fsm.StepEnd
+	(*WorkflowCancel)(nil),            // 93: pytasks.fsm.WorkflowCancel
+	(*WorkflowRerun)(nil),             // 94: pytasks.fsm.WorkflowRerun
+	(*RerunStep)(nil),                 // 95: pytasks.fsm.RerunStep
+	(*WorkflowDelete)(nil),            // 96: pytasks.fsm.WorkflowDelete
+	(*Outcome)(nil),                   // 97: pytasks.fsm.Outcome
+	(*Batch)(nil),                     // 98: pytasks.fsm.Batch
+	(*Outcomes)(nil),                  // 99: pytasks.fsm.Outcomes
+	(*Task)(nil),                      // 100: pytasks.fsm.Task
+	(*Graph)(nil),                     // 101: pytasks.fsm.Graph
+	(*Input)(nil),                     // 102: pytasks.fsm.Input
+	(*Inputs)(nil),                    // 103: pytasks.fsm.Inputs
+	(*Run)(nil),                       // 104: pytasks.fsm.Run
+	(*Ended)(nil),                     // 105: pytasks.fsm.Ended
+	(*Used)(nil),                      // 106: pytasks.fsm.Used
+	(*TaskCache)(nil),                 // 107: pytasks.fsm.TaskCache
+	(*ScheduleTick)(nil),              // 108: pytasks.fsm.ScheduleTick
+	(*Workflow)(nil),                  // 109: pytasks.fsm.Workflow
+	(*Step)(nil),                      // 110: pytasks.fsm.Step
+	(*StepRef)(nil),                   // 111: pytasks.fsm.StepRef
+	(*StepParts)(nil),                 // 112: pytasks.fsm.StepParts
+	(*Progress)(nil),                  // 113: pytasks.fsm.Progress
+	(*Explanation)(nil),               // 114: pytasks.fsm.Explanation
+	(*NodeReason)(nil),                // 115: pytasks.fsm.NodeReason
+	(*PastAttempt)(nil),               // 116: pytasks.fsm.PastAttempt
+	(*Node)(nil),                      // 117: pytasks.fsm.Node
+	(*Invited)(nil),                   // 118: pytasks.fsm.Invited
+	(*Drain)(nil),                     // 119: pytasks.fsm.Drain
+	(*Pack)(nil),                      // 120: pytasks.fsm.Pack
+	(*ScriptRun)(nil),                 // 121: pytasks.fsm.ScriptRun
+	(*PackRelease)(nil),               // 122: pytasks.fsm.PackRelease
+	(*Schedule)(nil),                  // 123: pytasks.fsm.Schedule
+	(*ScheduleRun)(nil),               // 124: pytasks.fsm.ScheduleRun
+	(*User)(nil),                      // 125: pytasks.fsm.User
+	(*SigningKeys)(nil),               // 126: pytasks.fsm.SigningKeys
+	(*SigningKey)(nil),                // 127: pytasks.fsm.SigningKey
+	(*SecretRotation)(nil),            // 128: pytasks.fsm.SecretRotation
+	(*Authority)(nil),                 // 129: pytasks.fsm.Authority
+	(*Invitation)(nil),                // 130: pytasks.fsm.Invitation
+	(*NodeCredential)(nil),            // 131: pytasks.fsm.NodeCredential
+	(*EnvVariable)(nil),               // 132: pytasks.fsm.EnvVariable
+	(*Webhook)(nil),                   // 133: pytasks.fsm.Webhook
+	(*TypeLimit)(nil),                 // 134: pytasks.fsm.TypeLimit
+	(*AuditBatch)(nil),                // 135: pytasks.fsm.AuditBatch
+	(*Audit)(nil),                     // 136: pytasks.fsm.Audit
+	(*IdempotencyRecord)(nil),         // 137: pytasks.fsm.IdempotencyRecord
+	(*AssignmentNotice)(nil),          // 138: pytasks.fsm.AssignmentNotice
+	(*Heartbeat)(nil),                 // 139: pytasks.fsm.Heartbeat
+	(*ModelWorkers)(nil),              // 140: pytasks.fsm.ModelWorkers
+	(*Card)(nil),                      // 141: pytasks.fsm.Card
+	(*HeldGroup)(nil),                 // 142: pytasks.fsm.HeldGroup
+	(*TaskProgress)(nil),              // 143: pytasks.fsm.TaskProgress
+	(*descriptorpb.FieldOptions)(nil), // 144: google.protobuf.FieldOptions
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	3,   // 0: pytasks.fsm.Entry.commands:type_name -> pytasks.fsm.Command
 	6,   // 1: pytasks.fsm.Command.submit:type_name -> pytasks.fsm.Submit
 	29,  // 2: pytasks.fsm.Command.assign:type_name -> pytasks.fsm.Assign
 	33,  // 3: pytasks.fsm.Command.finish:type_name -> pytasks.fsm.Finish
-	38,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
-	40,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
-	44,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
-	45,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
-	46,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
-	50,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
-	51,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
-	53,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
-	54,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
-	55,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
-	56,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
-	57,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
-	58,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
-	63,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
-	64,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
-	52,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
-	85,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
-	70,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
-	71,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
-	72,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
-	78,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
-	86,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
-	88,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
-	90,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
-	91,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
-	92,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
-	80,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
-	81,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
-	82,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
-	83,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
-	84,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
-	41,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
-	73,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
-	74,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
-	75,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
-	94,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
-	59,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
-	60,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
-	61,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
+	40,  // 4: pytasks.fsm.Command.requeue:type_name -> pytasks.fsm.Requeue
+	42,  // 5: pytasks.fsm.Command.cancel:type_name -> pytasks.fsm.Cancel
+	46,  // 6: pytasks.fsm.Command.tick:type_name -> pytasks.fsm.Tick
+	47,  // 7: pytasks.fsm.Command.purge:type_name -> pytasks.fsm.Purge
+	48,  // 8: pytasks.fsm.Command.node_up:type_name -> pytasks.fsm.NodeUp
+	52,  // 9: pytasks.fsm.Command.node_down:type_name -> pytasks.fsm.NodeDown
+	53,  // 10: pytasks.fsm.Command.node_drain:type_name -> pytasks.fsm.NodeDrain
+	55,  // 11: pytasks.fsm.Command.pack_put:type_name -> pytasks.fsm.PackPut
+	56,  // 12: pytasks.fsm.Command.pack_use:type_name -> pytasks.fsm.PackUse
+	57,  // 13: pytasks.fsm.Command.pack_remove:type_name -> pytasks.fsm.PackRemove
+	58,  // 14: pytasks.fsm.Command.node_packs:type_name -> pytasks.fsm.NodePacks
+	59,  // 15: pytasks.fsm.Command.user_put:type_name -> pytasks.fsm.UserPut
+	60,  // 16: pytasks.fsm.Command.user_remove:type_name -> pytasks.fsm.UserRemove
+	65,  // 17: pytasks.fsm.Command.signing_keys_put:type_name -> pytasks.fsm.SigningKeysPut
+	66,  // 18: pytasks.fsm.Command.secret_rotate:type_name -> pytasks.fsm.SecretRotate
+	54,  // 19: pytasks.fsm.Command.node_label:type_name -> pytasks.fsm.NodeLabel
+	87,  // 20: pytasks.fsm.Command.level_raise:type_name -> pytasks.fsm.LevelRaise
+	72,  // 21: pytasks.fsm.Command.clock_step:type_name -> pytasks.fsm.ClockStep
+	73,  // 22: pytasks.fsm.Command.env_put:type_name -> pytasks.fsm.EnvPut
+	74,  // 23: pytasks.fsm.Command.env_remove:type_name -> pytasks.fsm.EnvRemove
+	80,  // 24: pytasks.fsm.Command.file_put:type_name -> pytasks.fsm.FilePut
+	88,  // 25: pytasks.fsm.Command.workflow_start:type_name -> pytasks.fsm.WorkflowStart
+	90,  // 26: pytasks.fsm.Command.step_run:type_name -> pytasks.fsm.StepRun
+	92,  // 27: pytasks.fsm.Command.step_end:type_name -> pytasks.fsm.StepEnd
+	93,  // 28: pytasks.fsm.Command.workflow_cancel:type_name -> pytasks.fsm.WorkflowCancel
+	94,  // 29: pytasks.fsm.Command.workflow_rerun:type_name -> pytasks.fsm.WorkflowRerun
+	82,  // 30: pytasks.fsm.Command.schedule_put:type_name -> pytasks.fsm.SchedulePut
+	83,  // 31: pytasks.fsm.Command.schedule_remove:type_name -> pytasks.fsm.ScheduleRemove
+	84,  // 32: pytasks.fsm.Command.schedule_fire:type_name -> pytasks.fsm.ScheduleFire
+	85,  // 33: pytasks.fsm.Command.limit_put:type_name -> pytasks.fsm.LimitPut
+	86,  // 34: pytasks.fsm.Command.limit_remove:type_name -> pytasks.fsm.LimitRemove
+	43,  // 35: pytasks.fsm.Command.task_delete:type_name -> pytasks.fsm.TaskDelete
+	75,  // 36: pytasks.fsm.Command.webhook_put:type_name -> pytasks.fsm.WebhookPut
+	76,  // 37: pytasks.fsm.Command.webhook_remove:type_name -> pytasks.fsm.WebhookRemove
+	77,  // 38: pytasks.fsm.Command.webhook_ack:type_name -> pytasks.fsm.WebhookAck
+	96,  // 39: pytasks.fsm.Command.workflow_delete:type_name -> pytasks.fsm.WorkflowDelete
+	61,  // 40: pytasks.fsm.Command.api_key_add:type_name -> pytasks.fsm.ApiKeyAdd
+	62,  // 41: pytasks.fsm.Command.api_key_revoke:type_name -> pytasks.fsm.ApiKeyRevoke
+	63,  // 42: pytasks.fsm.Command.api_key_use:type_name -> pytasks.fsm.ApiKeyUse
 	30,  // 43: pytasks.fsm.Command.begin:type_name -> pytasks.fsm.Begin
 	31,  // 44: pytasks.fsm.Command.checkpoint:type_name -> pytasks.fsm.Checkpoint
-	42,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
-	65,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
-	66,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
-	67,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
-	68,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
-	69,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
+	44,  // 45: pytasks.fsm.Command.files_delete:type_name -> pytasks.fsm.FilesDelete
+	67,  // 46: pytasks.fsm.Command.authority_put:type_name -> pytasks.fsm.AuthorityPut
+	68,  // 47: pytasks.fsm.Command.invitation_put:type_name -> pytasks.fsm.InvitationPut
+	69,  // 48: pytasks.fsm.Command.invitation_remove:type_name -> pytasks.fsm.InvitationRemove
+	70,  // 49: pytasks.fsm.Command.invitation_redeem:type_name -> pytasks.fsm.InvitationRedeem
+	71,  // 50: pytasks.fsm.Command.credential_remove:type_name -> pytasks.fsm.CredentialRemove
 	12,  // 51: pytasks.fsm.Command.run_report:type_name -> pytasks.fsm.RunReport
 	15,  // 52: pytasks.fsm.Command.run_cancel:type_name -> pytasks.fsm.RunCancel
 	9,   // 53: pytasks.fsm.Command.ledger_append:type_name -> pytasks.fsm.LedgerAppend
@@ -14354,62 +14531,62 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	32,  // 78: pytasks.fsm.Checkpoint.saved:type_name -> pytasks.fsm.Saved
 	24,  // 79: pytasks.fsm.Saved.value_blob:type_name -> pytasks.fsm.Blob
 	25,  // 80: pytasks.fsm.Saved.files:type_name -> pytasks.fsm.File
-	37,  // 81: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
+	39,  // 81: pytasks.fsm.Finish.error:type_name -> pytasks.fsm.Failure
 	24,  // 82: pytasks.fsm.Finish.result_blob:type_name -> pytasks.fsm.Blob
 	25,  // 83: pytasks.fsm.Finish.files:type_name -> pytasks.fsm.File
-	36,  // 84: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
-	35,  // 85: pytasks.fsm.Finish.usage:type_name -> pytasks.fsm.Measured
-	34,  // 86: pytasks.fsm.Finish.held:type_name -> pytasks.fsm.Held
+	38,  // 84: pytasks.fsm.Finish.again:type_name -> pytasks.fsm.Again
+	37,  // 85: pytasks.fsm.Finish.usage:type_name -> pytasks.fsm.Measured
+	36,  // 86: pytasks.fsm.Finish.held:type_name -> pytasks.fsm.Held
 	24,  // 87: pytasks.fsm.Held.value:type_name -> pytasks.fsm.Blob
 	25,  // 88: pytasks.fsm.Held.files:type_name -> pytasks.fsm.File
 	28,  // 89: pytasks.fsm.Held.node_boot:type_name -> pytasks.fsm.NodeBoot
 	24,  // 90: pytasks.fsm.Again.args_blob:type_name -> pytasks.fsm.Blob
-	39,  // 91: pytasks.fsm.Requeue.lost:type_name -> pytasks.fsm.LostInput
-	43,  // 92: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
-	49,  // 93: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
-	48,  // 94: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
+	41,  // 91: pytasks.fsm.Requeue.lost:type_name -> pytasks.fsm.LostInput
+	45,  // 92: pytasks.fsm.FilesDelete.tasks:type_name -> pytasks.fsm.TaskRest
+	51,  // 93: pytasks.fsm.NodeUp.labels:type_name -> pytasks.fsm.Label
+	50,  // 94: pytasks.fsm.NodeUp.isolation:type_name -> pytasks.fsm.Isolation
 	23,  // 95: pytasks.fsm.NodeUp.resources:type_name -> pytasks.fsm.Resources
-	47,  // 96: pytasks.fsm.NodeUp.platform:type_name -> pytasks.fsm.Platform
+	49,  // 96: pytasks.fsm.NodeUp.platform:type_name -> pytasks.fsm.Platform
 	28,  // 97: pytasks.fsm.NodeDown.node_boot:type_name -> pytasks.fsm.NodeBoot
 	28,  // 98: pytasks.fsm.NodeDrain.node_boot:type_name -> pytasks.fsm.NodeBoot
 	28,  // 99: pytasks.fsm.NodeLabel.node_boot:type_name -> pytasks.fsm.NodeBoot
-	49,  // 100: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
+	51,  // 100: pytasks.fsm.NodeLabel.labels:type_name -> pytasks.fsm.Label
 	24,  // 101: pytasks.fsm.PackPut.parts:type_name -> pytasks.fsm.Blob
 	28,  // 102: pytasks.fsm.NodePacks.node_boot:type_name -> pytasks.fsm.NodeBoot
-	62,  // 103: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
-	125, // 104: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
-	126, // 105: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
-	128, // 106: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
-	76,  // 107: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
-	77,  // 108: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
+	64,  // 103: pytasks.fsm.ApiKeyAdd.key:type_name -> pytasks.fsm.ApiKey
+	127, // 104: pytasks.fsm.SigningKeysPut.keys:type_name -> pytasks.fsm.SigningKey
+	128, // 105: pytasks.fsm.SecretRotate.rotation:type_name -> pytasks.fsm.SecretRotation
+	130, // 106: pytasks.fsm.InvitationPut.invitation:type_name -> pytasks.fsm.Invitation
+	78,  // 107: pytasks.fsm.WebhookAck.progress:type_name -> pytasks.fsm.WebhookProgress
+	79,  // 108: pytasks.fsm.WebhookProgress.retries:type_name -> pytasks.fsm.WebhookRetry
 	24,  // 109: pytasks.fsm.FilePut.blob:type_name -> pytasks.fsm.Blob
-	79,  // 110: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
+	81,  // 110: pytasks.fsm.SchedulePut.plan:type_name -> pytasks.fsm.SchedulePlan
 	7,   // 111: pytasks.fsm.ScheduleFire.task:type_name -> pytasks.fsm.NewTask
-	86,  // 112: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
+	88,  // 112: pytasks.fsm.ScheduleFire.workflow:type_name -> pytasks.fsm.WorkflowStart
 	22,  // 113: pytasks.fsm.LimitPut.rate:type_name -> pytasks.fsm.Rate
-	87,  // 114: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
-	108, // 115: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
+	89,  // 114: pytasks.fsm.WorkflowStart.steps:type_name -> pytasks.fsm.NewStep
+	110, // 115: pytasks.fsm.NewStep.step:type_name -> pytasks.fsm.Step
 	7,   // 116: pytasks.fsm.NewStep.task:type_name -> pytasks.fsm.NewTask
-	89,  // 117: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
+	91,  // 117: pytasks.fsm.StepRun.new_parts:type_name -> pytasks.fsm.NewPart
 	28,  // 118: pytasks.fsm.StepRun.node_boot:type_name -> pytasks.fsm.NodeBoot
 	18,  // 119: pytasks.fsm.StepRun.cache:type_name -> pytasks.fsm.Cache
 	28,  // 120: pytasks.fsm.NewPart.node_boot:type_name -> pytasks.fsm.NodeBoot
 	24,  // 121: pytasks.fsm.NewPart.args_blob:type_name -> pytasks.fsm.Blob
 	25,  // 122: pytasks.fsm.NewPart.files:type_name -> pytasks.fsm.File
 	18,  // 123: pytasks.fsm.NewPart.cache:type_name -> pytasks.fsm.Cache
-	37,  // 124: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
-	93,  // 125: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
+	39,  // 124: pytasks.fsm.StepEnd.error:type_name -> pytasks.fsm.Failure
+	95,  // 125: pytasks.fsm.WorkflowRerun.steps:type_name -> pytasks.fsm.RerunStep
 	19,  // 126: pytasks.fsm.RerunStep.cache:type_name -> pytasks.fsm.StepCache
 	1,   // 127: pytasks.fsm.Outcome.code:type_name -> pytasks.fsm.Code
 	0,   // 128: pytasks.fsm.Outcome.status:type_name -> pytasks.fsm.Status
 	3,   // 129: pytasks.fsm.Batch.commands:type_name -> pytasks.fsm.Command
-	95,  // 130: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
+	97,  // 130: pytasks.fsm.Outcomes.outcomes:type_name -> pytasks.fsm.Outcome
 	0,   // 131: pytasks.fsm.Task.status:type_name -> pytasks.fsm.Status
 	26,  // 132: pytasks.fsm.Task.retry:type_name -> pytasks.fsm.Retry
 	28,  // 133: pytasks.fsm.Task.node_boot:type_name -> pytasks.fsm.NodeBoot
-	37,  // 134: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
-	114, // 135: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
-	111, // 136: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
+	39,  // 134: pytasks.fsm.Task.error:type_name -> pytasks.fsm.Failure
+	116, // 135: pytasks.fsm.Task.past_attempts:type_name -> pytasks.fsm.PastAttempt
+	113, // 136: pytasks.fsm.Task.progress:type_name -> pytasks.fsm.Progress
 	24,  // 137: pytasks.fsm.Task.args_blob:type_name -> pytasks.fsm.Blob
 	24,  // 138: pytasks.fsm.Task.result_blob:type_name -> pytasks.fsm.Blob
 	23,  // 139: pytasks.fsm.Task.resources:type_name -> pytasks.fsm.Resources
@@ -14418,64 +14595,64 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	21,  // 142: pytasks.fsm.Task.limit:type_name -> pytasks.fsm.Limit
 	20,  // 143: pytasks.fsm.Task.expires:type_name -> pytasks.fsm.Moment
 	20,  // 144: pytasks.fsm.Task.deadline:type_name -> pytasks.fsm.Moment
-	105, // 145: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
-	112, // 146: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
-	106, // 147: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
-	109, // 148: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
-	110, // 149: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
+	107, // 145: pytasks.fsm.Task.cache:type_name -> pytasks.fsm.TaskCache
+	114, // 146: pytasks.fsm.Task.explanation:type_name -> pytasks.fsm.Explanation
+	108, // 147: pytasks.fsm.Task.schedule:type_name -> pytasks.fsm.ScheduleTick
+	111, // 148: pytasks.fsm.Task.step:type_name -> pytasks.fsm.StepRef
+	112, // 149: pytasks.fsm.Task.parts:type_name -> pytasks.fsm.StepParts
 	16,  // 150: pytasks.fsm.Task.trace:type_name -> pytasks.fsm.Trace
 	17,  // 151: pytasks.fsm.Task.on_abort:type_name -> pytasks.fsm.OnAbort
 	32,  // 152: pytasks.fsm.Task.saved:type_name -> pytasks.fsm.Saved
-	35,  // 153: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
+	37,  // 153: pytasks.fsm.Task.usage:type_name -> pytasks.fsm.Measured
 	8,   // 154: pytasks.fsm.Task.resume:type_name -> pytasks.fsm.Resume
-	99,  // 155: pytasks.fsm.Task.graph:type_name -> pytasks.fsm.Graph
-	34,  // 156: pytasks.fsm.Graph.held:type_name -> pytasks.fsm.Held
-	37,  // 157: pytasks.fsm.Graph.lost:type_name -> pytasks.fsm.Failure
-	100, // 158: pytasks.fsm.Graph.values:type_name -> pytasks.fsm.Input
+	101, // 155: pytasks.fsm.Task.graph:type_name -> pytasks.fsm.Graph
+	36,  // 156: pytasks.fsm.Graph.held:type_name -> pytasks.fsm.Held
+	39,  // 157: pytasks.fsm.Graph.lost:type_name -> pytasks.fsm.Failure
+	102, // 158: pytasks.fsm.Graph.values:type_name -> pytasks.fsm.Input
 	24,  // 159: pytasks.fsm.Input.result_blob:type_name -> pytasks.fsm.Blob
 	25,  // 160: pytasks.fsm.Input.files:type_name -> pytasks.fsm.File
-	100, // 161: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
+	102, // 161: pytasks.fsm.Inputs.inputs:type_name -> pytasks.fsm.Input
 	0,   // 162: pytasks.fsm.Run.program_status:type_name -> pytasks.fsm.Status
-	103, // 163: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
-	103, // 164: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
-	104, // 165: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
+	105, // 163: pytasks.fsm.Run.calls:type_name -> pytasks.fsm.Ended
+	105, // 164: pytasks.fsm.Run.subtasks:type_name -> pytasks.fsm.Ended
+	106, // 165: pytasks.fsm.Run.used:type_name -> pytasks.fsm.Used
 	13,  // 166: pytasks.fsm.Run.program:type_name -> pytasks.fsm.RunProgram
 	18,  // 167: pytasks.fsm.TaskCache.options:type_name -> pytasks.fsm.Cache
-	108, // 168: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
+	110, // 168: pytasks.fsm.Workflow.steps:type_name -> pytasks.fsm.Step
 	0,   // 169: pytasks.fsm.Workflow.status:type_name -> pytasks.fsm.Status
 	19,  // 170: pytasks.fsm.Step.cache:type_name -> pytasks.fsm.StepCache
-	113, // 171: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
-	117, // 172: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
-	49,  // 173: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
-	49,  // 174: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
-	48,  // 175: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
+	115, // 171: pytasks.fsm.Explanation.nodes:type_name -> pytasks.fsm.NodeReason
+	119, // 172: pytasks.fsm.Node.drain:type_name -> pytasks.fsm.Drain
+	51,  // 173: pytasks.fsm.Node.start_labels:type_name -> pytasks.fsm.Label
+	51,  // 174: pytasks.fsm.Node.runtime_labels:type_name -> pytasks.fsm.Label
+	50,  // 175: pytasks.fsm.Node.isolation:type_name -> pytasks.fsm.Isolation
 	23,  // 176: pytasks.fsm.Node.resources:type_name -> pytasks.fsm.Resources
-	116, // 177: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
-	47,  // 178: pytasks.fsm.Node.platform:type_name -> pytasks.fsm.Platform
-	120, // 179: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
-	119, // 180: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
+	118, // 177: pytasks.fsm.Node.invited:type_name -> pytasks.fsm.Invited
+	49,  // 178: pytasks.fsm.Node.platform:type_name -> pytasks.fsm.Platform
+	122, // 179: pytasks.fsm.Pack.releases:type_name -> pytasks.fsm.PackRelease
+	121, // 180: pytasks.fsm.Pack.runs:type_name -> pytasks.fsm.ScriptRun
 	24,  // 181: pytasks.fsm.PackRelease.parts:type_name -> pytasks.fsm.Blob
-	79,  // 182: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
-	122, // 183: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
+	81,  // 182: pytasks.fsm.Schedule.plan:type_name -> pytasks.fsm.SchedulePlan
+	124, // 183: pytasks.fsm.Schedule.runs:type_name -> pytasks.fsm.ScheduleRun
 	5,   // 184: pytasks.fsm.Schedule.origin:type_name -> pytasks.fsm.Origin
-	62,  // 185: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
-	125, // 186: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
+	64,  // 185: pytasks.fsm.User.api_keys:type_name -> pytasks.fsm.ApiKey
+	127, // 186: pytasks.fsm.SigningKeys.keys:type_name -> pytasks.fsm.SigningKey
 	5,   // 187: pytasks.fsm.Invitation.origin:type_name -> pytasks.fsm.Origin
-	76,  // 188: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
+	78,  // 188: pytasks.fsm.Webhook.progress:type_name -> pytasks.fsm.WebhookProgress
 	5,   // 189: pytasks.fsm.Webhook.origin:type_name -> pytasks.fsm.Origin
 	22,  // 190: pytasks.fsm.TypeLimit.rate:type_name -> pytasks.fsm.Rate
-	134, // 191: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
+	136, // 191: pytasks.fsm.AuditBatch.audits:type_name -> pytasks.fsm.Audit
 	1,   // 192: pytasks.fsm.Audit.code:type_name -> pytasks.fsm.Code
-	98,  // 193: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
+	100, // 193: pytasks.fsm.AssignmentNotice.tasks:type_name -> pytasks.fsm.Task
 	28,  // 194: pytasks.fsm.Heartbeat.node_boot:type_name -> pytasks.fsm.NodeBoot
-	141, // 195: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
+	143, // 195: pytasks.fsm.Heartbeat.progress:type_name -> pytasks.fsm.TaskProgress
 	23,  // 196: pytasks.fsm.Heartbeat.lending:type_name -> pytasks.fsm.Resources
-	140, // 197: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
+	142, // 197: pytasks.fsm.Heartbeat.groups:type_name -> pytasks.fsm.HeldGroup
 	23,  // 198: pytasks.fsm.Heartbeat.taken:type_name -> pytasks.fsm.Resources
-	139, // 199: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
-	138, // 200: pytasks.fsm.Heartbeat.models:type_name -> pytasks.fsm.ModelWorkers
+	141, // 199: pytasks.fsm.Heartbeat.cards:type_name -> pytasks.fsm.Card
+	140, // 200: pytasks.fsm.Heartbeat.models:type_name -> pytasks.fsm.ModelWorkers
 	23,  // 201: pytasks.fsm.HeldGroup.resources:type_name -> pytasks.fsm.Resources
-	142, // 202: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
+	144, // 202: pytasks.fsm.level:extendee -> google.protobuf.FieldOptions
 	203, // [203:203] is the sub-list for method output_type
 	203, // [203:203] is the sub-list for method input_type
 	203, // [203:203] is the sub-list for extension type_name
@@ -14544,14 +14721,14 @@ func file_fsm_fsm_proto_init() {
 		(*Command_LedgerAppend)(nil),
 		(*Command_LedgerRemove)(nil),
 	}
-	file_fsm_fsm_proto_msgTypes[135].OneofWrappers = []any{}
+	file_fsm_fsm_proto_msgTypes[137].OneofWrappers = []any{}
 	type x struct{}
 	out := protoimpl.TypeBuilder{
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      2,
-			NumMessages:   140,
+			NumMessages:   142,
 			NumExtensions: 1,
 			NumServices:   0,
 		},

@@ -6,6 +6,7 @@ package record
 type RunState struct {
 	*Run
 	OpenCalls, OpenSubtasks Unfinished
+	OpenTasks               Unfinished // those with Task.Open, which are neither
 }
 
 // Unfinished counts unfinished calls or tasks.

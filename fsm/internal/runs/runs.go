@@ -184,7 +184,9 @@ func (r *run) count(t *record.Task, by int) {
 		return
 	}
 	open, n := &r.OpenCalls, int(t.Calls)
-	if n == 0 {
+	if t.Open {
+		open, n = &r.OpenTasks, 1
+	} else if n == 0 {
 		open, n = &r.OpenSubtasks, 1
 	}
 	if t.Status == record.Status_STARTED {
@@ -196,7 +198,7 @@ func (r *run) count(t *record.Task, by int) {
 
 // countEnded adds a finished task (by is 1), or removes it (-1). Tasks of earlier starts do not count.
 func (r *run) countEnded(t *record.Task, by int64) {
-	if t.RunStart != r.Starts {
+	if t.RunStart != r.Starts || t.Open {
 		return
 	}
 	ended, n := r.Calls, int64(t.Calls)

@@ -200,7 +200,7 @@ func (s *Submitter) NewTask(ctx context.Context, r *Request, n *fsm.NewTask) *pr
 	if p := s.setCache(ctx, r, n, spec); p != nil {
 		return p
 	}
-	if p := cmp.Or(s.setRun(ctx, r, n, spec), s.setProgram(ctx, r, n, spec)); p != nil {
+	if p := cmp.Or(s.setRun(ctx, r, n, spec), s.setProgram(ctx, r, n, spec), s.setOpen(ctx, r, n, spec)); p != nil {
 		return p
 	}
 	s.setOrigin(r, n)

@@ -103,10 +103,13 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 		dropped = unsent
 	}
 	calls.Cancelled += dropped
-	calls.Waiting += unsent - dropped
+	carried := min(unsent-dropped, r.OpenTasks.Running) // each open task runs one of them
+	calls.Running += carried
+	calls.Waiting += unsent - dropped - carried
 
 	switch {
-	case r.OpenCalls != fsm.Unfinished{} || r.OpenSubtasks != fsm.Unfinished{}:
+	case r.OpenCalls != fsm.Unfinished{} || r.OpenSubtasks != fsm.Unfinished{} ||
+		unsent > dropped && r.OpenTasks != fsm.Unfinished{}:
 		v.Status = wire.RunRunning
 	case r.ProgramStatus != 0:
 		v.Status = cmp.Or(endsOfPrograms[r.ProgramStatus], wire.RunRunning)
@@ -229,8 +232,8 @@ func (a *API) get(c *rest.Call) (any, error) {
 func (a *API) whyWaiting(c *rest.Call, r *fsm.RunState) string {
 	f := filterOf(r)
 	f.Limit, f.Statuses = 1, []fsm.Status{fsm.Status_PENDING, fsm.Status_SCHEDULED, fsm.Status_RETRY}
-	switch running := r.OpenCalls.Running + r.OpenSubtasks.Running; {
-	case running+r.OpenCalls.Waiting+r.OpenSubtasks.Waiting == 0 && r.ProgramStatus == 0:
+	switch running := r.OpenCalls.Running + r.OpenSubtasks.Running + r.OpenTasks.Running; {
+	case running+r.OpenCalls.Waiting+r.OpenSubtasks.Waiting+r.OpenTasks.Waiting == 0 && r.ProgramStatus == 0:
 		return "the cluster waits for the program to send calls"
 	case running > 0: // the leader explains it if the task's node is silent
 		f.Statuses = []fsm.Status{fsm.Status_STARTED}

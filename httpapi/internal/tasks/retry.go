@@ -104,6 +104,10 @@ func (a *API) retryOf(
 		return nil, problem.Newf("conflict", "This task only computed the value of task %s again, and no task would "+
 			"read the result of its retry.", old.ValueKey()), nil
 	}
+	if old.Open && old.Status != fsm.Status_FAILURE {
+		return nil, problem.New("conflict", "This task ran the short calls of a pool. Only one that failed has kept the "+
+			"arguments of a call, so this one cannot run again."), nil
+	}
 	if old.FilesDeleted {
 		return nil, problem.New("conflict", "The files of this task were deleted, so it cannot run again. "+
 			"An Executor deletes them when it has the result."), nil

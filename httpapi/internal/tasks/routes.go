@@ -95,6 +95,15 @@ func (a *API) Routes() []rest.Route {
 			Errors: rest.Codes(SubmitErrors, rest.ReadErrors, wire.CodeNotFound, wire.CodeUnfinished, "conflict", "no_blob"),
 		},
 		{
+			Method: "POST", Pattern: "/task/:id/requests", Needs: rest.TokenOrSubmit, Handle: a.sendRequest,
+			ID: "sendRequest", Summary: "Run arguments in an open task, and get their result without a commit",
+			Doc: "Pools use this for short calls. Send one request at a time, of at most 64 KiB. The task ends a second " +
+				"after its start, or when it has been idle for 250 ms. So does a request that fails, takes longer than " +
+				"250 ms, returns a file, yields, saves a checkpoint or submits a task.",
+			Body: wire.OpenRequest{}, Answer: wire.OpenReply{},
+			Errors: rest.Codes(rest.ReadErrors, rest.BodyErrors, wire.CodeNotFound, wire.CodeConflict),
+		},
+		{
 			Method: "GET", Pattern: "/task/:id/explain", Needs: rest.TokenOrSubmit, Handle: a.explain,
 			ID: "explainTask", Summary: "Find out why a task has not started yet",
 			Answer: wire.Explanation{}, Errors: rest.Codes(rest.ReadErrors, wire.CodeNotFound),

@@ -65,6 +65,9 @@ func (e *encoder) appendTask(b []byte, t *fsm.Task, args bool) []byte {
 	if t.Program {
 		b = append(b, `,"program":true`...)
 	}
+	if t.Open {
+		b = append(b, `,"open":true`...)
+	}
 	if reads := t.Usage.GetReads(); reads != "" {
 		b = jsonbuf.Text(b, "reads", reads)
 	}

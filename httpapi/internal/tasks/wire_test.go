@@ -100,7 +100,7 @@ func fullTask(status fsm.Status) *fsm.Task {
 			GpuUs: 2, GpuBusyUs: 1, GpuMemory: 1},
 		Saved: &fsm.Saved{Number: 1, Attempt: 1, TimeMs: 2, Files: []*fsm.File{{Blob: &fsm.Blob{Size: 1}}}, Release: "1"},
 
-		Folder: make([]byte, 32), Program: true,
+		Folder: make([]byte, 32), Program: true, Open: true,
 		ResultFiles: []*fsm.File{{Blob: &fsm.Blob{Digest: make([]byte, 32), Size: 1}, Name: "c", Type: taskpacks.ChangesType}},
 	}
 }

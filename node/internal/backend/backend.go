@@ -5,6 +5,7 @@
 //	fresh.go      when this node's own state may answer a read
 //	streams.go    waiting for many tasks
 //	logs.go       output, stack traces and progress, from the node that runs an attempt
+//	open.go       requests for open tasks
 //	results.go    results, and the items that a task yields
 //	workflows.go  workflows
 //	runs.go       runs
@@ -35,6 +36,7 @@ const (
 	methodStack        = "stack"    // logRequest -> stack trace of an attempt, on the node that runs it
 	methodOutput       = "output"   // logRequest -> part of a program's transcript, on the node that runs it
 	methodProgress     = "progress" // logRequest -> Progress of an attempt, on the node that runs it
+	methodSend         = "send"     // OpenRequest -> OpenReply, on the node that runs the open task
 )
 
 const (
@@ -70,6 +72,7 @@ type Executor interface {
 	Output(key fsm.Key, attempt uint32) *transcript.Transcript
 	Stack(ctx context.Context, key fsm.Key, attempt uint32) (string, error)
 	ProgressOf(key fsm.Key, attempt uint32) *fsm.Progress
+	Send(context.Context, *fsm.OpenRequest) *fsm.OpenReply
 }
 
 // codedError is an error with a stable code for the API.

@@ -71,6 +71,7 @@ func (t *Tasks) Handlers() map[string]cluster.Handler {
 		methodStack:    attemptHandler(t.localStack),
 		methodOutput:   attemptHandler(t.localOutput),
 		methodProgress: attemptHandler(t.localProgress),
+		methodSend:     t.localSend,
 	}
 }
 

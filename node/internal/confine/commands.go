@@ -318,6 +318,9 @@ func (g *Guard) finish(ctx context.Context, from string, c *fsm.Command) error {
 		}
 	}
 	err := g.checkValue(ctx, from, f.Result, f.ResultBlob, f.Files)
+	if len(f.Args) > storage.MaxInline || !isJSON(f.Args) {
+		f.Args = nil
+	}
 	if f.Held != nil {
 		err = invalid("hold an intermediate value")
 	}

@@ -54,7 +54,7 @@ func (e example) task() map[string]any {
 	if e.Name == "calls" || e.Name == "resume_keys" || e.Name == "program" { // they have no effect without a run
 		task["run"] = "with-" + e.Name
 	}
-	if e.Name == "folder" || e.Name == "program" {
+	if e.Name == "folder" || e.Name == "program" || e.Name == "open" {
 		task["type"], task["release"], task["args"] = shell, e.shellRelease, map[string]any{"command": "true"}
 	}
 	if field, part, isPart := strings.Cut(e.path(), "."); isPart {

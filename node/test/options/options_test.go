@@ -236,6 +236,9 @@ func (n *node) sendSchedule(t *testing.T, e example) {
 }
 
 func (n *node) retry(t *testing.T, e example) {
+	if e.Name == "open" { // only one whose request has failed can be retried; see TestOpenTasks
+		return
+	}
 	path := "/task/" + n.submit(e.task())
 	n.end(t, path)
 	task := n.task(t, n.post(http.StatusOK, path+"/retry", struct{}{})["id"])

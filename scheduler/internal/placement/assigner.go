@@ -354,8 +354,10 @@ func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want w
 		a.release(queue)
 	}
 	// Equally loaded workers take turns. The leader keeps its turn after a short task, which it starts and commits
-	// without a call.
-	if p.ahead == 0 || w.ID != a.locality.leader {
+	// without a call. Any node does after an open task, so that the next one finds its worker.
+	if want.isOpen {
+		a.picks++
+	} else if p.ahead == 0 || w.ID != a.locality.leader {
 		a.picks++
 		a.lastPicked[w.Number], w.lastPicked = a.picks, a.picks
 	}

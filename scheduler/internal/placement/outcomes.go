@@ -94,7 +94,8 @@ func isFailure(reason string) bool {
 
 // learn records how the running attempt of a task has ended, and reports whether its node is in doubt now.
 func (p *Placer) learn(task *fsm.Task, f *fsm.Finish, workers []Worker, now time.Time) (isDoubted bool) {
-	if f.Error != nil && (!isFailure(f.Reason) || task.IsStopping()) {
+	isEmpty := task.Open && f.Error == nil && f.Usage.GetSucceeded() == 0 // it has run no call
+	if isEmpty || f.Error != nil && (!isFailure(f.Reason) || task.IsStopping()) {
 		return false
 	}
 	o := &p.outcomes

@@ -102,6 +102,13 @@ func (t *taskDurations) recordRuns(taskType string, r runs, now time.Time) {
 	t.byType[taskType] = a
 }
 
+// forget makes a type count as long until its next task has ended.
+func (t *taskDurations) forget(taskType string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	delete(t.byType, taskType)
+}
+
 // pace returns how long tasks of a type take, for a node without a round trip. Unknown types count as long.
 func (t *taskDurations) pace(taskType string, now time.Time) pace {
 	t.mu.Lock()

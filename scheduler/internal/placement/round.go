@@ -64,7 +64,7 @@ type endedWork struct {
 	node uint32
 	fsm.Work
 	runs
-	isDoubted bool // they may have failed because of the node, so they do not show how long such tasks take
+	isDoubted bool // they are open, or may have failed because of the node, so they do not show how long such tasks take
 }
 
 // readFinishes returns the attempts that commands end, and the tasks that succeed. It records their outcomes, and
@@ -73,6 +73,11 @@ func (p *Placer) readFinishes(
 	cmds iter.Seq[*fsm.Command], workers []Worker, now time.Time,
 ) (ended []endedWork, succeeding []*fsm.Task) {
 	for c := range cmds {
+		for _, n := range c.GetSubmit().GetTasks() {
+			if n.Open { // it lasts, however short its calls are, so it must get a free CPU
+				p.durations.forget(n.Type)
+			}
+		}
 		f := c.GetFinish()
 		if f.GetRunUs() <= 0 {
 			continue
@@ -87,7 +92,7 @@ func (p *Placer) readFinishes(
 		}
 		node, needs := task.NodeBoot.GetNode(), task.Resources
 		work := fsm.Work{Type: task.Type, Needs: needs.Needs(), Group: needs.GroupFor(task.Type, task.Release)}
-		isDoubted := p.learn(task, f, workers, now)
+		isDoubted := p.learn(task, f, workers, now) || task.Open
 		if n := len(ended); n == 0 || ended[n-1].node != node || ended[n-1].Work != work ||
 			ended[n-1].isDoubted != isDoubted {
 			ended = append(ended, endedWork{node: node, Work: work, isDoubted: isDoubted})
@@ -146,7 +151,7 @@ func (r *Round) AssignReady(key []byte, n *fsm.NewTask, owner string) *fsm.NodeB
 	if n.Cache != nil || r.isLimited(n.Type, n.Limit) {
 		return nil
 	}
-	want := wishes{owner: owner, timeoutMs: n.TimeoutMs, files: n.Files, priority: n.Priority}
+	want := wishes{owner: owner, timeoutMs: n.TimeoutMs, files: n.Files, priority: n.Priority, isOpen: n.Open}
 	return r.assignFirst(r.QueueOf(n), key, n.Type, want)
 }
 
@@ -293,11 +298,13 @@ type wishes struct {
 	inputs    []output    // the same for the nodes that have made them
 	upSinceMs int64       // nodes that have started since then are preferred; 0 means no preference
 	priority  uint32      // it overtakes the tasks with a lower one that wait at a node
+	isOpen    bool        // see fsm.NewTask
 }
 
 // wishesOf returns the wishes of a task's next attempt.
 func (r *Round) wishesOf(task *fsm.Task) wishes {
 	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
+	w.isOpen = task.Open
 	w.avoid, w.risk, w.inputs = task.NodeBoot.GetNode(), r.riskOf(task), r.locality.inputsOf(task)
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {

@@ -121,7 +121,9 @@ func (b *Builder) addMeasured(x bar, t *fsm.Task) {
 	var used fsm.Used
 	t.SetUsed(&used)
 	u, seconds := t.Usage, func(us int64) float64 { return float64(us) / 1e6 }
-	if u.Succeeded+u.Failed > 0 {
+	if t.Open {
+		x.calls = int(u.Succeeded + u.Failed)
+	} else if u.Succeeded+u.Failed > 0 {
 		x.calls = min(x.calls, int(u.Succeeded+u.Failed))
 	}
 	x.phases = wire.Phases{
