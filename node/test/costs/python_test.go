@@ -19,7 +19,7 @@ import (
 func TestCostInRunner(t *testing.T) {
 	checkCounts(t, "testdata/runner", map[string]map[string]int{
 		"@task":    {"functions": 56, "os": 13, "frames": 2, "modules": 64},
-		"Executor": {"functions": 126, "os": 8, "frames": 2, "modules": 79},
+		"Executor": {"functions": 126, "os": 8, "frames": 2, "modules": 80},
 	})
 }
 

@@ -80,6 +80,16 @@ func TestWorkerNumbers(t *testing.T) {
 	run(t, program(t, libraries.Python(), ps, "worker_numbers.py"))
 }
 
+// TestOpenTasks talks to one follower, so that most requests go on to another node.
+func TestOpenTasks(t *testing.T) {
+	t.Parallel()
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	ps := harness.StartCluster(t, 3, "--slots", "1")
+	ps.WaitAllRunTasks()
+	run(t, program(t, "python3", ps.Without(ps.Leader())[:1], "open_tasks.py"))
+}
+
 // TestBehindProxy has a proxy that refuses bodies above 1 MiB with a page of its own, as nginx does by default.
 func TestBehindProxy(t *testing.T) {
 	harness.LeaveToTestAll(t)

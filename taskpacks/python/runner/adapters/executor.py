@@ -27,6 +27,7 @@ from pytasks._program.pickling import PROTOCOL, Incompatible, Inputs, Parcel, di
 from pytasks._values.files import EPHEMERAL_TYPE, VALUE_TYPE, File
 from pytasks._values.plain import encode
 
+from ..base.alarm import Alarm
 from ..base.errors import describe_error
 from ..base.timing import timing
 from ..checks.sockets import Sockets
@@ -119,14 +120,16 @@ def as_data(value: Any, depth: int = 4) -> Any:
 MAX_OUTPUT = 8 << 20  # of one task, in bytes
 FIRST_FAILURES = 2  # see is_failing
 MAX_LIVE = 1 << 20  # so many of them are also sent while the task runs
+QUIET = 0.25  # a request to an open task sends none for so many seconds, because that would end the task
 BURST, PAUSE = 1000, 0.2  # after so many writes, they are sent only once in so many seconds
 
 
 class Live:
     """Yields the output of a task for a caller that shows it at once. What it cannot send now goes with the next."""
 
-    def __init__(self, worker: Any) -> None:
+    def __init__(self, worker: Any, delay: float) -> None:
         self.worker, self.attempt, self.lock = worker, worker.call.attempt, threading.Lock()
+        self.begins_at, self.alarm = time.monotonic() + delay, worker.calls.output_alarm
         self.index = self.offset = 0  # of the first byte that it has not sent
         self.times, self.sent_at = 0, 0.0
 
@@ -138,6 +141,9 @@ class Live:
         if worker.forked or worker.writing or worker.is_leftover() or not self.lock.acquire(blocking=False):
             return
         try:
+            if time.monotonic() < self.begins_at:
+                self.alarm.set(self.begins_at, functools.partial(self.send, output))
+                return
             self.times, self.sent_at = self.times + 1, time.monotonic()
             while True:
                 is_last, (fd, data) = self.index == len(output) - 1, output[self.index]
@@ -269,7 +275,7 @@ class Process:
 
     def __init__(self, worker: Any) -> None:
         self.worker, self.observer, self.sockets = worker, Observer(), Sockets()
-        self.tasks = 0
+        self.tasks, self.report_alarm, self.output_alarm = 0, Alarm(), Alarm()
         self.is_initialized = False
         self.inherited = Applied()
         self.digests: Dict[Tuple[str, str], bytes] = {}  # of the caller's variables that have arrived
@@ -438,19 +444,18 @@ class Batch:
         self.printed: List[int] = []  # the size of the output after each call; empty if there is none
         self.preview = ""  # of the first result
         self.error: Optional[Dict[str, Any]] = None  # describes the first exception
-        self.timer: Optional[threading.Timer] = None  # for report
         self.inward, self.outward = translation("inward"), translation("outward")
 
     def run(self, is_live: bool = False) -> Dict[str, Any]:
         observer = self.process.observer
-        observer.start(Live(self.worker) if is_live else None)
+        observer.start(Live(self.worker, QUIET if "serial" in self.envelope else 0.0) if is_live else None)
         try:
             seconds = self.run_calls()
         finally:
-            if self.timer is not None:
-                self.timer.cancel()
-                self.timer.join()
             output = observer.stop()
+            if not self.worker.forked:
+                self.process.report_alarm.cancel()
+                self.process.output_alarm.cancel()
         if self.outward is not None and not {str, tuple}.isdisjoint(map(type, self.values)):
             self.values = self.outward.of_value(self.values)  # only the atoms are left
         self.notes.update(files=self.worker.process.file_notes(), sockets=self.process.sockets.take())
@@ -466,7 +471,8 @@ class Batch:
             answer = answer._replace(output=first_output(output, self.worker.call.id))
             return {"value": self.preview, "data": seal(answer, self.format, File, b"".join)}
         more = " (the first of %d results)" % len(self.values) if len(self.values) > 1 else ""
-        return {"value": self.preview + more, "data": seal(answer, self.format, File, self.place)}
+        serial = {"serial": self.envelope["serial"]} if "serial" in self.envelope else {}
+        return {"value": self.preview + more, "data": seal(answer, self.format, File, self.place), **serial}
 
     def count_calls(self) -> None:
         """Tells the node how many calls of the program have succeeded and failed, if the task's outcome does not."""
@@ -495,8 +501,7 @@ class Batch:
         step, checks = request.chunksize or 1, request.checks
         observer = self.process.observer
         if "reports" in self.envelope:
-            self.timer = threading.Timer(request.seconds or 0, self.report)
-            self.timer.start()
+            self.process.report_alarm.set(end, self.report)
         timing.start_computing()
         for arguments in request.calls:
             is_between = bool(values) and len(values) % step == 0

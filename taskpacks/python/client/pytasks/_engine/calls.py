@@ -14,6 +14,10 @@ from typing import Any, Callable, Deque, List, Optional, Sequence, Tuple
 HELD, WAITING, SENT, OUTSIDE, ENDED = "held", "waiting", "sent", "outside", "ended"
 
 TARGET = 0.2  # how long an automatic chunk should take, in seconds
+# On a large cluster, it takes so much for each slot, because each task costs the program CPU time. But a task that
+# another user waits for must end within a second.
+TARGET_PER_SLOT, MAX_TARGET = 0.004, 0.9
+QUICK = 0.1  # commits are a notable part of a job that the cluster finishes in this time, in seconds
 TARGET_AHEAD = 0.1  # the same beyond the window: the program may be gone when a worker hands calls back
 SHORTEST = 0.02  # a shorter chunk is not worth a task, in seconds
 SHORTEST_SHARE = 0.004  # the same if workers would be idle otherwise
@@ -30,6 +34,10 @@ MAX_KEYS = 999 - MAX_MARK_KEYS  # the cluster takes 1,000 for a task, and one is
 def key_of(description: bytes) -> str:
     """Returns a digest in the form that the cluster stores for a named run."""
     return base64.urlsafe_b64encode(hashlib.sha256(description).digest()[:16])[:22].decode()
+
+
+def target_for(slots: int) -> float:
+    return min(max(TARGET, TARGET_PER_SLOT * slots), MAX_TARGET)
 
 
 class Call:
@@ -70,6 +78,7 @@ class Task:
     worker = 1  # the number that its process has; only a successor in the cluster has the same
     has_successor = False  # a task that waits for this one has taken over its number
     is_passable = False  # its result is that of one call, so another task can name it as an input
+    is_quick = False  # it may be a request to an open task, which has no record of its own
     is_finished = False  # the cluster is done with it
     is_withdrawn = False  # it was cancelled before it had started; any thread may set this
     is_parked = False  # it has finished before its inputs have ended here
@@ -86,8 +95,10 @@ class Task:
     named: Sequence[Task] = ()  # the tasks whose results it takes, until its answer is read
     has_ephemeral = False  # its large values may have a single copy
     is_void = False  # a value was lost, so its calls run again
+    reports_after = 0.0  # when its worker says which calls it will not start, in seconds; 0 if it never does
     is_followed = False
-    counted = running = 0  # how many futures share it, as the cluster counts them; how many of them it still has
+    files: Optional[str] = None  # the JSON of the files that a request of it would need; None if it cannot be one
+    counted = running = 0  # how many calls that may leave it the cluster counts; how many of them it still has
     failed_at: Optional[int] = None  # how many calls of the program had succeeded within its only call
 
     def __init__(self, job: Any, calls: List[Call], earlier: Any = None, positions: Sequence[int] = ()) -> None:
@@ -132,6 +143,7 @@ class Job:
     is_task = False  # the future of a call is that of its task, so the engine is done with a call once it is sent
     goes_ahead = False  # its tasks may exceed the window, because the cluster limits how many of them run
     joins_chunks = False  # short chunks may share a task, in which each gets its own copy of the function
+    has_lanes = False  # its calls may go to open tasks
     is_cut = False  # a chunk was too large to be sent in one piece
     parent: Optional[Job] = None  # the map that its only call is from
 
@@ -160,6 +172,11 @@ class Job:
         """Reports whether one call is too short to be worth a task."""
         return not self.has_fixed_tasks() and 0 < self.cost.seconds < SHORTEST_SHARE
 
+    def is_quick(self, call: Call, slots: int) -> bool:
+        """Reports whether the next task, which begins with a call, should go to an open task."""
+        is_plain = self.has_lanes and not (call.inputs or call.is_alone or call.losses or call.files)
+        return is_plain and 0 < self.cost.seconds * math.ceil(max(1, self.count) / max(1, slots)) < QUICK
+
     def first(self) -> Optional[Call]:
         while self.waiting and self.waiting[0].stage != WAITING:
             self.waiting.popleft()
@@ -170,11 +187,13 @@ class Job:
         seconds, measured = self.cost.seconds, self.cost.measured
         if self.has_fixed_tasks() or not measured or not slots:
             return self.chunksize or 1
-        share = math.ceil(len(self.waiting) / slots / 2)  # gets smaller, so that the workers finish together
+        target = target_for(slots)
+        # This shrinks, so that the workers finish together. On a large cluster, the program could not send so many.
+        share = math.ceil(len(self.waiting) / slots / (2 if target == TARGET else 1))
         # Each worker gets some, unless the calls are known to be too short for that.
         each = max(math.ceil(self.count / slots), SHORTEST_SHARE / seconds if self.cost.jobs >= TRUSTED else 0)
         least = min(SHORTEST / seconds, each)
-        wanted = TARGET_AHEAD / seconds if is_ahead else min(max(share, least), TARGET / seconds)
+        wanted = TARGET_AHEAD / seconds if is_ahead else min(max(share, least), target / seconds)
         size = int(min(wanted, measured * GROWTH, self.cost.most))
         step = self.chunksize or 1
         return max(step, size + -size % step)

@@ -142,7 +142,8 @@ class Engine:
         return self.thread is not None
 
     def send_alone(self, task: Task) -> None:
-        task.is_passable = True
+        task.is_quick = not self.state.window.is_pinned and task.job.is_quick(task.calls[0], 1)
+        task.is_passable = not task.is_quick
         self.post(events.Adopted(task))
         try:
             self.send(task)

@@ -40,10 +40,15 @@ class State:
         for event in happened:
             HANDLERS[type(event)](self, event)
             self.visit_due()
-        while self.line and self.window.has_room() and (call := self.first()) is not None:
+        while self.line and (call := self.first()) is not None:
+            is_quick = not self.window.is_pinned and call.job.is_quick(call, self.window.slots)
+            if not self.window.has_room(is_quick):
+                break
             # With one worker, programs rely on the order of their calls.
             following = self.first if self.window.max_workers == 1 and call.job.has_futures else call.job.first
-            self.start(call.job.take(self.window.slots, self.max_bytes, following))
+            task = call.job.take(self.window.slots, self.max_bytes, following)
+            task.is_quick = is_quick
+            self.start(task)
             self.visit_due()
         instructions, self.instructions = self.instructions, []
         return instructions
@@ -162,7 +167,7 @@ class State:
     def on_answered(self, event: events.Answered) -> None:
         task, count = event.task, len(event.values)
         calls = self.close(task)
-        task.is_passable = event.is_passable and len(calls) == count == 1 and not task.delivered
+        task.is_passable = event.is_passable and len(calls) == count == 1 and not (task.delivered or task.is_quick)
         cost = task.job.cost
         cost.failed = cost.failed + count if len(event.errors) >= count else 0
         if calls and count and event.usage is not None and not (cost.failed and cost.suspects_node):
@@ -306,7 +311,8 @@ class State:
         self.tasks[task] = None
         for call in task.calls:
             call.stage, call.task = SENT, task
-        task.is_passable = len(task.calls) == 1 and not task.earlier  # the task of an earlier start may have failed
+        # The task of an earlier start may have failed.
+        task.is_passable = len(task.calls) == 1 and not task.earlier and not task.is_quick
         if task.is_passable:
             self.offer(task.calls[0])
 

@@ -13,6 +13,7 @@ FIRST_WINDOW = 2  # so many tasks are sent without asking for the size of the cl
 LEAST_PER_SLOT = 2  # one runs, and one waits at the node
 NEAR_PER_SLOT = 16  # the limit unless the way to the cluster is long
 MOST_PER_SLOT = 64
+SLOTS_PER_BURST = 4  # a full window takes no tasks until it has room for one per so many slots: they share a request
 AHEAD = 0.2  # so much work waits for each slot, in seconds; some workers may be much farther away than the nearest
 TRIPS = 3  # or the work for so many round trips: under load, a task also waits for the requests before its own
 SHORT = 0.005  # shorter tasks count as this long, in seconds
@@ -46,6 +47,7 @@ class Window:
     def __init__(self, max_workers: Optional[int]) -> None:
         self.max_workers, self.pace = max_workers, Pace()
         self.capacity = 0  # how many tasks the cluster can run at once; 0 until that is known
+        self.is_filling = True  # see SLOTS_PER_BURST
         self.is_pinned = False  # each number has processes of its own
         self.users: Dict[int, int] = {}  # how many tasks have each number
         self.blocked: Set[int] = set()  # the numbers of tasks that were sent before their inputs had ended
@@ -63,9 +65,14 @@ class Window:
             return min(self.capacity, self.max_workers or self.capacity)
         return self.max_workers or self.capacity
 
-    def has_room(self) -> bool:
-        size = self.slots if self.is_limited else self.pace.per_slot * self.capacity or FIRST_WINDOW
-        return len(self.users) - len(self.blocked) < size
+    def has_room(self, is_quick: bool = False) -> bool:
+        """Quick tasks do not wait at a node. Their calls wait here, and so share larger ones."""
+        per_slot = 1 if is_quick else self.pace.per_slot
+        size = self.slots if self.is_limited else per_slot * self.capacity or FIRST_WINDOW
+        room = size - len(self.users) + len(self.blocked)
+        burst = 0 if self.is_limited or is_quick else self.capacity // SLOTS_PER_BURST
+        self.is_filling = room > (0 if self.is_filling else burst)
+        return self.is_filling
 
     def enter(self, task: Task, after: Optional[Task], is_blocked: bool) -> None:
         """Gives a task a number. It takes over that of the task after."""

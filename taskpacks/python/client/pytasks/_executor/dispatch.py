@@ -19,7 +19,7 @@ from .._calls.future import TaskFuture
 from .._calls.submission import Submission
 from .._calls.submitter import MAX_DIRECT, is_too_large
 from .._engine import events
-from .._engine.calls import Call, Task, key_of
+from .._engine.calls import Call, Task, key_of, target_for
 from .._engine.engine import TICK, Adapter, Engine
 from .._engine.future import Future
 from .._engine.window import MOST_AHEAD, MOST_AHEAD_BYTES, RAMP
@@ -33,11 +33,13 @@ from .capacity import ask, cluster_slots
 from .cleanup import Cleaner
 from .envelope import Answer, Failure, Request, blobs_of, configured_loggers, seal, unseal
 from .jobs import Calls, weight_of
+from .lanes import Carried, Lanes
 from .live import Overruns, Printer, is_output_seen
 from .program import CodeTracker
 from .uploads import Upload, make_durable
 
-LONGEST = 0.5  # after this time, a worker hands back the rest of an automatic chunk, in seconds
+LONGEST, MARGIN = 0.5, 0.1  # a worker hands back the rest of an automatic chunk after this, or so long after its target
+FAR, SAMPLES = 0.015, 8  # if so many requests all take this long to travel, opening tasks costs more than it saves
 MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
 MAX_TAGS = 16  # of a task
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
@@ -59,6 +61,11 @@ class Dispatcher(Adapter):
         self.engine, self.cleaner = Engine(self, max_workers), Cleaner()
         self.overruns = Overruns(self.engine, reader)
         self.has_ephemeral = False  # the cluster takes ephemeral values, and the options let a call run again
+        self.lanes: Optional[Lanes] = None  # those of the cluster, if it has open tasks
+        self.may_carry = False  # the options allow open tasks, and the nodes are near
+        self.latest: Tuple[Any, Any] = None, None  # the job and the code of the last call
+        self.carried = self.slots = 0  # how many requests have had a result; the latest capacity
+        self.sized_at = -TICK
         self.has_reused = False  # it has taken results from an earlier start
         self.loggers: Dict[str, Any] = {}  # as they were when the work began
         self.shown: Set[Run] = set()  # those that can ask for its tasks, until the work is done
@@ -77,8 +84,14 @@ class Dispatcher(Adapter):
             run.earlier.queue = self.queue
             resume.add_keys(run.earlier, job, calls, self.tracker, self.max_workers == 1)
             self.prepare_ahead(job, calls[-1])
+        if self.latest[0] is not job or self.latest[1] is not first.code:
+            self.latest, job.has_lanes = (job, first.code), self.may_carry and self.needs_no_task(job, first)
         is_small = job.has_futures and not (first.key or first.inputs or first.files) and first.size < MAX_DIRECT
         self.start(job, calls, calls[-1].code.reads_number, is_small)
+
+    def needs_no_task(self, job: Calls, call: Call) -> bool:
+        needs_one_worker = self.reader.has_one_initialized or self.reader.needs_one_worker()  # lanes may move
+        return job.run.earlier is None and call.code.folder is None and not needs_one_worker
 
     def prepare_ahead(self, job: Calls, call: Call) -> None:
         """Lets a job of a named run go on without the program, unless that would change what its calls do."""
@@ -178,10 +191,13 @@ class Dispatcher(Adapter):
         return seal(Answer([value], 0.0, [], {}), self.store.format, Upload, self.store.place_once)
 
     def capacity(self) -> int:
-        return cluster_slots(self.store.nodes, self.options)
+        if time.monotonic() - self.sized_at > TICK:
+            self.slots, self.sized_at = cluster_slots(self.store.nodes, self.options), time.monotonic()
+        return self.slots
 
     def send(self, task: Task) -> None:
-        sent: Any = TaskFuture(self.queue, id=task.earlier.id if task.earlier else None)
+        lanes = self.lanes if task.is_quick else None
+        sent: Any = Carried(lanes, self.queue) if lanes else TaskFuture(self.queue, id=task.earlier and task.earlier.id)
         task.future, task.sent_at, first = sent, time.monotonic(), task.calls[0].future
         sent._is_input, sent._has_output = len(task.calls) == 1 and first is not None and first._is_input, True
         sent._acknowledge()  # the calls get its error
@@ -197,14 +213,21 @@ class Dispatcher(Adapter):
             else:
                 if task.job.run.output is not None and is_output_seen():
                     sent._printer = task.printer = Printer()
-                sent.request = self.request_for(task)
-                self.queue.submitter.add(sent)
+                sent.request = self.request_for(task, {"serial": sent.serial} if lanes else {})
+                if not lanes or not self.carry(lanes, task):
+                    if self.lanes is not None and self.lanes.lines:
+                        self.lanes.release()
+                    self.queue.submitter.add(sent)
         except Exception as err:
             sent.set_exception(err)
         # This does not hurry the submitter, so that a thread that waits for the result next can send it.
         Future.add_done_callback(sent, functools.partial(self.finish, task))
-        if self.engine.is_current_thread():
+        if self.engine.is_current_thread() and self.queue.submitter.gathered:
             self.queue.submitter.hurry()
+
+    def carry(self, lanes: Lanes, task: Task) -> bool:
+        task.future.weight = min(weight_of(task.calls), MAX_WEIGHT)
+        return task.files is not None and lanes.add(task.future, task.files, self.slots)
 
     def finish(self, task: Task, sent: Any) -> None:
         self.engine.post(events.Finished(task, sent.cancelled() and not sent._lacks_input))
@@ -219,7 +242,7 @@ class Dispatcher(Adapter):
             code = first.code = code._replace(pack=latest.pack, release=latest.release) if latest else code
         request = Request(
             code.setup, job.function, [call.arguments for call in calls], job.keywords, job.fresh,
-            None if job.has_fixed_tasks() else LONGEST, self.loggers,
+            None if job.has_fixed_tasks() else self.longest(), self.loggers,
             job.guesses_chunks and first.number == 0 or job.is_cut, job.chunksize if job.joins_chunks else None,
         )
         is_repeated = any(call.losses for call in calls)
@@ -238,9 +261,13 @@ class Dispatcher(Adapter):
             data["live"] = True
         if len(calls) > 1 and request.seconds is not None and job.cost.suspects_node:
             data["yields_if_failing"] = True
+        # A second attempt may run the calls that the first has handed back, and their files would come twice.
+        if len(calls) > (job.chunksize or 1) and request.seconds is not None and code.folder is None:
+            data["reports"], task.reports_after = True, request.seconds
         if job.has_futures and len(calls) > 1:
-            data["reports"] = True
             task.counted = task.running = len(calls)
+        if task.is_quick and type(data["pickle"]) is str and not code.folder and not any(call.files for call in calls):
+            task.files = encode(data["files"])
         workers = code.setup.settings.get("kept", self.workers)  # see workers.py
         if self.engine.state.window.is_pinned:
             workers += "-%d" % task.worker
@@ -253,6 +280,9 @@ class Dispatcher(Adapter):
             options["resume_keys"] = encode(task.keys())
         args = {"workers": encode(workers), "call": encode(self.preview(calls)), "data": encode(data)}
         return Submission(job.type_for(first), args, options, tuple(named_tasks), self.folder_for(first, is_repeated))
+
+    def longest(self) -> float:
+        return max(LONGEST, target_for(self.engine.state.window.slots) + MARGIN)
 
     def folder_for(self, call: Call, is_repeated: bool) -> Any:
         version = call.code.folder
@@ -279,6 +309,8 @@ class Dispatcher(Adapter):
 
     def look_at(self, tasks: Iterable[Task]) -> None:
         self.overruns.follow(tasks)
+        if self.may_carry:  # here, because submit must not wait for it
+            self.capacity()
         if self.last_files is not None and (lasted := time.monotonic() - self.began) >= self.lasted + TICK:
             self.lasted, self.ahead = lasted, int(MOST_AHEAD * min(1.0, lasted / RAMP) ** 2)
             if read_ahead := self.read_ahead:
@@ -299,10 +331,19 @@ class Dispatcher(Adapter):
         if task.is_withdrawn:
             discount(task, sent, None)
             return [*map(events.Cancelled, list(task.withdrawn)), events.Answered(task, [], {})]
+        if task.is_quick and sent.is_missed():
+            discount(task, sent, None)
+            losses.make_void(task, None, False)
+            return [events.Lost(task)]
         answer, error = self.outcome_of(sent)
         discount(task, sent, answer)
+        is_direct = task.is_quick and sent.is_direct
+        self.carried += is_direct
+        if is_direct and self.carried >= SAMPLES and self.engine.state.window.pace.trip > FAR:
+            self.may_carry = job.has_lanes = False
         has_succeeded = answer is not None and sent._error() is None
         is_passable, unsecured = answer is not None and has_succeeded and len(answer.values) == 1, None
+        is_passable = is_passable and not task.is_quick
         try:
             if has_succeeded and task.has_ephemeral:
                 is_passable = self.secure(task, self.envelope_of(sent), is_passable)
@@ -334,7 +375,7 @@ class Dispatcher(Adapter):
         elif answer.values and is_passable:
             self.keep(task, answer, sent)
         values, errors, fatal = self.reader.read(answer, job.name, sent.id, sent.url)
-        if not errors and sent._error() is None and not calls[0].key:
+        if not errors and sent._error() is None and not calls[0].key and not is_direct:
             task.changed = sent._changed
             self.clean(task, self.envelope_of(sent))
         answered = events.Answered(task, values, errors, usage, is_passable)
@@ -426,12 +467,16 @@ class Dispatcher(Adapter):
 
 
 def discount(task: Task, sent: Any, answer: Optional[Answer]) -> None:
-    """Takes a finished task of several futures out of the cluster's counts. Its calls count one by one instead, because
-    some may have left it."""
-    if not task.counted:
+    """Takes a finished task out of the cluster's counts if calls may have left it. They count one by one instead. So do
+    those of an open task, which the cluster does not count."""
+    is_carried = task.is_quick and sent.carrier
+    if not task.counted and not is_carried:
         return
     correct = functools.partial(task.job.run.correct, running=task.counted - task.running)
-    if answer is not None:
+    if is_carried:
+        correct()
+        task.counted = task.running = len(task.calls)
+    elif answer is not None:
         failed = sum(type(value) is Failure for value in answer.values)
         correct(done=failed - len(answer.values), failed=-failed)
     elif task.id and sent.cancelled():

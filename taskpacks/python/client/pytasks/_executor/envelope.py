@@ -16,6 +16,8 @@ From level 5 on, a request may have "reports". If a call is still running when t
 then yields an item with the values so far, and with the note "started calls": the number of calls that it runs. With
 "ephemeral", the large values of an answer without failures need only one copy: see losses.py.
 
+A request for an open task has "serial", which its result repeats: see lanes.py.
+
 A request may have "template" and "shares": see workers.template_for."""
 
 from __future__ import annotations

@@ -18,7 +18,7 @@ from .._runs.output import MAX_FOLLOWED
 from .answers import Reader, show
 from .envelope import REPORT, Answer, unseal
 
-OVERDUE = 1.5  # a task with the calls of several futures is followed after this time, in seconds
+OVERDUE = 1.0  # a task is followed when its report would be so old, had it started at once, in seconds
 
 
 def is_output_seen() -> bool:
@@ -57,7 +57,7 @@ class Printer:
 
 
 class Overruns:
-    """A call that takes long must not hold up the futures that share its task, because they seemed to be short."""
+    """A call that takes long must not hold up the others that share its task, because they seemed to be short."""
 
     def __init__(self, engine: Engine, reader: Reader) -> None:
         self.engine, self.reader, self.looked_at = engine, reader, 0.0
@@ -67,26 +67,34 @@ class Overruns:
         now = time.monotonic()
         if now - self.looked_at < TICK / 2:
             return
-        self.looked_at = now
+        self.looked_at, has_others = now, self.engine.state.first() is not None
         for task in tasks:
             if len(task.calls) < task.running and not task.is_finished:
                 task.job.run.correct(running=len(task.calls) - task.running)
                 task.running = len(task.calls)
-            is_shared = task.counted and not task.is_followed
-            if is_shared and now - task.sent_at > OVERDUE and task.future.is_queued() and self.room.acquire(False):
+            # The calls of a map may as well wait there, as long as other calls can fill the slots.
+            is_shared = task.reports_after and not task.is_followed and (task.job.has_futures or not has_others)
+            is_late = is_shared and now - task.sent_at > task.reports_after + OVERDUE
+            if is_late and task.future.is_queued() and self.room.acquire(False):
                 thread = threading.Thread(target=self.read, args=(task, task.future), name="pytasks early", daemon=True)
                 with contextlib.suppress(RuntimeError):  # the program ends, and waits for all calls anyway
                     thread.start()
                 task.is_followed = True
+                if not task.counted:  # calls of a map may leave it from now on
+                    task.counted = task.running = len(task.calls)
 
     def read(self, task: Task, sent: Any) -> None:
         try:
             with contextlib.suppress(Exception), contextlib.closing(sent.items()) as items:  # the answer will say why
                 text = next(text for _, fd, text in items if fd == REPORT)
                 answer = unseal({"format": stored.STABLE, "pickle": text, "files": []})
+                started = answer.notes["started calls"]
+                if not task.job.has_futures:  # the worker finishes the chunk that it has begun
+                    self.engine.post(events.Overran(task, [], {}, started + -started % (task.job.chunksize or 1)))
+                    return
                 values, errors, fatal = self.reader.read(answer, task.job.name, sent.id, sent.url)
                 if fatal is None:
-                    self.engine.post(events.Overran(task, values, errors, answer.notes["started calls"]))
+                    self.engine.post(events.Overran(task, values, errors, started))
         finally:
             self.room.release()
 

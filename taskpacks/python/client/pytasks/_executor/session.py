@@ -26,7 +26,7 @@ from .._program.pickling import Inspect, Parcel, Pickled, is_atom
 from .._runs import names
 from .._runs.run import Run, new_name
 from .._values.failures import ClusterError
-from . import display, exits, resume
+from . import display, exits, lanes, resume
 from .answers import Reader, Wrap
 from .capacity import format_of, level_of
 from .dispatch import REFUSES_ALL, Dispatcher
@@ -44,6 +44,8 @@ NO_TIMEOUT = 365 * 24 * 3600  # a local call has no time limit, but every task h
 BATCH = 5000  # how many calls of a map are handed to the dispatcher together, at most
 SLOW_ITEMS = 0.01  # if the items of a map take longer than this, they are handed over at once, in seconds
 UNWINDING = 0.2  # Ctrl-C in the body of a loop looks like break, until it reaches the pool within so many seconds
+# An open task can have these for all its calls.
+OPEN_OPTIONS = frozenset(("timeout", "cpu", "memory", "gpu", "where", "priority", "tags"))
 REFUSED = {  # the options of tasks that make no sense here
     "cache": "a result is a pickle, which only the program that made the call may read. Use @task(cache=True)",
     "id": "each task needs an id of its own. Use tags",
@@ -153,6 +155,10 @@ class Session:
             self.shares_tasks = self.shares_tasks and level_of(queue.nodes) >= REPORTS_LEVEL
             may_repeat = self.dispatcher.options.keys().isdisjoint(["retry", "on_abort"])  # they say what a loss does
             self.dispatcher.has_ephemeral = may_repeat and level_of(queue.nodes) >= EPHEMERAL_LEVEL
+            # A task would have to lend its CPUs to its lanes.
+            if level_of(queue.nodes) >= lanes.LEVEL and not (queue.nodes.token or "").startswith("task-"):
+                self.dispatcher.lanes = lanes.lanes_of(queue)
+                self.dispatcher.may_carry = not self.never_chunks and self.dispatcher.options.keys() <= OPEN_OPTIONS
         elif runtime.current().id:
             queue = cluster._queue  # takes the token of the current task
             if runtime.scope() is not None and self.engine.is_idle:

@@ -12,11 +12,12 @@ from urllib.parse import urlsplit
 
 from .._base.interruptible import STEP
 from .connection import ANSWER_TIMEOUT
-from .nodes import START, local_token
+from .nodes import START, VALUES, local_token
 
 MAX_SIZE = 64 << 10  # of the request, and of the headers of the answer, in bytes
 HEAD = "%s %s HTTP/1.1\r\nHost: %s\r\n%sContent-Type: application/json\r\nContent-Length: %d\r\n\r\n"
 LENGTH = re.compile(rb"\r\ncontent-length: *(\d+)\r\n")
+EXACT = VALUES + ": exact\r\n"
 SUCCESS = (b"http/1.1 200 ", b"http/1.1 202 ")
 
 

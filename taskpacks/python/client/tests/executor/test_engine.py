@@ -41,6 +41,7 @@ class World:
     def job(self, name, chunksize=None, has_futures=True):
         job = self.jobs.setdefault(name, Named(self.places, chunksize))
         job.has_futures, job.goes_ahead = has_futures, self.places is not None
+        job.has_lanes = self.places is None and not self.has_folder
         return job
 
     def call(self, number, inputs=()):
@@ -54,6 +55,7 @@ class World:
         call.future, call.awaits_inputs = object(), bool(inputs) and self.has_folder
         if not inputs and not call.key and not self.inbox and not self.state.has_work() and self.random.random() < 0.5:
             task = Task(job, [call])
+            task.is_quick = job.is_quick(call, 1)
             self.inbox.append(events.Adopted(task))
             self.send(task)
         else:
@@ -111,11 +113,12 @@ class World:
             self.inbox.append(events.InputChanged(input, Task(None, []), "outside", has_ended, error))
         elif running:
             task = draw.choice(running)  # results arrive in any order, also before those of their inputs
-            if len(task.calls) > 1 and task.job.has_futures and not task.earlier and not task.is_followed and (
-                self.has_faults and draw.random() < 0.3
+            if len(task.calls) > 1 and not task.earlier and not task.is_followed and self.has_faults and (
+                draw.random() < 0.3
             ):
                 task.is_followed, started = True, draw.randint(1, len(task.calls) + 1)
-                self.inbox.append(events.Overran(task, [0] * draw.choice([0, started - 1]), {}, started))
+                self.inbox.append(events.Overran(task, [0] * draw.choice([0, started - 1]) * task.job.has_futures, {},
+                                                 started))
             else:
                 self.finish(task)
 
@@ -130,7 +133,10 @@ class World:
             return [events.Failed(task, OSError("lost"))]
         if kind < 0.1 and count > 1:
             return [events.Split(task, draw.choice([0, 200]))]
-        if 0.3 <= kind < 0.36:
+        if 0.3 <= kind < (0.6 if task.is_quick else 0.36):  # an open task may have ended before it got the calls
+            self.seen["quick and lost"] += task.is_quick
+            for call in task.calls:
+                call.losses += 1
             return [events.Lost(task)]
         if kind < 0.3 and count:  # an attempt after a lost node may run fewer calls than the first
             count = draw.randint(0 if task.delivered or task.earlier else 1, count)
@@ -154,6 +160,8 @@ class World:
             assert input in self.outcomes or not task.calls[0].awaits_inputs, "it is sent before its input's files"
             assert input in self.outside or self.outcomes.get(input) is None, "an input has failed"
         assert len(task.calls) == 1 or task.earlier or not any(call.is_available for call in task.calls), "wrong input"
+        assert not task.is_quick or not (task.calls[0].inputs or task.calls[0].losses), "it needs a task of its own"
+        assert not task.is_quick or not any(call.is_available for call in task.calls), "a reader names an open task"
         if not task.job.has_futures:
             first = task.calls[0].number
             assert [call.number for call in task.calls] == list(range(first, first + len(task.calls)))
@@ -215,7 +223,9 @@ class World:
         assert all(call in call.job.waiting for call in stages[WAITING])
         assert stages[SENT] == {call for task in state.tasks for call in task.calls}
         assert stages[ENDED] == self.outcomes.keys() - set(self.outside)
-        assert not (stages[WAITING] and window.has_room()), "calls wait although there is room"
+        first = state.first()
+        is_quick = first and not window.is_pinned and first.job.is_quick(first, window.slots)
+        assert not (stages[WAITING] and window.has_room(is_quick)), "calls wait although there is room"
         for call in stages[HELD] | stages[WAITING] | stages[SENT]:
             assert call.unfinished == sum(input.stage != ENDED for input in call.inputs)
             assert call.stage != HELD or call.unfinished, "a call is held for nothing"
@@ -227,6 +237,7 @@ class World:
             assert len(ready) == len(set(ready)), "two calls may run on one worker"
         for task, calls in self.sent:  # after a report without values, only the first call has stayed
             assert not task.is_passable or len(calls) == 1 or task.is_followed and not task.delivered, "a wrong value"
+            assert not (task.is_passable and task.is_quick), "an open task has the result of another call"
         assert state.broken is None or not state.has_work()
 
     def drain(self):
@@ -251,6 +262,7 @@ class RandomEvents(unittest.TestCase):
                     world.random.choice([world.act, world.advance, world.advance, world.step, world.step])()
                 world.drain()
                 seen += world.seen
+        self.assertGreater(seen.pop("quick and lost"), SEEDS // 10)
         self.assertEqual(set(seen), {kind.__name__ for kind in events.Event.__args__ + events.Instruction.__args__})
 
     def run_program(self, seed, places, program):
@@ -275,6 +287,24 @@ class RandomEvents(unittest.TestCase):
         job.cost.add(1000, 0.001)
         sent = state.handle(*(events.Added(job, [Call(0, None, ())]) for _ in range(1000)))
         self.assertEqual([len(instruction.task.calls) for instruction in sent], [500, 500])
+
+    def test_only_small_jobs_are_quick(self):
+        for seconds, count, want in (0, 8, False), (0.002, 32, True), (0.002, 1000, False), (0.2, 1, False):
+            state, job = State(None, b""), Job(None, None)
+            job.has_lanes, job.count = True, count
+            job.cost.add(100, 100 * seconds) if seconds else None
+            sent = state.handle(events.Resized(4), events.Added(job, [Call(n, None, ()) for n in range(count)]))
+            self.assertEqual({one.task.is_quick for one in sent}, {want}, (seconds, count))
+
+    def test_a_large_cluster_gets_large_chunks_in_bursts(self):
+        state, job = State(None, b""), Job(None, None)
+        job.cost.add(1000, 100)
+        calls = [Call(number, None, ()) for number in range(20_000)]
+        tasks = [one.task for one in state.handle(events.Resized(256), events.Added(job, calls))]
+        self.assertEqual((len(tasks), {len(task.calls) for task in tasks}), (512, {9}))
+        answered = (state.handle(events.Answered(task, [0] * 9, {})) for task in tasks[:130])
+        bursts = [sum(isinstance(one, events.Send) for one in instructions) for instructions in answered]
+        self.assertEqual(list(filter(None, bursts)), [65, 65])
 
     def test_what_a_named_run_sends_ahead(self):
         for name, workers, seconds, size, is_pinned, want in [
