@@ -55,7 +55,7 @@ func TestMatrix(t *testing.T) {
 	needsRoot(t)
 	table := newTable()
 	for _, row := range slices.Concat(rows(), leaseRows(), lightRows(), attachedRows(), diskRows(), corruptRows(),
-		valueRows(), failpointRows()) {
+		valueRows(), poolRows(), failpointRows()) {
 		for _, size := range row.sizes {
 			for number := range flags.runs {
 				name := fmt.Sprintf("%s/%d/%d", row.name, size, number+1)

@@ -8,7 +8,7 @@ import (
 )
 
 // rows returns the faults of the matrix, except for those in leaseRows, lightRows, attachedRows,
-// diskRows, corruptRows, valueRows and failpointRows.
+// diskRows, corruptRows, valueRows, poolRows and failpointRows.
 func rows() []row {
 	three, both := []int{3}, []int{3, 5}
 	return []row{

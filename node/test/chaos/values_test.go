@@ -172,12 +172,20 @@ func (r *run) startValues(isOneNode bool, calls string, mib int, stage string) *
 	if !isOneNode {
 		addrs = append(addrs, p.worker.url())
 	}
+	p.start(addrs, "testdata/values.py", calls, fmt.Sprint(mib), stage)
+	return p
+}
+
+// start starts a program that talks to these addresses, and waits until it is ready.
+func (p *valuesProgram) start(addrs []string, args ...string) {
+	r := p.r
+	r.Helper()
 	h, err := r.network.addHost()
 	check(r, err)
 
 	ctx, cancel := context.WithTimeout(r.Context(), valuesTimeout)
 	r.Cleanup(cancel)
-	cmd := exec.CommandContext(ctx, libraries.Debian, "-B", "testdata/values.py", calls, fmt.Sprint(mib), stage)
+	cmd := exec.CommandContext(ctx, libraries.Debian, append([]string{"-B"}, args...)...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	cmd.Env = []string{"HOME=" + r.TempDir(), "PYTHONPATH=../../../taskpacks/python/client", "PYTASKS_CONTEXT=none",
 		"PYTASKS_ADDR=" + strings.Join(addrs, ","),
@@ -197,11 +205,10 @@ func (r *run) startValues(isOneNode bool, calls string, mib int, stage string) *
 			p.lines <- lines.Text()
 		}
 		if err := cmd.Wait(); err != nil {
-			p.err = fmt.Errorf("values.py: %w\n%s", errors.Join(ctx.Err(), err), &stderr)
+			p.err = fmt.Errorf("%s: %w\n%s", args[0], errors.Join(ctx.Err(), err), &stderr)
 		}
 	}()
 	p.await("ready")
-	return p
 }
 
 // takeValueCalls gives the node the label that the program's calls ask for.
