@@ -35,6 +35,23 @@ def nap(x: int) -> int:
     return 2 * x
 
 
+def sleep(seconds: float, output: str) -> int:
+    time.sleep(seconds)
+    if output:
+        with open(output, "w") as file:
+            file.write(output)
+    return os.getpid()
+
+
+def gauss(point: Any) -> float:
+    return -0.5 * float(point @ point)
+
+
+def likelihood(point: Any) -> float:
+    compute(0.002)
+    return gauss(point)
+
+
 def step(seconds: float, *inputs: int) -> int:
     """Returns a number that depends on each input and on their order."""
     compute(seconds)

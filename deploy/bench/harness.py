@@ -314,7 +314,7 @@ def take_turns(cases: Sequence[T], rounds: Iterable[int]) -> Iterator[tuple[int,
 
 
 def rounded(value: float) -> str:
-    return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
+    return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 3 if 0 < value < 0.1 else 2}f}"
 
 
 class Table:

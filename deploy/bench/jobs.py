@@ -154,6 +154,32 @@ class Jobs:
         inputs = [range(i * calls, (i + 1) * calls) for i in range(count)]
         return timed(lambda: [self.map(function, xs) for xs in inputs], [[2 * x for x in xs] for xs in inputs])
 
+    def emcee(self, steps: int) -> float:
+        def sample(function: Callable[[Any], float], pool: Any) -> Any:
+            random = import_module("numpy").random
+            random.seed(1)
+            sampler = import_module("emcee").EnsembleSampler(32, 3, function, pool=pool)
+            return sampler.run_mcmc(random.rand(32, 3), steps).coords.tolist()
+
+        return timed(partial(sample, bench_work.likelihood, self.client), sample(bench_work.gauss, None))
+
+    def sleepers(self, slots: int, seconds: float, each: int, measure: str) -> float:
+        """Gives each slot so many sleeping calls. Returns seconds for each call: those of this program's CPU, also with
+        a folder, or else those in which a slot is idle."""
+        os.makedirs("project/out", exist_ok=True)
+        os.chdir("project")
+        names = [f"out/{number}" if measure == "folder" else "" for number in range(slots * each)]
+        with import_module("pytasks").Executor(**{"folder": "."} if measure == "folder" else {}) as pool:
+            pause = 4.0
+            while len(set(pool.map(bench_work.sleep, [pause] * slots, [""] * slots, chunksize=1))) < slots:
+                pause *= 2
+            cpu, begin = time.process_time(), time.perf_counter()
+            count = len(list(pool.map(bench_work.sleep, [seconds] * len(names), names)))
+            cpu, took = time.process_time() - cpu, time.perf_counter() - begin
+        if count != len(names) or len(os.listdir("out")) != count * (measure == "folder"):
+            raise ValueError("results or files are missing")
+        return took / each - seconds if measure == "idle" else cpu / count
+
     def array(self, side: int) -> float:
         x = import_module("dask.array").random.random((side, side), chunks=1000)
         spread = (x + x.T - x.mean(axis=0)).std()

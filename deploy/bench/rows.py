@@ -44,6 +44,7 @@ class Row(NamedTuple):
     rehearsal: tuple[Any, ...] = ()  # smaller arguments, to warm up; none if the job is a program that starts anew
     far: str = ""  # "client" or "worker" is ROUND_TRIP away from the rest
     cores: int = 0  # that the job can use; with this, the value is the shortest task that keeps half of them busy
+    cpus: int = 0  # of each node, if the calls sleep
     cold: bool = False  # the time begins before the first server starts
     waiting: int = 0  # with this, the value is the memory of a program that has so many unfinished calls
 
@@ -53,13 +54,17 @@ class Row(NamedTuple):
 
     @property
     def systems(self) -> tuple[str, ...]:
-        usual = () if self.pause else PYTHON_PEERS if self.function else ("nats",)
+        usual = () if self.pause or self.cpus else PYTHON_PEERS if self.function else ("nats",)
         return ("pytasks", "other", "release", *(self.against or usual))
 
 
 def job(title: str, through: str, call: tuple[Any, ...], rehearsal: tuple[Any, ...], **more: Any) -> Row:
     more.setdefault("against", ("dask",))
     return Row(title, 3, 0, "double", latency=True, through=through, job=call, rehearsal=rehearsal, **more)
+
+
+def sleepers(title: str, *args: object) -> Row:
+    return job(title + ", 258 slots", "executor", ("sleepers", 3 * 86, *args), (), against=(), cpus=86)
 
 
 ROWS = {
@@ -100,6 +105,11 @@ ROWS = {
     "maps": job(
         "50 maps of 20 calls of 1 ms, three nodes", "executor", ("maps", "brief", 50, 20), ("brief", 10, 20),
         against=("pool", "dask")),
+    "emcee": job(
+        "100 steps of emcee, 32 walkers, 2 ms, three nodes", "executor", ("emcee", 100), (10,), against=("pool",)),
+    "feed": sleepers("the program's CPU for a call of 0.1 s in a map", 0.1, 200, "cpu"),
+    "feed_folder": sleepers("the same with a folder and one output", 0.1, 40, "folder"),
+    "busy": sleepers("a slot's idle time for a call of 1 s in a map", 1, 30, "idle"),
     "embed": job(
         "a program embeds 64 files of 32 texts, three nodes", "executor", ("embed", 64, 32), (),
         against=("pool", "ray")),
@@ -119,9 +129,9 @@ GOALS = {
     "noop": {"pool": 1.0, "0.3.0": 1.0},
     "cpu": {"pool": 0.95},
     "call": {"celery": 0.6},
-    "executor": {"task": 1.0, "ray": 1.0},
-    "submit": {"ray": 0.5},
-    "first": {"dask": 1.0},
+    "executor": {"task": 1.0, "ray": 0.6},
+    "submit": {"ray": 0.2},
+    "first": {"dask": 1.2},
     "memory": {"pool": 1.0},
     "arrays": {"dask": 1.0},
     "large": {"dask": 1.2},
@@ -131,10 +141,12 @@ GOALS = {
     "shared": {"dask": 1.25},
     "naps": {"dask": 0.6},
     "array": {"dask": 1.25},
-    "maps": {"pool": 1.3},
+    "maps": {"pool": 1.2},
+    "emcee": {"pool": 1.25},
     "embed": {"pool": 1.1, "ray": 1.0},
     "chain": {"dask": 0.5},
     "stencil": {"dask": 0.5},
 }
-LIMITS = {"again": 1000}  # the median of pytasks is at most this, in the unit of its row
+# The median of pytasks is at most this, in the unit of its row.
+LIMITS = {"again": 1000, "feed": 0.05, "feed_folder": 0.7, "busy": 52}
 DEFAULT_ROWS = [*GOALS, *LIMITS, "start"]

@@ -101,7 +101,7 @@ def start_python(name: str, cluster: Cluster, row: Row) -> Caller:
         return Caller(cluster, name, prefix=ISOLATED)
     if name in PEERS:
         return Caller(cluster, name)
-    cluster.grow(row.nodes, *(["--worker-idle=1ms"] if row.pause else []))
+    cluster.grow(row.nodes, *(["--worker-idle=1ms"] if row.pause else []), cpus=row.cpus)
     if row.through == "pack":
         install(cluster, PACK)
     else:
