@@ -173,3 +173,34 @@ func (b *behindNAT) checkTransfers(at, worker *harness.Process, word string) {
 	check(t, "the file", string(worker.Request(200, "GET", "/task/"+task.ID+"/files/out.txt", "").Body), strings.ToUpper(text))
 	b.waitOneConnection(worker)
 }
+
+// openProgram makes short calls on one node until 20 results have come from open tasks.
+const openProgram = `
+import operator, sys, pytasks
+from pytasks._engine import calls
+from pytasks._executor import dispatch
+
+calls.QUICK = dispatch.FAR = 60  # on a busy machine, no call is quick and no node is near
+with pytasks.Executor(where={"at": sys.argv[1]}) as pool:
+    for n in range(2000):
+        assert pool.submit(operator.neg, n).result() == -n
+        if pool._session.dispatcher.carried >= 20:
+            break
+    else:
+        sys.exit("the calls have been ordinary tasks")
+`
+
+func TestOpenTasksBehindNAT(t *testing.T) {
+	harness.SkipIfShort(t)
+	harness.NeedPython(t)
+	b := newBehindNAT(t, false)
+	voters := b.startVoters(t)
+	voters[0].Token = voters[0].Login("admin", voters.AdminPassword())
+	for _, name := range []string{"trusted", "invited"} {
+		b.invited = name == "invited"
+		b.startLight(voters, name, "--label", "at="+name).WaitReady()
+		out, wait := startPython(voters[0], openProgram, name)
+		check(t, "the output", out.rest(), "")
+		wait()
+	}
+}
