@@ -320,8 +320,6 @@ type callerFlags struct {
 
 	Variables []string `json:"variables"` // KEY=value, from `pytasks submit --env`, and those for offline mode
 	Secrets   []string `json:"secrets"`   // that option of a pool
-
-	onlyCalls bool // the script is that of a pool, and has no tasks
 }
 
 // variables returns those that the workers get. f may be nil.
@@ -345,13 +343,11 @@ func readCallerFlags(dir string, m *taskpacks.Manifest) (*callerFlags, error) {
 		return nil, fmt.Errorf("read the manifest of the script: %w", err)
 	}
 	var manifest struct {
-		Flags     callerFlags `json:"python_flags"`
-		OnlyCalls bool        `json:"only_calls"`
+		Flags callerFlags `json:"python_flags"`
 	}
 	if err := json.Unmarshal(text, &manifest); err != nil {
 		return nil, fmt.Errorf("%s: %w", taskpacks.ManifestFile, err)
 	}
-	manifest.Flags.onlyCalls = manifest.OnlyCalls && m.Calls
 	return &manifest.Flags, nil
 }
 

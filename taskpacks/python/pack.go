@@ -349,14 +349,8 @@ func (p *Pack) program(mode string) process.Program {
 	}
 }
 
-// describe imports the pack in a new process, returns its tasks, and sets p.Warnings. It need not import a script without
-// tasks, unless that has an environment, which may not work on this node.
+// describe imports the pack in a new process, returns its tasks, and sets p.Warnings.
 func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
-	if p.flags != nil && p.env.path == "" {
-		if p.Libraries = p.base.libraries(); p.flags.onlyCalls && p.shipment == nil {
-			return []taskpacks.Spec{*taskpacks.CallSpec(p.Name)}, nil
-		}
-	}
 	program := p.program("describe")
 	program.Threads = 1 // libraries such as OpenBLAS would start a thread for each CPU of the machine
 	variables, err := p.app.startEnv()
@@ -399,6 +393,9 @@ func (p *Pack) describe(ctx context.Context) ([]taskpacks.Spec, error) {
 		}
 	}
 	p.Warnings = answer.Warnings
+	if p.flags != nil && p.env.path == "" {
+		p.Libraries = p.base.libraries()
+	}
 	return answer.Specs, nil
 }
 

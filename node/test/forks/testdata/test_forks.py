@@ -26,13 +26,6 @@ class Workers(Case):
         self.assertEqual(len(set(self.loads)), 1)
         self.assertNotEqual(self.start()[0][0], self.loads[0], "another start has got the old load")
 
-    def test_script_without_tasks_is_imported_only_for_its_workers(self):
-        top = """
-            if __name__ != "__main__" and b"describe" in open("/proc/self/cmdline", "rb").read().split(b"\\0"):
-                os._exit(3)
-        """
-        self.assertEqual(self.run_program(top), [0, 1, 2])
-
     def test_call_submits_a_task_of_its_script(self):
         self.write("jobs.py", "import pytasks\nremote = pytasks.task\n@remote\ndef twice(n):\n    return 2 * n\n")
         self.assertEqual(self.run_program("import jobs", "return jobs.twice.submit(n).result()"), [0, 2, 4])

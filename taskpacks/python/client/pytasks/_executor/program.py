@@ -11,7 +11,6 @@ import functools
 import hashlib
 import json
 import os
-import re
 import sys
 import threading
 import types
@@ -37,7 +36,6 @@ from .._program.reach import Markers, Reach, Variable, markers_in, nans_in, read
 from .._program.texts import sources_of
 from .._program.values import parts_of, secret_in
 from .._source import own_modules, sources
-from .._source.discovery import HAS_DECORATOR
 from .._source.sources import Scope, cell_of, cells_of, file_of, header_in, is_own, main_block, main_frames, own_scopes
 from .._source.statements import CURRENT, DEFINITIONS, Chain
 from . import resume, workers
@@ -148,8 +146,7 @@ class Program:
         pack = script.pack_name(name)
         if not is_own(self.main) and pack.endswith("_calls"):
             pack = pack[:-len("_calls")]
-        extra = {"calls": True, "plans": plans, **imports, "only_calls": not imports and not has_tasks(files)}
-        return script.make_script(files, name=pack, extra=extra)
+        return script.make_script(files, name=pack, extra={"calls": True, "plans": plans, **imports})
 
     def main_source(self, file: str) -> tuple[bytes, dict[str, Any]]:
         """Returns the worker's main module, and its plan for loader.Loader."""
@@ -222,14 +219,6 @@ class Program:
                 tell("the environment variable %s is not sent, because it looks like a secret: pass its value as an"
                      ' argument, or give the pool secrets=["%s"]' % (name, name))
         return sorted(names)
-
-
-def has_tasks(files: Any) -> bool:
-    """Reports whether a script may have a function with @task. Those of a notebook have no file."""
-    names = [name.partition(".")[0].encode() for module, name in list(runtime.tasks) if module == "__main__"]
-    if any(map(files.path_of, list(runtime.sources))) or any(name in files.contents[files.script] for name in names):
-        return True
-    return any(re.search(HAS_DECORATOR, content) for content in files.code().values())  # it may not be imported yet
 
 
 def identity(value: object) -> object:
