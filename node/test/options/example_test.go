@@ -57,6 +57,9 @@ func (e example) task() map[string]any {
 	if e.Name == "folder" || e.Name == "program" || e.Name == "open" {
 		task["type"], task["release"], task["args"] = shell, e.shellRelease, map[string]any{"command": "true"}
 	}
+	if e.Name == "open" { // it would be refused while the task of a larger example waits
+		task["memory"] = "256MiB"
+	}
 	if field, part, isPart := strings.Cut(e.path(), "."); isPart {
 		task[field] = map[string]any{part: e.value}
 	} else {
