@@ -453,7 +453,7 @@ class Batch:
             seconds = self.run_calls()
         finally:
             output = observer.stop()
-            if not self.worker.forked:
+            if (is_live or "reports" in self.envelope) and not self.worker.forked:
                 self.process.report_alarm.cancel()
                 self.process.output_alarm.cancel()
         if self.outward is not None and not {str, tuple}.isdisjoint(map(type, self.values)):
