@@ -9,6 +9,7 @@ import json
 import operator
 import os
 import time
+import weakref
 from concurrent.futures import CancelledError
 from concurrent.futures.process import BrokenProcessPool
 from typing import Any, Callable, Dict, Iterable, List, Optional, Set, Tuple
@@ -63,7 +64,7 @@ class Dispatcher(Adapter):
         self.has_ephemeral = False  # the cluster takes ephemeral values, and the options let a call run again
         self.lanes: Optional[Lanes] = None  # those of the cluster, if it has open tasks
         self.may_carry = False  # the options allow open tasks, and the nodes are near
-        self.latest: Tuple[Any, Any] = None, None  # the job and the code of the last call
+        self.latest: Tuple[Any, Any] = None, None  # the job of the last call, without keeping its results; its code
         self.carried = self.slots = 0  # how many requests have had a result; the latest capacity
         self.sized_at = -TICK
         self.has_reused = False  # it has taken results from an earlier start
@@ -84,8 +85,9 @@ class Dispatcher(Adapter):
             run.earlier.queue = self.queue
             resume.add_keys(run.earlier, job, calls, self.tracker, self.max_workers == 1)
             self.prepare_ahead(job, calls[-1])
-        if self.latest[0] is not job or self.latest[1] is not first.code:
-            self.latest, job.has_lanes = (job, first.code), self.may_carry and self.needs_no_task(job, first)
+        if self.latest[1] is not first.code or self.latest[0]() is not job:
+            self.latest = weakref.ref(job), first.code
+            job.has_lanes = self.may_carry and self.needs_no_task(job, first)
         is_small = job.has_futures and not (first.key or first.inputs or first.files) and first.size < MAX_DIRECT
         self.start(job, calls, calls[-1].code.reads_number, is_small)
 
