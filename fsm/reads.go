@@ -171,10 +171,18 @@ func (s *State) LoadByPriority() map[uint32]Load {
 
 // NodeLoad returns the unfinished tasks that are assigned to one node.
 func (s *State) NodeLoad(number uint32) Load {
+	if load := s.NodeLoadByPriority(number); load != nil {
+		return load.withoutPriorities()
+	}
+	return nil
+}
+
+// NodeLoadByPriority is NodeLoad with the Priority of each Work.
+func (s *State) NodeLoadByPriority(number uint32) Load {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if g := s.index.byNode[number]; g != nil {
-		return g.copyLoad().withoutPriorities()
+		return g.copyLoad()
 	}
 	return nil
 }

@@ -16,6 +16,8 @@ const (
 	maxDrift = time.Minute
 	// minStepInterval is the shortest time between two ClockSteps.
 	minStepInterval = time.Second
+	// The median of more than manySamples clocks is used for keepMedian, because every log entry needs it.
+	manySamples, keepMedian = 32, 250 * time.Millisecond
 )
 
 // clock is the time that the leader writes into log entries. It is the median of the clocks that
@@ -38,6 +40,7 @@ type clock struct {
 	wasDown      bool              // the cluster may have been down until now, so last may be too early; guarded by mu
 	suspendedFor time.Duration     // the last result of slept; guarded by mu
 	lastStep     time.Duration     // when stepped last returned true; guarded by mu
+	middle       sample            // the last median; guarded by mu
 }
 
 // sample is a node's clock minus the monotonic clock.
@@ -118,6 +121,7 @@ func (c *clock) advance(at time.Duration) int64 {
 		c.at -= slept - c.suspendedFor
 		c.suspendedFor = slept
 		clear(c.samples)
+		c.middle = sample{}
 	}
 	passed := (at - c.at).Milliseconds()
 	target := c.median(at) + c.state.ClockOffset()
@@ -125,7 +129,7 @@ func (c *clock) advance(at time.Duration) int64 {
 	// After the whole cluster was down, a new leader moves the time forward to the members' clocks,
 	// once. It first waits until most of them have reported: its own clock may be wrong, and
 	// finished tasks would expire early.
-	mostReported := c.heardFromMost == nil || c.heardFromMost()
+	mostReported := !c.wasDown || c.heardFromMost == nil || c.heardFromMost()
 	wasSet := off < -maxDrift.Milliseconds() || off > maxDrift.Milliseconds() && !(c.wasDown && mostReported)
 	c.wasDown = c.wasDown && !mostReported
 	if wasSet && c.state.Level() >= fsm.Level2 {
@@ -155,6 +159,9 @@ func (c *clock) stepped() (ahead int64, ok bool) {
 // median returns the median of the reported clocks, the lower one of two. If no node has reported,
 // it returns this node's clock. mu is held.
 func (c *clock) median(at time.Duration) int64 {
+	if len(c.samples) > manySamples && c.middle.at > 0 && at-c.middle.at < keepMedian {
+		return at.Milliseconds() + c.middle.ahead
+	}
 	clocks := make([]int64, 0, 8) // minus the monotonic clock
 	for node, s := range c.samples {
 		if at-s.at > maxSampleAge {
@@ -167,5 +174,8 @@ func (c *clock) median(at time.Duration) int64 {
 		return c.wall().UnixMilli()
 	}
 	slices.Sort(clocks)
+	if len(clocks) > manySamples {
+		c.middle = sample{clocks[(len(clocks)-1)/2], at}
+	}
 	return at.Milliseconds() + clocks[(len(clocks)-1)/2]
 }

@@ -46,8 +46,9 @@ type diskBudget struct {
 func (w *workers) smallestBudget() (smallest diskBudget, node string) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for _, n := range w.nodes {
-		if b := n.budget; b.bytes > 0 && (node == "" || b.bytes < smallest.bytes) && w.isLiveVoter(n) {
+	for number := range w.budgeted {
+		n := w.byNumber[number]
+		if b := n.budget; b.bytes > 0 && n.Node != nil && (node == "" || b.bytes < smallest.bytes) && w.isLiveVoter(n) {
 			smallest, node = b, n.Name
 		}
 	}

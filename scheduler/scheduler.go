@@ -412,6 +412,8 @@ func (s basicState) Schedule(name string) *fsm.Schedule {
 	return nil
 }
 
+func (s basicState) NodeLoadByPriority(number uint32) fsm.Load { return s.Load()[number] }
+
 func (basicState) UnusedEnvironment(int64) (_, _ string)   { return "", "" }
 func (basicState) LoadByPriority() map[uint32]fsm.Load     { return nil }
 func (basicState) StartableLines() map[*fsm.Line]int       { return nil }

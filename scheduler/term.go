@@ -83,12 +83,12 @@ func newTerm(s *Scheduler, number uint64) *term {
 		t.earlierBoots[n.Number] = n.Boot
 	}
 	t.promises, _ = s.cfg.State.(promiseState)
-	t.workers = newWorkers(&s.cfg)
-	t.clock.heardFromMost = t.workers.heardFromMost
 	t.placer = placement.New(placement.Config{
 		State: s.state, IsVoter: s.cfg.Cluster.IsVoter, Self: s.cfg.Self, WarmProcesses: s.cfg.WarmProcesses,
 		IsHeld: t.isHeld,
 	})
+	t.workers = newWorkers(&s.cfg, t.placer.Touch)
+	t.clock.heardFromMost = t.workers.heardFromMost
 	t.flight = &inFlight{placer: t.placer}
 	t.workflows = workflows.New(workflows.Config{
 		State: s.state, Blobs: s.cfg.Blobs, Do: t.do, MaxAheadOf: t.maxPartsAhead, Logger: t.log,
@@ -190,7 +190,7 @@ func (t *term) run(ctx context.Context) error {
 		for more := t.clockReady(); more && t.mayPropose(); more = t.waitingWeight.Load() > 0 {
 			t.proposeNext(ctx)
 		}
-		if t.mayPropose() && t.clockReady() { // reading the clock takes longer with each node
+		if t.mayPropose() && t.clockReady() {
 			t.armDue(due)
 		}
 	}
@@ -381,7 +381,7 @@ func (t *term) patience(cmds []*fsm.Command) time.Duration {
 		return 0
 	}
 	// The needs of its tasks, as a multiple of its CPUs, say how many rounds of them it has.
-	rounds := t.state.Load()[node.Number].Used().CPU / max(1, node.Capacity().CPU)
+	rounds := t.state.NodeLoadByPriority(node.Number).Used().CPU / max(1, node.Capacity().CPU)
 	waiting := int(rounds)*(running-len(cmds))/running - 1
 	if wait := each * time.Duration(waiting) / 2; wait >= minPatience {
 		return min(wait, maxPatience)

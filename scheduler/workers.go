@@ -25,11 +25,14 @@ type Worker = placement.Worker
 // workers has what the leader knows about the nodes: their records from the state, and the times of
 // their heartbeats. The times are not replicated, so a new leader gives every node a new lease.
 type workers struct {
-	cfg *Config
+	cfg   *Config
+	touch func(number uint32) // see placement.Placer.Touch
 
 	mu       sync.Mutex
 	nodes    []*member          // guarded by mu, with all their fields
 	byNumber map[uint32]*member // the same, and those whose heartbeat came before refresh; guarded by mu
+	numbers  map[string]uint32  // of nodes, by id; guarded by mu
+	budgeted map[uint32]bool    // nodes that have reported a disk budget, which light ones do not; guarded by mu
 	lowDisk  map[uint32]bool    // nodes that last reported too little free disk space; guarded by mu
 	commit   delay              // of log entries; guarded by mu
 }
@@ -71,8 +74,8 @@ func (w *workers) noteCommit(took time.Duration) {
 	w.commit.add(took)
 }
 
-func newWorkers(cfg *Config) *workers {
-	w := &workers{cfg: cfg, lowDisk: map[uint32]bool{}}
+func newWorkers(cfg *Config, touch func(uint32)) *workers {
+	w := &workers{cfg: cfg, touch: touch, budgeted: map[uint32]bool{}, lowDisk: map[uint32]bool{}}
 	w.refresh()
 	return w
 }
@@ -85,15 +88,17 @@ func (w *workers) refresh() {
 	defer w.mu.Unlock()
 	before := w.byNumber
 	w.nodes, w.byNumber = make([]*member, len(records)), make(map[uint32]*member, len(records))
+	w.numbers = make(map[string]uint32, len(records))
 	for i, n := range records {
 		m := before[n.Number]
 		if m == nil {
 			m = &member{}
 		}
-		w.nodes[i], w.byNumber[n.Number] = m, m
+		w.nodes[i], w.byNumber[n.Number], w.numbers[n.Id] = m, m, n.Number
 		if m.Node == n {
 			continue
 		}
+		w.touch(n.Number)
 		if m.Node == nil || m.Boot != n.Boot || m.Down && !n.Down {
 			m.lastHeartbeat = now // it has registered, or the term begins: its lease begins too
 		}
@@ -111,7 +116,9 @@ func (w *workers) refresh() {
 			m.worker.Refused = w.cfg.RefusedPacks(n)
 		}
 	}
-	maps.DeleteFunc(w.lowDisk, func(number uint32, _ bool) bool { return w.byNumber[number] == nil })
+	isForgotten := func(number uint32, _ bool) bool { return w.byNumber[number] == nil }
+	maps.DeleteFunc(w.lowDisk, isForgotten)
+	maps.DeleteFunc(w.budgeted, isForgotten)
 }
 
 // heartbeat records a heartbeat. more is true if the node can take more tasks than before.
@@ -139,6 +146,12 @@ func (w *workers) heartbeat(h *fsm.Heartbeat) (more bool, err error) {
 	m.lastHeartbeat, m.heardBoot, m.budget, m.progress = now, n.Boot, diskBudget{h.DiskBudget, h.DiskTight}, progress
 	if h.RoundTripUs > 0 {
 		m.roundTrip.add(time.Duration(h.RoundTripUs) * time.Microsecond)
+	}
+	if more {
+		w.touch(n.Number)
+	}
+	if h.DiskBudget > 0 {
+		w.budgeted[n.Number] = true
 	}
 	if h.DiskLow {
 		w.lowDisk[n.Number] = true
@@ -197,6 +210,7 @@ func (w *workers) observe(changes []fsm.Change) {
 			continue
 		}
 		if m := w.byNumber[c.Old.NodeBoot.GetNode()]; m != nil {
+			w.touch(c.Old.NodeBoot.GetNode())
 			m.worker.Stuck = c.New.Status == fsm.Status_PENDING && len(c.New.PastAttempts) == len(c.Old.PastAttempts)
 		}
 	}
@@ -207,34 +221,63 @@ func isSameAttempt(c fsm.Change) bool {
 	return c.Old.GetStatus() == fsm.Status_STARTED && c.New.Status == fsm.Status_STARTED && c.Old.Attempt == c.New.Attempt
 }
 
+// roster returns the nodes for a round of placement.
+func (w *workers) roster() *placement.Roster {
+	return &placement.Roster{Count: w.count(), List: w.list, Get: w.get, NumberOf: w.numberOf}
+}
+
 // list returns the nodes without their load.
 func (w *workers) list() []Worker {
-	// Below level 4, a task that a node gives back skips the number of an attempt, so no more are sent ahead.
-	now, countsTrips := time.Now(), w.cfg.State.Level() >= fsm.Level4
+	now, level := time.Now(), w.cfg.State.Level()
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	out := make([]Worker, len(w.nodes))
 	for i, n := range w.nodes {
-		out[i] = n.worker
-		out[i].Alive = n.heardBoot == n.Boot && now.Sub(n.lastHeartbeat) < maxHeartbeatAge && n.AcceptsTasks() &&
-			!n.worker.Unreachable
-		out[i].Pressure, out[i].TimeLeft = w.cfg.Cluster.Pressure(n.Id), n.endsAt.Sub(now)
-		if countsTrips {
-			out[i].RoundTrip = n.roundTrip.least() + w.commit.least()
-		}
+		out[i] = w.workerOf(n, now, level)
 	}
 	return out
+}
+
+// get returns one node of list.
+func (w *workers) get(number uint32) (worker Worker, ok bool) {
+	now, level := time.Now(), w.cfg.State.Level()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	if n := w.byNumber[number]; n != nil && n.Node != nil {
+		return w.workerOf(n, now, level), true
+	}
+	return worker, false
+}
+
+// workerOf returns a node as placement sees it. mu is held.
+func (w *workers) workerOf(n *member, now time.Time, level uint32) Worker {
+	out := n.worker
+	out.Alive = n.heardBoot == n.Boot && now.Sub(n.lastHeartbeat) < maxHeartbeatAge && n.AcceptsTasks() &&
+		!n.worker.Unreachable
+	out.Pressure, out.TimeLeft = w.cfg.Cluster.Pressure(n.Id), n.endsAt.Sub(now)
+	// Below level 4, a task that a node gives back skips the number of an attempt, so no more are sent ahead.
+	if level >= fsm.Level4 {
+		out.RoundTrip = n.roundTrip.least() + w.commit.least()
+	}
+	return out
+}
+
+// numberOf returns the number of a node, 0 if it is not registered.
+func (w *workers) numberOf(id string) uint32 {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.numbers[id]
 }
 
 // byID returns a node and its record, nil if it is not registered or down.
 func (w *workers) byID(id string) (*member, *fsm.Node) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	i := slices.IndexFunc(w.nodes, func(n *member) bool { return n.Id == id })
-	if i < 0 || w.nodes[i].Down {
+	m := w.byNumber[w.numbers[id]]
+	if m == nil || m.Down {
 		return nil, nil
 	}
-	return w.nodes[i], w.nodes[i].Node
+	return m, m.Node
 }
 
 // count returns the number of nodes.
@@ -345,9 +388,8 @@ func (t *term) silenceOf(task *fsm.Task) (silence, lease time.Duration) {
 
 // givesWay reports whether the node of a started task has more work than other people leave CPUs for.
 func (t *term) givesWay(task *fsm.Task) bool {
-	return slices.ContainsFunc(t.workers.list(), func(w Worker) bool {
-		return w.Number == task.NodeBoot.GetNode() && w.Taken.CPU > 0 && t.state.Load()[w.Number].Used().CPU > w.Offered().CPU
-	})
+	w, ok := t.workers.get(task.NodeBoot.GetNode())
+	return ok && w.Taken.CPU > 0 && t.state.NodeLoadByPriority(w.Number).Used().CPU > w.Offered().CPU
 }
 
 // beginMove refuses the heartbeats of a node until endMove. An answer would let the node start an attempt

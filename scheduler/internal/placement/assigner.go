@@ -64,6 +64,7 @@ type Worker struct {
 	farLimit    func(*Worker, fsm.QueueKey, time.Duration) int
 
 	isReplaced bool    // the tasks that this entry finishes no longer count in Used
+	given      int64   // CPUs of the tasks that it has got from shortlists in this entry
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
 	fetchCost  float64 // added to its score while a task with large files is assigned; see locality.go
 }
@@ -232,8 +233,12 @@ type assigner struct {
 	limits  []fsm.LimitUse             // of task types
 	taken   map[limitID]int            // number of tasks that this entry and those in flight start under each limit
 
-	hasTimeLimits bool // some worker has one
-	hasUserLimits bool // some worker has Users
+	roster   *Roster            // nil unless workers has only those that were needed so far; see shortlist.go
+	byNumber map[uint32]*Worker // of these
+	hasAll   bool               // all were needed
+
+	hasTimeLimits bool // some worker may have one
+	hasUserLimits bool // some worker may have Users
 	hasGroups     bool // some worker had one at the start
 	hasDoubts     bool // some worker is in doubt about some kind of task; see outcomes.go
 }
@@ -247,51 +252,62 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 	// between would not be counted at all.
 	p.mu.Lock()
 	a.taken = maps.Clone(p.flight.slots)
-	for i := range workers {
-		a.workers[i] = &workers[i]
-		workers[i].load = maps.Clone(p.flight.byNode[workers[i].Number])
-	}
 	p.mu.Unlock()
 	a.pending, a.limits = p.state.PendingCounts(), p.state.TypeLimits()
 	p.mu.Lock()
 	for queue, n := range p.flight.byQueue {
 		count(a.pending, queue, -n)
 	}
-	for _, w := range a.workers {
-		w.ReservedFor = a.ifPending(p.reservations.byNode[w.Number])
-		w.yieldsTo = a.ifPending(p.reservations.yields[w.Number])
-	}
 	p.mu.Unlock()
-	assigned := p.state.LoadByPriority()
-	hasPriorities := assigned != nil
-	if !hasPriorities {
-		assigned = p.state.Load()
+	for i := range workers {
+		a.workers[i] = &workers[i]
+		a.readFlight(a.workers[i])
 	}
-	paceOf, farLimit := a.paceOf, a.farLimit
-	for _, w := range a.workers {
-		if tasks := assigned[w.Number]; tasks != nil {
-			for work, n := range w.load {
-				tasks[work] += n
-			}
-			w.load = tasks
+	if len(workers) > 0 {
+		assigned := p.state.LoadByPriority()
+		hasPriorities := assigned != nil
+		if !hasPriorities {
+			assigned = p.state.Load()
 		}
-		w.Used, w.paceOf, w.farLimit = w.load.Used(), paceOf, farLimit
-		w.countGroups()
-		if hasPriorities {
-			w.findBacklog()
+		for _, w := range a.workers {
+			a.addLoad(w, assigned[w.Number], hasPriorities)
 		}
-		w.Slow = w.usedBy(func(_ fsm.Work, p pace) bool { return p.ahead == 0 })
-		if w.ReservedFor != nil || len(w.groups) > 0 {
-			w.Lasting = w.usedBy(func(_ fsm.Work, p pace) bool { return !p.brief })
-		}
-		a.hasTimeLimits, a.hasGroups = a.hasTimeLimits || w.HasTimeLimit, a.hasGroups || len(w.groups) > 0
-		a.hasUserLimits = a.hasUserLimits || len(w.Users) > 0
 	}
 	a.findRivals()
 	p.outcomes.mu.Lock()
 	defer p.outcomes.mu.Unlock()
 	a.hasDoubts = len(p.outcomes.doubted) > 0
 	return a
+}
+
+// readFlight gives a worker its reservations, and its tasks in the entries in flight.
+func (a *assigner) readFlight(w *Worker) {
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	w.load = maps.Clone(a.flight.byNode[w.Number])
+	w.ReservedFor = a.ifPending(a.reservations.byNode[w.Number])
+	w.yieldsTo = a.ifPending(a.reservations.yields[w.Number])
+}
+
+// addLoad adds the tasks that the state shows for a worker, and works out what all of them use.
+func (a *assigner) addLoad(w *Worker, tasks fsm.Load, hasPriorities bool) {
+	if tasks != nil {
+		for work, n := range w.load {
+			tasks[work] += n
+		}
+		w.load = tasks
+	}
+	w.Used, w.paceOf, w.farLimit = w.load.Used(), a.paceOf, a.farLimit
+	w.countGroups()
+	if hasPriorities {
+		w.findBacklog()
+	}
+	w.Slow = w.usedBy(func(_ fsm.Work, p pace) bool { return p.ahead == 0 })
+	if w.ReservedFor != nil || len(w.groups) > 0 {
+		w.Lasting = w.usedBy(func(_ fsm.Work, p pace) bool { return !p.brief })
+	}
+	a.hasTimeLimits, a.hasGroups = a.hasTimeLimits || w.HasTimeLimit, a.hasGroups || len(w.groups) > 0
+	a.hasUserLimits = a.hasUserLimits || len(w.Users) > 0
 }
 
 // ifPending returns a queue if tasks wait in it, or else nil.
@@ -306,6 +322,7 @@ func (a *assigner) ifPending(queue fsm.QueueKey) *fsm.QueueKey {
 func (a *assigner) ableTo(queue fsm.QueueKey) []*Worker {
 	able, ok := a.able[queue]
 	if !ok {
+		a.includeAll()
 		for _, w := range a.workers {
 			if w.Alive && w.canRun(queue) {
 				able = append(able, w)
@@ -345,6 +362,9 @@ func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want w
 		a.beginProbe(probed, key)
 	}
 	w.add(queue, p)
+	if l := a.shortlists[queue]; l != nil {
+		l.last, w.given = w.Number, w.given+queue.Needs.CPU
+	}
 	if w.hasLessUrgent(p.priority) && queue.Group.Size == 0 {
 		w.load[fsm.Work{Type: taskType, Needs: queue.Needs, Priority: p.priority}]++ // for mayOvertake
 	}
@@ -385,7 +405,7 @@ func (w *Worker) add(queue fsm.QueueKey, p pace) {
 
 // hasRoom reports whether some node has room for a task that waits in a queue.
 func (a *assigner) hasRoom(queue fsm.QueueKey, p pace) bool {
-	return slices.ContainsFunc(a.ableTo(queue), func(w *Worker) bool { return w.hasRoom(queue, p) })
+	return a.anyAble(queue, func(w *Worker) bool { return w.hasRoom(queue, p) })
 }
 
 // wouldWait reports whether a task would probably just wait for other tasks. That is so if, on
@@ -394,16 +414,13 @@ func (a *assigner) hasRoom(queue fsm.QueueKey, p pace) bool {
 // to let them wait.
 func (a *assigner) wouldWait(task fsm.PendingTask) bool {
 	p, would := a.paceOf(task.Type), false
-	for _, w := range a.ableTo(task.Queue) {
-		if !w.serves(task.Owner) || !w.hasRoom(task.Queue, p) {
-			continue
-		}
-		if w.Lending.cpu < w.Capacity.CPU || !slices.Contains(w.Lending.types, task.Type) {
+	return !a.anyAble(task.Queue, func(w *Worker) bool {
+		if !w.takes(task.Queue, p, task.Owner, 0) {
 			return false
 		}
 		would = true
-	}
-	return would
+		return w.Lending.cpu < w.Capacity.CPU || !slices.Contains(w.Lending.types, task.Type)
+	}) && would
 }
 
 // limitID identifies a limit: either the key is set or the task type. Users share a key only for the same
@@ -542,16 +559,22 @@ func (w *Worker) maxTimeoutMs() int64 {
 	return max(0, w.TimeLeft-startReserve).Milliseconds()
 }
 
-// maxTimeoutMs returns the longest timeout that any worker with room for a task can honour.
+// maxTimeoutMs returns the longest timeout that any worker with room for a task can honour. In a large cluster,
+// the first worker that can honour that of the task counts as having no limit.
 func (a *assigner) maxTimeoutMs(task fsm.PendingTask) (longest int64) {
 	if !a.hasTimeLimits {
 		return math.MaxInt64
 	}
 	p := a.paceOf(task.Type)
-	for _, w := range a.ableTo(task.Queue) {
-		if w.maxTimeoutMs() > longest && w.serves(task.Owner) && w.hasRoom(task.Queue, p) {
-			longest = w.maxTimeoutMs()
+	isEnough := func(w *Worker) bool {
+		if w.maxTimeoutMs() <= longest || !w.takes(task.Queue, p, task.Owner, 0) {
+			return false
 		}
+		longest = w.maxTimeoutMs()
+		return !w.HasTimeLimit || a.roster != nil && longest >= a.timeoutOf(task)
+	}
+	if a.anyAble(task.Queue, isEnough) {
+		return math.MaxInt64
 	}
 	return longest
 }

@@ -38,24 +38,28 @@ func (r *Round) noteSlowStart(f *fsm.Finish) {
 func (a *assigner) countIdleModels() {
 	a.slowStarts = slices.DeleteFunc(a.slowStarts, func(s slowStart) bool { return a.now.Sub(s.at) > slowStartCounts })
 	for _, w := range a.workers {
-		if w.idleModels = nil; len(w.models)+len(a.slowStarts) == 0 {
-			continue
+		a.countIdleModelsOf(w)
+	}
+}
+
+func (a *assigner) countIdleModelsOf(w *Worker) {
+	if w.idleModels = nil; len(w.models)+len(a.slowStarts) == 0 {
+		return
+	}
+	w.idleModels = map[string]int{}
+	for _, s := range a.slowStarts {
+		if s.node == w.Number {
+			w.idleModels[s.pack]++
 		}
-		w.idleModels = map[string]int{}
-		for _, s := range a.slowStarts {
-			if s.node == w.Number {
-				w.idleModels[s.pack]++
-			}
-		}
-		for _, m := range w.models {
-			w.idleModels[m.Pack] = max(w.idleModels[m.Pack], int(m.Workers))
-		}
-		for key := range w.idleModels {
-			pack, _, _ := strings.Cut(key, "@") // the load does not name releases
-			for work, n := range w.load {
-				if fsm.PackOf(work.Type) == pack {
-					w.idleModels[key] -= n
-				}
+	}
+	for _, m := range w.models {
+		w.idleModels[m.Pack] = max(w.idleModels[m.Pack], int(m.Workers))
+	}
+	for key := range w.idleModels {
+		pack, _, _ := strings.Cut(key, "@") // the load does not name releases
+		for work, n := range w.load {
+			if fsm.PackOf(work.Type) == pack {
+				w.idleModels[key] -= n
 			}
 		}
 	}

@@ -93,7 +93,7 @@ func isFailure(reason string) bool {
 }
 
 // learn records how the running attempt of a task has ended, and reports whether its node is in doubt now.
-func (p *Placer) learn(task *fsm.Task, f *fsm.Finish, workers []Worker, now time.Time) (isDoubted bool) {
+func (p *Placer) learn(task *fsm.Task, f *fsm.Finish, workers func() []Worker, now time.Time) (isDoubted bool) {
 	isEmpty := task.Open && f.Error == nil && f.Usage.GetSucceeded() == 0 // it has run no call
 	if isEmpty || f.Error != nil && (!isFailure(f.Reason) || task.IsStopping()) {
 		return false
@@ -117,7 +117,7 @@ func (p *Placer) learn(task *fsm.Task, f *fsm.Finish, workers []Worker, now time
 	if isNews {
 		s.addFailure(task, f, h.successes, now)
 	}
-	h.judge(p.witnesses(h, task, workers), s, isNews)
+	h.judge(p.witnesses(h, task, workers()), s, isNews)
 	if s.isDoubted() && len(o.doubted) < maxRemembered {
 		o.doubted[h.kind] = h
 	}

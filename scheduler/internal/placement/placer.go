@@ -20,6 +20,7 @@ type State interface {
 	Node(number uint32) *fsm.Node
 	Load() map[uint32]fsm.Load
 	LoadByPriority() map[uint32]fsm.Load // nil if the priorities are not known
+	NodeLoadByPriority(number uint32) fsm.Load
 	Assigned(number uint32) []fsm.Assignment
 	PendingCounts() map[fsm.QueueKey]int
 	StartableLines() map[*fsm.Line]int // nil if they are not known
@@ -44,7 +45,7 @@ type Config struct {
 	IsHeld        func(fsm.PendingTask) bool // it must not start now; nil means that none is held
 }
 
-// Placer has what a leader remembers from one log entry to the next. Any goroutine may call Remove, Fits,
+// Placer has what a leader remembers from one log entry to the next. Any goroutine may call Remove, Touch, Fits,
 // Summarize and Sicknesses, but only one the rest.
 type Placer struct {
 	cfg       Config
@@ -59,13 +60,15 @@ type Placer struct {
 	assigned  int                      // number of pending tasks that got a node, for oldestEvery
 
 	slowStarts []slowStart // the recent ones
+	shortlists map[fsm.QueueKey]*shortlist
 
 	picks      uint64            // number of all tasks that got a node
 	lastPicked map[uint32]uint64 // value of picks when a node last got one
 
 	mu           sync.Mutex
-	flight       flight       // guarded by mu
-	reservations reservations // guarded by mu
+	flight       flight          // guarded by mu
+	reservations reservations    // guarded by mu
+	touched      map[uint32]bool // see Touch; guarded by mu
 }
 
 // New returns the Placer of a new leader.
@@ -73,6 +76,7 @@ func New(cfg Config) *Placer {
 	return &Placer{
 		cfg: cfg, state: cfg.State, locality: locality{isVoter: cfg.IsVoter, leader: cfg.Self}, turns: newTurns(),
 		packKeys: packKeys{}, tooLong: map[*fsm.Line]passedOver{}, lastPicked: map[uint32]uint64{},
+		shortlists: map[fsm.QueueKey]*shortlist{}, touched: map[uint32]bool{},
 		flight:       flight{map[fsm.Key]bool{}, map[fsm.QueueKey]int{}, map[uint32]fsm.Load{}, map[limitID]int{}},
 		reservations: reservations{served: map[fsm.QueueKey]time.Time{}},
 		outcomes:     outcomes{doubted: map[kind]*history{}},
@@ -131,6 +135,7 @@ func (p *Placer) adjust(plan Plan, by int) {
 		count(f.slots, id, by)
 	}
 	for _, a := range plan.Assignments {
+		p.touched[a.NodeBoot.Node] = true // the entry may have failed, or a round may have counted it twice
 		load := f.byNode[a.NodeBoot.Node]
 		if load == nil {
 			load = fsm.Load{}

@@ -68,11 +68,13 @@ func (w *Worker) hasRoomBeside(needs, free fsm.Amounts, p pace) bool {
 	return p.brief && !w.freesSoon(*w.ReservedFor) && needs.FitsIn(free)
 }
 
-// Review renews the reservations, and forgets old exclusions and results of passOver. Call it a few times a second.
-// clockMs is the time by the members' clocks.
+// Review renews the reservations, and forgets the shortlists, old exclusions and results of passOver. Call it a few
+// times a second. clockMs is the time by the members' clocks.
 func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	maps.DeleteFunc(p.tooLong, func(_ *fsm.Line, o passedOver) bool { return now.After(o.until) })
 	p.reviewOutcomes(workers, now)
+	p.forgetPicks(workers)
+	clear(p.shortlists)
 	nodes := p.newAssigner(workers, now)
 	var waiting []fsm.PendingTask // the first task of each queue
 	for queue := range nodes.pending {
@@ -104,7 +106,7 @@ func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	yields := nodes.findYields(waiting, clockMs)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.reservations.byNode, p.reservations.yields = reserved, yields
+	p.reservations.byNode, p.reservations.yields, p.touched = reserved, yields, map[uint32]bool{}
 	maps.DeleteFunc(p.reservations.served, func(q fsm.QueueKey, _ time.Time) bool { return nodes.pending[q] == 0 })
 }
 

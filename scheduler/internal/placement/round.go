@@ -40,19 +40,28 @@ type Round struct {
 // Begin begins a round, and takes over the workers. It learns from the Finishes among the requested commands
 // how long tasks take, and where they fail.
 func (p *Placer) Begin(workers []Worker, e Entry, requested iter.Seq[*fsm.Command]) *Round {
-	ended, succeeding := p.readFinishes(requested, workers, e.Now)
+	ended, succeeding := p.readFinishes(requested, func() []Worker { return workers }, e.Now)
 	a := p.newAssigner(workers, e.Now)
-	a.replace(ended)
-	a.countIdleModels()
 	for _, w := range a.workers {
 		w.lastPicked = p.lastPicked[w.Number]
 	}
-	if len(p.lastPicked) > len(workers) { // the cluster has forgotten some
-		clear(p.lastPicked)
-		for _, w := range a.workers {
-			p.lastPicked[w.Number] = w.lastPicked
+	p.forgetPicks(workers)
+	return a.newRound(e, ended, succeeding)
+}
+
+// forgetPicks drops the last picks of nodes that the cluster has forgotten.
+func (p *Placer) forgetPicks(workers []Worker) {
+	if before := p.lastPicked; len(before) > len(workers) {
+		p.lastPicked = map[uint32]uint64{}
+		for i := range workers {
+			p.lastPicked[workers[i].Number] = before[workers[i].Number]
 		}
 	}
+}
+
+func (a *assigner) newRound(e Entry, ended []endedWork, succeeding []*fsm.Task) *Round {
+	a.replace(ended)
+	a.countIdleModels()
 	return &Round{assigner: a, entry: e, waiting: maps.Clone(a.pending), succeeding: succeeding, places: math.MaxUint64 / 2}
 }
 
@@ -70,7 +79,7 @@ type endedWork struct {
 // readFinishes returns the attempts that commands end, and the tasks that succeed. It records their outcomes, and
 // how long they took.
 func (p *Placer) readFinishes(
-	cmds iter.Seq[*fsm.Command], workers []Worker, now time.Time,
+	cmds iter.Seq[*fsm.Command], workers func() []Worker, now time.Time,
 ) (ended []endedWork, succeeding []*fsm.Task) {
 	for c := range cmds {
 		for _, n := range c.GetSubmit().GetTasks() {
@@ -126,11 +135,10 @@ func (a *assigner) replace(ended []endedWork) {
 		if e.Group.Size > 0 {
 			continue
 		}
-		for _, w := range a.workers {
-			if w.Number == e.node && w.Used.CPU > w.total().CPU && w.adjust(a.paceOf(e.Type), e.Group).ahead > 0 {
-				w.Used.CPU = max(w.total().CPU, w.Used.CPU-e.Needs.Times(e.count).CPU)
-				w.isReplaced = true
-			}
+		w := a.worker(e.node)
+		if w != nil && w.Used.CPU > w.total().CPU && w.adjust(a.paceOf(e.Type), e.Group).ahead > 0 {
+			w.Used.CPU = max(w.total().CPU, w.Used.CPU-e.Needs.Times(e.count).CPU)
+			w.isReplaced = true
 		}
 	}
 }
@@ -282,10 +290,9 @@ func (r *Round) mustConfirm(queue fsm.QueueKey, node *fsm.NodeBoot, retry *fsm.R
 		return false
 	}
 	// If the code starts as soon as this node has applied the assignment, that is as good as a confirmation.
-	return !slices.ContainsFunc(r.workers, func(w *Worker) bool {
-		return w.Number == node.Node && w.ID == r.cfg.Self && w.Used.FitsIn(w.Offered()) &&
-			r.cfg.WarmProcesses != nil && w.cpuOf(groupOf(queue)) <= queue.Needs.Times(r.cfg.WarmProcesses(queue)).CPU
-	})
+	w := r.worker(node.Node)
+	return w.ID != r.cfg.Self || !w.Used.FitsIn(w.Offered()) ||
+		r.cfg.WarmProcesses == nil || w.cpuOf(groupOf(queue)) > queue.Needs.Times(r.cfg.WarmProcesses(queue)).CPU
 }
 
 // wishes is what one task asks of its node, beyond what all tasks in its queue need.

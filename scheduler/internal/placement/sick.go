@@ -82,7 +82,7 @@ func (a *assigner) trustedFor(queue fsm.QueueKey, task *fsm.Task) []*Worker {
 // candidates returns the workers among which to choose for a task now. If the task is to be a probe, that is only one,
 // and probed is its standing.
 func (a *assigner) candidates(queue fsm.QueueKey, p pace, want wishes) (workers []*Worker, probed *standing) {
-	able := a.ableFor(queue, want.owner, want.timeoutMs)
+	able := a.sampleFor(queue, p, want)
 	if !a.hasDoubts {
 		return a.trusted(able, queue, want.risk, nil), nil
 	}

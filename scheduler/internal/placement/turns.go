@@ -245,7 +245,7 @@ func (r *Round) beginTurns() {
 	t.round++
 	t.served, t.waiting = t.served[:0], t.waiting[:0]
 	for queue, n := range r.pending {
-		if n > 0 && r.hasRoom(queue, pace{ahead: maxAhead, brief: true, priority: math.MaxUint8}) {
+		if n > 0 && r.hasRoom(queue, anyPace) {
 			t.add(r.state, queue)
 		}
 	}

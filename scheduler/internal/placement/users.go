@@ -27,9 +27,7 @@ func (a *assigner) hasRoomForOwner(task fsm.PendingTask) bool {
 		return true
 	}
 	p := a.paceOf(task.Type).withPriority(task.Priority)
-	return slices.ContainsFunc(a.ableTo(task.Queue), func(w *Worker) bool {
-		return w.serves(task.Owner) && w.hasRoom(task.Queue, p)
-	})
+	return a.anyAble(task.Queue, func(w *Worker) bool { return w.takes(task.Queue, p, task.Owner, 0) })
 }
 
 // firstServed returns the first task of a queue among those whose owner one of the workers serves. Without workers,
