@@ -7,6 +7,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"runtime/pprof"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -80,7 +81,7 @@ func (m *machine) config() config.Config {
 		cfg.Advertise = "10.8.8.8" // no host answers there
 	}
 	cfg.Secrets = m.w.secrets
-	cfg.CPUs, cfg.Memory, cfg.GPUs = 4, 8e9, 0
+	cfg.CPUs, cfg.Memory, cfg.GPUs = m.w.cpus, 8e9, 0
 	cfg.DrainTimeout, cfg.MaxVoters = 10*time.Second, m.w.maxVoters
 	cfg.Isolation = config.IsolationOff      // no task has a process
 	cfg.Anonymous, cfg.RateLimit = "read", 0 // requests take no time in a simulation
@@ -113,6 +114,7 @@ func (m *machine) launch() {
 	m.w.note("start", m.name)
 	m.w.wg.Go(func() {
 		defer cancel()
+		pprof.SetGoroutineLabels(pprof.WithLabels(ctx, pprof.Labels("node", m.name))) // see profiler
 		p.err = p.run()
 		m.w.history.Note(history.Down, m.name)
 		close(p.ended)

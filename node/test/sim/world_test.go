@@ -30,6 +30,7 @@ type world struct {
 	join       []string
 	expect     int
 	maxVoters  int
+	cpus       int                   // of each machine
 	tune       func(*cluster.Config) // nil in most tests
 	secrets    []secret.Secret       // of all nodes; nil in most tests
 	invitation string                // for invited machines
@@ -59,7 +60,7 @@ type world struct {
 func newWorld(t *testing.T, seed uint64, size int) *world {
 	t.Helper()
 	w := &world{t: t, seed: seed, dir: memoryDir(t), net: simnet.New(seed), history: history.NewRecorder(time.Now),
-		expect: size, maxVoters: 5}
+		expect: size, maxVoters: 5, cpus: 4}
 	for i := range size {
 		w.machines = append(w.machines, w.newMachine(i))
 	}
