@@ -71,10 +71,14 @@ func (f *Founder) Run(ctx context.Context) {
 
 // returnPermissions is called when another node should bootstrap the cluster, and needs the permission of
 // all founders. If this node was killed and started again, it does not know who gave it permission before.
-// So it calls every node. It adds those that answer to returned, and tries the others again next time.
+// So it calls every node that can be a founder. It adds those that answer to returned, and tries the others again
+// next time. Members of a cluster need no call, or each node that joins would connect to all of them.
 func (f *Founder) returnPermissions(ctx context.Context, returned map[string]bool) {
 	for _, n := range f.Peers.All() {
-		if returned[n.ID] || n.Status() != membership.Alive {
+		if f.Self.ClusterID() != uuid.Nil {
+			return
+		}
+		if returned[n.ID] || n.Status() != membership.Alive || n.Expect == 0 {
 			continue
 		}
 		if _, err := f.net.CallShort(ctx, n.ID, wire.MethodYield, nil); err == nil || errors.Is(err, wire.ErrNoMethod) {

@@ -86,3 +86,27 @@ func TestLowestIDBootstraps(t *testing.T) {
 		}
 	}
 }
+
+// callList is a Transport that records whom it calls.
+type callList []string
+
+func (l *callList) CallShort(_ context.Context, id, _ string, _ []byte) ([]byte, error) {
+	*l = append(*l, id)
+	return nil, nil
+}
+
+// TestJoiningCallsOnlyFounders: with a call to each member, joins would cost the square of the nodes.
+func TestJoiningCallsOnlyFounders(t *testing.T) {
+	var called callList
+	f := New(testLocal(t, settings.Config{ID: "a"}), &called, nil, nil)
+	f.Peers.Update("founder", "", wire.Meta{Boot: 1, Expect: 3}, true)
+	f.Peers.Update("joiner", "", wire.Meta{Boot: 1}, true)
+	f.Peers.Update("member", "", wire.Meta{Boot: 1, Cluster: uuid.New()}, true)
+	f.returnPermissions(t.Context(), map[string]bool{})
+	if err := f.Self.Adopt(uuid.New()); err != nil {
+		t.Fatal(err)
+	}
+	if f.returnPermissions(t.Context(), map[string]bool{}); !slices.Equal(called, callList{"founder"}) {
+		t.Errorf("got calls to %q, want one to the founder", called)
+	}
+}

@@ -338,10 +338,11 @@ func (u UpgradeStatus) due() bool {
 // UpgradeStatus returns the state of a cluster upgrade, as this node sees it.
 func (rc *Reconciler) UpgradeStatus() UpgradeStatus {
 	peers := make(map[string]membership.Peer)
-	members := slices.Clone(rc.log.Servers())
+	servers := rc.log.Servers()
+	members := slices.Clone(servers)
 	for _, n := range rc.Peers.All() {
 		peers[n.ID] = n
-		if rc.Self.AllowsLight() && rc.IsLightMember(n) && !members.Has(n.ID) {
+		if rc.Self.AllowsLight() && rc.IsLightMember(n) && !servers.Has(n.ID) {
 			members = append(members, raft.Server{ID: raft.ServerID(n.ID)}) // it reads records of the log's level, too
 		}
 	}
