@@ -415,8 +415,10 @@ func (s *State) noteForSubscribers(c *Changes) {
 		return
 	}
 	for _, sub := range all.byID {
-		if signal(sub.lazy); urgent || sub.node != s.nodes[s.nodeIndex.byID[sub.id]] {
+		if urgent || sub.node != s.nodes[s.nodeIndex.byID[sub.id]] {
 			sub.Hurry()
+		} else if sub.choose == nil { // a Selection has no records of other nodes
+			signal(sub.lazy)
 		}
 	}
 }

@@ -70,6 +70,27 @@ func TestExcerptFollowsRecords(t *testing.T) {
 	})
 }
 
+// TestSelectionIgnoresOtherNodes: otherwise, each machine that joins a fleet would cost a message to all others.
+func TestSelectionIgnoresOtherNodes(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		leader, light := newMachine(t), newMachine(t)
+		leader.ok(levelRaise(Level3), up("a", "a", 1))
+		sub := leader.SubscribeTo("a", func() Selection { return Selection{} })
+		defer sub.Close()
+		follow(t, sub, light.State)
+		for _, step := range []struct {
+			cmd   *Command
+			after time.Duration
+		}{{userPut("ann"), 0}, {up("b", "b", 1), refreshEvery}, {drain(place(1, 1), true), 0}} {
+			leader.ok(step.cmd)
+			start := time.Now()
+			if follow(t, sub, light.State); time.Since(start) != step.after {
+				t.Errorf("%v: got an update after %v, want it after %v", step.cmd, time.Since(start), step.after)
+			}
+		}
+	})
+}
+
 func TestUpdatesHaveOnlyOwnTasks(t *testing.T) {
 	leader, light := newMachine(t), newMachine(t)
 	here, there := place(1, 1), place(2, 1)
