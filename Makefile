@@ -207,8 +207,11 @@ scale-real: build ## the first part of make scale: NODES="3 10 25 50 100" proces
 	$(BENCH_PYTHON) deploy/bench/scale.py --nodes $(NODES) --out $(BUILD) $(SCALE_FLAGS)
 
 SIM_NODES ?= 3 50 200
-scale-sim: ## the second part of make scale: SIM_NODES="3 50 200" simulated nodes
-	go test ./node/test/sim -run 'TestScale$$' -sim.scale '$(SIM_NODES)' -count 1 -timeout 30m -v
+SIM_CROWD ?= 100 1000
+SIM_KINDS ?= invited
+scale-sim: ## the second part of make scale: SIM_NODES="3 50 200" simulated nodes, then SIM_CROWD="100 1000" full ones; needs 7 GB
+	go test ./node/test/sim -run 'Test(Scale|Crowd)$$' -sim.scale '$(SIM_NODES)' -sim.crowd '$(SIM_CROWD)' \
+		-sim.kinds '$(SIM_KINDS)' -count 1 -timeout 30m -v
 
 generate: ## generate code and the reference pages; the code for fsm/fsm.proto only if protoc is there
 	@if command -v protoc >/dev/null; then $(MAKE) generate-proto; \

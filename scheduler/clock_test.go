@@ -346,3 +346,22 @@ func TestLeaderHearsClocksFirst(t *testing.T) {
 		}
 	})
 }
+
+// TestMedianOfManyClocks: a large cluster sorts its clocks only now and then, and still follows them.
+func TestMedianOfManyClocks(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newClock(time.Now, timeState{now: time.Now().UnixMilli(), level: fsm.Level2}, 0)
+		for _, ahead := range []time.Duration{time.Second, 5 * time.Second} {
+			time.Sleep(keepMedian)
+			for node := range uint32(2*manySamples + 1) {
+				c.addSample(node, time.Now().Add(ahead).UnixMilli()+int64(node)-manySamples)
+			}
+			for range 2 {
+				if got, want := c.now(), time.Now().Add(ahead).UnixMilli(); got != want {
+					t.Errorf("the clocks are %s ahead: got the time %d, want %d", ahead, got, want)
+				}
+				time.Sleep(keepMedian / 2)
+			}
+		}
+	})
+}

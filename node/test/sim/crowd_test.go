@@ -231,7 +231,13 @@ func (c *crowd) measure() (ok bool) {
 	// The tasks that wait take the places of those that end, so all slots are in use throughout.
 	const filling = 3 * time.Second
 	began, round := time.Now(), gap*time.Duration(c.slots())
-	c.submit(c.slots(), func(i int) time.Duration { return filling + gap*time.Duration(i) })
+	c.submit(c.slots(), func(i int) time.Duration {
+		lasting := filling + gap*time.Duration(i)
+		if i >= c.single { // each moment at which something happens costs the simulation a look at all timers
+			return lasting.Truncate(time.Second) + time.Second
+		}
+		return lasting
+	})
 	c.submit(c.single+c.slots()/8, func(int) time.Duration { return round })
 	time.Sleep(time.Until(began.Add(filling - time.Millisecond)))
 	if running := c.running(); running != c.slots() {

@@ -234,14 +234,12 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 			}
 		}
 	}
-	last := a.shortlistOf(queue).last
-	add(last)
-	others := a.search(queue, sampleSize, func(w *Worker) bool { return w.Number != want.avoid && suits(w) })
-	if len(sample) > 0 && last != want.avoid && len(want.inputs) == 0 && !slices.ContainsFunc(want.files, isLarge) &&
-		sample[0].continuesBurst(queue, others) && a.trustsAny(sample, want.risk) {
+	l := a.shortlistOf(queue)
+	add(l.last)
+	if len(sample) > 0 && l.continuesBurst(sample[0], queue, want) && a.trustsAny(sample, want.risk) {
 		return sample
 	}
-	for _, w := range others {
+	for _, w := range a.search(queue, sampleSize, func(w *Worker) bool { return w.Number != want.avoid && suits(w) }) {
 		add(w.Number)
 	}
 	add(want.avoid)
@@ -260,10 +258,15 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 	return sample
 }
 
-// continuesBurst reports whether the worker that got the last task of a queue gets the next, and not one of the others.
-func (w *Worker) continuesBurst(queue fsm.QueueKey, others []*Worker) bool {
+// continuesBurst reports whether the worker that got the last task also gets the next, without a sample.
+func (l *shortlist) continuesBurst(w *Worker, queue fsm.QueueKey, want wishes) bool {
+	for better := range w.tierOf(queue) {
+		if l.tiers[better].Len() > 0 {
+			return false
+		}
+	}
 	return w.given > 0 && w.given+queue.Needs.CPU <= w.Capacity.CPU/burstPart && queue.Needs.FitsIn(w.free()) &&
-		(len(others) == 0 || w.tierOf(queue) <= others[0].tierOf(queue))
+		w.Number != want.avoid && len(want.inputs) == 0 && !slices.ContainsFunc(want.files, isLarge)
 }
 
 // takes reports whether a worker has room for a user's task, and enough time.
