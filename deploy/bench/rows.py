@@ -138,7 +138,7 @@ GOALS = {
     "arrays_pool": {"dask": 1.0},
     "large_pool": {"dask": 1.2},
     "results": {"dask": 1.25},
-    "shared": {"dask": 1.25},
+    "shared": {"dask": 1.0},
     "naps": {"dask": 0.6},
     "array": {"dask": 1.25},
     "maps": {"pool": 1.2},

@@ -66,7 +66,8 @@ type Worker struct {
 	isReplaced bool    // the tasks that this entry finishes no longer count in Used
 	given      int64   // CPUs of the tasks that it has got from shortlists in this entry
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
-	fetchCost  float64 // added to its score while a task with large files is assigned; see locality.go
+	fetchCost  float64 // added to its score while a task with large files is assigned; see transfers.go
+	awaitedCPU int64   // of the tasks that wait for it at the leader, because it has their values
 }
 
 // lending has the resources of a node's tasks that wait for other tasks.
@@ -233,6 +234,8 @@ type assigner struct {
 	limits  []fsm.LimitUse             // of task types
 	taken   map[limitID]int            // number of tasks that this entry and those in flight start under each limit
 
+	awaiting int // number of tasks that wait for a node with their values
+
 	roster   *Roster            // nil unless workers has only those that were needed so far; see shortlist.go
 	byNumber map[uint32]*Worker // of these
 	hasAll   bool               // all were needed
@@ -343,15 +346,15 @@ func (a *assigner) paceOf(taskType string) pace {
 }
 
 // pick chooses a node for a task that waits in a queue, and counts the task there. It returns nil
-// if no node has room.
+// if no node has room, or the task waits for one with its values.
 func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want wishes) *Worker {
 	p := a.paceOf(taskType).withPriority(uint8(want.priority))
 	want.risk.kind = kind{want.owner, taskType, queue.Where}
 	candidates, probed := a.candidates(queue, p, want)
 	suitable := preferRestarted(candidates, queue, p, want)
 	var w *Worker
-	if len(want.inputs) > 0 || slices.ContainsFunc(want.files, isLarge) {
-		w = a.locality.pickNear(suitable, queue, p, want)
+	if want.hasValues() {
+		w = a.pickNear(suitable, queue, p, &want)
 	} else if w = pickForBunch(suitable, queue, p, want.avoid); w == nil {
 		w = pick(suitable, queue, p, want.avoid)
 	}
@@ -365,6 +368,7 @@ func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want w
 	if l := a.shortlists[queue]; l != nil {
 		l.last, w.given = w.Number, w.given+queue.Needs.CPU
 	}
+	want.noteAssigned(w, queue.Needs, p)
 	if w.hasLessUrgent(p.priority) && queue.Group.Size == 0 {
 		w.load[fsm.Work{Type: taskType, Needs: queue.Needs, Priority: p.priority}]++ // for mayOvertake
 	}

@@ -2,19 +2,25 @@ package placement
 
 import (
 	"slices"
+	"strings"
 
 	"pytasks/fsm"
 )
 
-// This file starts a task in the log entry that finishes its last input, and near its inputs.
+// This file starts a task in the log entry that finishes its last input, and near its inputs. A task without inputs
+// starts near its siblings: the other inputs of its readers.
 
-// tieCost decides between equally loaded nodes, if the sizes of a task's inputs do not.
-const tieCost = 0.01
+// maxSiblings limits the siblings of a task. A reader with more inputs gets most of them from other nodes anyway.
+const maxSiblings = 16
 
-// output is where the result of a task was made.
-type output struct {
-	node uint32
-	size int64 // of its large parts, in bytes
+// outputOf returns the value for the result of a task, which may not have run yet.
+func (l *locality) outputOf(id string) *value {
+	v := l.outputs.get(id)
+	if v == nil {
+		v = new(value)
+		l.outputs.put(strings.Clone(id), v)
+	}
+	return v
 }
 
 // noteOutput records where the result of a task is, if other tasks may take it.
@@ -33,35 +39,63 @@ func (l *locality) noteOutput(task *fsm.Task, f *fsm.Finish) {
 	if task.Graph.GetRemakes() != nil {
 		id = task.ValueKey().String()
 	}
-	l.outputs.put(id, output{task.NodeBoot.GetNode(), size})
+	*l.outputOf(id) = value{size: size, holders: []uint32{task.NodeBoot.GetNode()}}
+	if task.Graph.GetReaders() > 0 && task.Graph.Inputs == 0 {
+		l.resultSizes.put(strings.Clone(task.Type), &size)
+	}
 }
 
 // inputsOf returns where the inputs of a task are, as far as the leader remembers.
-func (l *locality) inputsOf(task *fsm.Task) (inputs []output) {
+func (l *locality) inputsOf(task *fsm.Task) (inputs []*value) {
 	for _, id := range task.Inputs() {
-		if o := l.outputs.get(id); o.node != 0 {
-			inputs = append(inputs, o)
+		if v := l.outputs.get(id); v != nil && v.holders != nil {
+			inputs = append(inputs, v)
 		}
 	}
 	return inputs
 }
 
-// inputCost returns how much the inputs that a worker lacks add to its score, from 0 to about 1. Small inputs are in the
-// log. They are nearest to the leader, which also starts a task and commits its result without a call.
-func (l *locality) inputCost(w *Worker, inputs []output) float64 {
-	var missing, total int64
-	for _, in := range inputs {
-		if total += in.size; in.node != w.Number {
-			missing += in.size
+// noteReader makes the inputs of a new task siblings of each other.
+func (l *locality) noteReader(n *fsm.NewTask) {
+	if n.Inputs < 2 || n.Inputs > maxSiblings || int(n.Inputs) > len(n.After) {
+		return
+	}
+	values := make([]*value, n.Inputs)
+	for i := range values {
+		values[i] = l.outputOf(n.After[i])
+	}
+	for i, own := range values {
+		key, ok := fsm.ParseKey(n.After[i])
+		if !ok || own.holders != nil { // it has a custom id, or has been placed
+			continue
+		}
+		siblings := l.siblings.get(key)
+		for _, v := range values {
+			if v != own && len(siblings) < maxSiblings && !slices.Contains(siblings, v) {
+				siblings = append(siblings, v)
+			}
+		}
+		l.siblings.put(key, siblings)
+	}
+}
+
+// wishForSiblings completes the wishes of a task that has no inputs, and makes an intermediate value. That is taken
+// to be as large as the last one of its type.
+func (l *locality) wishForSiblings(want *wishes, key fsm.Key, taskType string) {
+	size := int64(fullFetchCost)
+	if last := l.resultSizes.get(taskType); last != nil {
+		size = *last
+	}
+	if size < minLocalFile {
+		return
+	}
+	want.output = l.outputOf(key.String())
+	want.output.size = size
+	for _, v := range l.siblings.get(key) {
+		if v.holders != nil && v.size >= minLocalFile {
+			want.siblings = append(want.siblings, v)
 		}
 	}
-	switch {
-	case total > 0:
-		return float64(missing)/float64(max(total, fullFetchCost)) + tieCost*float64(missing)/float64(total)
-	case len(inputs) > 0 && w.ID != l.leader:
-		return tieCost
-	}
-	return 0
 }
 
 // AssignReaders returns the assignments of tasks whose last inputs succeed in this entry. They belong after a Tick,

@@ -2,74 +2,99 @@ package placement
 
 import (
 	"slices"
+	"time"
 
 	"pytasks/fsm"
 )
 
-// This file makes tasks prefer nodes that have their files. It only chooses among nodes that have room,
-// so no task waits for a node, and no node stays idle.
+// This file remembers which nodes have large files and inputs. transfers.go decides whether they move.
 
 const (
 	// minLocalFile is the size below which it does not matter where a file is, in bytes.
 	minLocalFile = 256 << 10
-	// fullFetchCost is how many missing bytes count as much as a fully loaded node. More count the same.
-	fullFetchCost = 8 << 20
-	// diskCost is how much reading a file from the node's own disk counts, as a share of fetching it.
-	diskCost = 0.25
 	// maxRemembered is how many files, and how many workflows, the leader remembers at least.
 	maxRemembered = 20_000
+	// maxHoldersOfValue and maxHoldersOfTask limit the nodes that the leader looks at because they have a task's values.
+	maxHoldersOfValue, maxHoldersOfTask = 8, 32
 )
 
-// locality is what the leader knows about where files are. A node holds a file, probably in memory,
+// locality is what the leader knows about where values are. A node holds a value, probably in memory,
 // if it received the upload or one of its tasks took or returned it in this term. Voters have all other
 // files on their disks, except ephemeral ones. A wrong guess only costs a transfer.
 type locality struct {
 	isVoter func(id string) bool
 	leader  string                                  // its id
-	holders recent[[32]byte, []uint32]              // numbers of nodes, by digest
+	files   recent[[32]byte, *value]                // by digest
 	results recent[fsm.Key, map[uint32][]*fsm.File] // large files in the results of steps, by workflow and step
-	outputs recent[string, output]                  // by the id of the task
+	outputs recent[string, *value]                  // by the id of the task
+
+	siblings    recent[fsm.Key, []*value] // see noteReader
+	resultSizes recent[string, *int64]    // of the last output of each type of task, in bytes
+}
+
+// value is a large file, or the result of a task that others take.
+type value struct {
+	size      int64    // in bytes; for a result, that of its large parts
+	holders   []uint32 // numbers of nodes, sorted
+	isOnDisks bool     // the voters have it
+
+	work      time.Duration // for how long its readers have kept a whole node busy
+	waitUntil time.Time     // when tasks stop waiting for its holders; zero if none waits
+}
+
+func (v *value) isOn(node uint32) bool {
+	_, found := slices.BinarySearch(v.holders, node)
+	return found
+}
+
+// add records that a node has the value, or is about to get it.
+func (v *value) add(node uint32) {
+	if at, found := slices.BinarySearch(v.holders, node); !found {
+		v.holders = slices.Insert(v.holders, at, node)
+	}
+}
+
+// hasValues reports whether a task prefers the nodes with some values.
+func (want *wishes) hasValues() bool { return len(want.values) > 0 || len(want.siblings) > 0 }
+
+// holders returns some of the nodes that have the values of a task, or those of its siblings.
+func (want *wishes) holders() (nodes []uint32) {
+	for _, v := range slices.Concat(want.values, want.siblings) {
+		for _, node := range v.holders[:min(len(v.holders), maxHoldersOfValue)] {
+			if len(nodes) < maxHoldersOfTask && !slices.Contains(nodes, node) {
+				nodes = append(nodes, node)
+			}
+		}
+	}
+	return nodes
 }
 
 func isLarge(f *fsm.File) bool {
 	return f.GetBlob().GetSize() >= minLocalFile && len(f.Blob.Digest) == len([32]byte{})
 }
 
-// add records that a node has some files, or is about to fetch them.
-func (l *locality) add(node uint32, files []*fsm.File) {
+// valuesOf returns the values of those files that are large.
+func (l *locality) valuesOf(files []*fsm.File) (values []*value) {
 	for _, f := range files {
 		if !isLarge(f) {
 			continue
 		}
 		digest := [32]byte(f.Blob.Digest)
-		nodes := l.holders.get(digest)
-		if !slices.Contains(nodes, node) {
-			nodes = append(nodes, node)
+		v := l.files.get(digest)
+		if v == nil {
+			v = &value{size: f.Blob.Size, isOnDisks: !f.Blob.IsEphemeral()}
 		}
-		l.holders.put(digest, nodes)
+		l.files.put(digest, v)
+		values = append(values, v)
 	}
+	return values
 }
 
-// fetchCost returns how much the files that a worker lacks add to its score for a task, from 0 to 1.
-func (l *locality) fetchCost(w *Worker, needs fsm.Amounts, files []*fsm.File) float64 {
-	if needs.MilliGPUs() == 0 && w.Capacity.GPUs > 0 {
-		return 1 // its CPUs are for tasks that need the GPUs, whatever files it has
+// add records that a node has some files.
+func (l *locality) add(node uint32, files []*fsm.File) {
+	for _, v := range l.valuesOf(files) {
+		v.add(node)
 	}
-	var missing, total float64
-	for _, f := range files {
-		if !isLarge(f) {
-			continue
-		}
-		size := float64(f.Blob.Size)
-		switch total += size; {
-		case slices.Contains(l.holders.get([32]byte(f.Blob.Digest)), w.Number):
-		case l.isVoter(w.ID) && !f.Blob.IsEphemeral():
-			missing += diskCost * size
-		default:
-			missing += size
-		}
-	}
-	return missing / max(total, fullFetchCost)
 }
 
 // NoteUpload records which node has received a file.
@@ -77,21 +102,6 @@ func (r *Round) NoteUpload(put *fsm.FilePut) {
 	if i := slices.IndexFunc(r.workers, func(w *Worker) bool { return w.ID == put.NodeId }); i >= 0 {
 		r.locality.add(r.workers[i].Number, []*fsm.File{{Blob: put.Blob}})
 	}
-}
-
-// pickNear is pick for a task that takes large files, or has inputs.
-func (l *locality) pickNear(workers []*Worker, queue fsm.QueueKey, p pace, want wishes) *Worker {
-	for _, w := range workers {
-		w.fetchCost = l.fetchCost(w, queue.Needs, want.files) + l.inputCost(w, want.inputs)
-	}
-	best := pick(workers, queue, p, want.avoid)
-	for _, w := range workers {
-		w.fetchCost = 0
-	}
-	if best != nil {
-		l.add(best.Number, want.files)
-	}
-	return best
 }
 
 // NoteResult records where the files of a result are, and a worker that may have a model.

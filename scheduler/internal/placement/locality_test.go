@@ -7,10 +7,11 @@ import (
 )
 
 func TestFilesDoNotTakeGPUs(t *testing.T) {
-	l := &locality{isVoter: func(id string) bool { return id == "gpu" }}
+	a := &assigner{Placer: New(Config{IsVoter: func(id string) bool { return id == "gpu" }})}
 	gpu := worker(1, 8, 0, func(w *Worker) { w.ID, w.Capacity.GPUs = "gpu", 1 })
 	large := &fsm.File{Blob: &fsm.Blob{Digest: make([]byte, 32), Size: 1 << 30}}
-	got := l.pickNear([]*Worker{gpu, worker(2, 2, 1)}, plain, pace{}, wishes{files: []*fsm.File{large}})
+	want := &wishes{values: a.locality.valuesOf([]*fsm.File{large})}
+	got := a.pickNear([]*Worker{gpu, worker(2, 2, 1)}, plain, pace{}, want)
 	if got.Number != 2 {
 		t.Errorf("a task that needs no GPU runs on node %d, want 2", got.Number)
 	}

@@ -83,6 +83,7 @@ func (p *Placer) readFinishes(
 ) (ended []endedWork, succeeding []*fsm.Task) {
 	for c := range cmds {
 		for _, n := range c.GetSubmit().GetTasks() {
+			p.locality.noteReader(n)
 			if n.Open { // it lasts, however short its calls are, so it must get a free CPU
 				p.durations.forget(n.Type)
 			}
@@ -159,7 +160,11 @@ func (r *Round) AssignReady(key []byte, n *fsm.NewTask, owner string) *fsm.NodeB
 	if n.Cache != nil || r.isLimited(n.Type, n.Limit) {
 		return nil
 	}
-	want := wishes{owner: owner, timeoutMs: n.TimeoutMs, files: n.Files, priority: n.Priority, isOpen: n.Open}
+	want := wishes{owner: owner, timeoutMs: n.TimeoutMs, priority: n.Priority, isOpen: n.Open, mayWait: true}
+	want.values = r.locality.valuesOf(n.Files)
+	if n.Readers > 0 && len(key) == len(fsm.Key{}) {
+		r.locality.wishForSiblings(&want, fsm.Key(key), n.Type)
+	}
 	return r.assignFirst(r.QueueOf(n), key, n.Type, want)
 }
 
@@ -189,7 +194,8 @@ func (r *Round) AssignStep(c *fsm.StepRun) {
 			continue
 		}
 		key := fsm.Key(c.FirstKey).At(n.Part)
-		want := wishes{owner: step.Owner, timeoutMs: step.TimeoutMs, files: step.Files, priority: step.Priority}
+		want := wishes{owner: step.Owner, timeoutMs: step.TimeoutMs, priority: step.Priority}
+		want.values = r.locality.valuesOf(step.Files)
 		n.NodeBoot = r.assignFirst(queue, key[:], step.Type, want)
 	}
 }
@@ -297,22 +303,29 @@ func (r *Round) mustConfirm(queue fsm.QueueKey, node *fsm.NodeBoot, retry *fsm.R
 
 // wishes is what one task asks of its node, beyond what all tasks in its queue need.
 type wishes struct {
-	owner     string      // the node must serve this user
-	timeoutMs int64       // the node must have that much time left; 0 if the task declares no timeout
-	avoid     uint32      // the node of its last attempt
-	risk      risk        // see sick.go
-	files     []*fsm.File // nodes that have them are preferred
-	inputs    []output    // the same for the nodes that have made them
-	upSinceMs int64       // nodes that have started since then are preferred; 0 means no preference
-	priority  uint32      // it overtakes the tasks with a lower one that wait at a node
-	isOpen    bool        // see fsm.NewTask
+	owner     string // the node must serve this user
+	timeoutMs int64  // the node must have that much time left; 0 if the task declares no timeout
+	avoid     uint32 // the node of its last attempt
+	risk      risk   // see sick.go
+	upSinceMs int64  // nodes that have started since then are preferred; 0 means no preference
+	priority  uint32 // it overtakes the tasks with a lower one that wait at a node
+	isOpen    bool   // see fsm.NewTask
+
+	values   []*value // its large files and its inputs; nodes that have them are preferred
+	siblings []*value // the same for the other inputs of its readers
+	output   *value   // its own result; nil unless wishForSiblings has set it
+	mayWait  bool     // for a node with those, while later tasks start
 }
 
 // wishesOf returns the wishes of a task's next attempt.
 func (r *Round) wishesOf(task *fsm.Task) wishes {
-	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, files: r.filesOf(task), priority: task.Priority}
-	w.isOpen = task.Open
-	w.avoid, w.risk, w.inputs = task.NodeBoot.GetNode(), r.riskOf(task), r.locality.inputsOf(task)
+	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, priority: task.Priority, isOpen: task.Open}
+	w.avoid, w.risk = task.NodeBoot.GetNode(), r.riskOf(task)
+	w.values = append(r.locality.valuesOf(r.filesOf(task)), r.locality.inputsOf(task)...)
+	w.mayWait = task.Attempt == 0 && !r.isLimited(task.Type, task.Limit) // tasks with one limit key keep their order
+	if g := task.Graph; g.GetReaders() > 0 && g.Inputs == 0 && g.Remakes == nil {
+		r.locality.wishForSiblings(&w, fsm.Key(task.Key), task.Type)
+	}
 	// During a rolling restart, a task would otherwise move to the node that stops next, again and again.
 	for _, past := range slices.Backward(task.PastAttempts) {
 		if past.Reason != fsm.ReasonDrain {

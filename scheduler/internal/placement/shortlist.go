@@ -237,7 +237,7 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 	last := a.shortlistOf(queue).last
 	add(last)
 	others := a.search(queue, sampleSize, func(w *Worker) bool { return w.Number != want.avoid && suits(w) })
-	if len(sample) > 0 && last != want.avoid && len(want.inputs) == 0 && !slices.ContainsFunc(want.files, isLarge) &&
+	if len(sample) > 0 && last != want.avoid && !want.hasValues() &&
 		sample[0].continuesBurst(queue, others) && a.trustsAny(sample, want.risk) {
 		return sample
 	}
@@ -245,15 +245,7 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 		add(w.Number)
 	}
 	add(want.avoid)
-	for _, in := range want.inputs {
-		add(in.node)
-	}
-	for _, f := range want.files {
-		if isLarge(f) {
-			holders := a.locality.holders.get([32]byte(f.Blob.Digest))
-			add(holders[max(0, len(holders)-sampleSize):]...)
-		}
-	}
+	add(want.holders()...)
 	if len(sample) > 0 && !a.trustsAny(sample, want.risk) { // the task may have to wait for a full node
 		return a.ableFor(queue, want.owner, want.timeoutMs)
 	}
