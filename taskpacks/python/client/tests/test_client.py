@@ -161,6 +161,16 @@ class ClientTest(unittest.TestCase):
         self.assertEqual([future.result() for future in futures], list(range(1, 3001)))
         self.assertLess(self.node.count("/tasks/batch"), 300)
 
+    def test_expected_tasks_share_a_batch(self):
+        submitter = pytasks.cluster._queue.submitter
+        with unittest.mock.patch("pytasks._calls.submitter.GATHER", 60):
+            submitter.expect(300)
+            futures = [add.submit(n) for n in range(300)]
+            self.assertEqual([future.result() for future in futures], list(range(1, 301)))
+        self.assertEqual(self.node.count("/tasks/batch"), 1)
+        submitter.expect(300)  # they never come
+        self.assertEqual([future.result() for future in [add.submit(1), add.submit(2)]], [2, 3])
+
     def test_one_wrong_task(self):
         futures = [add.submit(x) for x in (1, "bad", 2)]
         self.assertEqual((futures[0].result(), futures[2].result()), (2, 3))

@@ -31,6 +31,7 @@ from .watcher import Watcher
 
 MAX_BATCH = 5000  # tasks; the API accepts 10,000
 MAX_BATCH_BYTES = 8 << 20
+MAX_EXPECTED, GATHER = 1000, 0.2  # a batch waits for at most so many tasks of a graph, and for so many seconds
 MAX_SCRIPT_UPLOADS = 5  # for one batch: other scripts may push ours out again and again
 MAX_FILE_UPLOADS = 20  # the same for files; an error names only one file of each task
 IDLE = 60  # how long the thread waits for work, in seconds
@@ -66,6 +67,13 @@ class Submitter:
         self.streak = 0  # direct calls since the thread has last had work
         self.is_urgent = False  # whether hurry has reserved the gathered futures for the thread
         self.is_ticking = False  # whether the thread wakes up within TICK
+        self.expected = 0  # see expect
+
+    def expect(self, count: int) -> None:
+        """Lets the next batch wait for so many tasks. The leader then knows the readers of a graph's first tasks when
+        it places those."""
+        with self.lock:
+            self.expected = min(count, MAX_EXPECTED)
 
     def add(self, future):
         """Sends the task of a future soon."""
@@ -76,7 +84,8 @@ class Submitter:
             if self.direct is not None:
                 self.hurry()  # so that the tasks stay in order
             self.gathered.append(future)
-            if not self.sending and (len(self.gathered) > 1 or not self.is_ticking):
+            count = len(self.gathered)
+            if not self.sending and not 1 < count < self.expected and (count > 1 or not self.is_ticking):
                 self.changed.notify_all()
         if alone:
             self.send_gathered()
@@ -179,6 +188,10 @@ class Submitter:
                 if not self.wait_for_work():
                     self.thread = None
                     return
+                if self.expected:
+                    self.changed.wait_for(lambda: len(self.gathered) >= self.expected, GATHER)
+                    self.expected = 0
+                    continue  # the tasks may have been taken back
                 texts = self.gathered[0].request.args.values()
                 batch = self.sending = self.take() if self.queue.nodes.has_values(texts) else []
             if not batch:  # the next calls may become ready at the same time

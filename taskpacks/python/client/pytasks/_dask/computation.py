@@ -190,6 +190,8 @@ class Computation:
         code = session.with_folder(session.code_for(self.named.values()), run, self.durable)
         jobs: Dict[str, Calls] = {}
         run.plan(self, sum(call.weight for call in calls.values()))
+        if code.folder is None:  # otherwise a reader is sent only when its inputs have finished
+            dispatcher.queue.submitter.expect(len(calls))
         try:
             for chain, call in calls.items():
                 name, future = prefix_of(chain.name), self.futures.setdefault(chain, Future())
