@@ -243,15 +243,7 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 		add(w.Number)
 	}
 	add(want.avoid)
-	for _, in := range want.inputs {
-		add(in.node)
-	}
-	for _, f := range want.files {
-		if isLarge(f) {
-			holders := a.locality.holders.get([32]byte(f.Blob.Digest))
-			add(holders[max(0, len(holders)-sampleSize):]...)
-		}
-	}
+	add(want.holders()...)
 	if len(sample) > 0 && !a.trustsAny(sample, want.risk) { // the task may have to wait for a full node
 		return a.ableFor(queue, want.owner, want.timeoutMs)
 	}
@@ -266,7 +258,7 @@ func (l *shortlist) continuesBurst(w *Worker, queue fsm.QueueKey, want wishes) b
 		}
 	}
 	return w.given > 0 && w.given+queue.Needs.CPU <= w.Capacity.CPU/burstPart && queue.Needs.FitsIn(w.free()) &&
-		w.Number != want.avoid && len(want.inputs) == 0 && !slices.ContainsFunc(want.files, isLarge)
+		w.Number != want.avoid && !want.hasValues()
 }
 
 // takes reports whether a worker has room for a user's task, and enough time.
