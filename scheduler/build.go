@@ -118,7 +118,7 @@ func (t *term) build(rs []*request) *entry {
 		return e
 	}
 	at := placement.Entry{Now: time.Now(), NowMs: e.now, ClockMs: e.clock, Paused: isPaused}
-	round := t.placer.BeginAmong(t.workers.roster(), at, e.requested)
+	round := t.placer.Begin(t.workers.roster(), at, e.requested)
 	e.grow(&round.Plan)
 	for _, r := range rs {
 		for i, c := range r.cmds {

@@ -223,7 +223,11 @@ func isSameAttempt(c fsm.Change) bool {
 
 // roster returns the nodes for a round of placement.
 func (w *workers) roster() *placement.Roster {
-	return &placement.Roster{Count: w.count(), List: w.list, Get: w.get, NumberOf: w.numberOf}
+	numberOf := func(id string) uint32 {
+		_, n := w.byID(id)
+		return n.GetNumber()
+	}
+	return &placement.Roster{Count: w.count(), List: w.list, Get: w.get, NumberOf: numberOf}
 }
 
 // list returns the nodes without their load.
@@ -260,13 +264,6 @@ func (w *workers) workerOf(n *member, now time.Time, level uint32) Worker {
 		out.RoundTrip = n.roundTrip.least() + w.commit.least()
 	}
 	return out
-}
-
-// numberOf returns the number of a node, 0 if it is not registered.
-func (w *workers) numberOf(id string) uint32 {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	return w.numbers[id]
 }
 
 // byID returns a node and its record, nil if it is not registered or down.

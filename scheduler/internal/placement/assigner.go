@@ -64,7 +64,7 @@ type Worker struct {
 	farLimit    func(*Worker, fsm.QueueKey, time.Duration) int
 
 	isReplaced bool    // the tasks that this entry finishes no longer count in Used
-	given      int64   // CPUs of the tasks that it has got from shortlists in this entry
+	given      int64   // CPUs of the tasks that it has got in this entry
 	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
 	fetchCost  float64 // added to its score while a task with large files is assigned; see transfers.go
 	awaitedCPU int64   // of the tasks that wait for it at the leader, because it has their values
@@ -365,8 +365,8 @@ func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want w
 		a.beginProbe(probed, key)
 	}
 	w.add(queue, p)
-	if l := a.shortlists[queue]; l != nil {
-		l.last, w.given = w.Number, w.given+queue.Needs.CPU
+	if w.given += queue.Needs.CPU; a.isSampled(queue) {
+		a.lastWorker.put(queue, w.Number)
 	}
 	want.noteAssigned(w, queue.Needs, p)
 	if w.hasLessUrgent(p.priority) && queue.Group.Size == 0 {

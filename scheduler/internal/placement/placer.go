@@ -61,6 +61,7 @@ type Placer struct {
 
 	slowStarts []slowStart // the recent ones
 	shortlists map[fsm.QueueKey]*shortlist
+	lastWorker recent[fsm.QueueKey, uint32] // that got a task of a queue with a shortlist
 
 	picks      uint64            // number of all tasks that got a node
 	lastPicked map[uint32]uint64 // value of picks when a node last got one

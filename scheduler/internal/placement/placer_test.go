@@ -33,12 +33,18 @@ func TestPackKeys(t *testing.T) {
 	}
 }
 
+// emptyState has neither nodes nor tasks.
+type emptyState struct{ loadedState }
+
+func (emptyState) Node(uint32) *fsm.Node               { return nil }
+func (emptyState) PendingCounts() map[fsm.QueueKey]int { return map[fsm.QueueKey]int{} }
+
 // TestPlacerForgets checks that nothing is left of plans that were removed, of nodes that are gone, and of the
 // users of an empty queue.
 func TestPlacerForgets(t *testing.T) {
-	p := New(Config{State: loadedState{}})
+	p := New(Config{State: emptyState{}})
 	nothing := slices.Values([]*fsm.Command{})
-	r := p.Begin([]Worker{*worker(2, 1, 0)}, Entry{Now: now}, nothing)
+	r := p.Begin(&Roster{Count: 1, List: func() []Worker { return []Worker{*worker(2, 1, 0)} }}, Entry{Now: now}, nothing)
 	if r.assign(plain, fsm.Assignment{Type: "p.f"}, wishes{}) == nil {
 		t.Fatal("the task got no node")
 	}
@@ -48,7 +54,7 @@ func TestPlacerForgets(t *testing.T) {
 	if f := p.flight; len(f.assigning)+len(f.byQueue)+len(f.byNode)+len(f.slots) > 0 {
 		t.Errorf("got %+v in flight, want nothing", f)
 	}
-	if p.Begin(nil, Entry{Now: now}, nothing); len(p.lastPicked) > 0 {
+	if p.Review(nil, now, 0); len(p.lastPicked) > 0 {
 		t.Errorf("got the picks %v, want none", p.lastPicked)
 	}
 	p.turns.queues[plain] = &queueTurns{users: map[string]*lastTurn{}}

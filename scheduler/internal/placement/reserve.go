@@ -73,7 +73,10 @@ func (w *Worker) hasRoomBeside(needs, free fsm.Amounts, p pace) bool {
 func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	maps.DeleteFunc(p.tooLong, func(_ *fsm.Line, o passedOver) bool { return now.After(o.until) })
 	p.reviewOutcomes(workers, now)
-	p.forgetPicks(workers)
+	maps.DeleteFunc(p.lastPicked, func(number uint32, _ uint64) bool {
+		n := p.state.Node(number)
+		return n == nil || n.Gone
+	})
 	clear(p.shortlists)
 	nodes := p.newAssigner(workers, now)
 	var waiting []fsm.PendingTask // the first task of each queue

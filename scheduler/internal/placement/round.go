@@ -5,6 +5,7 @@ import (
 	"maps"
 	"math"
 	"slices"
+	"sync"
 	"time"
 
 	"pytasks/fsm"
@@ -37,29 +38,21 @@ type Round struct {
 	held       int    // held tasks that next has passed over
 }
 
-// Begin begins a round, and takes over the workers. It learns from the Finishes among the requested commands
-// how long tasks take, and where they fail.
-func (p *Placer) Begin(workers []Worker, e Entry, requested iter.Seq[*fsm.Command]) *Round {
-	ended, succeeding := p.readFinishes(requested, func() []Worker { return workers }, e.Now)
-	a := p.newAssigner(workers, e.Now)
+// Begin begins a round. It learns from the Finishes among the requested commands how long tasks take, and where
+// they fail. Between rounds, the caller must report the changes of workers with Touch.
+func (p *Placer) Begin(roster *Roster, e Entry, requested iter.Seq[*fsm.Command]) *Round {
+	list := sync.OnceValue(roster.List)
+	ended, succeeding := p.readFinishes(requested, list, e.Now)
+	var a *assigner
+	if roster.Count > manyWorkers {
+		a = p.newAssigner(nil, e.Now)
+		a.useRoster(roster, ended, requested)
+	} else {
+		a = p.newAssigner(list(), e.Now)
+	}
 	for _, w := range a.workers {
 		w.lastPicked = p.lastPicked[w.Number]
 	}
-	p.forgetPicks(workers)
-	return a.newRound(e, ended, succeeding)
-}
-
-// forgetPicks drops the last picks of nodes that the cluster has forgotten.
-func (p *Placer) forgetPicks(workers []Worker) {
-	if before := p.lastPicked; len(before) > len(workers) {
-		p.lastPicked = map[uint32]uint64{}
-		for i := range workers {
-			p.lastPicked[workers[i].Number] = before[workers[i].Number]
-		}
-	}
-}
-
-func (a *assigner) newRound(e Entry, ended []endedWork, succeeding []*fsm.Task) *Round {
 	a.replace(ended)
 	a.countIdleModels()
 	return &Round{assigner: a, entry: e, waiting: maps.Clone(a.pending), succeeding: succeeding, places: math.MaxUint64 / 2}

@@ -6,7 +6,6 @@ import (
 	"iter"
 	"math"
 	"slices"
-	"sync"
 
 	"pytasks/fsm"
 )
@@ -37,21 +36,16 @@ type Roster struct {
 	Count    int
 	List     func() []Worker
 	Get      func(number uint32) (w Worker, ok bool)
-	NumberOf func(id string) uint32 // 0 if the node is unknown
+	NumberOf func(id string) uint32 // 0 if the node is unknown or down
 }
 
-// BeginAmong is Begin for a cluster of any size. The caller must report the changes of workers with Touch.
-func (p *Placer) BeginAmong(roster *Roster, e Entry, requested iter.Seq[*fsm.Command]) *Round {
-	if roster.Count <= manyWorkers {
-		clear(p.shortlists)
-		return p.Begin(roster.List(), e, requested)
-	}
-	p.mu.Lock()
-	touched := p.touched
-	p.touched = map[uint32]bool{}
-	p.mu.Unlock()
-	ended, succeeding := p.readFinishes(requested, sync.OnceValue(roster.List), e.Now)
-	a := p.newAssigner(nil, e.Now)
+// useRoster makes an assigner without workers read them when it needs them, beginning with those that the
+// requested commands concern.
+func (a *assigner) useRoster(roster *Roster, ended []endedWork, requested iter.Seq[*fsm.Command]) {
+	a.mu.Lock()
+	touched := a.touched
+	a.touched = map[uint32]bool{}
+	a.mu.Unlock()
 	a.roster, a.byNumber, a.hasTimeLimits, a.hasUserLimits = roster, map[uint32]*Worker{}, true, true
 	for _, e := range ended {
 		touched[e.node] = true
@@ -62,12 +56,11 @@ func (p *Placer) BeginAmong(roster *Roster, e Entry, requested iter.Seq[*fsm.Com
 			a.worker(roster.NumberOf(put.NodeId)) // for NoteUpload
 		}
 	}
-	for _, l := range p.shortlists {
+	for _, l := range a.shortlists {
 		for number := range touched {
 			l.touched[number] = true
 		}
 	}
-	return a.newRound(e, ended, succeeding)
 }
 
 // Touch says that a node may have more room than before. Review finds what nobody has reported.
@@ -131,7 +124,6 @@ type shortlist struct {
 	tiers   [3]list.List // of numbers; see tierOf
 	places  map[uint32]place
 	touched map[uint32]bool // workers that may belong elsewhere now
-	last    uint32          // the worker that got the last task
 }
 
 type place struct {
@@ -234,9 +226,10 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 			}
 		}
 	}
-	l := a.shortlistOf(queue)
-	add(l.last)
-	if len(sample) > 0 && l.continuesBurst(sample[0], queue, want) && a.trustsAny(sample, want.risk) {
+	if add(a.lastWorker.get(queue)); len(sample) > 0 && want.isOpen {
+		sample[0].lastPicked = 0 // it wins a tie, so that the task finds the process of the last one
+	}
+	if len(sample) > 0 && a.shortlistOf(queue).continuesBurst(sample[0], queue, want) && a.trustsAny(sample, want.risk) {
 		return sample
 	}
 	for _, w := range a.search(queue, sampleSize, func(w *Worker) bool { return w.Number != want.avoid && suits(w) }) {

@@ -33,7 +33,7 @@ func (*crowd) PendingCounts() map[fsm.QueueKey]int         { return map[fsm.Queu
 func (*crowd) TypeLimits() []fsm.LimitUse                  { return nil }
 
 func (c *crowd) begin() *Round {
-	return c.placer.BeginAmong(&Roster{
+	return c.placer.Begin(&Roster{
 		Count: len(c.nodes),
 		List:  func() []Worker { c.reads += len(c.nodes); return slices.Clone(c.nodes) },
 		Get: func(number uint32) (Worker, bool) {
@@ -151,14 +151,12 @@ func TestRoundsReadFewWorkers(t *testing.T) {
 
 func TestSamplesKeepPreferences(t *testing.T) {
 	const special = 321
-	file := &fsm.File{Blob: &fsm.Blob{Digest: make([]byte, 32), Size: fullFetchCost}}
 	for name, test := range map[string]struct {
 		change func(*Worker)
 		want   wishes
 	}{
 		"has the model": {change: func(w *Worker) { w.models = []*fsm.ModelWorkers{{Pack: "p", Workers: 1}} }},
-		"has the input": {want: wishes{inputs: []output{{node: special, size: fullFetchCost}}}},
-		"has the file":  {want: wishes{files: []*fsm.File{file}}},
+		"has the input": {want: wishes{values: []*value{{size: 8 << 20, holders: []uint32{special}}}}},
 		"has restarted": {func(w *Worker) { w.Record = &fsm.Node{UpMs: 2} }, wishes{upSinceMs: 1}},
 	} {
 		c := newCrowd(500, func(w *Worker) {
@@ -166,10 +164,26 @@ func TestSamplesKeepPreferences(t *testing.T) {
 				test.change(w)
 			}
 		})
-		c.placer.locality.add(special, []*fsm.File{file})
 		if got := c.start(c.begin(), plain, test.want); got != special {
 			t.Errorf("got node %d, want %d, which %s", got, special, name)
 		}
+	}
+}
+
+// TestOpenTasksStay: each other node would have to start a process for them.
+func TestOpenTasksStay(t *testing.T) {
+	c, nodes := newCrowd(500, func(*Worker) {}), map[uint32]bool{}
+	for range 500 { // most nodes have had a turn
+		c.end(c.start(c.begin(), plain, wishes{}))
+	}
+	for range 20 {
+		clear(c.placer.shortlists) // as Review does
+		number := c.start(c.begin(), plain, wishes{isOpen: true})
+		nodes[number] = true
+		c.end(number)
+	}
+	if len(nodes) != 1 {
+		t.Errorf("tasks that follow each other have run on the nodes %v, want one", nodes)
 	}
 }
 
