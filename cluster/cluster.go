@@ -236,6 +236,9 @@ func SavedAddrs(dir string) (addrs []string) {
 	return addrs
 }
 
+// WithDefaults returns a network that uses TCP for what n leaves out.
+func WithDefaults(n Network) Network { return settings.WithDefaults(n) }
+
 // Route says how this machine reaches some nodes.
 type Route = gossip.Route
 

@@ -1,7 +1,10 @@
 package node
 
 import (
+	"cmp"
 	"context"
+	"errors"
+	"net"
 
 	"pytasks/cluster"
 	"pytasks/node/internal/invite"
@@ -28,7 +31,22 @@ func (n *Node) openInvitations() error {
 func (n *Node) setVisitors(cfg *cluster.Config) {
 	if n.cfg.Invited != nil {
 		cfg.Invitation = (*cluster.Invitation)(n.cfg.Invited)
+		n.openDirect(cfg.Invitation.Addrs)
 	} else if n.secrets.Ring() != nil {
 		cfg.Visitors = n.invitations
 	}
+}
+
+// openDirect lets this invited node exchange large content with others. gateways are addresses of the cluster.
+func (n *Node) openDirect(gateways []string) {
+	network := cluster.WithDefaults(n.host.Network)
+	n.link.direct.Dial = network.Dial
+	n.link.direct.Listen = func() (net.Listener, error) {
+		route := cluster.FindRoute(gateways)
+		if ip := cmp.Or(route.Source, route.Local); ip != "" {
+			return network.Listen(net.JoinHostPort(ip, "0"))
+		}
+		return nil, errors.New("no route to the cluster")
+	}
+	n.onClose(n.link.direct.Close)
 }

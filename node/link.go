@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/singleflight"
 
 	"pytasks/cluster"
+	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/node/internal/backend"
 	"pytasks/node/internal/confirmed"
@@ -40,6 +41,7 @@ type link struct {
 	self             string        // id of this node
 	source           *light.Source // of updates for light nodes
 	confirmed        confirmed.Writes
+	direct           blob.Direct
 	showing          singleflight.Group // of waitVisible, by log index
 
 	mu       sync.Mutex
@@ -169,6 +171,9 @@ func (l *link) noteHeartbeat(id string, h *fsm.Heartbeat) (index uint64) {
 	}
 	return index
 }
+
+// Direct returns the connections to other invited nodes; see blob.DirectOf.
+func (l *link) Direct() *blob.Direct { return &l.direct }
 
 // Term returns the current term of this node.
 func (l *link) Term() uint64 { return l.Status().Term }

@@ -150,14 +150,12 @@ func TestStream(t *testing.T) {
 func TestSpreading(t *testing.T) {
 	for name, c := range map[string]struct {
 		size     int
-		relay    bool
 		released bool
 		sentByA  int
 	}{
-		"to each":              {size: 6*chunk + 3, sentByA: 2},
-		"through the first":    {size: 6*chunk + 3, relay: true, sentByA: 1},
-		"whole chunks":         {size: 7 * chunk, relay: true, sentByA: 1},
-		"the first is too old": {size: 6*chunk + 3, relay: true, released: true, sentByA: 2},
+		"through the first":    {size: 6*chunk + 3, sentByA: 1},
+		"whole chunks":         {size: 7 * chunk, sentByA: 1},
+		"the first is too old": {size: 6*chunk + 3, released: true, sentByA: 2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -176,7 +174,7 @@ func TestSpreading(t *testing.T) {
 					_, _ = to.Write(content[5*chunk:])
 					to.Close()
 				}()
-				d, size, err := a.Spreading(ids, c.relay).Put(from, 1<<30)
+				d, size, err := a.Spreading(ids, true).Put(from, 1<<30)
 				synctest.Wait() // or c may be asked to keep the blob before it has learned its name, and fetch it twice
 				if err == nil {
 					err = a.Replicate(t.Context(), d, size, ids, atLeast(2))
@@ -203,7 +201,8 @@ func TestFetchYieldsToEarlyCopy(t *testing.T) {
 			a, c, d := n.replicators["a"], n.replicators["c"], Digest(sha256.Sum256(content))
 			early, fetch, call := make(chan struct{}), make(chan struct{}), c.Call
 			c.Call = func(ctx context.Context, to, method string, body []byte) ([]byte, error) {
-				name, offset, _ := decodeRequest(body)
+				request, _ := SplitMark(body)
+				name, offset, _ := decodeRequest(request)
 				line := map[bool]chan struct{}{false: early, true: fetch}[name == d]
 				select {
 				case <-line:
@@ -254,6 +253,7 @@ func TestSpreadingFails(t *testing.T) {
 				}
 				if fault == "full" {
 					n.replicators["b"].CheckSpace = func(int64) error { return broken }
+					n.replicators["c"].CheckSpace = n.replicators["b"].CheckSpace
 				}
 				if _, _, err := n.replicators["a"].Spreading([]string{"b", "c"}, true).Put(from, 1<<30); errors.Is(
 					err, broken) != (fault == "abandoned") {

@@ -5,5 +5,6 @@
 //
 // An ephemeral blob has one copy, and a name that costs no hash: see ephemeral.go.
 //
-// Start reading at Store, which is one node's disk. Replicator copies blobs between nodes.
+// Start reading at Store, which is one node's disk. Replicator copies blobs between nodes. Nodes that want
+// the same bytes pass them on to each other: see lines.go, route.go and invited.go, which also serve folders.
 package blob

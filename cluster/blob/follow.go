@@ -1,6 +1,7 @@
 package blob
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -30,9 +31,8 @@ const (
 var errAbandoned = errors.New("the blob was not completed")
 
 type followRequest struct {
-	Name   Digest
-	Limit  int64    // in bytes
-	Onward []string // ids of the nodes that follow the called one
+	Name  Digest
+	Limit int64 // in bytes
 }
 
 // trailer is what a node knows about a blob when it has read all bytes.
@@ -86,7 +86,7 @@ func (g *growing) grow(size int64) {
 
 func (g *growing) end(t *trailer) {
 	if g != nil {
-		g.change(func() { g.isEnded, g.trailer = true, t })
+		g.change(func() { g.isEnded, g.trailer = true, cmp.Or(g.trailer, t) })
 	}
 }
 
@@ -110,11 +110,11 @@ func (g *growing) await(ctx context.Context, size int64) (*trailer, error) {
 	}
 }
 
-// Spreading returns a Sink whose large blobs other nodes copy while they are stored. With relay, only the first node
-// reads from this one, and the others from that, so a slow line carries the bytes once. Call Replicate afterwards.
-func (r *Replicator) Spreading(ids []string, relay bool) Sink {
+// Spreading returns a Sink whose large blobs other nodes copy while they are stored. They form a line, so this node
+// sends the bytes once, whatever the last argument says. Call Replicate afterwards.
+func (r *Replicator) Spreading(ids []string, _ bool) Sink {
 	return sink{r.Store, func(w *writer) {
-		r.lead(w, ids, relay)
+		r.lead(w, ids)
 		if info, err := w.file.Stat(); err == nil && info.Size() <= w.limit {
 			w.growing.grow(info.Size()) // an adopted file has all its bytes
 		}
@@ -122,7 +122,7 @@ func (r *Replicator) Spreading(ids []string, relay bool) Sink {
 }
 
 // lead makes nodes follow a writer once it is large.
-func (r *Replicator) lead(w *writer, ids []string, relay bool) {
+func (r *Replicator) lead(w *writer, ids []string) {
 	if len(ids) == 0 {
 		return
 	}
@@ -134,14 +134,8 @@ func (r *Replicator) lead(w *writer, ids []string, relay bool) {
 		}
 		request := followRequest{Limit: w.limit}
 		rand.Read(request.Name[:])
-		if relay {
-			ids, request.Onward = ids[:1], ids[1:]
-		}
 		for _, id := range ids {
 			g.copies[id] = make(chan struct{})
-		}
-		for _, id := range request.Onward {
-			g.copies[id] = g.copies[ids[0]]
 		}
 		body, _ := json.Marshal(request) // cannot fail
 		r.growing.Store(request.Name, g)
@@ -186,10 +180,9 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 		return nil, err
 	}
 	defer w.discard()
-	if w.sum = nil; len(request.Onward) == 0 {
-		w.out = uncached(w.file)
-	}
-	r.lead(w, request.Onward, false)
+	w.sum, w.out = nil, uncached(w.file)
+	a := r.join(request.Name, w, from, true)
+	defer r.leave(a)
 
 	// From the moment that the name is known, others on this node wait for this transfer instead of starting one.
 	ctx, cancel := context.WithCancel(ctx)
@@ -203,7 +196,7 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 	}()
 	defer func() { cancel(); <-named; release() }()
 
-	if err := r.copyToEnd(ctx, w, read); err != nil {
+	if err := r.copyToEnd(ctx, w, a.read); err != nil {
 		return nil, err
 	}
 	if <-named; t == nil {

@@ -69,11 +69,15 @@ type Replicator struct {
 	PutsCRC func() bool
 	// OnToRead is called for each blob that this node has got or sent for ToRead. It must not block, and may be nil.
 	OnToRead func(d Digest, size int64)
+	// Direct lets an invited node take part in lines. It may be nil.
+	Direct *Direct
 
 	sent     atomic.Int64 // bytes
 	window   Window
 	partials partials
 	growing  sync.Map // of *growing, by the name under which other nodes read it
+	arriving sync.Map // of *arrival, by digest
+	lines    Lines
 
 	mu       sync.Mutex
 	fetching map[Digest]*transfer // guarded by mu
@@ -89,6 +93,7 @@ type transfer struct {
 type source struct {
 	nodes func() []string
 	spare bool   // nobody on this node is waiting to read the blob
+	alone bool   // it does not join a line
 	bytes []byte // if set, the node has sent the blob with its request; its CRC may follow
 }
 
@@ -201,6 +206,9 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, fro
 	missing := len(ids) > 0
 	for _, id := range ids {
 		err := r.fetchFrom(ctx, d, size, id, from)
+		if errors.Is(err, errRelayed) {
+			err = r.fetchFrom(ctx, d, size, id, source{alone: true})
+		}
 		if err == nil {
 			return nil
 		}
@@ -222,10 +230,12 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 	if d.IsEphemeral() && !isTrusted {
 		return errors.New("a CRC cannot prove what this node sends")
 	}
+	inLine := !from.alone && isTrusted && size >= minRelayed
 	if p := r.partials.take(d); p != nil && (p.limit != size || p.sum == nil && !isTrusted) {
 		p.discard()
 	} else if p != nil {
-		if err := r.complete(ctx, d, p, id, false); !errors.Is(err, ErrDigest) {
+		// The followers would trust this node, so it does not pass on a beginning that only the hash will check.
+		if err := r.complete(ctx, d, p, id, false, inLine && p.sum == nil); !errors.Is(err, ErrDigest) {
 			return err
 		}
 		// The damage may be in the beginning, which says nothing about this node's copy.
@@ -240,7 +250,7 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 	w.expect(d)
 	takesCRC := isTrusted && w.sum != nil && size >= minTrusted
 	if from.bytes == nil {
-		return r.complete(ctx, d, &partial{writer: w}, id, takesCRC)
+		return r.complete(ctx, d, &partial{writer: w}, id, takesCRC, inLine)
 	}
 	defer w.discard()
 	if crc := from.bytes[size:]; takesCRC && len(crc) == crc32.Size {
@@ -252,20 +262,30 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 	return w.commit(d)
 }
 
+func readRequest(d Digest, offset int64) []byte {
+	return binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(offset))
+}
+
 func (r *Replicator) readFrom(id string, d Digest) ReadChunk {
 	return func(ctx context.Context, offset int64) ([]byte, error) {
-		return r.Call(ctx, id, methodRead, binary.BigEndian.AppendUint64(d[:len(d):len(d)], uint64(offset)))
+		return r.Call(ctx, id, methodRead, readRequest(d, offset))
 	}
 }
 
 // complete reads the rest of a blob from a node. It commits p, keeps it for later, or discards it. With askCRC,
 // it does not hash the bytes if the node knows their CRC.
-func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id string, askCRC bool) error {
-	read := r.readFrom(id, d)
+func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id string, askCRC, inLine bool) error {
+	origin := r.readFrom(id, d)
+	read, a := origin, (*arrival)(nil)
+	if inLine {
+		a = r.join(d, p.writer, id, false)
+		defer r.leave(a)
+		read = a.read
+	}
 	chunks := r.window.Reader(ctx, p.size, p.limit, read)
 	defer chunks.Close()
 	if chunks.ask(); askCRC { // both calls share a round trip
-		if t := readTrailer(ctx, read); t != nil {
+		if t := readTrailer(ctx, origin); t != nil {
 			p.sum, p.wantCRC = nil, &t.crc
 		}
 	}
@@ -273,7 +293,7 @@ func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id stri
 		got, err := chunks.nextChunk()
 		if err == nil {
 			_, err = p.Write(got)
-		} else if p.size > 0 && !errors.Is(err, ErrDigest) && r.partials.keep(d, p) {
+		} else if p.size > 0 && !errors.Is(err, ErrDigest) && !a.isForeign() && r.partials.keep(d, p) {
 			return err
 		}
 		if err != nil {
@@ -282,7 +302,14 @@ func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id stri
 		}
 	}
 	defer p.discard()
-	return p.commit(d)
+	if a.isForeign() && !r.Store.matches(ctx, d, a.path, origin) {
+		return errRelayed
+	}
+	err := p.commit(d)
+	if errors.Is(err, ErrDigest) && a != nil && a.route.IsReferred() {
+		return errRelayed
+	}
+	return err
 }
 
 type toReadKey struct{}
@@ -389,12 +416,19 @@ func (r *Replicator) askToKeep(ctx context.Context, id string, d Digest, size in
 	return err
 }
 
-func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]byte, error) {
+func (r *Replicator) handleRead(ctx context.Context, from string, body []byte) ([]byte, error) {
+	body, mark := SplitMark(body)
 	d, offset, err := decodeRequest(body)
 	if err != nil {
 		return nil, err
 	}
-	if value, ok := r.growing.Load(d); ok {
+	value, isGrowing := r.growing.Load(d)
+	if mark.Joins && (isGrowing || r.Store.Has(d)) {
+		if err := r.lines.Join(ctx, d[:], from, mark); err != nil {
+			return nil, err
+		}
+	}
+	if isGrowing {
 		g := value.(*growing)
 		t, err := g.await(ctx, offset+chunk)
 		if err != nil {
@@ -402,7 +436,12 @@ func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]b
 		}
 		return r.readAt(ctx, g.file, offset, t)
 	}
-	f, err := r.Store.open(d) // the caller verifies the bytes
+	var f *os.File // the caller verifies the bytes
+	if mark.Follows {
+		f, err = r.openArriving(ctx, d, offset)
+	} else {
+		f, err = r.Store.open(d)
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, notHereError{}
 	}
@@ -410,6 +449,9 @@ func (r *Replicator) handleRead(ctx context.Context, _ string, body []byte) ([]b
 		return nil, err
 	}
 	defer f.Close()
+	if offset == sumOffset && !mark.Follows {
+		return r.Store.sumOf(d)
+	}
 	if crc, known := r.Store.CRC(d); known {
 		return r.readAt(ctx, f, offset, &trailer{d, crc})
 	}

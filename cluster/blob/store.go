@@ -64,6 +64,7 @@ type Store struct {
 	unused   map[Digest]int // number of consecutive checks in which FindUnused found no use for the blob
 	verified map[Digest]verified
 	crcs     map[Digest]uint32 // of the blobs of minTrusted or more that were checked since Open
+	sums     sync.Map          // by digest; see sumOf
 }
 
 // Work counts bytes since Open.
@@ -191,6 +192,7 @@ func (s *Store) removeDamaged(d Digest, f *os.File) error {
 func (s *Store) remove(d Digest) error {
 	delete(s.verified, d)
 	delete(s.crcs, d)
+	s.sums.Delete(d)
 	size := s.SizeOf(d)
 	if err := os.Remove(s.path(d)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("remove blob: %w", err)

@@ -121,6 +121,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 	b.replicator = &blob.Replicator{
 		Store: cfg.Store, Call: cfg.Cluster.Call, Peers: cfg.Cluster.Peers, CheckSpace: b.CheckSpace, OnToRead: cfg.OnToRead,
 		PutsCRC: func() bool { return hasLevel && state.Level() >= fsm.Level5 },
+		Direct:  blob.DirectOf(cfg.Cluster),
 	}
 	for _, what := range []string{"fetch", "spread"} {
 		b.failures.WithLabelValues(what)
@@ -196,15 +197,14 @@ func (b *Blobs) otherVoters() []string {
 	return slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Voters()), func(id string) bool { return id == b.cfg.NodeID })
 }
 
-// spreading returns where a blob goes that Replicate will get. The voters begin to copy it while it is stored. A node
-// without a vote may be far from them, so it sends the bytes only once.
+// spreading returns where a blob goes that Replicate will get. The voters begin to copy it while it is stored.
 func (b *Blobs) spreading() blob.Sink {
 	if b.cfg.IsInvited {
 		return b.store
 	}
 	voters := b.otherVoters()
 	hasNoVote := func(id string) bool { return !slices.Contains(voters, id) }
-	return b.replicator.Spreading(slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Peers()), hasNoVote), !b.isVoter())
+	return b.replicator.Spreading(slices.DeleteFunc(slices.Clone(b.cfg.Cluster.Peers()), hasNoVote), true)
 }
 
 // isMajority reports whether this node and the others include a majority of the voters.

@@ -54,7 +54,8 @@ func (b *Blobs) holdersOf(d blob.Digest) (ids []string) {
 func (b *Blobs) passingOn(read blob.Handler) blob.Handler {
 	return func(ctx context.Context, from string, body []byte) ([]byte, error) {
 		var d blob.Digest
-		if copy(d[:], body); d.IsEphemeral() && !b.store.Has(d) && b.isVoter() {
+		_, mark := blob.SplitMark(body)
+		if copy(d[:], body); d.IsEphemeral() && !mark.Follows && !b.store.Has(d) && b.isVoter() {
 			ids := b.holdersOf(d)
 			if len(ids) > 0 && ids[0] != from && !slices.Contains(b.cfg.Cluster.Voters(), ids[0]) {
 				return b.cfg.Cluster.Call(ctx, ids[0], methodRead, body)

@@ -125,7 +125,7 @@ func (g *Guard) Handlers(ordinary map[string]cluster.Handler) map[string]cluster
 			if g.state.IsExcerpt() {
 				return nil, fsm.ErrNoLog
 			}
-			next := func(body []byte) ([]byte, error) { return handler(ctx, from, body) }
+			next := func(body []byte) ([]byte, error) { return handler(blob.FromInvited(ctx), from, body) }
 			return check(g, context.WithValue(ctx, caughtUpKey{}, new(bool)), call{from, body, next})
 		}
 	}

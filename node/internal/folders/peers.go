@@ -9,9 +9,11 @@ import (
 	"math/rand/v2"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"golang.org/x/sync/errgroup"
 
+	"pytasks/cluster/blob"
 	"pytasks/fsm"
 )
 
@@ -40,6 +42,9 @@ type Request struct {
 	Owner   string
 	Version Hash
 	Blocks  []Hash
+
+	from string // the caller, and how it reads; they are not encoded
+	mark blob.Mark
 }
 
 func (r Request) encode() []byte {
@@ -54,6 +59,7 @@ func (r Request) encode() []byte {
 // ParseRequest reads the body of a call.
 func ParseRequest(body []byte) (r Request, err error) {
 	const hashSize = len(Hash{})
+	body, r.mark = blob.SplitMark(body)
 	if len(body) < 4+hashSize || int(binary.BigEndian.Uint32(body)) > len(body)-4-hashSize {
 		return r, fsm.ErrInvalid
 	}
@@ -71,18 +77,19 @@ func (s *Store) Handlers() map[string]func(ctx context.Context, from string, bod
 	for name, method := range map[string]func(context.Context, Request) ([]byte, error){
 		MethodRead: s.read, MethodKeep: s.keep, MethodSees: s.sees,
 	} {
-		handlers[name] = func(ctx context.Context, _ string, body []byte) ([]byte, error) {
+		handlers[name] = func(ctx context.Context, from string, body []byte) ([]byte, error) {
 			r, err := ParseRequest(body)
 			if err != nil {
 				return nil, err
 			}
+			r.from = from
 			return method(ctx, r)
 		}
 	}
 	return handlers
 }
 
-func (s *Store) read(_ context.Context, r Request) (answer []byte, err error) {
+func (s *Store) read(ctx context.Context, r Request) (answer []byte, err error) {
 	sh, err := s.shelfOf(r.Owner)
 	if err != nil {
 		return nil, err
@@ -90,9 +97,20 @@ func (s *Store) read(_ context.Context, r Request) (answer []byte, err error) {
 	sh.mu.Lock()
 	v := sh.versions[r.Version]
 	isOld := v != nil && !v.isChecked
+	isWhole, isArriving := v != nil && v.isWhole, v != nil && v.build != nil
 	sh.mu.Unlock()
 	if v != nil && len(r.Blocks) == 0 {
 		return v.text, nil
+	}
+	switch {
+	case r.mark.Joins && isArriving: // the caller belongs in the line of a node that has everything
+		return nil, errLost
+	case r.mark.Joins && isWhole:
+		if err := s.lines.Join(ctx, Request{Owner: r.Owner, Version: r.Version}.encode(), r.from, r.mark); err != nil {
+			return nil, err
+		}
+	case r.mark.Follows && isArriving:
+		sh.awaitBlocks(ctx, v, r.Blocks)
 	}
 	if isOld {
 		sh.checkAll(v)
@@ -106,6 +124,28 @@ func (s *Store) read(_ context.Context, r Request) (answer []byte, err error) {
 	}
 	s.sent.Add(int64(len(answer)))
 	return answer, nil
+}
+
+// awaitBlocks waits until the shelf has some blocks, or the work on their version has ended.
+func (sh *shelf) awaitBlocks(ctx context.Context, v *version, blocks []Hash) {
+	for len(blocks) > 0 && ctx.Err() == nil {
+		sh.mu.Lock()
+		_, has := sh.blocks[blocks[0]]
+		if !has && sh.added == nil {
+			sh.added = make(chan struct{})
+		}
+		added, b := sh.added, v.build
+		sh.mu.Unlock()
+		if has || b == nil {
+			blocks = blocks[1:]
+			continue
+		}
+		select {
+		case <-added:
+		case <-b.done:
+		case <-ctx.Done():
+		}
+	}
 }
 
 func (s *Store) keep(ctx context.Context, r Request) ([]byte, error) {
@@ -165,11 +205,12 @@ func (s *Store) replicate(ctx context.Context, r Request) error {
 
 // peers are the nodes that may have the blocks of a version.
 type peers struct {
-	cluster Cluster
+	store   *Store
 	request Request // without blocks
 
-	mu  sync.Mutex
-	ids []string // the best first; guarded by mu
+	mu     sync.Mutex
+	ids    []string               // the best first; guarded by mu
+	routes map[string]*blob.Route // of the running fetch, by the id of their origin; guarded by mu
 }
 
 func (s *Store) peersFor(owner string, id Hash) *peers {
@@ -179,22 +220,33 @@ func (s *Store) peersFor(owner string, id Hash) *peers {
 		other := ids[j]
 		ids = slices.Insert(slices.Delete(ids, j, j+1), i, other)
 	}
-	return &peers{cluster: s.cfg.Cluster, request: Request{Owner: owner, Version: id}, ids: ids}
+	return &peers{store: s, request: Request{Owner: owner, Version: id}, ids: ids}
 }
 
 // fetch puts blocks on a shelf, and returns those that no node has.
 func (p *peers) fetch(ctx context.Context, sh *shelf, wants []want) (missing []Hash, err error) {
-	group, ctx := errgroup.WithContext(ctx)
-	group.SetLimit(parallelBatches)
-	for len(wants) > 0 && ctx.Err() == nil {
-		count := 0
-		for size := int64(0); count < min(len(wants), maxBatch) && size < batchBytes; count++ {
+	var batches [][]want
+	var total int64
+	for len(wants) > 0 {
+		count, size := 0, int64(0)
+		for ; count < min(len(wants), maxBatch) && size < batchBytes; count++ {
 			size += wants[count].size
 		}
-		batch := slices.Clone(wants[:count])
-		wants = wants[count:]
+		batches, wants, total = append(batches, wants[:count]), wants[count:], total+size
+	}
+	var begun atomic.Int64
+	routes := blob.RouteConfig{
+		Call: p.store.cfg.Cluster.Call, Method: MethodRead, Serve: p.store.Handlers()[MethodRead],
+		Content: p.request.encode(), Size: total, Direct: blob.DirectOf(p.store.cfg.Cluster),
+		Ahead: func() []byte { return p.requestFor(batches[min(int(begun.Load())+1, len(batches)-1)]) },
+	}
+	p.routes = map[string]*blob.Route{}
+	group, ctx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelBatches)
+	for i := 0; i < len(batches) && ctx.Err() == nil; i++ {
 		group.Go(func() error {
-			left, err := p.fetchBatch(ctx, sh, batch)
+			begun.Add(1)
+			left, err := p.fetchBatch(ctx, sh, batches[i], routes)
 			p.mu.Lock()
 			defer p.mu.Unlock()
 			for _, w := range left {
@@ -204,28 +256,49 @@ func (p *peers) fetch(ctx context.Context, sh *shelf, wants []want) (missing []H
 		})
 	}
 	err = group.Wait()
+	for _, route := range p.routes {
+		route.Close()
+	}
 	return missing, err
 }
 
+func (p *peers) requestFor(wants []want) []byte {
+	r := p.request
+	for _, w := range wants {
+		r.Blocks = append(r.Blocks, w.hash)
+	}
+	return r.encode()
+}
+
+func (p *peers) routeFor(cfg blob.RouteConfig) *blob.Route {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.routes[cfg.Origin] == nil {
+		p.routes[cfg.Origin] = blob.NewRoute(cfg)
+	}
+	return p.routes[cfg.Origin]
+}
+
 // fetchBatch asks one node after the other, and returns what is left.
-func (p *peers) fetchBatch(ctx context.Context, sh *shelf, wants []want) ([]want, error) {
+func (p *peers) fetchBatch(ctx context.Context, sh *shelf, wants []want, cfg blob.RouteConfig) ([]want, error) {
 	p.mu.Lock()
 	ids := slices.Clone(p.ids)
 	p.mu.Unlock()
-	for i := 0; i < len(ids) && len(wants) > 0; i++ {
-		r := p.request
-		for _, w := range wants {
-			r.Blocks = append(r.Blocks, w.hash)
+	for i, once := 0, len(ids); i < len(ids) && len(wants) > 0; i++ {
+		left := wants // after an error: a node that fails has nothing
+		var err error
+		accept := func(answer []byte) bool {
+			left, err = sh.putAnswer(wants, answer)
+			return len(left) == 0
 		}
-		answer, _ := p.cluster.Call(ctx, ids[i], MethodRead, r.encode()) // a node that fails has nothing
-		var left []want
-		for _, w := range wants {
-			var content []byte
-			if content, answer = nextBlock(answer); int64(len(content)) != w.size || sha256.Sum256(content) != w.hash {
-				left = append(left, w)
-			} else if err := sh.put(w.slot, w.part, bytes.NewReader(content)); err != nil {
-				return nil, err
-			}
+		if cfg.Origin = ids[i]; i >= once {
+			answer, _ := cfg.Call(ctx, ids[i], MethodRead, p.requestFor(wants))
+			accept(answer)
+		} else if errors.Is(p.routeFor(cfg).Read(ctx, p.requestFor(wants), accept), errLost) {
+			ids = append(ids, ids[i]) // it is still at work, but may be the only one with a block
+		}
+		if err != nil {
+			return nil, err
 		}
 		if len(left) == len(wants) {
 			p.mu.Lock()
@@ -235,6 +308,19 @@ func (p *peers) fetchBatch(ctx context.Context, sh *shelf, wants []want) ([]want
 		wants = left
 	}
 	return wants, ctx.Err()
+}
+
+// putAnswer stores the blocks of an answer that have the right hash, and returns the other wants.
+func (sh *shelf) putAnswer(wants []want, answer []byte) (left []want, err error) {
+	for _, w := range wants {
+		var content []byte
+		if content, answer = nextBlock(answer); int64(len(content)) != w.size || sha256.Sum256(content) != w.hash {
+			left = append(left, w)
+		} else if err := sh.put(w.slot, w.part, bytes.NewReader(content)); err != nil {
+			return nil, err
+		}
+	}
+	return left, nil
 }
 
 // nextBlock splits an answer of MethodRead.

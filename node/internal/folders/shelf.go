@@ -39,6 +39,7 @@ type shelf struct {
 	versions map[Hash]*version
 	layouts  []*layout // the oldest first
 	lastPut  time.Time
+	added    chan struct{} // closed by the next addPart; nil if nobody waits for that
 }
 
 // object is a file of a shelf. The shelf's mu guards its fields.
@@ -213,6 +214,10 @@ func (sh *shelf) objectOf(s slot) *object {
 // addPart notes that a file has a block. mu is held.
 func (sh *shelf) addPart(s slot, o *object, p part) {
 	o.parts, sh.blocks[p.hash] = append(o.parts, p), place{s, p.offset, p.size}
+	if sh.added != nil {
+		close(sh.added)
+		sh.added = nil
+	}
 }
 
 // check finds out which blocks of an entry a file from before the node's start has. Most files are never synced.

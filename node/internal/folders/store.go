@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"pytasks/cluster/blob"
 	"pytasks/fsm"
 	"pytasks/httpapi/wire"
 	"pytasks/taskpacks/sandbox"
@@ -74,6 +75,7 @@ type Store struct {
 	trees           atomic.Int64 // how many there have been
 	noTrap          atomic.Bool
 	gaps            []string
+	lines           blob.Lines
 	sweeping        sync.Mutex
 	pinned          atomic.Pointer[[]fsm.Stored] // see Pin
 

@@ -290,6 +290,10 @@ func (r *rogue) readingBlobs(t *testing.T) {
 	r.take(t, ownArgs)
 	for _, content := range []string{otherArgs, string(other.Result), "a file of the same user", "no such blob"} {
 		r.refused(t, content[:10], "blob.read", blobRequest(blobOf(content), 0), cluster.ErrForbidden)
+		for _, mark := range []string{"contact\x07\xffpt-join", "\x00\xffpt-next"} { // see cluster/blob/lines.go
+			r.refused(t, content[:10]+" in a line", "blob.read", append(blobRequest(blobOf(content), 0), mark...),
+				cluster.ErrForbidden)
+		}
 	}
 	harness.Eventually(t, time.Minute, "the leader sends the node's own arguments", func() error {
 		got, err := r.call(t, "", "blob.read", blobRequest(blobOf(ownArgs), 0))

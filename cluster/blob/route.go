@@ -1,0 +1,196 @@
+package blob
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"pytasks/cluster/rpc"
+)
+
+const (
+	// firstProbe is after how long a reader first tries whether the next source is faster. The pause doubles each time.
+	firstProbe = time.Second
+	// muchFaster is how many times faster that source must be. It has a follower already, so a little is not enough.
+	muchFaster = 4
+	// maxStall is how long a reader waits for one answer of a node that is not the origin.
+	maxStall = 30 * time.Second
+)
+
+// RouteConfig is what NewRoute needs.
+type RouteConfig struct {
+	Origin string // id of the node to ask first, and last
+	// Call runs the method that reads on a node with the secret.
+	Call func(ctx context.Context, id, method string, body []byte) ([]byte, error)
+	// Method reads a part of the content. Serve is this node's own handler for it, and all requests begin with Content.
+	Method  string
+	Serve   Handler
+	Content []byte
+	// Size is how many bytes the reader wants. Below minRelayed, it asks only the origin.
+	Size int64
+	// Ahead returns a request that the reader will make only several requests from now. If a node in the line is slow,
+	// the one before it can answer that, and the ones after it cannot.
+	Ahead func() []byte
+	// Direct is used if this is an invited node. It may be nil.
+	Direct *Direct
+}
+
+// Route reads large content from the line of an origin. It skips a node that fails, stalls or is slow, and ends up at
+// the origin. From the first Read on, this node must answer requests with Mark.Follows. It is safe for concurrent use.
+type Route struct {
+	cfg      RouteConfig
+	contact  string
+	withdraw func()
+	work     sync.WaitGroup
+	arrived  atomic.Int64 // bytes since the last probe
+	isPlain  atomic.Bool  // it does not ask to join
+
+	mu   sync.Mutex
+	hops []*hop // the nearest first, without the origin; nil until it is referred; guarded by mu
+}
+
+// ask sends a request to one node.
+type ask func(ctx context.Context, request []byte) ([]byte, error)
+
+// hop is a node before this one in a line.
+type hop struct {
+	call    ask
+	skipped context.Context // ends with skip
+	skip    context.CancelFunc
+}
+
+// NewRoute returns a route that has not joined the line yet. The caller must close it.
+func NewRoute(cfg RouteConfig) *Route {
+	r := &Route{cfg: cfg, withdraw: func() {}}
+	if cfg.Size < minRelayed {
+		r.isPlain.Store(true)
+	} else if cfg.Direct.isInvited() {
+		r.contact, r.withdraw = cfg.Direct.offer(cfg.Content, cfg.Serve)
+		r.isPlain.Store(r.contact == "")
+	}
+	return r
+}
+
+// Read passes the answer to a request to accept. If that returns false, it skips the node and asks the next one, unless
+// the answer was the origin's. The error is always the origin's.
+func (r *Route) Read(ctx context.Context, request []byte, accept func(answer []byte) bool) error {
+	readOrigin := func(body []byte) error {
+		answer, err := r.askOrigin(ctx, body)
+		if err == nil {
+			accept(answer)
+		}
+		return err
+	}
+	if !r.isPlain.Load() {
+		err := readOrigin(marked(request, r.contact, markJoin))
+		switch code := rpc.CodeOf(err); {
+		case code == codeReferred:
+			r.follow(err)
+		case err == nil || code != rpc.ErrInternal.Code(): // nodes before level 6 refuse the mark without a code
+			return err
+		}
+		r.isPlain.Store(true)
+	}
+	for hops := r.remaining(); len(hops) > 0 && ctx.Err() == nil; hops = r.remaining() {
+		if answer, err := hops[0].read(ctx, request); err == nil && accept(answer) {
+			r.arrived.Add(int64(len(answer)))
+			return nil
+		}
+		hops[0].skip()
+	}
+	return readOrigin(request)
+}
+
+func (r *Route) askOrigin(ctx context.Context, body []byte) ([]byte, error) {
+	return r.cfg.Call(ctx, r.cfg.Origin, r.cfg.Method, body)
+}
+
+// follow takes the sources in a referral, unless it has some.
+func (r *Route) follow(referral error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	var sources []string
+	if coded, ok := errors.AsType[*rpc.Error](referral); !ok || r.hops != nil ||
+		json.Unmarshal([]byte(coded.Error()), &sources) != nil {
+		return
+	}
+	for _, source := range sources {
+		h := &hop{call: func(ctx context.Context, request []byte) ([]byte, error) {
+			return r.cfg.Call(ctx, source, r.cfg.Method, marked(request, "", markFollow))
+		}}
+		if h.skipped, h.skip = context.WithCancel(context.Background()); r.contact != "" {
+			h.call = r.cfg.Direct.caller(h.skipped, source, &r.work)
+		}
+		r.hops = append(r.hops, h)
+	}
+	r.work.Go(r.probe)
+}
+
+// remaining returns the nodes that were not skipped.
+func (r *Route) remaining() []*hop {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	hops := r.hops
+	for len(hops) > 0 && hops[0].skipped.Err() != nil {
+		hops = hops[1:]
+	}
+	return hops
+}
+
+func (h *hop) read(ctx context.Context, request []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, maxStall)
+	defer cancel()
+	defer context.AfterFunc(h.skipped, cancel)()
+	return h.call(ctx, request)
+}
+
+// probe skips the nearest node whenever the next one proves to be much faster. In a line that flows, that one does not
+// have the bytes of Ahead yet, so a probe costs nothing.
+func (r *Route) probe() {
+	for hops := r.remaining(); len(hops) > 0; hops = r.remaining() {
+		next := r.askOrigin
+		if len(hops) > 1 {
+			next = hops[1].call
+		}
+		r.watch(hops[0], next)
+	}
+}
+
+// watch returns when a node is skipped.
+func (r *Route) watch(h *hop, next ask) {
+	for pause := firstProbe; ; pause *= 2 {
+		began := time.Now()
+		r.arrived.Store(0)
+		select {
+		case <-time.After(pause):
+		case <-h.skipped.Done():
+			return
+		}
+		ctx, cancel := context.WithTimeout(h.skipped, pause/muchFaster)
+		answer, err := next(ctx, r.cfg.Ahead())
+		cancel()
+		took := time.Since(began)
+		if err == nil && float64(len(answer))*took.Seconds() > muchFaster*float64(r.arrived.Load())*(took-pause).Seconds() {
+			h.skip()
+		}
+	}
+}
+
+// IsReferred reports whether bytes may have come from other nodes than the origin.
+func (r *Route) IsReferred() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.hops != nil
+}
+
+// Close ends the connections of a route. No Read may be running.
+func (r *Route) Close() {
+	for _, h := range r.remaining() {
+		h.skip()
+	}
+	r.work.Wait()
+	r.withdraw()
+}
