@@ -13,6 +13,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -161,7 +162,7 @@ func (d *Direct) connect(ctx context.Context, contact string) (net.Conn, error) 
 	defer cancel()
 	raw, err := d.Dial(dialing, addr.String())
 	if err != nil {
-		if errors.Is(err, context.DeadlineExceeded) && d.timeouts.Add(1) == maxSources {
+		if os.IsTimeout(err) && d.timeouts.Add(1) == maxSources {
 			time.AfterFunc(restDirect, func() { d.timeouts.Store(0) })
 		}
 		return nil, err

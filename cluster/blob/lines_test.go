@@ -94,7 +94,8 @@ func TestLine(t *testing.T) {
 				var all sync.WaitGroup
 				for _, id := range readers {
 					all.Go(func() {
-						if err := n.replicators[id].Fetch(t.Context(), d, size); err != nil || !bytes.Equal(n.read(id, d), content) {
+						err := n.replicators[id].Fetch(t.Context(), d, size)
+						if err != nil || !bytes.Equal(n.read(id, d), content) {
 							t.Errorf("%s: got %v, or other content", id, err)
 						}
 					})

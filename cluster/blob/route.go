@@ -126,7 +126,15 @@ func (r *Route) follow(referral error) {
 		}
 		r.hops = append(r.hops, h)
 	}
-	r.work.Go(r.probe)
+	r.work.Go(func() { // hops no longer changes
+		for i, h := range r.hops {
+			if i+1 < len(r.hops) {
+				r.watch(h, r.hops[i+1].call)
+			} else {
+				r.watch(h, r.askOrigin)
+			}
+		}
+	})
 }
 
 // remaining returns the nodes that were not skipped.
@@ -147,22 +155,10 @@ func (h *hop) read(ctx context.Context, request []byte) ([]byte, error) {
 	return h.call(ctx, request)
 }
 
-// probe skips the nearest node whenever the next one proves to be much faster. In a line that flows, that one does not
-// have the bytes of Ahead yet, so a probe costs nothing.
-func (r *Route) probe() {
-	for hops := r.remaining(); len(hops) > 0; hops = r.remaining() {
-		next := r.askOrigin
-		if len(hops) > 1 {
-			next = hops[1].call
-		}
-		r.watch(hops[0], next)
-	}
-}
-
-// watch returns when a node is skipped.
+// watch skips a node as soon as the next one proves to be much faster. In a line that flows, that one does not have the
+// bytes of Ahead yet, so a probe costs nothing.
 func (r *Route) watch(h *hop, next ask) {
 	for pause := firstProbe; ; pause *= 2 {
-		began := time.Now()
 		r.arrived.Store(0)
 		select {
 		case <-time.After(pause):
@@ -170,10 +166,12 @@ func (r *Route) watch(h *hop, next ask) {
 			return
 		}
 		ctx, cancel := context.WithTimeout(h.skipped, pause/muchFaster)
+		began := time.Now()
 		answer, err := next(ctx, r.cfg.Ahead())
 		cancel()
 		took := time.Since(began)
-		if err == nil && float64(len(answer))*took.Seconds() > muchFaster*float64(r.arrived.Load())*(took-pause).Seconds() {
+		expected := float64(r.arrived.Load()) * took.Seconds() / (pause + took).Seconds() // from h, in that time
+		if err == nil && float64(len(answer)) > muchFaster*expected {
 			h.skip()
 		}
 	}
