@@ -54,8 +54,11 @@ func readTrailer(ctx context.Context, read ReadChunk) *trailer {
 
 // growing is a blob whose writer has not finished. Only that writer calls grow and end, which do nothing on nil.
 type growing struct {
+	path  string // of the unfinished file
+	total int64  // the size that the blob will have; 0 means that it is not known
+
+	// These are nil unless the blob is new on this node.
 	start  func()                   // makes other nodes follow; nil afterwards
-	file   *os.File                 // open until they are done
 	copies map[string]chan struct{} // by the id of a node: closed when its copy is no longer under way
 
 	mu      sync.Mutex
@@ -110,6 +113,21 @@ func (g *growing) await(ctx context.Context, size int64) (*trailer, error) {
 	}
 }
 
+// open waits until a blob has the chunk at an offset, and opens it, finished or not.
+func (g *growing) open(ctx context.Context, s *Store, offset int64) (*os.File, *trailer, error) {
+	t, err := g.await(ctx, min(offset+chunk, cmp.Or(g.total, offset+chunk)))
+	if err != nil {
+		return nil, nil, err
+	}
+	f, err := os.Open(g.path)
+	if err != nil { // the file has got its name, or was discarded
+		if t, err = g.await(ctx, trailerOffset); err == nil {
+			f, err = s.open(t.name)
+		}
+	}
+	return f, t, err
+}
+
 // Spreading returns a Sink whose large blobs other nodes copy while they are stored. They form a line, so this node
 // sends the bytes once, whatever the last argument says. Call Replicate afterwards.
 func (r *Replicator) Spreading(ids []string, _ bool) Sink {
@@ -126,12 +144,8 @@ func (r *Replicator) lead(w *writer, ids []string) {
 	if len(ids) == 0 {
 		return
 	}
-	g := &growing{changed: make(chan struct{}), copies: map[string]chan struct{}{}}
+	g := &growing{path: w.file.Name(), changed: make(chan struct{}), copies: map[string]chan struct{}{}}
 	w.growing, g.start = g, func() {
-		var err error
-		if g.file, err = os.Open(w.file.Name()); err != nil {
-			return
-		}
 		request := followRequest{Limit: w.limit}
 		rand.Read(request.Name[:])
 		for _, id := range ids {
@@ -149,7 +163,6 @@ func (r *Replicator) lead(w *writer, ids []string) {
 		go func() {
 			calls.Wait()
 			r.growing.Delete(request.Name)
-			g.file.Close()
 		}()
 	}
 }
@@ -181,8 +194,8 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 	}
 	defer w.discard()
 	w.sum, w.out = nil, uncached(w.file)
-	a := r.join(request.Name, w, from, true)
-	defer r.leave(a)
+	line, _, leave := r.join(request.Name, w, from, 0)
+	defer leave()
 
 	// From the moment that the name is known, others on this node wait for this transfer instead of starting one.
 	ctx, cancel := context.WithCancel(ctx)
@@ -196,7 +209,7 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 	}()
 	defer func() { cancel(); <-named; release() }()
 
-	if err := r.copyToEnd(ctx, w, a.read); err != nil {
+	if err := r.copyToEnd(ctx, w, line); err != nil {
 		return nil, err
 	}
 	if <-named; t == nil {

@@ -76,7 +76,6 @@ type Replicator struct {
 	window   Window
 	partials partials
 	growing  sync.Map // of *growing, by the name under which other nodes read it
-	arriving sync.Map // of *arrival, by digest
 	lines    Lines
 
 	mu       sync.Mutex
@@ -273,14 +272,14 @@ func (r *Replicator) readFrom(id string, d Digest) ReadChunk {
 }
 
 // complete reads the rest of a blob from a node. It commits p, keeps it for later, or discards it. With askCRC,
-// it does not hash the bytes if the node knows their CRC.
+// it does not hash the bytes if the node knows their CRC. With inLine, the node may refer it to others.
 func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id string, askCRC, inLine bool) error {
 	origin := r.readFrom(id, d)
-	read, a := origin, (*arrival)(nil)
+	read, route := origin, (*Route)(nil)
 	if inLine {
-		a = r.join(d, p.writer, id, false)
-		defer r.leave(a)
-		read = a.read
+		var leave func()
+		read, route, leave = r.join(d, p.writer, id, p.limit)
+		defer leave()
 	}
 	chunks := r.window.Reader(ctx, p.size, p.limit, read)
 	defer chunks.Close()
@@ -293,7 +292,7 @@ func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id stri
 		got, err := chunks.nextChunk()
 		if err == nil {
 			_, err = p.Write(got)
-		} else if p.size > 0 && !errors.Is(err, ErrDigest) && !a.isForeign() && r.partials.keep(d, p) {
+		} else if p.size > 0 && !errors.Is(err, ErrDigest) && !route.isForeign() && r.partials.keep(d, p) {
 			return err
 		}
 		if err != nil {
@@ -302,11 +301,11 @@ func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id stri
 		}
 	}
 	defer p.discard()
-	if a.isForeign() && !r.Store.matches(ctx, d, a.path, origin) {
+	if route.isForeign() && !r.Store.matches(ctx, d, p.file.Name(), origin) {
 		return errRelayed
 	}
 	err := p.commit(d)
-	if errors.Is(err, ErrDigest) && a != nil && a.route.IsReferred() {
+	if errors.Is(err, ErrDigest) && route.isReferred() {
 		return errRelayed
 	}
 	return err
@@ -422,26 +421,23 @@ func (r *Replicator) handleRead(ctx context.Context, from string, body []byte) (
 	if err != nil {
 		return nil, err
 	}
-	value, isGrowing := r.growing.Load(d)
-	if mark.Joins && (isGrowing || r.Store.Has(d)) {
+	value, _ := r.growing.Load(d)
+	g, _ := value.(*growing)
+	isNew := g != nil && g.copies != nil
+	if mark.Joins && (isNew || r.Store.Has(d)) {
 		if err := r.lines.Join(ctx, d[:], from, mark); err != nil {
 			return nil, err
 		}
 	}
-	if isGrowing {
-		g := value.(*growing)
-		t, err := g.await(ctx, offset+chunk)
+	if isNew || g != nil && mark.Follows && !r.Store.Has(d) {
+		f, t, err := g.open(ctx, r.Store, offset)
 		if err != nil {
 			return nil, err
 		}
-		return r.readAt(ctx, g.file, offset, t)
+		defer f.Close()
+		return r.readAt(ctx, f, offset, t)
 	}
-	var f *os.File // the caller verifies the bytes
-	if mark.Follows {
-		f, err = r.openArriving(ctx, d, offset)
-	} else {
-		f, err = r.Store.open(d)
-	}
+	f, err := r.Store.open(d) // the caller verifies the bytes
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, notHereError{}
 	}
@@ -449,7 +445,7 @@ func (r *Replicator) handleRead(ctx context.Context, from string, body []byte) (
 		return nil, err
 	}
 	defer f.Close()
-	if offset == sumOffset && !mark.Follows {
+	if offset == sumOffset {
 		return r.Store.sumOf(d)
 	}
 	if crc, known := r.Store.CRC(d); known {

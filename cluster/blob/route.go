@@ -177,8 +177,14 @@ func (r *Route) watch(h *hop, next ask) {
 	}
 }
 
-// IsReferred reports whether bytes may have come from other nodes than the origin.
-func (r *Route) IsReferred() bool {
+// isForeign reports whether invited nodes may have sent some of the bytes, so that a CRC proves nothing.
+func (r *Route) isForeign() bool { return r.isReferred() && r.contact != "" }
+
+// isReferred reports whether bytes may have come from other nodes than the origin. r may be nil.
+func (r *Route) isReferred() bool {
+	if r == nil {
+		return false
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return r.hops != nil
