@@ -1,6 +1,7 @@
 package blob
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -30,9 +31,8 @@ const (
 var errAbandoned = errors.New("the blob was not completed")
 
 type followRequest struct {
-	Name   Digest
-	Limit  int64    // in bytes
-	Onward []string // ids of the nodes that follow the called one
+	Name  Digest
+	Limit int64 // in bytes
 }
 
 // trailer is what a node knows about a blob when it has read all bytes.
@@ -54,8 +54,11 @@ func readTrailer(ctx context.Context, read ReadChunk) *trailer {
 
 // growing is a blob whose writer has not finished. Only that writer calls grow and end, which do nothing on nil.
 type growing struct {
+	path  string // of the unfinished file
+	total int64  // the size that the blob will have; 0 means that it is not known
+
+	// These are nil unless the blob is new on this node.
 	start  func()                   // makes other nodes follow; nil afterwards
-	file   *os.File                 // open until they are done
 	copies map[string]chan struct{} // by the id of a node: closed when its copy is no longer under way
 
 	mu      sync.Mutex
@@ -86,7 +89,7 @@ func (g *growing) grow(size int64) {
 
 func (g *growing) end(t *trailer) {
 	if g != nil {
-		g.change(func() { g.isEnded, g.trailer = true, t })
+		g.change(func() { g.isEnded, g.trailer = true, cmp.Or(g.trailer, t) })
 	}
 }
 
@@ -110,11 +113,26 @@ func (g *growing) await(ctx context.Context, size int64) (*trailer, error) {
 	}
 }
 
-// Spreading returns a Sink whose large blobs other nodes copy while they are stored. With relay, only the first node
-// reads from this one, and the others from that, so a slow line carries the bytes once. Call Replicate afterwards.
-func (r *Replicator) Spreading(ids []string, relay bool) Sink {
+// open waits until a blob has the chunk at an offset, and opens it, finished or not.
+func (g *growing) open(ctx context.Context, s *Store, offset int64) (*os.File, *trailer, error) {
+	t, err := g.await(ctx, min(offset+chunk, cmp.Or(g.total, offset+chunk)))
+	if err != nil {
+		return nil, nil, err
+	}
+	f, err := os.Open(g.path)
+	if err != nil { // the file has got its name, or was discarded
+		if t, err = g.await(ctx, trailerOffset); err == nil {
+			f, err = s.open(t.name)
+		}
+	}
+	return f, t, err
+}
+
+// Spreading returns a Sink whose large blobs other nodes copy while they are stored. They form a line, so this node
+// sends the bytes once, whatever the last argument says. Call Replicate afterwards.
+func (r *Replicator) Spreading(ids []string, _ bool) Sink {
 	return sink{r.Store, func(w *writer) {
-		r.lead(w, ids, relay)
+		r.lead(w, ids)
 		if info, err := w.file.Stat(); err == nil && info.Size() <= w.limit {
 			w.growing.grow(info.Size()) // an adopted file has all its bytes
 		}
@@ -122,26 +140,16 @@ func (r *Replicator) Spreading(ids []string, relay bool) Sink {
 }
 
 // lead makes nodes follow a writer once it is large.
-func (r *Replicator) lead(w *writer, ids []string, relay bool) {
+func (r *Replicator) lead(w *writer, ids []string) {
 	if len(ids) == 0 {
 		return
 	}
-	g := &growing{changed: make(chan struct{}), copies: map[string]chan struct{}{}}
+	g := &growing{path: w.file.Name(), changed: make(chan struct{}), copies: map[string]chan struct{}{}}
 	w.growing, g.start = g, func() {
-		var err error
-		if g.file, err = os.Open(w.file.Name()); err != nil {
-			return
-		}
 		request := followRequest{Limit: w.limit}
 		rand.Read(request.Name[:])
-		if relay {
-			ids, request.Onward = ids[:1], ids[1:]
-		}
 		for _, id := range ids {
 			g.copies[id] = make(chan struct{})
-		}
-		for _, id := range request.Onward {
-			g.copies[id] = g.copies[ids[0]]
 		}
 		body, _ := json.Marshal(request) // cannot fail
 		r.growing.Store(request.Name, g)
@@ -155,7 +163,6 @@ func (r *Replicator) lead(w *writer, ids []string, relay bool) {
 		go func() {
 			calls.Wait()
 			r.growing.Delete(request.Name)
-			g.file.Close()
 		}()
 	}
 }
@@ -186,10 +193,9 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 		return nil, err
 	}
 	defer w.discard()
-	if w.sum = nil; len(request.Onward) == 0 {
-		w.out = uncached(w.file)
-	}
-	r.lead(w, request.Onward, false)
+	w.sum, w.out = nil, uncached(w.file)
+	line, _, leave := r.join(request.Name, w, from, 0)
+	defer leave()
 
 	// From the moment that the name is known, others on this node wait for this transfer instead of starting one.
 	ctx, cancel := context.WithCancel(ctx)
@@ -203,7 +209,7 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 	}()
 	defer func() { cancel(); <-named; release() }()
 
-	if err := r.copyToEnd(ctx, w, read); err != nil {
+	if err := r.copyToEnd(ctx, w, line); err != nil {
 		return nil, err
 	}
 	if <-named; t == nil {
