@@ -388,7 +388,7 @@ type OpenRequest = record.OpenRequest
 // OpenReply answers an OpenRequest.
 type OpenReply = record.OpenReply
 
-// Held has the large parts of an intermediate value. Only the node that made them has them, and not durably.
+// Held has the large parts of an intermediate value. No node has them durably.
 type Held = record.Held
 
 // Measured is what a node has measured about an attempt. Fields that end in _us are in microseconds.

@@ -111,7 +111,8 @@
 //
 // The result of a task with readers is an intermediate value. Its node holds the large parts, and the record has
 // only their digests. If a reader cannot get them, Apply queues a copy of the task, and puts the copy's result into
-// the record of the original: see lineage.go.
+// the record of the original: see lineage.go. The same command queues copies of the tasks before it whose values
+// nodes have deleted: see repair.go.
 //
 // # Runs
 //

@@ -67,7 +67,8 @@ func goldenCommands() []*Command {
 			Args: []byte(`{"a":3}`),
 			Held: &Held{
 				Value: &Blob{Digest: rangeKey[:], Size: 70_000}, NodeBoot: &NodeBoot{Node: 1, Boot: 2}, Depth: 3,
-				Files: []*File{{Blob: &Blob{Digest: key[:], Size: 9000}, Name: "part", Type: "text/plain"}},
+				Files:  []*File{{Blob: &Blob{Digest: key[:], Size: 9000}, Name: "part", Type: "text/plain"}},
+				PathUs: 7000, ShareUs: 9000, Copied: true,
 			},
 			Usage: &Measured{
 				Worker: 2, QueuedUs: 10, EnvironmentUs: 20, ImportUs: 30, TransferUs: 40, ComputeUs: 1164, CpuUs: 900,

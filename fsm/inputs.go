@@ -182,6 +182,7 @@ func (s *State) inputs(ids []string, maxBytes int) (inputs []*Input, err error) 
 		}
 		if h := t.Graph.GetHeld(); h != nil {
 			in.ResultBlob, in.Files, in.Depth, in.Remade = h.Value, h.Files, h.Depth, t.Graph.Remade
+			in.PathUs, in.ShareUs = h.PathUs, h.ShareUs/int64(max(1, t.Graph.Readers, t.Graph.ReadBy))
 			if n := s.nodes[h.NodeBoot.Node]; n != nil && n.Boot == h.NodeBoot.Boot && !n.Down {
 				in.Holder = n.Id
 			}

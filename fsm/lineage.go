@@ -5,7 +5,6 @@ import (
 	"encoding/hex"
 	"fmt"
 	"slices"
-	"time"
 
 	"pytasks/fsm/internal/record"
 )
@@ -15,15 +14,11 @@ import (
 // lineage. While a task waits for the value, no purge deletes any of that.
 //
 // A finished task never runs again. If a reader cannot get a value, Apply queues a copy of its task, a remake, and
-// moves the remake's result into the original's record. The remake may find that its own inputs are gone, and so on.
+// moves the remake's result into the original's record. repair.go decides which earlier values that takes.
 
-const (
-	// MaxDepth limits Held.Depth. A node stores the next value of such a chain durably, so a loss costs at most so many
-	// steps.
-	MaxDepth = 100
-	// awaitReaders is how long a value is kept for readers that have not been submitted yet.
-	awaitReaders = 10 * time.Minute
-)
+// MaxDepth limits Held.Depth. A node stores the next value of such a chain durably, so even the loss of all copies costs
+// at most so many steps.
+const MaxDepth = 100
 
 func validHeld(c *Finish) bool {
 	h := c.Held
@@ -152,7 +147,7 @@ func (a *applier) awaitLost(reader *Task, lost []*LostInput) (*Outcome, error) {
 		old, _, err := a.findTask(l.Key)
 		g := old.GetGraph()
 		if g.GetHeld() != nil && isInput[old.ID()] && g.Remade == l.Remade && !g.Remaking && g.Lost == nil {
-			err = a.remake(old, reader)
+			err = a.repair(old, reader)
 		}
 		if err != nil {
 			return nil, err
@@ -165,9 +160,9 @@ func (a *applier) awaitLost(reader *Task, lost []*LostInput) (*Outcome, error) {
 }
 
 // remake queues a task that makes the value of old again, or notes why that is impossible.
-func (a *applier) remake(old, reader *Task) error {
+func (a *applier) remake(old *Task, isInCheckpoint bool) error {
 	original := withOwnGraph(old)
-	if reader.Saved != nil { // its checkpoint comes from the old value, like the result of another reader
+	if isInCheckpoint { // that of its reader comes from the old value, like the result of another reader
 		original.Graph.ReadBy = max(2, old.Graph.ReadBy)
 	}
 	problem, err := a.problemOfRemake(old)
@@ -292,30 +287,4 @@ func renameBlobs(result []byte, blobs, copies []*Blob) []byte {
 		}
 	}
 	return result
-}
-
-// Unwanted returns those of some keys whose values nodes need not hold any more.
-func (s *State) Unwanted(keys []Key) (unwanted []Key, err error) {
-	s.mu.RLock()
-	defer s.mu.RUnlock()
-	for _, k := range keys {
-		if s.index.tasks[k] != nil {
-			continue
-		}
-		t, err := s.task(k)
-		if err != nil {
-			return nil, err
-		}
-		g := t.GetGraph()
-		isWanted := g.GetHeld() != nil && g.Lost == nil
-		if isWanted && !g.Remaking {
-			id := s.index.awaitedID(t)
-			isWanted = id != nil && id.first != nil ||
-				g.ReadBy < g.Readers && s.clock() < t.FinishedMs+awaitReaders.Milliseconds()
-		}
-		if !isWanted {
-			unwanted = append(unwanted, k)
-		}
-	}
-	return unwanted, nil
 }

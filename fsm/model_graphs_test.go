@@ -35,7 +35,7 @@ func TestGraphs(t *testing.T) {
 			g.close(g.machine)
 			g.close(g.replica)
 		}()
-		g.apply(levelRaise(Level4), up("id1", "alpha", 1), up("id2", "beta", 1))
+		g.apply(levelRaise(pickOne[uint32](g, Level6, Level6, Level4)), up("id1", "alpha", 1), up("id2", "beta", 1))
 		for i := range 60 {
 			if g.step(); i%15 == 14 {
 				g.reopenReplica(i%2 == 0)
@@ -260,6 +260,7 @@ func (g *graphs) run(t *Task, how string) {
 	c := finish(key, t.Attempt, `"`+value+`"`)
 	if code.large && t.Graph.GetReaders() > 0 {
 		c, g.stores[t.NodeBoot.Node][value] = finish(key, t.Attempt, "", heldAs(value)), t.ValueKey()
+		c.GetFinish().Held.Copied = g.Level() >= Level6 && g.runs%4 == 0
 	} else if code.large {
 		c = finishLarge(key, t.Attempt, blobOf(value, 900))
 	}

@@ -3824,13 +3824,17 @@ func (x *OpenReply) GetResult() []byte {
 	return nil
 }
 
-// Held has the large parts of an intermediate value. Only the node that made them has them, and not durably.
+// Held has the large parts of an intermediate value. No node has them durably.
 type Held struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Value         *Blob                  `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"` // as Finish.result_blob
-	Files         []*File                `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
-	NodeBoot      *NodeBoot              `protobuf:"bytes,3,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // set by Apply
-	Depth         uint32                 `protobuf:"varint,4,opt,name=depth,proto3" json:"depth,omitempty"`                      // the longest chain of held values that ends with this one
+	state    protoimpl.MessageState `protogen:"open.v1"`
+	Value    *Blob                  `protobuf:"bytes,1,opt,name=value,proto3" json:"value,omitempty"` // as Finish.result_blob
+	Files    []*File                `protobuf:"bytes,2,rep,name=files,proto3" json:"files,omitempty"`
+	NodeBoot *NodeBoot              `protobuf:"bytes,3,opt,name=node_boot,json=nodeBoot,proto3" json:"node_boot,omitempty"` // set by Apply
+	Depth    uint32                 `protobuf:"varint,4,opt,name=depth,proto3" json:"depth,omitempty"`                      // the longest chain of held values that ends with this one
+	// The work that a loss would repeat, back to the values that are stored or copied, in microseconds.
+	PathUs        int64 `protobuf:"varint,5,opt,name=path_us,json=pathUs,proto3" json:"path_us,omitempty"`    // of its longest chain of tasks
+	ShareUs       int64 `protobuf:"varint,6,opt,name=share_us,json=shareUs,proto3" json:"share_us,omitempty"` // of all its tasks, where the readers of a value share the work of that value
+	Copied        bool  `protobuf:"varint,7,opt,name=copied,proto3" json:"copied,omitempty"`                  // a second node is to have it; the work is then 0
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3891,6 +3895,27 @@ func (x *Held) GetDepth() uint32 {
 		return x.Depth
 	}
 	return 0
+}
+
+func (x *Held) GetPathUs() int64 {
+	if x != nil {
+		return x.PathUs
+	}
+	return 0
+}
+
+func (x *Held) GetShareUs() int64 {
+	if x != nil {
+		return x.ShareUs
+	}
+	return 0
+}
+
+func (x *Held) GetCopied() bool {
+	if x != nil {
+		return x.Copied
+	}
+	return false
 }
 
 // Measured is what a node has measured about an attempt. Fields that end in _us are in microseconds.
@@ -9233,9 +9258,11 @@ type Input struct {
 	ResultBlob *Blob                  `protobuf:"bytes,3,opt,name=result_blob,json=resultBlob,proto3" json:"result_blob,omitempty"` // replaces result
 	Files      []*File                `protobuf:"bytes,4,rep,name=files,proto3" json:"files,omitempty"`
 	// The rest is for a value that a node holds.
-	Depth         uint32 `protobuf:"varint,5,opt,name=depth,proto3" json:"depth,omitempty"`   // as in Held; 0 if a majority has the blob and the files
-	Holder        string `protobuf:"bytes,6,opt,name=holder,proto3" json:"holder,omitempty"`  // id of that node; "" if it is gone
-	Remade        uint32 `protobuf:"varint,7,opt,name=remade,proto3" json:"remade,omitempty"` // as in Graph
+	Depth         uint32 `protobuf:"varint,5,opt,name=depth,proto3" json:"depth,omitempty"`                    // as in Held; 0 if a majority has the blob and the files
+	Holder        string `protobuf:"bytes,6,opt,name=holder,proto3" json:"holder,omitempty"`                   // id of that node; "" if it is gone
+	Remade        uint32 `protobuf:"varint,7,opt,name=remade,proto3" json:"remade,omitempty"`                  // as in Graph
+	PathUs        int64  `protobuf:"varint,8,opt,name=path_us,json=pathUs,proto3" json:"path_us,omitempty"`    // as in Held
+	ShareUs       int64  `protobuf:"varint,9,opt,name=share_us,json=shareUs,proto3" json:"share_us,omitempty"` // the part of Held.share_us for one reader
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -9315,6 +9342,20 @@ func (x *Input) GetHolder() string {
 func (x *Input) GetRemade() uint32 {
 	if x != nil {
 		return x.Remade
+	}
+	return 0
+}
+
+func (x *Input) GetPathUs() int64 {
+	if x != nil {
+		return x.PathUs
+	}
+	return 0
+}
+
+func (x *Input) GetShareUs() int64 {
+	if x != nil {
+		return x.ShareUs
 	}
 	return 0
 }
@@ -13400,12 +13441,15 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\tOpenReply\x12\x12\n" +
 	"\x04open\x18\x01 \x01(\bR\x04open\x12\x18\n" +
 	"\awaiting\x18\x02 \x01(\bR\awaiting\x12\x16\n" +
-	"\x06result\x18\x03 \x01(\fR\x06result\"\xba\x01\n" +
+	"\x06result\x18\x03 \x01(\fR\x06result\"\x98\x02\n" +
 	"\x04Held\x12-\n" +
 	"\x05value\x18\x01 \x01(\v2\x11.pytasks.fsm.BlobB\x04\xc0\x8b$\x04R\x05value\x12-\n" +
 	"\x05files\x18\x02 \x03(\v2\x11.pytasks.fsm.FileB\x04\xc0\x8b$\x04R\x05files\x128\n" +
 	"\tnode_boot\x18\x03 \x01(\v2\x15.pytasks.fsm.NodeBootB\x04\xc0\x8b$\x04R\bnodeBoot\x12\x1a\n" +
-	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\"\xa8\x04\n" +
+	"\x05depth\x18\x04 \x01(\rB\x04\xc0\x8b$\x04R\x05depth\x12\x1d\n" +
+	"\apath_us\x18\x05 \x01(\x03B\x04\xc0\x8b$\x06R\x06pathUs\x12\x1f\n" +
+	"\bshare_us\x18\x06 \x01(\x03B\x04\xc0\x8b$\x06R\ashareUs\x12\x1c\n" +
+	"\x06copied\x18\a \x01(\bB\x04\xc0\x8b$\x06R\x06copied\"\xa8\x04\n" +
 	"\bMeasured\x12\x1c\n" +
 	"\x06worker\x18\x01 \x01(\rB\x04\xc0\x8b$\x04R\x06worker\x12!\n" +
 	"\tqueued_us\x18\x02 \x01(\x03B\x04\xc0\x8b$\x04R\bqueuedUs\x12+\n" +
@@ -13871,7 +13915,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04lost\x18\t \x01(\v2\x14.pytasks.fsm.FailureR\x04lost\x12\x18\n" +
 	"\aremakes\x18\n" +
 	" \x01(\fR\aremakes\x12*\n" +
-	"\x06values\x18\v \x03(\v2\x12.pytasks.fsm.InputR\x06values\"\xd4\x01\n" +
+	"\x06values\x18\v \x03(\v2\x12.pytasks.fsm.InputR\x06values\"\x88\x02\n" +
 	"\x05Input\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\fR\x03key\x12\x16\n" +
 	"\x06result\x18\x02 \x01(\fR\x06result\x122\n" +
@@ -13880,7 +13924,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05files\x18\x04 \x03(\v2\x11.pytasks.fsm.FileR\x05files\x12\x14\n" +
 	"\x05depth\x18\x05 \x01(\rR\x05depth\x12\x16\n" +
 	"\x06holder\x18\x06 \x01(\tR\x06holder\x12\x16\n" +
-	"\x06remade\x18\a \x01(\rR\x06remade\"4\n" +
+	"\x06remade\x18\a \x01(\rR\x06remade\x12\x17\n" +
+	"\apath_us\x18\b \x01(\x03R\x06pathUs\x12\x19\n" +
+	"\bshare_us\x18\t \x01(\x03R\ashareUs\"4\n" +
 	"\x06Inputs\x12*\n" +
 	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xa4\x06\n" +
 	"\x03Run\x12\x14\n" +
