@@ -226,6 +226,7 @@ func (n *Node) openPacks() (err error) {
 	if err != nil {
 		return err
 	}
+	n.disk.Register(n.values.MakeRoom)
 	n.disk.Register(n.folders.MakeRoom)
 	n.disk.Register(n.shipments.MakeRoom)
 	n.disk.Register(n.caches.MakeRoom)

@@ -2,6 +2,7 @@ package executor
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/aes"
 	"crypto/cipher"
@@ -13,6 +14,7 @@ import (
 	"io"
 	"slices"
 	"sync"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -174,8 +176,42 @@ func (e *Executor) holdResult(a *attempt, result []byte, returned []*fsm.File, f
 	case held.Value == nil && len(held.Files) == 0:
 		return &fsm.Finish{Result: result}
 	}
+	if e.hasLevel(fsm.Level6) {
+		weigh(held, cmp.Or(a.usage.Compute, time.Since(a.started)-a.usage.Import), a.inputs.list)
+	}
 	e.cfg.Values.Hold(a.task.ValueKey(), held.Blobs())
 	return &fsm.Finish{Result: result, Held: held}
+}
+
+const (
+	// taskCost is about what a task costs besides its code, and copyCost what a copy costs besides its bytes.
+	taskCost, copyCost = 5 * time.Millisecond, 3 * time.Millisecond
+	copyBytesPerUs     = 100
+	// copyFactor is how many times the cost of a copy a value must be worth to get one.
+	copyFactor = 10
+)
+
+// weigh notes how much work the loss of a new value would repeat, or that the value is to be copied.
+//
+// A plain sum over the inputs would count each task of a stencil once for every path to it. Shares count it once, and
+// add up the branches of a tree. But they fade along a chain whose values have other readers, too, and the path does not.
+func weigh(held *fsm.Held, took time.Duration, inputs []*fsm.Input) {
+	var pathUs, shareUs, size int64
+	isCounted := map[string]bool{}
+	for _, in := range inputs {
+		if !isCounted[string(in.Key)] {
+			isCounted[string(in.Key)] = true
+			pathUs, shareUs = max(pathUs, in.PathUs), shareUs+in.ShareUs
+		}
+	}
+	for _, b := range held.Blobs() {
+		size += b.Size
+	}
+	ownUs := (max(0, took) + taskCost).Microseconds()
+	held.Copied = ownUs+max(pathUs, shareUs) >= copyFactor*(copyCost.Microseconds()+size/copyBytesPerUs)
+	if !held.Copied {
+		held.PathUs, held.ShareUs = ownUs+pathUs, ownUs+shareUs
+	}
 }
 
 // The files of an attempt are in two stores: among the values, or where a majority can copy them.

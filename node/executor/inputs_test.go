@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+	"time"
 
 	"pytasks/fsm"
 	"pytasks/taskpacks"
@@ -96,5 +97,47 @@ func TestChecksumOfIntermediate(t *testing.T) {
 			t.Errorf("values that differ at %d and %d have the same checksum", other, at)
 		}
 		seen[got] = at
+	}
+}
+
+// TestWeigh says after how many rows a value is copied, in graphs whose tasks are all alike.
+func TestWeigh(t *testing.T) {
+	const small, large, never = 70_000, 8 << 20, fsm.MaxDepth
+	for name, c := range map[string]struct {
+		took            time.Duration
+		size            int64
+		inputs, readers int
+		isSameInput     bool
+		want            int
+	}{
+		"a chain":                         {time.Millisecond, small, 1, 1, false, 7},
+		"a stencil counts each task once": {time.Millisecond, small, 3, 3, false, 7},
+		"a value that is taken twice":     {time.Millisecond, small, 2, 1, true, 7},
+		"a chain with other readers":      {time.Millisecond, small, 1, 5, false, 7},
+		"a tree adds up its branches":     {time.Millisecond, small, 2, 1, false, 3},
+		"large and cheap":                 {time.Millisecond, large, 3, 3, false, never},
+		"large and costly":                {time.Second, large, 3, 3, false, 1},
+	} {
+		var inputs []*fsm.Input
+		row := 1
+		for ; row < never; row++ {
+			held := &fsm.Held{Value: &fsm.Blob{Size: c.size}}
+			if weigh(held, c.took, inputs); held.Copied {
+				if held.PathUs+held.ShareUs != 0 {
+					t.Errorf("%s: the readers of %v inherit its work", name, held)
+				}
+				break
+			}
+			inputs = nil
+			for i := range c.inputs {
+				if c.isSameInput {
+					i = 0
+				}
+				inputs = append(inputs, &fsm.Input{Key: []byte{byte(i)}, PathUs: held.PathUs, ShareUs: held.ShareUs / int64(c.readers)})
+			}
+		}
+		if row != c.want {
+			t.Errorf("%s: row %d is copied, want %d", name, row, c.want)
+		}
 	}
 }

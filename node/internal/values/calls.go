@@ -1,11 +1,13 @@
 package values
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"pytasks/cluster/blob"
@@ -17,12 +19,14 @@ const (
 	MethodRead     = "values.read"     // as blob.read
 	MethodFetch    = "values.fetch"    // fsm.Input -> nothing, once the called node has a copy
 	MethodInputs   = "values.inputs"   // key of a running task, position -> fsm.Inputs from there
-	MethodUnwanted = "values.unwanted" // keys of tasks -> those whose values can go
+	MethodUnwanted = "values.unwanted" // keys of tasks -> those whose values can go; below level 6
+	MethodReport   = "values.report"   // keys of the values that the caller has -> a verdict for each
+	MethodFind     = "values.find"     // key of a task -> ids of nodes that have its value, one in each line
 )
 
 const (
 	keyLen = len(fsm.Key{})
-	// maxKeys limits a call of MethodUnwanted, and maxInputBytes about the answer of MethodInputs.
+	// maxKeys limits a call of MethodUnwanted or MethodReport, and maxInputBytes about the answer of MethodInputs.
 	maxKeys, maxInputBytes = 2000, 4 << 20
 	// callTimeout limits a call to the leader, and a transfer in addition to its blob.TransferTime.
 	callTimeout = 10 * time.Second
@@ -33,6 +37,8 @@ type Cluster interface {
 	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
 	Leader() (id string, known bool)
 	IsLeader() bool
+	Term() uint64
+	Peers() []string               // the other nodes that are up, without invited ones
 	CatchUp(context.Context) error // waits until the state has everything committed so far
 }
 
@@ -41,6 +47,7 @@ func (s *Store) Handlers() map[string]blob.Handler {
 	return map[string]blob.Handler{
 		MethodRead: s.replicator.Handlers()["blob.read"], MethodFetch: s.handleFetch,
 		MethodInputs: s.handleInputs, MethodUnwanted: s.handleUnwanted,
+		MethodReport: s.handleReport, MethodFind: s.handleFind,
 	}
 }
 
@@ -49,19 +56,17 @@ func (s *Store) callRead(ctx context.Context, id, _ string, body []byte) ([]byte
 	return s.cfg.Cluster.Call(ctx, id, MethodRead, body)
 }
 
-// fetch makes sure that this node has an undamaged copy of one blob of an input. If it cannot reach the holder, it asks
-// the leader to try: an attached node and another light node never reach each other.
+// fetch makes sure that this node has an undamaged copy of one blob of an input. If it cannot reach a node that may
+// have it, it asks the leader to try: an attached node and another light node never reach each other.
 func (s *Store) fetch(ctx context.Context, in *fsm.Input, b *fsm.Blob, mayRelay bool) error {
 	if f, err := s.blobs.Open(blob.Digest(b.Digest)); err == nil {
 		return f.Close()
 	}
-	if in.Holder == "" || in.Holder == s.cfg.NodeID {
-		return blob.ErrMissing
-	}
 	var err error
 	if !s.cfg.IsInvited() {
-		err = s.fetchFrom(ctx, in.Holder, b)
-		if err == nil || !mayRelay || errors.Is(err, blob.ErrMissing) || errors.Is(err, fsm.ErrDiskFull) {
+		err = s.fetchDirectly(ctx, in, b)
+		if err == nil || !mayRelay || errors.Is(err, blob.ErrMissing) || errors.Is(err, fsm.ErrDiskFull) ||
+			errors.Is(err, fsm.ErrNoLeader) {
 			return err
 		}
 	}
@@ -78,6 +83,34 @@ func (s *Store) fetch(ctx context.Context, in *fsm.Input, b *fsm.Blob, mayRelay 
 		}
 	}
 	return s.fetchFrom(ctx, leader, b)
+}
+
+// fetchDirectly asks the holder, and then the nodes that have told the leader of a copy. A blob of another version of
+// the value has another name, so it is never taken. The error is blob.ErrMissing only if all of them lack the blob.
+func (s *Store) fetchDirectly(ctx context.Context, in *fsm.Input, b *fsm.Blob) error {
+	result := blob.ErrMissing
+	try := func(id string) (isDone bool) {
+		if id == "" || id == s.cfg.NodeID {
+			return false
+		}
+		if err := s.fetchFrom(ctx, id, b); !errors.Is(err, blob.ErrMissing) {
+			result = err
+		}
+		return result == nil || errors.Is(result, fsm.ErrDiskFull)
+	}
+	if try(in.Holder) || s.cfg.State.Level() < fsm.Level6 {
+		return result
+	}
+	ids, err := s.callLeader(ctx, MethodFind, in.Key)
+	if err != nil {
+		return fsm.ErrNoLeader
+	}
+	for id := range strings.SplitSeq(string(ids), "\n") {
+		if id != in.Holder && try(id) {
+			break
+		}
+	}
+	return result
 }
 
 func (s *Store) fetchFrom(ctx context.Context, id string, b *fsm.Blob) error {
@@ -164,20 +197,33 @@ func (s *Store) handleInputs(ctx context.Context, _ string, body []byte) ([]byte
 	return (&fsm.Inputs{Inputs: inputs}).MarshalVT()
 }
 
-// askUnwanted returns those of some keys whose values can go, as far as the leader has answered. An invited node keeps
-// only what its attempts use.
-func (s *Store) askUnwanted(ctx context.Context, keys []fsm.Key) (unwanted []fsm.Key, err error) {
-	if s.cfg.IsInvited() {
-		return keys, nil
-	}
+// askVerdicts returns what is to become of some values, as far as the leader has answered. An invited node keeps only
+// what its attempts use.
+func (s *Store) askVerdicts(ctx context.Context, keys []fsm.Key) (map[fsm.Key]verdict, error) {
+	verdicts := map[fsm.Key]verdict{}
 	for some := range slices.Chunk(keys, maxKeys) {
-		answer, err := s.callLeader(ctx, MethodUnwanted, joinKeys(some))
-		if err != nil {
-			return unwanted, err
+		var answer []byte
+		var err error
+		switch {
+		case s.cfg.IsInvited():
+			answer = bytes.Repeat([]byte{toDrop}, len(some))
+		case s.cfg.State.Level() >= fsm.Level6:
+			answer, err = s.callLeader(ctx, MethodReport, joinKeys(some))
+		default:
+			var unwanted []byte
+			unwanted, err = s.callLeader(ctx, MethodUnwanted, joinKeys(some))
+			for _, key := range splitKeys(unwanted) {
+				verdicts[key] = toDrop
+			}
 		}
-		unwanted = append(unwanted, splitKeys(answer)...)
+		if err != nil {
+			return verdicts, err
+		}
+		for i, v := range answer[:min(len(answer), len(some))] {
+			verdicts[some[i]] = v
+		}
 	}
-	return unwanted, nil
+	return verdicts, nil
 }
 
 // handleUnwanted needs the newest state: in an older one, a value may have no task or no reader yet.

@@ -2,7 +2,7 @@
 // read them. Nothing here waits for a disk or survives a restart: the cluster makes a lost value again, see
 // fsm/lineage.go.
 //
-// values.go has the store, and calls.go what nodes ask each other.
+// values.go has the store, calls.go what nodes ask each other, and copies.go how a value gets and keeps a second copy.
 package values
 
 import (
@@ -16,6 +16,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sync/errgroup"
 
 	"pytasks/cluster/blob"
 	"pytasks/fsm"
@@ -52,6 +54,8 @@ type Store struct {
 	blobs      *blob.Store
 	replicator *blob.Replicator
 	wake       chan struct{} // capacity 1: there may be something to sweep
+	directory  directory
+	copies     errgroup.Group
 
 	mu     sync.Mutex
 	values map[fsm.Key]*value     // by the key of the task; guarded by mu
@@ -63,8 +67,11 @@ type Store struct {
 
 // value is the blobs of one task.
 type value struct {
-	blobs map[blob.Digest]bool
-	tick  uint64 // when it was last stored or read
+	blobs     map[blob.Digest]bool
+	tick      uint64 // when it was last stored or read
+	isSpare   bool   // as in the last verdict
+	isCopying bool
+	copiedAt  time.Time // when the last try ended
 }
 
 // Open returns an empty store. Run removes the values that are no longer wanted.
@@ -77,6 +84,7 @@ func Open(cfg Config) (*Store, error) {
 		cfg: cfg, log: cfg.Logger.With("component", "values"), blobs: blobs, wake: make(chan struct{}, 1),
 		values: map[fsm.Key]*value{}, uses: map[blob.Digest]int{}, unused: map[blob.Digest]uint64{}, saving: map[uint64]bool{},
 	}
+	s.copies.SetLimit(parallelCopies)
 	s.replicator = &blob.Replicator{Store: blobs, Call: s.callRead, CheckSpace: s.awaitSpace}
 	return s, nil
 }
@@ -168,7 +176,7 @@ func (s *Store) Hold(task fsm.Key, blobs []*fsm.Blob) {
 		s.values[task] = v
 	}
 	s.ticks++
-	v.tick = s.ticks
+	v.tick, v.isSpare = s.ticks, false
 	for _, b := range blobs {
 		if d := blob.Digest(b.Digest); !v.blobs[d] {
 			v.blobs[d] = true
@@ -203,8 +211,10 @@ func (s *Store) count(d blob.Digest, by int) {
 	loops.Notify(s.wake)
 }
 
-// Run removes the values that no task wants any more, until ctx ends. It sleeps while the store is empty.
+// Run removes the values that no task wants any more, and copies the costly ones, until ctx ends. It sleeps while the
+// store is empty.
 func (s *Store) Run(ctx context.Context) error {
+	defer s.copies.Wait()
 	for {
 		s.mu.Lock()
 		count := len(s.values) + len(s.unused)
@@ -228,13 +238,30 @@ func (s *Store) sweep(ctx context.Context) {
 	s.mu.Lock()
 	keys, asked := slices.Collect(maps.Keys(s.values)), s.ticks
 	s.mu.Unlock()
-	unwanted, err := s.askUnwanted(ctx, keys)
+	verdicts, err := s.askVerdicts(ctx, keys)
 	if err != nil {
 		s.log.Debug("could not ask which values are wanted", "err", err)
 	}
+	s.drop(func(key fsm.Key, v *value) bool {
+		verdict, isAnswered := verdicts[key]
+		if !isAnswered || v.tick > asked { // it may have been made again since
+			return false
+		}
+		if v.isSpare = verdict&isSpare != 0; verdict&toCopy != 0 {
+			s.startCopy(ctx, key, v)
+		}
+		return verdict == toDrop
+	})
+}
+
+// MakeRoom removes the values that only make a repair shorter; see storage.Disk.Register.
+func (s *Store) MakeRoom(int64) { s.drop(func(_ fsm.Key, v *value) bool { return v.isSpare }) }
+
+// drop removes the values for which goes returns true, and all unused blobs. It calls goes with mu held.
+func (s *Store) drop(goes func(fsm.Key, *value) bool) {
 	s.mu.Lock()
-	for _, key := range unwanted {
-		if v := s.values[key]; v != nil && v.tick <= asked { // otherwise it may have been made again since
+	for key, v := range s.values {
+		if goes(key, v) {
 			delete(s.values, key)
 			for d := range v.blobs {
 				s.count(d, -1)

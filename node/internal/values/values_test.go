@@ -15,14 +15,19 @@ import (
 	"pytasks/fsm"
 )
 
-// network connects some stores. Its leader is the store "leader", which wants the values of the tasks in wanted.
+// network connects some stores. Its leader is the store "leader", which below level 6 wants the values of the tasks in
+// wanted.
 type network struct {
 	stores map[string]*Store
+	state  *fsm.State // of all nodes
 
 	mu     sync.Mutex
 	wanted map[fsm.Key]bool
 	cut    [2]string // the first cannot call the second
-	silent bool      // the leader does not say what it wants
+	term   uint64
+	dead   string         // neither calls nor answers
+	calls  map[string]int // by method
+	silent bool           // the leader does not say what it wants
 }
 
 // endpoint is the Cluster of one store.
@@ -35,9 +40,18 @@ func (e endpoint) Leader() (string, bool)        { return "leader", true }
 func (e endpoint) IsLeader() bool                { return e.id == "leader" }
 func (e endpoint) CatchUp(context.Context) error { return nil }
 
+func (e endpoint) Term() (term uint64) {
+	e.change(func() { term = e.term })
+	return term
+}
+
+// Peers leaves out the leader, so that tests know where a copy goes.
+func (e endpoint) Peers() []string { return map[string][]string{"a": {"b"}, "b": {"a"}}[e.id] }
+
 func (e endpoint) Call(ctx context.Context, id, method string, body []byte) ([]byte, error) {
 	e.mu.Lock()
-	isCut := e.cut == [2]string{e.id, id} || e.stores[id] == nil || e.silent
+	isCut := e.cut == [2]string{e.id, id} || e.stores[id] == nil || e.silent || e.dead == id || e.dead == e.id
+	e.calls[method]++
 	unwanted := slices.DeleteFunc(splitKeys(body), func(k fsm.Key) bool { return e.wanted[k] })
 	e.mu.Unlock()
 	switch {
@@ -63,11 +77,16 @@ var task1 = fsm.Key{1}
 // testNetwork runs a test in virtual time, with the stores leader, a and b.
 func testNetwork(t *testing.T, test func(t *testing.T, n *network, a, b *Store)) {
 	synctest.Test(t, func(t *testing.T) {
-		n := &network{stores: map[string]*Store{}, wanted: map[fsm.Key]bool{task1: true}}
+		n := &network{stores: map[string]*Store{}, wanted: map[fsm.Key]bool{task1: true}, calls: map[string]int{}}
+		var err error
+		if n.state, err = fsm.Open(fsm.Config{Dir: t.TempDir()}); err != nil {
+			t.Fatal(err)
+		}
+		defer n.state.Close()
 		for _, id := range []string{"leader", "a", "b"} {
 			s, err := Open(Config{
 				Dir: t.TempDir(), NodeID: id, MaxFile: 100, IsInvited: func() bool { return false },
-				Cluster: endpoint{n, id}, Logger: slog.New(slog.DiscardHandler),
+				State: n.state, Cluster: endpoint{n, id}, Logger: slog.New(slog.DiscardHandler),
 				CheckSpace: func(int64) error {
 					if n.stores[id].Bytes() >= diskSize {
 						return fsm.ErrDiskFull
@@ -79,8 +98,14 @@ func testNetwork(t *testing.T, test func(t *testing.T, n *network, a, b *Store))
 				t.Fatal(err)
 			}
 			n.stores[id] = s
-			go s.Run(t.Context())
 		}
+		ctx, cancel := context.WithCancel(t.Context())
+		var running sync.WaitGroup
+		for _, s := range n.stores {
+			running.Go(func() { _ = s.Run(ctx) })
+		}
+		defer running.Wait()
+		defer cancel()
 		test(t, n, n.stores["a"], n.stores["b"])
 	})
 }

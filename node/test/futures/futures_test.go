@@ -48,7 +48,7 @@ func TestFutures(t *testing.T) {
 }
 
 // TestGraphAcrossKilledNodes kills the leader during a graph of 10,000 tasks, and later a node with intermediate values.
-// The program compares its result with the local one.
+// The program compares its result with the local one. Each loss may repeat a tenth of the graph.
 func TestGraphAcrossKilledNodes(t *testing.T) {
 	harness.LeaveToTestAll(t)
 	for _, way := range []string{"futures", "dask"} {
@@ -67,7 +67,7 @@ func TestGraphAcrossKilledNodes(t *testing.T) {
 			awaitCalls(t, nodes, 4000)
 			leader.Start()
 			leader.WaitReady()
-			awaitCalls(t, nodes, 6500)
+			first := awaitCalls(t, nodes, 6500).Subtasks.Done
 			holder := nodes.Without(nodes.Leader(), leader)[0]
 			harness.Eventually(t, time.Minute, "values on "+holder.Name, func() error {
 				if held, err := os.ReadDir(filepath.Join(holder.DataDir(), "values")); len(held) == 0 {
@@ -79,16 +79,18 @@ func TestGraphAcrossKilledNodes(t *testing.T) {
 			if err := cmd.Wait(); err != nil {
 				t.Fatalf("%v\n%s", err, &out)
 			}
-			run := awaitCalls(t, nodes, 10_000)
-			if t.Logf("%s%d values were computed again", &out, run.Subtasks.Done); run.Subtasks.Done == 0 {
+			second := awaitCalls(t, nodes, 10_000).Subtasks.Done - first
+			if t.Logf("%s%d and %d values were computed again", &out, first, second); first+second == 0 {
 				t.Error("no value was lost, so the test proves nothing")
+			}
+			if max(first, second) > 1000 {
+				t.Error("want at most 1,000 for each lost node")
 			}
 		})
 	}
 }
 
-// awaitCalls returns the run of stencil.py once so many of its calls are done. It fails only if the run stands still:
-// after a loss, the cluster computes almost all earlier values again before it finishes the next call.
+// awaitCalls returns the run of stencil.py once so many of its calls are done. It fails only if the run stands still.
 func awaitCalls(t *testing.T, nodes harness.Cluster, done int64) (run wire.Run) {
 	t.Helper()
 	for int64(run.Calls.Done) < done {

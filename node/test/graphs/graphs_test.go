@@ -152,6 +152,7 @@ func TestGraphs(t *testing.T) {
 	s.run(t, "retry", s.retry)
 	s.run(t, "retry of many", s.retryMany)
 	s.run(t, "lost values", s.lostValues)
+	s.run(t, "copy of a reader", s.copyOfReader)
 }
 
 func (s *site) badRequests(t *testing.T) {
@@ -365,6 +366,22 @@ func (s *site) lostValues(t *testing.T) {
 		if got := strings.Join(ends[ids[i]], " "); got != want || err != nil {
 			t.Errorf("task %d has the final events %q, %v; want %q", i, got, err, want)
 		}
+	}
+}
+
+// copyOfReader kills the maker of a random value, which could not be made again, after another node has read it.
+func (s *site) copyOfReader(t *testing.T) {
+	const gate = `"after":["killed"]`
+	ids := s.batch(call("noise", "light", `{}`, `"readers":3`), call("digest", "n2", firstText, `"inputs":[0]`),
+		call("digest", "n1", firstText, `"inputs":[0]`, gate), call("digest", "invited", firstText, `"inputs":[0]`, gate))
+	want := string(s.ends(ids[1], "SUCCESS").Result)
+	s.ends(s.Submit(`{"type":"test.main.sleep","args":{"seconds":2}}`), "SUCCESS") // n2 reports its copy meanwhile
+	s.nodes[2].Kill()
+	s.Submit(echo(`1`, `"id":"killed"`))
+	s.returns(ids[2], want)
+	s.returns(ids[3], want)
+	if got := s.remakes(ids[0]); len(got) > 0 {
+		t.Errorf("got the remakes %+v, want none", got)
 	}
 }
 
