@@ -28,6 +28,8 @@ import (
 const (
 	// sweepEvery is how often a node with values asks which of them are still wanted. It waits sweepCost longer for each.
 	sweepEvery, sweepCost = 100 * time.Millisecond, 20 * time.Microsecond
+	// sweepSparesEvery is how often it asks about spares, which are many and seldom change.
+	sweepSparesEvery = time.Second
 	// spaceTimeout is how long a new value waits for others to go if the disk is full.
 	spaceTimeout = 10 * time.Second
 )
@@ -63,13 +65,15 @@ type Store struct {
 	unused map[blob.Digest]uint64 // blobs to remove, with the tick at which their last use ended; guarded by mu
 	saving map[uint64]bool        // the ticks at which the running calls of Save began; guarded by mu
 	ticks  uint64                 // orders these events; guarded by mu
+
+	sparesAt time.Time // when a sweep last asked about the spares; only for Run
 }
 
 // value is the blobs of one task.
 type value struct {
 	blobs     map[blob.Digest]bool
-	tick      uint64 // when it was last stored or read
-	isSpare   bool   // as in the last verdict
+	tick      uint64  // when it was last stored or read
+	verdict   verdict // the last one since then
 	isCopying bool
 	copiedAt  time.Time // when the last try ended
 }
@@ -176,7 +180,7 @@ func (s *Store) Hold(task fsm.Key, blobs []*fsm.Blob) {
 		s.values[task] = v
 	}
 	s.ticks++
-	v.tick, v.isSpare = s.ticks, false
+	v.tick, v.verdict = s.ticks, 0
 	for _, b := range blobs {
 		if d := blob.Digest(b.Digest); !v.blobs[d] {
 			v.blobs[d] = true
@@ -237,6 +241,11 @@ func (s *Store) Run(ctx context.Context) error {
 func (s *Store) sweep(ctx context.Context) {
 	s.mu.Lock()
 	keys, asked := slices.Collect(maps.Keys(s.values)), s.ticks
+	if time.Since(s.sparesAt) >= sweepSparesEvery {
+		s.sparesAt = time.Now()
+	} else {
+		keys = slices.DeleteFunc(keys, func(key fsm.Key) bool { return s.values[key].verdict == isSpare })
+	}
 	s.mu.Unlock()
 	verdicts, err := s.askVerdicts(ctx, keys)
 	if err != nil {
@@ -247,7 +256,7 @@ func (s *Store) sweep(ctx context.Context) {
 		if !isAnswered || v.tick > asked { // it may have been made again since
 			return false
 		}
-		if v.isSpare = verdict&isSpare != 0; verdict&toCopy != 0 {
+		if v.verdict = verdict; verdict&toCopy != 0 {
 			s.startCopy(ctx, key, v)
 		}
 		return verdict == toDrop
@@ -255,7 +264,9 @@ func (s *Store) sweep(ctx context.Context) {
 }
 
 // MakeRoom removes the values that only make a repair shorter; see storage.Disk.Register.
-func (s *Store) MakeRoom(int64) { s.drop(func(_ fsm.Key, v *value) bool { return v.isSpare }) }
+func (s *Store) MakeRoom(int64) {
+	s.drop(func(_ fsm.Key, v *value) bool { return v.verdict&isSpare != 0 })
+}
 
 // drop removes the values for which goes returns true, and all unused blobs. It calls goes with mu held.
 func (s *Store) drop(goes func(fsm.Key, *value) bool) {
