@@ -90,47 +90,34 @@ func (a *applier) isGone(value, reader *Task) bool {
 		!use.IsWanted && !use.IsCopied && !(use.IsRemade && reader.Graph.Remade == 0)
 }
 
-// NeededValues marks the values that are wanted, and the spares from which their repair would start. A remade value
-// counts until its readers are remade, too, so that a repair which is reported in parts makes it only once.
-//
-// isSafe has the values that nodes have reported, and says whether they are on two nodes. If a copied one is not, the
-// spares before it count as well.
-func (s *State) NeededValues(isSafe map[Key]bool) (map[Key]bool, error) {
+// NeededValues marks those of some values that are wanted, and the spares from which a repair would start, of these or
+// of any that a task waits for. A remade value counts until its readers are remade, too, so that a repair which is
+// reported in parts makes it only once.
+func (s *State) NeededValues(keys []Key) (map[Key]bool, error) {
 	todo, needed, isSeen := s.takenValues(), map[Key]bool{}, map[Key]bool{}
-	for key := range isSafe {
+	for _, key := range keys {
 		if use, err := s.ValueUse(key); err != nil {
 			return nil, err
 		} else if use.IsWanted {
 			todo, needed[key] = append(todo, key), true
 		}
 	}
-	for range 2 {
-		var before []Key
-		for i := 0; i < len(todo); i++ {
-			key := todo[i]
-			if isSeen[key] {
-				continue
-			}
-			isSeen[key] = true
-			t, err := s.TaskByKey(key)
-			if err != nil {
-				return nil, err
-			}
-			held, next := t.GetGraph().GetHeld(), &todo
-			if held.GetCopied() {
-				needed[key], next = true, &before
-			}
-			if held == nil || held.Copied && isSafe[key] {
-				continue
-			}
-			for _, id := range t.Inputs() {
-				if input, ok := ParseKey(id); ok { // an intermediate value has no custom id
-					*next = append(*next, input)
-					needed[input] = needed[input] || t.Graph.Remade == 0
-				}
-			}
+	for i := 0; i < len(todo); i++ {
+		t, err := s.TaskByKey(todo[i])
+		if err != nil {
+			return nil, err
 		}
-		todo = before
+		if held := t.GetGraph().GetHeld(); held == nil || held.Copied {
+			needed[todo[i]] = true
+			continue
+		}
+		for _, id := range t.Inputs() {
+			input, ok := ParseKey(id) // an intermediate value has no custom id
+			if ok && !isSeen[input] {
+				todo, isSeen[input] = append(todo, input), true
+			}
+			needed[input] = needed[input] || t.Graph.Remade == 0
+		}
 	}
 	return needed, nil
 }

@@ -3,6 +3,7 @@ package fsm
 import (
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -44,11 +45,7 @@ func (g *grid) add(row, column int, opts ...func(*NewTask)) Key {
 func (g *grid) runAll() {
 	for g.ok(tick(100)); len(g.pending()) > 0; g.ok(tick(100)) {
 		g.run(g.pending()[0])
-		isSafe := map[Key]bool{}
-		for key := range g.made {
-			isSafe[key] = true
-		}
-		needed, err := g.NeededValues(isSafe)
+		needed, err := g.NeededValues(slices.Collect(maps.Keys(g.made)))
 		if err != nil {
 			g.t.Fatalf("NeededValues: %v", err)
 		}
@@ -194,10 +191,7 @@ func TestNeededValues(t *testing.T) {
 		m.ok(submit(task(i+1, taking(i), readers(1))))
 		m.ok(finish(k(i), m.start(k(i)), "", heldAs(fmt.Sprint(i)), func(f *Finish) { f.Held.Copied = i%2 == 1 }))
 	}
-	for _, isSafe := range []bool{true, false} {
-		needed, err := m.NeededValues(map[Key]bool{k(1): isSafe, k(3): isSafe, k(5): isSafe})
-		if err != nil || !needed[k(5)] || needed[k(3)] == isSafe || needed[k(1)] {
-			t.Errorf("on two nodes: %v, got %v, %v; want the last copy, and the one before unless it is", isSafe, needed, err)
-		}
+	if needed, err := m.NeededValues([]Key{k(1), k(3), k(5)}); err != nil || !needed[k(5)] || needed[k(3)] || needed[k(1)] {
+		t.Errorf("got %v, %v; want only the last copy", needed, err)
 	}
 }

@@ -281,7 +281,9 @@ func (f *attemptFiles) saveEphemeral(content io.Reader) (*fsm.Blob, error) {
 type valueHash struct {
 	hash.Hash
 	gcm     cipher.AEAD
-	pending bytes.Buffer
+	pending bytes.Buffer // less than a block
+	nonce   [12]byte
+	tag     [16]byte
 }
 
 func newValueHash(key fsm.Key) *valueHash {
@@ -292,10 +294,18 @@ func newValueHash(key fsm.Key) *valueHash {
 
 func (h *valueHash) Write(p []byte) (int, error) {
 	const blockSize = 16 << 10 // all releases must agree on it
-	for h.pending.Write(p); h.pending.Len() >= blockSize; {
-		h.Hash.Write(h.gcm.Seal(nil, make([]byte, h.gcm.NonceSize()), nil, h.pending.Next(blockSize)))
+	size := len(p)
+	for h.pending.Len()+len(p) >= blockSize {
+		rest := blockSize - h.pending.Len()
+		block := p[:rest]
+		if p = p[rest:]; rest < blockSize {
+			h.pending.Write(block)
+			block = h.pending.Next(blockSize)
+		}
+		h.Hash.Write(h.gcm.Seal(h.tag[:0], h.nonce[:], nil, block))
 	}
-	return len(p), nil
+	h.pending.Write(p)
+	return size, nil
 }
 
 // Sum may be called only once.

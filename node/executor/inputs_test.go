@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"hash/crc32"
 	"io"
+	"slices"
 	"strings"
 	"testing"
 	"testing/iotest"
@@ -97,6 +98,27 @@ func TestChecksumOfIntermediate(t *testing.T) {
 			t.Errorf("values that differ at %d and %d have the same checksum", other, at)
 		}
 		seen[got] = at
+	}
+}
+
+// TestValueHash compares sums with their definition, which all releases must share.
+func TestValueHash(t *testing.T) {
+	content := bytes.Repeat([]byte("0123456789a"), 10_000)
+	want := newValueHash(fsm.Key{1})
+	for block := range slices.Chunk(content, 16<<10) {
+		if len(block) == 16<<10 {
+			block = want.gcm.Seal(nil, make([]byte, want.gcm.NonceSize()), nil, block)
+		}
+		want.Hash.Write(block)
+	}
+	for _, size := range []int{1, 10_000, 16 << 10, 40_000, len(content)} {
+		got := newValueHash(fsm.Key{1})
+		for part := range slices.Chunk(content, size) {
+			got.Write(part)
+		}
+		if !bytes.Equal(got.Sum(nil), want.Hash.Sum(nil)) {
+			t.Errorf("writes of %d bytes give another sum", size)
+		}
 	}
 }
 

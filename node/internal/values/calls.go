@@ -19,14 +19,13 @@ const (
 	MethodRead     = "values.read"     // as blob.read
 	MethodFetch    = "values.fetch"    // fsm.Input -> nothing, once the called node has a copy
 	MethodInputs   = "values.inputs"   // key of a running task, position -> fsm.Inputs from there
-	MethodUnwanted = "values.unwanted" // keys of tasks -> those whose values can go; below level 6
-	MethodReport   = "values.report"   // keys of the values that the caller has -> a verdict for each
+	MethodUnwanted = "values.unwanted" // keys of the values that the caller has -> verdicts, see askVerdicts
 	MethodFind     = "values.find"     // key of a task -> ids of nodes that have its value, one in each line
 )
 
 const (
 	keyLen = len(fsm.Key{})
-	// maxKeys limits a call of MethodUnwanted or MethodReport, and maxInputBytes about the answer of MethodInputs.
+	// maxKeys limits a call of MethodUnwanted, and maxInputBytes about the answer of MethodInputs.
 	maxKeys, maxInputBytes = 2000, 4 << 20
 	// callTimeout limits a call to the leader, and a transfer in addition to its blob.TransferTime.
 	callTimeout = 10 * time.Second
@@ -47,7 +46,7 @@ func (s *Store) Handlers() map[string]blob.Handler {
 	return map[string]blob.Handler{
 		MethodRead: s.replicator.Handlers()["blob.read"], MethodFetch: s.handleFetch,
 		MethodInputs: s.handleInputs, MethodUnwanted: s.handleUnwanted,
-		MethodReport: s.handleReport, MethodFind: s.handleFind,
+		MethodFind: s.handleFind,
 	}
 }
 
@@ -199,40 +198,47 @@ func (s *Store) handleInputs(ctx context.Context, _ string, body []byte) ([]byte
 
 // askVerdicts returns what is to become of some values, as far as the leader has answered. An invited node keeps only
 // what its attempts use.
-func (s *Store) askVerdicts(ctx context.Context, keys []fsm.Key) (map[fsm.Key]verdict, error) {
-	verdicts := map[fsm.Key]verdict{}
+//
+// The answer has the keys of each verdict from toDrop on, and a zero key after each but the last. Release 0.5 drops all
+// these values, which is right below level 6, and answers only with those to drop.
+func (s *Store) askVerdicts(ctx context.Context, keys []fsm.Key) (verdicts map[fsm.Key]verdict, err error) {
+	verdicts = map[fsm.Key]verdict{}
 	for some := range slices.Chunk(keys, maxKeys) {
-		var answer []byte
-		var err error
-		switch {
-		case s.cfg.IsInvited():
-			answer = bytes.Repeat([]byte{toDrop}, len(some))
-		case s.cfg.State.Level() >= fsm.Level6:
-			answer, err = s.callLeader(ctx, MethodReport, joinKeys(some))
-		default:
-			var unwanted []byte
-			unwanted, err = s.callLeader(ctx, MethodUnwanted, joinKeys(some))
-			for _, key := range splitKeys(unwanted) {
-				verdicts[key] = toDrop
+		answer, v := joinKeys(some), toDrop
+		if !s.cfg.IsInvited() {
+			if answer, err = s.callLeader(ctx, MethodUnwanted, answer); err != nil {
+				return verdicts, err
 			}
 		}
-		if err != nil {
-			return verdicts, err
+		for _, key := range some {
+			verdicts[key] = toKeep
 		}
-		for i, v := range answer[:min(len(answer), len(some))] {
-			verdicts[some[i]] = v
+		for _, key := range splitKeys(answer) {
+			if key == (fsm.Key{}) {
+				v++
+			}
+			verdicts[key] = v
 		}
 	}
 	return verdicts, nil
 }
 
 // handleUnwanted needs the newest state: in an older one, a value may have no task or no reader yet.
-func (s *Store) handleUnwanted(ctx context.Context, _ string, body []byte) ([]byte, error) {
+func (s *Store) handleUnwanted(ctx context.Context, from string, body []byte) ([]byte, error) {
 	if !s.cfg.Cluster.IsLeader() || s.cfg.Cluster.CatchUp(ctx) != nil {
 		return nil, fsm.ErrNoLeader
 	}
-	unwanted, err := s.cfg.State.Unwanted(splitKeys(body))
-	return joinKeys(unwanted), err
+	var answers [verdictCount][]byte
+	term := s.cfg.Cluster.Term()
+	for _, key := range splitKeys(body) {
+		use, err := s.cfg.State.ValueUse(key)
+		if err != nil {
+			return nil, err
+		}
+		v := s.directory.note(term, from, key, use)
+		answers[v] = append(answers[v], key[:]...)
+	}
+	return bytes.Join(answers[toDrop:], make([]byte, keyLen)), s.markSpares()
 }
 
 func joinKeys(keys []fsm.Key) (joined []byte) {

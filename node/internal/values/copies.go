@@ -30,13 +30,16 @@ const (
 	parallelCopies, copyAgain = 16, 2 * time.Second
 )
 
-// verdict is what the leader says about a value on one node. 0 means that the node keeps it.
-type verdict = byte
+// verdict is what the leader says about a value on one node.
+type verdict int
 
 const (
-	toDrop  verdict = 1 << iota
-	toCopy          // no other node has it
-	isSpare         // it may go if the disk is full
+	toKeep verdict = iota
+	toDrop
+	isSpare     // it may go if the disk is full
+	toCopy      // no other node has it
+	toCopySpare // both
+	verdictCount
 )
 
 // directory is what the leader knows about the values on all nodes.
@@ -45,10 +48,8 @@ type directory struct {
 	term     uint64 // the rest is about this term
 	since    time.Time
 	markedAt time.Time // when the last search for spares began
+	nextMark time.Time
 	entries  map[fsm.Key]*entry
-
-	marking  sync.Mutex // held by the one search that runs
-	nextMark time.Time  // guarded by marking
 }
 
 type entry struct {
@@ -69,7 +70,7 @@ func (d *directory) lock(term uint64) {
 }
 
 // note records that a node has a value, and returns the verdict.
-func (d *directory) note(term uint64, id string, key fsm.Key, use fsm.ValueUse) (v verdict) {
+func (d *directory) note(term uint64, id string, key fsm.Key, use fsm.ValueUse) verdict {
 	d.lock(term)
 	defer d.mu.Unlock()
 	now := time.Now()
@@ -92,33 +93,18 @@ func (d *directory) note(term uint64, id string, key fsm.Key, use fsm.ValueUse) 
 	} else if len(e.holders) < maxHolders {
 		e.holders = append(e.holders, holder{id, now})
 	}
-	if !use.IsWanted || use.IsCopied && e.holders[0].id != id {
-		v |= isSpare
+	switch isAlone := use.IsCopied && len(e.holders) == 1 && now.Sub(d.since) > settleTime; {
+	case isAlone && use.IsWanted:
+		return toCopy
+	case isAlone:
+		return toCopySpare
+	case !use.IsWanted || use.IsCopied && e.holders[0].id != id:
+		return isSpare
 	}
-	if use.IsCopied && len(e.holders) == 1 && now.Sub(d.since) > settleTime {
-		v |= toCopy
-	}
-	return v
+	return toKeep
 }
 
-// handleReport needs the newest state, like handleUnwanted.
-func (s *Store) handleReport(ctx context.Context, from string, body []byte) ([]byte, error) {
-	if !s.cfg.Cluster.IsLeader() || s.cfg.Cluster.CatchUp(ctx) != nil {
-		return nil, fsm.ErrNoLeader
-	}
-	term := s.cfg.Cluster.Term()
-	var verdicts []verdict
-	for _, key := range splitKeys(body) {
-		use, err := s.cfg.State.ValueUse(key)
-		if err != nil {
-			return nil, err
-		}
-		verdicts = append(verdicts, s.directory.note(term, from, key, use))
-	}
-	return verdicts, s.markSpares()
-}
-
-// handleFind answers with the node first that has reported last.
+// handleFind waits until the nodes have reported to a new leader.
 func (s *Store) handleFind(ctx context.Context, _ string, body []byte) ([]byte, error) {
 	if len(body) != keyLen {
 		return nil, fsm.ErrInvalid
@@ -134,7 +120,7 @@ func (s *Store) handleFind(ctx context.Context, _ string, body []byte) ([]byte, 
 	defer d.mu.Unlock()
 	var ids []string
 	if e := d.entries[fsm.Key(body)]; e != nil {
-		for _, h := range slices.SortedFunc(slices.Values(e.holders), func(a, b holder) int { return b.at.Compare(a.at) }) {
+		for _, h := range e.holders {
 			ids = append(ids, h.id)
 		}
 	}
@@ -145,28 +131,23 @@ func (s *Store) handleFind(ctx context.Context, _ string, body []byte) ([]byte, 
 // directory while it is wanted, because its spares must.
 func (s *Store) markSpares() error {
 	d, now := &s.directory, time.Now()
-	if !d.marking.TryLock() {
-		return nil
-	}
-	defer d.marking.Unlock()
-	if now.Before(d.nextMark) {
-		return nil
-	}
-	isSafe := map[fsm.Key]bool{}
 	d.mu.Lock()
-	for key, e := range d.entries {
-		e.holders = slices.DeleteFunc(e.holders, func(h holder) bool { return now.Sub(h.at) > forgetAfter })
-		isSafe[key] = len(e.holders) > 1
+	if now.Before(d.nextMark) {
+		d.mu.Unlock()
+		return nil
 	}
+	keys := slices.Collect(maps.Keys(d.entries))
+	d.nextMark = now.Add(time.Hour) // only one search runs at a time
 	d.mu.Unlock()
-	needed, err := s.cfg.State.NeededValues(isSafe)
+	needed, err := s.cfg.State.NeededValues(keys)
+	d.mu.Lock()
+	defer d.mu.Unlock()
 	if d.nextMark = now.Add(markEvery + markPause*time.Since(now)); err != nil {
 		return err
 	}
-	d.mu.Lock()
-	defer d.mu.Unlock()
 	d.markedAt = now
 	for key, e := range d.entries {
+		e.holders = slices.DeleteFunc(e.holders, func(h holder) bool { return now.Sub(h.at) > forgetAfter })
 		if needed[key] {
 			e.neededAt = now
 		} else if len(e.holders) == 0 {

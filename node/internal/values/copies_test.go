@@ -3,6 +3,7 @@ package values
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -113,7 +114,7 @@ func TestFindWithoutLeader(t *testing.T) {
 	})
 }
 
-// TestSpares follows the copies of a chain, which stay until the next copied value is safe.
+// TestSpares follows the copies of a chain, which stay until the next copied value.
 func TestSpares(t *testing.T) {
 	testChain(t, 5, func(t *testing.T, n *network, _, _ *Store) {
 		n.run(t, 1, "1", true)
@@ -121,7 +122,7 @@ func TestSpares(t *testing.T) {
 		n.settles(t, 1+2, 1, "after a copied value and its reader")
 		n.change(func() { n.cut = [2]string{"a", "b"} })
 		n.run(t, 3, "3333", true)
-		n.settles(t, 1+4, 1, "while the next copy fails")
+		n.settles(t, 4, 0, "while the next copy fails")
 		n.change(func() { n.cut = [2]string{} })
 		n.settles(t, 4, 4, "when it has succeeded")
 		n.run(t, 4, "44", false)
@@ -148,6 +149,21 @@ func TestMakeRoom(t *testing.T) {
 		makesRoom(b, 0)
 		n.run(t, 2, "22", false)
 		n.settles(t, 1+2, 1, "when it is a spare")
+		n.change(func() { n.dead = "b" })
+		n.settles(t, 1+2, 1, "when it has no second copy")
 		makesRoom(a, 2)
+	})
+}
+
+// TestAnswerForOldNodes checks that without copied values the leader names no value that a task wants.
+func TestAnswerForOldNodes(t *testing.T) {
+	testChain(t, 3, func(t *testing.T, n *network, _, _ *Store) {
+		n.run(t, 1, "1", false)
+		n.run(t, 2, "22", false)
+		answer, err := n.stores["leader"].handleUnwanted(t.Context(), "a", joinKeys([]fsm.Key{{1}, {2}}))
+		if got := slices.DeleteFunc(splitKeys(answer), func(k fsm.Key) bool { return k == fsm.Key{} }); err != nil ||
+			!slices.Equal(got, []fsm.Key{{1}}) {
+			t.Errorf("got %v, %v; want only the first value", got, err)
+		}
 	})
 }

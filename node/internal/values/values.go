@@ -28,8 +28,6 @@ import (
 const (
 	// sweepEvery is how often a node with values asks which of them are still wanted. It waits sweepCost longer for each.
 	sweepEvery, sweepCost = 100 * time.Millisecond, 20 * time.Microsecond
-	// sweepSparesEvery is how often it asks about spares, which are many and seldom change.
-	sweepSparesEvery = time.Second
 	// spaceTimeout is how long a new value waits for others to go if the disk is full.
 	spaceTimeout = 10 * time.Second
 )
@@ -58,6 +56,7 @@ type Store struct {
 	wake       chan struct{} // capacity 1: there may be something to sweep
 	directory  directory
 	copies     errgroup.Group
+	sparesAt   time.Time // when sweep last asked about the spares
 
 	mu     sync.Mutex
 	values map[fsm.Key]*value     // by the key of the task; guarded by mu
@@ -65,8 +64,6 @@ type Store struct {
 	unused map[blob.Digest]uint64 // blobs to remove, with the tick at which their last use ended; guarded by mu
 	saving map[uint64]bool        // the ticks at which the running calls of Save began; guarded by mu
 	ticks  uint64                 // orders these events; guarded by mu
-
-	sparesAt time.Time // when a sweep last asked about the spares; only for Run
 }
 
 // value is the blobs of one task.
@@ -180,7 +177,7 @@ func (s *Store) Hold(task fsm.Key, blobs []*fsm.Blob) {
 		s.values[task] = v
 	}
 	s.ticks++
-	v.tick, v.verdict = s.ticks, 0
+	v.tick, v.verdict = s.ticks, toKeep
 	for _, b := range blobs {
 		if d := blob.Digest(b.Digest); !v.blobs[d] {
 			v.blobs[d] = true
@@ -241,10 +238,10 @@ func (s *Store) Run(ctx context.Context) error {
 func (s *Store) sweep(ctx context.Context) {
 	s.mu.Lock()
 	keys, asked := slices.Collect(maps.Keys(s.values)), s.ticks
-	if time.Since(s.sparesAt) >= sweepSparesEvery {
-		s.sparesAt = time.Now()
-	} else {
+	if time.Since(s.sparesAt) < markEvery { // spares are many, and their verdict changes only so often
 		keys = slices.DeleteFunc(keys, func(key fsm.Key) bool { return s.values[key].verdict == isSpare })
+	} else {
+		s.sparesAt = time.Now()
 	}
 	s.mu.Unlock()
 	verdicts, err := s.askVerdicts(ctx, keys)
@@ -252,20 +249,18 @@ func (s *Store) sweep(ctx context.Context) {
 		s.log.Debug("could not ask which values are wanted", "err", err)
 	}
 	s.drop(func(key fsm.Key, v *value) bool {
-		verdict, isAnswered := verdicts[key]
-		if !isAnswered || v.tick > asked { // it may have been made again since
-			return false
+		if verdict, ok := verdicts[key]; ok && v.tick <= asked { // otherwise it may have been made again since
+			if v.verdict = verdict; verdict >= toCopy {
+				s.startCopy(ctx, key, v)
+			}
 		}
-		if v.verdict = verdict; verdict&toCopy != 0 {
-			s.startCopy(ctx, key, v)
-		}
-		return verdict == toDrop
+		return v.verdict == toDrop
 	})
 }
 
 // MakeRoom removes the values that only make a repair shorter; see storage.Disk.Register.
 func (s *Store) MakeRoom(int64) {
-	s.drop(func(_ fsm.Key, v *value) bool { return v.verdict&isSpare != 0 })
+	s.drop(func(_ fsm.Key, v *value) bool { return v.verdict == isSpare || v.verdict == toCopySpare })
 }
 
 // drop removes the values for which goes returns true, and all unused blobs. It calls goes with mu held.

@@ -57,7 +57,7 @@ func (e endpoint) Call(ctx context.Context, id, method string, body []byte) ([]b
 	switch {
 	case isCut:
 		return nil, errors.New("unreachable")
-	case method == MethodUnwanted:
+	case method == MethodUnwanted && e.state.Level() < fsm.Level6: // as in release 0.5
 		return joinKeys(unwanted), nil
 	}
 	return e.stores[id].Handlers()[method](ctx, e.id, body)
