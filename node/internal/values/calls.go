@@ -1,11 +1,13 @@
 package values
 
 import (
+	"bytes"
 	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"pytasks/cluster/blob"
@@ -17,7 +19,8 @@ const (
 	MethodRead     = "values.read"     // as blob.read
 	MethodFetch    = "values.fetch"    // fsm.Input -> nothing, once the called node has a copy
 	MethodInputs   = "values.inputs"   // key of a running task, position -> fsm.Inputs from there
-	MethodUnwanted = "values.unwanted" // keys of tasks -> those whose values can go
+	MethodUnwanted = "values.unwanted" // keys of the values that the caller has -> verdicts, see askVerdicts
+	MethodFind     = "values.find"     // key of a task -> ids of nodes that have its value, one in each line
 )
 
 const (
@@ -33,6 +36,8 @@ type Cluster interface {
 	Call(ctx context.Context, id, method string, body []byte) ([]byte, error)
 	Leader() (id string, known bool)
 	IsLeader() bool
+	Term() uint64
+	Peers() []string               // the other nodes that are up, without invited ones
 	CatchUp(context.Context) error // waits until the state has everything committed so far
 }
 
@@ -41,6 +46,7 @@ func (s *Store) Handlers() map[string]blob.Handler {
 	return map[string]blob.Handler{
 		MethodRead: s.replicator.Handlers()["blob.read"], MethodFetch: s.handleFetch,
 		MethodInputs: s.handleInputs, MethodUnwanted: s.handleUnwanted,
+		MethodFind: s.handleFind,
 	}
 }
 
@@ -49,19 +55,17 @@ func (s *Store) callRead(ctx context.Context, id, _ string, body []byte) ([]byte
 	return s.cfg.Cluster.Call(ctx, id, MethodRead, body)
 }
 
-// fetch makes sure that this node has an undamaged copy of one blob of an input. If it cannot reach the holder, it asks
-// the leader to try: an attached node and another light node never reach each other.
+// fetch makes sure that this node has an undamaged copy of one blob of an input. If it cannot reach a node that may
+// have it, it asks the leader to try: an attached node and another light node never reach each other.
 func (s *Store) fetch(ctx context.Context, in *fsm.Input, b *fsm.Blob, mayRelay bool) error {
 	if f, err := s.blobs.Open(blob.Digest(b.Digest)); err == nil {
 		return f.Close()
 	}
-	if in.Holder == "" || in.Holder == s.cfg.NodeID {
-		return blob.ErrMissing
-	}
 	var err error
 	if !s.cfg.IsInvited() {
-		err = s.fetchFrom(ctx, in.Holder, b)
-		if err == nil || !mayRelay || errors.Is(err, blob.ErrMissing) || errors.Is(err, fsm.ErrDiskFull) {
+		err = s.fetchDirectly(ctx, in, b)
+		if err == nil || !mayRelay || errors.Is(err, blob.ErrMissing) || errors.Is(err, fsm.ErrDiskFull) ||
+			errors.Is(err, fsm.ErrNoLeader) {
 			return err
 		}
 	}
@@ -78,6 +82,34 @@ func (s *Store) fetch(ctx context.Context, in *fsm.Input, b *fsm.Blob, mayRelay 
 		}
 	}
 	return s.fetchFrom(ctx, leader, b)
+}
+
+// fetchDirectly asks the holder, and then the nodes that have told the leader of a copy. A blob of another version of
+// the value has another name, so it is never taken. The error is blob.ErrMissing only if all of them lack the blob.
+func (s *Store) fetchDirectly(ctx context.Context, in *fsm.Input, b *fsm.Blob) error {
+	result := blob.ErrMissing
+	try := func(id string) (isDone bool) {
+		if id == "" || id == s.cfg.NodeID {
+			return false
+		}
+		if err := s.fetchFrom(ctx, id, b); !errors.Is(err, blob.ErrMissing) {
+			result = err
+		}
+		return result == nil || errors.Is(result, fsm.ErrDiskFull)
+	}
+	if try(in.Holder) || s.cfg.State.Level() < fsm.Level6 {
+		return result
+	}
+	ids, err := s.callLeader(ctx, MethodFind, in.Key)
+	if err != nil {
+		return fsm.ErrNoLeader
+	}
+	for id := range strings.SplitSeq(string(ids), "\n") {
+		if id != in.Holder && try(id) {
+			break
+		}
+	}
+	return result
 }
 
 func (s *Store) fetchFrom(ctx context.Context, id string, b *fsm.Blob) error {
@@ -164,29 +196,49 @@ func (s *Store) handleInputs(ctx context.Context, _ string, body []byte) ([]byte
 	return (&fsm.Inputs{Inputs: inputs}).MarshalVT()
 }
 
-// askUnwanted returns those of some keys whose values can go, as far as the leader has answered. An invited node keeps
-// only what its attempts use.
-func (s *Store) askUnwanted(ctx context.Context, keys []fsm.Key) (unwanted []fsm.Key, err error) {
-	if s.cfg.IsInvited() {
-		return keys, nil
-	}
+// askVerdicts returns what is to become of some values, as far as the leader has answered. An invited node keeps only
+// what its attempts use.
+//
+// The answer has the keys of each verdict from toDrop on, and a zero key after each but the last. Release 0.5 drops all
+// these values, which is right below level 6, and answers only with those to drop.
+func (s *Store) askVerdicts(ctx context.Context, keys []fsm.Key) (verdicts map[fsm.Key]verdict, err error) {
+	verdicts = map[fsm.Key]verdict{}
 	for some := range slices.Chunk(keys, maxKeys) {
-		answer, err := s.callLeader(ctx, MethodUnwanted, joinKeys(some))
-		if err != nil {
-			return unwanted, err
+		answer, v := joinKeys(some), toDrop
+		if !s.cfg.IsInvited() {
+			if answer, err = s.callLeader(ctx, MethodUnwanted, answer); err != nil {
+				return verdicts, err
+			}
 		}
-		unwanted = append(unwanted, splitKeys(answer)...)
+		for _, key := range some {
+			verdicts[key] = toKeep
+		}
+		for _, key := range splitKeys(answer) {
+			if key == (fsm.Key{}) {
+				v++
+			}
+			verdicts[key] = v
+		}
 	}
-	return unwanted, nil
+	return verdicts, nil
 }
 
 // handleUnwanted needs the newest state: in an older one, a value may have no task or no reader yet.
-func (s *Store) handleUnwanted(ctx context.Context, _ string, body []byte) ([]byte, error) {
+func (s *Store) handleUnwanted(ctx context.Context, from string, body []byte) ([]byte, error) {
 	if !s.cfg.Cluster.IsLeader() || s.cfg.Cluster.CatchUp(ctx) != nil {
 		return nil, fsm.ErrNoLeader
 	}
-	unwanted, err := s.cfg.State.Unwanted(splitKeys(body))
-	return joinKeys(unwanted), err
+	var answers [verdictCount][]byte
+	term := s.cfg.Cluster.Term()
+	for _, key := range splitKeys(body) {
+		use, err := s.cfg.State.ValueUse(key)
+		if err != nil {
+			return nil, err
+		}
+		v := s.directory.note(term, from, key, use)
+		answers[v] = append(answers[v], key[:]...)
+	}
+	return bytes.Join(answers[toDrop:], make([]byte, keyLen)), s.markSpares()
 }
 
 func joinKeys(keys []fsm.Key) (joined []byte) {
