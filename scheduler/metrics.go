@@ -352,6 +352,7 @@ var (
 	// demandDesc is what more machines would have to offer, for autoscalers.
 	demandDesc = prometheus.NewDesc("pytasks_resource_demand",
 		"CPUs, bytes of memory and GPUs that pending tasks need, as far as their limits would let them start now. "+
+			"Calls that programs have not sent count if they would keep a new machine busy. "+
 			"They wait for room on a node that is busy, or for a node that could run them."+leaderOnly,
 		[]string{"resource", "waits_for"}, nil)
 )
@@ -404,6 +405,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 		gauge(schedulesDesc, float64(n), status)
 	}
 	load := t.placer.Summarize(t.workers.list(), time.Now())
+	placement.AddUnsent(&load, c.Unplaced())
 	for waitsFor, d := range map[string]placement.Demand{"room": load.Room, "node": load.Node} {
 		gauge(pendingDesc, float64(d.Tasks), waitsFor)
 		if load.HasNeeds {

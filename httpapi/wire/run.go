@@ -49,6 +49,7 @@ type RunCounts struct {
 	Cancelled int `json:"cancelled"`
 	Running   int `json:"running"`
 	Waiting   int `json:"waiting" doc:"In the cluster, or still in the program."`
+	Unsent    int `json:"unsent,omitempty" doc:"How many of waiting are still in the program."`
 }
 
 // Usage is what tasks have used.
@@ -89,6 +90,7 @@ type RunReport struct {
 	Uploading float64 `json:"uploading_seconds,omitempty" doc:"How long it has uploaded arguments."`
 
 	Correction *RunCorrection `json:"correction,omitempty" doc:"Needs cluster level 5."`
+	Parallel   int            `json:"parallel,omitempty" doc:"How many tasks it would have in the cluster at once if the nodes had room; 0 if it holds none back for that reason. Its unsent calls then count for fleets and in pytasks_resource_demand, for 15 s. Ignored below cluster level 6."`
 	Fetched    bool           `json:"fetched,omitempty" doc:"The user has all results of this named run. Without other fields, the last report stays. Ignored while the run has unfinished tasks, and below cluster level 5. A new start or task takes it back."`
 	Program    string         `json:"program,omitempty" doc:"With fetched: the id of the submitted program whose output and files the user has. Other programs and later starts stay unfetched. Ignored below cluster level 6."`
 }

@@ -17,7 +17,17 @@ type Unfinished struct{ Running, Waiting int }
 // IsFetched reports whether the user has the results of the latest start, and those of the latest submitted program.
 func (r *Run) IsFetched() bool { return r.Fetched && !r.ProgramUnfetched }
 
-// Equal reports whether two reports say the same. p may be nil.
+// Unsent returns how many calls the program has announced, and has yet to send.
+func (r *RunState) Unsent() int {
+	p := r.Program
+	left := p.GetTotal() - p.GetReused() - p.GetFailed() - p.GetDropped() - r.Calls.Done - r.Calls.Failed - r.Calls.Cancelled
+	for _, n := range p.GetCorrection().counts() {
+		left -= n
+	}
+	return max(0, int(left)-r.OpenCalls.Running-r.OpenCalls.Waiting)
+}
+
+// Equal reports whether two reports have the same counts and times. p may be nil.
 func (p *RunProgram) Equal(other *RunProgram) bool {
 	return p != nil && p.Total == other.Total && p.Reused == other.Reused && p.Failed == other.Failed &&
 		p.Dropped == other.Dropped && p.PreparingMs == other.PreparingMs && p.UploadingMs == other.UploadingMs &&

@@ -321,7 +321,7 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 	if p == nil && c.Fetched {
 		return s.markFetched(s.byID[id{owner, c.Name}], c.ProgramTask)
 	}
-	if !ValidName(c.Name) || p == nil || min(p.Total, p.Reused, p.Failed, p.Dropped, c.AgeMs) < 0 {
+	if !ValidName(c.Name) || p == nil || min(p.Total, p.Reused, p.Failed, p.Dropped, p.Parallel, c.AgeMs) < 0 {
 		return record.Code_INVALID
 	}
 	r := s.open(in, owner, c.Name)
@@ -331,7 +331,10 @@ func (s *Runs) Report(in subject.Input, owner string, c *record.RunReport) recor
 		r.StartId = c.StartId
 	}
 	if !r.Program.Equal(p) {
-		r.Program, r.ChangedMs, r.EndedMs = record.Detach(p), in.Now, in.Clock
+		r.ChangedMs, r.EndedMs = in.Now, in.Clock
+	}
+	if r.Program = record.Detach(p); p.Parallel > 0 {
+		r.ReportedMs = in.Clock
 	}
 	r.StartedMs = min(r.StartedMs, in.Clock-c.AgeMs)
 	if c.Fetched {

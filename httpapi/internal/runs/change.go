@@ -47,7 +47,7 @@ func (a *API) report(c *rest.Call) (any, error) {
 	for _, n := range []float64{
 		math.Abs(float64(fix.Done)), math.Abs(float64(fix.Failed)),
 		math.Abs(float64(fix.Cancelled)), math.Abs(float64(fix.Running)),
-		float64(body.Total), float64(body.Reused), float64(body.Failed), float64(body.Dropped),
+		float64(body.Total), float64(body.Reused), float64(body.Failed), float64(body.Dropped), float64(body.Parallel),
 		body.Seconds * 1000, body.Preparing * 1000, body.Uploading * 1000,
 	} {
 		if n < 0 || n > maxReported {
@@ -68,7 +68,7 @@ func (a *API) report(c *rest.Call) (any, error) {
 	}
 	cmd.Fetched = body.Fetched && a.Rules.State.Level() >= fsm.Level5
 	if a.Rules.State.Level() >= fsm.Level6 {
-		cmd.ProgramTask = body.Program
+		cmd.ProgramTask, cmd.Program.Parallel = body.Program, int64(body.Parallel)
 	}
 	if body == (wire.RunReport{Fetched: true, Program: body.Program}) {
 		if v, err := a.get(c); err != nil || !cmd.Fetched {

@@ -105,7 +105,8 @@ func view(r *fsm.RunState, now time.Time) wire.Run {
 	calls.Cancelled += dropped
 	carried := min(unsent-dropped, r.OpenTasks.Running) // each open task runs one of them
 	calls.Running += carried
-	calls.Waiting += unsent - dropped - carried
+	calls.Unsent = unsent - dropped - carried
+	calls.Waiting += calls.Unsent
 
 	switch {
 	case r.OpenCalls != fsm.Unfinished{} || r.OpenSubtasks != fsm.Unfinished{} ||

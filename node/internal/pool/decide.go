@@ -24,6 +24,9 @@ const (
 	returnTime = time.Minute
 	// startReserve is how much of its time limit a node needs to start and to stop.
 	startReserve = 30 * time.Second
+	// maxArrival limits what a pool learns. After a day with a long queue, it must still order, or it would never learn
+	// better.
+	maxArrival = 15 * time.Minute
 )
 
 // state is the state of an order. All but closed count towards the maximum.
@@ -86,7 +89,23 @@ func (o *order) state(p *config.Pool, now time.Time) state {
 // pool is a pool with its orders, oldest first.
 type pool struct {
 	config.Pool
-	orders []*order
+	orders  []*order
+	arrival time.Duration // how long a new machine is expected to take
+}
+
+// learnArrival returns how long the fastest of the present machines has taken, or before if there is none. The slower
+// ones may have waited for each other.
+func (p *pool) learnArrival(before time.Duration) time.Duration {
+	var times []time.Duration
+	for _, o := range p.orders {
+		if o.node != nil && o.node.UpMs > o.CreatedMs {
+			times = append(times, time.Duration(o.node.UpMs-o.CreatedMs)*time.Millisecond)
+		}
+	}
+	if times == nil {
+		return cmp.Or(before, scheduler.FirstArrival)
+	}
+	return min(slices.Min(times), maxArrival)
 }
 
 // places returns how many machines count towards the maximum.
@@ -145,7 +164,7 @@ func decide(pools []*pool, waiting []scheduler.Waiting, now time.Time) []plan {
 				plans[i].forget = append(plans[i].forget, o)
 			case s == coming:
 				expected++
-				fill(&p.Pool, waiting)
+				p.fill(waiting)
 			}
 			if s != coming && o.Uses == 0 && o.Failure == "" { // its failure is not in the log yet
 				retryAt = now.Add(firstPause)
@@ -160,7 +179,7 @@ func decide(pools []*pool, waiting []scheduler.Waiting, now time.Time) []plan {
 		}
 	}
 	for i, p := range pools {
-		for n := 0; n < allowed[i] && fill(&p.Pool, waiting); n++ {
+		for n := 0; n < allowed[i] && p.fill(waiting); n++ {
 			plans[i].order = min(n+1, maxAtOnce)
 		}
 	}
@@ -168,11 +187,11 @@ func decide(pools []*pool, waiting []scheduler.Waiting, now time.Time) []plan {
 }
 
 // fill removes the tasks that one more machine of a pool would start, and reports whether there were any.
-func fill(p *config.Pool, waiting []scheduler.Waiting) (isUsed bool) {
-	machine := machineOf(p)
+func (p *pool) fill(waiting []scheduler.Waiting) (isUsed bool) {
+	machine := machineOf(&p.Pool)
 	room := machine.Capacity
 	for i := range waiting {
-		if t := &waiting[i]; t.Suits(machine) && t.Take(&room) > 0 {
+		if t := &waiting[i]; t.Suits(machine) && t.TakeAfter(p.arrival, &room) > 0 {
 			isUsed = true
 		}
 	}

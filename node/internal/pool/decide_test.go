@@ -115,9 +115,9 @@ func TestDecide(t *testing.T) {
 		"a node has joined":      {nil, []*order{failedAgo(2*s, true), upFor(s)}, tasks(200), "order 2 forget 1"},
 		"an old failure":         {nil, []*order{failedAgo(61*m, true)}, nil, "forget 1"},
 	} {
-		p := &pool{config.Pool{
+		p := &pool{Pool: config.Pool{
 			Max: 3, CPUs: 4, Memory: 8e9, Labels: []string{"zone=eu"}, IdleExit: 5 * m, StartTimeout: 10 * m,
-		}, tt.orders}
+		}, orders: tt.orders}
 		if tt.change != nil {
 			tt.change(&p.Pool)
 		}
@@ -150,9 +150,49 @@ func TestDecideAmongPools(t *testing.T) {
 	} {
 		small := config.Pool{Max: 2, CPUs: 1, StartTimeout: time.Minute}
 		waiting := []scheduler.Waiting{{Queue: fsm.QueueKey{Needs: fsm.Amounts{CPU: 1000}}, Count: tt.tasks}}
-		plans := decide([]*pool{{small, tt.first}, {small, tt.second}}, waiting, testNow)
+		plans := decide([]*pool{{Pool: small, orders: tt.first}, {Pool: small, orders: tt.second}}, waiting, testNow)
 		if got := [2]int{plans[0].order, plans[1].order}; got != tt.want {
 			t.Errorf("%s: got orders %v, want %v", name, got, tt.want)
+		}
+	}
+}
+
+func TestDecideByWork(t *testing.T) {
+	const s, m = time.Second, time.Minute
+	for name, tt := range map[string]struct {
+		each, arrival time.Duration
+		coming, want  int
+	}{
+		"long calls":                   {each: time.Hour, arrival: m, want: 5},
+		"long calls, two have ordered": {each: time.Hour, arrival: m, coming: 2, want: 3},
+		"work for two machines":        {each: 10 * s, arrival: 3 * m, want: 2},
+		"and those are coming":         {each: 10 * s, arrival: 3 * m, coming: 2},
+		"over before one arrives":      {each: 10 * s, arrival: 15 * m},
+	} {
+		p := &pool{Pool: config.Pool{Max: 20, CPUs: 32, StartTimeout: m}, arrival: tt.arrival}
+		for range tt.coming {
+			p.orders = append(p.orders, orderedAgo(s))
+		}
+		waiting := scheduler.Waiting{Queue: fsm.QueueKey{Needs: fsm.Amounts{CPU: 1000}}, Count: 160, Slots: 2, Each: tt.each}
+		if got := decide([]*pool{p}, []scheduler.Waiting{waiting}, testNow)[0].order; got != tt.want {
+			t.Errorf("%s: got %d orders, want %d", name, got, tt.want)
+		}
+	}
+}
+
+func TestLearnArrival(t *testing.T) {
+	const h, m = time.Hour, time.Minute
+	for name, tt := range map[string]struct {
+		orders       []*order // upFor has ordered two hours ago
+		before, want time.Duration
+	}{
+		"the first guess":  {orders: []*order{orderedAgo(h)}, want: scheduler.FirstArrival},
+		"the fastest":      {orders: []*order{upFor(2*h - 5*m), upFor(2*h - 3*m)}, before: m, want: 3 * m},
+		"all have left":    {before: 3 * m, want: 3 * m},
+		"a very long wait": {orders: []*order{upFor(m)}, want: maxArrival},
+	} {
+		if got := (&pool{orders: tt.orders}).learnArrival(tt.before); got != tt.want {
+			t.Errorf("%s: got %v, want %v", name, got, tt.want)
 		}
 	}
 }

@@ -116,10 +116,14 @@ func (m *Manager) Lead(ctx context.Context, _ uint64) error {
 	defer m.refused.Store(nil)
 	defer m.failing.Store(nil)
 	wg.Go(func() { m.watchSlurm(ctx, &wg) })
-	lackingSince := make([]time.Time, len(m.pools))
+	lackingSince, arrivals := make([]time.Time, len(m.pools)), make([]time.Duration, len(m.pools))
 	for len(m.pools) > 0 && loops.Sleep(ctx, roundEvery) {
 		pools := m.read()
 		m.noteFailures(pools)
+		for i, p := range pools {
+			p.arrival = p.learnArrival(arrivals[i])
+			arrivals[i] = p.arrival
+		}
 		for i, plan := range decide(pools, m.cfg.Unplaced(), m.now()) {
 			m.tidy(ctx, &wg, pools[i], plan)
 			if plan.order == 0 {

@@ -18,7 +18,16 @@ type Waiting struct {
 	TimeoutMs int64 // 0 if they declare none
 	Count     int   // the calls that would share a process count once
 
-	doubted kind // their kind, if some node is in doubt about it
+	Unsent int // how many of Count are still in their programs
+	Later  int // how many more will follow, but could not start now even on more nodes
+
+	// The present nodes run Slots of them at a time, each for Each. Slots is 0 if no node can, and Each if it is unknown.
+	Slots int
+	Each  time.Duration
+
+	taskType string
+	promised int  // how many TakeAfter has taken
+	doubted  kind // their kind, if some node is in doubt about it
 }
 
 // Take removes as many of the tasks as fit into room, takes their needs from it, and returns their number.
@@ -38,53 +47,70 @@ func (t *Waiting) Suits(w *Worker) bool {
 		t.Queue.Needs.FitsIn(w.Capacity) && t.TimeoutMs <= w.maxTimeoutMs()
 }
 
-// Unplaced returns the tasks that their limits would let start, and for which no node has free resources. The largest
-// come first. The nodes of pools count before they have a task's pack, because they fetch it when the task waits.
-func (p *Placer) Unplaced(workers []Worker, now time.Time) []Waiting {
-	a, waiting := p.newAssigner(workers, now), p.startable()
+// places returns how many processes a number of the tasks need.
+func (t *Waiting) places(tasks int) int {
+	if t.Queue.Group.Size > 0 {
+		return groupOf(t.Queue).processesFor(tasks)
+	}
+	return tasks
+}
+
+// Unplaced returns the tasks, sent or not, that their limits would let start, and for which no node has free resources.
+// The largest come first. clockMs is the time by the members' clocks.
+func (p *Placer) Unplaced(workers []Worker, now time.Time, clockMs int64, runs Runs) (waiting []Waiting) {
+	s := &survey{
+		assigner: p.newAssigner(workers, now), clockMs: clockMs, kinds: map[Waiting]*tally{},
+		sources: map[source]map[*tally]bool{}, running: map[*Worker][]*fsm.Task{}, ages: map[string][]time.Duration{},
+	}
+	s.sampleRunning(s.countStartable())
+	s.addUnsent(runs)
+	for kind, t := range s.kinds {
+		waiting = append(waiting, s.waiting(kind, t))
+	}
 	slices.SortFunc(waiting, func(a, b Waiting) int {
 		x, y := a.Queue.Needs, b.Queue.Needs
 		return cmp.Or(cmp.Compare(y.MilliGPUs(), x.MilliGPUs()), cmp.Compare(y.CPU, x.CPU), cmp.Compare(y.Memory, x.Memory))
 	})
-	for _, w := range a.workers {
-		free, inPool := w.free(), w.Record.Invited.GetPool() != ""
-		for i := 0; i < len(waiting) && w.Alive && free.CPU > 0; i++ {
-			if t := &waiting[i]; (inPool || w.Packs[t.Queue.Pack]) && t.Suits(w) &&
-				!p.outcomes.excludes(w, t.doubted) {
-				t.Take(&free)
+	for _, w := range s.workers {
+		free := w.free()
+		for i := 0; i < len(waiting) && free.CPU > 0; i++ {
+			if t := &waiting[i]; s.mayServe(w, t) {
+				t.Slots += t.Take(&free)
 			}
 		}
 	}
 	return slices.DeleteFunc(waiting, func(t Waiting) bool { return t.Count == 0 })
 }
 
-// startable returns the tasks that their limits would let start. Those whose records it does not read count with the
-// timeout of the last one in their line that it did read.
-func (p *Placer) startable() (waiting []Waiting) {
-	counts, lines := map[Waiting]int{}, p.state.StartableLines()
+// mayServe reports whether some tasks can expect room on a worker. Nodes count before they have a script, and those of
+// pools before they have any pack, because they fetch it when the task waits.
+func (s *survey) mayServe(w *Worker, t *Waiting) bool {
+	hasPack := w.Packs[t.Queue.Pack] || w.Record.Invited.GetPool() != "" || w.prepares(t.Queue, t.Owner)
+	return w.Alive && hasPack && t.Suits(w) && !s.outcomes.excludes(w, t.doubted)
+}
+
+// countStartable counts the tasks that their limits would let start. Those whose records it does not read count like the
+// last one in their line that it did read. It returns the users whose tasks are held.
+func (s *survey) countStartable() (held map[string]bool) {
+	held, lines := map[string]bool{}, s.state.StartableLines()
 	for line, n := range lines {
-		if p.isLineHeld(line) {
+		if s.isLineHeld(line) {
+			held[line.Owner] = true
 			continue
 		}
 		var keys []fsm.Key
-		p.state.VisitPending(line, 0, func(t fsm.PendingTask) bool {
+		s.state.VisitPending(line, 0, func(t fsm.PendingTask) bool {
 			keys = append(keys, t.Key)
 			return len(keys) < min(n, 1+maxTimeoutsRead/len(lines))
 		})
-		doubted := p.outcomes.ifDoubted(kind{line.Owner, line.Type, line.Queue.Where})
-		kind := Waiting{Queue: line.Queue, Owner: line.Owner, doubted: doubted}
+		last := new(tally)
 		for _, key := range keys {
-			task, _ := p.state.TaskByKey(key) // Apply reports a damaged record
-			kind.TimeoutMs = task.GetTimeoutMs()
-			counts[kind]++
+			if task, _ := s.state.TaskByKey(key); task != nil { // Apply reports a damaged record
+				last = s.note(task)
+				last.startable++
+			}
 		}
-		counts[kind] += n - len(keys)
+		last.startable += n - len(keys)
 	}
-	for kind, n := range counts {
-		if kind.Count = n; kind.Queue.Group.Size > 0 {
-			kind.Count = groupOf(kind.Queue).processesFor(n)
-		}
-		waiting = append(waiting, kind)
-	}
-	return waiting
+	return held
 }

@@ -42,6 +42,7 @@ from .uploads import Upload, make_durable
 LONGEST, MARGIN = 0.5, 0.1  # a worker hands back the rest of an automatic chunk after this, or so long after its target
 FAR, SAMPLES = 0.015, 8  # if so many requests all take this long to travel, opening tasks costs more than it saves
 MAX_WEIGHT = 1_000_000  # the cluster counts no more calls in one task
+ALL = 10**9  # tasks
 MAX_TAGS = 16  # of a task
 REFUSES_ALL = (0, 401, 403, 502, 503, 504)  # after these statuses, other calls would fail in the same way
 
@@ -313,11 +314,25 @@ class Dispatcher(Adapter):
         self.overruns.follow(tasks)
         if self.may_carry:  # here, because submit must not wait for it
             self.capacity()
-        if self.last_files is not None and (lasted := time.monotonic() - self.began) >= self.lasted + TICK:
-            self.lasted, self.ahead = lasted, int(MOST_AHEAD * min(1.0, lasted / RAMP) ** 2)
+        if (lasted := time.monotonic() - self.began) >= self.lasted + TICK:
+            self.lasted, is_named = lasted, self.last_files is not None
+            self.ahead = int(MOST_AHEAD * min(1.0, lasted / RAMP) ** 2) if is_named else 0
+            self.ask_for_room(next(iter(tasks)).job.run)
             if read_ahead := self.read_ahead:
                 read_ahead()
-            self.engine.post(events.Lasted(self.ahead))
+            if is_named:
+                self.engine.post(events.Lasted(self.ahead))
+
+    def ask_for_room(self, run: Run) -> None:
+        """Tells the cluster through a run if more nodes would get more tasks, and looks whether some have come."""
+        state = self.engine.state
+        first = state.first()
+        if self.max_workers is not None and not state.window.is_pinned or not (first or run.plans):
+            return
+        self.capacity()
+        if ask(self.store.nodes, "/nodes", "nodes"):  # otherwise, new machines would stay idle
+            ready = len(state.tasks) + len(state.line) if state.held else ALL  # the others wait for their inputs
+            (first.job.run if first else run).wish(self, min(ready, self.max_workers or ALL))
 
     def rest(self) -> None:
         while self.shown:

@@ -236,6 +236,7 @@ class Loop:
         self.generators: Dict[int, Any] = {}  # among the arguments of the first calls, by id
         self.differences: Set[str] = set()  # sentences for the program
         self.run: Any = None  # None until the first batch
+        self.first_slots = 0  # by which joblib has chosen how many batches it sends
 
     def begin(self, total: Optional[int], parallel: Any) -> None:
         self.session.check_open()
@@ -243,17 +244,23 @@ class Loop:
         self.run.plan(self, total)
         self.may_share = self.run.earlier is not None and parallel.batch_size == "auto"
         may_take_results = total is None and getattr(parallel, "return_generator", False)  # to make its next items
-        if self.run.earlier and str(parallel.pre_dispatch).replace(" ", "") == "2*n_jobs" and not may_take_results:
+        self.first_slots = self.session.slots()
+        if str(parallel.pre_dispatch).replace(" ", "") == "2*n_jobs" and not may_take_results:
             self.session.dispatcher.read_ahead = functools.partial(self.read_ahead, parallel)
 
     def read_ahead(self, parallel: Any) -> None:
         """Takes more calls than the default of pre_dispatch allows, in the way of joblib's own callback."""
         end = time.monotonic() + TICK / 2  # the items may be slow, and this thread also sends them
-        while self.session.dispatcher.wants(self.batches - self.finished) and time.monotonic() < end:
+        while self.wants_more() and time.monotonic() < end:
             with parallel._lock:
                 if self.has_ended or parallel._original_iterator is None:
                     return
                 parallel.dispatch_next()
+
+    def wants_more(self) -> bool:
+        pool, unfinished = self.session.dispatcher, self.batches - self.finished
+        has_grown = pool.max_workers is None and pool.slots > self.first_slots
+        return pool.wants(unfinished) or has_grown and unfinished < 2 * pool.slots
 
     def submit(self, calls: List[Any], callback: Optional[Callable[[Batch], None]]) -> Batch:
         batch = Batch(calls, callback)

@@ -590,16 +590,17 @@ class Feeder:
 
     def wait_for_room(self, least: int, may_be_endless: bool) -> int:
         """Returns how many calls may be added, or 0 if the pool has been terminated."""
-        results = self.results
+        results, pool = self.results, self.job.session.dispatcher
         with results._changed:
             while not results._is_terminated:
+                least = max(least, 4 * (pool.max_workers or pool.slots))  # nodes may have come
                 if may_be_endless and self.job.count - results._read >= MAX_UNREAD and not self.is_closed():
                     results._changed.wait(0.05)  # reading a result wakes nobody, because that must be fast
                     continue
                 room: int = min(max(least, self.ended_lately()), MAX_PENDING) - self.job.count + results._delivered
-                if room > 0 or self.job.session.dispatcher.wants(self.job.count - results._delivered + STEP):
+                if room > 0 or pool.wants(self.job.count - results._delivered + STEP):
                     return room if room > 0 else STEP
-                results._changed.wait(0.25 if self.job.goes_ahead else None)  # it wants more as time passes
+                results._changed.wait(0.25 if self.job.goes_ahead else 1.0)  # it may want more as time passes
         return 0
 
     def ended_lately(self) -> int:

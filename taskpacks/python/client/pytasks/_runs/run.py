@@ -29,6 +29,7 @@ TICK = 0.5  # how often the thread looks at the runs, in seconds
 EVERY = 1.0  # between two requests of the same kind, in seconds
 STALLED = 5.0  # after so many seconds without an outcome, the display says why
 WARN_AFTER = 3.0  # a shorter run says only at its end that it has computed calls again, in seconds
+RENEW = 5.0  # between two reports of a program that holds calls back, in seconds; the cluster believes one for 15
 ASK_AGAIN = 15.0  # whether a cluster has runs, in seconds
 
 asked: weakref.WeakKeyDictionary[Any, float] = weakref.WeakKeyDictionary()  # when it said no; infinite after a yes
@@ -70,6 +71,8 @@ class Run(Meter):
         self.planned = 0  # added, and the calls that maps have dropped before they added them
         self.remote: Dict[str, int] = {}  # the counts of the cluster, if the program does not follow all calls
         self.follows_all = True
+        self.wishes: Dict[int, tuple[int, float]] = {}  # see wish, with the time
+        self.may_wish = True  # nodes of 0.5.0 refuse a report with that
         self.moved_at, self.reported_at, self.read_at = self.began, 0.0, 0.0
         self.reported: Optional[Dict[str, Any]] = None
         self.is_left = self.is_tracked = self.is_cut = False  # is_cut: a map without a length has ended early
@@ -130,6 +133,15 @@ class Run(Meter):
             sums = {name: self.correction.get(name, 0) + counts.get(name, 0) for name in {*self.correction, *counts}}
             self.correction = {name: count for name, count in sums.items() if count}
         if not self.is_tracked and self.is_open:
+            tracker.add(self)
+
+    def wish(self, pool: object, tasks: int) -> None:
+        """Notes how many tasks a pool would have in a larger cluster. The pool repeats that as long as it is true."""
+        now = time.monotonic()
+        with self.lock:
+            self.wishes = {key: wish for key, wish in self.wishes.items() if now - wish[1] < RENEW}
+            self.wishes[id(pool)] = tasks, now
+        if not self.is_tracked and self.is_open and self.is_due():
             tracker.add(self)
 
     def count_total(self) -> None:
@@ -210,18 +222,21 @@ class Run(Meter):
     # ---- What the tracker does ----
 
     def to_report(self) -> Dict[str, Any]:
+        parallel = sum(tasks for tasks, at in list(self.wishes.values()) if time.monotonic() - at < RENEW)
         return {
             "total": self.total or 0, "reused": self.reused, "failed": self.failed_here,
             "dropped": 0 if self.is_left else self.dropped,
             "preparing_seconds": round(preparing.seconds() - self.waited[0], 1),
             "uploading_seconds": round(uploading.seconds() - self.waited[1], 1),
             **({"correction": self.correction} if self.correction else {}),
+            **({"parallel": parallel} if parallel and self.may_wish and self.is_open else {}),
         }
 
     def is_due(self) -> bool:
         """Reports whether the cluster lacks something. It needs no report about a short run without incidents."""
         report = self.to_report()
-        if not self.reports or report == self.reported or not (self.planned or self.plans):
+        is_known = report == self.reported and ("parallel" not in report or time.monotonic() - self.reported_at < RENEW)
+        if not self.reports or is_known or not (self.planned or self.plans):
             return False
         return self.reported is not None or self.is_busy() or any(list(report.values())[1:])
 
@@ -233,7 +248,10 @@ class Run(Meter):
                 self.nodes.read("PUT", self.path, body, patience=0 if self.is_open else 2)
                 self.reported = report
             except ClusterError as err:
-                self.reports = is_temporary(err) and self.is_open
+                if err.status == 400 and "parallel" in report:
+                    self.may_wish = False
+                else:
+                    self.reports = is_temporary(err) and self.is_open
 
     def look(self) -> None:
         """Gets what the display cannot know from the program's own calls."""

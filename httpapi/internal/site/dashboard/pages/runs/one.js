@@ -120,7 +120,8 @@ function progress(run) {
     progressBar(calls),
     h("div", { class: "legend" },
       countsOf(calls).map((name) => h("span", { key: name, class: "legend-entry " + name }, h("strong", {}, count(calls[name])), " ", name,
-        name === "done" && calls.reused > 0 && ` (${count(calls.reused)} from an earlier start)`))),
+        name === "done" && calls.reused > 0 && ` (${count(calls.reused)} from an earlier start)`,
+        name === "waiting" && calls.unsent > 0 && ` (${count(calls.unsent)} still in the program)`))),
     run.pending_reason && notice("warning", withCode(sentence(run.pending_reason))),
     facts(
       ["Started", [time(run.started_at), run.owner && ` by ${run.owner}`, run.starts > 1 && `, start ${count(run.starts)}`]],
