@@ -97,6 +97,7 @@ type Node struct {
 	shipments    *python.Shipments
 	caches       *process.Caches
 	packs        *packs.Loader
+	scripts      packs.Requester
 	files        *storage.Files
 	tasks        *storage.Queue // queue, with large arguments and results stored as blobs
 	exec         *executor.Executor
@@ -244,6 +245,7 @@ func (n *Node) observe(c fsm.Changes) {
 	n.guard.Observe(c)
 	n.exec.Observe(c)
 	n.sched.Observe(c)
+	n.scripts.Observe(c)
 	if c.Nodes || c.Reset {
 		n.drainer.notify()
 	}

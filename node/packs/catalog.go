@@ -344,13 +344,14 @@ func installedView(
 		if n.Down {
 			continue
 		}
-		status := httpapi.PackNode{Name: n.Name, Status: httpapi.PackPreparing}
+		status, isWanted := httpapi.PackNode{Name: n.Name, Status: httpapi.PackPreparing}, !v.Script
 		for _, e := range packs {
 			if e.Name == p.Name && e.Release == release {
-				status.Status, status.Error, status.Warning = e.Status, e.Error, e.Warning
+				status.Status, status.Error, status.Warning, isWanted = e.Status, e.Error, e.Warning, true
 			}
 		}
-		if n.Invited == nil || status.Status != httpapi.PackPreparing { // it gets only the packs that it has work in
+		// An invited node gets only the packs that it has work in.
+		if isWanted && n.Invited == nil || status.Status != httpapi.PackPreparing {
 			v.Nodes = append(v.Nodes, status)
 		}
 	}

@@ -1,7 +1,8 @@
 // Package packs manages the task packs on a node.
 //
-// Start with loader.go. The Loader opens every release that the replicated state lists, and closes
-// releases that the state no longer lists. release.go unpacks, opens and removes one release. A
+// Start with loader.go. The Loader opens the releases that the replicated state lists, and closes
+// releases that the state no longer lists. It opens a script only for tasks; see ondemand.go.
+// release.go unpacks, opens and removes one release. A
 // packdir.Runtime runs the code. The Installer installs and removes packs for the whole cluster,
 // and stores the archives that it gets. The Catalog lists all task types that the cluster can run.
 //

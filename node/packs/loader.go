@@ -58,7 +58,8 @@ type Blobs interface {
 	Pin(blobs map[[32]byte]int64) (unpin func())
 }
 
-// LoaderConfig configures a Loader. All fields are required, except Known, MayRun, User and those for parts.
+// LoaderConfig configures a Loader. All fields are required, except Known, MayRun, User, OnDemand and
+// those for parts.
 type LoaderConfig struct {
 	Compiled *taskpacks.Registry // packs that are compiled into this program
 	State    State
@@ -79,10 +80,12 @@ type LoaderConfig struct {
 	MayRun func(*taskpacks.Spec) bool
 	// User returns the record of a user, or nil. Without it, the cluster has no users.
 	User func(name string) *fsm.User
+	// OnDemand reports whether the leader says which scripts to prepare. Without it, the node prepares all.
+	OnDemand func() bool
 }
 
-// Loader keeps the installed packs of the cluster ready to run on this node. It is safe for
-// concurrent use.
+// Loader keeps the installed packs of the cluster ready to run on this node, and the scripts that it
+// needs. It is safe for concurrent use.
 type Loader struct {
 	cfg LoaderConfig
 	log *slog.Logger
@@ -93,9 +96,10 @@ type Loader struct {
 	wg               sync.WaitGroup
 	envIndex         atomic.Uint64 // see ObserveEnv
 
-	mu       sync.RWMutex
-	releases map[string]*release // by key; guarded by mu
-	prepared time.Time           // when the first try to prepare a release last ended; guarded by mu
+	mu        sync.RWMutex
+	releases  map[string]*release  // by key; guarded by mu
+	requested map[string]time.Time // when the leader has asked for a script, by key; guarded by mu
+	prepared  time.Time            // when the first try to prepare a release last ended; guarded by mu
 }
 
 // NewLoader returns a Loader.
@@ -103,7 +107,7 @@ func NewLoader(cfg LoaderConfig) *Loader {
 	return &Loader{
 		cfg: cfg, log: cfg.Logger.With("component", "packs"), releases: map[string]*release{},
 		stateChanged: make(chan struct{}, 1), nodePacksChanged: make(chan struct{}, 1),
-		preparing: make(chan struct{}, maxPreparing),
+		preparing: make(chan struct{}, maxPreparing), requested: map[string]time.Time{},
 	}
 }
 
@@ -145,8 +149,8 @@ func (l *Loader) Prepared(taskType, release string) (began, ready time.Time) {
 	return began, ready
 }
 
-// Run prepares the releases that the state lists and removes all others. When ctx ends, it closes
-// all releases and returns.
+// Run prepares the wanted releases, and removes those that the state does not list. When ctx ends, it
+// closes all releases and returns.
 func (l *Loader) Run(ctx context.Context) error {
 	defer l.closeAll()
 	retry := time.NewTimer(0)
@@ -170,6 +174,9 @@ func (l *Loader) reconcile(ctx context.Context) time.Duration {
 	next, now := time.Hour, time.Now()
 	for _, pack := range l.cfg.State.Packs() {
 		for _, p := range pack.Releases {
+			if !l.isWanted(pack.Name, p) {
+				continue
+			}
 			if len(p.Digest) != len(blob.Digest{}) {
 				l.log.Error("invalid digest of a pack", "pack", pack.Name, "release", p.Release, "bytes", len(p.Digest))
 				continue
@@ -373,7 +380,9 @@ func (c collector) Collect(ch chan<- prometheus.Metric) {
 	}
 	for _, pack := range c.loader.cfg.State.Packs() {
 		for _, r := range pack.Releases {
-			statuses[c.loader.status(pack.Name, r).Status]++
+			if c.loader.isWanted(pack.Name, r) {
+				statuses[c.loader.status(pack.Name, r).Status]++
+			}
 		}
 	}
 	for status, n := range statuses {

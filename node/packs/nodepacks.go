@@ -46,7 +46,9 @@ func (l *Loader) NodePacks() ([]byte, error) {
 	}
 	for _, pack := range l.cfg.State.Packs() {
 		for _, r := range pack.Releases {
-			list = append(list, l.status(pack.Name, r))
+			if l.isWanted(pack.Name, r) {
+				list = append(list, l.status(pack.Name, r))
+			}
 		}
 	}
 	return json.Marshal(list)

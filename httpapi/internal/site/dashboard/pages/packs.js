@@ -61,23 +61,25 @@ function row(p, missingVariables) {
     h("a", { href: "#packs/" + p.name }, h("strong", {}, p.name), h("span", { class: "muted" }, about)),
     h("span", { class: "muted" }, plural(p.tasks.length, "task"), !p.script && p.version !== "0" && `, version ${p.version}`),
     h("span", { class: "summary" },
-      missingVariables.length ? [badge("pending", "Needs"), names(missingVariables)] : readiness(p.nodes)));
+      missingVariables.length ? [badge("pending", "Needs"), names(missingVariables)] : readiness(p)));
 }
 
 const badge = (kind, text) => [h("span", { class: "badge " + kind }, text), " "];
 
 // readiness says which nodes can run the tasks of a pack, or else what is wrong.
-function readiness(nodes) {
+function readiness({ nodes, script }) {
   const [preparing, failed] = ["preparing", "failed"].map((status) => nodes.filter((n) => n.status === status));
   if (failed.length) return [badge("failure", "Failed"), `on ${names(failed)}: ${failed[0].error}`];
   if (preparing.length) return [badge("started", "Preparing"), "on " + names(preparing)];
-  return readyOn(nodes);
+  return readyOn(nodes, script);
 }
 
-function readyOn(nodes) {
+// A script lists only the nodes that have needed it.
+function readyOn(nodes, isScript) {
+  if (isScript && !nodes.length) return [badge("", "Unused"), "Nodes prepare it when it gets tasks"];
   const ready = nodes.filter((n) => n.status === "ready");
   if (!ready.length) return [badge("", "Not ready"), "No node can run it yet"];
-  const all = nodes.length > 1 ? `on all ${nodes.length} nodes` : "on " + names(nodes);
+  const all = nodes.length > 1 ? `on ${isScript ? "" : "all "}${nodes.length} nodes` : "on " + names(nodes);
   return [badge("success", "Ready"), ready.length < nodes.length ? `on ${ready.length} of ${nodes.length} nodes` : all];
 }
 
@@ -121,9 +123,9 @@ const nodeStates = {
   preparing: badge("started", "Preparing"), failed: badge("failure", "Failed"), ineligible: badge("", "Cannot run it"),
 };
 
-function nodesCard({ nodes }) {
+function nodesCard({ nodes, script }) {
   const others = mergeAlike(nodes.filter((n) => n.status !== "ready"), "name");
-  return card("Nodes", {}, h("p", {}, readyOn(nodes)), others.length > 0 && h("ul", { class: "packs" }, others.map((n) =>
+  return card("Nodes", {}, h("p", {}, readyOn(nodes, script)), others.length > 0 && h("ul", { class: "packs" }, others.map((n) =>
     h("li", { key: n.name }, h("span", {}, nodeStates[n.status], n.name), h("span", { class: "reason" }, n.error)))));
 }
 

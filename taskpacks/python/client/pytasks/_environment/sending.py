@@ -206,16 +206,18 @@ def watch_nodes(nodes: Any, pack: str, release: str, known: str) -> None:
         while time.monotonic() < end:
             time.sleep(pause)
             try:
-                listed = nodes.request("GET", "/packs/%s?release=%s" % (pack, quote(release)))["nodes"]
+                found = nodes.request("GET", "/packs/%s?release=%s" % (pack, quote(release)))
             except ClusterError:
                 return
             names: dict[str, list[str]] = {}
-            for node in listed:
+            for node in found["nodes"]:
                 problem = "no tasks run there: " + node["error"] if "error" in node else node.get("warning", "")
                 names.setdefault(problem, []).append(node["name"])
             for problem in names.keys() - {"", known}:
                 tell("on %s: %s" % (", ".join(names[problem]), problem))
-            if all(node["status"] != "preparing" for node in listed):
+            # Other nodes prepare it only for its tasks, and the first of those may not have arrived.
+            has_tasks = pause < 2 or any(one["release"] == release and one["unfinished"] for one in found["releases"])
+            if not has_tasks and all(node["status"] != "preparing" for node in found["nodes"]):
                 return
             pause = min(2 * pause, 5)
 
