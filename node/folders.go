@@ -37,7 +37,7 @@ func (n *Node) openFolders(work string) error {
 	n.folders, err = folders.Open(folders.Config{
 		Dir: dir, TreeDir: trees, NodeID: n.dir.ID, Cluster: n.link, Sandbox: n.sandbox,
 		Opened: slices.Concat(n.cfg.TaskRead, n.cfg.TaskWrite), Shared: n.cfg.TaskWrite,
-		PerUser: perUser, Total: total, MaxFile: n.cfg.MaxFile, Spare: n.disk.Spare, Reserve: n.disk.ReserveSpare,
+		PerUser: perUser, Total: total, MaxFile: n.cfg.FileLimit(0), Spare: n.disk.Spare, Reserve: n.disk.ReserveSpare,
 		Needed: n.state.Folders, Logger: n.log,
 	})
 	if err == nil {

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"pytasks/cluster"
@@ -19,7 +20,7 @@ import (
 // backend has those that serve the API.
 const (
 	methodDo          = "do"        // Batch -> Outcomes, on the leader
-	methodHeartbeat   = "heartbeat" // Heartbeat -> index that the leader has applied, on the leader
+	methodHeartbeat   = "heartbeat" // Heartbeat -> index that the leader has applied, and at level 6 diskBudget
 	methodNotice      = "nudge"     // AssignmentNotice -> nothing, on any node
 	methodWaitApplied = "apply"     // log index -> nothing, once the node has applied it, on any node
 	methodEnvIndex    = "envindex"  // nothing -> index of the last change of a variable, on the leader
@@ -31,6 +32,8 @@ type leader struct {
 	link  *link
 	sched *scheduler.Scheduler // of this node
 	fault fsm.Fault            // nil in production
+
+	diskBudget atomic.Int64 // the last known result of Scheduler.DiskBudget on a leader
 }
 
 // Do executes commands on the leader; see fsm.Log.
@@ -73,7 +76,9 @@ func (l *leader) now() int64 { return cmp.Or(l.sched.Time(), l.link.state.Now())
 func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64, err error) {
 	h.TimeMs, h.Load = l.sched.Time(), new(uint32(l.link.Load()))
 	if l.link.IsLeader() {
-		return l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
+		index, err = l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
+		l.noteDiskBudget(l.sched.DiskBudget()) // here, because it looks at all nodes
+		return index, err
 	}
 	body, err := h.MarshalVT()
 	if err != nil {
@@ -86,10 +91,28 @@ func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64,
 	if err != nil {
 		return 0, err
 	}
-	if len(answer) != 8 {
-		return 0, fmt.Errorf("answer to heartbeat has %d bytes, want 8", len(answer))
+	if len(answer) < 8 {
+		return 0, fmt.Errorf("answer to heartbeat has %d bytes, want at least 8", len(answer))
+	}
+	if len(answer) >= 16 {
+		l.noteDiskBudget(int64(binary.BigEndian.Uint64(answer[8:])))
 	}
 	return binary.BigEndian.Uint64(answer), nil
+}
+
+// noteDiskBudget keeps a budget, unless it is unknown. Below level 6, the nodes could not agree on it.
+func (l *leader) noteDiskBudget(bytes int64) {
+	if bytes > 0 && l.link.state.Level() >= fsm.Level6 {
+		l.diskBudget.Store(bytes)
+	}
+}
+
+// fileLimit returns the size of the largest file that a task may take or return now, in bytes.
+func (n *Node) fileLimit() int64 { return n.cfg.FileLimit(n.leader.diskBudget.Load()) }
+
+// uploadQuota returns the present limits for the uploads of each user and of all users, in bytes.
+func (n *Node) uploadQuota() (perUser, total int64) {
+	return n.cfg.UploadQuotaFor(n.leader.diskBudget.Load())
 }
 
 // CheckLevel refuses commands that not every node can apply yet, and names those nodes; see
@@ -152,7 +175,11 @@ func (l *leader) handlers(acceptNotice func(*fsm.AssignmentNotice)) map[string]c
 			if err := l.sched.Heartbeat(h); err != nil {
 				return nil, err
 			}
-			return binary.BigEndian.AppendUint64(nil, l.link.noteHeartbeat(from, h)), nil
+			answer := binary.BigEndian.AppendUint64(make([]byte, 0, 16), l.link.noteHeartbeat(from, h))
+			if budget := l.diskBudget.Load(); budget > 0 { // so not below level 6, whose nodes would refuse it
+				answer = binary.BigEndian.AppendUint64(answer, uint64(budget))
+			}
+			return answer, nil
 		},
 		methodNotice: func(_ context.Context, _ string, body []byte) ([]byte, error) {
 			n := new(fsm.AssignmentNotice)

@@ -34,11 +34,11 @@ func (n *Node) startLightLoops(start func(name string, run func(context.Context)
 
 // newGuard returns the part that answers the calls of invited nodes.
 func (n *Node) newGuard() *confine.Guard {
-	perUser, _ := n.cfg.UploadQuota()
 	return confine.New(confine.Config{
 		State: n.state, Cluster: n.link, Catalog: n.catalog, Blobs: n.blobs, Source: n.link.source,
 		Values:       n.values,
-		OpenVariable: n.env.Open, MaxFile: n.cfg.MaxFile, MaxUnclaimed: perUser,
+		OpenVariable: n.env.Open, MaxFile: n.fileLimit,
+		MaxUnclaimed: func() int64 { perUser, _ := n.uploadQuota(); return perUser },
 	})
 }
 

@@ -42,3 +42,14 @@ func (s *Scheduler) unplaced(t *term) []Waiting {
 type noRuns struct{}
 
 func (noRuns) Run(_, _ string) (*fsm.RunState, error) { return nil, fsm.ErrNotFound }
+
+// DiskBudget returns how many bytes the voter with the least space has for tasks, including those that finished work
+// would give up. It is 0 if that is unknown, or this node is not the leader.
+func (s *Scheduler) DiskBudget() int64 {
+	t := s.term.Load()
+	if t == nil {
+		return 0
+	}
+	budget, _ := t.workers.smallestBudget()
+	return budget.bytes
+}

@@ -124,13 +124,14 @@ type Config struct {
 	MaxArgs int64
 	// MaxResult is the largest size of a result in bytes of JSON, at most 64 MiB. Default: 64 MiB.
 	MaxResult int64
-	// MaxFile is the largest file that a task takes or returns, in bytes. Default: 1 GiB.
+	// MaxFile is the largest file that a task takes or returns, in bytes. Default: 0, which follows
+	// the disks; see FileLimit.
 	MaxFile int64
 	// MaxUploadBytes limits the files that all users have uploaded in the last hour, or that their
 	// unfinished tasks refer to. Default: 0, which means four times MaxUserUploadBytes.
 	MaxUploadBytes int64
 	// MaxUserUploadBytes is the same limit for each user. Default: 0, which means 32 GiB, or 32 times
-	// MaxFile if that is more.
+	// MaxFile if that is more. Without MaxFile, it has room for two of the largest files.
 	MaxUserUploadBytes int64
 	// TaskTimeout limits each attempt of a task that has no timeout of its own. Default: 1h.
 	TaskTimeout time.Duration
@@ -285,7 +286,6 @@ func Default() Config {
 		MaxBody:             80 << 20,
 		MaxArgs:             maxLarge,
 		MaxResult:           maxLarge,
-		MaxFile:             1 << 30,
 		TaskTimeout:         time.Hour,
 		Isolation:           IsolationDefault,
 		WorkerIdle:          time.Minute,
@@ -327,10 +327,23 @@ func (c *Config) CacheLimit() int64 { return min(cmp.Or(c.MaxCache, 50<<30), 1<<
 
 // UploadQuota returns the limits for the uploads of each user and of all users, in bytes. The defaults grow
 // with MaxFile, so that a node that allows large files also has room for them.
-func (c *Config) UploadQuota() (perUser, total int64) {
+func (c *Config) UploadQuota() (perUser, total int64) { return c.UploadQuotaFor(0) }
+
+// UploadQuotaFor is UploadQuota for a disk budget, as in FileLimit.
+func (c *Config) UploadQuotaFor(diskBudget int64) (perUser, total int64) {
 	const files, users = 32, 4
-	perUser = cmp.Or(c.MaxUserUploadBytes, files*min(max(c.MaxFile, 1<<30), 1<<50))
+	perUser = max(files*min(max(c.MaxFile, leastFileLimit), 1<<50), 2*min(c.FileLimit(diskBudget), 1<<50))
+	perUser = cmp.Or(c.MaxUserUploadBytes, perUser)
 	return perUser, cmp.Or(c.MaxUploadBytes, users*min(perUser, 1<<60))
+}
+
+// leastFileLimit is the lowest default of MaxFile, in bytes.
+const leastFileLimit = 1 << 30
+
+// FileLimit returns MaxFile, or its default. diskBudget is how many bytes the voter with the least space has for tasks,
+// or 0 if that is unknown. A quarter leaves room for an argument, a result, and the copies in a worker's folder.
+func (c *Config) FileLimit(diskBudget int64) int64 {
+	return cmp.Or(c.MaxFile, max(leastFileLimit, diskBudget/4))
 }
 
 // IdleTimeout returns HTTPIdleTimeout or its default. A proxy must be the one that closes an idle connection, or

@@ -145,7 +145,6 @@ func (c *Config) checkNumbers() error {
 		{"--max-body", c.MaxBody, "80MiB"},
 		{"--max-args", c.MaxArgs, "64MiB"},
 		{"--max-result", c.MaxResult, "64MiB"},
-		{"--max-file", c.MaxFile, "1GiB"},
 		{"--max-pack", c.MaxPack, "64MiB"},
 		{"--max-connections", int64(c.MaxConnections), "4096"},
 		{"--max-audit-bytes", c.MaxAuditBytes, "32MiB"},
@@ -160,6 +159,9 @@ func (c *Config) checkNumbers() error {
 	}
 	if size := min(c.MaxEnvironment, c.EnvironmentQuota); size < 0 {
 		return fmt.Errorf("the limit %d for Python packages is negative; use a size such as 10GiB, or 0 for the default", size)
+	}
+	if c.MaxFile < 0 {
+		return fmt.Errorf("--max-file %d is negative; use a size such as 8GiB, or 0 for the default", c.MaxFile)
 	}
 	if c.MaxFileBytes < 0 {
 		return fmt.Errorf("--max-finished-file-bytes %d is negative; use a size such as 16GiB, or 0 for the default",

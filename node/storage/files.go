@@ -30,11 +30,12 @@ type Files struct {
 	Quota *Quota
 	// Flag is the option that has set the size limit, for errors. "" means --max-file. Set it likewise.
 	Flag string
+	// Limit returns the size limit for each file, in bytes. Replace it likewise, if the limit changes.
+	Limit func() int64
 
 	blobs *Blobs
 	queue *fsm.Queue
 	state FileState
-	max   int64 // of one file, in bytes
 }
 
 // FileState is what Files reads of the replicated state.
@@ -46,7 +47,7 @@ type FileState interface {
 
 // NewFiles returns the files of a node. max is the size limit for each, in bytes.
 func NewFiles(blobs *Blobs, queue *fsm.Queue, state FileState, max int64) *Files {
-	return &Files{blobs: blobs, queue: queue, state: state, max: max}
+	return &Files{blobs: blobs, queue: queue, state: state, Limit: func() int64 { return max }}
 }
 
 // fileTooLargeError refuses a file above the limit.
@@ -61,7 +62,7 @@ func (e *fileTooLargeError) Error() string {
 	return "the file is larger than " + config.RoundSize(e.limit) + ", the limit of this node (" + e.flag + ")"
 }
 
-func (f *Files) tooLarge() error { return &fileTooLargeError{f.max, cmp.Or(f.Flag, "--max-file")} }
+func (f *Files) tooLarge() error { return &fileTooLargeError{f.Limit(), cmp.Or(f.Flag, "--max-file")} }
 
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see
 // Queue.Finish. r may be a taskpacks.Ephemeral.
@@ -69,7 +70,7 @@ func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
 	f.blobs.awaitSweep()
 	sink, r := f.sinkFor(r)
 	if file, ok := r.(movable); ok && f.state.Level() >= fsm.Level2 && f.blobs.CheckSpace(0) == nil {
-		b, err := refOf(sink.Adopt(file.MoveTo, f.max))
+		b, err := refOf(sink.Adopt(file.MoveTo, f.Limit()))
 		if !errors.Is(err, blob.ErrNotMoved) {
 			return b, f.explainSize(err)
 		}
@@ -80,7 +81,7 @@ func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
 // SaveFile is Files.Save for another store. limit is the node's limit for a file, in bytes. SaveFile calls check before
 // it takes more space, and stops if that returns an error.
 func SaveFile(store *blob.Store, r io.Reader, limit int64, check func(size int64) error) (*fsm.Blob, error) {
-	explain, sink := (&Files{max: limit}).explainSize, blob.Sink(store)
+	explain, sink := NewFiles(nil, nil, nil, limit).explainSize, blob.Sink(store)
 	if marked, ok := r.(taskpacks.Ephemeral); ok {
 		sink, r = store.HashedEphemeral("", marked.Sum), marked.Reader // the log says who holds it
 	}
@@ -105,7 +106,7 @@ func (f *Files) save(sink blob.Sink, r io.Reader, check func(size int64) error) 
 	if f.state.Level() < fsm.Level2 {
 		return nil, fsm.ErrUpgradeNeeded
 	}
-	b, err := refOf(sink.Put(&spaceReader{r: r, check: check}, f.max))
+	b, err := refOf(sink.Put(&spaceReader{r: r, check: check}, f.Limit()))
 	return b, f.explainSize(err)
 }
 
@@ -241,7 +242,7 @@ func (s *spaceReader) Read(p []byte) (int, error) {
 // CheckSize returns the error with which Upload would refuse a file of this size, or nil. It lets the API refuse
 // a file before it is sent: see httpapi.FileSizeChecker.
 func (f *Files) CheckSize(size int64) error {
-	if size > f.max {
+	if size > f.Limit() {
 		return f.tooLarge()
 	}
 	return nil
@@ -253,8 +254,10 @@ type Quota struct {
 	// TasksHaveFiles is fsm.State.TasksHaveFiles. nil means never. Set it before the first upload.
 	TasksHaveFiles func(owner string) bool
 
-	perUser, total int64
-	uploaded       func(owner string) (own, total int64)
+	// Limits returns the quota for each user and for all, in bytes. Replace it likewise, if they change.
+	Limits func() (perUser, total int64)
+
+	uploaded func(owner string) (own, total int64)
 
 	mu        sync.Mutex
 	receiving map[string]int64 // bytes by user; guarded by mu
@@ -264,7 +267,8 @@ type Quota struct {
 // NewQuota returns a quota of perUser bytes for each user, and total bytes for all. uploaded is
 // fsm.State.Uploaded.
 func NewQuota(perUser, total int64, uploaded func(owner string) (own, total int64)) *Quota {
-	return &Quota{perUser: perUser, total: total, uploaded: uploaded, receiving: map[string]int64{}}
+	limits := func() (int64, int64) { return perUser, total }
+	return &Quota{Limits: limits, uploaded: uploaded, receiving: map[string]int64{}}
 }
 
 // quotaError refuses an upload. Clients do not repeat it: there may be no room for an hour or longer.
@@ -302,11 +306,11 @@ func (q *Quota) check(owner string, n int64) error {
 
 // exceededBy returns an error if some bytes do not fit beside those that this node receives. mu is held.
 func (q *Quota) exceededBy(owner string, own, total int64) error {
-	switch {
-	case own+q.receiving[owner] > q.perUser:
-		return exceeded("your uploads", q.perUser, "--max-user-upload-bytes")
-	case total+q.sum > q.total:
-		return exceeded("the uploads of all users", q.total, "--max-upload-bytes")
+	switch perUser, all := q.Limits(); {
+	case own+q.receiving[owner] > perUser:
+		return exceeded("your uploads", perUser, "--max-user-upload-bytes")
+	case total+q.sum > all:
+		return exceeded("the uploads of all users", all, "--max-upload-bytes")
 	}
 	return nil
 }

@@ -164,7 +164,7 @@ func (f *Files) MakeRoom(ctx context.Context, size int64, mayWait bool) error {
 		if refused == nil {
 			return nil
 		}
-		if size > min(q.perUser, q.total) {
+		if perUser, total := q.Limits(); size > min(perUser, total) {
 			return refused
 		}
 		value := f.blobs.used.takeOldest(owner)
