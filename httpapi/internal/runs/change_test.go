@@ -291,3 +291,19 @@ func TestFetchedAndKeptUntil(t *testing.T) {
 		t.Errorf("got %+v, want 3 calls, the mark and 30 days", got)
 	}
 }
+
+// TestReportParallel: the number is bounded, and left out below the level that stores it.
+func TestReportParallel(t *testing.T) {
+	c := newCluster(t)
+	c.must(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level6}}})
+	for _, n := range []string{"-1", "2000000000000"} {
+		apitest.WantStatus(t, c.ann.send("PUT /runs/r", `{"parallel":`+n+`}`), 400)
+	}
+	for level, want := range map[uint32]int64{fsm.Level5: 0, fsm.Level6: 8} {
+		c.state.level = level
+		apitest.WantStatus(t, c.ann.send("PUT /runs/r", `{"total":9,"parallel":8}`), 200)
+		if r, err := c.state.State.Run("ann", "r"); err != nil || r.Program.Parallel != want {
+			t.Errorf("at level %d, got %v and %v, want %d", level, r, err, want)
+		}
+	}
+}

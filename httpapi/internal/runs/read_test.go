@@ -24,13 +24,13 @@ func TestProgress(t *testing.T) {
 	ann.wantRun(wire.RunRunning, wire.RunCounts{Waiting: 4})
 	ask[wire.Run](ann, "PUT /runs/r", `{"total":10,"seconds":8}`)
 	subtask := c.start(first).submit(`"run":"another","calls":7`)
-	if got := ann.wantRun(wire.RunRunning, wire.RunCounts{Total: 10, Running: 4, Waiting: 6}); got.Subtasks != (wire.RunCounts{Waiting: 1}) {
+	if got := ann.wantRun(wire.RunRunning, wire.RunCounts{Total: 10, Running: 4, Waiting: 6, Unsent: 6}); got.Subtasks != (wire.RunCounts{Waiting: 1}) {
 		t.Errorf("the subtasks are %+v, want one that waits", got.Subtasks)
 	}
 
 	c.end(subtask, fsm.Status_FAILURE)
 	c.end(first, fsm.Status_SUCCESS)
-	got := ann.wantRun(wire.RunRunning, wire.RunCounts{Total: 10, Done: 4, Waiting: 6})
+	got := ann.wantRun(wire.RunRunning, wire.RunCounts{Total: 10, Done: 4, Waiting: 6, Unsent: 6})
 	if want := got.Seconds * 6 / 4; got.Seconds < 8 || got.Left < want-0.1 || got.Left > want+0.1 {
 		t.Errorf("after %v s, %v s are left; want %v", got.Seconds, got.Left, want)
 	}
@@ -39,7 +39,7 @@ func TestProgress(t *testing.T) {
 		t.Errorf("the reason is %q, want that the program sends nothing", got)
 	}
 	c.ahead = time.Minute
-	got = ann.wantRun(wire.RunStopped, wire.RunCounts{Total: 10, Done: 4, Waiting: 6})
+	got = ann.wantRun(wire.RunStopped, wire.RunCounts{Total: 10, Done: 4, Waiting: 6, Unsent: 6})
 	if retry := ask[wire.Retried](ann, "POST /runs/r/retry", ""); len(retry.Warnings) != 1 || got.Pending == "" {
 		t.Errorf("the run says %q, and a retry %q; want both to say that calls were not sent", got.Pending, retry.Warnings)
 	}
@@ -69,7 +69,7 @@ func TestReportedCalls(t *testing.T) {
 		{`{"total":5,"reused":3}`, wire.RunSuccess, wire.RunCounts{Total: 5, Done: 5, Reused: 3}},
 		{`{"total":3,"failed":1}`, wire.RunFailure, wire.RunCounts{Total: 3, Done: 2, Failed: 1}},
 		{`{"total":5,"dropped":9}`, wire.RunCancelled, wire.RunCounts{Total: 5, Done: 2, Cancelled: 3}},
-		{`{"total":5,"dropped":1}`, wire.RunRunning, wire.RunCounts{Total: 5, Done: 2, Cancelled: 1, Waiting: 2}},
+		{`{"total":5,"dropped":1}`, wire.RunRunning, wire.RunCounts{Total: 5, Done: 2, Cancelled: 1, Waiting: 2, Unsent: 2}},
 		{`{"correction":{"done":-1,"failed":1,"running":-1}}`,
 			wire.RunFailure, wire.RunCounts{Total: 2, Done: 1, Failed: 1}},
 		{`{"start":true}`, wire.RunRunning, wire.RunCounts{}},
