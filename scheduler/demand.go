@@ -5,7 +5,6 @@ import (
 
 	"pytasks/fsm"
 	"pytasks/scheduler/internal/placement"
-	"pytasks/taskpacks"
 )
 
 // Preparation is a release that one boot of a node prepares.
@@ -14,12 +13,14 @@ type Preparation = placement.Preparation
 // ToPrepare returns which nodes should prepare which scripts now, nil if this node is not the leader. queued has
 // examples of the scripts' tasks that have come since the last call. asked says when nodes were asked, and ToPrepare
 // adds its result.
-func (s *Scheduler) ToPrepare(queued []*fsm.Task, asked map[Preparation]time.Time) []Preparation {
+func (s *Scheduler) ToPrepare(
+	isScript func(release string) bool, queued []*fsm.Task, asked map[Preparation]time.Time,
+) []Preparation {
 	t := s.term.Load()
 	if t == nil {
 		return nil
 	}
-	return t.placer.ToPrepare(t.workers.list(), time.Now(), taskpacks.IsScript, queued, asked)
+	return t.placer.ToPrepare(t.workers.list(), time.Now(), isScript, queued, asked)
 }
 
 // FirstArrival is how long a machine is expected to take from its order until it works, before one has arrived.

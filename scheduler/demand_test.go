@@ -135,7 +135,7 @@ func TestToPrepare(t *testing.T) {
 		}
 		want := func(when string, queued []*fsm.Task, nodes int) []Preparation {
 			t.Helper()
-			got := d.ToPrepare(queued, asked)
+			got := d.ToPrepare(func(r string) bool { return r == release }, queued, asked)
 			if len(got) != nodes {
 				t.Fatalf("%s: asks %v, want %d nodes", when, got, nodes)
 			}

@@ -84,7 +84,7 @@ func Options(c *Config) []Option {
 		{"max-args", "", "largest size of a task's arguments", &c.MaxArgs},
 		{"max-result", "", "largest size of a task's result", &c.MaxResult},
 		{"max-file", "",
-			"largest file that a task takes or returns; 0 means a quarter of the space on the fullest voter, and at least 1 GiB",
+			"largest file that a task takes or returns; 0 means a quarter of the fullest voter's space, at least 1 GiB",
 			&c.MaxFile},
 		{"max-user-upload-bytes", "",
 			"quota for the uploads of each user; 0 means 32 GiB, or more if the limit for a file is high",

@@ -53,7 +53,7 @@ func (l *Loader) isWanted(pack string, r *fsm.PackRelease) bool {
 // Requester asks nodes to prepare scripts while this node leads. Set all exported fields before Lead.
 type Requester struct {
 	State     State
-	ToPrepare func([]*fsm.Task, map[scheduler.Preparation]time.Time) []scheduler.Preparation // of the scheduler
+	Scheduler *scheduler.Scheduler
 	Call      func(ctx context.Context, id, method string, body []byte) ([]byte, error)
 
 	mu      sync.Mutex
@@ -89,7 +89,7 @@ func (r *Requester) Lead(ctx context.Context, _ uint64) error {
 		var again <-chan time.Time
 		if len(queued) > 0 || r.hasScriptTasks() {
 			maps.DeleteFunc(asked, func(_ scheduler.Preparation, at time.Time) bool { return began.Sub(at) > keepRequest })
-			for _, p := range r.ToPrepare(queued, asked) {
+			for _, p := range r.Scheduler.ToPrepare(taskpacks.IsScript, queued, asked) {
 				wg.Go(func() { r.ask(ctx, p) })
 			}
 			again = time.After(time.Second) // nodes and limits change, too
