@@ -14,8 +14,8 @@ import (
 	"pytasks/node/test/harness"
 )
 
-// newDefault is the one setting whose default has changed on purpose: it was 16GiB, and now follows the disk.
-const newDefault = "max-finished-file-bytes"
+// formerDefaults has the settings whose defaults have changed on purpose: they now follow the disk.
+var formerDefaults = map[string]string{"max-finished-file-bytes": "16GiB", "max-file": "1GiB"}
 
 // TestFlags checks that this program has every command and flag of each release.
 func TestFlags(t *testing.T) {
@@ -52,7 +52,7 @@ func compareCommand(t *testing.T, before, after, parentHelp string, command ...s
 			continue
 		}
 		for _, fact := range old[flag] {
-			if !slices.Contains(is, fact) && flag+fact != "--"+newDefault+"(default 16GiB)" {
+			if !slices.Contains(is, fact) && fact != "(default "+formerDefaults[flag[2:]]+")" {
 				t.Errorf("%s %s: got %q, want %q among them", name, flag, is, fact)
 			}
 		}
@@ -131,7 +131,8 @@ func TestSettings(t *testing.T) {
 			for line := range strings.Lines(old) {
 				// Report a changed default once, not for every setting.
 				repeated := len(env)+len(flags) > 0 && strings.Contains("\n"+oldDefaults, "\n"+line)
-				repeated = repeated || line == newDefault+": 16GiB\n"
+				name, value, _ := strings.Cut(line, ": ")
+				repeated = repeated || value == formerDefaults[name]+"\n"
 				if accepted && !repeated && !strings.Contains("\n"+new, "\n"+line) {
 					t.Errorf("with %s, the configuration lacks %q", slices.Concat(env, flags), line)
 				}
@@ -144,10 +145,13 @@ func TestSettings(t *testing.T) {
 		}
 		file := filepath.Join(t.TempDir(), "pytasks.yaml")
 		must(t, os.WriteFile(file, []byte(oldDefaults), 0o600))
-		want := newDefaults
-		if strings.Contains(oldDefaults, newDefault) {
-			want, _ = try(t, after, nil, append(print, "--"+newDefault, "16GiB")...)
+		asBefore := slices.Clone(print)
+		for name, value := range formerDefaults {
+			if strings.Contains(oldDefaults, "\n"+name+": "+value+"\n") {
+				asBefore = append(asBefore, "--"+name, value)
+			}
 		}
+		want, _ := try(t, after, nil, asBefore...)
 		if out, ok := try(t, after, nil, append(print, "--config", file)...); !ok || out != want {
 			t.Errorf("with the configuration file of the release: got\n%s\nwant\n%s", out, want)
 		}
