@@ -13,6 +13,7 @@ import (
 
 	"pytasks/cluster"
 	"pytasks/fsm"
+	"pytasks/node/packs"
 	"pytasks/scheduler"
 )
 
@@ -20,7 +21,7 @@ import (
 // backend has those that serve the API.
 const (
 	methodDo          = "do"        // Batch -> Outcomes, on the leader
-	methodHeartbeat   = "heartbeat" // Heartbeat -> index that the leader has applied, and at level 6 diskBudget
+	methodHeartbeat   = "heartbeat" // Heartbeat -> see answerHeartbeat, on the leader
 	methodNotice      = "nudge"     // AssignmentNotice -> nothing, on any node
 	methodWaitApplied = "apply"     // log index -> nothing, once the node has applied it, on any node
 	methodEnvIndex    = "envindex"  // nothing -> index of the last change of a variable, on the leader
@@ -33,6 +34,9 @@ type leader struct {
 	sched *scheduler.Scheduler // of this node
 	fault fsm.Fault            // nil in production
 
+	catalog    *packs.Catalog
+	packs      *packs.Loader
+	offers     packs.Offers
 	diskBudget atomic.Int64 // the last known result of Scheduler.DiskBudget on a leader
 }
 
@@ -77,7 +81,7 @@ func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64,
 	h.TimeMs, h.Load = l.sched.Time(), new(uint32(l.link.Load()))
 	if l.link.IsLeader() {
 		index, err = l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
-		l.noteDiskBudget(l.sched.DiskBudget()) // here, because it looks at all nodes
+		l.accept(l.sched.DiskBudget(), l.scriptsFor(h)) // only here, because DiskBudget looks at all nodes
 		return index, err
 	}
 	body, err := h.MarshalVT()
@@ -95,15 +99,33 @@ func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64,
 		return 0, fmt.Errorf("answer to heartbeat has %d bytes, want at least 8", len(answer))
 	}
 	if len(answer) >= 16 {
-		l.noteDiskBudget(int64(binary.BigEndian.Uint64(answer[8:])))
+		l.accept(int64(binary.BigEndian.Uint64(answer[8:])), strings.Fields(string(answer[16:])))
 	}
 	return binary.BigEndian.Uint64(answer), nil
 }
 
-// noteDiskBudget keeps a budget, unless it is unknown. Below level 6, the nodes could not agree on it.
-func (l *leader) noteDiskBudget(bytes int64) {
-	if bytes > 0 && l.link.state.Level() >= fsm.Level6 {
-		l.diskBudget.Store(bytes)
+// answerHeartbeat returns the index that the leader has applied. At level 6, the disk budget follows, and the scripts that
+// the node should prepare. Older nodes would refuse a longer answer.
+func (l *leader) answerHeartbeat(from string, h *fsm.Heartbeat) []byte {
+	answer := binary.BigEndian.AppendUint64(nil, l.link.noteHeartbeat(from, h))
+	if l.link.state.Level() < fsm.Level6 {
+		return answer
+	}
+	answer = binary.BigEndian.AppendUint64(answer, uint64(l.diskBudget.Load()))
+	return append(answer, strings.Join(l.scriptsFor(h), " ")...)
+}
+
+func (l *leader) scriptsFor(h *fsm.Heartbeat) []string {
+	return l.offers.For(l.link.state.Node(h.NodeBoot.GetNode()), l.link.state.PendingCounts(), l.catalog)
+}
+
+// accept takes what the leader has answered to a heartbeat. A budget of 0 is unknown.
+func (l *leader) accept(diskBudget int64, scripts []string) {
+	if diskBudget > 0 && l.link.state.Level() >= fsm.Level6 { // below that, the nodes could not agree on it
+		l.diskBudget.Store(diskBudget)
+	}
+	for _, key := range scripts {
+		l.packs.Want(key)
 	}
 }
 
@@ -175,11 +197,7 @@ func (l *leader) handlers(acceptNotice func(*fsm.AssignmentNotice)) map[string]c
 			if err := l.sched.Heartbeat(h); err != nil {
 				return nil, err
 			}
-			answer := binary.BigEndian.AppendUint64(make([]byte, 0, 16), l.link.noteHeartbeat(from, h))
-			if budget := l.diskBudget.Load(); budget > 0 { // so not below level 6, whose nodes would refuse it
-				answer = binary.BigEndian.AppendUint64(answer, uint64(budget))
-			}
-			return answer, nil
+			return l.answerHeartbeat(from, h), nil
 		},
 		methodNotice: func(_ context.Context, _ string, body []byte) ([]byte, error) {
 			n := new(fsm.AssignmentNotice)

@@ -97,7 +97,6 @@ type Node struct {
 	shipments    *python.Shipments
 	caches       *process.Caches
 	packs        *packs.Loader
-	scripts      packs.Requester
 	files        *storage.Files
 	tasks        *storage.Queue // queue, with large arguments and results stored as blobs
 	exec         *executor.Executor
@@ -245,9 +244,21 @@ func (n *Node) observe(c fsm.Changes) {
 	n.guard.Observe(c)
 	n.exec.Observe(c)
 	n.sched.Observe(c)
-	n.scripts.Observe(c)
+	n.wantScripts(c.Tasks)
 	if c.Nodes || c.Reset {
 		n.drainer.notify()
+	}
+}
+
+// wantScripts prepares the scripts of new tasks. Those from before this boot are history that the node catches up on.
+func (n *Node) wantScripts(changes []fsm.Change) {
+	last := ""
+	for _, c := range changes {
+		if t := c.New; c.Old == nil && t.Release != last && taskpacks.IsScript(t.Release) {
+			if last = t.Release; n.state.NodeByID(n.dir.ID).GetBoot() == n.dir.Boot {
+				n.packs.Want(fsm.PackKey(t.Type, t.Release))
+			}
+		}
 	}
 }
 

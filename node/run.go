@@ -139,8 +139,6 @@ func (n *Node) startLoops(ctx context.Context, loops *sync.WaitGroup) (stopHeart
 		start("password", n.upkeep.Run)
 	}
 	start("packs", n.packs.Run)
-	n.scripts.State, n.scripts.Scheduler, n.scripts.Call = n.state, n.sched, n.link.Call
-	start("scripts", func(ctx context.Context) error { return n.cluster.Lead(ctx, n.scripts.Lead) })
 	start("shipments", n.shipments.Run)
 	start("caches", n.caches.Run)
 	start("blobs", n.blobs.Run)

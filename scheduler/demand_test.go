@@ -1,7 +1,6 @@
 package scheduler
 
 import (
-	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -112,51 +111,5 @@ func TestUnsentCallsNeedTheirProgram(t *testing.T) {
 		check("after the same report", 998)
 		d.apply(&fsm.Command{Kind: &fsm.Command_RunCancel{RunCancel: &fsm.RunCancel{Owner: "ann", Name: "r"}}})
 		check("once the run is cancelled", 2)
-	})
-}
-
-func TestToPrepare(t *testing.T) {
-	const release = "script+1"
-	synctest.Test(t, func(t *testing.T) {
-		d, leader := lead(t, Config{}, slices.Repeat([]uint32{4}, 20)...)
-		d.apply(&fsm.Command{Kind: &fsm.Command_LevelRaise{LevelRaise: &fsm.LevelRaise{Level: fsm.Level6}}},
-			&fsm.Command{Kind: &fsm.Command_PackPut{PackPut: &fsm.PackPut{
-				Name: "s", Release: release, Digest: make([]byte, 32), Script: true,
-			}}}, nodePacks(1, "s@"+release), label(20, "gpu", "yes"))
-		asked := map[Preparation]time.Time{}
-		queue := func(n int, opts ...func(*fsm.NewTask)) (example []*fsm.Task) {
-			for range n {
-				task := d.task("s.f", opts...)
-				task.Release = release
-				example = []*fsm.Task{d.record(d.queue(task)[0])}
-			}
-			leader.commit()
-			return example
-		}
-		want := func(when string, queued []*fsm.Task, nodes int) []Preparation {
-			t.Helper()
-			got := d.ToPrepare(func(r string) bool { return r == release }, queued, asked)
-			if len(got) != nodes {
-				t.Fatalf("%s: asks %v, want %d nodes", when, got, nodes)
-			}
-			return got
-		}
-		want("without tasks", nil, 0)
-		want("for a task that runs", queue(1), 2)
-		want("for tasks that fit on these three", queue(11), 0)
-		want("for five more", queue(5), 2)
-		if got := want("for a label", queue(1, where("gpu=yes")), 1); got[0].NodeID != "id20" {
-			t.Errorf("asks %v, want the node with the label", got)
-		}
-		want("while they prepare", nil, 0)
-
-		time.Sleep(time.Minute)
-		for number := range uint32(20) {
-			d.beat(number + 1)
-		}
-		want("if they take long", nil, 5) // four others, and the only one with the label again
-		if len(asked) != 9 {
-			t.Errorf("has asked %v, want 9 nodes", asked)
-		}
 	})
 }

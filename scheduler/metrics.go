@@ -405,7 +405,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 		gauge(schedulesDesc, float64(n), status)
 	}
 	load := t.placer.Summarize(t.workers.list(), time.Now())
-	placement.AddUnsent(&load, c.Unplaced())
+	load.AddNeeds(c.Unplaced())
 	for waitsFor, d := range map[string]placement.Demand{"room": load.Room, "node": load.Node} {
 		gauge(pendingDesc, float64(d.Tasks), waitsFor)
 		if load.HasNeeds {

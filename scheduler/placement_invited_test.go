@@ -127,10 +127,12 @@ func TestExplainInvited(t *testing.T) {
 				t.Errorf("got %v, want %q and %q", e, want, tt[2])
 			}
 		}
-		d.queueFor("ann", d.task("p.f"))
+		for range 3 { // the node has room for two
+			d.queueFor("ann", d.task("p.f"))
+		}
 		got := series(t, registry)
 		for name, want := range map[string]float64{
-			"resource_demand cpus node": 2, "resource_demand cpus room": 1, "tasks_pending node": 2, "tasks_pending room": 1,
+			"resource_demand cpus node": 2, "resource_demand cpus room": 1, "tasks_pending node": 2, "tasks_pending room": 3,
 		} {
 			if got["pytasks_"+name] != want {
 				t.Errorf("%s is %v, want %v", name, got["pytasks_"+name], want)

@@ -80,7 +80,7 @@ type LoaderConfig struct {
 	MayRun func(*taskpacks.Spec) bool
 	// User returns the record of a user, or nil. Without it, the cluster has no users.
 	User func(name string) *fsm.User
-	// OnDemand reports whether the leader says which scripts to prepare. Without it, the node prepares all.
+	// OnDemand reports whether scripts wait for Want. Without it, the node prepares all.
 	OnDemand func() bool
 }
 
@@ -96,10 +96,9 @@ type Loader struct {
 	wg               sync.WaitGroup
 	envIndex         atomic.Uint64 // see ObserveEnv
 
-	mu        sync.RWMutex
-	releases  map[string]*release  // by key; guarded by mu
-	requested map[string]time.Time // when the leader has asked for a script, by key; guarded by mu
-	prepared  time.Time            // when the first try to prepare a release last ended; guarded by mu
+	mu       sync.RWMutex
+	releases map[string]*release // by key; guarded by mu
+	prepared time.Time           // when the first try to prepare a release last ended; guarded by mu
 }
 
 // NewLoader returns a Loader.
@@ -107,7 +106,7 @@ func NewLoader(cfg LoaderConfig) *Loader {
 	return &Loader{
 		cfg: cfg, log: cfg.Logger.With("component", "packs"), releases: map[string]*release{},
 		stateChanged: make(chan struct{}, 1), nodePacksChanged: make(chan struct{}, 1),
-		preparing: make(chan struct{}, maxPreparing), requested: map[string]time.Time{},
+		preparing: make(chan struct{}, maxPreparing),
 	}
 }
 

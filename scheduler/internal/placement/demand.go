@@ -23,6 +23,8 @@ const (
 	startTime = 10 * time.Second
 	// The sample of the running tasks has up to sampledTasks from each of about sampledNodes.
 	sampledNodes, sampledTasks = 64, 8
+	// maxSlots is how many equal tasks one node counts for.
+	maxSlots = 1024
 )
 
 // Runs is the part of fsm.State that has the runs.
@@ -54,8 +56,8 @@ type survey struct {
 	clockMs int64 // by the members' clocks
 	kinds   map[Waiting]*tally
 	sources map[source]map[*tally]bool // the kinds that each was seen with
-	running map[*Worker][]*fsm.Task    // the sample
-	ages    map[string][]time.Duration // of the tasks in running, by type
+	ages    map[string][]time.Duration // of the running tasks, by type
+	oldest  time.Duration              // the highest of ages
 }
 
 // tally counts the tasks of one kind. The calls that share a process count singly here.
@@ -104,9 +106,8 @@ func (s *survey) sampleRunning(held map[string]bool) {
 		for j := 0; j < len(assigned); j += 1 + len(assigned)/(sampledTasks+1) {
 			if task, _ := s.state.TaskByKey(assigned[j].Key); task.GetStatus() == fsm.Status_STARTED && !held[task.Owner] {
 				s.note(task)
-				s.running[s.workers[i]] = append(s.running[s.workers[i]], task)
 				age := time.Duration(max(1, s.clockMs-task.AssignedMs)) * time.Millisecond
-				s.ages[task.Type] = append(s.ages[task.Type], age)
+				s.ages[task.Type], s.oldest = append(s.ages[task.Type], age), max(s.oldest, age)
 			}
 		}
 	}
@@ -184,36 +185,32 @@ func (s *survey) waiting(kind Waiting, t *tally) Waiting {
 }
 
 // addPace sets Slots and Each. Tasks are expected to keep the room that their type has now. If it has none, they get
-// that of the tasks in their way, as fast as those end.
+// that of the tasks in their way, which take as long as the oldest has.
 func (s *survey) addPace(t *Waiting) {
-	own, all, seen := 0, 0, 0
-	var inTheWay float64
+	own, all := 0, 0
 	for _, w := range s.workers {
 		if !s.mayServe(w, t) {
 			continue
 		}
-		count := 0
-		for _, n := range w.load {
-			count += n
+		fit, room, ofType := Waiting{Queue: t.Queue, Count: maxSlots}, w.Capacity, 0
+		for work, n := range w.load {
+			if work.Type == t.taskType {
+				ofType += n
+			}
 		}
-		fit, room := Waiting{Queue: t.Queue, Count: max(1, count)}, w.Capacity
 		n := fit.Take(&room)
-		own, all = own+min(n, t.places(w.countOf(t.taskType))), all+n
-		for _, task := range s.running[w] {
-			d, _ := s.lasts(task.Type)
-			inTheWay, seen = inTheWay+float64(d), seen+1
-		}
+		own, all = own+min(n, t.places(ofType)), all+n
 	}
 	t.Slots = own
 	if t.Each, _ = s.lasts(t.taskType); own == 0 {
-		t.Slots, t.Each = all, max(t.Each, time.Duration(inTheWay/float64(max(1, seen))))
+		t.Slots, t.Each = all, max(t.Each, s.oldest)
 	}
 }
 
-// AddUnsent adds what the calls need that programs have not sent. waiting is the result of Unplaced.
-func AddUnsent(s *Summary, waiting []Waiting) {
+// AddNeeds adds what the result of Unplaced needs to Room and Node. Unsent calls count if they are worth a machine.
+func (s *Summary) AddNeeds(waiting []Waiting) {
 	for _, t := range waiting {
-		d, n := &s.Room, float64(max(0, t.Wanted(FirstArrival)-max(0, t.Count-t.Unsent)))
+		d, n := &s.Room, float64(max(t.Count-t.Unsent, t.Wanted(FirstArrival)))
 		if t.Slots == 0 {
 			d = &s.Node
 		}

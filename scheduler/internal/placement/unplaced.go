@@ -56,14 +56,16 @@ func (t *Waiting) places(tasks int) int {
 }
 
 // Unplaced returns the tasks, sent or not, that their limits would let start, and for which no node has free resources.
-// The largest come first. clockMs is the time by the members' clocks.
+// The largest come first. clockMs is the time by the members' clocks. runs may be nil.
 func (p *Placer) Unplaced(workers []Worker, now time.Time, clockMs int64, runs Runs) (waiting []Waiting) {
 	s := &survey{
 		assigner: p.newAssigner(workers, now), clockMs: clockMs, kinds: map[Waiting]*tally{},
-		sources: map[source]map[*tally]bool{}, running: map[*Worker][]*fsm.Task{}, ages: map[string][]time.Duration{},
+		sources: map[source]map[*tally]bool{}, ages: map[string][]time.Duration{},
 	}
 	s.sampleRunning(s.countStartable())
-	s.addUnsent(runs)
+	if runs != nil {
+		s.addUnsent(runs)
+	}
 	for kind, t := range s.kinds {
 		waiting = append(waiting, s.waiting(kind, t))
 	}
@@ -75,7 +77,7 @@ func (p *Placer) Unplaced(workers []Worker, now time.Time, clockMs int64, runs R
 		free := w.free()
 		for i := 0; i < len(waiting) && free.CPU > 0; i++ {
 			if t := &waiting[i]; s.mayServe(w, t) {
-				t.Slots += t.Take(&free)
+				t.Take(&free)
 			}
 		}
 	}
