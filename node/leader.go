@@ -8,10 +8,12 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"pytasks/cluster"
 	"pytasks/fsm"
+	"pytasks/node/packs"
 	"pytasks/scheduler"
 )
 
@@ -19,7 +21,7 @@ import (
 // backend has those that serve the API.
 const (
 	methodDo          = "do"        // Batch -> Outcomes, on the leader
-	methodHeartbeat   = "heartbeat" // Heartbeat -> index that the leader has applied, on the leader
+	methodHeartbeat   = "heartbeat" // Heartbeat -> see answerHeartbeat, on the leader
 	methodNotice      = "nudge"     // AssignmentNotice -> nothing, on any node
 	methodWaitApplied = "apply"     // log index -> nothing, once the node has applied it, on any node
 	methodEnvIndex    = "envindex"  // nothing -> index of the last change of a variable, on the leader
@@ -31,6 +33,11 @@ type leader struct {
 	link  *link
 	sched *scheduler.Scheduler // of this node
 	fault fsm.Fault            // nil in production
+
+	catalog    *packs.Catalog
+	packs      *packs.Loader
+	offers     packs.Offers
+	diskBudget atomic.Int64 // the last known result of Scheduler.DiskBudget on a leader
 }
 
 // Do executes commands on the leader; see fsm.Log.
@@ -73,7 +80,9 @@ func (l *leader) now() int64 { return cmp.Or(l.sched.Time(), l.link.state.Now())
 func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64, err error) {
 	h.TimeMs, h.Load = l.sched.Time(), new(uint32(l.link.Load()))
 	if l.link.IsLeader() {
-		return l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
+		index, err = l.link.noteHeartbeat(l.link.self, h), l.sched.Heartbeat(h)
+		l.accept(l.sched.DiskBudget(), l.scriptsFor(h)) // only here, because DiskBudget looks at all nodes
+		return index, err
 	}
 	body, err := h.MarshalVT()
 	if err != nil {
@@ -86,10 +95,46 @@ func (l *leader) heartbeat(ctx context.Context, h *fsm.Heartbeat) (index uint64,
 	if err != nil {
 		return 0, err
 	}
-	if len(answer) != 8 {
-		return 0, fmt.Errorf("answer to heartbeat has %d bytes, want 8", len(answer))
+	if len(answer) < 8 {
+		return 0, fmt.Errorf("answer to heartbeat has %d bytes, want at least 8", len(answer))
+	}
+	if len(answer) >= 16 {
+		l.accept(int64(binary.BigEndian.Uint64(answer[8:])), strings.Fields(string(answer[16:])))
 	}
 	return binary.BigEndian.Uint64(answer), nil
+}
+
+// answerHeartbeat returns the index that the leader has applied. At level 6, the disk budget follows, and the scripts that
+// the node should prepare. Older nodes would refuse a longer answer.
+func (l *leader) answerHeartbeat(from string, h *fsm.Heartbeat) []byte {
+	answer := binary.BigEndian.AppendUint64(nil, l.link.noteHeartbeat(from, h))
+	if l.link.state.Level() < fsm.Level6 {
+		return answer
+	}
+	answer = binary.BigEndian.AppendUint64(answer, uint64(l.diskBudget.Load()))
+	return append(answer, strings.Join(l.scriptsFor(h), " ")...)
+}
+
+func (l *leader) scriptsFor(h *fsm.Heartbeat) []string {
+	return l.offers.For(l.link.state.Node(h.NodeBoot.GetNode()), l.link.state.PendingCounts(), l.catalog)
+}
+
+// accept takes what the leader has answered to a heartbeat. A budget of 0 is unknown.
+func (l *leader) accept(diskBudget int64, scripts []string) {
+	if diskBudget > 0 && l.link.state.Level() >= fsm.Level6 { // below that, the nodes could not agree on it
+		l.diskBudget.Store(diskBudget)
+	}
+	for _, key := range scripts {
+		l.packs.Want(key)
+	}
+}
+
+// fileLimit returns the size of the largest file that a task may take or return now, in bytes.
+func (n *Node) fileLimit() int64 { return n.cfg.FileLimit(n.leader.diskBudget.Load()) }
+
+// uploadQuota returns the present limits for the uploads of each user and of all users, in bytes.
+func (n *Node) uploadQuota() (perUser, total int64) {
+	return n.cfg.UploadQuotaFor(n.leader.diskBudget.Load())
 }
 
 // CheckLevel refuses commands that not every node can apply yet, and names those nodes; see
@@ -152,7 +197,7 @@ func (l *leader) handlers(acceptNotice func(*fsm.AssignmentNotice)) map[string]c
 			if err := l.sched.Heartbeat(h); err != nil {
 				return nil, err
 			}
-			return binary.BigEndian.AppendUint64(nil, l.link.noteHeartbeat(from, h)), nil
+			return l.answerHeartbeat(from, h), nil
 		},
 		methodNotice: func(_ context.Context, _ string, body []byte) ([]byte, error) {
 			n := new(fsm.AssignmentNotice)

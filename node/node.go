@@ -244,8 +244,21 @@ func (n *Node) observe(c fsm.Changes) {
 	n.guard.Observe(c)
 	n.exec.Observe(c)
 	n.sched.Observe(c)
+	n.wantScripts(c.Tasks)
 	if c.Nodes || c.Reset {
 		n.drainer.notify()
+	}
+}
+
+// wantScripts prepares the scripts of new tasks. Those from before this boot are history that the node catches up on.
+func (n *Node) wantScripts(changes []fsm.Change) {
+	last := ""
+	for _, c := range changes {
+		if t := c.New; c.Old == nil && t.Release != last && taskpacks.IsScript(t.Release) {
+			if last = t.Release; n.state.NodeByID(n.dir.ID).GetBoot() == n.dir.Boot {
+				n.packs.Want(fsm.PackKey(t.Type, t.Release))
+			}
+		}
 	}
 }
 
