@@ -137,7 +137,7 @@ func (n *Node) openBlobs() error {
 		return err
 	}
 	n.values, err = values.Open(values.Config{
-		Dir: dir, NodeID: n.dir.ID, MaxFile: n.cfg.MaxFile, CheckSpace: n.disk.ReserveSpare, IsInvited: n.isInvited,
+		Dir: dir, NodeID: n.dir.ID, MaxFile: n.fileLimit, CheckSpace: n.disk.ReserveSpare, IsInvited: n.isInvited,
 		State: n.state, Cluster: n.link, Logger: n.log,
 	})
 	return err
@@ -237,8 +237,11 @@ func (n *Node) openPacks() (err error) {
 			return n.blobs.OpenFrom(ctx, d, size, n.link.spreaders)
 		},
 		Dir: dirs["packs"], Timeout: n.cfg.PackTimeout, MayRun: n.mayRun, User: n.state.User, Logger: n.log,
-		Known: func(taskType string) []string { return n.env.Known(taskType) }, // n.env does not exist yet
+		// Older leaders offer no scripts, and an invited node hears only of those that it needs.
+		OnDemand: func() bool { return n.state.Level() >= fsm.Level6 && !n.isInvited() },
+		Known:    func(taskType string) []string { return n.env.Known(taskType) }, // n.env does not exist yet
 	})
+	n.leader.catalog, n.leader.packs = n.catalog, n.packs
 	return nil
 }
 
@@ -387,9 +390,10 @@ func (n *Node) openPools() (err error) {
 // openExecutor creates the executor, which runs the tasks that the log assigns to this node.
 func (n *Node) openExecutor() error {
 	n.tasks = storage.NewQueue(n.queue, n.blobs, n.state)
-	n.files = storage.NewFiles(n.blobs, n.queue, n.state, n.cfg.MaxFile)
+	n.files = storage.NewFiles(n.blobs, n.queue, n.state, n.fileLimit())
 	perUser, total := n.cfg.UploadQuota()
 	n.files.Quota = storage.NewQuota(perUser, total, n.state.Uploaded)
+	n.files.Limit, n.files.Quota.Limits = n.fileLimit, n.uploadQuota
 	n.files.Quota.TasksHaveFiles = n.state.TasksHaveFiles
 	stepReader := results.Reader{State: n.state, Blobs: n.blobs, Found: new(results.Found)}
 	n.exec = executor.New(executor.Config{

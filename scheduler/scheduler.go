@@ -274,18 +274,6 @@ func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 	return leader.Explain(task)
 }
 
-// Waiting is a number of equal tasks that wait for a node.
-type Waiting = placement.Waiting
-
-// Unplaced returns the tasks that would start at once on more nodes, nil if this node is not the leader.
-func (s *Scheduler) Unplaced() []Waiting {
-	t := s.term.Load()
-	if t == nil || t.isPaused() {
-		return nil
-	}
-	return t.placer.Unplaced(t.workers.list(), time.Now())
-}
-
 // WhyNoNode says why no live node could run a task, even if it had nothing else to do. It returns ""
 // if one could.
 func WhyNoNode(nodes []*fsm.Node, where string, needs fsm.Amounts) string {

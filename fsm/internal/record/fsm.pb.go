@@ -2117,14 +2117,16 @@ func (x *RunReport) GetProgramTask() string {
 
 // RunProgram is what a program knows about its run.
 type RunProgram struct {
-	state         protoimpl.MessageState `protogen:"open.v1"`
-	Total         int64                  `protobuf:"varint,1,opt,name=total,proto3" json:"total,omitempty"`                                // calls; 0 if it does not know
-	Reused        int64                  `protobuf:"varint,2,opt,name=reused,proto3" json:"reused,omitempty"`                              // results that it has taken from the tasks of earlier starts
-	Failed        int64                  `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`                              // calls that have failed without a task of this start
-	Dropped       int64                  `protobuf:"varint,4,opt,name=dropped,proto3" json:"dropped,omitempty"`                            // calls that it will never send
-	PreparingMs   int64                  `protobuf:"varint,5,opt,name=preparing_ms,json=preparingMs,proto3" json:"preparing_ms,omitempty"` // how long it has waited until the cluster had its code
-	UploadingMs   int64                  `protobuf:"varint,6,opt,name=uploading_ms,json=uploadingMs,proto3" json:"uploading_ms,omitempty"`
-	Correction    *RunCorrection         `protobuf:"bytes,7,opt,name=correction,proto3" json:"correction,omitempty"`
+	state       protoimpl.MessageState `protogen:"open.v1"`
+	Total       int64                  `protobuf:"varint,1,opt,name=total,proto3" json:"total,omitempty"`                                // calls; 0 if it does not know
+	Reused      int64                  `protobuf:"varint,2,opt,name=reused,proto3" json:"reused,omitempty"`                              // results that it has taken from the tasks of earlier starts
+	Failed      int64                  `protobuf:"varint,3,opt,name=failed,proto3" json:"failed,omitempty"`                              // calls that have failed without a task of this start
+	Dropped     int64                  `protobuf:"varint,4,opt,name=dropped,proto3" json:"dropped,omitempty"`                            // calls that it will never send
+	PreparingMs int64                  `protobuf:"varint,5,opt,name=preparing_ms,json=preparingMs,proto3" json:"preparing_ms,omitempty"` // how long it has waited until the cluster had its code
+	UploadingMs int64                  `protobuf:"varint,6,opt,name=uploading_ms,json=uploadingMs,proto3" json:"uploading_ms,omitempty"`
+	Correction  *RunCorrection         `protobuf:"bytes,7,opt,name=correction,proto3" json:"correction,omitempty"`
+	// How many tasks it would have at once on a larger cluster; 0 if it holds none back for lack of room.
+	Parallel      int64 `protobuf:"varint,8,opt,name=parallel,proto3" json:"parallel,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2206,6 +2208,13 @@ func (x *RunProgram) GetCorrection() *RunCorrection {
 		return x.Correction
 	}
 	return nil
+}
+
+func (x *RunProgram) GetParallel() int64 {
+	if x != nil {
+		return x.Parallel
+	}
+	return 0
 }
 
 // RunCorrection is what to add to the counts of a run's calls. They are counted by task, but a program may take some
@@ -9427,6 +9436,7 @@ type Run struct {
 	Subtasks     *Ended      `protobuf:"bytes,13,opt,name=subtasks,proto3" json:"subtasks,omitempty"`
 	Used         *Used       `protobuf:"bytes,14,opt,name=used,proto3" json:"used,omitempty"`
 	Program      *RunProgram `protobuf:"bytes,15,opt,name=program,proto3" json:"program,omitempty"`
+	ReportedMs   int64       `protobuf:"varint,21,opt,name=reported_ms,json=reportedMs,proto3" json:"reported_ms,omitempty"`       // when its program last reported RunProgram.parallel, by the members' clocks
 	Fetched      bool        `protobuf:"varint,16,opt,name=fetched,proto3" json:"fetched,omitempty"`                               // see RunReport
 	DeletedEarly int64       `protobuf:"varint,17,opt,name=deleted_early,json=deletedEarly,proto3" json:"deleted_early,omitempty"` // tasks that purges have deleted to make room
 	// The entries in its archive, of all starts: see archive.go. They count until a purge removes them, even if a user
@@ -9592,6 +9602,13 @@ func (x *Run) GetProgram() *RunProgram {
 		return x.Program
 	}
 	return nil
+}
+
+func (x *Run) GetReportedMs() int64 {
+	if x != nil {
+		return x.ReportedMs
+	}
+	return 0
 }
 
 func (x *Run) GetFetched() bool {
@@ -13300,7 +13317,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06age_ms\x18\x03 \x01(\x03R\x05ageMs\x121\n" +
 	"\aprogram\x18\x04 \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x1e\n" +
 	"\afetched\x18\x05 \x01(\bB\x04\xc0\x8b$\x05R\afetched\x12'\n" +
-	"\fprogram_task\x18\x06 \x01(\tB\x04\xc0\x8b$\x06R\vprogramTask\"\xf4\x01\n" +
+	"\fprogram_task\x18\x06 \x01(\tB\x04\xc0\x8b$\x06R\vprogramTask\"\x96\x02\n" +
 	"\n" +
 	"RunProgram\x12\x14\n" +
 	"\x05total\x18\x01 \x01(\x03R\x05total\x12\x16\n" +
@@ -13311,7 +13328,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\fuploading_ms\x18\x06 \x01(\x03R\vuploadingMs\x12@\n" +
 	"\n" +
 	"correction\x18\a \x01(\v2\x1a.pytasks.fsm.RunCorrectionB\x04\xc0\x8b$\x05R\n" +
-	"correction\"\x8b\x01\n" +
+	"correction\x12 \n" +
+	"\bparallel\x18\b \x01(\x03B\x04\xc0\x8b$\x06R\bparallel\"\x8b\x01\n" +
 	"\rRunCorrection\x12\x18\n" +
 	"\x04done\x18\x01 \x01(\x12B\x04\xc0\x8b$\x05R\x04done\x12\x1c\n" +
 	"\x06failed\x18\x02 \x01(\x12B\x04\xc0\x8b$\x05R\x06failed\x12\"\n" +
@@ -13928,7 +13946,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\apath_us\x18\b \x01(\x03R\x06pathUs\x12\x19\n" +
 	"\bshare_us\x18\t \x01(\x03R\ashareUs\"4\n" +
 	"\x06Inputs\x12*\n" +
-	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xa4\x06\n" +
+	"\x06inputs\x18\x01 \x03(\v2\x12.pytasks.fsm.InputR\x06inputs\"\xc5\x06\n" +
 	"\x03Run\x12\x14\n" +
 	"\x05owner\x18\x01 \x01(\tR\x05owner\x12\x12\n" +
 	"\x04name\x18\x02 \x01(\tR\x04name\x12\x16\n" +
@@ -13950,7 +13968,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05calls\x18\f \x01(\v2\x12.pytasks.fsm.EndedR\x05calls\x12.\n" +
 	"\bsubtasks\x18\r \x01(\v2\x12.pytasks.fsm.EndedR\bsubtasks\x12%\n" +
 	"\x04used\x18\x0e \x01(\v2\x11.pytasks.fsm.UsedR\x04used\x121\n" +
-	"\aprogram\x18\x0f \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x18\n" +
+	"\aprogram\x18\x0f \x01(\v2\x17.pytasks.fsm.RunProgramR\aprogram\x12\x1f\n" +
+	"\vreported_ms\x18\x15 \x01(\x03R\n" +
+	"reportedMs\x12\x18\n" +
 	"\afetched\x18\x10 \x01(\bR\afetched\x12#\n" +
 	"\rdeleted_early\x18\x11 \x01(\x03R\fdeletedEarly\x12%\n" +
 	"\x0earchived_tasks\x18\x12 \x01(\x03R\rarchivedTasks\x12%\n" +

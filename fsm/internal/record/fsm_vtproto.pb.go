@@ -2171,6 +2171,11 @@ func (m *RunProgram) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.Parallel != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Parallel))
+		i--
+		dAtA[i] = 0x40
+	}
 	if m.Correction != nil {
 		size, err := m.Correction.MarshalToSizedBufferVT(dAtA[:i])
 		if err != nil {
@@ -8886,6 +8891,13 @@ func (m *Run) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xf2
 	}
+	if m.ReportedMs != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ReportedMs))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xa8
+	}
 	if m.ArchivedFileBytes != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.ArchivedFileBytes))
 		i--
@@ -13246,6 +13258,9 @@ func (m *RunProgram) SizeVT() (n int) {
 		l = m.Correction.SizeVT()
 		n += 1 + l + protohelpers.SizeOfVarint(uint64(l))
 	}
+	if m.Parallel != 0 {
+		n += 1 + protohelpers.SizeOfVarint(uint64(m.Parallel))
+	}
 	n += len(m.unknownFields)
 	return n
 }
@@ -15977,6 +15992,9 @@ func (m *Run) SizeVT() (n int) {
 	}
 	if m.ArchivedFileBytes != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.ArchivedFileBytes))
+	}
+	if m.ReportedMs != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.ReportedMs))
 	}
 	l = len(m.ProgramTask)
 	if l > 0 {
@@ -22380,6 +22398,25 @@ func (m *RunProgram) UnmarshalVT(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Parallel", wireType)
+			}
+			m.Parallel = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Parallel |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -40311,6 +40348,25 @@ func (m *Run) UnmarshalVT(dAtA []byte) error {
 					break
 				}
 			}
+		case 21:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ReportedMs", wireType)
+			}
+			m.ReportedMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.ReportedMs |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		case 30:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field ProgramTask", wireType)
@@ -54356,6 +54412,25 @@ func (m *RunProgram) UnmarshalVTUnsafe(dAtA []byte) error {
 				return err
 			}
 			iNdEx = postIndex
+		case 8:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field Parallel", wireType)
+			}
+			m.Parallel = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.Parallel |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
 		default:
 			iNdEx = preIndex
 			skippy, err := protohelpers.Skip(dAtA[iNdEx:])
@@ -72563,6 +72638,25 @@ func (m *Run) UnmarshalVTUnsafe(dAtA []byte) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.ArchivedFileBytes |= int64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 21:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field ReportedMs", wireType)
+			}
+			m.ReportedMs = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.ReportedMs |= int64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

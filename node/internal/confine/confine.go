@@ -36,7 +36,7 @@ var methods = map[string]methodCheck{
 	"light.follow": (*Guard).follow, "light.read": (*Guard).readRecords, "light.hurry": (*Guard).allow,
 	"blob.read": (*Guard).readBlob, "blob.keep": (*Guard).keepBlob, "blob.put": (*Guard).putBlob,
 	values.MethodRead: (*Guard).readValue, values.MethodInputs: (*Guard).readInputs,
-	values.MethodUnwanted: nil, values.MethodFetch: nil,
+	values.MethodUnwanted: nil, values.MethodFetch: nil, values.MethodFind: nil,
 	folders.MethodRead: (*Guard).readFolder, folders.MethodKeep: nil, folders.MethodSees: nil,
 	outside.MethodCheck: nil,
 	// Package cluster answers these itself: the leader's log index, and who holds the log.
@@ -79,7 +79,7 @@ type Config struct {
 	OpenVariable func(*fsm.EnvVariable) *fsm.EnvVariable
 	// MaxFile limits a file from an invited node, and MaxUnclaimed all blobs that it has sent and that no task
 	// refers to yet. Both are in bytes.
-	MaxFile, MaxUnclaimed int64
+	MaxFile, MaxUnclaimed func() int64
 }
 
 // Guard answers the calls of invited nodes. It is safe for concurrent use.

@@ -94,7 +94,7 @@ func (g *Guard) obtain(ctx context.Context, from string, d blob.Digest, size int
 			return err
 		}
 	}
-	if size < 0 || size > max(g.cfg.MaxFile, maxValue) {
+	if size < 0 || size > max(g.cfg.MaxFile(), maxValue) {
 		return fsm.ErrTooLarge
 	}
 	// A node that asks again, or whose result reaches the leader before its blob, waits for the same transfer.
@@ -138,7 +138,7 @@ func (g *Guard) receive(ctx context.Context, n *guest, d blob.Digest, size int64
 	n.mu.Unlock()
 	var got *fsm.Blob
 	err := error(fsm.ErrTooLarge)
-	if total <= g.cfg.MaxUnclaimed {
+	if total <= g.cfg.MaxUnclaimed() {
 		got, err = g.save(ctx, n.id, d, size, content)
 	}
 	n.mu.Lock()

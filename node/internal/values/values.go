@@ -36,7 +36,7 @@ const (
 type Config struct {
 	Dir     string // an empty folder on the disk of the workers' files
 	NodeID  string
-	MaxFile int64 // limits a blob, in bytes
+	MaxFile func() int64 // limits a blob, in bytes
 	// CheckSpace returns fsm.ErrDiskFull if so many more bytes would leave too little for the rest of the cluster.
 	CheckSpace func(size int64) error
 	// IsInvited reports whether this node is an invited one. Other nodes do not ask those for data, and they ask only
@@ -87,6 +87,7 @@ func Open(cfg Config) (*Store, error) {
 	}
 	s.copies.SetLimit(parallelCopies)
 	s.replicator = &blob.Replicator{Store: blobs, Call: s.callRead, CheckSpace: s.awaitSpace}
+	s.replicator.Direct = blob.DirectOf(cfg.Cluster)
 	return s, nil
 }
 
@@ -104,7 +105,7 @@ func (s *Store) Save(r io.Reader) (b *fsm.Blob, release func(), err error) {
 	var began uint64
 	// Space is checked first of all, and never after the blob is stored. So each check counts as a new beginning.
 	// Otherwise this call would keep the very blobs whose space it waits for: see remove.
-	b, err = storage.SaveFile(s.blobs, r, s.cfg.MaxFile, func(size int64) error {
+	b, err = storage.SaveFile(s.blobs, r, s.cfg.MaxFile(), func(size int64) error {
 		s.mu.Lock()
 		delete(s.saving, began)
 		s.mu.Unlock()

@@ -85,7 +85,7 @@ func testNetwork(t *testing.T, test func(t *testing.T, n *network, a, b *Store))
 		defer n.state.Close()
 		for _, id := range []string{"leader", "a", "b"} {
 			s, err := Open(Config{
-				Dir: t.TempDir(), NodeID: id, MaxFile: 100, IsInvited: func() bool { return false },
+				Dir: t.TempDir(), NodeID: id, MaxFile: func() int64 { return 100 }, IsInvited: func() bool { return false },
 				State: n.state, Cluster: endpoint{n, id}, Logger: slog.New(slog.DiscardHandler),
 				CheckSpace: func(int64) error {
 					if n.stores[id].Bytes() >= diskSize {

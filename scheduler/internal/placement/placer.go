@@ -218,7 +218,7 @@ type Demand struct {
 	MilliCPUs, Memory, GPUs float64 // the sums can exceed 64 bits
 }
 
-// Summarize returns the load of the cluster.
+// Summarize returns the load of the cluster, without what Summary.AddNeeds adds.
 func (p *Placer) Summarize(workers []Worker, now time.Time) Summary {
 	a, startable := p.newAssigner(workers, now), p.state.StartableLines()
 	s := Summary{HasNeeds: startable != nil}
@@ -234,32 +234,11 @@ func (p *Placer) Summarize(workers []Worker, now time.Time) Summary {
 			s.Node.Tasks += n
 		}
 	}
-	type kind struct {
-		queue fsm.QueueKey
-		*Demand
-	}
-	counts := map[kind]int{}
 	for line, n := range startable {
-		d, able := &s.Room, a.ableFor(line.Queue, line.Owner, 0)
-		// If a node has room and the tasks still wait, they are too long for it, and for more of its kind.
-		tooLong := func(w *Worker) bool { return w.HasTimeLimit && w.hasRoom(line.Queue, pace{}) }
-		if len(able) == 0 || slices.ContainsFunc(able, tooLong) {
-			d = &s.Node
-		}
-		if len(able) == 0 && len(a.ableTo(line.Queue)) > 0 { // all of these serve other users
+		if len(a.ableFor(line.Queue, line.Owner, 0)) == 0 && len(a.ableTo(line.Queue)) > 0 { // all serve other users
 			moved := min(n, s.Room.Tasks)
 			s.Room.Tasks, s.Node.Tasks = s.Room.Tasks-moved, s.Node.Tasks+moved
 		}
-		counts[kind{line.Queue, d}] += n
-	}
-	for k, n := range counts {
-		queue, d := k.queue, k.Demand
-		if queue.Group.Size > 0 {
-			n = groupOf(queue).processesFor(n)
-		}
-		d.MilliCPUs += float64(n) * float64(queue.Needs.CPU)
-		d.Memory += float64(n) * float64(queue.Needs.Memory)
-		d.GPUs += float64(n) * float64(queue.Needs.MilliGPUs()) / wholeCard
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
