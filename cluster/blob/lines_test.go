@@ -111,6 +111,29 @@ func TestLine(t *testing.T) {
 	}
 }
 
+// TestStalledHeadOfEarlyCopy: the first voter stops near the end of a blob whose size the second does not know. The second
+// does not wait until the first counts as silent.
+func TestStalledHeadOfEarlyCopy(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, ids, content := newNetwork(t, "origin", "a", "b"), []string{"a", "b"}, randomBytes(6*chunk)
+		n.limitLinks(func(ctx context.Context, id string, _ int, answer []byte) ([]byte, error) {
+			if id != "origin" {
+				<-ctx.Done()
+				return nil, ctx.Err()
+			}
+			return answer, nil
+		})
+		origin, began := n.replicators["origin"], time.Now()
+		d, size, err := origin.Spreading(ids, true).Put(bytes.NewReader(content), 1<<30)
+		if synctest.Wait(); err == nil {
+			err = origin.Replicate(t.Context(), d, size, ids, atLeast(2))
+		}
+		if took := time.Since(began); err != nil || took > maxStall/4 {
+			t.Errorf("got %v after %v of simulated time, want both copies within %v", err, took, maxStall/4)
+		}
+	})
+}
+
 // TestOriginWithoutLines: a node before level 6 refuses the mark, and still sends the blob.
 func TestOriginWithoutLines(t *testing.T) {
 	n, text := newNetwork(t, "old", "a"), string(randomBytes(minRelayed+1))

@@ -64,7 +64,11 @@ func (s *Store) matches(ctx context.Context, d Digest, path string, origin ReadC
 // sumOf returns the SHA-256 of a stored blob, which it computes once.
 func (s *Store) sumOf(d Digest) ([]byte, error) {
 	sum, _ := s.sums.LoadOrStore(d, sync.OnceValues(func() ([]byte, error) { return s.sumFile(s.path(d)) }))
-	return sum.(func() ([]byte, error))()
+	got, err := sum.(func() ([]byte, error))()
+	if err != nil {
+		s.sums.Delete(d)
+	}
+	return got, err
 }
 
 func (s *Store) sumFile(path string) ([]byte, error) {

@@ -88,7 +88,7 @@ func (r *Route) Read(ctx context.Context, request []byte, accept func(answer []b
 		err := readOrigin(marked(request, r.contact, markJoin))
 		switch code := rpc.CodeOf(err); {
 		case code == codeReferred:
-			r.follow(err)
+			r.follow(err, request)
 		case err == nil || code != rpc.ErrInternal.Code(): // nodes before level 6 refuse the mark without a code
 			return err
 		}
@@ -108,8 +108,8 @@ func (r *Route) askOrigin(ctx context.Context, body []byte) ([]byte, error) {
 	return r.cfg.Call(ctx, r.cfg.Origin, r.cfg.Method, body)
 }
 
-// follow takes the sources in a referral, unless it has some.
-func (r *Route) follow(referral error) {
+// follow takes the sources in the referral for a request, unless it has some.
+func (r *Route) follow(referral error, request []byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var sources []string
@@ -129,9 +129,9 @@ func (r *Route) follow(referral error) {
 	r.work.Go(func() { // hops no longer changes
 		for i, h := range r.hops {
 			if i+1 < len(r.hops) {
-				r.watch(h, r.hops[i+1].call)
+				r.watch(h, r.hops[i+1].call, request)
 			} else {
-				r.watch(h, r.askOrigin)
+				r.watch(h, r.askOrigin, request)
 			}
 		}
 	})
@@ -156,8 +156,8 @@ func (h *hop) read(ctx context.Context, request []byte) ([]byte, error) {
 }
 
 // watch skips a node as soon as the next one proves to be much faster. In a line that flows, that one does not have the
-// bytes of Ahead yet, so a probe costs nothing.
-func (r *Route) watch(h *hop, next ask) {
+// bytes of Ahead yet, so a probe costs nothing. If those are past the end, it has everything, and gets the first request.
+func (r *Route) watch(h *hop, next ask, first []byte) {
 	for pause := firstProbe; ; pause *= 2 {
 		r.arrived.Store(0)
 		select {
@@ -168,6 +168,9 @@ func (r *Route) watch(h *hop, next ask) {
 		ctx, cancel := context.WithTimeout(h.skipped, pause/muchFaster)
 		began := time.Now()
 		answer, err := next(ctx, r.cfg.Ahead())
+		if err == nil && len(answer) == 0 {
+			answer, err = next(ctx, first)
+		}
 		cancel()
 		took := time.Since(began)
 		expected := float64(r.arrived.Load()) * took.Seconds() / (pause + took).Seconds() // from h, in that time
