@@ -123,7 +123,11 @@ func (s *Store) askToFetch(ctx context.Context, id string, in *fsm.Input) error 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, callTimeout+blob.TransferTime(in.ResultBlob.Size))
+	var size int64
+	for _, b := range in.Blobs() {
+		size += b.Size
+	}
+	ctx, cancel := context.WithTimeout(ctx, callTimeout+blob.TransferTime(size))
 	defer cancel()
 	if _, err = s.cfg.Cluster.Call(ctx, id, MethodFetch, body); err != nil {
 		return fmt.Errorf("node %s could not get the value either: %v", id, err) // its full disk must not look like ours
@@ -131,11 +135,12 @@ func (s *Store) askToFetch(ctx context.Context, id string, in *fsm.Input) error 
 	return nil
 }
 
-// handleFetch gets one blob of a value. The copy stays until the value is unwanted.
+// handleFetch gets blobs of a value. The copy stays until the value is unwanted.
 func (s *Store) handleFetch(ctx context.Context, _ string, body []byte) ([]byte, error) {
 	in := new(fsm.Input)
 	err := in.UnmarshalVT(body)
-	if err != nil || len(in.Key) != keyLen || len(in.ResultBlob.GetDigest()) != len(blob.Digest{}) || in.Files != nil {
+	isInvalid := func(b *fsm.Blob) bool { return len(b.GetDigest()) != len(blob.Digest{}) }
+	if err != nil || len(in.Key) != keyLen || len(in.Blobs()) == 0 || slices.ContainsFunc(in.Blobs(), isInvalid) {
 		return nil, fsm.ErrInvalid
 	}
 	release, err := s.fetchInput(ctx, in, false)

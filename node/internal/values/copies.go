@@ -166,13 +166,12 @@ func (s *Store) startCopy(ctx context.Context, key fsm.Key, v *value) {
 	digests := slices.Collect(maps.Keys(v.blobs))
 	v.isCopying = s.copies.TryGo(func() error {
 		if peers := s.cfg.Cluster.Peers(); len(peers) > 0 {
-			peer := peers[rand.IntN(len(peers))]
+			in := &fsm.Input{Key: key[:], Holder: s.cfg.NodeID} // one call, or a part of the value would count as a copy
 			for _, d := range digests {
-				b := &fsm.Blob{Digest: d[:], Size: s.blobs.SizeOf(d)}
-				if err := s.askToFetch(ctx, peer, &fsm.Input{Key: key[:], Holder: s.cfg.NodeID, ResultBlob: b}); err != nil {
-					s.log.Debug("could not copy an intermediate value", "task", key.String(), "err", err)
-					break
-				}
+				in.Files = append(in.Files, &fsm.File{Blob: &fsm.Blob{Digest: d[:], Size: s.blobs.SizeOf(d)}})
+			}
+			if err := s.askToFetch(ctx, peers[rand.IntN(len(peers))], in); err != nil {
+				s.log.Debug("could not copy an intermediate value", "task", key.String(), "err", err)
 			}
 		}
 		s.mu.Lock()
