@@ -116,7 +116,7 @@ func (l *leader) answerHeartbeat(from string, h *fsm.Heartbeat) []byte {
 }
 
 func (l *leader) scriptsFor(h *fsm.Heartbeat) []string {
-	return l.offers.For(l.link.state.Node(h.NodeBoot.GetNode()), l.link.state.PendingCounts(), l.catalog)
+	return l.offers.For(l.link.state.Node(h.NodeBoot.GetNode()), l.link.state, l.catalog)
 }
 
 // accept takes what the leader has answered to a heartbeat. A budget of 0 is unknown.
