@@ -76,7 +76,9 @@ func (c *CLI) packListCommand() *cobra.Command {
 			nodes := fmt.Sprintf("%d of %d nodes", ready, len(p.Nodes))
 			kind := p.Kind
 			if p.Script {
-				kind += " script"
+				if kind += " script"; len(p.Nodes) == 0 {
+					nodes = "when needed"
+				}
 			}
 			return []string{p.Name, release, kind, fmt.Sprint(len(p.Tasks)), nodes, p.Description}
 		})
