@@ -33,7 +33,7 @@ func TestCommandsAreClassified(t *testing.T) {
 		t.Errorf("got %d rows for %d commands", len(commands), kinds.Len())
 	}
 	const want = `
-finish(key attempt result error(type message traceback exception) reason run_us permanent retry_in_ms log result_blob wants_retry retry_after_ms files again(delay_ms args args_blob after set_priority priority set_where where timeout_ms) aborted usage(worker queued_us environment_us import_us transfer_us compute_us cpu_us memory succeeded failed crowded reads gpu_us gpu_busy_us gpu_memory outside) held(value(digest size checksum) files node_boot depth) args)
+finish(key attempt result error(type message traceback exception) reason run_us permanent retry_in_ms log result_blob wants_retry retry_after_ms files again(delay_ms args args_blob after set_priority priority set_where where timeout_ms) aborted usage(worker queued_us environment_us import_us transfer_us compute_us cpu_us memory succeeded failed crowded reads gpu_us gpu_busy_us gpu_memory outside) held(value(digest size checksum) files node_boot depth path_us share_us copied) args)
 requeue(key attempt reason lost(key remade) unchanged)
 node_up(id name boot slots packs http version labels(key value removed) isolation(layers gaps hides_files) resources(cpu_milli memory gpus concurrency group gpu_share) temporary invited platform(name libc pythons cuda))
 node_down(node_boot reason forget)
