@@ -113,3 +113,23 @@ func TestUnsentCallsNeedTheirProgram(t *testing.T) {
 		check("once the run is cancelled", 2)
 	})
 }
+
+// TestUnqueuedParts: four parts of a second each are over before a machine comes, unless their step has many more.
+func TestUnqueuedParts(t *testing.T) {
+	for total, want := range map[uint32]int{4: 0, 100_000: 2} {
+		synctest.Test(t, func(t *testing.T) {
+			d, start := newMapDesk(t), startWorkflow(1)
+			d.teach(d.leader, "p.f", time.Second)
+			start.GetWorkflowStart().Steps[0].Step.Each = []byte("[]")
+			step, parts := workflowKey.At(1), fsm.Key{0: 2}
+			d.leader.commit(asked(start, &fsm.Command{Kind: &fsm.Command_StepRun{StepRun: &fsm.StepRun{
+				Key: step[:], FirstKey: parts[:], Total: total, Until: 4,
+				NewParts: []*fsm.NewPart{{Part: 0}, {Part: 1}, {Part: 2}, {Part: 3}},
+			}}}))
+			d.leader.commit()
+			if got := d.wanted(FirstArrival); got != want {
+				t.Errorf("of %d parts, %d want a new machine, want %d; waiting: %+v", total, got, want, d.Unplaced())
+			}
+		})
+	}
+}
