@@ -393,7 +393,8 @@ func (n *Node) openExecutor() error {
 	n.files = storage.NewFiles(n.blobs, n.queue, n.state, n.fileLimit())
 	perUser, total := n.cfg.UploadQuota()
 	n.files.Quota = storage.NewQuota(perUser, total, n.state.Uploaded)
-	n.files.Limit, n.files.Quota.Limits = n.fileLimit, n.uploadQuota
+	n.files.FollowLimit(n.fileLimit)
+	n.files.Quota.Limits = n.uploadQuota
 	n.files.Quota.TasksHaveFiles = n.state.TasksHaveFiles
 	stepReader := results.Reader{State: n.state, Blobs: n.blobs, Found: new(results.Found)}
 	n.exec = executor.New(executor.Config{

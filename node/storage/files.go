@@ -30,12 +30,11 @@ type Files struct {
 	Quota *Quota
 	// Flag is the option that has set the size limit, for errors. "" means --max-file. Set it likewise.
 	Flag string
-	// Limit returns the size limit for each file, in bytes. Replace it likewise, if the limit changes.
-	Limit func() int64
 
 	blobs *Blobs
 	queue *fsm.Queue
 	state FileState
+	limit *func() int64 // a pointer, because Files was released as a type that == can compare
 }
 
 // FileState is what Files reads of the replicated state.
@@ -47,8 +46,13 @@ type FileState interface {
 
 // NewFiles returns the files of a node. max is the size limit for each, in bytes.
 func NewFiles(blobs *Blobs, queue *fsm.Queue, state FileState, max int64) *Files {
-	return &Files{blobs: blobs, queue: queue, state: state, Limit: func() int64 { return max }}
+	return &Files{blobs: blobs, queue: queue, state: state, limit: new(func() int64 { return max })}
 }
+
+// FollowLimit replaces the size limit with one that can change, in bytes. Call it before the first file is stored.
+func (f *Files) FollowLimit(limit func() int64) { f.limit = &limit }
+
+func (f *Files) maxSize() int64 { return (*f.limit)() }
 
 // fileTooLargeError refuses a file above the limit.
 type fileTooLargeError struct {
@@ -62,7 +66,7 @@ func (e *fileTooLargeError) Error() string {
 	return "the file is larger than " + config.RoundSize(e.limit) + ", the limit of this node (" + e.flag + ")"
 }
 
-func (f *Files) tooLarge() error { return &fileTooLargeError{f.Limit(), cmp.Or(f.Flag, "--max-file")} }
+func (f *Files) tooLarge() error { return &fileTooLargeError{f.maxSize(), cmp.Or(f.Flag, "--max-file")} }
 
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see
 // Queue.Finish. r may be a taskpacks.Ephemeral.
@@ -70,7 +74,7 @@ func (f *Files) Save(r io.Reader) (*fsm.Blob, error) {
 	f.blobs.awaitSweep()
 	sink, r := f.sinkFor(r)
 	if file, ok := r.(movable); ok && f.state.Level() >= fsm.Level2 && f.blobs.CheckSpace(0) == nil {
-		b, err := refOf(sink.Adopt(file.MoveTo, f.Limit()))
+		b, err := refOf(sink.Adopt(file.MoveTo, f.maxSize()))
 		if !errors.Is(err, blob.ErrNotMoved) {
 			return b, f.explainSize(err)
 		}
@@ -106,7 +110,7 @@ func (f *Files) save(sink blob.Sink, r io.Reader, check func(size int64) error) 
 	if f.state.Level() < fsm.Level2 {
 		return nil, fsm.ErrUpgradeNeeded
 	}
-	b, err := refOf(sink.Put(&spaceReader{r: r, check: check}, f.Limit()))
+	b, err := refOf(sink.Put(&spaceReader{r: r, check: check}, f.maxSize()))
 	return b, f.explainSize(err)
 }
 
@@ -242,7 +246,7 @@ func (s *spaceReader) Read(p []byte) (int, error) {
 // CheckSize returns the error with which Upload would refuse a file of this size, or nil. It lets the API refuse
 // a file before it is sent: see httpapi.FileSizeChecker.
 func (f *Files) CheckSize(size int64) error {
-	if size > f.Limit() {
+	if size > f.maxSize() {
 		return f.tooLarge()
 	}
 	return nil
