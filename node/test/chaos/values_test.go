@@ -37,7 +37,11 @@ func valueRows() []row {
 	const one, two = true, false // whether the entry is also the worker
 	kill := func(stage string, isOneNode bool, want report) func(*run) {
 		return func(r *run) {
-			p := r.startValues(isOneNode, "everything", 20, stage)
+			calls := "everything"
+			if stage == "downloading" && !isOneNode { // the worker may still be fetching the arguments of later calls
+				calls = "result"
+			}
+			p := r.startValues(isOneNode, calls, 20, stage)
 			p.resume()
 			p.await("paused")
 			if stage == "uploading" {
