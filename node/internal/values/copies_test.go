@@ -92,9 +92,12 @@ func TestCopyOfReader(t *testing.T) {
 					in := n.run(t, 1, "value", false)
 					n.settles(t, 5, 0, "before the reader")
 					fetches(t, b, in, nil)
-					if n.settles(t, 5, 5, "after the reader"); n.calls[MethodFind] > 0 {
-						t.Error("the reader has looked for copies although the maker had the value")
-					}
+					n.settles(t, 5, 5, "after the reader")
+					n.change(func() {
+						if n.calls[MethodFind] > 0 {
+							t.Error("the reader has looked for copies although the maker had the value")
+						}
+					})
 					other := hold(t, a, "other")
 					n.change(func() { n.dead, n.term, in.Holder = "a", terms, holder })
 					fetches(t, n.stores["leader"], in, nil)
