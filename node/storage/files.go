@@ -66,7 +66,9 @@ func (e *fileTooLargeError) Error() string {
 	return "the file is larger than " + config.RoundSize(e.limit) + ", the limit of this node (" + e.flag + ")"
 }
 
-func (f *Files) tooLarge() error { return &fileTooLargeError{f.maxSize(), cmp.Or(f.Flag, "--max-file")} }
+func (f *Files) tooLarge() error {
+	return &fileTooLargeError{f.maxSize(), cmp.Or(f.Flag, "--max-file")}
+}
 
 // Save writes a file of a task to this node's disk. The log may refer to it once a majority has it, see
 // Queue.Finish. r may be a taskpacks.Ephemeral.
