@@ -6,7 +6,6 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"errors"
-	"math/rand/v2"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -33,8 +32,6 @@ const (
 	maxBatch, batchBytes = 4096, 4 << 20
 	// parallelBatches is how many requests are under way, so that a distant node is kept busy.
 	parallelBatches = 4
-	// neighbours is how many nodes at random are asked before those that are likely to have a version.
-	neighbours = 2
 )
 
 // Request is the body of a call between nodes.
@@ -208,19 +205,12 @@ type peers struct {
 	store   *Store
 	request Request // without blocks
 
-	mu     sync.Mutex
-	ids    []string               // the best first; guarded by mu
-	routes map[string]*blob.Route // of the running fetch, by the id of their origin; guarded by mu
+	mu  sync.Mutex
+	ids []string // the best first; guarded by mu
 }
 
 func (s *Store) peersFor(owner string, id Hash) *peers {
-	ids := slices.Clone(s.cfg.Cluster.Peers())
-	for i := 0; i < neighbours && i < len(ids); i++ { // or a hundred nodes would all ask the first one
-		j := i + rand.IntN(len(ids)-i)
-		other := ids[j]
-		ids = slices.Insert(slices.Delete(ids, j, j+1), i, other)
-	}
-	return &peers{store: s, request: Request{Owner: owner, Version: id}, ids: ids}
+	return &peers{store: s, request: Request{Owner: owner, Version: id}, ids: slices.Clone(s.cfg.Cluster.Peers())}
 }
 
 // fetch puts blocks on a shelf, and returns those that no node has.
@@ -235,12 +225,17 @@ func (p *peers) fetch(ctx context.Context, sh *shelf, wants []want) (missing []H
 		batches, wants, total = append(batches, wants[:count]), wants[count:], total+size
 	}
 	var begun atomic.Int64
-	routes := blob.RouteConfig{
+	cfg := blob.RouteConfig{
 		Call: p.store.cfg.Cluster.Call, Method: MethodRead, Serve: p.store.Handlers()[MethodRead],
 		Content: p.request.encode(), Size: total, Direct: blob.DirectOf(p.store.cfg.Cluster),
 		Ahead: func() []byte { return p.requestFor(batches[min(int(begun.Load())+1, len(batches)-1)]) },
 	}
-	p.routes = map[string]*blob.Route{}
+	routes := map[string]*blob.Route{}
+	for _, id := range p.ids {
+		cfg.Origin = id
+		routes[id] = blob.NewRoute(cfg)
+		defer routes[id].Close()
+	}
 	group, ctx := errgroup.WithContext(ctx)
 	group.SetLimit(parallelBatches)
 	for i := 0; i < len(batches) && ctx.Err() == nil; i++ {
@@ -256,9 +251,6 @@ func (p *peers) fetch(ctx context.Context, sh *shelf, wants []want) (missing []H
 		})
 	}
 	err = group.Wait()
-	for _, route := range p.routes {
-		route.Close()
-	}
 	return missing, err
 }
 
@@ -270,17 +262,8 @@ func (p *peers) requestFor(wants []want) []byte {
 	return r.encode()
 }
 
-func (p *peers) routeFor(cfg blob.RouteConfig) *blob.Route {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.routes[cfg.Origin] == nil {
-		p.routes[cfg.Origin] = blob.NewRoute(cfg)
-	}
-	return p.routes[cfg.Origin]
-}
-
 // fetchBatch asks one node after the other, and returns what is left.
-func (p *peers) fetchBatch(ctx context.Context, sh *shelf, wants []want, cfg blob.RouteConfig) ([]want, error) {
+func (p *peers) fetchBatch(ctx context.Context, sh *shelf, wants []want, routes map[string]*blob.Route) ([]want, error) {
 	p.mu.Lock()
 	ids := slices.Clone(p.ids)
 	p.mu.Unlock()
@@ -291,10 +274,10 @@ func (p *peers) fetchBatch(ctx context.Context, sh *shelf, wants []want, cfg blo
 			left, err = sh.putAnswer(wants, answer)
 			return len(left) == 0
 		}
-		if cfg.Origin = ids[i]; i >= once {
-			answer, _ := cfg.Call(ctx, ids[i], MethodRead, p.requestFor(wants))
+		if i >= once {
+			answer, _ := p.store.cfg.Cluster.Call(ctx, ids[i], MethodRead, p.requestFor(wants))
 			accept(answer)
-		} else if errors.Is(p.routeFor(cfg).Read(ctx, p.requestFor(wants), accept), errLost) {
+		} else if errors.Is(routes[ids[i]].Read(ctx, p.requestFor(wants), accept), errLost) {
 			ids = append(ids, ids[i]) // it is still at work, but may be the only one with a block
 		}
 		if err != nil {
