@@ -51,39 +51,39 @@ func NewIdentity(ring *Ring, node string, now func() time.Time) *Identity {
 }
 
 // Server returns the configuration for accepting connections.
-func (i *Identity) Server() *tls.Config {
-	c := i.config()
-	c.ClientAuth = tls.RequireAnyClientCert // verify checks the certificate
-	c.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return i.certificate() }
-	return c
-}
+func (i *Identity) Server() *tls.Config { return mutualTLS(i.certificate, i.verify, i.now) }
 
 // Client returns the configuration for opening connections. PeerID tells which node answered.
-func (i *Identity) Client() *tls.Config {
-	c := i.config()
-	c.InsecureSkipVerify = true // verify checks the certificate
-	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return i.certificate() }
-	return c
-}
+func (i *Identity) Client() *tls.Config { return mutualTLS(i.certificate, i.verify, i.now) }
 
-func (i *Identity) config() *tls.Config {
+// mutualTLS returns the configuration for either side of a connection. verify gets the other
+// side's certificates, at least one.
+func mutualTLS(
+	own func() (*tls.Certificate, error), verify func(chain []*x509.Certificate) error, now func() time.Time,
+) *tls.Config {
 	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{protocol}, ServerName: serverName,
+		MinVersion: tls.VersionTLS13, NextProtos: []string{protocol}, ServerName: serverName, Time: now,
 		SessionTicketsDisabled: true, // so that every connection is checked against the current secrets
-		VerifyConnection:       i.verify, Time: i.now,
+		GetCertificate:         func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return own() },
+		GetClientCertificate:   func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return own() },
+		ClientAuth:             tls.RequireAnyClientCert,
+		InsecureSkipVerify:     true, // VerifyConnection checks the certificate, on both sides
+		VerifyConnection: func(s tls.ConnectionState) error {
+			if s.NegotiatedProtocol != protocol || len(s.PeerCertificates) == 0 {
+				return ErrForeign
+			}
+			return verify(s.PeerCertificates)
+		},
 	}
 }
 
 // verify checks the other side's certificate against all accepted secrets.
-func (i *Identity) verify(s tls.ConnectionState) error {
-	if s.NegotiatedProtocol != protocol || len(s.PeerCertificates) == 0 {
-		return ErrForeign
-	}
+func (i *Identity) verify(chain []*x509.Certificate) error {
 	roots, err := i.authorities()
 	if err != nil {
 		return err
 	}
-	return verifyLeaf(s.PeerCertificates[0], roots, nil, i.now())
+	return verifyLeaf(chain[0], roots, nil, i.now())
 }
 
 func verifyLeaf(leaf *x509.Certificate, roots, intermediates *x509.CertPool, now time.Time) error {
@@ -267,44 +267,24 @@ func (i *FileIdentity) Reload() error {
 }
 
 // Server returns the configuration for accepting connections.
-func (i *FileIdentity) Server() *tls.Config {
-	c := i.config()
-	c.ClientAuth = tls.RequireAnyClientCert // verify checks the certificate
-	c.GetCertificate = func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return i.certificate(), nil }
-	return c
-}
+func (i *FileIdentity) Server() *tls.Config { return mutualTLS(i.certificate, i.verify, time.Now) }
 
 // Client returns the configuration for opening connections.
-func (i *FileIdentity) Client() *tls.Config {
-	c := i.config()
-	c.InsecureSkipVerify = true // verify checks the certificate
-	c.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return i.certificate(), nil }
-	return c
-}
+func (i *FileIdentity) Client() *tls.Config { return mutualTLS(i.certificate, i.verify, time.Now) }
 
-func (i *FileIdentity) config() *tls.Config {
-	return &tls.Config{
-		MinVersion: tls.VersionTLS13, NextProtos: []string{protocol}, ServerName: serverName,
-		SessionTicketsDisabled: true, VerifyConnection: i.verify,
-	}
-}
-
-func (i *FileIdentity) certificate() *tls.Certificate {
+func (i *FileIdentity) certificate() (*tls.Certificate, error) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.leaf
+	return i.leaf, nil
 }
 
-func (i *FileIdentity) verify(s tls.ConnectionState) error {
-	if s.NegotiatedProtocol != protocol || len(s.PeerCertificates) == 0 {
-		return ErrForeign
-	}
+func (i *FileIdentity) verify(chain []*x509.Certificate) error {
 	i.mu.Lock()
 	roots := i.roots
 	i.mu.Unlock()
 	intermediates := x509.NewCertPool()
-	for _, cert := range s.PeerCertificates[1:] {
+	for _, cert := range chain[1:] {
 		intermediates.AddCert(cert)
 	}
-	return verifyLeaf(s.PeerCertificates[0], roots, intermediates, time.Now())
+	return verifyLeaf(chain[0], roots, intermediates, time.Now())
 }
