@@ -4,16 +4,12 @@ import (
 	"bufio"
 	"bytes"
 	"context"
-	"crypto/ed25519"
-	"crypto/rand"
 	"crypto/tls"
-	"crypto/x509"
 	"errors"
-	"fmt"
-	"io"
 	"net"
 	"net/netip"
 	"os"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -21,6 +17,7 @@ import (
 	"golang.org/x/net/netutil"
 
 	"pytasks/cluster/rpc"
+	"pytasks/cluster/secret"
 )
 
 const (
@@ -31,15 +28,14 @@ const (
 	// maxDirect limits the connections that a node accepts at a time.
 	maxDirect       = 256
 	directKeepalive = time.Second
-	tokenLen        = 26 // of rand.Text
 )
 
 var errContact = errors.New("the contact of the other node is not valid")
 
-// Direct connects invited nodes in a line, which have no certificates and cannot call each other.
+// Direct connects invited nodes in a line, which lack the cluster's secret and cannot call each other.
 //
-// For each transfer, a node gives the origin a contact: its address, its public key and a new token. The origin passes
-// that only to callers that may read the same content. So the key proves who answers, and the token who may ask.
+// For each transfer, a node gives the origin a contact: its address and a new secret, the token. The origin passes that
+// only to callers that may read the same content. Both sides of a connection prove that they have the token.
 type Direct struct {
 	// Listen opens a port on the address from which this node reaches the cluster. It is called for the first line.
 	// nil means that this is no invited node.
@@ -49,10 +45,19 @@ type Direct struct {
 
 	start    sync.Once
 	addr     netip.AddrPort // not valid if there is no port
-	key      ed25519.PublicKey
 	stop     func()
-	offers   sync.Map     // of rpc.Handler, by token
+	offers   sync.Map     // of offer, by the id of its token, which a caller sends as the server name
 	timeouts atomic.Int32 // of dials in a row
+}
+
+// offer is what a node serves to the callers with one token.
+type offer struct {
+	config *tls.Config
+	handle rpc.Handler
+}
+
+func identityOf(token secret.Secret) *secret.Identity {
+	return secret.NewIdentity(secret.NewRing(token), "invited", time.Now)
 }
 
 // DirectOf returns the Direct of a node's connection to the cluster, or nil if it has none.
@@ -66,22 +71,12 @@ func DirectOf(cluster any) *Direct {
 func (d *Direct) isInvited() bool { return d != nil && d.Listen != nil }
 
 func (d *Direct) listen() {
-	key, private, _ := ed25519.GenerateKey(nil) // cannot fail
-	cert, err := x509.CreateCertificate(rand.Reader, new(x509.Certificate), new(x509.Certificate), key, private)
-	if err != nil {
-		return
-	}
 	listener, err := d.Listen()
 	if err != nil {
 		return // the node reads from origins
 	}
-	d.key = key
 	d.addr, _ = netip.ParseAddrPort(listener.Addr().String())
 	listener = netutil.LimitListener(listener, maxDirect)
-	config := &tls.Config{
-		MinVersion: tls.VersionTLS13, SessionTicketsDisabled: true,
-		Certificates: []tls.Certificate{{Certificate: [][]byte{cert}, PrivateKey: private}},
-	}
 	ctx, cancel := context.WithCancel(context.Background())
 	var work sync.WaitGroup
 	d.stop = func() { cancel(); listener.Close(); work.Wait() }
@@ -91,21 +86,26 @@ func (d *Direct) listen() {
 			work.Go(func() {
 				defer conn.Close()
 				defer context.AfterFunc(ctx, func() { conn.Close() })()
-				d.serve(ctx, tls.Server(rpc.BelowTLS(conn), config))
+				d.serve(ctx, conn)
 			})
 		}
 	})
 }
 
-// serve reads a token, and answers calls for its offer.
-func (d *Direct) serve(ctx context.Context, conn net.Conn) {
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
-	var token [tokenLen]byte
-	if _, err := io.ReadFull(conn, token[:]); err != nil {
-		return
+// serve answers the calls of a node that has the token of an offer.
+func (d *Direct) serve(ctx context.Context, raw net.Conn) {
+	var o offer
+	findOffer := func(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+		value, ok := d.offers.Load(hello.ServerName)
+		if !ok {
+			return nil, errContact
+		}
+		o = value.(offer)
+		return o.config, nil
 	}
-	if handle, ok := d.offers.Load(string(token[:])); ok && conn.SetDeadline(time.Time{}) == nil {
-		_, _ = rpc.Serve(ctx, conn, bufio.NewReader(conn), directKeepalive, handle.(rpc.Handler))
+	conn := tls.Server(rpc.BelowTLS(raw), &tls.Config{GetConfigForClient: findOffer})
+	if conn.SetDeadline(time.Now().Add(handshakeTimeout)); conn.Handshake() == nil {
+		_, _ = rpc.Serve(ctx, conn, bufio.NewReader(conn), directKeepalive, o.handle) // it sets its own deadlines
 	}
 }
 
@@ -115,15 +115,16 @@ func (d *Direct) offer(content []byte, serve Handler) (contact string, withdraw 
 	if d.start.Do(d.listen); !d.addr.IsValid() || d.timeouts.Load() >= maxSources {
 		return "", func() {}
 	}
-	token := rand.Text()[:tokenLen]
-	d.offers.Store(token, rpc.Handler(func(ctx context.Context, _, request []byte) ([]byte, error) {
+	handle := func(ctx context.Context, _, request []byte) ([]byte, error) {
 		if !bytes.HasPrefix(request, content) {
-			return nil, notHereError{}
+			return nil, errNotHere
 		}
 		return serve(ctx, "", marked(request, "", markFollow))
-	}))
-	withdraw = func() { time.AfterFunc(keepLine, func() { d.offers.Delete(token) }) }
-	return fmt.Sprintf("%s %x %s", d.addr, []byte(d.key), token), withdraw
+	}
+	token := secret.New()
+	d.offers.Store(token.ID(), offer{identityOf(token).Server(), handle})
+	withdraw = func() { time.AfterFunc(keepLine, func() { d.offers.Delete(token.ID()) }) }
+	return d.addr.String() + " " + token.Text(), withdraw
 }
 
 // caller returns a function that calls the node of a contact. Its first call connects. The connection ends with ctx.
@@ -149,13 +150,13 @@ func (d *Direct) caller(ctx context.Context, contact string, work *sync.WaitGrou
 	}
 }
 
+// connect returns a connection to the node of a contact. Its first use makes the handshake.
 func (d *Direct) connect(ctx context.Context, contact string) (net.Conn, error) {
-	var host, token string
-	var key []byte
-	_, _ = fmt.Sscanf(contact, "%s %x %s", &host, &key, &token)
+	host, text, _ := strings.Cut(contact, " ")
+	token, tokenErr := secret.Parse(text)
 	// Another machine has chosen the address. It must not lead to this machine's loopback or link-local services.
 	addr, err := netip.ParseAddrPort(host)
-	if ip := addr.Addr(); err != nil || !ip.IsGlobalUnicast() && ip != d.addr.Addr() {
+	if ip := addr.Addr(); err != nil || tokenErr != nil || !ip.IsGlobalUnicast() && ip != d.addr.Addr() {
 		return nil, errContact
 	}
 	dialing, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -168,22 +169,9 @@ func (d *Direct) connect(ctx context.Context, contact string) (net.Conn, error) 
 		return nil, err
 	}
 	d.timeouts.Store(0)
-	defer context.AfterFunc(ctx, func() { raw.Close() })()
-	conn := tls.Client(rpc.BelowTLS(raw), &tls.Config{
-		MinVersion:         tls.VersionTLS13,
-		InsecureSkipVerify: true, // VerifyConnection checks the key
-		VerifyConnection: func(s tls.ConnectionState) error {
-			if !ed25519.PublicKey(key).Equal(s.PeerCertificates[0].PublicKey) {
-				return errContact
-			}
-			return nil
-		},
-	})
-	conn.SetDeadline(time.Now().Add(handshakeTimeout))
-	if _, err := io.WriteString(conn, token); err != nil {
-		return nil, errors.Join(err, raw.Close())
-	}
-	return conn, conn.SetDeadline(time.Time{})
+	config := identityOf(token).Client()
+	config.ServerName = token.ID()
+	return tls.Client(rpc.BelowTLS(raw), config), nil
 }
 
 // Close closes the port and its connections. It is safe to call twice.

@@ -1,8 +1,10 @@
 package blob
 
 import (
+	"bufio"
 	"bytes"
 	"context"
+	"crypto/tls"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -19,6 +21,7 @@ import (
 	"time"
 
 	"pytasks/cluster/rpc"
+	"pytasks/cluster/secret"
 )
 
 // chunkTime is how long a link takes for a chunk in these tests. Their clock is simulated.
@@ -267,10 +270,10 @@ func TestContact(t *testing.T) {
 	}{
 		"the offer":     {ofA, offered, "offered"},
 		"another blob":  {ofA, other, ""},
-		"another token": {[]string{ofA[0], ofA[1], ofB[2]}, offered, ""},
-		"another key":   {[]string{ofA[0], ofB[1], ofA[2]}, offered, ""},
-		"a host name":   {[]string{"host.invalid:1", ofA[1], ofA[2]}, offered, ""},
-		"link-local":    {[]string{"[fe80::1]:1", ofA[1], ofA[2]}, offered, ""},
+		"another token": {[]string{ofA[0], ofB[1]}, offered, ""},
+		"no token":      {ofA[:1], offered, ""},
+		"a host name":   {[]string{"host.invalid:1", ofA[1]}, offered, ""},
+		"link-local":    {[]string{"[fe80::1]:1", ofA[1]}, offered, ""},
 		"no contact":    {nil, offered, ""},
 	} {
 		ctx, cancel := context.WithCancel(t.Context())
@@ -281,5 +284,42 @@ func TestContact(t *testing.T) {
 		}
 		cancel()
 		work.Wait()
+	}
+}
+
+// TestTokenIsProved: the id of a token travels in the clear, so neither side may accept a node that knows only that.
+func TestTokenIsProved(t *testing.T) {
+	n, _ := invitedNetwork(t, nil, "a")
+	a, d := n.replicators["a"], n.put("a", "offered")
+	contact, _ := a.Direct.offer(d[:], a.handleRead)
+	addr, text, _ := strings.Cut(contact, " ")
+	token, _ := secret.Parse(text)
+	read := func(conn net.Conn, err error) error {
+		if err != nil {
+			t.Fatal(err)
+		}
+		client := rpc.NewClient(conn, bufio.NewReader(conn), "a", directKeepalive)
+		var work sync.WaitGroup
+		defer work.Wait()
+		defer client.Close(io.EOF)
+		work.Go(func() { _ = client.Run() })
+		_, err = client.Call(t.Context(), "read", readRequest(d, 0))
+		return err
+	}
+	for name, own := range map[string]secret.Secret{"the token": token, "another token": secret.New()} {
+		caller := identityOf(own).Client()
+		caller.ServerName, caller.VerifyConnection = token.ID(), nil
+		if err := read(tls.Dial("tcp", addr, caller)); (err == nil) != (own == token) {
+			t.Errorf("a caller with %s: got %v", name, err)
+		}
+	}
+	value, _ := a.Direct.offers.Load(token.ID())
+	for name, own := range map[string]secret.Secret{"the token": token, "another token": secret.New()} {
+		server := identityOf(own).Server()
+		server.VerifyConnection = nil
+		a.Direct.offers.Store(token.ID(), offer{server, value.(offer).handle})
+		if err := read(a.Direct.connect(t.Context(), contact)); (err == nil) != (own == token) {
+			t.Errorf("a server with %s: got %v", name, err)
+		}
 	}
 }

@@ -46,11 +46,8 @@ var ErrMissing = errors.New("no running node has it")
 // errNoMethod has the code of cluster.ErrNoMethod.
 var errNoMethod = rpc.NewError("no_method", "the node has no such method")
 
-// notHereError is the answer of a node that does not have the blob. Its code lets the caller recognize it.
-type notHereError struct{}
-
-func (notHereError) Error() string { return "the node does not have the blob" }
-func (notHereError) Code() string  { return "blob_not_here" }
+// errNotHere is the answer of a node that does not have the blob. Its code lets the caller recognize it.
+var errNotHere = rpc.NewError("blob_not_here", "the node does not have the blob")
 
 // Handler answers a call from another node.
 type Handler = func(ctx context.Context, from string, body []byte) ([]byte, error)
@@ -211,7 +208,7 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, fro
 		if err == nil {
 			return nil
 		}
-		missing = missing && (errors.Is(err, notHereError{}) || errors.Is(err, ErrDigest))
+		missing = missing && (errors.Is(err, errNotHere) || errors.Is(err, ErrDigest))
 		errs = append(errs, fmt.Errorf("from node %s: %w", id, err))
 		if ctx.Err() != nil {
 			break
@@ -439,7 +436,7 @@ func (r *Replicator) handleRead(ctx context.Context, from string, body []byte) (
 	}
 	f, err := r.Store.open(d) // the caller verifies the bytes
 	if errors.Is(err, fs.ErrNotExist) {
-		return nil, notHereError{}
+		return nil, errNotHere
 	}
 	if err != nil {
 		return nil, err
