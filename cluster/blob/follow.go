@@ -9,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"hash/crc32"
-	"io"
 	"os"
 	"sync"
 )
@@ -209,7 +208,10 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 	}()
 	defer func() { cancel(); <-named; release() }()
 
-	if err := r.copyToEnd(ctx, w, line); err != nil {
+	chunks := r.window.Reader(ctx, 0, min(w.limit, trailerOffset), line)
+	chunks.mayEndEarly = true
+	defer chunks.Close()
+	if err := r.copyRest(w, chunks); err != nil {
 		return nil, err
 	}
 	if <-named; t == nil {
@@ -217,28 +219,4 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 	}
 	w.wantCRC = &t.crc
 	return nil, w.commit(t.name)
-}
-
-// copyToEnd copies a blob of unknown size.
-func (r *Replicator) copyToEnd(ctx context.Context, w *writer, read ReadChunk) error {
-	chunks := r.window.Reader(ctx, 0, min(w.limit, trailerOffset), read)
-	chunks.mayEndEarly = true
-	defer chunks.Close()
-	for {
-		if w.size%checkSpaceEvery == 0 && r.CheckSpace != nil {
-			if err := r.CheckSpace(checkSpaceEvery); err != nil {
-				return err
-			}
-		}
-		got, err := chunks.nextChunk()
-		if err == nil {
-			_, err = w.Write(got)
-		}
-		if err == io.EOF || err == nil && len(got) < chunk {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-	}
 }

@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"context"
 	"crypto/sha256"
-	"errors"
 	"io"
 	"os"
 	"sync"
@@ -20,9 +19,6 @@ const (
 	// probeAhead is how many chunks RouteConfig.Ahead is beyond the last one that was asked for.
 	probeAhead = 8
 )
-
-// errRelayed says nothing about the origin's copy.
-var errRelayed = errors.New("another node in the line has sent wrong bytes")
 
 // join returns a reader for the line of an origin. What w gets is available to the followers until leave is called.
 // size is 0 for an early copy, whose end is not known.

@@ -202,8 +202,9 @@ func (r *Replicator) fetchFromAny(ctx context.Context, d Digest, size int64, fro
 	missing := len(ids) > 0
 	for _, id := range ids {
 		err := r.fetchFrom(ctx, d, size, id, from)
-		if errors.Is(err, errRelayed) {
-			err = r.fetchFrom(ctx, d, size, id, source{alone: true})
+		// The damage may be in a beginning that was kept, or come from the line. That says nothing about this node's copy.
+		if errors.Is(err, ErrDigest) && size > chunk {
+			err = r.fetchFrom(ctx, d, size, id, source{spare: from.spare, alone: true})
 		}
 		if err == nil {
 			return nil
@@ -231,10 +232,7 @@ func (r *Replicator) fetchFrom(ctx context.Context, d Digest, size int64, id str
 		p.discard()
 	} else if p != nil {
 		// The followers would trust this node, so it does not pass on a beginning that only the hash will check.
-		if err := r.complete(ctx, d, p, id, false, inLine && p.sum == nil); !errors.Is(err, ErrDigest) {
-			return err
-		}
-		// The damage may be in the beginning, which says nothing about this node's copy.
+		return r.complete(ctx, d, p, id, false, inLine && p.sum == nil)
 	}
 	w, err := r.Store.create(size)
 	if err != nil {
@@ -272,7 +270,7 @@ func (r *Replicator) readFrom(id string, d Digest) ReadChunk {
 // it does not hash the bytes if the node knows their CRC. With inLine, the node may refer it to others.
 func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id string, askCRC, inLine bool) error {
 	origin := r.readFrom(id, d)
-	read, route := origin, (*Route)(nil)
+	read, route := origin, new(Route)
 	if inLine {
 		var leave func()
 		read, route, leave = r.join(d, p.writer, id, p.limit)
@@ -285,27 +283,43 @@ func (r *Replicator) complete(ctx context.Context, d Digest, p *partial, id stri
 			p.sum, p.wantCRC = nil, &t.crc
 		}
 	}
-	for p.size < p.limit {
-		got, err := chunks.nextChunk()
-		if err == nil {
-			_, err = p.Write(got)
-		} else if p.size > 0 && !errors.Is(err, ErrDigest) && !route.isForeign() && r.partials.keep(d, p) {
-			return err
-		}
-		if err != nil {
-			p.discard()
-			return err
-		}
+	err := r.copyRest(p.writer, chunks)
+	mayResume := p.file != nil && p.size > 0 && !errors.Is(err, ErrDigest) && !route.isForeign.Load()
+	if err != nil && mayResume && r.partials.keep(d, p) {
+		return err
 	}
 	defer p.discard()
-	if route.isForeign() && !r.Store.matches(ctx, d, p.file.Name(), origin) {
-		return errRelayed
+	if err != nil {
+		return err
 	}
-	err := p.commit(d)
-	if errors.Is(err, ErrDigest) && route.isReferred() {
-		return errRelayed
+	if route.isForeign.Load() && !r.Store.matches(ctx, d, p.file.Name(), origin) {
+		return fmt.Errorf("blob %s: %w", d, ErrDigest)
 	}
-	return err
+	return p.commit(d)
+}
+
+// copyRest writes chunks until the blob ends. If a write fails, it discards w.
+func (r *Replicator) copyRest(w *writer, chunks *ChunkReader) error {
+	for w.size < w.limit {
+		// Without a size, nobody could check the space beforehand.
+		if chunks.mayEndEarly && w.size%checkSpaceEvery == 0 && r.CheckSpace != nil {
+			if err := r.CheckSpace(checkSpaceEvery); err != nil {
+				return err
+			}
+		}
+		got, err := chunks.nextChunk()
+		if err != nil {
+			return err
+		}
+		if _, err := w.Write(got); err != nil {
+			w.discard()
+			return err
+		}
+		if len(got) < chunk {
+			break
+		}
+	}
+	return nil
 }
 
 type toReadKey struct{}

@@ -46,10 +46,11 @@ type Route struct {
 	withdraw func()
 	work     sync.WaitGroup
 	arrived  atomic.Int64 // bytes since the last probe
-	isPlain  atomic.Bool  // it does not ask to join
 
-	mu   sync.Mutex
-	hops []*hop // the nearest first, without the origin; nil until it is referred; guarded by mu
+	isPlain   atomic.Bool // it does not ask to join; hops no longer changes
+	isForeign atomic.Bool // invited nodes may have sent some of the bytes, so a CRC proves nothing
+	placed    sync.Once   // runs follow for the first referral
+	hops      []*hop      // the nearest first, without the origin
 }
 
 // ask sends a request to one node.
@@ -86,20 +87,22 @@ func (r *Route) Read(ctx context.Context, request []byte, accept func(answer []b
 	}
 	if !r.isPlain.Load() {
 		err := readOrigin(marked(request, r.contact, markJoin))
-		switch code := rpc.CodeOf(err); {
-		case code == codeReferred:
-			r.follow(err, request)
-		case err == nil || code != rpc.ErrInternal.Code(): // nodes before level 6 refuse the mark without a code
+		// Nodes before level 6 refuse the mark without a code.
+		if code := rpc.CodeOf(err); err == nil || code != codeReferred && code != rpc.ErrInternal.Code() {
 			return err
 		}
+		r.placed.Do(func() { r.follow(err, request) })
 		r.isPlain.Store(true)
 	}
-	for hops := r.remaining(); len(hops) > 0 && ctx.Err() == nil; hops = r.remaining() {
-		if answer, err := hops[0].read(ctx, request); err == nil && accept(answer) {
+	for _, h := range r.hops {
+		if h.skipped.Err() != nil || ctx.Err() != nil {
+			continue
+		}
+		if answer, err := h.read(ctx, request); err == nil && accept(answer) {
 			r.arrived.Add(int64(len(answer)))
 			return nil
 		}
-		hops[0].skip()
+		h.skip()
 	}
 	return readOrigin(request)
 }
@@ -108,15 +111,14 @@ func (r *Route) askOrigin(ctx context.Context, body []byte) ([]byte, error) {
 	return r.cfg.Call(ctx, r.cfg.Origin, r.cfg.Method, body)
 }
 
-// follow takes the sources in the referral for a request, unless it has some.
-func (r *Route) follow(referral error, request []byte) {
-	r.mu.Lock()
-	defer r.mu.Unlock()
+// follow takes the sources in the origin's error for a request, if that is a referral.
+func (r *Route) follow(refusal error, request []byte) {
 	var sources []string
-	if coded, ok := errors.AsType[*rpc.Error](referral); !ok || r.hops != nil ||
-		json.Unmarshal([]byte(coded.Error()), &sources) != nil {
+	if coded, ok := errors.AsType[*rpc.Error](refusal); !ok || json.Unmarshal([]byte(coded.Error()), &sources) != nil {
 		return
 	}
+	r.isForeign.Store(r.contact != "")
+	var calls []ask
 	for _, source := range sources {
 		h := &hop{call: func(ctx context.Context, request []byte) ([]byte, error) {
 			return r.cfg.Call(ctx, source, r.cfg.Method, marked(request, "", markFollow))
@@ -124,28 +126,14 @@ func (r *Route) follow(referral error, request []byte) {
 		if h.skipped, h.skip = context.WithCancel(context.Background()); r.contact != "" {
 			h.call = r.cfg.Direct.caller(h.skipped, source, &r.work)
 		}
-		r.hops = append(r.hops, h)
+		r.hops, calls = append(r.hops, h), append(calls, h.call)
 	}
-	r.work.Go(func() { // hops no longer changes
+	calls = append(calls, r.askOrigin)
+	r.work.Go(func() {
 		for i, h := range r.hops {
-			if i+1 < len(r.hops) {
-				r.watch(h, r.hops[i+1].call, request)
-			} else {
-				r.watch(h, r.askOrigin, request)
-			}
+			r.watch(h, calls[i+1], request)
 		}
 	})
-}
-
-// remaining returns the nodes that were not skipped.
-func (r *Route) remaining() []*hop {
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	hops := r.hops
-	for len(hops) > 0 && hops[0].skipped.Err() != nil {
-		hops = hops[1:]
-	}
-	return hops
 }
 
 func (h *hop) read(ctx context.Context, request []byte) ([]byte, error) {
@@ -180,22 +168,9 @@ func (r *Route) watch(h *hop, next ask, first []byte) {
 	}
 }
 
-// isForeign reports whether invited nodes may have sent some of the bytes, so that a CRC proves nothing.
-func (r *Route) isForeign() bool { return r.isReferred() && r.contact != "" }
-
-// isReferred reports whether bytes may have come from other nodes than the origin. r may be nil.
-func (r *Route) isReferred() bool {
-	if r == nil {
-		return false
-	}
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	return r.hops != nil
-}
-
 // Close ends the connections of a route. No Read may be running.
 func (r *Route) Close() {
-	for _, h := range r.remaining() {
+	for _, h := range r.hops {
 		h.skip()
 	}
 	r.work.Wait()
