@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -70,7 +71,7 @@ func FromInvited(ctx context.Context) context.Context {
 // Lines has the lines of an origin. Losing them only costs time. The zero value has none.
 type Lines struct {
 	mu    sync.Mutex
-	lines map[lineKey]*line // guarded by mu
+	lines map[lineKey]line // guarded by mu
 }
 
 // lineKey keeps the readers with a contact, which nobody trusts, apart from those with an id.
@@ -80,8 +81,8 @@ type lineKey struct {
 }
 
 type line struct {
-	readers []string // ids or contacts, in the order of arrival
-	expiry  *time.Timer
+	readers []string  // ids or contacts, in the order of arrival
+	asked   time.Time // when a node last asked to join
 }
 
 // Join gives a caller its place in the line for some content, all of which this node must have. It returns nil if
@@ -94,22 +95,13 @@ func (ls *Lines) Join(ctx context.Context, content []byte, from string, m Mark) 
 	} else if ctx.Value(invitedKey{}) != nil {
 		return nil
 	}
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	l := ls.lineOf(key)
-	if l == nil {
-		return nil
-	}
-	place := slices.Index(l.readers, from)
-	if place < 0 && len(l.readers) < maxLine {
-		place, l.readers = len(l.readers), append(l.readers, from)
-	}
+	readers := ls.readersBefore(key, from)
 	var sources []string
-	for place > 0 && len(sources) < maxSources {
+	for place := len(readers); place > 0 && len(sources) < maxSources; {
 		if place--; place >= maxChain {
 			place = maxChain - 1 + (place+1-maxChain)/2
 		}
-		sources = append(sources, l.readers[place])
+		sources = append(sources, readers[place])
 	}
 	if sources == nil {
 		return nil
@@ -118,22 +110,23 @@ func (ls *Lines) Join(ctx context.Context, content []byte, from string, m Mark) 
 	return rpc.NewError(codeReferred, string(list))
 }
 
-// lineOf returns a line that lasts for keepLine from now, or nil if there are too many. mu is held.
-func (ls *Lines) lineOf(key lineKey) *line {
-	if l := ls.lines[key]; l != nil {
-		l.expiry.Reset(keepLine)
-		return l
-	}
-	if len(ls.lines) >= maxLines {
-		return nil
-	}
+// readersBefore adds a reader to a line, unless there is no room, and returns those before it.
+func (ls *Lines) readersBefore(key lineKey, reader string) []string {
+	ls.mu.Lock()
+	defer ls.mu.Unlock()
 	if ls.lines == nil {
-		ls.lines = map[lineKey]*line{}
+		ls.lines = map[lineKey]line{}
 	}
-	ls.lines[key] = &line{expiry: time.AfterFunc(keepLine, func() {
-		ls.mu.Lock()
-		defer ls.mu.Unlock()
-		delete(ls.lines, key)
-	})}
-	return ls.lines[key]
+	hasEnded := func(_ lineKey, l line) bool { return time.Since(l.asked) >= keepLine }
+	if hasEnded(key, ls.lines[key]) { // or it does not exist
+		if maps.DeleteFunc(ls.lines, hasEnded); len(ls.lines) >= maxLines {
+			return nil
+		}
+	}
+	readers := ls.lines[key].readers
+	if !slices.Contains(readers, reader) && len(readers) < maxLine {
+		readers = append(readers, reader)
+	}
+	ls.lines[key] = line{readers, time.Now()}
+	return readers[:max(0, slices.Index(readers, reader))]
 }
