@@ -440,15 +440,16 @@ func (r *Replicator) handleRead(ctx context.Context, from string, body []byte) (
 			return nil, err
 		}
 	}
+	var f *os.File
+	var t *trailer // nil if it is not known
 	if isNew || g != nil && mark.Follows && !r.Store.Has(d) {
-		f, t, err := g.open(ctx, r.Store, offset)
-		if err != nil {
-			return nil, err
+		f, t, err = g.open(ctx, r.Store, offset)
+	} else {
+		f, err = r.Store.open(d) // the caller verifies the bytes
+		if crc, known := r.Store.CRC(d); known {
+			t = &trailer{d, crc}
 		}
-		defer f.Close()
-		return r.readAt(ctx, f, offset, t)
 	}
-	f, err := r.Store.open(d) // the caller verifies the bytes
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, errNotHere
 	}
@@ -459,14 +460,6 @@ func (r *Replicator) handleRead(ctx context.Context, from string, body []byte) (
 	if offset == sumOffset {
 		return r.Store.sumOf(d)
 	}
-	if crc, known := r.Store.CRC(d); known {
-		return r.readAt(ctx, f, offset, &trailer{d, crc})
-	}
-	return r.readAt(ctx, f, offset, nil)
-}
-
-// readAt returns the answer to methodRead. t may be nil.
-func (r *Replicator) readAt(ctx context.Context, f *os.File, offset int64, t *trailer) ([]byte, error) {
 	if offset == trailerOffset && t != nil {
 		return t.encode(), nil
 	}
