@@ -171,12 +171,8 @@ func (s Secret) issue(node string, now time.Time) (*tls.Certificate, error) {
 	if err != nil {
 		return nil, fmt.Errorf("create a key: %w", err)
 	}
-	serial, err := rand.Int(rand.Reader, new(big.Int).Lsh(big.NewInt(1), 120))
-	if err != nil {
-		return nil, fmt.Errorf("create a certificate: %w", err)
-	}
-	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{
-		SerialNumber: serial, Subject: pkix.Name{CommonName: node},
+	der, err := x509.CreateCertificate(rand.Reader, &x509.Certificate{ // with a random serial number
+		Subject:  pkix.Name{CommonName: node},
 		DNSNames: []string{serverName}, URIs: []*url.URL{nodeURI(node)},
 		NotBefore: now.Add(-leafEarly), NotAfter: now.Add(leafLife),
 		BasicConstraintsValid: true, KeyUsage: x509.KeyUsageDigitalSignature,

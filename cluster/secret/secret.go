@@ -101,19 +101,16 @@ func (s Secret) derive(label string, n int) []byte {
 // Seal encrypts plain with AES-256-GCM, so that only holders of the secret can open it. The random
 // nonce precedes the ciphertext. Open needs the same label, which states the purpose of the data.
 func (s Secret) Seal(label string, plain []byte) []byte {
-	box := s.box(label)
-	nonce := make([]byte, box.NonceSize(), box.NonceSize()+len(plain)+box.Overhead())
-	_, _ = rand.Read(nonce)
-	return box.Seal(nonce, nonce, plain, []byte(label))
+	return s.box(label).Seal(nil, nil, plain, []byte(label))
 }
 
 // Open decrypts the output of Seal.
 func (s Secret) Open(label string, sealed []byte) ([]byte, error) {
 	box := s.box(label)
-	if len(sealed) < box.NonceSize() {
+	if len(sealed) < box.Overhead() {
 		return nil, errors.New("the sealed data are cut off")
 	}
-	plain, err := box.Open(nil, sealed[:box.NonceSize()], sealed[box.NonceSize():], []byte(label))
+	plain, err := box.Open(nil, nil, sealed, []byte(label))
 	if err != nil {
 		return nil, errors.New("the data were sealed with another secret or label, or are damaged")
 	}
@@ -125,7 +122,7 @@ func (s Secret) box(label string) cipher.AEAD {
 	if err != nil {
 		panic(err) // the key has 32 bytes
 	}
-	box, err := cipher.NewGCM(block)
+	box, err := cipher.NewGCMWithRandomNonce(block)
 	if err != nil {
 		panic(err) // the block has 16 bytes
 	}

@@ -2,6 +2,8 @@ package secret
 
 import (
 	"bytes"
+	"crypto/aes"
+	"crypto/cipher"
 	"crypto/sha256"
 	"encoding/json"
 	"fmt"
@@ -196,4 +198,18 @@ func FuzzParse(f *testing.F) {
 			t.Error("Parse accepted a text that Text does not produce")
 		}
 	})
+}
+
+// TestSealedFormat: stored data, and nodes of earlier releases, have a nonce of 12 bytes before the ciphertext.
+func TestSealedFormat(t *testing.T) {
+	s, label, nonce := New(), []byte("key"), []byte("twelve bytes")
+	block, _ := aes.NewCipher(s.derive("seal key", 32))
+	plain, _ := cipher.NewGCM(block)
+	if got, err := s.Open("key", plain.Seal(nonce, nonce, []byte("text"), label)); string(got) != "text" {
+		t.Errorf("Open: got %q, %v; want the text", got, err)
+	}
+	sealed := s.Seal("key", []byte("text"))
+	if got, err := plain.Open(nil, sealed[:len(nonce)], sealed[len(nonce):], label); string(got) != "text" {
+		t.Errorf("Seal: got %q, %v; want the text", got, err)
+	}
 }
