@@ -226,23 +226,17 @@ func (b *Blobs) Save(content []byte) (*fsm.Blob, error) {
 	if err := b.CheckSpace(int64(len(content))); err != nil {
 		return nil, err
 	}
-	return b.save(bytes.NewReader(content), int64(len(content)))
+	return refOf(b.store.Put(bytes.NewReader(content), int64(len(content))))
 }
 
 // Receive stores up to limit bytes from a node that is not trusted. Like an upload, they never take the space that
 // the cluster needs to accept tasks.
 func (b *Blobs) Receive(ctx context.Context, r io.Reader, limit int64) (*fsm.Blob, error) {
 	check := func(size int64) error { return b.cfg.Disk.Reserve(ctx, size, b.cfg.Disk.Minimum()) }
-	return b.save(&spaceReader{r: r, check: check}, limit)
+	return refOf(b.store.Put(&spaceReader{r: r, check: check}, limit))
 }
 
-// save stores what it reads from r, at most limit bytes. It returns fsm.ErrDiskFull if the disk
-// becomes full.
-func (b *Blobs) save(r io.Reader, limit int64) (*fsm.Blob, error) {
-	return refOf(b.store.Put(r, limit))
-}
-
-// refOf converts what the store returns for a new blob.
+// refOf converts what the store returns for a new blob. A full disk becomes fsm.ErrDiskFull.
 func refOf(d blob.Digest, size int64, err error) (*fsm.Blob, error) {
 	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
 		return nil, errors.Join(fsm.ErrDiskFull, err)
