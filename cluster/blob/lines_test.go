@@ -323,3 +323,29 @@ func TestTokenIsProved(t *testing.T) {
 		}
 	}
 }
+
+// TestLinesEnd: a line lasts while nodes ask to join it, and lines that have ended make room for new ones.
+func TestLinesEnd(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var lines Lines
+		check := func(content, id string, want ...string) {
+			t.Helper()
+			got := sourcesIn(lines.Join(t.Context(), []byte(content), id, Mark{Joins: true}))
+			if !slices.Equal(got, want) {
+				t.Errorf("%s in the line %s: got the sources %v, want %v", id, content, got, want)
+			}
+		}
+		for i := range maxLines {
+			check(fmt.Sprint(i), "a")
+		}
+		check("new", "a")
+		check("new", "b")
+		time.Sleep(keepLine / 2)
+		check("0", "b", "a")
+		time.Sleep(keepLine / 2)
+		check("0", "c", "b", "a")
+		check("1", "b")
+		check("new", "a")
+		check("new", "b", "a")
+	})
+}
