@@ -210,8 +210,9 @@ func (r *Replicator) handleFollow(ctx context.Context, from string, body []byte)
 
 	chunks := r.window.Reader(ctx, 0, min(w.limit, trailerOffset), line)
 	chunks.mayEndEarly = true
-	defer chunks.Close()
-	if err := r.copyRest(w, chunks); err != nil {
+	err = r.copyRest(w, chunks)
+	chunks.Close() // it has asked for chunks past the end, which count in the window
+	if err != nil {
 		return nil, err
 	}
 	if <-named; t == nil {
