@@ -98,6 +98,7 @@ type Blobs struct {
 	sweeps       int                       // how many there have been; used by runSweeps only
 	lastArchives map[blob.Digest]int64     // of the packs at the last sweep; used by runSweeps only
 	sweep        chan struct{}             // capacity 1: there is something to sweep
+	quick        chan blob.Digest          // see runQuickSweeps
 }
 
 // NewBlobs returns the blobs of a store. Run maintains them.
@@ -107,7 +108,7 @@ func NewBlobs(cfg BlobsConfig) *Blobs {
 		cfg:      cfg, store: cfg.Store, log: cfg.Logger.With("component", "blobs"),
 		missing: map[blob.Digest]int64{}, pinned: map[int]map[[32]byte]int64{},
 		wake: make(chan struct{}, 1), reset: make(chan struct{}, 1), repair: make(chan struct{}, 1),
-		freed: map[blob.Digest]freedBlob{}, sweep: make(chan struct{}, 1),
+		freed: map[blob.Digest]freedBlob{}, sweep: make(chan struct{}, 1), quick: make(chan blob.Digest, 1024),
 		failures: prometheus.NewCounterVec(prometheus.CounterOpts{
 			Name: "pytasks_blob_failures_total",
 			Help: "Failed attempts of this node to fetch a blob, or to copy one to a majority of the voters.",

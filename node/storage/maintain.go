@@ -82,6 +82,7 @@ func (b *Blobs) Run(ctx context.Context) error {
 	var beside sync.WaitGroup // a slow fetch must not keep the disk full, or hold up those of other stores
 	defer beside.Wait()
 	beside.Go(func() { b.runSweeps(ctx) })
+	beside.Go(func() { b.runQuickSweeps(ctx) })
 	beside.Go(func() { b.runRepairs(ctx) })
 	b.RemoveUnused(ctx)
 	voter := false
@@ -281,6 +282,9 @@ const (
 	// sweptChecks is what a sweep passes to Store.Age. Any use of the blob resets that, and it takes RemoveUnused
 	// minutes to count as far.
 	sweptChecks = unusedChecks / 2
+	// A quick sweep is for ephemeral blobs of at least minQuick bytes. It looks up all references, so the next one waits
+	// quickPause times as long as it has taken.
+	minQuick, quickPause = 4 << 20, 8
 )
 
 // freedBlob is a blob that has lost a reference.
@@ -294,7 +298,13 @@ func (b *Blobs) observeFreed(refs []*fsm.Blob) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for _, ref := range refs {
-		b.setFreed(blob.Digest(ref.Digest), freedBlob{size: ref.Size})
+		d := blob.Digest(ref.Digest)
+		if b.setFreed(d, freedBlob{size: ref.Size}); ref.Size >= minQuick && d.IsHeldBy(b.cfg.NodeID) {
+			select {
+			case b.quick <- d:
+			default: // an ordinary sweep removes it
+			}
+		}
 	}
 	loops.Notify(b.sweep)
 }
@@ -327,6 +337,26 @@ func (b *Blobs) runSweeps(ctx context.Context) {
 		if !loops.Sleep(ctx, min(max(sweepEvery, 4*time.Since(began)), 4*sweepEvery)) {
 			return
 		}
+	}
+}
+
+// runQuickSweeps removes this node's large ephemeral blobs as soon as they are freed, until ctx ends. The next results
+// then get their memory, so a stream of them does not fill the page cache.
+func (b *Blobs) runQuickSweeps(ctx context.Context) {
+	for {
+		var due []blob.Digest
+		for len(due) == 0 || len(b.quick) > 0 {
+			select {
+			case d := <-b.quick:
+				b.store.Age(d, sweptChecks)
+				due = append(due, d)
+			case <-ctx.Done():
+				return
+			}
+		}
+		began := time.Now()
+		b.removeFreed(ctx, due, false)
+		loops.Sleep(ctx, quickPause*time.Since(began))
 	}
 }
 

@@ -96,3 +96,39 @@ func TestWriteWaitsForSpace(t *testing.T) {
 		})
 	}
 }
+
+// TestQuickSweep frees large blobs, of which only an ephemeral one that nothing needs may go at once.
+func TestQuickSweep(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := newTestCluster(t)
+		a, content := c.nodes["a"], strings.Repeat("x", minQuick)
+		ephemeral := func() blob.Digest {
+			d, _, err := a.store.Ephemeral("a").Put(strings.NewReader(content), minQuick)
+			if err != nil {
+				t.Fatal(err)
+			}
+			return d
+		}
+		gone, shared, pinned, unconfirmed := ephemeral(), ephemeral(), ephemeral(), ephemeral()
+		durable, _, err := a.Put(strings.NewReader(content), minQuick)
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.referenced[shared] = minQuick
+		defer a.Pin(map[[32]byte]int64{pinned: minQuick})()
+		free := func(digests ...blob.Digest) {
+			for _, d := range digests {
+				a.Observe(fsm.Changes{Freed: []*fsm.Blob{{Digest: d[:], Size: minQuick}}})
+			}
+			synctest.Wait()
+		}
+		go a.runQuickSweeps(t.Context())
+		free(gone, shared, pinned, durable)
+		c.catchUp = func() error { return fsm.ErrNoLeader }
+		free(unconfirmed)
+		c.wantOn(gone)
+		for _, d := range []blob.Digest{shared, pinned, durable, unconfirmed} {
+			c.wantOn(d, "a")
+		}
+	})
+}
