@@ -120,8 +120,8 @@ def measure_job(caller: Caller, row: Row) -> dict[str, float]:
     return watched(row, lambda: 1000 * (shortest_efficient(cost) if row.cores else run(*row.job[1:])))
 
 
-def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float, tables: dict[str, Table],
-                 notes: list[str]) -> Iterator[tuple[str, dict[str, float]]]:
+def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float,
+                 tables: dict[str, Table]) -> Iterator[tuple[str, dict[str, float]]]:
     """Starts a system, and yields its cells for each of these rows."""
     key, row = keys[0], ROWS[keys[0]]
     if row.cold:
@@ -137,14 +137,7 @@ def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float, t
             yield key, measure(run, ROWS[key], seconds, tables[key].medians(name))
         return
     cluster.env.update(embedding.VARIABLES if row.job[0] == "embed" else {})
-    caller = systems.start_python(name, cluster, row)
-    lacks = "" if name in PEERS else caller.ask("job", "lacks", row.job[0])
-    if lacks == "dask_get":
-        notes.append(f"Replaced: {key}, {name}: its client lacks dask_get, so Dask uses an Executor")
-    elif lacks:
-        notes.append(f"Skipped: {key}, {name}: its client lacks {lacks}")
-        return
-    yield key, measure_job(caller, row)
+    yield key, measure_job(systems.start_python(name, cluster, row), row)
 
 
 def turns(plan: dict[str, list[str]], number: int) -> list[tuple[str, list[str]]]:
@@ -278,11 +271,11 @@ def main() -> int:
     for number in range(options.rounds):
         for name, keys in turns(options.rows, number):
             with attempt(f"{name} in round {number + 1}", failures), Cluster(binaries[name], options.data) as cluster:
-                for key, cells in measure_turn(name, cluster, keys, options.seconds, tables, options.notes):
+                for key, cells in measure_turn(name, cluster, keys, options.seconds, tables):
                     tables[key].add(name, cells)
                     log(f"round {number + 1}, {key}, {name}: {rounded(cells[ROWS[key].unit])} {ROWS[key].unit}")
 
-    notes += dict.fromkeys(options.notes)
+    notes += options.notes
     notes += [note for key, table in tables.items() for note in judge(key, table)]
     text = save(options.out / "compare", tables.values(), notes + failures)
     plot(pyplot, tables, options.out / "compare.png")

@@ -6,7 +6,6 @@ new each time, so that no system has it already.
 
 from __future__ import annotations
 
-import importlib.util
 import itertools
 import os
 import time
@@ -61,24 +60,7 @@ class Jobs:
         return list(self.client.map(getattr(bench_work, function), values))
 
     def scheduler(self) -> Any:
-        if self.system == "dask":
-            return self.client.get
-        fallback = partial(import_module("dask.local").get_async, self.client.submit, 2 * CPUS)
-        return getattr(import_module("pytasks"), "dask_get", fallback)
-
-    def lacks(self, job: str) -> str:
-        """Returns what an earlier client lacks for a job."""
-        if job in ("array", "stencil") and not hasattr(import_module("pytasks"), "dask_get"):
-            return "dask_get"
-        if job == "embed" and not importlib.util.find_spec("pytasks._folder"):
-            return "folder="
-        if job == "chain":
-            first = self.client.step.submit(0, 0)
-            try:
-                self.client.step.submit(0, first)
-            except (TypeError, ValueError):
-                return "futures as arguments"
-        return ""
+        return self.client.get if self.system == "dask" else import_module("pytasks").dask_get
 
     def submits(self, count: int) -> float:
         submit = self.submitter("double")
@@ -183,8 +165,7 @@ class Jobs:
     def array(self, side: int) -> float:
         x = import_module("dask.array").random.random((side, side), chunks=1000)
         spread = (x + x.T - x.mean(axis=0)).std()
-        earlier = self.system != "dask" and self.lacks("array")
-        compute = partial(spread.compute, scheduler=self.client if earlier else self.scheduler())
+        compute = partial(spread.compute, scheduler=self.scheduler())
         return timed(compute, spread.compute(scheduler="sync"), lambda got, want: abs(got - want) < 1e-12)
 
     def chain(self, steps: int, seconds: float) -> float:
