@@ -15,7 +15,7 @@ import sys
 import time
 from concurrent.futures import ProcessPoolExecutor
 from importlib import import_module
-from typing import Any, Callable
+from typing import Any
 
 import bench_work
 from jobs import Jobs, check_doubles
@@ -43,38 +43,30 @@ def connect(system: str, url: str) -> Any:
     return import_module("pytasks").Executor(**options) if system == "executor" else import_module("main")
 
 
-def run(submit: Callable[[int], Any], gather: Callable[[Any], Any], tasks: int, pause: float | None) -> list[float]:
-    """Returns the seconds in all, and for a call. With a pause, even of 0, each call waits for its result."""
-    results: list[int] = []
-    calls = []
-    start = time.perf_counter()
-    if pause is None:
-        results = gather([submit(x) for x in range(tasks)])
-    else:
-        for x in range(tasks):
-            if pause:
-                time.sleep(pause)
-            begin = time.perf_counter()
-            results += gather([submit(x)])
-            calls.append(time.perf_counter() - begin)
-    took = time.perf_counter() - start
-    check_doubles(results, tasks)
-    return [took, statistics.median(calls or [0])]
-
-
-class Calls:
-    def __init__(self, system: str, url: str) -> None:
-        self.system, self.client = system, connect(system, url)
+class Calls(Jobs):
+    """Adds the loads of single calls and of single values to the jobs."""
 
     def address(self) -> str:
         return str(self.client.scheduler.address)
 
     def run(self, function: str, tasks: int, pause: float | None = None) -> list[float]:
-        jobs = Jobs(self.system, self.client)
-        return run(jobs.submitter(function), jobs.gather, tasks, pause)
-
-    def job(self, name: str, *args: object) -> Any:
-        return getattr(Jobs(self.system, self.client), name)(*args)
+        """Returns the seconds in all, and for a call. With a pause, even of 0, each call waits for its result."""
+        submit = self.submitter(function)
+        results: list[int] = []
+        calls = []
+        start = time.perf_counter()
+        if pause is None:
+            results = self.gather([submit(x) for x in range(tasks)])
+        else:
+            for x in range(tasks):
+                if pause:
+                    time.sleep(pause)
+                begin = time.perf_counter()
+                results += self.gather([submit(x)])
+                calls.append(time.perf_counter() - begin)
+        took = time.perf_counter() - start
+        check_doubles(results, tasks)
+        return [took, statistics.median(calls or [0])]
 
     def settle(self) -> None:
         """Dask and Celery send messages when futures are deleted. That work must not fall into the next run."""
@@ -120,7 +112,7 @@ class Calls:
 if __name__ == "__main__":
     answers = os.fdopen(os.dup(1), "w")
     os.dup2(2, 1)  # some systems print
-    calls = Calls(*sys.argv[1:])
+    calls = Calls(sys.argv[1], connect(*sys.argv[1:]))
     for line in sys.stdin:
         method, *args = json.loads(line)
         print(json.dumps(getattr(calls, method)(*args)), file=answers, flush=True)

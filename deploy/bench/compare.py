@@ -104,7 +104,7 @@ def measure_start(name: str, cluster: Cluster, row: Row) -> dict[str, float]:
 
 def measure_job(caller: Caller, row: Row) -> dict[str, float]:
     def run(*args: object) -> float:
-        took = caller.ask("job", row.job[0], *args)
+        took = caller.ask(row.job[0], *args)
         caller.ask("settle")
         return float(took)
 
@@ -129,7 +129,7 @@ def measure_turn(name: str, cluster: Cluster, keys: list[str], seconds: float,
         return
     if row.waiting:
         caller = systems.start_python(name, cluster, row)
-        yield key, watched(row, lambda: float(caller.ask("job", "memory", row.waiting)))
+        yield key, watched(row, lambda: float(caller.ask("memory", row.waiting)))
         return
     if not row.job:
         run = systems.start(name, cluster, row)

@@ -85,7 +85,14 @@ def start(name: str, cluster: Cluster, row: Row) -> Run:
         cluster.grow(row.nodes, cpus=CPUS)
         return lambda row, tasks: (cluster.bench(
             tasks, f"--connections={row.clients}", f"--batch={row.batch}", "--verify=sample")["seconds"], 0)
-    return python_load(start_python(name, cluster, row))
+    caller = start_python(name, cluster, row)
+
+    def run(row: Row, tasks: int) -> Any:
+        timing = caller.ask("run", row.function, tasks, row.pause if row.latency else None)
+        caller.ask("settle")
+        return timing
+
+    return run
 
 
 def start_python(name: str, cluster: Cluster, row: Row) -> Caller:
@@ -149,15 +156,6 @@ def start_worker(processes: Processes, scheduler: str, ip: str, threads: int) ->
 def install(cluster: Cluster, code: str) -> None:
     (cluster.work / "main.py").write_text(code)
     cluster.command("pack", "install", cluster.work)
-
-
-def python_load(caller: Caller) -> Run:
-    def run(row: Row, tasks: int) -> Any:
-        timing = caller.ask("run", row.function, tasks, row.pause if row.latency else None)
-        caller.ask("settle")
-        return timing
-
-    return run
 
 
 def start_nats(processes: Processes, row: Row) -> Run:

@@ -120,7 +120,9 @@ class Runs(unittest.TestCase):
 
     def test_wrong_results_fail(self) -> None:
         for pause in (None, 0):
+            client = SimpleNamespace(submitter=lambda _: lambda x: x, gather=list)
             with self.assertRaisesRegex(ValueError, "task 1 of 3 returned 1"):
-                caller.run(lambda x: x, list, 3, pause)
+                caller.Calls("ray", client).run("double", 3, pause)
+            client.gather = lambda _: []
             with self.assertRaisesRegex(ValueError, "task 0 of 3 returned None"):
-                caller.run(lambda x: x, lambda _: [], 3, pause)
+                caller.Calls("ray", client).run("double", 3, pause)
