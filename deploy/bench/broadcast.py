@@ -39,17 +39,15 @@ if __name__ == "__main__":
 def broadcast(is_invited: bool, options: argparse.Namespace, _: Path) -> Iterator[tuple[str, float]]:
     with Site(options.program) as site:
         first, *hosts = network(site, options.nodes + 1, options.rate)
-        site.output(options.program, "secret", "new", site.folder / "secret")
-        site.ip, join = first.ip, [f"--secret-file={site.folder}/secret"]
         with first.entered():
-            site.grow(1, *join, "--max-voters=1", "--label=number=0", cpus=1)
+            site.grow(1, site.secret_flag(), "--max-voters=1", "--label=number=0", cpus=1)
         site.prepare_client()
-        join += ["--max-voters=1", f"--join={site.nodes[0].gossip}"]  # more voters would get the file early
+        # More voters would get the file early.
+        join = [site.secret_flag(), "--max-voters=1", f"--join={site.nodes[0].gossip}"]
         if is_invited:
             invitation = site.nodes[0].call("POST", "/invitations", {"temporary": True, "max_uses": options.nodes})
             join = [f"--join={json.loads(invitation)['invitation']}"]
         for number, host in enumerate(hosts, 1):
-            site.ip = host.ip
             with host.entered():
                 site.nodes.append(Node(site, [*join, "--cpus=1", f"--label=number={number}"]))
         site.wait_for("all nodes have joined", lambda: sum(map(len, site.by_role().values())) == len(site.nodes))

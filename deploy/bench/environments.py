@@ -12,21 +12,19 @@ from __future__ import annotations
 import argparse
 import base64
 import hashlib
-import io
 import json
 import os
 import select
 import sys
 import sysconfig
 import time
-import zipfile
 from pathlib import Path
 from typing import Iterator
 
 import harness
 from harness import (
     Cluster, Failure, HERE, Node, family, log, megabytes, new_parser, output, run_rows, take_turns, within)
-from hosts import network, serve_ssh
+from hosts import Host, network, serve_ssh
 
 LOCAL = 'environment="local"'
 SOURCES = ("/usr/lib/python3/dist-packages", f"/usr/lib/{sysconfig.get_config_var('MULTIARCH')}")
@@ -81,14 +79,22 @@ class Site(Cluster):
 
     def prepare_client(self) -> None:
         """Gives programs this binary's client and a key. They use HTTPS, because ssh also encrypts."""
-        self.sign_in()
-        node, client, authority = self.follower(), self.folder / "client", self.folder / "ca.pem"
-        zipfile.ZipFile(io.BytesIO(node.call("GET", "/simple/pytasks/pytasks.whl"))).extractall(client)
-        self.output(sys.executable, "-m", "compileall", "-q", client)
+        super().prepare_client()
+        node, authority = self.follower(), self.folder / "ca.pem"
         authority.write_bytes(node.call("GET", "/authority"))
         addresses = ",".join(f"https://{each.http}" for each in dict.fromkeys([node, *self.nodes]))  # as after `up`
-        self.env.update(PYTASKS_ADDR=addresses, SSL_CERT_FILE=str(authority), PYTASKS_TOKEN=self.token,
+        self.env.update(PYTASKS_ADDR=addresses, SSL_CERT_FILE=str(authority),
                         PYTASKS_CONTEXT="none", XDG_CACHE_HOME=str(self.folder / "cache"))
+
+    def grow_on_hosts(self, count: int, rate: int, cpus: int = 0) -> Host:
+        """Starts each node on its own host, with links of rate Mbit/s. Returns one more host, for the program."""
+        caller, *hosts = network(self, count + 1, rate)
+        for size, host in enumerate(hosts, 1):
+            with host.entered():
+                self.grow(size, self.secret_flag(), cpus=cpus)
+        self.prepare_client()
+        os.sync()
+        return caller
 
     def launch(self, name: str, python: object, modules: list[str], options: str, edit: int = 0) -> None:
         """The program itself imports the modules, too, unless its name is lazy."""
@@ -170,15 +176,7 @@ def send_with_tar(program: Path, folder: Path, rate: int) -> float:
 
 def send_with_pytasks(program: Path, venv: Venv, rate: int) -> float:
     with Site(program) as site:
-        caller, *hosts = network(site, 4, rate)
-        site.output(program, "secret", "new", site.folder / "secret")
-        for size, host in enumerate(hosts, 1):
-            site.ip = host.ip
-            with host.entered():
-                site.grow(size, f"--secret-file={site.folder}/secret", cpus=1)
-        site.prepare_client()
-        os.sync()
-        with caller.entered():
+        with site.grow_on_hosts(3, rate, cpus=1).entered():
             start = time.monotonic()
             site.launch("transfer", venv.python, BULK, LOCAL)
         site.wait_prepared("transfer")
@@ -212,14 +210,7 @@ def first_result(site: Site, name: str, python: Path, options: str) -> float:
 def send_pytorch(program: Path, python: Path, rate: int, name: str) -> tuple[float, float]:
     """Returns the seconds until the first result, and the peak of the program's memory in MiB."""
     with Site(program) as site:
-        caller, host = network(site, 2, rate)
-        site.output(program, "secret", "new", site.folder / "secret")
-        site.ip = host.ip
-        with host.entered():
-            site.grow(1, f"--secret-file={site.folder}/secret")
-        site.prepare_client()
-        os.sync()
-        with caller.entered():
+        with site.grow_on_hosts(1, rate).entered():
             took = first_result(site, name, python, LOCAL)
         peak = megabytes(site.started[name].pid, "VmHWM") / 1.048576
     return took, peak

@@ -77,18 +77,6 @@ def insert(path: Path, offset: int, data: bytes) -> None:
 class Lab(Cluster):
     """A node on another host, and a program that has run there once without a folder."""
 
-    def begin(self) -> None:
-        (host,) = network(self, 1, 0)
-        self.ip = host.ip
-        self.output(self.program, "secret", "new", self.folder / "secret")
-        with host.entered():
-            self.grow(1, f"--secret-file={self.folder}/secret")
-        self.sign_in()
-        self.caller("pytasks")  # installs the client
-        self.env.update(PYTASKS_ADDR=self.nodes[0].url, PYTASKS_TOKEN=self.token)
-        (self.work / "program.py").write_text(SCRIPT)
-        self.run()
-
     def run(self, folder: Path | None = None, file: Path | None = None, action: str = "size") -> Any:
         """Returns the answer of the program, with the seconds from its start to its first result."""
         os.sync()
@@ -107,7 +95,12 @@ class Lab(Cluster):
 @contextlib.contextmanager
 def lab(options: argparse.Namespace) -> Iterator[Lab]:
     with Lab(options.program) as started:
-        started.begin()
+        (host,) = network(started, 1, 0)
+        with host.entered():
+            started.grow(1, started.secret_flag())
+        started.prepare_client()
+        (started.work / "program.py").write_text(SCRIPT)
+        started.run()
         yield started
 
 

@@ -21,7 +21,7 @@ import threading
 import time
 import zipfile
 from pathlib import Path
-from typing import Any, Callable, Collection, ContextManager, Iterable, Iterator, Sequence, TypeVar
+from typing import Any, Callable, Collection, Iterable, Iterator, Sequence, TypeVar
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -231,6 +231,12 @@ class Cluster(Processes):
         self.token = json.loads(node.call("POST", "/token", login))["token"]
         self.token = json.loads(node.call("POST", "/apikeys", {"name": "bench"}))["key"]
 
+    def secret_flag(self) -> str:
+        """Returns the flag for nodes that listen beyond loopback."""
+        if not (self.folder / "secret").exists():
+            self.output(self.program, "secret", "new", self.folder / "secret")
+        return f"--secret-file={self.folder}/secret"
+
     def by_role(self) -> dict[str, list[Node]]:
         view = json.loads(self.nodes[0].call("GET", "/cluster"))
         roles = {n["name"]: "leader" if n["name"] == view["leader"] else n["role"] for n in view["nodes"]}
@@ -247,11 +253,15 @@ class Cluster(Processes):
             zipfile.ZipFile(io.BytesIO(wheel)).extractall(self.folder / "client")
             compileall.compile_dir(self.folder / "client", quiet=2)  # as an installer does
 
-    def caller(self, system: str, host: ContextManager[None] = contextlib.nullcontext()) -> Caller:
+    def prepare_client(self) -> None:
+        """Gives programs the client, a key and the address of the first node."""
+        self.sign_in()
         self.install_client()
-        url = self.follower().url
-        with host:
-            return Caller(self, system, url)
+        self.env.update(PYTASKS_ADDR=self.nodes[0].url, PYTASKS_TOKEN=self.token)
+
+    def caller(self, system: str) -> Caller:
+        self.install_client()
+        return Caller(self, system, self.follower().url)
 
     def command(self, *args: object, at: Sequence[Node] = ()) -> str:
         return self.output(self.program, *args, "--addr", ",".join(node.url for node in at or self.nodes))

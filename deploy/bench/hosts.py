@@ -23,19 +23,27 @@ class Host:
     def __init__(self, processes: Processes, number: int) -> None:
         if os.geteuid() != 0:
             raise Failure("network namespaces need root")
+        self.processes = processes
         self.ip, self.pid = f"10.0.0.{number}", processes.start(f"host{number}", "unshare", "--net", "cat").pid
         self.namespace = f"/proc/{self.pid}/ns/net"
         processes.wait_for("the host exists", lambda: not os.path.samefile(self.namespace, "/proc/self/ns/net"))
+        self.run("ip link set lo up")
 
     @contextlib.contextmanager
     def entered(self) -> Iterator[None]:
-        """Puts the sockets and the processes that this thread creates on the host."""
+        """Puts the sockets and the processes that this thread creates on the host. New servers get its address."""
         with open("/proc/self/ns/net") as before, open(self.namespace) as namespace:
             set_namespace(namespace.fileno())
+            ip_before, self.processes.ip = self.processes.ip, self.ip
             try:
                 yield
             finally:
+                self.processes.ip = ip_before
                 set_namespace(before.fileno())
+
+    def run(self, *commands: str) -> None:
+        with self.entered():
+            self.processes.output("sh", "-ec", "\n".join(commands))
 
 
 def set_namespace(descriptor: int) -> None:
@@ -48,20 +56,16 @@ def network(processes: Processes, count: int, rate: int) -> list[Host]:
 
     This thread stays on the switch until the processes end, so it can reach every host.
     """
-    def run(*commands: str) -> None:
-        processes.output("sh", "-ec", "\n".join(commands))
-
     def limit(device: str) -> str:
         return f"tc qdisc add dev {device} root tbf rate {rate}mbit burst 256kb latency 20ms" if rate else ""
 
     switch, *hosts = (Host(processes, number + 1) for number in range(count + 1))
     processes.enter_context(switch.entered())
-    run("ip link add name switch up type bridge", f"ip address add {switch.ip}/24 dev switch", "ip link set lo up")
+    switch.run("ip link add name switch up type bridge", f"ip address add {switch.ip}/24 dev switch")
     for number, host in enumerate(hosts):
         port = f"port{number}"
-        run(f"ip link add name {port} up master switch type veth peer name eth0 netns {host.pid}", limit(port))
-        with host.entered():
-            run(f"ip address add {host.ip}/24 dev eth0", "ip link set eth0 up", "ip link set lo up", limit("eth0"))
+        switch.run(f"ip link add name {port} up master switch type veth peer name eth0 netns {host.pid}", limit(port))
+        host.run(f"ip address add {host.ip}/24 dev eth0", "ip link set eth0 up", limit("eth0"))
     return hosts
 
 
@@ -71,17 +75,15 @@ def distant_hosts(processes: Processes, round_trip: float) -> tuple[Host, Host]:
     processes.enter_context(near.entered())
     netem = f"tc qdisc add dev eth0 root netem delay {round_trip * 500}ms limit 100000"
     try:
-        processes.output("sh", "-ec", f"ip link add eth0 type veth peer name eth0 netns {far.pid}; {netem}")
-        with far.entered():
-            processes.output(*netem.split())
+        near.run(f"ip link add eth0 type veth peer name eth0 netns {far.pid}", netem)
+        far.run(netem)
     except ChildProcessError:
-        processes.output("sh", "-c", "ip link delete eth0 || true")
+        near.run("ip link delete eth0 || true")
         processes.start("relay", sys.executable, "-B", HERE / "relay.py", round_trip / 2, near.namespace, far.namespace)
     for host in near, far:
         with host.entered():
             processes.wait_for("the link exists", lambda: socket.if_nametoindex("eth0"))
-            processes.output("sh", "-ec", f"ip address add {host.ip}/24 dev eth0; ip link set eth0 txqueuelen 10000 up")
-            processes.output("ip", "link", "set", "lo", "up")
+        host.run(f"ip address add {host.ip}/24 dev eth0", "ip link set eth0 txqueuelen 10000 up")
     return near, far
 
 

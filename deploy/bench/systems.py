@@ -101,7 +101,7 @@ def start_python(name: str, cluster: Cluster, row: Row) -> Caller:
     if name == "dask":
         address = start_scheduler(cluster)
         for _ in range(CPUS):
-            start_worker(cluster, address, cluster.ip, 1)
+            start_worker(cluster, address, 1)
         return Caller(cluster, name, address)
     if name in ("ray", "hq"):
         cluster.env["PYTHONPATH"] += f":{HERE}"
@@ -120,24 +120,21 @@ def start_far(name: str, cluster: Cluster, row: Row) -> Caller:
     """Starts three nodes or Dask's scheduler, one worker that runs all tasks, and the caller."""
     near, far = distant_hosts(cluster, ROUND_TRIP)
     worker, client = (far, near) if row.far == "worker" else (near, far)
-    cluster.ip = near.ip
     if name == "dask":
         address = start_scheduler(cluster)
         with worker.entered():
-            start_worker(cluster, address, worker.ip, WORKER_CPUS)
+            start_worker(cluster, address, WORKER_CPUS)
         with client.entered():
             return Caller(cluster, name, address)
-    secret = f"--secret-file={cluster.folder}/secret"
-    cluster.output(cluster.program, "secret", "new", cluster.folder / "secret")
-    cluster.grow(row.nodes, secret)
-    cluster.sign_in()
-    cluster.env["PYTASKS_TOKEN"], cluster.ip = cluster.token, worker.ip
+    cluster.grow(row.nodes, cluster.secret_flag())
+    cluster.prepare_client()
     with worker.entered():
-        cluster.add(1, secret, "--temporary", f"--cpus={WORKER_CPUS}", "--label=bench=worker")
+        cluster.add(1, cluster.secret_flag(), "--temporary", f"--cpus={WORKER_CPUS}", "--label=bench=worker")
     where = {"bench": "worker"}
     cluster.env["BENCH_WHERE"] = json.dumps(where)  # for an Executor
     (cluster.work / "main.py").write_text(SCRIPT.format(where=where))
-    return cluster.caller(row.through, client.entered())
+    with client.entered():
+        return cluster.caller(row.through)
 
 
 def start_scheduler(processes: Processes) -> str:
@@ -148,9 +145,9 @@ def start_scheduler(processes: Processes) -> str:
     return address
 
 
-def start_worker(processes: Processes, scheduler: str, ip: str, threads: int) -> None:
+def start_worker(processes: Processes, scheduler: str, threads: int) -> None:
     processes.start(f"worker-{len(processes.started)}", sys.executable, "-B", "-m", "distributed.cli.dask_worker",
-                    scheduler, "--host", ip, "--no-nanny", "--nthreads", threads, *DASK_FLAGS)
+                    scheduler, "--host", processes.ip, "--no-nanny", "--nthreads", threads, *DASK_FLAGS)
 
 
 def install(cluster: Cluster, code: str) -> None:

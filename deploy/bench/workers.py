@@ -60,11 +60,9 @@ def run(options: argparse.Namespace, system: str, cpus: int, top: str, call: str
     """Yields a reading before the program starts, and one each time that it calls measure."""
     with Cluster(options.program) as cluster:
         cluster.grow(1, "--worker-idle=10m", cpus=cpus)
-        cluster.sign_in()
-        cluster.install_client()
+        cluster.prepare_client()
         node = cluster.nodes[0]
         (cluster.work / "main.py").write_text(PROGRAM % (top, call, main))
-        cluster.env.update(PYTASKS_ADDR=node.url, PYTASKS_TOKEN=cluster.token)
         if system == "pytasks":  # a new node compiles its runner, once for all programs
             cluster.output(sys.executable, "-c", "import pytasks; pytasks.Executor().submit(int).result()")
             cluster.wait_for("the runner is compiled", lambda: is_quiet(node.process.pid))
