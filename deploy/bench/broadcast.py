@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import Iterator
 
-from environments import Site, sent_bytes
-from harness import Node, new_parser, run_rows, within
+from environments import SENT, Site
+from harness import Node, metric, new_parser, run_rows, within
 from hosts import network
 
 SCRIPT = """import os, sys, time, pytasks
@@ -58,7 +58,7 @@ def broadcast(is_invited: bool, options: argparse.Namespace, _: Path) -> Iterato
         yield "one node, s", one
         yield f"{options.nodes} nodes, s", many
         yield "ratio (goal: at most 2)", many / one
-        yield "copies that the first node has sent in both", sent_bytes(site.nodes[:1]) / options.size / 1e6
+        yield "copies that the first node has sent in both", metric(SENT, site.nodes[:1]) / options.size / 1e6
 
 
 def main() -> int:

@@ -21,8 +21,8 @@ from typing import Any, Callable, Iterator
 import embedding
 import systems
 from harness import (
-    CPUS, Caller, Cluster, Failure, Processes, Table, attempt, family, import_pyplot, log, new_parser, program, rounded,
-    save, take_turns, within)
+    CPUS, Caller, Cluster, Failure, Processes, Table, attempt, cpu_during, family, import_pyplot, log, new_parser,
+    program, rounded, save, take_turns, within)
 from rows import COMMITS, DEFAULT_ROWS, GOALS, LIMITS, NAMES, PEERS, ROWS, Row
 
 MARGIN = 1.25  # a run aims at this multiple of --seconds, so that few runs are too short
@@ -39,9 +39,7 @@ def wait_until_quiet() -> None:
     """A system that has just started may still be compiling or importing. Only the row first measures that."""
     time.sleep(1.5)  # a node begins to compile its runner only then
     for _ in range(50):
-        before = sum(family(os.getpid()).values())
-        time.sleep(0.3)
-        if sum(family(os.getpid()).values()) - before < 0.3 / 2:
+        if cpu_during(0.3, os.getpid()) < 0.3 / 2:
             return
 
 

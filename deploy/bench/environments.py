@@ -14,7 +14,6 @@ import base64
 import hashlib
 import json
 import os
-import select
 import sys
 import sysconfig
 import time
@@ -23,7 +22,7 @@ from typing import Iterator
 
 import harness
 from harness import (
-    Cluster, Failure, HERE, Node, family, log, megabytes, new_parser, output, run_rows, take_turns, within)
+    Cluster, Failure, HERE, Node, log, megabytes, metric, new_parser, output, run_rows, take_turns, within)
 from hosts import Host, network, serve_ssh
 
 LOCAL = 'environment="local"'
@@ -103,11 +102,12 @@ class Site(Cluster):
         (self.work / f"{name}.py").write_text(text)
         self.start(name, python, "-B", f"{name}.py", pipe=True)
 
-    def wait_result(self, name: str) -> None:
-        stdout = self.started[name].stdout
-        self.wait_for(f"{name} has a result", lambda: select.select([stdout], [], [], 1)[0], 0)
-        if not stdout or not stdout.readline():
-            raise Failure(f"{name} exited with {self.started[name].wait(harness.TIMEOUT)}")
+    def first_result(self, name: str, python: object, modules: list[str], options: str, edit: int = 0) -> float:
+        """Launches a program, and returns the seconds until its result."""
+        start = time.monotonic()
+        self.launch(name, python, modules, options, edit)
+        self.read_line(name)
+        return time.monotonic() - start
 
     def finish(self, name: str) -> None:
         self.started[name].communicate(timeout=harness.TIMEOUT)
@@ -124,23 +124,6 @@ class Site(Cluster):
 
         self.wait_for(f"all nodes have {name}", prepared)
 
-    def wait_idle(self) -> None:
-        """Waits for a quiet second. Child processes count, because they compile bytecode after a node is ready."""
-        def idle() -> bool:
-            before = sum(family(*pids).values())
-            time.sleep(1)
-            return abs(sum(family(*pids).values()) - before) < 0.1
-
-        pids = [node.process.pid for node in self.nodes]
-        self.wait_for("the nodes are idle", idle, 0)
-
-    def stop(self, error: type[BaseException] | None, *_: object) -> None:
-        """Shows more of each log than other benchmarks do, so that a traceback fits."""
-        for name in self.started if error and issubclass(error, Exception) else ():
-            for line in (self.folder / f"{name}.log").read_text(errors="replace").splitlines()[-40:]:
-                log(f"  {name}: {line}")
-        super().stop(None)
-
 
 def unchanged(options: argparse.Namespace, _: Path) -> Iterator[tuple[str, float]]:
     cases = [(script, source) for script in ("same", "edited") for source in ("nodes", "local")]
@@ -149,10 +132,9 @@ def unchanged(options: argparse.Namespace, _: Path) -> Iterator[tuple[str, float
         site.grow(3)
         site.prepare_client()
         for number, (script, source) in take_turns(cases, range(options.rounds + 1)):  # round 0 warms up
-            name, edit, start = f"{script}_{source}", number if script == "edited" else 0, time.monotonic()
-            site.launch(name, sys.executable, LIBRARIES, LOCAL if source == "local" else "", edit)
-            site.wait_result(name)
-            seconds.setdefault((number, script), {})[source] = took = time.monotonic() - start
+            name, edit = f"{script}_{source}", number if script == "edited" else 0
+            took = site.first_result(name, sys.executable, LIBRARIES, LOCAL if source == "local" else "", edit)
+            seconds.setdefault((number, script), {})[source] = took
             site.wait_prepared(name)
             site.finish(name)
             site.wait_idle()
@@ -181,7 +163,7 @@ def send_with_pytasks(program: Path, venv: Venv, rate: int) -> float:
             site.launch("transfer", venv.python, BULK, LOCAL)
         site.wait_prepared("transfer")
         took = time.monotonic() - start
-        site.wait_result("transfer")
+        site.read_line("transfer")
     return took
 
 
@@ -200,18 +182,11 @@ def disk_use(folder: Path) -> int:
     return int(output("du", "-sk", folder).split()[0])
 
 
-def first_result(site: Site, name: str, python: Path, options: str) -> float:
-    start = time.monotonic()
-    site.launch(name, python, ["torch"], options)
-    site.wait_result(name)
-    return time.monotonic() - start
-
-
 def send_pytorch(program: Path, python: Path, rate: int, name: str) -> tuple[float, float]:
     """Returns the seconds until the first result, and the peak of the program's memory in MiB."""
     with Site(program) as site:
         with site.grow_on_hosts(1, rate).entered():
-            took = first_result(site, name, python, LOCAL)
+            took = site.first_result(name, python, ["torch"], LOCAL)
         peak = megabytes(site.started[name].pid, "VmHWM") / 1.048576
     return took, peak
 
@@ -237,7 +212,7 @@ def pytorch(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, f
         seconds: dict[int, dict[str, float]] = {}
         for number, source in take_turns(["nodes", "local"], range(3 * options.rounds + 1)):  # round 0 warms up
             pair = seconds.setdefault(number, {})
-            pair[source] = first_result(site, source, python, f'environment="{source}"')
+            pair[source] = site.first_result(source, python, ["torch"], f'environment="{source}"')
             site.finish(source)
             site.wait_idle()
             if number and len(pair) == 2:
@@ -250,30 +225,24 @@ def pytorch(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, f
             yield f"times its size on {name}", disk_use(node.folder) / disk_use(venv)
 
 
-def sent_bytes(nodes: list[Node]) -> float:
-    lines = (line for node in nodes for line in node.call("GET", "/metrics").decode().splitlines())
-    return sum(float(line.split()[-1]) for line in lines if line.startswith(SENT))
-
-
 def join(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, float]]:
     venv = Venv(scratch / "venv", 50)
     for _, (case, voters) in take_turns([("three voters", 3), ("one voter", 1)], range(options.rounds)):
         with Site(options.program) as site:
             site.grow(voters)
             site.prepare_client()
-            site.launch("join", venv.python, BULK, LOCAL)
-            site.wait_result("join")
+            site.first_result("join", venv.python, BULK, LOCAL)
             site.wait_prepared("join")
             site.wait_idle()
             roles = site.by_role()
             groups = {"the leader": roles["leader"], "other voters": roles["voter"], "new nodes": roles["light"]}
-            before = {group: sent_bytes(nodes) for group, nodes in groups.items()}
+            before = {group: metric(SENT, nodes) for group, nodes in groups.items()}
             flags = ["--temporary", "--cpus=1", *(f"--join={node.gossip}" for node in site.nodes)]
             start, groups["new nodes"] = time.monotonic(), [Node(site, flags) for _ in range(20)]
             site.nodes += groups["new nodes"]
             site.wait_prepared("join")
             yield f"{case}: all are ready, s", time.monotonic() - start
-            sent = {group: sent_bytes(nodes) - before[group] for group, nodes in groups.items() if nodes}
+            sent = {group: metric(SENT, nodes) - before[group] for group, nodes in groups.items() if nodes}
             if not (total := sum(sent.values())):
                 raise Failure(f"{SENT} has not grown on any node")
             yield f"{case}: served by all, MB", total / 1e6

@@ -22,7 +22,7 @@ from pathlib import Path
 from typing import Any, Callable, Iterator, Tuple
 
 import harness
-from harness import Cluster, Failure, Processes, megabytes, new_parser, run_rows, take_turns, within
+from harness import Cluster, Failure, Processes, megabytes, metric, new_parser, run_rows, take_turns, within
 from hosts import network, serve_ssh
 
 RECEIVED = "pytasks_folder_received_bytes_total"
@@ -87,10 +87,6 @@ class Lab(Cluster):
             raise Failure(f"the call has found {answer['value']} bytes in {file}")
         return {**answer, "seconds": answer["at"] - began}
 
-    def received(self) -> float:
-        lines = self.nodes[0].call("GET", "/metrics").decode().splitlines()
-        return sum(float(line.split()[-1]) for line in lines if line.startswith(RECEIVED))
-
 
 @contextlib.contextmanager
 def lab(options: argparse.Namespace) -> Iterator[Lab]:
@@ -140,14 +136,14 @@ def large(options: argparse.Namespace, scratch: Path) -> Figures:
 
     def change(started: Lab) -> Figures:
         for name in "overwritten", "inserted":
-            offset, before = file.stat().st_size // 2 + 12345, started.received()
+            offset, before = file.stat().st_size // 2 + 12345, metric(RECEIVED, started.nodes)
             if name == "inserted":
                 insert(file, offset, os.urandom(1_000_000))
             else:
                 with open(file, "r+b") as opened:
                     os.pwrite(opened.fileno(), os.urandom(1_000_000), offset)
             yield f"1 MB {name}: s", started.run(file.parent, file)["seconds"]
-            yield f"1 MB {name}: MB sent (goal: at most 20)", (started.received() - before) / 1e6
+            yield f"1 MB {name}: MB sent (goal: at most 20)", (metric(RECEIVED, started.nodes) - before) / 1e6
 
     yield from beside_rsync(options, file, file.parent, change)
 

@@ -28,6 +28,7 @@ ROOT = HERE.parents[1]
 CPUS = len(os.sched_getaffinity(0))
 TIMEOUT = 120  # seconds for one step
 STOP_TIMEOUT = 5
+LOG_LINES = 40  # shown of each process after an error; enough for a traceback
 KERNEL_THREAD = 0x200000  # among the flags in /proc/PID/stat
 # Runs a command with a network that has only loopback. It also has its own process ids, so all its servers end with it.
 ISOLATED = (
@@ -115,6 +116,15 @@ class Processes(contextlib.ExitStack):
             time.sleep(pause)
         raise Failure(f"waited {TIMEOUT} s until {what}{reason}")
 
+    def read_line(self, name: str) -> str:
+        """Waits for the next line from a process that was started with a pipe."""
+        stdout = self.started[name].stdout
+        self.wait_for(f"{name} answers", lambda: select.select([stdout], [], [], 1)[0], 0)
+        if not stdout or not (line := stdout.readline()):
+            raise Failure(f"{name} exited with {self.started[name].wait(TIMEOUT)}")
+        self.check_running()
+        return str(line)
+
     def watch(self, read: Callable[[], float], pause: float) -> list[float]:
         """Returns a list that gets a new reading after each pause."""
         readings: list[float] = []
@@ -132,7 +142,7 @@ class Processes(contextlib.ExitStack):
         """Ends the processes. After an error, it shows the end of each log first."""
         for name, process in self.started.items():
             if error and issubclass(error, Exception):
-                for line in (self.folder / f"{name}.log").read_text(errors="replace").splitlines()[-5:]:
+                for line in (self.folder / f"{name}.log").read_text(errors="replace").splitlines()[-LOG_LINES:]:
                     log(f"  {name}: {line}")
             process.terminate()
         deadline = time.monotonic() + STOP_TIMEOUT
@@ -148,18 +158,13 @@ class Caller:
     """A process of caller.py, which calls Python tasks."""
 
     def __init__(self, processes: Processes, system: str, url: str = "", prefix: Sequence[str] = ()) -> None:
-        self.processes, command = processes, (*prefix, sys.executable, "-B", HERE / "caller.py", system, url)
-        self.process = processes.start(f"caller-{len(processes.started)}", *command, pipe=True)
+        self.processes, self.name = processes, f"caller-{len(processes.started)}"
+        command = (*prefix, sys.executable, "-B", HERE / "caller.py", system, url)
+        self.process = processes.start(self.name, *command, pipe=True)
 
     def ask(self, method: str, *args: object) -> Any:
-        assert self.process.stdin and self.process.stdout
         print(json.dumps([method, *args]), file=self.process.stdin, flush=True)
-        self.processes.wait_for("the caller answers", lambda: select.select([self.process.stdout], [], [], 1)[0], 0)
-        answer = self.process.stdout.readline()
-        self.processes.check_running()
-        if not answer:
-            raise Failure("the caller has exited")
-        return json.loads(answer)
+        return json.loads(self.processes.read_line(self.name))
 
 
 class Connection(http.client.HTTPConnection):
@@ -280,12 +285,23 @@ class Cluster(Processes):
         self.check_running()
         return sum(cpu_clock(node.process.pid) for node in self.nodes)
 
+    def wait_idle(self, seconds: float = 1) -> None:
+        """Waits for a quiet period. Child processes count, because they compile bytecode after a node is ready."""
+        pids = [node.process.pid for node in self.nodes]
+        self.wait_for("the nodes are idle", lambda: cpu_during(seconds, *pids) < 0.1, 0)
+
     def idle_cores(self, seconds: float) -> dict[Node, float]:
         """Waits, and returns the share of a core that each node has used meanwhile."""
         before, start = {node: cpu_clock(node.process.pid) for node in self.nodes}, time.monotonic()
         time.sleep(seconds)
         self.check_running()
         return {node: (cpu_clock(node.process.pid) - cpu) / (time.monotonic() - start) for node, cpu in before.items()}
+
+
+def metric(name: str, nodes: Iterable[Node]) -> float:
+    """Returns the sum of a metric over its labels and these nodes."""
+    lines = (line for node in nodes for line in node.call("GET", "/metrics").decode().splitlines())
+    return sum(float(line.split()[-1]) for line in lines if line.startswith(name))
 
 
 def cpu_clock(pid: int) -> float:
@@ -306,6 +322,13 @@ def family(*pids: int) -> dict[int, float]:
     for pid in found:
         found += [child for child, parent in parents.items() if parent == pid]
     return {pid: seconds[pid] for pid in found if pid in seconds}
+
+
+def cpu_during(seconds: float, *pids: int) -> float:
+    """Waits, and returns the CPU seconds that processes and their descendants have used meanwhile."""
+    before = sum(family(*pids).values())
+    time.sleep(seconds)
+    return abs(sum(family(*pids).values()) - before)
 
 
 def megabytes(pid: int, field: str) -> float:

@@ -15,7 +15,6 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-import time
 from pathlib import Path
 from typing import Iterator, NamedTuple, Tuple
 
@@ -50,12 +49,6 @@ class Reading(NamedTuple):
     names: int  # in the node's data directory
 
 
-def is_quiet(pid: int) -> bool:
-    before = sum(family(pid).values())
-    time.sleep(2)
-    return sum(family(pid).values()) - before < 0.1
-
-
 def run(options: argparse.Namespace, system: str, cpus: int, top: str, call: str, main: str) -> Iterator[Reading]:
     """Yields a reading before the program starts, and one each time that it calls measure."""
     with Cluster(options.program) as cluster:
@@ -65,7 +58,7 @@ def run(options: argparse.Namespace, system: str, cpus: int, top: str, call: str
         (cluster.work / "main.py").write_text(PROGRAM % (top, call, main))
         if system == "pytasks":  # a new node compiles its runner, once for all programs
             cluster.output(sys.executable, "-c", "import pytasks; pytasks.Executor().submit(int).result()")
-            cluster.wait_for("the runner is compiled", lambda: is_quiet(node.process.pid))
+            cluster.wait_idle(seconds=2)
         yield Reading(sum(family(node.process.pid).values()), 0, 0, 0)
         program = cluster.start("program", sys.executable, "main.py", system, pipe=True)
         assert program.stdin and program.stdout
