@@ -12,10 +12,9 @@ import json
 import sys
 from functools import partial
 from pathlib import Path
-from typing import Iterator
 
 from environments import SENT, Site
-from harness import Node, metric, new_parser, run_rows, within
+from harness import Figures, Node, metric, new_parser, run_rows, within
 from hosts import network
 
 SCRIPT = """import os, sys, time, pytasks
@@ -36,7 +35,7 @@ if __name__ == "__main__":
 """
 
 
-def broadcast(is_invited: bool, options: argparse.Namespace, _: Path) -> Iterator[tuple[str, float]]:
+def broadcast(is_invited: bool, options: argparse.Namespace, _: Path) -> Figures:
     with Site(options.program) as site:
         first, *hosts = network(site, options.nodes + 1, options.rate)
         with first.entered():
@@ -64,11 +63,10 @@ def broadcast(is_invited: bool, options: argparse.Namespace, _: Path) -> Iterato
 def main() -> int:
     parser, rows = new_parser(__doc__), {"secret": partial(broadcast, False), "invited": partial(broadcast, True)}
     add = parser.add_argument
-    add("--rows", nargs="+", choices=list(rows), default=list(rows), help="what to measure")
     add("--nodes", type=within(1, 200), default=16, help="how many nodes need the file")
     add("--size", type=within(1, 1000), default=200, help="in MB")
     add("--rate", type=within(1, 100_000), default=100, help="of each link, in Mbit/s")
-    return run_rows("broadcast", rows, parser.parse_args())
+    return run_rows("broadcast", rows, parser)
 
 
 if __name__ == "__main__":

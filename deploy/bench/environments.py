@@ -18,11 +18,10 @@ import sys
 import sysconfig
 import time
 from pathlib import Path
-from typing import Iterator
 
 import harness
 from harness import (
-    Cluster, Failure, HERE, Node, log, megabytes, metric, new_parser, output, run_rows, take_turns, within)
+    Cluster, Failure, Figures, HERE, Node, log, megabytes, metric, new_parser, output, run_rows, take_turns, within)
 from hosts import Host, network, serve_ssh
 
 LOCAL = 'environment="local"'
@@ -125,7 +124,7 @@ class Site(Cluster):
         self.wait_for(f"all nodes have {name}", prepared)
 
 
-def unchanged(options: argparse.Namespace, _: Path) -> Iterator[tuple[str, float]]:
+def unchanged(options: argparse.Namespace, _: Path) -> Figures:
     cases = [(script, source) for script in ("same", "edited") for source in ("nodes", "local")]
     seconds: dict[tuple[int, str], dict[str, float]] = {}
     with Site(options.program) as site:
@@ -167,7 +166,7 @@ def send_with_pytasks(program: Path, venv: Venv, rate: int) -> float:
     return took
 
 
-def transfer(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, float]]:
+def transfer(options: argparse.Namespace, scratch: Path) -> Figures:
     venv = Venv(scratch / "venv", 300)
     for number, rate in take_turns(options.rates, range(options.rounds)):
         link, seconds = f"{rate} Mbit/s" if rate else "no limit", {}
@@ -191,7 +190,7 @@ def send_pytorch(program: Path, python: Path, rate: int, name: str) -> tuple[flo
     return took, peak
 
 
-def pytorch(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, float]]:
+def pytorch(options: argparse.Namespace, scratch: Path) -> Figures:
     python = Path(output(sys.executable, "-B", HERE.parents[1] / ".ci/tools.py", "pytorch").strip())
     venv = python.parents[1]
     output("sh", "-c", 'tar c "$0" | wc -c', venv)  # so that all find it in memory
@@ -225,7 +224,7 @@ def pytorch(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, f
             yield f"times its size on {name}", disk_use(node.folder) / disk_use(venv)
 
 
-def join(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, float]]:
+def join(options: argparse.Namespace, scratch: Path) -> Figures:
     venv = Venv(scratch / "venv", 50)
     for _, (case, voters) in take_turns([("three voters", 3), ("one voter", 1)], range(options.rounds)):
         with Site(options.program) as site:
@@ -252,11 +251,10 @@ def join(options: argparse.Namespace, scratch: Path) -> Iterator[tuple[str, floa
 def main() -> int:
     parser, rows = new_parser(__doc__), {"unchanged": unchanged, "transfer": transfer, "join": join, "pytorch": pytorch}
     add = parser.add_argument
-    add("--rows", nargs="+", choices=list(rows), default=list(rows), help="what to measure")
     add("--rounds", type=within(1, 1000), default=3, help="how often to measure each case")
     add("--rates", type=within(0, 100_000), nargs="+", default=[0, 1000, 100], help="in Mbit/s; 0 means no limit")
-    options, harness.TIMEOUT = parser.parse_args(), 300  # at 100 Mbit/s, each copy takes almost half a minute
-    return run_rows("environments", rows, options, sort=True)
+    harness.TIMEOUT = 300  # at 100 Mbit/s, each copy takes almost half a minute
+    return run_rows("environments", rows, parser, sort=True)
 
 
 if __name__ == "__main__":

@@ -19,10 +19,10 @@ import shutil
 import sys
 import time
 from pathlib import Path
-from typing import Any, Callable, Iterator, Tuple
+from typing import Any, Callable, Iterator
 
 import harness
-from harness import Cluster, Failure, Processes, megabytes, metric, new_parser, run_rows, take_turns, within
+from harness import Cluster, Failure, Figures, Processes, megabytes, metric, new_parser, run_rows, take_turns, within
 from hosts import network, serve_ssh
 
 RECEIVED = "pytasks_folder_received_bytes_total"
@@ -44,8 +44,6 @@ if __name__ == "__main__":
         answer = {"at": time.time(), "value": max(rate(pool), rate(pool)) if action == "rate" else value}
     print(json.dumps({**answer, "peak": resource.getrusage(resource.RUSAGE_SELF).ru_maxrss * 1024 / 1e6}))
 """
-
-Figures = Iterator[Tuple[str, float]]
 
 
 def write_small(folder: Path, count: int) -> Path:
@@ -204,12 +202,11 @@ def submit(options: argparse.Namespace, scratch: Path) -> Figures:
 def main() -> int:
     parser, rows = new_parser(__doc__), {row.__name__: row for row in (small, large, memory, rate, reads, submit)}
     add = parser.add_argument
-    add("--rows", nargs="+", choices=list(rows), default=list(rows), help="what to measure")
     add("--rounds", type=within(1, 1000), default=3, help="how often to measure each case")
     add("--files", type=within(1, 900_000), default=100_000, help="how many small files")
     add("--size", type=within(10, 10_000), default=5000, help="of the large file, in MB; the disk needs 6 times that")
-    options, harness.TIMEOUT = parser.parse_args(), 600
-    return run_rows("folders", rows, options)
+    harness.TIMEOUT = 600
+    return run_rows("folders", rows, parser)
 
 
 if __name__ == "__main__":

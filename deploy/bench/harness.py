@@ -21,7 +21,7 @@ import threading
 import time
 import zipfile
 from pathlib import Path
-from typing import Any, Callable, Collection, Iterable, Iterator, Sequence, TypeVar
+from typing import Any, Callable, Collection, Iterable, Iterator, Sequence, Tuple, TypeVar
 
 HERE = Path(__file__).resolve().parent
 ROOT = HERE.parents[1]
@@ -37,6 +37,7 @@ ISOLATED = (
 ROLES = ("leader", "voter", "nonvoter", "light")
 
 T = TypeVar("T")
+Figures = Iterator[Tuple[str, float]]  # names and values, which a row of run_rows yields
 
 
 class Failure(Exception):
@@ -397,8 +398,10 @@ def save(stem: Path, tables: Collection[Table], notes: list[str]) -> str:
     return text
 
 
-def run_rows(name: str, rows: dict[str, Any], options: argparse.Namespace, sort: bool = False) -> int:
-    """Saves a table of the figures that each selected row yields, and returns the exit status."""
+def run_rows(name: str, rows: dict[str, Any], parser: argparse.ArgumentParser, sort: bool = False) -> int:
+    """Saves a table of the figures that each row of --rows yields, and returns the exit status."""
+    parser.add_argument("--rows", nargs="+", choices=list(rows), default=list(rows), help="what to measure")
+    options = parser.parse_args()
     tables = {row: Table(row) for row in options.rows}
     failures: list[str] = []
     for row, table in tables.items():

@@ -16,9 +16,9 @@ import argparse
 import os
 import sys
 from pathlib import Path
-from typing import Iterator, NamedTuple, Tuple
+from typing import Iterator, NamedTuple
 
-from harness import Cluster, Failure, family, megabytes, new_parser, run_rows, take_turns, within
+from harness import Cluster, Failure, Figures, family, megabytes, new_parser, run_rows, take_turns, within
 
 PROGRAM = """\
 import multiprocessing, os, sys, time, pytasks
@@ -39,7 +39,6 @@ if __name__ == "__main__":
     %s
 """
 SYSTEMS = "pytasks", "forked pool"
-Figures = Iterator[Tuple[str, float]]
 
 
 class Reading(NamedTuple):
@@ -111,6 +110,5 @@ ROWS = {row.__name__: row for row in (table, loop, call, data)}
 
 if __name__ == "__main__":
     parser = new_parser(__doc__)
-    parser.add_argument("--rows", nargs="+", choices=ROWS, default=list(ROWS), help="what to measure")
     parser.add_argument("--rounds", type=within(1, 1000), default=3, help="how often to measure each case")
-    sys.exit(run_rows("workers", ROWS, parser.parse_args(), sort=True))
+    sys.exit(run_rows("workers", ROWS, parser, sort=True))
