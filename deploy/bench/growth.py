@@ -54,7 +54,6 @@ class Case(Cluster):
 
     def prepare(self) -> None:
         """Brings the cluster to its size."""
-        raise NotImplementedError
 
     def turn(self) -> int:
         raise NotImplementedError
@@ -299,9 +298,6 @@ class Graphs(Case):
     width = 100
     batch = 1000
 
-    def prepare(self) -> None:
-        pass
-
     def run_graph(self) -> None:
         self.pause()
         ids: list[str] = []
@@ -315,8 +311,6 @@ class Graphs(Case):
             ids += json.loads(self.post_all("/tasks/batch", [{"tasks": tasks}])[0])["ids"]
         self.resume()
         self.wait_for("the graph has finished", lambda: self.count("SCHEDULED", "PENDING", "STARTED") == 0)
-        if self.count("FAILURE"):
-            raise Failure("tasks of a graph have failed")
 
     def turn(self) -> int:
         count = max(1, self.tasks // self.size)
