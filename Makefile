@@ -170,7 +170,7 @@ SOAK ?= 20m
 soak: ## look for leaks in a busy cluster for SOAK=20m; needs root
 	go test ./node/test/chaos -run TestSoak -soak $(SOAK) -count 1 -timeout 0 -v
 
-# Debian's packages of numpy, pandas and Dask belong to its own Python.
+# Debian's packages of matplotlib, pandas and Celery belong to its own Python.
 BENCH_PYTHON ?= $(firstword $(wildcard /usr/bin/python3) python3)
 bench: build ## measure the speed of clusters on this machine
 	@echo "== single tasks, 64 connections";   ./pytasks bench --local 3 --tasks 50000 --connections 64

@@ -1,7 +1,7 @@
 #!/usr/bin/python3
 """Measures what `pytasks bench` alone cannot, on this machine. Linux only.
 
-The tables show medians. A part is skipped if its tools are not installed.
+The tables show medians. A part is skipped if its tools are not installed. For large values, see compare.py.
 """
 
 from __future__ import annotations
@@ -14,7 +14,6 @@ import os
 import shutil
 import sys
 import time
-from pathlib import Path
 from typing import Iterator
 
 import systems
@@ -140,63 +139,6 @@ def celery(options: argparse.Namespace) -> Iterator[Table]:
     yield table
 
 
-EXACT = systems.WORK + "from pytasks import task\nnegate, sample = map(task(exact=True), (negate, sample))\n"
-# The kind of value, its items and MB, the rounds that start the workers of all nodes, and the most measured rounds.
-VALUE_CASES = {
-    "8 MB array": ("array", 1_000_000, 8, 4, 15),
-    "80 MB array": ("array", 10_000_000, 80, 1, 5),  # each round leaves 1.3 GB on the disk
-    "100,000 rows": ("frame", 100_000, 4, 4, 15),
-    "200 share 8 MB": ("shared", 1_000_000, 8, 4, 15),
-    "100,000 tiny calls": ("tiny", 100_000, 0, 1, 3),
-}
-
-
-def send_value(caller: Caller, servers: list[int], kind: str, count: int, size: int) -> dict[str, float]:
-    """Makes the calls with a new value. CPU time is that of the client, the servers and the workers."""
-    pid = caller.process.pid
-    caller.ask("prepare", kind, count)
-    Path(f"/proc/{pid}/clear_refs").write_text("5")  # resets the peak
-    memory, before = megabytes(pid, "VmRSS"), sum(family(pid, *servers).values())
-    wall = caller.ask("send", kind)
-    was, cpu = 0.0, sum(family(pid, *servers).values())
-    while isinstance(caller.processes, Cluster) and cpu - was >= 0.003:  # nodes finish their copies after the answer
-        time.sleep(0.05)
-        was, cpu = cpu, sum(family(pid, *servers).values())
-    grown = {"growth of the client, in values": (megabytes(pid, "VmHWM") - memory) / size} if size else {}
-    if not caller.ask("check", kind):
-        raise Failure("a result is wrong")
-    return {"CPU, ms": 1000 * (cpu - before), "wall, ms": 1000 * wall, **grown}
-
-
-def values(options: argparse.Namespace) -> Iterator[Table]:
-    """Compares large values in pytasks and in Dask, and tiny calls in Executor and ProcessPoolExecutor."""
-    if not has(modules=("numpy", "pandas", "distributed")):
-        return
-    with Processes() as peers, Cluster(options.program) as one, Cluster(options.program) as three:
-        dask = Caller(peers, "dask")  # only runs the scheduler and the workers
-        ways: dict[str, tuple[Caller, list[int], str]] = {  # with the servers, and the kinds of values
-            "Dask, argument": (Caller(peers, "dask", dask.ask("address")), [dask.process.pid], "array frame"),
-            "Dask, scatter": (Caller(peers, "scatter", dask.ask("address")), [dask.process.pid], "array frame shared"),
-            "ProcessPoolExecutor": (Caller(peers, "pool"), [], "tiny"),
-        }
-        for where, cluster, size in ("one node", one, 1), ("three nodes", three, 3):
-            cluster.grow(size)
-            (cluster.work / "main.py").write_text(EXACT)
-            nodes = [node.process.pid for node in cluster.nodes]
-            ways[f"Executor, {where}"] = cluster.caller("executor"), nodes, "array frame shared tiny"
-            ways[f"@task, {where}"] = cluster.caller("task"), nodes, "array frame shared"
-        for case in (case for case in VALUE_CASES if options.only in case):
-            kind, count, size, warm_up, most = VALUE_CASES[case]
-            present = [way for way, (_, _, kinds) in ways.items() if kind in kinds]
-            table = Table(case, present)
-            for number, way in take_turns(present, range(-warm_up, min(options.rounds or most, most))):
-                caller, servers, _ = ways[way]
-                cells = send_value(caller, servers, kind, 2000 if number < 0 and kind == "tiny" else count, size)
-                if number >= 0:
-                    table.add(way, cells)
-            yield table
-
-
 def recovery(options: argparse.Namespace) -> Iterator[Table]:
     """Measures idle CPU, memory and lost leaders. For long queues and large states, see growth.py."""
     table, took = Table("three nodes"), []
@@ -225,15 +167,15 @@ def recovery(options: argparse.Namespace) -> Iterator[Table]:
     yield table
 
 
-PARTS = {part.__name__: part for part in (packs, workflows, values, celery, recovery)}
+PARTS = {part.__name__: part for part in (packs, workflows, celery, recovery)}
 
 
 def main() -> int:
     parser = new_parser(__doc__)
     add = parser.add_argument
     add("--parts", nargs="+", choices=PARTS, default=list(PARTS), help="what to measure")
-    add("--only", default="", help="text in the names of the cases of values and celery")
-    add("--rounds", type=within(1, 100), help="instead of 5 for workflows, 3 for celery, and up to 15 for values")
+    add("--only", default="", help="text in the names of the cases of celery")
+    add("--rounds", type=within(1, 100), help="instead of 5 for workflows and 3 for celery")
     add("--nodes", type=int, choices=(1, 3, 5), default=3, help="nodes for workflows")
     add("--kills", type=within(0, 1000), default=os.environ.get("BENCH_KILLS", "20"), help="leaders to kill")
     options = parser.parse_args()

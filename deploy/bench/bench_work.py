@@ -87,8 +87,3 @@ def make(first: int) -> Any:
 
 def part(array: Any, i: int, parts: int) -> int:
     return int(array.reshape(parts, -1)[i].sum())
-
-
-def sample(start: int, array: Any) -> float:
-    """Reads from all parts of the array, with little work."""
-    return float(array[start::4096].sum())
