@@ -29,15 +29,16 @@ SOURCES = ("/usr/lib/python3/dist-packages", f"/usr/lib/{sysconfig.get_config_va
 LIBRARIES = ["numpy", "pandas", "scipy", "sklearn"]
 BULK = [f"bulk{i}" for i in range(10)]  # the distributions of a Venv
 SENT = "pytasks_blob_sent_bytes_total"
-# The program keeps its Executor open until its input ends, so that its release stays in use.
-SCRIPT = """import sys, pytasks{at_top}
+# The program keeps its Executor open until its input ends, so that its release stays in use. A number there adds
+# so many long calls, because a node prepares a script only for a task.
+SCRIPT = """import sys, time, pytasks{at_top}
 def work():
     import {modules}
     return [module.__name__ for module in [{modules}]], {edit}
 if __name__ == "__main__":
     with pytasks.Executor({options}) as pool:
         print(pool.submit(work).result(), flush=True)
-        sys.stdin.read()
+        list(pool.map(time.sleep, [3600] * int(sys.stdin.readline() or 0), chunksize=1))
 """
 
 
@@ -218,6 +219,7 @@ def pytorch(options: argparse.Namespace, scratch: Path) -> Figures:
                 yield from ((f"unchanged: {name}, s", value) for name, value in pair.items())
                 yield "unchanged: difference, s (goal: at most 0.5)", pair["local"] - pair["nodes"]
         site.grow(2)
+        site.first_result("local", python, ["torch"], LOCAL)
         site.wait_prepared("local")
         site.wait_idle()
         for name, node in zip(["the voter", "a node without a vote (goal: at most 1.2)"], site.nodes):
@@ -239,6 +241,7 @@ def join(options: argparse.Namespace, scratch: Path) -> Figures:
             flags = ["--temporary", "--cpus=1", *(f"--join={node.gossip}" for node in site.nodes)]
             start, groups["new nodes"] = time.monotonic(), [Node(site, flags) for _ in range(20)]
             site.nodes += groups["new nodes"]
+            print(3 * harness.CPUS + 20, file=site.started["join"].stdin, flush=True)
             site.wait_prepared("join")
             yield f"{case}: all are ready, s", time.monotonic() - start
             sent = {group: metric(SENT, nodes) - before[group] for group, nodes in groups.items() if nodes}
