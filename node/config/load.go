@@ -214,15 +214,6 @@ func (o Option) Env() string {
 	return "PYTASKS_" + strings.ToUpper(strings.ReplaceAll(o.Name, "-", "_"))
 }
 
-// isList reports whether the option takes several values.
-func (o Option) isList() bool {
-	switch o.Field.(type) {
-	case *[]string, *Variables:
-		return true
-	}
-	return false
-}
-
 // ReadConfigFile returns the values in a YAML file by the name of the option. The path can be
 // empty. An empty list in the file becomes one empty value, which removes the default.
 func ReadConfigFile(path string) (map[string][]string, error) {
@@ -240,15 +231,15 @@ func readConfigFile(path string) (values map[string][]string, lines map[string]i
 	if top.Kind != yaml.MappingNode {
 		return nil, nil, fmt.Errorf("%s:%d: write one `option: value` per line, such as `cpus: 4`", path, top.Line)
 	}
-	known := map[string]Option{}
+	types := map[string]string{}
 	for _, o := range Options(&Config{}) {
-		known[o.Name] = o
+		types[o.Name] = (&setting{ptr: o.Field}).Type()
 	}
 	for i := 0; i+1 < len(top.Content); i += 2 {
 		key, value := top.Content[i], top.Content[i+1]
 		name := string(CurrentName(nil, strings.ReplaceAll(key.Value, "_", "-")))
-		if known[name].Field == nil {
-			hint := typo.Hint(name, slices.Sorted(maps.Keys(known)))
+		if types[name] == "" {
+			hint := typo.Hint(name, slices.Sorted(maps.Keys(types)))
 			return nil, nil, fmt.Errorf("%s:%d: there is no option %q%s", path, key.Line, key.Value, hint)
 		}
 		if lines[name] != 0 {
@@ -263,7 +254,7 @@ func readConfigFile(path string) (values map[string][]string, lines map[string]i
 		default:
 			values[name], err = yamlValues(value)
 		}
-		if !known[name].isList() && len(values[name]) > 1 {
+		if types[name] != "strings" && len(values[name]) > 1 {
 			err = errors.New("write a single value")
 		}
 		if err != nil {
@@ -325,8 +316,8 @@ func Write(w io.Writer, cfg *Config) error {
 	doc := &yaml.Node{Kind: yaml.MappingNode}
 	comments := cfg.masked()
 	for _, o := range Options(cfg) {
-		value := &yaml.Node{}
-		var plain any = (&setting{ptr: o.Field}).String() // as on the command line
+		value, text := &yaml.Node{}, (&setting{ptr: o.Field}).String()
+		var plain any = text // as on the command line
 		switch p := o.Field.(type) {
 		case *[]string:
 			plain = append([]string{}, *p...)
@@ -336,14 +327,10 @@ func Write(w io.Writer, cfg *Config) error {
 			for _, entry := range masked {
 				comments += fmt.Sprintf("# %s %s\n", o.Name, entry)
 			}
-		case *Pools:
-			plain = publicList(string(*p))
-		case *Issuers:
-			plain = publicList(string(*p))
-		case *bool:
-			plain = *p
-		case *int:
-			plain = *p
+		case *Pools, *Issuers:
+			plain = publicList(text)
+		case *bool, *int:
+			plain = p
 		}
 		if err := value.Encode(plain); err != nil {
 			return fmt.Errorf("write %s: %w", o.Name, err)
@@ -412,11 +399,7 @@ func (v *setting) Set(text string) error {
 		if !v.changed {
 			*p = nil
 		}
-		for item := range strings.SplitSeq(text, ",") {
-			if item = strings.TrimSpace(item); item != "" {
-				*p = append(*p, item)
-			}
-		}
+		*p = append(*p, splitList(text)...)
 	case *Variables: // Validate checks them, because the caller would add the value to an error from here
 		p.add(text)
 	default:
@@ -426,6 +409,16 @@ func (v *setting) Set(text string) error {
 	}
 	v.changed = true
 	return nil
+}
+
+// splitList returns the items between the commas of a text, without spaces around them and without empty ones.
+func splitList(text string) (items []string) {
+	for item := range strings.SplitSeq(text, ",") {
+		if item = strings.TrimSpace(item); item != "" {
+			items = append(items, item)
+		}
+	}
+	return items
 }
 
 func (v *setting) String() string {

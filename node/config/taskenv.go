@@ -51,28 +51,18 @@ func (v *Variables) add(text string) {
 		*v = append(*v, text)
 		return
 	}
-	for name := range strings.SplitSeq(text, ",") {
-		if name = strings.TrimSpace(name); name != "" {
-			*v = append(*v, name)
-		}
-	}
+	*v = append(*v, splitList(text)...)
 }
 
 // splitVariables splits the option's environment variable at its commas. It refuses a comma that
 // looks like part of a value.
-func splitVariables(text string) (entries []string, err error) {
-	afterValue := false
-	for entry := range strings.SplitSeq(text, ",") {
-		entry = strings.TrimSpace(entry)
-		if entry == "" {
-			continue
-		}
-		if afterValue && !nextEntry.MatchString(entry) {
+func splitVariables(text string) ([]string, error) {
+	entries := splitList(text)
+	for i := 1; i < len(entries); i++ {
+		if strings.Contains(entries[i-1], "=") && !nextEntry.MatchString(entries[i]) {
 			return nil, errors.New("commas separate the variables, so a value cannot contain one; " +
 				"set that variable for the node, and list only its name here, before those with values")
 		}
-		afterValue = strings.Contains(entry, "=")
-		entries = append(entries, entry)
 	}
 	return entries, nil
 }
@@ -151,16 +141,10 @@ func (v Variables) public() (inherited, masked []string) {
 // running tasks. private are more paths that tasks must not use; empty ones are ignored.
 func (c *Config) Sandbox(work string, private ...string) sandbox.Config {
 	env, _ := c.TaskEnv.Resolve()
-	box := sandbox.Config{
+	own := []string{c.DataDir, c.DataPool, c.BackupDir, c.SecretFile, c.TLSKey, c.HTTPTLSKey, c.JWTPrivateKey}
+	return sandbox.Config{
 		Read: c.TaskRead, Write: c.TaskWrite, Env: env, Dir: work, User: c.TaskUser,
 		GPUs: c.GPUs > 0, Strict: c.Isolation == IsolationRequire,
+		Private: slices.DeleteFunc(append(own, private...), func(path string) bool { return path == "" }),
 	}
-	for _, path := range append([]string{
-		c.DataDir, c.DataPool, c.BackupDir, c.SecretFile, c.TLSKey, c.HTTPTLSKey, c.JWTPrivateKey,
-	}, private...) {
-		if path != "" {
-			box.Private = append(box.Private, path)
-		}
-	}
-	return box
 }

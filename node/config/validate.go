@@ -1,6 +1,7 @@
 package config
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -32,15 +33,7 @@ func (c *Config) Validate() error {
 		return errors.New("--data-dir is empty, and there is no home directory for the default; " +
 			"use a folder, such as --data-dir /var/lib/pytasks")
 	}
-	for _, a := range []struct{ flag, addr string }{{"--http", c.HTTP}, {"--gossip", c.Gossip}, {"--cluster", c.Cluster}} {
-		if err := checkListen(a.flag, a.addr, c.IsProtected()); err != nil {
-			return err
-		}
-	}
-	if err := c.checkPorts(); err != nil {
-		return err
-	}
-	if err := checkAdvertise(c.Advertise, c.IsProtected()); err != nil {
+	if err := cmp.Or(c.checkListeners(), checkAdvertise(c.Advertise, c.IsProtected())); err != nil {
 		return err
 	}
 	for _, addr := range c.Join {
@@ -52,16 +45,7 @@ func (c *Config) Validate() error {
 				"such as 127.0.0.1:7946", addr)
 		}
 	}
-	if err := c.checkTemporary(); err != nil {
-		return err
-	}
-	if err := c.checkNumbers(); err != nil {
-		return err
-	}
-	if err := c.checkKeys(); err != nil {
-		return err
-	}
-	return c.checkStrings()
+	return cmp.Or(c.checkTemporary(), c.checkNumbers(), c.checkKeys(), c.checkStrings())
 }
 
 // checkKeys checks that certificates and keys are complete.
@@ -157,25 +141,21 @@ func (c *Config) checkNumbers() error {
 		return fmt.Errorf("--task-max-memory %d is less than an interpreter needs; use at least %dMiB, or 0 for no limit",
 			c.TaskMaxMemory, minTaskMemory>>20)
 	}
-	if size := min(c.MaxEnvironment, c.EnvironmentQuota); size < 0 {
-		return fmt.Errorf("the limit %d for Python packages is negative; use a size such as 10GiB, or 0 for the default", size)
-	}
-	if c.MaxFile < 0 {
-		return fmt.Errorf("--max-file %d is negative; use a size such as 8GiB, or 0 for the default", c.MaxFile)
-	}
-	if c.MaxFileBytes < 0 {
-		return fmt.Errorf("--max-finished-file-bytes %d is negative; use a size such as 16GiB, or 0 for the default",
-			c.MaxFileBytes)
-	}
-	if c.MaxCache < 0 {
-		return fmt.Errorf("--max-cache %d is negative; use a size such as 20GiB, or 0 for the default", c.MaxCache)
-	}
-	if c.MaxUploadBytes < 0 || c.MaxUserUploadBytes < 0 {
-		return fmt.Errorf("the quota %d for uploads is negative; use a size such as 32GiB, or 0 for the default",
-			min(c.MaxUploadBytes, c.MaxUserUploadBytes))
-	}
-	if c.WorkerMaxRSS < 0 {
-		return fmt.Errorf("--worker-max-rss %d is negative; use a size such as 512MiB, or 0 for no limit", c.WorkerMaxRSS)
+	for _, n := range []struct {
+		subject string // a format for value
+		value   int64
+		advice  string
+	}{
+		{"the limit %d for Python packages", min(c.MaxEnvironment, c.EnvironmentQuota), "10GiB, or 0 for the default"},
+		{"--max-file %d", c.MaxFile, "8GiB, or 0 for the default"},
+		{"--max-finished-file-bytes %d", c.MaxFileBytes, "16GiB, or 0 for the default"},
+		{"--max-cache %d", c.MaxCache, "20GiB, or 0 for the default"},
+		{"the quota %d for uploads", min(c.MaxUploadBytes, c.MaxUserUploadBytes), "32GiB, or 0 for the default"},
+		{"--worker-max-rss %d", c.WorkerMaxRSS, "512MiB, or 0 for no limit"},
+	} {
+		if n.value < 0 {
+			return fmt.Errorf(n.subject+" is negative; use a size such as %s", n.value, n.advice)
+		}
 	}
 	if err := c.checkLabels(); err != nil {
 		return err
@@ -251,10 +231,16 @@ func ParseNetworks(list []string) (networks []netip.Prefix, err error) {
 	return networks, nil
 }
 
-// checkPorts checks that the three listeners have different addresses.
-func (c *Config) checkPorts() error {
+// checkListeners checks the three addresses to listen on, and that they differ.
+func (c *Config) checkListeners() error {
+	listeners := []struct{ flag, addr string }{{"--http", c.HTTP}, {"--gossip", c.Gossip}, {"--cluster", c.Cluster}}
+	for _, a := range listeners {
+		if err := checkListen(a.flag, a.addr, c.IsProtected()); err != nil {
+			return err
+		}
+	}
 	taken := map[string]string{}
-	for _, a := range []struct{ flag, addr string }{{"--http", c.HTTP}, {"--gossip", c.Gossip}, {"--cluster", c.Cluster}} {
+	for _, a := range listeners {
 		if other, twice := taken[a.addr]; twice && !strings.HasSuffix(a.addr, ":0") {
 			return fmt.Errorf("%s and %s are both %s; give them different ports", other, a.flag, a.addr)
 		}
