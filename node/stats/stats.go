@@ -154,22 +154,18 @@ type hour struct {
 // slot has the counts of 10 seconds.
 type slot struct {
 	number int64 // time since 1970, in slots
-	totals
+	counts
 }
 
 // minute has the counts of one minute by task type.
 type minute struct {
 	number int64 // time since 1970, in minutes
-	types  map[string]*finished
+	types  map[string]*counts
 }
 
-type totals struct {
-	submitted int
-	finished
-}
-
-// finished counts finished tasks.
-type finished struct {
+// counts counts the tasks of a period. All but submitted are about those that have finished in it.
+type counts struct {
+	submitted int // not counted by type
 	byStatus  [fsm.Status_REVOKED + 1]int
 	wait, run histogram
 }
@@ -184,11 +180,11 @@ func (h *hour) slotAt(ms int64) *slot {
 }
 
 // typeAt returns the counts of a task type in the minute of a time.
-func (h *hour) typeAt(ms int64, taskType string) *finished {
+func (h *hour) typeAt(ms int64, taskType string) *counts {
 	number := ms / minuteMs
 	m := &h.minutes[uint64(number)%uint64(len(h.minutes))]
 	if m.number != number || m.types == nil {
-		*m = minute{number: number, types: map[string]*finished{}}
+		*m = minute{number: number, types: map[string]*counts{}}
 	}
 	f := m.types[taskType]
 	if f == nil && len(m.types) >= maxTypes {
@@ -196,7 +192,7 @@ func (h *hour) typeAt(ms int64, taskType string) *finished {
 		f = m.types[taskType]
 	}
 	if f == nil {
-		f = new(finished)
+		f = new(counts)
 		m.types[strings.Clone(taskType)] = f // without Clone, the key could keep a whole log entry in memory
 	}
 	return f
@@ -211,7 +207,7 @@ func (h *hour) addFinished(t *fsm.Task) {
 
 // add counts a finished task. The histograms leave out tasks that were cancelled, tasks that never
 // started because their pack was removed, and steps with parts, whose parts are counted as tasks.
-func (f *finished) add(t *fsm.Task) {
+func (f *counts) add(t *fsm.Task) {
 	f.byStatus[t.Status]++
 	due, start := max(t.CreatedMs, t.DueMs), max(t.AssignedMs, t.StartedMs)
 	if t.Status != fsm.Status_REVOKED && t.Parts == nil && start >= due {
@@ -220,7 +216,8 @@ func (f *finished) add(t *fsm.Task) {
 	}
 }
 
-func (f *finished) merge(other *finished) {
+func (f *counts) merge(other *counts) {
+	f.submitted += other.submitted
 	for status, n := range other.byStatus {
 		f.byStatus[status] += n
 	}
@@ -228,68 +225,63 @@ func (f *finished) merge(other *finished) {
 	f.run.merge(&other.run)
 }
 
-func (f *finished) count() (n int) {
+func (f *counts) finished() (n int) {
 	for _, c := range f.byStatus {
 		n += c
 	}
 	return n
 }
 
-func (f *finished) view() httpapi.StatsFinished {
+func (f *counts) view() httpapi.StatsFinished {
 	return httpapi.StatsFinished{
 		Succeeded: f.byStatus[fsm.Status_SUCCESS], Failed: f.byStatus[fsm.Status_FAILURE],
 		Revoked: f.byStatus[fsm.Status_REVOKED], Wait: f.wait.times(), Run: f.run.times(),
 	}
 }
 
-func (t *totals) merge(other *totals) {
-	t.submitted += other.submitted
-	t.finished.merge(&other.finished)
-}
-
-func (t *totals) view() httpapi.StatsTotals {
-	return httpapi.StatsTotals{Submitted: t.submitted, StatsFinished: t.finished.view()}
+func (f *counts) viewTotals() httpapi.StatsTotals {
+	return httpapi.StatsTotals{Submitted: f.submitted, StatsFinished: f.view()}
 }
 
 // view returns the counts of the hour before now. Points begin at multiples of step, so that they
 // stay the same from one answer to the next. Both are in ms.
 func (h *hour) view(now, step int64) httpapi.StatsView {
-	points := make([]totals, hourMs/step)
+	points := make([]counts, hourMs/step)
 	first := now/step - int64(len(points)) + 1
-	var total totals
+	var total counts
 	for i := range h.slots {
 		s := &h.slots[i]
 		if s.number <= (now-hourMs)/slotMs || s.number > now/slotMs {
 			continue
 		}
-		total.merge(&s.totals)
+		total.merge(&s.counts)
 		if p := s.number*slotMs/step - first; p >= 0 { // the total includes slots from before the first point
-			points[p].merge(&s.totals)
+			points[p].merge(&s.counts)
 		}
 	}
-	v := httpapi.StatsView{Step: int(step / 1000), Total: total.view(), Types: h.viewTypes(now)}
+	v := httpapi.StatsView{Step: int(step / 1000), Total: total.viewTotals(), Types: h.viewTypes(now)}
 	for i := range points {
 		at := time.UnixMilli((first + int64(i)) * step).UTC()
-		v.Points = append(v.Points, httpapi.StatsPoint{At: at, StatsTotals: points[i].view()})
+		v.Points = append(v.Points, httpapi.StatsPoint{At: at, StatsTotals: points[i].viewTotals()})
 	}
 	return v
 }
 
 func (h *hour) viewTypes(now int64) []httpapi.StatsType {
-	types := map[string]*finished{}
+	types := map[string]*counts{}
 	for _, m := range h.minutes {
 		if m.number <= (now-hourMs)/minuteMs || m.number > now/minuteMs {
 			continue
 		}
 		for name, f := range m.types {
 			if types[name] == nil {
-				types[name] = new(finished)
+				types[name] = new(counts)
 			}
 			types[name].merge(f)
 		}
 	}
 	names := slices.SortedFunc(maps.Keys(types), func(a, b string) int {
-		return cmp.Or(cmp.Compare(types[b].count(), types[a].count()), cmp.Compare(a, b))
+		return cmp.Or(cmp.Compare(types[b].finished(), types[a].finished()), cmp.Compare(a, b))
 	})
 	views := []httpapi.StatsType{}
 	for _, name := range names[:min(len(names), maxShownTypes)] {
