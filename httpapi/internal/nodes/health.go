@@ -58,6 +58,11 @@ func (h *healthReport) problem(node, fix, format string, args ...any) {
 	})
 }
 
+func (h *healthReport) warn(node, fix, format string, args ...any) {
+	h.problem(node, fix, format, args...)
+	h.Problems[len(h.Problems)-1].Severity = "warning"
+}
+
 // explainNoLeader says why the cluster accepts no changes.
 func (h *healthReport) explainNoLeader(s *wire.ClusterStatus) {
 	all, down := votersOf(s.Nodes)
@@ -71,7 +76,7 @@ func (h *healthReport) explainNoLeader(s *wire.ClusterStatus) {
 		start = fmt.Sprintf("Start %s. If you have lost %s for good, see: pytasks cluster recover --help", listNodes(
 			down), them)
 	}
-	restored := withOlderDisk(s.Nodes)
+	restored := namesOf(s.Nodes, hasOlderDisk)
 	switch {
 	case len(all) == 0:
 		h.problem(s.Node, "If this takes longer than a few seconds, check its log.",
@@ -90,27 +95,15 @@ func (h *healthReport) explainNoLeader(s *wire.ClusterStatus) {
 	}
 }
 
-// withOlderDisk returns the names of the nodes whose disks went back to an older copy.
-func withOlderDisk(nodes []wire.NodeStatus) (names []string) {
-	for _, n := range nodes {
-		if slices.ContainsFunc(n.Checks, func(c wire.Check) bool { return c.Name == CheckLog && !c.OK }) {
-			names = append(names, n.Name)
-		}
-	}
-	return names
+// hasOlderDisk reports whether the disk of a node went back to an older copy.
+func hasOlderDisk(n wire.NodeStatus) bool {
+	return slices.ContainsFunc(n.Checks, func(c wire.Check) bool { return c.Name == CheckLog && !c.OK })
 }
 
 // votersOf returns the names of the voters, and of those that are not up.
 func votersOf(nodes []wire.NodeStatus) (all, down []string) {
-	for _, n := range nodes {
-		if n.Role != "voter" {
-			continue
-		}
-		all = append(all, n.Name)
-		if n.Status != "alive" {
-			down = append(down, n.Name)
-		}
-	}
+	all = namesOf(nodes, func(n wire.NodeStatus) bool { return n.Role == "voter" })
+	down = namesOf(nodes, func(n wire.NodeStatus) bool { return n.Role == "voter" && n.Status != "alive" })
 	return all, down
 }
 
@@ -131,18 +124,15 @@ func (h *healthReport) checkVoters(nodes []wire.NodeStatus) {
 		h.note("There is one voting node. If it fails, the cluster stops, and its disk has the only copy of the data. " +
 			"With three, one can fail.")
 	case len(doubtful) > 0 && len(down) == 0:
-		h.Problems = append(h.Problems, wire.HealthProblem{Severity: "warning", Message: fmt.Sprintf(
-			"Only %d of %d voting nodes answer, and %d are needed.", up-len(doubtful), all, needed),
-			Fix: "If that lasts, check the clock and the ports of " + listNodes(doubtful) + "."})
+		h.warn("", "If that lasts, check the clock and the ports of "+listNodes(doubtful)+".",
+			"Only %d of %d voting nodes answer, and %d are needed.", up-len(doubtful), all, needed)
 	case all == 2:
 		h.note("There are two voting nodes. Both disks have all data, but if one node fails, the other accepts nothing new " +
 			"until it is back. With three, one can fail.")
 	case h.CanFail == 0 && failed:
 		h.problem("", "", "No more nodes can fail: %d of %d voting nodes are up, and %d are needed.", up, all, needed)
 	case h.CanFail == 0:
-		h.Problems = append(h.Problems, wire.HealthProblem{
-			Severity: "warning", Message: fmt.Sprintf("No more nodes can fail until you start %s.", listNodes(down)),
-		})
+		h.warn("", "", "No more nodes can fail until you start %s.", listNodes(down))
 	case up < all:
 		h.note("%d of %d voting nodes are up. %d more can fail.", up, all, h.CanFail)
 	case h.CanFail == 1:
@@ -178,12 +168,9 @@ func (h *healthReport) checkSick(nodes []wire.NodeStatus) {
 		if len(n.Sick) > 1 {
 			more = fmt.Sprintf(" The dashboard's page of the node shows %d more.", len(n.Sick)-1)
 		}
-		h.Problems = append(h.Problems, wire.HealthProblem{
-			Severity: "warning", Node: n.Name,
-			Message: fmt.Sprintf("Node %s has failed %d tasks of %s in a row, which other nodes finish: %s: %s.%s",
-				n.Name, s.Failures, s.Type, s.Error.Type, strings.TrimRight(s.Error.Message, ". "), more),
-			Fix: "Repair its machine. It gets only probes of these tasks until one succeeds.",
-		})
+		h.warn(n.Name, "Repair its machine. It gets only probes of these tasks until one succeeds.",
+			"Node %s has failed %d tasks of %s in a row, which other nodes finish: %s: %s.%s",
+			n.Name, s.Failures, s.Type, s.Error.Type, strings.TrimRight(s.Error.Message, ". "), more)
 	}
 }
 
@@ -297,14 +284,10 @@ func (h *healthReport) checkDraining(nodes []wire.NodeStatus) {
 // "Node a is drained".
 func adviseStopping(n wire.NodeStatus, nodes []wire.NodeStatus) string {
 	voters, down := votersOf(nodes)
-	canStop, drained := len(voters)-len(down)-len(voters)/2-1, 0
-	for _, other := range nodes {
-		if other.Role == "voter" && other.Status == "alive" && other.Drained {
-			drained++
-		}
-	}
+	canStop := len(voters) - len(down) - len(voters)/2 - 1
+	drained := namesOf(nodes, func(n wire.NodeStatus) bool { return n.Role == "voter" && n.Status == "alive" && n.Drained })
 	switch {
-	case n.Role != "voter" || drained <= canStop:
+	case n.Role != "voter" || len(drained) <= canStop:
 		return ": it runs no tasks, and you can stop it."
 	case canStop > 0:
 		return ": it runs no tasks, and you can stop it, but not all drained nodes at once."
@@ -325,14 +308,12 @@ func (h *healthReport) checkSchedules(schedules []*fsm.Schedule) {
 		}
 	}
 	const most = 3
-	for i, message := range failing {
-		if i == most && len(failing) > most+1 {
-			message = fmt.Sprintf("%d more schedules could not run. `pytasks schedule ls` shows which ones.",
-				len(failing)-most)
-		}
-		if i <= most {
-			h.Problems = append(h.Problems, wire.HealthProblem{Severity: "warning", Message: message})
-		}
+	if more := len(failing) - most; more > 1 {
+		failing = append(failing[:most],
+			fmt.Sprintf("%d more schedules could not run. `pytasks schedule ls` shows which ones.", more))
+	}
+	for _, message := range failing {
+		h.warn("", "", "%s", message)
 	}
 }
 
@@ -340,30 +321,27 @@ func (h *healthReport) checkSchedules(schedules []*fsm.Schedule) {
 func (h *healthReport) checkWebhooks(hooks feed.Webhooks) {
 	for _, w := range hooks.Webhooks() {
 		since := time.UnixMilli(feed.FailingMs(hooks, w)).UTC().Format("2006-01-02 15:04 UTC")
-		p := wire.HealthProblem{Severity: "warning"}
 		switch state := feed.WebhookState(w); {
 		case feed.IsAbandoned(hooks, w):
-			p.Message = fmt.Sprintf("The webhook %s is disabled, because %s.", w.Name, feed.WhyAbandoned(w))
-			p.Fix = "If its server may still get events, run: pytasks webhook set " + w.Name + " URL --new-secret"
+			h.warn("", "If its server may still get events, run: pytasks webhook set "+w.Name+" URL --new-secret",
+				"The webhook %s is disabled, because %s.", w.Name, feed.WhyAbandoned(w))
 		case state == feed.WebhookFailing:
-			p.Message = fmt.Sprintf("The webhook %s has accepted nothing since %s: %s.", w.Name, since, w.Progress.Error)
+			h.warn("", "", "The webhook %s has accepted nothing since %s: %s.", w.Name, since, w.Progress.Error)
 		case state == feed.WebhookDisabled:
-			p.Message = fmt.Sprintf("The webhook %s is disabled, because it has accepted nothing since %s: %s.",
-				w.Name, since, w.Progress.Error)
-			p.Fix = "Once it works again, run: pytasks webhook test " + w.Name
-		default:
-			continue
+			h.warn("", "Once it works again, run: pytasks webhook test "+w.Name,
+				"The webhook %s is disabled, because it has accepted nothing since %s: %s.", w.Name, since, w.Progress.Error)
 		}
-		h.Problems = append(h.Problems, p)
 	}
 }
 
 // describeIsolation says which nodes run tasks in a sandbox, and what the sandbox does not prevent.
 func (h *healthReport) describeIsolation(nodes []wire.NodeStatus) {
+	known := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool {
+		return n.Isolation == nil || n.Status != "alive"
+	})
 	var users, sandbox, off []string
-	for _, n := range nodes {
+	for _, n := range known {
 		switch i := n.Isolation; {
-		case i == nil || n.Status != "alive":
 		case slices.Contains(i.Layers, "own users"):
 			users = append(users, n.Name)
 		case slices.Contains(i.Layers, "landlock"):
@@ -381,14 +359,11 @@ func (h *healthReport) describeIsolation(nodes []wire.NodeStatus) {
 	note("Tasks on %s run in a sandbox.", sandbox)
 	note("Tasks on %s can read the files and secrets of pytasks there, because --isolation is off. "+
 		"To change that, restart with --isolation default.", off)
-	h.describeGaps(nodes)
+	h.describeGaps(known, nodes)
 }
 
-// describeGaps says what the sandboxes do not prevent, and what the machines lack for folders.
-func (h *healthReport) describeGaps(nodes []wire.NodeStatus) {
-	known := slices.DeleteFunc(slices.Clone(nodes), func(n wire.NodeStatus) bool {
-		return n.Isolation == nil || n.Status != "alive"
-	})
+// describeGaps says what the sandboxes of the known nodes do not prevent, and what their machines lack for folders.
+func (h *healthReport) describeGaps(known, nodes []wire.NodeStatus) {
 	having := map[string][]string{}
 	for _, n := range known {
 		for _, gap := range n.Isolation.Gaps {
