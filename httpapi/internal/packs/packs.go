@@ -177,23 +177,20 @@ func (a *API) findPack(name, release string) (p wire.Pack, ok bool) {
 // noSuchPack returns the error for a request about a pack or a release that does not exist, or about a pack that
 // is compiled in.
 func (a *API) noSuchPack(name, release string) error {
-	message := "There is no pack " + name + ". GET /packs and `pytasks pack ls` list the packs."
-	for _, p := range a.Packs.List() {
-		var names []string
-		for _, r := range p.Releases {
-			names = append(names, r.Release)
-		}
-		switch {
-		case p.Name != name:
-		case names == nil:
-			message = "The pack " + name + " is compiled into the nodes' program, " +
-				"so it cannot be removed or rolled back."
-		case release != "":
-			message = "The pack " + name + " has no release " + release + ". " +
-				"Its releases are " + strings.Join(names, ", ") + "."
-		}
+	p, exists := a.findPack(name, "")
+	var names []string
+	for _, r := range p.Releases {
+		names = append(names, r.Release)
 	}
-	return problem.New(wire.CodeNotFound, message)
+	switch {
+	case exists && names == nil:
+		return problem.Newf(wire.CodeNotFound,
+			"The pack %s is compiled into the nodes' program, so it cannot be removed or rolled back.", name)
+	case exists && release != "":
+		return problem.Newf(wire.CodeNotFound,
+			"The pack %s has no release %s. Its releases are %s.", name, release, strings.Join(names, ", "))
+	}
+	return problem.Newf(wire.CodeNotFound, "There is no pack %s. GET /packs and `pytasks pack ls` list the packs.", name)
 }
 
 // installPack is POST /packs.
@@ -309,12 +306,10 @@ func (a *API) failPack(err error, name, release string) error {
 	if broken, ok := errors.AsType[*PackError](err); ok {
 		return &problem.Problem{Code: wire.CodeBadPack, Message: broken.Message, Detail: broken.Traceback}
 	}
-	switch problem.CodeOf(err) {
-	case wire.CodeNotFound:
+	if problem.CodeOf(err) == wire.CodeNotFound {
 		return a.noSuchPack(name, release)
-	default:
-		return problem.OfChange(err, "Ask GET /packs, or try again: repeating the request is safe.")
 	}
+	return problem.OfChange(err, "Ask GET /packs, or try again: repeating the request is safe.")
 }
 
 // endReader calls atEnd when its reader has ended.
