@@ -8,6 +8,7 @@ import (
 	"math"
 	"slices"
 	"strings"
+	"unique"
 
 	"pytasks/fsm"
 	"pytasks/httpapi/wire"
@@ -57,14 +58,13 @@ type Builder struct {
 	unplaced []bar      // only the attempt that has finished a task says which worker it had
 	lives    []interval // of all tasks
 	pauses   []interval // between a wasted attempt and the next one
-	types    map[string]string
 	finished int64
 	reserved reserved
 }
 
 // New returns a Builder for a run that has taken so many seconds so far. nodes are those of the cluster.
 func New(run *fsm.RunState, seconds float64, nodes []*fsm.Node) *Builder {
-	return &Builder{run: run, seconds: seconds, nodes: nodes, rows: map[worker][]bar{}, types: map[string]string{}}
+	return &Builder{run: run, seconds: seconds, nodes: nodes, rows: map[worker][]bar{}}
 }
 
 func (b *Builder) since(ms int64) float64 { return max(0, float64(ms-b.run.StartedMs)/1e3) }
@@ -78,12 +78,8 @@ func (b *Builder) Add(t *fsm.Task) {
 		}
 	}
 	b.lives = append(b.lives, life)
-	if b.types[t.Type] == "" {
-		name := strings.Clone(t.Type)
-		b.types[name] = name
-	}
 	x := bar{
-		life: life, key: fsm.Key(t.Key), customID: strings.Clone(t.CustomId), taskType: b.types[t.Type],
+		life: life, key: fsm.Key(t.Key), customID: strings.Clone(t.CustomId), taskType: unique.Make(t.Type).Value(),
 		calls: int(t.Calls), ready: b.since(max(t.CreatedMs, t.DueMs)),
 	}
 	if len(t.After) > 0 && t.DueMs <= t.CreatedMs { // it was assigned as soon as it had its inputs
@@ -285,17 +281,7 @@ func (b *Builder) Build(w Window, nodeName func(number uint32) string) wire.Time
 // spansOf returns the spans of a row that reach into a window. It joins those that begin within grain of each other.
 func spansOf(row []bar, w Window, grain float64) []wire.Span {
 	spans, free := []wire.Span{}, 0.0
-	var longest *bar // of the last span
-	finish := func() {
-		if longest != nil {
-			s := &spans[len(spans)-1]
-			s.Task, s.Type = longest.id(), longest.taskType
-			p := &s.Phases
-			for _, n := range []*float64{&s.Start, &s.End, &p.Waiting, &p.Environment, &p.Importing, &p.Transfer, &p.Computing} {
-				*n = math.Round(*n*1e6) / 1e6 // for shorter JSON
-			}
-		}
-	}
+	var longest float64 // of the bars in the last span
 	for i := range row {
 		x := &row[i]
 		// Starts are only exact to a few milliseconds, so bars may overlap a little.
@@ -310,19 +296,24 @@ func spansOf(row []bar, w Window, grain float64) []wire.Span {
 			continue
 		}
 		if n := len(spans); n == 0 || x.running || end-spans[n-1].Start > grain {
-			finish()
-			spans, longest = append(spans, wire.Span{Start: start, End: start, Running: x.running}), x
-		} else if x.length() > longest.length() {
-			longest = x
+			spans = append(spans, wire.Span{Start: start, End: start, Running: x.running})
 		}
 		s := &spans[len(spans)-1]
+		if s.Tasks == 0 || x.length() > longest {
+			s.Task, s.Type, longest = x.id(), x.taskType, x.length()
+		}
 		phases.Waiting += start - s.End
 		s.End, s.Tasks, s.Calls, s.Phases = end, s.Tasks+1, s.Calls+x.calls, plus(s.Phases, phases)
 		if x.failed {
 			s.Failed++
 		}
 	}
-	finish()
+	for i := range spans {
+		s, p := &spans[i], &spans[i].Phases
+		for _, n := range []*float64{&s.Start, &s.End, &p.Waiting, &p.Environment, &p.Importing, &p.Transfer, &p.Computing} {
+			*n = math.Round(*n*1e6) / 1e6 // for shorter JSON
+		}
+	}
 	return spans
 }
 
