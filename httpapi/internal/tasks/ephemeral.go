@@ -78,9 +78,9 @@ func (a *API) keepFiles(c *rest.Call) (any, error) {
 	rules, blobs := a.Rules.For(&c.Sender), make([]*fsm.Blob, len(body.Files)) // nil for a lost one
 	var total int64
 	for i, text := range body.Files {
-		digest, ok := (&taskpacks.File{Digest: text}).SHA256()
-		if !ok {
-			return nil, problem.Newf(wire.CodeBadRequest, "%.80q is not 64 hexadecimal digits.", text)
+		digest, err := parseHash(text)
+		if err != nil {
+			return nil, err
 		}
 		size, p := rules.FindFile(c.Request.Context(), digest)
 		if p == nil {

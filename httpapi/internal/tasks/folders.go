@@ -107,7 +107,7 @@ func (a *API) commitFolder(c *rest.Call) (any, error) {
 	if err != nil || len(head) > maxFolderHead {
 		return nil, problem.Newf(wire.CodeBadRequest, "Send a head of at most %d bytes.", maxFolderHead)
 	}
-	id, err := hashIn(c, "version")
+	id, err := parseHash(c.Param("version"))
 	if err != nil {
 		return nil, err
 	}
@@ -129,11 +129,11 @@ func (a *API) readBlock(c *rest.Call) (any, error) {
 	if err := a.mayUseFolders(c); err != nil {
 		return nil, err
 	}
-	version, err := hashIn(c, "version")
+	version, err := parseHash(c.Param("version"))
 	if err != nil {
 		return nil, err
 	}
-	hash, err := hashIn(c, "sha256")
+	hash, err := parseHash(c.Param("sha256"))
 	if err != nil {
 		return nil, err
 	}
@@ -141,18 +141,16 @@ func (a *API) readBlock(c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.Header().Set("Content-Type", "application/octet-stream")
-	c.Header()["X-Content-Type-Options"] = rest.NoSniff
 	c.ExtendDeadline(minSendTime + time.Duration(len(content)>>16)*time.Second)
-	c.WriteHeader(http.StatusOK)
+	c.BeginAnswer(http.StatusOK, rest.TypeBinary)
 	_, _ = c.Write(content) // the client checks the hash
 	return nil, nil
 }
 
-func hashIn(c *rest.Call, param string) ([32]byte, error) {
-	hash, ok := (&taskpacks.File{Digest: c.Param(param)}).SHA256()
+func parseHash(text string) ([32]byte, error) {
+	hash, ok := (&taskpacks.File{Digest: text}).SHA256()
 	if !ok {
-		return hash, problem.Newf(wire.CodeBadRequest, "%.80q is not 64 hexadecimal digits.", c.Param(param))
+		return hash, problem.Newf(wire.CodeBadRequest, "%.80q is not 64 hexadecimal digits.", text)
 	}
 	return hash, nil
 }

@@ -37,20 +37,15 @@ const (
 // ends early when it has maxListBytes of them.
 func (a *API) list(c *rest.Call) (any, error) {
 	var show shownFields
+	fields := map[string]*bool{
+		"args": &show.args, "result": &show.result, "preview": &show.preview, "retried_as": &show.retriedAs,
+	}
 	for name := range strings.FieldsFuncSeq(c.Query.Get("fields"), func(r rune) bool { return r == ',' }) {
-		switch name {
-		case "args":
-			show.args = true
-		case "result":
-			show.result = true
-		case "preview":
-			show.preview = true
-		case "retried_as":
-			show.retriedAs = true
-		default:
+		if fields[name] == nil {
 			return nil, problem.BadRequest("fields must be any of args, result, preview and retried_as, separated by commas; " +
 				"all other fields are always included")
 		}
+		*fields[name] = true
 	}
 	f, err := a.ListFilter(c, DefaultLimit)
 	if err != nil {
@@ -116,17 +111,13 @@ func (a *API) listFailures(c *rest.Call) (any, error) {
 	shown := found.Groups[:min(f.Limit, len(found.Groups))]
 	v := wire.Failures{Failures: []wire.FailureGroup{}, More: found.More || len(shown) < len(found.Groups)}
 	for _, g := range shown {
-		v.Failures = append(v.Failures, viewGroup(&g))
+		v.Failures = append(v.Failures, wire.FailureGroup{
+			Cause: g.Cause, Type: g.Type, Error: wire.Cause{Type: g.Error, Message: g.Message},
+			Count: g.Count, Task: g.Newest, Node: g.Node,
+			FirstAt: time.UnixMilli(g.FirstMs).UTC(), LastAt: time.UnixMilli(g.LastMs).UTC(),
+		})
 	}
 	return v, nil
-}
-
-func viewGroup(g *fsm.FailureGroup) wire.FailureGroup {
-	return wire.FailureGroup{
-		Cause: g.Cause, Type: g.Type, Error: wire.Cause{Type: g.Error, Message: g.Message},
-		Count: g.Count, Task: g.Newest, Node: g.Node,
-		FirstAt: time.UnixMilli(g.FirstMs).UTC(), LastAt: time.UnixMilli(g.LastMs).UTC(),
-	}
 }
 
 // readFilter reads the query parameters that select tasks. limit is the default length of a page.
@@ -144,7 +135,7 @@ func readFilter(c *rest.Call, limit int) (f fsm.Filter, err error) {
 	for _, v := range q["status"] {
 		s := fsm.Status(fsm.Status_value[strings.ToUpper(v)])
 		if s == fsm.Status_UNKNOWN {
-			return f, errors.New("status must be one of " + statusNames())
+			return f, errors.New("status must be one of " + NamesOf(slices.Concat(unfinished, Finished)))
 		}
 		f.Statuses = append(f.Statuses, s)
 	}
@@ -212,8 +203,6 @@ var (
 	unfinished = []fsm.Status{fsm.Status_SCHEDULED, fsm.Status_PENDING, fsm.Status_STARTED, fsm.Status_RETRY}
 	Finished   = []fsm.Status{fsm.Status_SUCCESS, fsm.Status_FAILURE, fsm.Status_REVOKED}
 )
-
-func statusNames() string { return NamesOf(slices.Concat(unfinished, Finished)) }
 
 func NamesOf(statuses []fsm.Status) string {
 	var names []string
@@ -386,7 +375,7 @@ const repeatIt = "Send the same request again: nothing happens twice."
 
 // pageToChange returns the next tasks that match the request's filter and have one of these
 // statuses. bytes limits the args and results on the page, see fsm.Filter.
-func (a *API) pageToChange(c *rest.Call, statuses []fsm.Status, bytes int64) (page fsm.Page, err error) {
+func (a *API) pageToChange(c *rest.Call, statuses []fsm.Status, bytes int64) (fsm.Page, error) {
 	if c.TokenProblem != nil {
 		return fsm.Page{}, c.TokenProblem
 	}
@@ -417,8 +406,5 @@ func (a *API) pageToChange(c *rest.Call, statuses []fsm.Status, bytes int64) (pa
 		return fsm.Page{}, p
 	}
 	f.Bytes = bytes
-	if page, err = a.Tasks.List(c.Context(), f, rest.Linearizable); err != nil {
-		return fsm.Page{}, err
-	}
-	return page, nil
+	return a.Tasks.List(c.Context(), f, rest.Linearizable)
 }

@@ -4,9 +4,7 @@ import (
 	"context"
 	"encoding/hex"
 	"encoding/json"
-	"errors"
 	"io"
-	"net/http"
 	"strconv"
 	"strings"
 	"time"
@@ -456,10 +454,6 @@ func ViewUsage(u *fsm.Used) wire.Usage {
 	}, GPU: seconds(u.GpuUs), GPUBusy: seconds(u.GpuBusyUs), GPUMemory: u.GpuMemory}
 }
 
-// minSendTime is how long a client may take to read an answer with large args or results, plus a
-// second per 64 KiB.
-const minSendTime = time.Minute
-
 // sendTasks answers with the tasks in b, and copies large args and results from disk into the
 // gaps.
 func (e *encoder) sendTasks(status int, b []byte) (any, error) {
@@ -480,12 +474,7 @@ func (e *encoder) sendTasks(status int, b []byte) (any, error) {
 		return nil, e.writeFilled(out, blobs)
 	}
 
-	control := http.NewResponseController(e.Writer)
-	limit := minSendTime + time.Duration(size)*time.Second/(64<<10)
-	if err := control.SetWriteDeadline(time.Now().Add(limit)); err != nil && !errors.Is(err, http.ErrNotSupported) {
-		return nil, err
-	}
-	defer control.SetWriteDeadline(time.Time{}) // for the next request on this connection
+	e.ExtendDeadline(time.Duration(size) * time.Second / (64 << 10))
 	e.Writer.Header()["Content-Length"] = []string{strconv.FormatInt(int64(len(e.Buf))+size, 10)}
 	e.BeginAnswer(status, rest.TypeJSON)
 	if err := e.writeFilled(e.Writer, blobs); err != nil {
