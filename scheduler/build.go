@@ -118,7 +118,8 @@ func (t *term) build(rs []*request) *entry {
 		return e
 	}
 	at := placement.Entry{Now: time.Now(), NowMs: e.now, ClockMs: e.clock, Paused: isPaused}
-	round := t.placer.Begin(t.workers.roster(), at, e.requested)
+	roster := &placement.Roster{Count: t.workers.count(), List: t.workers.list, Get: t.workers.get}
+	round := t.placer.Begin(roster, at, e.requested)
 	e.grow(&round.Plan)
 	for _, r := range rs {
 		for i, c := range r.cmds {
@@ -202,7 +203,9 @@ func (t *term) addRequested(e *entry, round *placement.Round, c *fsm.Command, o 
 		t.addNextSteps(e, round, k.Finish)
 		return
 	case *fsm.Command_FilePut:
-		round.NoteUpload(k.FilePut)
+		if _, n := t.workers.byID(k.FilePut.NodeId); n != nil {
+			round.NoteUpload(n.Number, k.FilePut.Blob)
+		}
 	case *fsm.Command_SchedulePut:
 		if !t.agenda.SetFirstTick(k.SchedulePut, e.clock) {
 			o.request.outs[o.index] = &fsm.Outcome{Code: fsm.Code_INVALID}

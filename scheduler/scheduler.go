@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"math"
 	"sync/atomic"
 	"time"
 
@@ -400,10 +401,17 @@ func (s basicState) Schedule(name string) *fsm.Schedule {
 	return nil
 }
 
-func (s basicState) NodeLoadByPriority(number uint32) fsm.Load { return s.Load()[number] }
+// NodeLoadByPriority counts all tasks as most urgent, so that none is overtaken.
+func (s basicState) NodeLoadByPriority(number uint32) fsm.Load {
+	load := fsm.Load{}
+	for work, n := range s.Load()[number] {
+		work.Priority = math.MaxUint8
+		load[work] += n
+	}
+	return load
+}
 
 func (basicState) UnusedEnvironment(int64) (_, _ string)   { return "", "" }
-func (basicState) LoadByPriority() map[uint32]fsm.Load     { return nil }
 func (basicState) StartableLines() map[*fsm.Line]int       { return nil }
 func (basicState) ExplainAfter(*fsm.Task) *fsm.Explanation { return nil }
 func (basicState) EqualTask(*fsm.Task) (*fsm.Task, error)  { return nil, nil }

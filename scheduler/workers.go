@@ -221,15 +221,6 @@ func isSameAttempt(c fsm.Change) bool {
 	return c.Old.GetStatus() == fsm.Status_STARTED && c.New.Status == fsm.Status_STARTED && c.Old.Attempt == c.New.Attempt
 }
 
-// roster returns the nodes for a round of placement.
-func (w *workers) roster() *placement.Roster {
-	numberOf := func(id string) uint32 {
-		_, n := w.byID(id)
-		return n.GetNumber()
-	}
-	return &placement.Roster{Count: w.count(), List: w.list, Get: w.get, NumberOf: numberOf}
-}
-
 // list returns the nodes without their load.
 func (w *workers) list() []Worker {
 	now, level := time.Now(), w.cfg.State.Level()

@@ -58,10 +58,8 @@ type Worker struct {
 	cards  []*fsm.Card   // of its last heartbeat; see cards.go
 	shares map[int64]int // how many reservations in Used have a share of a GPU, by its size
 
-	hasBacklog  bool  // tasks wait at the node
-	leastUrgent uint8 // the lowest priority of its tasks
-	paceOf      func(taskType string) pace
-	farLimit    func(*Worker, fsm.QueueKey, time.Duration) int
+	view        *assigner // that has read it
+	leastUrgent uint8     // the lowest priority of its tasks; the highest possible one unless tasks wait at the node
 
 	isReplaced bool    // the tasks that this entry finishes no longer count in Used
 	given      int64   // CPUs of the tasks that it has got in this entry
@@ -109,7 +107,7 @@ func (w *Worker) free() fsm.Amounts {
 func (w *Worker) usedBy(counts func(fsm.Work, pace) bool) fsm.Amounts {
 	some := fsm.Load{}
 	for work, n := range w.load {
-		if counts(work, w.adjust(w.paceOf(work.Type), work.Group)) {
+		if counts(work, w.adjust(w.view.paceOf(work.Type), work.Group)) {
 			some[work] = n
 		}
 	}
@@ -125,7 +123,7 @@ func (w *Worker) hasRoom(queue fsm.QueueKey, p pace) bool {
 	}
 	here := w.adjust(p, queue.Group)
 	if p.ahead == 0 && here.ahead > 0 {
-		here.ahead = min(here.ahead, w.farLimit(w, queue, p.mean))
+		here.ahead = min(here.ahead, w.view.farLimit(w, queue, p.mean))
 	}
 	return w.hasRoomForProcess(queue, here)
 }
@@ -149,6 +147,9 @@ func (w *Worker) hasRoomForProcess(queue fsm.QueueKey, p pace) bool {
 func (w *Worker) canRun(queue fsm.QueueKey) bool {
 	return w.Packs[queue.Pack] && HasLabels(w.Labels, queue.Where) && queue.Needs.FitsIn(w.Capacity)
 }
+
+// isAble reports whether a worker is alive, and canRun the tasks in a queue. It may be nil.
+func (w *Worker) isAble(queue fsm.QueueKey) bool { return w != nil && w.Alive && w.canRun(queue) }
 
 // prepares reports whether a live worker will be able to run a user's tasks in a queue once it has their release.
 func (w *Worker) prepares(queue fsm.QueueKey, owner string) bool {
@@ -236,19 +237,17 @@ type assigner struct {
 
 	awaiting int // number of tasks that wait for a node with their values
 
-	roster   *Roster            // nil unless workers has only those that were needed so far; see shortlist.go
-	byNumber map[uint32]*Worker // of these
-	hasAll   bool               // all were needed
+	byNumber map[uint32]*Worker // the same as workers
+	roster   *Roster            // from which a round reads its workers; nil once it has all
+	isLarge  bool               // tasks choose from samples; see shortlist.go
 
-	hasTimeLimits bool // some worker may have one
-	hasUserLimits bool // some worker may have Users
-	hasGroups     bool // some worker had one at the start
-	hasDoubts     bool // some worker is in doubt about some kind of task; see outcomes.go
+	hasGroups bool // some worker had one at the start
+	hasDoubts bool // some worker is in doubt about some kind of task; see outcomes.go
 }
 
 func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 	a := &assigner{
-		Placer: p, now: now, workers: make([]*Worker, len(workers)),
+		Placer: p, now: now, byNumber: map[uint32]*Worker{},
 		able: map[fsm.QueueKey][]*Worker{}, paces: map[string]pace{},
 	}
 	// Read the entries in flight before the state. In the other order, an entry that is applied in
@@ -262,55 +261,49 @@ func (p *Placer) newAssigner(workers []Worker, now time.Time) *assigner {
 		count(a.pending, queue, -n)
 	}
 	p.mu.Unlock()
-	for i := range workers {
-		a.workers[i] = &workers[i]
-		a.readFlight(a.workers[i])
-	}
-	if len(workers) > 0 {
-		assigned := p.state.LoadByPriority()
-		hasPriorities := assigned != nil
-		if !hasPriorities {
-			assigned = p.state.Load()
-		}
-		for _, w := range a.workers {
-			a.addLoad(w, assigned[w.Number], hasPriorities)
-		}
-	}
-	a.findRivals()
+	a.addWorkers(workers)
 	p.outcomes.mu.Lock()
 	defer p.outcomes.mu.Unlock()
 	a.hasDoubts = len(p.outcomes.doubted) > 0
 	return a
 }
 
-// readFlight gives a worker its reservations, and its tasks in the entries in flight.
-func (a *assigner) readFlight(w *Worker) {
+// addWorkers adds those of the workers that the assigner does not have yet.
+func (a *assigner) addWorkers(workers []Worker) {
+	for i := range workers {
+		if a.byNumber[workers[i].Number] == nil {
+			a.addWorker(&workers[i])
+		}
+	}
+	a.findRivals()
+}
+
+// addWorker adds a worker with its reservations and its tasks, and works out what these use.
+func (a *assigner) addWorker(w *Worker) {
+	a.workers, a.byNumber[w.Number], w.view = append(a.workers, w), w, a
 	a.mu.Lock()
-	defer a.mu.Unlock()
 	w.load = maps.Clone(a.flight.byNode[w.Number])
 	w.ReservedFor = a.ifPending(a.reservations.byNode[w.Number])
 	w.yieldsTo = a.ifPending(a.reservations.yields[w.Number])
-}
-
-// addLoad adds the tasks that the state shows for a worker, and works out what all of them use.
-func (a *assigner) addLoad(w *Worker, tasks fsm.Load, hasPriorities bool) {
-	if tasks != nil {
+	a.mu.Unlock()
+	if tasks := a.state.NodeLoadByPriority(w.Number); tasks != nil {
 		for work, n := range w.load {
 			tasks[work] += n
 		}
 		w.load = tasks
 	}
-	w.Used, w.paceOf, w.farLimit = w.load.Used(), a.paceOf, a.farLimit
+	w.Used = w.load.Used()
 	w.countGroups()
-	if hasPriorities {
-		w.findBacklog()
-	}
+	w.findLeastUrgent()
 	w.Slow = w.usedBy(func(_ fsm.Work, p pace) bool { return p.ahead == 0 })
 	if w.ReservedFor != nil || len(w.groups) > 0 {
 		w.Lasting = w.usedBy(func(_ fsm.Work, p pace) bool { return !p.brief })
 	}
-	a.hasTimeLimits, a.hasGroups = a.hasTimeLimits || w.HasTimeLimit, a.hasGroups || len(w.groups) > 0
-	a.hasUserLimits = a.hasUserLimits || len(w.Users) > 0
+	a.hasGroups = a.hasGroups || len(w.groups) > 0
+	if a.roster != nil { // only a round needs these, and only its goroutine may read them
+		w.lastPicked = a.lastPicked[w.Number]
+		a.countIdleModels(w)
+	}
 }
 
 // ifPending returns a queue if tasks wait in it, or else nil.
@@ -327,7 +320,7 @@ func (a *assigner) ableTo(queue fsm.QueueKey) []*Worker {
 	if !ok {
 		a.includeAll()
 		for _, w := range a.workers {
-			if w.Alive && w.canRun(queue) {
+			if w.isAble(queue) {
 				able = append(able, w)
 			}
 		}
@@ -512,13 +505,15 @@ func (w *Worker) mayOvertake(queue fsm.QueueKey, free fsm.Amounts, priority uint
 }
 
 // hasLessUrgent reports whether tasks wait at the node, and some of its tasks have a lower priority.
-func (w *Worker) hasLessUrgent(priority uint8) bool { return w.hasBacklog && w.leastUrgent < priority }
+func (w *Worker) hasLessUrgent(priority uint8) bool { return w.leastUrgent < priority }
 
-// findBacklog sets hasBacklog and leastUrgent from the load.
-func (w *Worker) findBacklog() {
-	w.hasBacklog, w.leastUrgent = w.Used.CPU > w.total().CPU, math.MaxUint8
-	for work := range w.load {
-		w.leastUrgent = min(w.leastUrgent, work.Priority)
+// findLeastUrgent sets leastUrgent from the load.
+func (w *Worker) findLeastUrgent() {
+	w.leastUrgent = math.MaxUint8
+	if w.Used.CPU > w.total().CPU {
+		for work := range w.load {
+			w.leastUrgent = min(w.leastUrgent, work.Priority)
+		}
 	}
 }
 
@@ -549,7 +544,7 @@ func preferRestarted(able []*Worker, queue fsm.QueueKey, p pace, want wishes) []
 func (a *assigner) ableFor(queue fsm.QueueKey, owner string, timeoutMs int64) []*Worker {
 	able := a.ableTo(queue)
 	unfit := func(w *Worker) bool { return !w.serves(owner) || timeoutMs > w.maxTimeoutMs() }
-	if (timeoutMs == 0 || !a.hasTimeLimits) && !a.hasUserLimits || !slices.ContainsFunc(able, unfit) {
+	if !slices.ContainsFunc(able, unfit) {
 		return able
 	}
 	return slices.DeleteFunc(slices.Clone(able), unfit)
@@ -563,19 +558,16 @@ func (w *Worker) maxTimeoutMs() int64 {
 	return max(0, w.TimeLeft-startReserve).Milliseconds()
 }
 
-// maxTimeoutMs returns the longest timeout that any worker with room for a task can honour. In a large cluster,
-// the first worker that can honour that of the task counts as having no limit.
-func (a *assigner) maxTimeoutMs(task fsm.PendingTask) (longest int64) {
-	if !a.hasTimeLimits {
-		return math.MaxInt64
-	}
-	p := a.paceOf(task.Type)
+// maxTimeoutMs returns the longest timeout that the workers with room for a task can honour, -1 if none of them serves
+// its owner. The first worker that can honour that of the task counts as having no limit.
+func (a *assigner) maxTimeoutMs(task fsm.PendingTask, p pace) int64 {
+	longest := int64(-1)
 	isEnough := func(w *Worker) bool {
 		if w.maxTimeoutMs() <= longest || !w.takes(task.Queue, p, task.Owner, 0) {
 			return false
 		}
 		longest = w.maxTimeoutMs()
-		return !w.HasTimeLimit || a.roster != nil && longest >= a.timeoutOf(task)
+		return !w.HasTimeLimit || longest >= a.timeoutOf(task)
 	}
 	if a.anyAble(task.Queue, isEnough) {
 		return math.MaxInt64

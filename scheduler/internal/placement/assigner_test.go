@@ -321,6 +321,6 @@ type loadedState struct {
 	load fsm.Load
 }
 
-func (s loadedState) LoadByPriority() map[uint32]fsm.Load { return map[uint32]fsm.Load{1: s.load} }
-func (loadedState) PendingCounts() map[fsm.QueueKey]int   { return map[fsm.QueueKey]int{plain: 1} }
-func (loadedState) TypeLimits() []fsm.LimitUse            { return nil }
+func (s loadedState) NodeLoadByPriority(uint32) fsm.Load { return s.load }
+func (loadedState) PendingCounts() map[fsm.QueueKey]int  { return map[fsm.QueueKey]int{plain: 1} }
+func (loadedState) TypeLimits() []fsm.LimitUse           { return nil }

@@ -58,7 +58,7 @@ func heldGroups(h *fsm.Heartbeat) map[groupKey]int {
 func (w *Worker) countGroups() {
 	for work, n := range w.load {
 		if work.Group.Size > 0 {
-			w.countCalls(groupKey{work.Group, work.Needs}, w.paceOf(work.Type), n)
+			w.countCalls(groupKey{work.Group, work.Needs}, w.view.paceOf(work.Type), n)
 		} else {
 			w.addShares(work.Needs, n)
 		}
@@ -203,7 +203,7 @@ const yieldAfter = time.Second
 type rival struct {
 	fsm.QueueKey
 	priority  uint8 // of its first task
-	timeoutMs int64 // of its first task; only set if some worker has a time limit
+	timeoutMs int64 // of its first task
 }
 
 // findRivals tells the workers which queues have waiting tasks, if a group may compete with them.
@@ -225,11 +225,7 @@ func (a *assigner) findRivals() {
 func (a *assigner) rivalsFor(workers []*Worker) (rivals []rival) {
 	for queue := range a.pending {
 		if first, ok := a.firstServed(queue, workers); ok {
-			r := rival{QueueKey: queue, priority: first.Priority}
-			if a.hasTimeLimits {
-				r.timeoutMs = a.timeoutOf(first)
-			}
-			rivals = append(rivals, r)
+			rivals = append(rivals, rival{queue, first.Priority, a.timeoutOf(first)})
 		}
 	}
 	return rivals

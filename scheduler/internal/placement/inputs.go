@@ -147,10 +147,7 @@ func (r *Round) freeSucceeding() {
 		if task.Step != nil || task.Resources.GetConcurrency() > 1 {
 			continue
 		}
-		for _, w := range r.workers {
-			if w.Number != task.NodeBoot.GetNode() || w.isReplaced {
-				continue
-			}
+		if w := r.worker(task.NodeBoot.GetNode()); w != nil && !w.isReplaced {
 			w.Used = w.Used.Minus(task.Resources.Needs())
 			if w.Slow.CPU > w.Used.CPU {
 				w.Slow = w.Used

@@ -97,12 +97,8 @@ func (l *locality) add(node uint32, files []*fsm.File) {
 	}
 }
 
-// NoteUpload records which node has received a file.
-func (r *Round) NoteUpload(put *fsm.FilePut) {
-	if i := slices.IndexFunc(r.workers, func(w *Worker) bool { return w.ID == put.NodeId }); i >= 0 {
-		r.locality.add(r.workers[i].Number, []*fsm.File{{Blob: put.Blob}})
-	}
-}
+// NoteUpload records that a node has received a file.
+func (r *Round) NoteUpload(node uint32, b *fsm.Blob) { r.locality.add(node, []*fsm.File{{Blob: b}}) }
 
 // NoteResult records where the files of a result are, and a worker that may have a model.
 func (r *Round) NoteResult(f *fsm.Finish) {
@@ -118,10 +114,8 @@ func (r *Round) NoteResult(f *fsm.Finish) {
 	if task.Step == nil {
 		return
 	}
-	for _, w := range r.workers { // the next step starts in the same entry, and may take this one's place
-		if w.Number == task.NodeBoot.GetNode() && task.Resources.GetConcurrency() < 2 {
-			w.Used = w.Used.Minus(task.Resources.Needs())
-		}
+	if w := r.worker(task.NodeBoot.GetNode()); w != nil && task.Resources.GetConcurrency() < 2 {
+		w.Used = w.Used.Minus(task.Resources.Needs()) // the next step starts in the same entry, and may take its place
 	}
 	workflow := fsm.Key(task.Step.Workflow)
 	steps := r.locality.results.get(workflow)

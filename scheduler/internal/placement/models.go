@@ -1,7 +1,6 @@
 package placement
 
 import (
-	"slices"
 	"strings"
 	"time"
 
@@ -34,16 +33,9 @@ func (r *Round) noteSlowStart(f *fsm.Finish) {
 	}
 }
 
-// countIdleModels finds out how many processes with a model have no task, for each worker and release.
-func (a *assigner) countIdleModels() {
-	a.slowStarts = slices.DeleteFunc(a.slowStarts, func(s slowStart) bool { return a.now.Sub(s.at) > slowStartCounts })
-	for _, w := range a.workers {
-		a.countIdleModelsOf(w)
-	}
-}
-
-func (a *assigner) countIdleModelsOf(w *Worker) {
-	if w.idleModels = nil; len(w.models)+len(a.slowStarts) == 0 {
+// countIdleModels finds out how many processes with a model have no task on a worker, for each release.
+func (a *assigner) countIdleModels(w *Worker) {
+	if len(w.models)+len(a.slowStarts) == 0 {
 		return
 	}
 	w.idleModels = map[string]int{}

@@ -16,10 +16,13 @@ func TestCallsPreferIdleModels(t *testing.T) {
 	warm.Report(&fsm.Heartbeat{Models: []*fsm.ModelWorkers{{Pack: queue.Pack, Workers: 3}}})
 	warm.load = fsm.Load{{Type: "embed.call.work", Needs: cpus(1)}: 1, {Type: "other.main.work", Needs: cpus(1)}: 3}
 	fresh, now := worker(3, 8, 6, packs(queue.Pack)), time.Now()
-	a := &assigner{now: now, workers: []*Worker{cold, warm, fresh}, Placer: &Placer{
-		slowStarts: []slowStart{{1, queue.Pack, now.Add(-time.Minute)}, {2, queue.Pack, now}, {3, queue.Pack, now}},
-	}}
-	a.countIdleModels()
+	p := New(Config{State: loadedState{}})
+	p.slowStarts = []slowStart{{1, queue.Pack, now.Add(-time.Minute)}, {2, queue.Pack, now}, {3, queue.Pack, now}}
+	a := p.Begin(&Roster{List: func() []Worker { return nil }}, Entry{Now: now}, slices.Values([]*fsm.Command{}))
+	a.workers = []*Worker{cold, warm, fresh}
+	for _, w := range a.workers {
+		a.countIdleModels(w)
+	}
 	var got []uint32
 	for range 4 {
 		w := pick(a.workers, queue, pace{}, 0)

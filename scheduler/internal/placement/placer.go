@@ -19,7 +19,6 @@ type State interface {
 	Level() uint32
 	Node(number uint32) *fsm.Node
 	Load() map[uint32]fsm.Load
-	LoadByPriority() map[uint32]fsm.Load // nil if the priorities are not known
 	NodeLoadByPriority(number uint32) fsm.Load
 	Assigned(number uint32) []fsm.Assignment
 	PendingCounts() map[fsm.QueueKey]int
@@ -67,9 +66,9 @@ type Placer struct {
 	lastPicked map[uint32]uint64 // value of picks when a node last got one
 
 	mu           sync.Mutex
-	flight       flight          // guarded by mu
-	reservations reservations    // guarded by mu
-	touched      map[uint32]bool // see Touch; guarded by mu
+	flight       flight       // guarded by mu
+	reservations reservations // guarded by mu
+	touched      ring         // see Touch; guarded by mu
 }
 
 // New returns the Placer of a new leader.
@@ -77,7 +76,7 @@ func New(cfg Config) *Placer {
 	return &Placer{
 		cfg: cfg, state: cfg.State, locality: locality{isVoter: cfg.IsVoter, leader: cfg.Self}, turns: newTurns(),
 		packKeys: packKeys{}, tooLong: map[*fsm.Line]passedOver{}, lastPicked: map[uint32]uint64{},
-		shortlists: map[fsm.QueueKey]*shortlist{}, touched: map[uint32]bool{},
+		shortlists:   map[fsm.QueueKey]*shortlist{},
 		flight:       flight{map[fsm.Key]bool{}, map[fsm.QueueKey]int{}, map[uint32]fsm.Load{}, map[limitID]int{}},
 		reservations: reservations{served: map[fsm.QueueKey]time.Time{}},
 		outcomes:     outcomes{doubted: map[kind]*history{}},
@@ -136,7 +135,7 @@ func (p *Placer) adjust(plan Plan, by int) {
 		count(f.slots, id, by)
 	}
 	for _, a := range plan.Assignments {
-		p.touched[a.NodeBoot.Node] = true // the entry may have failed, or a round may have counted it twice
+		p.touched.push(a.NodeBoot.Node) // the entry may have failed, or a round may have counted it twice
 		load := f.byNode[a.NodeBoot.Node]
 		if load == nil {
 			load = fsm.Load{}

@@ -109,7 +109,7 @@ func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	yields := nodes.findYields(waiting, clockMs)
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.reservations.byNode, p.reservations.yields, p.touched = reserved, yields, map[uint32]bool{}
+	p.reservations.byNode, p.reservations.yields = reserved, yields
 	maps.DeleteFunc(p.reservations.served, func(q fsm.QueueKey, _ time.Time) bool { return nodes.pending[q] == 0 })
 }
 

@@ -41,20 +41,14 @@ type Round struct {
 // Begin begins a round. It learns from the Finishes among the requested commands how long tasks take, and where
 // they fail. Between rounds, the caller must report the changes of workers with Touch.
 func (p *Placer) Begin(roster *Roster, e Entry, requested iter.Seq[*fsm.Command]) *Round {
-	list := sync.OnceValue(roster.List)
-	ended, succeeding := p.readFinishes(requested, list, e.Now)
-	var a *assigner
-	if roster.Count > manyWorkers {
-		a = p.newAssigner(nil, e.Now)
-		a.useRoster(roster, ended, requested)
-	} else {
-		a = p.newAssigner(list(), e.Now)
-	}
-	for _, w := range a.workers {
-		w.lastPicked = p.lastPicked[w.Number]
+	ended, succeeding := p.readFinishes(requested, sync.OnceValue(roster.List), e.Now)
+	p.slowStarts = slices.DeleteFunc(p.slowStarts, func(s slowStart) bool { return e.Now.Sub(s.at) > slowStartCounts })
+	p.listTouched(ended)
+	a := p.newAssigner(nil, e.Now)
+	if a.roster, a.isLarge = roster, roster.Count > manyWorkers; !a.isLarge {
+		a.includeAll()
 	}
 	a.replace(ended)
-	a.countIdleModels()
 	return &Round{assigner: a, entry: e, waiting: maps.Clone(a.pending), succeeding: succeeding, places: math.MaxUint64 / 2}
 }
 

@@ -2,8 +2,6 @@ package placement
 
 import (
 	"cmp"
-	"container/list"
-	"iter"
 	"math"
 	"slices"
 
@@ -33,102 +31,82 @@ var anyPace = pace{ahead: maxAhead, brief: true, priority: math.MaxUint8}
 
 // Roster gives a round the workers, without their load.
 type Roster struct {
-	Count    int
-	List     func() []Worker
-	Get      func(number uint32) (w Worker, ok bool)
-	NumberOf func(id string) uint32 // 0 if the node is unknown or down
-}
-
-// useRoster makes an assigner without workers read them when it needs them, beginning with those that the
-// requested commands concern.
-func (a *assigner) useRoster(roster *Roster, ended []endedWork, requested iter.Seq[*fsm.Command]) {
-	a.mu.Lock()
-	touched := a.touched
-	a.touched = map[uint32]bool{}
-	a.mu.Unlock()
-	a.roster, a.byNumber, a.hasTimeLimits, a.hasUserLimits = roster, map[uint32]*Worker{}, true, true
-	for _, e := range ended {
-		touched[e.node] = true
-		a.worker(e.node)
-	}
-	for c := range requested {
-		if put := c.GetFilePut(); put != nil {
-			a.worker(roster.NumberOf(put.NodeId)) // for NoteUpload
-		}
-	}
-	for _, l := range a.shortlists {
-		for number := range touched {
-			l.touched[number] = true
-		}
-	}
+	Count int
+	List  func() []Worker
+	Get   func(number uint32) (w Worker, ok bool)
 }
 
 // Touch says that a node may have more room than before. Review finds what nobody has reported.
 func (p *Placer) Touch(number uint32) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.touched[number] = true
+	p.touched.push(number)
+}
+
+// listTouched puts the nodes that may have more room into the first tier of all shortlists. Searches sort them out.
+func (p *Placer) listTouched(ended []endedWork) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, e := range ended {
+		p.touched.push(e.node)
+	}
+	for len(p.touched.numbers) > 0 {
+		number := p.touched.pop()
+		for _, l := range p.shortlists {
+			l[0].push(number)
+		}
+	}
 }
 
 // worker returns the worker with a number, nil if there is none. From then on, it is in a.workers.
 func (a *assigner) worker(number uint32) *Worker {
-	if a.roster == nil {
-		if i := slices.IndexFunc(a.workers, func(w *Worker) bool { return w.Number == number }); i >= 0 {
-			return a.workers[i]
-		}
-		return nil
-	}
-	if w := a.byNumber[number]; w != nil {
+	if w := a.byNumber[number]; w != nil || a.roster == nil {
 		return w
 	}
 	w, ok := a.roster.Get(number)
 	if !ok {
 		return nil
 	}
-	a.include(&w)
+	a.addWorker(&w)
 	return &w
-}
-
-// include adds a worker of the roster to the round.
-func (a *assigner) include(w *Worker) {
-	a.readFlight(w)
-	a.addLoad(w, a.state.NodeLoadByPriority(w.Number), true)
-	a.countIdleModelsOf(w)
-	w.lastPicked = a.lastPicked[w.Number]
-	a.workers, a.byNumber[w.Number] = append(a.workers, w), w
 }
 
 // includeAll makes sure that a.workers is complete.
 func (a *assigner) includeAll() {
-	if a.roster == nil || a.hasAll {
-		return
+	if a.roster != nil {
+		a.addWorkers(a.roster.List())
+		a.roster = nil
 	}
-	all := a.roster.List()
-	for i := range all {
-		if a.byNumber[all[i].Number] == nil {
-			a.include(&all[i])
-		}
-	}
-	a.hasAll = true
-	a.findRivals()
 }
 
 // isSampled reports whether the tasks of a queue choose from a sample. Groups weigh their rivals on all workers.
 func (a *assigner) isSampled(queue fsm.QueueKey) bool {
-	return a.roster != nil && queue.Group.Size == 0
+	return a.isLarge && queue.Group.Size == 0
 }
 
-// shortlist has the workers that could run the tasks of a queue, and had room when a round last read them. It lives
-// until the next Review.
-type shortlist struct {
-	tiers   [3]list.List // of numbers; see tierOf
-	places  map[uint32]place
-	touched map[uint32]bool // workers that may belong elsewhere now
+// shortlist has the workers that may have room for the tasks of a queue, by tierOf. It lives until the next Review.
+type shortlist [3]ring
+
+// ring has numbers of nodes, each at most once, in the order of their turns. The zero value is empty.
+type ring struct {
+	numbers []uint32
+	has     map[uint32]bool
 }
 
-type place struct {
-	tier int
-	*list.Element
+func (r *ring) push(number uint32) {
+	if r.has == nil {
+		r.has = map[uint32]bool{}
+	}
+	if !r.has[number] {
+		r.numbers, r.has[number] = append(r.numbers, number), true
+	}
+}
+
+func (r *ring) pop() uint32 {
+	number := r.numbers[0]
+	r.numbers = r.numbers[1:]
+	delete(r.has, number)
+	return number
 }
 
 // tierOf follows the large terms of the score, which a sample would miss: models and shares of a card attract
@@ -143,59 +121,39 @@ func (w *Worker) tierOf(queue fsm.QueueKey) int {
 	return 1
 }
 
-// shortlistOf returns the shortlist of a queue, with all changes before this round.
+// shortlistOf returns the shortlist of a queue.
 func (a *assigner) shortlistOf(queue fsm.QueueKey) *shortlist {
 	l := a.shortlists[queue]
 	if l == nil {
-		l = &shortlist{places: map[uint32]place{}, touched: map[uint32]bool{}}
+		l = new(shortlist)
 		a.shortlists[queue] = l
-		a.includeAll()
 		// Nodes that have joined together are often equally busy, so they must not make up a sample.
-		shuffled := slices.Clone(a.workers)
 		hash := func(w *Worker) uint32 { return (w.Number + uint32(a.picks)) * goldenRatio }
-		slices.SortFunc(shuffled, func(v, w *Worker) int { return cmp.Compare(hash(v), hash(w)) })
-		for _, w := range shuffled {
-			a.file(l, queue, w.Number)
+		byHash := func(v, w *Worker) int { return cmp.Compare(hash(v), hash(w)) }
+		for _, w := range slices.SortedFunc(slices.Values(a.ableTo(queue)), byHash) {
+			l.offer(w, queue)
 		}
-	}
-	if len(l.touched) > 0 {
-		for number := range l.touched {
-			a.file(l, queue, number)
-		}
-		l.touched = map[uint32]bool{}
 	}
 	return l
 }
 
-// file moves a worker to the end of its tier. If it has no room, file removes it, and returns nil.
-func (a *assigner) file(l *shortlist, queue fsm.QueueKey, number uint32) *Worker {
-	w := a.worker(number)
-	old, isListed := l.places[number]
-	hasRoom := w != nil && w.Alive && w.canRun(queue) && w.hasRoom(queue, anyPace)
-	if isListed && hasRoom && old.tier == w.tierOf(queue) {
-		l.tiers[old.tier].MoveToBack(old.Element)
-		return w
+// offer adds a worker to the end of its tier if it has room, and reports whether it has.
+func (l *shortlist) offer(w *Worker, queue fsm.QueueKey) bool {
+	hasRoom := w.isAble(queue) && w.hasRoom(queue, anyPace)
+	if hasRoom {
+		l[w.tierOf(queue)].push(w.Number)
 	}
-	if isListed {
-		l.tiers[old.tier].Remove(old.Element)
-		delete(l.places, number)
-	}
-	if !hasRoom {
-		return nil
-	}
-	tier := w.tierOf(queue)
-	l.places[number] = place{tier, l.tiers[tier].PushBack(number)}
-	return w
+	return hasRoom
 }
 
-// search returns up to most workers of a queue's shortlist that match, from the best tier that has any. The next
-// search begins behind them.
+// search returns up to most workers of a queue's shortlist that match, from the best tier that has any. It drops those
+// without room, and moves the others to the end of their tiers, so the next search begins behind them.
 func (a *assigner) search(queue fsm.QueueKey, most int, matches func(*Worker) bool) (found []*Worker) {
 	l := a.shortlistOf(queue)
-	for tier := 0; tier < len(l.tiers) && len(found) == 0; tier++ {
-		for left := l.tiers[tier].Len(); left > 0 && len(found) < most; left-- {
-			w := a.file(l, queue, l.tiers[tier].Front().Value.(uint32))
-			if w != nil && w.tierOf(queue) <= tier && matches(w) {
+	for tier := 0; tier < len(l) && len(found) == 0; tier++ {
+		for left := len(l[tier].numbers); left > 0 && len(found) < most; left-- {
+			w := a.worker(l[tier].pop())
+			if l.offer(w, queue) && w.tierOf(queue) <= tier && matches(w) {
 				found = append(found, w)
 			}
 		}
@@ -221,7 +179,7 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 	var sample []*Worker
 	add := func(numbers ...uint32) {
 		for _, number := range numbers {
-			if w := a.worker(number); w != nil && w.Alive && w.canRun(queue) && suits(w) && !slices.Contains(sample, w) {
+			if w := a.worker(number); w.isAble(queue) && suits(w) && !slices.Contains(sample, w) {
 				sample = append(sample, w)
 			}
 		}
@@ -246,7 +204,7 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 // continuesBurst reports whether the worker that got the last task also gets the next, without a sample.
 func (l *shortlist) continuesBurst(w *Worker, queue fsm.QueueKey, want wishes) bool {
 	for better := range w.tierOf(queue) {
-		if l.tiers[better].Len() > 0 {
+		if len(l[better].numbers) > 0 {
 			return false
 		}
 	}

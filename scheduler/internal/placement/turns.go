@@ -270,16 +270,19 @@ func (r *Round) next(oldest bool) (task fsm.PendingTask, record *fsm.Task) {
 			return fsm.PendingTask{}, nil
 		}
 		task = best.tasks[0]
-		if queue := best.queue; !r.hasRoom(task.Queue, r.paceOf(task.Type).withPriority(task.Priority)) {
+		p := r.paceOf(task.Type).withPriority(task.Priority)
+		maxTimeoutMs := r.maxTimeoutMs(task, p)
+		if queue := best.queue; maxTimeoutMs < 0 && !r.hasRoom(task.Queue, p) {
 			r.skip(func(s *pendingLine) bool { return s.queue == queue && s.Priority == task.Priority })
 			r.turns.leave(queue)
 			continue
 		}
-		if !r.hasRoomForOwner(task) {
+		if maxTimeoutMs < 0 { // the nodes with room serve other users
 			user.removeLines(func(s *pendingLine) bool { return s.Line == task.Line })
 			continue
 		}
-		if r.passOver(best) {
+		if maxTimeoutMs < math.MaxInt64 {
+			r.passOver(best, maxTimeoutMs)
 			continue
 		}
 		best.tasks = best.tasks[1:]
@@ -461,28 +464,21 @@ type passedOver struct {
 	until      time.Time // when to forget this
 }
 
-// passOver reports whether the next task of a line is too long for all nodes with room. If so, it removes
-// the task from s, together with those that are known to be too long as well.
-func (r *Round) passOver(s *pendingLine) bool {
+// passOver removes the next task of a line, whose timeout is more than the nodes with room can honour. It also removes
+// those that are known to be too long as well.
+func (r *Round) passOver(s *pendingLine, maxTimeoutMs int64) {
 	task := s.tasks[0]
-	most := r.maxTimeoutMs(task)
-	if most == math.MaxInt64 {
-		return false
-	}
 	known, ok := r.tooLong[s.Line]
-	if ok = ok && known.shortestMs > most; ok && task.Place <= known.last {
+	if ok = ok && known.shortestMs > maxTimeoutMs; ok && task.Place <= known.last {
 		s.tasks = slices.DeleteFunc(s.tasks, func(task fsm.PendingTask) bool { return task.Place <= known.last })
 		s.last = max(s.last, known.last)
-		return true
-	}
-	timeout := r.timeoutOf(task)
-	if timeout <= most {
-		return false
+		return
 	}
 	s.tasks = s.tasks[1:]
 	if task.Place > s.last { // it follows another task with its limit key, and has no place in the line yet
-		return true
+		return
 	}
+	timeout := r.timeoutOf(task)
 	if !ok {
 		known = passedOver{shortestMs: timeout, until: r.now.Add(rescanAfter)}
 	}
@@ -490,5 +486,4 @@ func (r *Round) passOver(s *pendingLine) bool {
 	if r.passedOver++; r.passedOver >= maxPassedOver {
 		s.tasks, s.passed, s.more = nil, nil, false
 	}
-	return true
 }

@@ -21,15 +21,6 @@ func (w *Worker) serves(owner string) bool {
 	return len(w.Users) == 0 || slices.Contains(w.Users, owner)
 }
 
-// hasRoomForOwner reports whether one of the nodes with room for a task serves its owner. Some node must have room.
-func (a *assigner) hasRoomForOwner(task fsm.PendingTask) bool {
-	if !a.hasUserLimits {
-		return true
-	}
-	p := a.paceOf(task.Type).withPriority(task.Priority)
-	return a.anyAble(task.Queue, func(w *Worker) bool { return w.takes(task.Queue, p, task.Owner, 0) })
-}
-
 // firstServed returns the first task of a queue among those whose owner one of the workers serves. Without workers,
 // it returns the first of all. It leaves out lines that begin with a held task.
 func (a *assigner) firstServed(queue fsm.QueueKey, workers []*Worker) (first fsm.PendingTask, ok bool) {
@@ -54,9 +45,6 @@ func (a *assigner) firstServed(queue fsm.QueueKey, workers []*Worker) (first fsm
 
 // narrowToOwners makes ableTo leave out the workers that serve none of the users who wait in a queue.
 func (a *assigner) narrowToOwners(queue fsm.QueueKey) {
-	if !a.hasUserLimits {
-		return
-	}
 	heads := a.state.AppendLineHeads(nil, queue)
 	a.able[queue] = slices.DeleteFunc(a.ableTo(queue), func(w *Worker) bool {
 		return !slices.ContainsFunc(heads, func(h fsm.LineHead) bool { return w.serves(h.Line.Owner) })
