@@ -61,11 +61,10 @@ type Worker struct {
 	view        *assigner // that has read it
 	leastUrgent uint8     // the lowest priority of its tasks; the highest possible one unless tasks wait at the node
 
-	isReplaced bool    // the tasks that this entry finishes no longer count in Used
-	given      int64   // CPUs of the tasks that it has got in this entry
-	lastPicked uint64  // sequence number of the last time it was picked; breaks ties
-	fetchCost  float64 // added to its score while a task with large files is assigned; see transfers.go
-	awaitedCPU int64   // of the tasks that wait for it at the leader, because it has their values
+	isReplaced bool   // the tasks that this entry finishes no longer count in Used
+	given      int64  // CPUs of the tasks that it has got in this entry
+	lastPicked uint64 // sequence number of the last time it was picked; breaks ties
+	awaitedCPU int64  // of the tasks that wait for it at the leader, because it has their values
 }
 
 // lending has the resources of a node's tasks that wait for other tasks.
@@ -193,13 +192,16 @@ func (w *Worker) score(needs fsm.Amounts) float64 {
 	} else if w.fillsCard(needs) {
 		share -= 2 // more than load and pressure can add
 	}
-	return share + float64(w.Pressure)/512 + w.fetchCost
+	return share + float64(w.Pressure)/512
 }
 
-// pick returns the least loaded worker that has room for one more task from a queue, or nil if
+// scorer rates a worker for a task in a queue; lower is better.
+type scorer func(*Worker, fsm.QueueKey) float64
+
+// pick returns the worker with the lowest score that has room for one more task from a queue, or nil if
 // there is none. avoid is the worker of the task's last attempt. It is used only if there is no
 // other.
-func pick(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32) *Worker {
+func pick(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32, scoreOf scorer) *Worker {
 	var best, avoided *Worker
 	lowest := 0.0
 	for _, w := range workers {
@@ -210,7 +212,7 @@ func pick(workers []*Worker, queue fsm.QueueKey, p pace, avoid uint32) *Worker {
 			avoided = w
 			continue
 		}
-		score := w.scoreFor(queue)
+		score := scoreOf(w, queue)
 		if best == nil || score < lowest || score == lowest && w.lastPicked < best.lastPicked {
 			best, lowest = w, score
 		}
@@ -349,7 +351,7 @@ func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want w
 	if want.hasValues() {
 		w = a.pickNear(suitable, queue, p, &want)
 	} else if w = pickForBunch(suitable, queue, p, want.avoid); w == nil {
-		w = pick(suitable, queue, p, want.avoid)
+		w = pick(suitable, queue, p, want.avoid, (*Worker).scoreFor)
 	}
 	if w == nil {
 		return nil
@@ -374,7 +376,7 @@ func (a *assigner) pick(queue fsm.QueueKey, key fsm.Key, taskType string, want w
 	// without a call. Any node does after an open task, so that the next one finds its worker.
 	if want.isOpen {
 		a.picks++
-	} else if p.ahead == 0 || w.ID != a.locality.leader {
+	} else if p.ahead == 0 || w.ID != a.cfg.Self {
 		a.picks++
 		a.lastPicked[w.Number], w.lastPicked = a.picks, a.picks
 	}
@@ -412,7 +414,7 @@ func (a *assigner) hasRoom(queue fsm.QueueKey, p pace) bool {
 func (a *assigner) wouldWait(task fsm.PendingTask) bool {
 	p, would := a.paceOf(task.Type), false
 	return !a.anyAble(task.Queue, func(w *Worker) bool {
-		if !w.takes(task.Queue, p, task.Owner, 0) {
+		if !w.serves(task.Owner) || !w.hasRoom(task.Queue, p) {
 			return false
 		}
 		would = true
@@ -543,11 +545,16 @@ func preferRestarted(able []*Worker, queue fsm.QueueKey, p pace, want wishes) []
 // ableFor is ableTo without the workers that do not serve a user, or have too little time left for a timeout.
 func (a *assigner) ableFor(queue fsm.QueueKey, owner string, timeoutMs int64) []*Worker {
 	able := a.ableTo(queue)
-	unfit := func(w *Worker) bool { return !w.serves(owner) || timeoutMs > w.maxTimeoutMs() }
+	unfit := func(w *Worker) bool { return !w.allows(owner, timeoutMs) }
 	if !slices.ContainsFunc(able, unfit) {
 		return able
 	}
 	return slices.DeleteFunc(slices.Clone(able), unfit)
+}
+
+// allows reports whether a worker serves a user, and has enough time left for a timeout.
+func (w *Worker) allows(owner string, timeoutMs int64) bool {
+	return w.serves(owner) && timeoutMs <= w.maxTimeoutMs()
 }
 
 // maxTimeoutMs returns the longest timeout that the worker can honour.
@@ -563,7 +570,7 @@ func (w *Worker) maxTimeoutMs() int64 {
 func (a *assigner) maxTimeoutMs(task fsm.PendingTask, p pace) int64 {
 	longest := int64(-1)
 	isEnough := func(w *Worker) bool {
-		if w.maxTimeoutMs() <= longest || !w.takes(task.Queue, p, task.Owner, 0) {
+		if w.maxTimeoutMs() <= longest || !w.serves(task.Owner) || !w.hasRoom(task.Queue, p) {
 			return false
 		}
 		longest = w.maxTimeoutMs()

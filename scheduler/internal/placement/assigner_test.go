@@ -80,7 +80,7 @@ func TestPick(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			a := &assigner{workers: c.workers, able: map[fsm.QueueKey][]*Worker{}}
-			got := pick(a.ableTo(plain), plain, pace{ahead: c.ahead}, c.avoid)
+			got := pick(a.ableTo(plain), plain, pace{ahead: c.ahead}, c.avoid, (*Worker).scoreFor)
 			number := uint32(0)
 			if got != nil {
 				number = got.Number
@@ -96,7 +96,7 @@ func TestPick(t *testing.T) {
 func TestPickFillsInProportion(t *testing.T) {
 	ws := []*Worker{worker(1, 1, 0), worker(2, 2, 0), worker(3, 8, 0)}
 	for i := range 11 {
-		w := pick(ws, plain, pace{}, 0)
+		w := pick(ws, plain, pace{}, 0, (*Worker).scoreFor)
 		if w == nil {
 			t.Fatalf("no place for task %d of 11", i+1)
 		}
@@ -108,7 +108,7 @@ func TestPickFillsInProportion(t *testing.T) {
 			}
 		}
 	}
-	if w := pick(ws, plain, pace{}, 0); w != nil {
+	if w := pick(ws, plain, pace{}, 0, (*Worker).scoreFor); w != nil {
 		t.Errorf("worker %d got more tasks than it has CPUs", w.Number)
 	}
 }
@@ -167,7 +167,7 @@ func TestPickByResources(t *testing.T) {
 			queue := fsm.QueueKey{Pack: "p", Needs: c.needs}
 			a := &assigner{workers: c.workers, able: map[fsm.QueueKey][]*Worker{}}
 			number := uint32(0)
-			if got := pick(a.ableTo(queue), queue, c.pace, 0); got != nil {
+			if got := pick(a.ableTo(queue), queue, c.pace, 0, (*Worker).scoreFor); got != nil {
 				number = got.Number
 			}
 			if number != c.want {

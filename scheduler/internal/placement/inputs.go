@@ -45,37 +45,28 @@ func (l *locality) noteOutput(task *fsm.Task, f *fsm.Finish) {
 	}
 }
 
-// inputsOf returns where the inputs of a task are, as far as the leader remembers.
-func (l *locality) inputsOf(task *fsm.Task) (inputs []*value) {
-	for _, id := range task.Inputs() {
+// placed returns the results of those tasks whose nodes the leader remembers.
+func (l *locality) placed(ids []string) (values []*value) {
+	for _, id := range ids {
 		if v := l.outputs.get(id); v != nil && v.holders != nil {
-			inputs = append(inputs, v)
+			values = append(values, v)
 		}
 	}
-	return inputs
+	return values
 }
 
-// noteReader makes the inputs of a new task siblings of each other.
+// noteReader makes the inputs of a new task siblings of each other, except for those that have been placed.
 func (l *locality) noteReader(n *fsm.NewTask) {
 	if n.Inputs < 2 || n.Inputs > maxSiblings || int(n.Inputs) > len(n.After) {
 		return
 	}
-	values := make([]*value, n.Inputs)
-	for i := range values {
-		values[i] = l.outputOf(n.After[i])
-	}
-	for i, own := range values {
-		key, ok := fsm.ParseKey(n.After[i])
-		if !ok || own.holders != nil { // it has a custom id, or has been placed
-			continue
-		}
-		siblings := l.siblings.get(key)
-		for _, v := range values {
-			if v != own && len(siblings) < maxSiblings && !slices.Contains(siblings, v) {
-				siblings = append(siblings, v)
+	for _, id := range n.After[:n.Inputs] {
+		v := l.outputOf(id)
+		for _, other := range n.After[:n.Inputs] {
+			if v.holders == nil && other != id && len(v.siblings) < maxSiblings && !slices.Contains(v.siblings, other) {
+				v.siblings = append(v.siblings, strings.Clone(other))
 			}
 		}
-		l.siblings.put(key, siblings)
 	}
 }
 
@@ -91,11 +82,8 @@ func (l *locality) wishForSiblings(want *wishes, key fsm.Key, taskType string) {
 	}
 	want.output = l.outputOf(key.String())
 	want.output.size = size
-	for _, v := range l.siblings.get(key) {
-		if v.holders != nil && v.size >= minLocalFile {
-			want.siblings = append(want.siblings, v)
-		}
-	}
+	isSmall := func(v *value) bool { return v.size < minLocalFile }
+	want.siblings = slices.DeleteFunc(l.placed(want.output.siblings), isSmall)
 }
 
 // AssignReaders returns the assignments of tasks whose last inputs succeed in this entry. They belong after a Tick,

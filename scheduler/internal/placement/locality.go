@@ -22,14 +22,10 @@ const (
 // if it received the upload or one of its tasks took or returned it in this term. Voters have all other
 // files on their disks, except ephemeral ones. A wrong guess only costs a transfer.
 type locality struct {
-	isVoter func(id string) bool
-	leader  string                                  // its id
-	files   recent[[32]byte, *value]                // by digest
-	results recent[fsm.Key, map[uint32][]*fsm.File] // large files in the results of steps, by workflow and step
-	outputs recent[string, *value]                  // by the id of the task
-
-	siblings    recent[fsm.Key, []*value] // see noteReader
-	resultSizes recent[string, *int64]    // of the last output of each type of task, in bytes
+	files       recent[[32]byte, *value]             // by digest
+	results     recent[fsm.Key, map[uint32][]*value] // large files in the results of steps, by workflow and step
+	outputs     recent[string, *value]               // by the id of the task
+	resultSizes recent[string, *int64]               // of the last output of each type of task, in bytes
 }
 
 // value is a large file, or the result of a task that others take.
@@ -37,6 +33,7 @@ type value struct {
 	size      int64    // in bytes; for a result, that of its large parts
 	holders   []uint32 // numbers of nodes, sorted
 	isOnDisks bool     // the voters have it
+	siblings  []string // ids of the other inputs of its readers, until its task has ended
 
 	work      time.Duration // for how long its readers have kept a whole node busy
 	waitUntil time.Time     // when tasks stop waiting for its holders; zero if none waits
@@ -90,11 +87,13 @@ func (l *locality) valuesOf(files []*fsm.File) (values []*value) {
 	return values
 }
 
-// add records that a node has some files.
-func (l *locality) add(node uint32, files []*fsm.File) {
-	for _, v := range l.valuesOf(files) {
+// add records that a node has some files, and returns the values of the large ones.
+func (l *locality) add(node uint32, files []*fsm.File) []*value {
+	values := l.valuesOf(files)
+	for _, v := range values {
 		v.add(node)
 	}
+	return values
 }
 
 // NoteUpload records that a node has received a file.
@@ -110,7 +109,7 @@ func (r *Round) NoteResult(f *fsm.Finish) {
 	if task == nil {
 		return
 	}
-	r.locality.add(task.NodeBoot.GetNode(), f.Files)
+	values := r.locality.add(task.NodeBoot.GetNode(), f.Files)
 	if task.Step == nil {
 		return
 	}
@@ -120,39 +119,34 @@ func (r *Round) NoteResult(f *fsm.Finish) {
 	workflow := fsm.Key(task.Step.Workflow)
 	steps := r.locality.results.get(workflow)
 	if steps == nil {
-		steps = map[uint32][]*fsm.File{}
+		steps = map[uint32][]*value{}
 	}
-	for _, file := range f.Files { // a step with parts has the files of its first parts
-		if isLarge(file) && len(steps[task.Step.Step]) < maxStepFiles {
-			blob := &fsm.Blob{Digest: slices.Clone(file.Blob.Digest), Size: file.Blob.Size}
-			steps[task.Step.Step] = append(steps[task.Step.Step], &fsm.File{Blob: blob})
-		}
-	}
+	all := append(steps[task.Step.Step], values...) // a step with parts has the files of its first parts
+	steps[task.Step.Step] = all[:min(len(all), maxStepFiles)]
 	r.locality.results.put(workflow, steps)
 }
 
 // maxStepFiles is how many files of a step's result the leader remembers.
 const maxStepFiles = 16
 
-// filesOf returns the files that a task probably takes: those in its arguments, and for a step those in
-// the results of the steps before it. A part takes only one item of these results, so they do not count.
-func (r *Round) filesOf(task *fsm.Task) []*fsm.File {
-	if task.Step == nil {
-		return task.Files
+// resultsFor returns the files that a step probably takes from the results of the steps before it. A part takes only
+// one item of these results, so they do not count.
+func (r *Round) resultsFor(step *fsm.StepRef) (values []*value) {
+	if step == nil {
+		return nil
 	}
-	results := r.locality.results.get(fsm.Key(task.Step.Workflow))
+	results := r.locality.results.get(fsm.Key(step.Workflow))
 	if results == nil {
-		return task.Files
+		return nil
 	}
-	w, err := r.state.Workflow(fsm.Key(task.Step.Workflow).String())
-	if err != nil || int(task.Step.Step) >= len(w.Steps) || w.Steps[task.Step.Step].Each != nil {
-		return task.Files
+	w, err := r.state.Workflow(fsm.Key(step.Workflow).String())
+	if err != nil || int(step.Step) >= len(w.Steps) || w.Steps[step.Step].Each != nil {
+		return nil
 	}
-	files := slices.Clip(task.Files)
-	for _, before := range w.Steps[task.Step.Step].After {
-		files = append(files, results[before]...)
+	for _, before := range w.Steps[step.Step].After {
+		values = append(values, results[before]...)
 	}
-	return files
+	return values
 }
 
 // recent is a map that forgets keys after maxRemembered to twice as many others were put. The zero value

@@ -25,7 +25,7 @@ func TestCallsPreferIdleModels(t *testing.T) {
 	}
 	var got []uint32
 	for range 4 {
-		w := pick(a.workers, queue, pace{}, 0)
+		w := pick(a.workers, queue, pace{}, 0, (*Worker).scoreFor)
 		w.add(queue, pace{})
 		got = append(got, w.Number)
 	}

@@ -74,7 +74,7 @@ type Placer struct {
 // New returns the Placer of a new leader.
 func New(cfg Config) *Placer {
 	return &Placer{
-		cfg: cfg, state: cfg.State, locality: locality{isVoter: cfg.IsVoter, leader: cfg.Self}, turns: newTurns(),
+		cfg: cfg, state: cfg.State, turns: newTurns(),
 		packKeys: packKeys{}, tooLong: map[*fsm.Line]passedOver{}, lastPicked: map[uint32]uint64{},
 		shortlists:   map[fsm.QueueKey]*shortlist{},
 		flight:       flight{map[fsm.Key]bool{}, map[fsm.QueueKey]int{}, map[uint32]fsm.Load{}, map[limitID]int{}},

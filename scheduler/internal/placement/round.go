@@ -308,7 +308,7 @@ type wishes struct {
 func (r *Round) wishesOf(task *fsm.Task) wishes {
 	w := wishes{owner: task.Owner, timeoutMs: task.TimeoutMs, priority: task.Priority, isOpen: task.Open}
 	w.avoid, w.risk = task.NodeBoot.GetNode(), r.riskOf(task)
-	w.values = append(r.locality.valuesOf(r.filesOf(task)), r.locality.inputsOf(task)...)
+	w.values = slices.Concat(r.locality.valuesOf(task.Files), r.resultsFor(task.Step), r.locality.placed(task.Inputs()))
 	w.mayWait = task.Attempt == 0 && !r.isLimited(task.Type, task.Limit) // tasks with one limit key keep their order
 	if g := task.Graph; g.GetReaders() > 0 && g.Inputs == 0 && g.Remakes == nil {
 		r.locality.wishForSiblings(&w, fsm.Key(task.Key), task.Type)

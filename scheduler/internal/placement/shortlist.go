@@ -175,7 +175,7 @@ func (a *assigner) sampleFor(queue fsm.QueueKey, p pace, want wishes) []*Worker 
 	if !a.isSampled(queue) || want.upSinceMs != 0 {
 		return a.ableFor(queue, want.owner, want.timeoutMs)
 	}
-	suits := func(w *Worker) bool { return w.takes(queue, p, want.owner, want.timeoutMs) }
+	suits := func(w *Worker) bool { return w.allows(want.owner, want.timeoutMs) && w.hasRoom(queue, p) }
 	var sample []*Worker
 	add := func(numbers ...uint32) {
 		for _, number := range numbers {
@@ -210,11 +210,6 @@ func (l *shortlist) continuesBurst(w *Worker, queue fsm.QueueKey, want wishes) b
 	}
 	return w.given > 0 && w.given+queue.Needs.CPU <= w.Capacity.CPU/burstPart && queue.Needs.FitsIn(w.free()) &&
 		w.Number != want.avoid && !want.hasValues()
-}
-
-// takes reports whether a worker has room for a user's task, and enough time.
-func (w *Worker) takes(queue fsm.QueueKey, p pace, owner string, timeoutMs int64) bool {
-	return w.serves(owner) && timeoutMs <= w.maxTimeoutMs() && w.hasRoom(queue, p)
 }
 
 // trustsAny reports whether nothing speaks against one of the workers.

@@ -53,7 +53,7 @@ func (a *assigner) lackOf(w *Worker, values []*value) (l lack) {
 		if l.total += size; v.isOn(w.Number) {
 			continue
 		}
-		if v.isOnDisks && a.locality.isVoter(w.ID) {
+		if v.isOnDisks && a.cfg.IsVoter(w.ID) {
 			size *= diskCost
 		}
 		if l.missing += size; v.isWorthWaiting(a.now) {
@@ -93,7 +93,7 @@ func (a *assigner) fetchCost(w *Worker, queue fsm.QueueKey, length time.Duration
 	if l.total == 0 {
 		// Small inputs are in the log. They are nearest to the leader, which also starts a task and commits its
 		// result without a call.
-		if w.ID == a.locality.leader {
+		if w.ID == a.cfg.Self {
 			return 0
 		}
 		return tieCost
@@ -105,53 +105,45 @@ func (a *assigner) fetchCost(w *Worker, queue fsm.QueueKey, length time.Duration
 	return cost
 }
 
-// pickNear is pick for a task with values or siblings. It also returns nil if the task waits for a node without room.
+// pickNear is pick for a task with values or siblings. It also returns nil if the task would start sooner on a full
+// node with its values, and waits for that.
 func (a *assigner) pickNear(workers []*Worker, queue fsm.QueueKey, p pace, want *wishes) *Worker {
 	length := lengthOf(workers, queue, p)
-	for _, w := range workers {
-		w.fetchCost = a.fetchCost(w, queue, length, want)
+	score := func(w *Worker, queue fsm.QueueKey) float64 {
+		return w.scoreFor(queue) + a.fetchCost(w, queue, length, want)
 	}
-	best := pick(workers, queue, p, want.avoid)
-	waits := best != nil && length > 0 && a.awaitsHolder(best, queue, p, length, want)
-	for _, w := range workers {
-		w.fetchCost = 0
+	best := pick(workers, queue, p, want.avoid, score)
+	if best == nil || length == 0 || !want.mayWait || a.hasDoubts || a.awaiting == maxAwaiting {
+		return best
 	}
-	if waits {
-		return nil
-	}
-	return best
-}
-
-// awaitsHolder reports whether a task would start sooner on a full node with its values than on best, and if so, counts
-// it there.
-func (a *assigner) awaitsHolder(best *Worker, queue fsm.QueueKey, p pace, length time.Duration, want *wishes) bool {
 	transfer := transferTime(a.lackFor(best, want).awaited)
-	if !want.mayWait || transfer <= length || a.hasDoubts || a.awaiting == maxAwaiting {
-		return false
+	if transfer <= length {
+		return best
 	}
 	outlasts := func(_ fsm.Work, other pace) bool { return !other.brief || other.mean > transfer }
 	for _, number := range want.holders() {
 		w := a.worker(number)
-		if w == nil || !w.Alive || w.Stuck || w.ReservedFor != nil || !w.canRun(queue) || !w.serves(want.owner) ||
-			want.timeoutMs > w.maxTimeoutMs() || w.hasRoom(queue, p) {
+		if !w.isAble(queue) || !w.allows(want.owner, want.timeoutMs) || w.Stuck || w.ReservedFor != nil {
 			continue
 		}
-		w.fetchCost = a.fetchCost(w, queue, length, want)
-		score := w.scoreFor(queue) + float64(w.awaitedCPU)/float64(max(1, w.Capacity.CPU))
-		w.fetchCost = 0
-		if score >= best.scoreFor(queue) || !queue.Needs.FitsIn(w.Offered().Minus(w.usedBy(outlasts))) {
-			continue
+		isSooner := score(w, queue)+float64(w.awaitedCPU)/float64(max(1, w.Capacity.CPU)) < score(best, queue)
+		if isSooner && !w.hasRoom(queue, p) && queue.Needs.FitsIn(w.Offered().Minus(w.usedBy(outlasts))) {
+			a.await(w, queue, want, transfer)
+			return nil
 		}
-		w.awaitedCPU += queue.Needs.CPU
-		a.awaiting++
-		for _, v := range slices.Concat(want.values, want.siblings) {
-			if v.waitUntil.IsZero() { // the tasks there may take longer than usual
-				v.waitUntil = a.now.Add(transfer)
-			}
-		}
-		return true
 	}
-	return false
+	return best
+}
+
+// await counts a task that waits for a worker, at most for as long as the transfer of its values would take.
+func (a *assigner) await(w *Worker, queue fsm.QueueKey, want *wishes, transfer time.Duration) {
+	w.awaitedCPU += queue.Needs.CPU
+	a.awaiting++
+	for _, v := range slices.Concat(want.values, want.siblings) {
+		if v.waitUntil.IsZero() { // the tasks there may take longer than usual
+			v.waitUntil = a.now.Add(transfer)
+		}
+	}
 }
 
 // noteAssigned records that a worker gets the values of a task, and makes its result.

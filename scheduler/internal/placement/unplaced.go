@@ -43,8 +43,8 @@ func (t *Waiting) Take(room *fsm.Amounts) (n int) {
 
 // Suits reports whether a worker that has the pack could run the tasks if it had nothing else to do.
 func (t *Waiting) Suits(w *Worker) bool {
-	return MayHavePack(w.Record, t.Queue.Pack) && w.serves(t.Owner) && HasLabels(w.Labels, t.Queue.Where) &&
-		t.Queue.Needs.FitsIn(w.Capacity) && t.TimeoutMs <= w.maxTimeoutMs()
+	return MayHavePack(w.Record, t.Queue.Pack) && w.allows(t.Owner, t.TimeoutMs) &&
+		HasLabels(w.Labels, t.Queue.Where) && t.Queue.Needs.FitsIn(w.Capacity)
 }
 
 // places returns how many processes a number of the tasks need.
