@@ -18,12 +18,7 @@ func (s *Scheduler) Unplaced() []Waiting {
 	if t == nil || t.isPaused() {
 		return nil
 	}
-	nowMs := s.state.Now()
-	if t.clockReady() { // before that, the clock would start with this node's own time, which may be wrong
-		nowMs = t.clock.now()
-	}
-	runs, _ := s.cfg.State.(placement.Runs)
-	return t.placer.Unplaced(t.workers.list(), time.Now(), nowMs-s.state.ClockOffset(), runs)
+	return t.placer.Unplaced(t.workers.list(), time.Now(), t.peekNow()-s.state.ClockOffset())
 }
 
 // DiskBudget returns how many bytes the voter with the least space has for tasks, including those that finished work

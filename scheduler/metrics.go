@@ -404,8 +404,7 @@ func (c *queueCollector) Collect(ch chan<- prometheus.Metric) {
 	for status, n := range schedules {
 		gauge(schedulesDesc, float64(n), status)
 	}
-	load := t.placer.Summarize(t.workers.list(), time.Now())
-	load.AddNeeds(c.Unplaced())
+	load := t.placer.Summarize(t.workers.list(), time.Now(), c.Unplaced())
 	for waitsFor, d := range map[string]placement.Demand{"room": load.Room, "node": load.Node} {
 		gauge(pendingDesc, float64(d.Tasks), waitsFor)
 		if load.HasNeeds {

@@ -15,22 +15,6 @@ import (
 // maxPromisedRuns limits the runs with promised results that a user has, because all runs are in memory.
 const maxPromisedRuns = 10_000
 
-// promiseState is a State that counts promised results, as fsm.State does.
-type promiseState interface {
-	Run(owner, name string) (*fsm.RunState, error)
-	Promised(owner string) (p fsm.Portion, runs int)
-	IsPromised(owner, name string) bool
-	LargestPromised(owner string, n int, size func(fsm.Usage) int64) []string
-}
-
-// promised is promiseState.Promised for any State. If there are runs, t.promises is not nil.
-func (t *term) promised(owner string) (p fsm.Portion, runs int) {
-	if t.promises == nil {
-		return p, 0
-	}
-	return t.promises.Promised(owner)
-}
-
 // room is one limit for promised results.
 type room struct {
 	limit  int64 // 0 means unlimited
@@ -47,7 +31,7 @@ func countText(n int64) string      { return strconv.FormatInt(n, 10) + " tasks"
 // fullRoom returns a limit that promised results exceed while a user has more than a share of it, nil if there is
 // none. With isLast, it checks only whether they are about to fill the disk.
 func (t *term) fullRoom(owner string, isLast bool) *room {
-	p, runs := t.promised(owner)
+	p, runs := t.state.Promised(owner)
 	if runs == 0 {
 		return nil
 	}
@@ -78,7 +62,7 @@ func (t *term) fullRoom(owner string, isLast bool) *room {
 
 // whyFull says whose results fill a room, and what to do. It names nothing of other users.
 func (t *term) whyFull(owner string, r *room) string {
-	p, runs := t.promised(owner)
+	p, runs := t.state.Promised(owner)
 	user, raise := cmp.Or(owner, "this user"), ""
 	text := fmt.Sprintf("%s has %d runs with unfetched results, and the limit is %d", user, runs, maxPromisedRuns)
 	if r.limit > 0 {
@@ -91,7 +75,7 @@ func (t *term) whyFull(owner string, r *room) string {
 	}
 	return fmt.Sprintf("%s; the largest runs are %s. Fetch a run with `pytasks runs attach NAME` if it was submitted, "+
 		"or else by starting its program again. Or delete its results with `pytasks task rm --run NAME`.%s",
-		text, strings.Join(t.promises.LargestPromised(owner, 3, r.amount), ", "), raise)
+		text, strings.Join(t.state.LargestPromised(owner, 3, r.amount), ", "), raise)
 }
 
 // checkPromises is checkLimits for the tasks of named runs. A new program is accepted, and waits: see holdOf.
@@ -105,8 +89,8 @@ func (t *term) checkPromises(a admission) *fsm.Outcome {
 		if checked = n.Run; full == nil {
 			return nil
 		}
-		run, _ := t.promises.Run(owner, n.Run)
-		if n.Program && !t.promises.IsPromised(owner, n.Run) || !n.Program && (run == nil || run.Starts == 0) {
+		run, _ := t.state.Run(owner, n.Run)
+		if n.Program && !t.state.IsPromised(owner, n.Run) || !n.Program && (run == nil || run.Starts == 0) {
 			continue
 		}
 		if !n.Program && len(run.FirstKey) == 0 {
@@ -127,7 +111,7 @@ func (t *term) holdOf(task *fsm.Task) *room {
 	if !task.GetProgram() || task.Attempt > 0 || task.Status.Final() {
 		return nil
 	}
-	if full := t.fullRoom(task.Owner, false); full != nil && !t.promises.IsPromised(task.Owner, task.Run) {
+	if full := t.fullRoom(task.Owner, false); full != nil && !t.state.IsPromised(task.Owner, task.Run) {
 		return full
 	}
 	return nil

@@ -71,7 +71,7 @@ func (t *term) startPurges(ctx context.Context) {
 		return
 	}
 	kept := t.portions.Kept()
-	if p, _ := t.promised(""); p.Users > 0 && kept == t.purgedKept && time.Since(t.purgedAt) < purgeAgainAfter {
+	if p, _ := t.state.Promised(""); p.Users > 0 && kept == t.purgedKept && time.Since(t.purgedAt) < purgeAgainAfter {
 		return
 	}
 	t.purgedKept, t.purgedAt = kept, time.Now()
@@ -206,7 +206,7 @@ func (t *term) recordLimit(budget diskBudget) int64 {
 // isFlooded reports whether no task may start, because results come faster than they get old enough to be deleted.
 // Unlike files, records cannot wait for space, and the store would keep what they take. Only run may call it.
 func (t *term) isFlooded() bool {
-	promised, _ := t.promised("") // a pause does not make room for them
+	promised, _ := t.state.Promised("") // a pause does not make room for them
 	if limit := t.floodBytes.Load(); limit == 0 || t.portions.Kept().Bytes-promised.Total.Bytes <= limit {
 		t.floodedSince.Store(nil)
 	} else if t.floodedSince.Load() == nil {

@@ -263,14 +263,11 @@ func (s *Scheduler) Explain(task *fsm.Task) *fsm.Explanation {
 		return &fsm.Explanation{Reason: fsm.HeldBack + t.whyFull(task.Owner, full)}
 	}
 	leader := explanations.Leader{
-		State: s.state, NowMs: max(s.Time(), s.state.Now()), Paused: t.isPaused(),
+		State: s.state, NowMs: t.peekNow(), Paused: t.isPaused(),
 		Silence: t.silenceOf, GivesWay: t.givesWay, Pinned: t.whyPinned, WhyWaits: t.workflows.WhyWaits,
 		Fits: func(task *fsm.Task) (fsm.QueueKey, []placement.Fit) {
 			return t.placer.Fits(t.workers.list(), time.Now(), task)
 		},
-	}
-	if t.clockReady() { // before that, the clock would start with this node's own time, which may be wrong
-		leader.NowMs = t.clock.now()
 	}
 	return leader.Explain(task)
 }
@@ -373,6 +370,9 @@ type fullState interface {
 	explanations.State
 	UnusedEnvironment(sinceMs int64) (pack, release string)
 	WithInputs(t *fsm.Task) *fsm.Task
+	Promised(owner string) (p fsm.Portion, runs int)
+	IsPromised(owner, name string) bool
+	LargestPromised(owner string, n int, size func(fsm.Usage) int64) []string
 }
 
 func fullStateOf(s State) fullState {
@@ -418,3 +418,8 @@ func (basicState) EqualTask(*fsm.Task) (*fsm.Task, error)  { return nil, nil }
 
 func (basicState) ReadiedBy([]*fsm.Task) ([]*fsm.Task, bool) { return nil, false }
 func (basicState) WithInputs(t *fsm.Task) *fsm.Task          { return t }
+
+func (basicState) Run(_, _ string) (*fsm.RunState, error)                      { return nil, fsm.ErrNotFound }
+func (basicState) Promised(string) (fsm.Portion, int)                          { return fsm.Portion{}, 0 }
+func (basicState) IsPromised(_, _ string) bool                                 { return false }
+func (basicState) LargestPromised(string, int, func(fsm.Usage) int64) []string { return nil }

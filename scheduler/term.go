@@ -35,8 +35,6 @@ type term struct {
 	clock   *clock
 	placer  *placement.Placer
 
-	promises promiseState // nil if the State is none
-
 	reports       chan *request // commands with IsReport
 	newWork       chan *request // all other commands
 	wake          chan struct{} // the state changed; capacity 1
@@ -82,7 +80,6 @@ func newTerm(s *Scheduler, number uint64) *term {
 	for _, n := range s.state.Nodes() {
 		t.earlierBoots[n.Number] = n.Boot
 	}
-	t.promises, _ = s.cfg.State.(promiseState)
 	t.placer = placement.New(placement.Config{
 		State: s.state, IsVoter: s.cfg.Cluster.IsVoter, Self: s.cfg.Self, WarmProcesses: s.cfg.WarmProcesses,
 		IsHeld: t.isHeld,
@@ -200,6 +197,15 @@ func (t *term) run(ctx context.Context) error {
 // of those that are up, or fewer after clockReportWait.
 func (t *term) clockReady() bool {
 	return time.Since(t.clock.start) >= clockReportWait || t.workers.heardFromMost()
+}
+
+// peekNow returns the cluster's time in ms. It does not start the clock before that is ready, because it would start
+// with this node's own time, which may be wrong.
+func (t *term) peekNow() int64 {
+	if t.clockReady() {
+		return t.clock.now()
+	}
+	return max(t.Time(), t.state.Now())
 }
 
 // proposeNext builds an entry and proposes it, if there is anything to do.

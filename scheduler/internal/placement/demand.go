@@ -2,6 +2,7 @@ package placement
 
 import (
 	"math"
+	"slices"
 	"time"
 
 	"pytasks/fsm"
@@ -27,11 +28,6 @@ const (
 	maxSlots = 1024
 )
 
-// Runs is the part of fsm.State that has the runs.
-type Runs interface {
-	Run(owner, name string) (*fsm.RunState, error)
-}
-
 // Wanted returns how many of the tasks are worth a place on machines that need some time to arrive.
 func (t *Waiting) Wanted(arrival time.Duration) int {
 	if t.Slots == 0 || t.Each == 0 {
@@ -55,7 +51,7 @@ type survey struct {
 	*assigner
 	clockMs int64 // by the members' clocks
 	kinds   map[Waiting]*tally
-	sources map[source]map[*tally]bool // the kinds that each was seen with
+	sources map[source][]*tally        // the kinds that each was seen with
 	ages    map[string][]time.Duration // of the running tasks, by type
 	oldest  time.Duration              // the highest of ages
 }
@@ -92,10 +88,9 @@ func (s *survey) note(task *fsm.Task) *tally {
 	} else if task.Run == "" || task.Calls == 0 || task.Open {
 		return t
 	}
-	if s.sources[from] == nil {
-		s.sources[from] = map[*tally]bool{}
+	if !slices.Contains(s.sources[from], t) {
+		s.sources[from] = append(s.sources[from], t)
 	}
-	s.sources[from][t] = true
 	return t
 }
 
@@ -130,10 +125,10 @@ func (s *survey) lasts(taskType string) (d time.Duration, isKnown bool) {
 }
 
 // addUnsent divides what each source has not sent among the kinds that it was seen with.
-func (s *survey) addUnsent(runs Runs) {
+func (s *survey) addUnsent() {
 	for from, kinds := range s.sources {
-		calls, sent, parallel := s.unsentOf(from, runs)
-		for t := range kinds {
+		calls, sent, parallel := s.unsentOf(from)
+		for _, t := range kinds {
 			if d, isKnown := s.lasts(t.example.Type); !isKnown && d > 0 && d < startTime {
 				continue
 			}
@@ -147,7 +142,7 @@ func (s *survey) addUnsent(runs Runs) {
 
 // unsentOf returns how many calls a source has yet to send, and how many of its others are unfinished. parallel is how
 // many tasks it would have at once on a larger cluster, or 0 if it would send no more than now.
-func (s *survey) unsentOf(from source, runs Runs) (calls, sent, parallel int) {
+func (s *survey) unsentOf(from source) (calls, sent, parallel int) {
 	if from.run == "" {
 		w, _ := s.state.Workflow(from.workflow.String())
 		if int(from.step) >= len(w.GetSteps()) {
@@ -156,7 +151,7 @@ func (s *survey) unsentOf(from source, runs Runs) (calls, sent, parallel int) {
 		step, _ := s.state.TaskByKey(fsm.Key(w.Steps[from.step].Task))
 		return int(step.GetParts().GetTotal() - step.GetParts().GetCreated()), 0, 0
 	}
-	r, err := runs.Run(from.owner, from.run)
+	r, err := s.state.Run(from.owner, from.run)
 	if err != nil || r.Program == nil || r.Cancelled {
 		return 0, 0, 0
 	}
@@ -175,7 +170,6 @@ func (s *survey) waiting(kind Waiting, t *tally) Waiting {
 		allowed := max(0, min(t.unsent, limit.Free-t.startable))
 		t.unsent, t.later = allowed, t.later+t.unsent-allowed+max(0, limit.Pending-t.startable)
 	}
-	kind.doubted = s.outcomes.ifDoubted(kindOf(t.example))
 	kind.Count, kind.Later = kind.places(t.startable+t.unsent), kind.places(t.later)
 	kind.Unsent = kind.Count - kind.places(t.startable)
 	if kind.Count > 0 {
@@ -204,18 +198,5 @@ func (s *survey) addPace(t *Waiting) {
 	t.Slots = own
 	if t.Each, _ = s.lasts(t.taskType); own == 0 {
 		t.Slots, t.Each = all, max(t.Each, s.oldest)
-	}
-}
-
-// AddNeeds adds what the result of Unplaced needs to Room and Node. Unsent calls count if they are worth a machine.
-func (s *Summary) AddNeeds(waiting []Waiting) {
-	for _, t := range waiting {
-		d, n := &s.Room, float64(max(t.Count-t.Unsent, t.Wanted(FirstArrival)))
-		if t.Slots == 0 {
-			d = &s.Node
-		}
-		d.MilliCPUs += n * float64(t.Queue.Needs.CPU)
-		d.Memory += n * float64(t.Queue.Needs.Memory)
-		d.GPUs += n * float64(t.Queue.Needs.MilliGPUs()) / wholeCard
 	}
 }

@@ -31,6 +31,7 @@ type State interface {
 	LimitsOf(k fsm.Key) []fsm.LimitUse
 	TypeLimits() []fsm.LimitUse
 	TaskByKey(k fsm.Key) (*fsm.Task, error)
+	Run(owner, name string) (*fsm.RunState, error)
 	Workflow(id string) (*fsm.Workflow, error)
 	ReadiedBy(running []*fsm.Task) (ready []*fsm.Task, isAwaited bool)
 }
@@ -217,8 +218,8 @@ type Demand struct {
 	MilliCPUs, Memory, GPUs float64 // the sums can exceed 64 bits
 }
 
-// Summarize returns the load of the cluster, without what Summary.AddNeeds adds.
-func (p *Placer) Summarize(workers []Worker, now time.Time) Summary {
+// Summarize returns the load of the cluster. Of the unplaced tasks, unsent calls count if they are worth a machine.
+func (p *Placer) Summarize(workers []Worker, now time.Time, unplaced []Waiting) Summary {
 	a, startable := p.newAssigner(workers, now), p.state.StartableLines()
 	s := Summary{HasNeeds: startable != nil}
 	for _, w := range a.workers {
@@ -238,6 +239,15 @@ func (p *Placer) Summarize(workers []Worker, now time.Time) Summary {
 			moved := min(n, s.Room.Tasks)
 			s.Room.Tasks, s.Node.Tasks = s.Room.Tasks-moved, s.Node.Tasks+moved
 		}
+	}
+	for _, t := range unplaced {
+		d, n := &s.Room, float64(max(t.Count-t.Unsent, t.Wanted(FirstArrival)))
+		if t.Slots == 0 {
+			d = &s.Node
+		}
+		d.MilliCPUs += n * float64(t.Queue.Needs.CPU)
+		d.Memory += n * float64(t.Queue.Needs.Memory)
+		d.GPUs += n * float64(t.Queue.Needs.MilliGPUs()) / wholeCard
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()

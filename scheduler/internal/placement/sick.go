@@ -141,13 +141,3 @@ func (o *outcomes) excludes(w *Worker, k kind) bool {
 	h := o.doubted[k]
 	return h != nil && h.on(w).isExcluded()
 }
-
-// ifDoubted returns k if some node is in doubt about it, and otherwise the zero kind.
-func (o *outcomes) ifDoubted(k kind) kind {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if o.doubted[k] == nil {
-		return kind{}
-	}
-	return k
-}

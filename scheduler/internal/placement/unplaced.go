@@ -26,8 +26,7 @@ type Waiting struct {
 	Each  time.Duration
 
 	taskType string
-	promised int  // how many TakeAfter has taken
-	doubted  kind // their kind, if some node is in doubt about it
+	promised int // how many TakeAfter has taken
 }
 
 // Take removes as many of the tasks as fit into room, takes their needs from it, and returns their number.
@@ -56,16 +55,14 @@ func (t *Waiting) places(tasks int) int {
 }
 
 // Unplaced returns the tasks, sent or not, that their limits would let start, and for which no node has free resources.
-// The largest come first. clockMs is the time by the members' clocks. runs may be nil.
-func (p *Placer) Unplaced(workers []Worker, now time.Time, clockMs int64, runs Runs) (waiting []Waiting) {
+// The largest come first. clockMs is the time by the members' clocks.
+func (p *Placer) Unplaced(workers []Worker, now time.Time, clockMs int64) (waiting []Waiting) {
 	s := &survey{
 		assigner: p.newAssigner(workers, now), clockMs: clockMs, kinds: map[Waiting]*tally{},
-		sources: map[source]map[*tally]bool{}, ages: map[string][]time.Duration{},
+		sources: map[source][]*tally{}, ages: map[string][]time.Duration{},
 	}
 	s.sampleRunning(s.countStartable())
-	if runs != nil {
-		s.addUnsent(runs)
-	}
+	s.addUnsent()
 	for kind, t := range s.kinds {
 		waiting = append(waiting, s.waiting(kind, t))
 	}
@@ -88,7 +85,8 @@ func (p *Placer) Unplaced(workers []Worker, now time.Time, clockMs int64, runs R
 // pools before they have any pack, because they fetch it when the task waits.
 func (s *survey) mayServe(w *Worker, t *Waiting) bool {
 	hasPack := w.Packs[t.Queue.Pack] || w.Record.Invited.GetPool() != "" || w.prepares(t.Queue, t.Owner)
-	return w.Alive && hasPack && t.Suits(w) && !s.outcomes.excludes(w, t.doubted)
+	isSick := s.hasDoubts && s.outcomes.excludes(w, kind{t.Owner, t.taskType, t.Queue.Where})
+	return w.Alive && hasPack && t.Suits(w) && !isSick
 }
 
 // countStartable counts the tasks that their limits would let start. Those whose records it does not read count like the
