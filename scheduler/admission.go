@@ -111,11 +111,12 @@ func (t *term) checkQueue(a admission, e *entry) *fsm.Outcome {
 	p := t.portions.Queued(owner)
 	tasks := budget{
 		limit: int64(t.cfg.MaxQueued), own: p.Own.Count, total: p.Total.Count, users: p.Users,
-		totalFlying: int64(e.submitted + t.flight.sum(func(e *entry) int { return e.submitted })),
-		unit:        "tasks", flag: " (--max-queued)",
+		ownFlying: int64(e.submittedBy[owner]), totalFlying: int64(e.submitted),
+		unit: "tasks", flag: " (--max-queued)",
 	}
-	if tasks.total+tasks.totalFlying+n > tasks.limit {
-		tasks.ownFlying = int64(e.submittedBy(owner) + t.flight.sum(func(e *entry) int { return e.submittedBy(owner) }))
+	for _, flying := range t.flight.list() {
+		tasks.totalFlying += int64(flying.submitted)
+		tasks.ownFlying += int64(flying.submittedBy[owner])
 	}
 	counted := tasks.check(a, n)
 	sized := budget{
@@ -128,29 +129,13 @@ func (t *term) checkQueue(a admission, e *entry) *fsm.Outcome {
 	return counted
 }
 
-// submission is a number of tasks that an entry queues for one user.
-type submission struct {
-	owner string
-	tasks int
-}
-
 // countSubmitted counts tasks that the entry queues.
 func (e *entry) countSubmitted(owner string, tasks int) {
+	if e.submittedBy == nil {
+		e.submittedBy = map[string]int{}
+	}
 	e.submitted += tasks
-	if n := len(e.submissions); n > 0 && e.submissions[n-1].owner == owner {
-		e.submissions[n-1].tasks += tasks
-	} else {
-		e.submissions = append(e.submissions, submission{owner, tasks})
-	}
-}
-
-func (e *entry) submittedBy(owner string) (tasks int) {
-	for _, s := range e.submissions {
-		if s.owner == owner {
-			tasks += s.tasks
-		}
-	}
-	return tasks
+	e.submittedBy[owner] += tasks
 }
 
 // maxQueues limits the queues in which tasks are ready to start, because the leader checks each of

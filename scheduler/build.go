@@ -32,7 +32,7 @@ type entry struct {
 	requests    []*request
 	origins     []origin         // of each command
 	submitted   int              // number of tasks that it queues
-	submissions []submission     // the same by user
+	submittedBy map[string]int   // the same by user
 	ticks       []schedules.Tick // ticks of schedules that it ends
 	firstTick   int              // index of their first command
 	hasTick     bool
@@ -108,7 +108,8 @@ func (t *term) build(rs []*request) *entry {
 		e.add(&fsm.Command{Kind: &fsm.Command_ClockStep{ClockStep: &fsm.ClockStep{OffsetMs: newOffset}}}, origin{})
 	}
 	e.clock = e.now - offset
-	if ms, ok := t.state.NextDue(); ok && ms <= e.now && !t.flight.has(func(e *entry) bool { return e.hasTick }) {
+	hasTick := func(e *entry) bool { return e.hasTick }
+	if ms, ok := t.state.NextDue(); ok && ms <= e.now && !slices.ContainsFunc(t.flight.list(), hasTick) {
 		e.addTick()
 	}
 	t.endTicks(e)
@@ -276,7 +277,7 @@ func submitOf(c *fsm.Command) *fsm.Submit {
 func (t *term) isRepeated(c *fsm.Command, e *entry) bool {
 	// Check the entries in flight before the state: an entry that is applied in between is found in
 	// one of them.
-	if e.hasSubmit(c) || t.flight.has(func(e *entry) bool { return e.hasSubmit(c) }) {
+	if e.hasSubmit(c) || slices.ContainsFunc(t.flight.list(), func(e *entry) bool { return e.hasSubmit(c) }) {
 		return true
 	}
 	out, err := t.state.RepeatedSubmit(&fsm.Command{Actor: c.Actor, Kind: &fsm.Command_Submit{Submit: submitOf(c)}})
@@ -349,7 +350,7 @@ func backoff(r *fsm.Retry, n uint32, random float64) int64 {
 type inFlight struct {
 	placer  *placement.Placer
 	mu      sync.Mutex
-	entries []*entry // guarded by mu; a few at most
+	entries []*entry // guarded by mu; a few at most. list shares them, so they are never overwritten
 }
 
 func (f *inFlight) add(e *entry) {
@@ -363,31 +364,19 @@ func (f *inFlight) remove(e *entry) {
 	f.placer.Remove(e.Plan)
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.entries = slices.DeleteFunc(f.entries, func(other *entry) bool { return other == e })
+	f.entries = slices.DeleteFunc(slices.Clone(f.entries), func(other *entry) bool { return other == e })
 }
 
-// has reports whether one of the entries matches.
-func (f *inFlight) has(match func(*entry) bool) bool {
+// list returns the entries at this moment.
+func (f *inFlight) list() []*entry {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return slices.ContainsFunc(f.entries, match)
-}
-
-// sum adds up a number of each entry.
-func (f *inFlight) sum(of func(*entry) int) (n int) {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, e := range f.entries {
-		n += of(e)
-	}
-	return n
+	return f.entries
 }
 
 // retryOf returns the retry policy of a task that an entry queues, nil if it has none.
 func (f *inFlight) retryOf(k fsm.Key) *fsm.Retry {
-	f.mu.Lock()
-	defer f.mu.Unlock()
-	for _, e := range f.entries {
+	for _, e := range f.list() {
 		for _, c := range e.cmds {
 			for _, n := range c.GetSubmit().GetTasks() {
 				if bytes.Equal(n.Key, k[:]) {

@@ -95,7 +95,7 @@ func (r *Round) AssignReaders() (assigns []*fsm.Assign, isAwaited bool) {
 	readers, isAwaited := r.state.ReadiedBy(r.succeeding)
 	hasFreed := false
 	for _, task := range readers {
-		queue := newQueueKey(r.packKeys.key(task.Type, task.Release), task)
+		queue := r.QueueOf(task)
 		if r.isLimited(task.Type, task.Limit) || task.Latest || !r.isNext(queue, task) {
 			break // the later ones must not overtake it
 		}

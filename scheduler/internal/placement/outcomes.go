@@ -168,7 +168,7 @@ type witnesses struct {
 }
 
 func (p *Placer) witnesses(h *history, task *fsm.Task, workers []Worker) (seen witnesses) {
-	queue, load := newQueueKey(p.packKeys.key(task.Type, task.Release), task), p.state.Load()
+	queue, load := p.QueueOf(task), p.state.Load()
 	work := fsm.Work{Type: task.Type, Needs: queue.Needs, Group: queue.Group}
 	for i := range workers {
 		switch w := &workers[i]; {
@@ -209,19 +209,15 @@ func (h *history) judge(seen witnesses, failed *standing, isNews bool) {
 
 // reviewOutcomes ends the exclusions that nothing supports any longer. The failures in a row stay, so one more
 // excludes the node again.
-func (p *Placer) reviewOutcomes(workers []Worker, now time.Time) {
+func (p *Placer) reviewOutcomes(now time.Time) {
 	o := &p.outcomes
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if len(o.doubted) == 0 {
-		return
-	}
-	boots := make(map[uint32]uint64, len(workers))
-	for i := range workers {
-		boots[workers[i].Number] = workers[i].Boot
-	}
 	maps.DeleteFunc(o.doubted, func(_ kind, h *history) bool {
-		maps.DeleteFunc(h.nodes, func(number uint32, s *standing) bool { return boots[number] != s.boot })
+		maps.DeleteFunc(h.nodes, func(number uint32, s *standing) bool {
+			n := p.state.Node(number)
+			return n.GetGone() || n.GetBoot() != s.boot
+		})
 		isDoubted := false
 		for number, s := range h.nodes {
 			if p.hasRecovered(number, s, now) {

@@ -255,9 +255,9 @@ func (p *Placer) Summarize(workers []Worker, now time.Time, unplaced []Waiting) 
 	return s
 }
 
-// QueueOf returns the queue in which a new task waits.
-func (p *Placer) QueueOf(n *fsm.NewTask) fsm.QueueKey {
-	return newQueueKey(p.packKeys.key(n.Type, n.Release), n)
+// QueueOf returns the queue in which a task waits.
+func (p *Placer) QueueOf(task placeable) fsm.QueueKey {
+	return newQueueKey(p.packKeys.key(task.GetType(), task.GetRelease()), task)
 }
 
 // placeable is a new task or the record of one.

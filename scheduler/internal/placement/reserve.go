@@ -72,7 +72,7 @@ func (w *Worker) hasRoomBeside(needs, free fsm.Amounts, p pace) bool {
 // times a second. clockMs is the time by the members' clocks.
 func (p *Placer) Review(workers []Worker, now time.Time, clockMs int64) {
 	maps.DeleteFunc(p.tooLong, func(_ *fsm.Line, o passedOver) bool { return now.After(o.until) })
-	p.reviewOutcomes(workers, now)
+	p.reviewOutcomes(now)
 	maps.DeleteFunc(p.lastPicked, func(number uint32, _ uint64) bool {
 		n := p.state.Node(number)
 		return n == nil || n.Gone
@@ -201,15 +201,12 @@ func (p *Placer) BreakDeadlock(workers []Worker, now time.Time) (victim *fsm.Tas
 // withNeighbours returns a running task and all calls of its group on its node. The leader does not know which
 // of them share its process, and that is free only after the last one.
 func (p *Placer) withNeighbours(task *fsm.Task) (tasks []*fsm.Task) {
-	groupFor := func(task *fsm.Task) groupKey {
-		return groupKey{task.Resources.GroupFor(task.Type, task.Release), task.Resources.Needs()}
-	}
-	group := groupFor(task)
+	group := groupOf(p.QueueOf(task))
 	if group.Size == 0 {
 		return []*fsm.Task{task}
 	}
 	for _, a := range p.state.Assigned(task.NodeBoot.GetNode()) {
-		if other, err := p.state.TaskByKey(a.Key); err == nil && other != nil && groupFor(other) == group {
+		if other, err := p.state.TaskByKey(a.Key); err == nil && other != nil && groupOf(p.QueueOf(other)) == group {
 			tasks = append(tasks, other)
 		}
 	}

@@ -168,7 +168,7 @@ func (r *Round) AssignStep(c *fsm.StepRun) {
 	if err != nil || step == nil || r.isLimited(step.Type, step.Limit) || step.Cache != nil || c.Cache != nil {
 		return
 	}
-	queue := newQueueKey(r.packKeys.key(step.Type, step.Release), step)
+	queue := r.QueueOf(step)
 	if c.FirstKey == nil {
 		c.NodeBoot = r.assignFirst(queue, c.Key, step.Type, r.wishesOf(step))
 		return
